@@ -49,9 +49,9 @@ def main(arguments: Sequence[str] | None = None) -> int | None:
     )
     parser.add_argument("name", choices=BENCHMARKS, metavar="NAME", help="the benchmark to run")
     parser.add_argument("options", nargs=argparse.REMAINDER, help="see NAME --help")
-    given = parser.parse_args(arguments)
-    module, _ = BENCHMARKS[given.name]
-    code: int | None = import_module(f"benchmarks.{module}").main(given.options)
+    args = parser.parse_args(arguments)
+    module, _ = BENCHMARKS[args.name]
+    code: int | None = import_module(f"benchmarks.{module}").main(args.options)
     return code
 
 

@@ -11,10 +11,10 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from benchmarks.support.local import pids
-from benchmarks.support.machine import facts
+from benchmarks.support.machine import machine_info
 from benchmarks.support.options import parser_for
 from benchmarks.support.procfs import cpu_seconds_of
-from benchmarks.support.report import markdown_table, write
+from benchmarks.support.report import markdown_table, write_report
 from kvstore import Client, LocalCluster
 
 GROWTH_MAX: Final = 3.0
@@ -83,14 +83,14 @@ def main(arguments: Sequence[str]) -> int:
         "--passed", default="0,20000,100000,200000,300000", help="keys deleted so far"
     )
     parser.add_argument("--samples", type=int, default=400, help="keys in each measurement")
-    given = parser.parse_args(arguments)
-    passed = sorted(map(int, given.passed.split(",")))
-    jobs = costs_ms(pass_jobs, sample_jobs, passed, given.samples)
-    expiries = costs_ms(pass_expiries, sample_expiries, passed, given.samples)
+    args = parser.parse_args(arguments)
+    passed = sorted(map(int, args.passed.split(",")))
+    jobs = costs_ms(pass_jobs, sample_jobs, passed, args.samples)
+    expiries = costs_ms(pass_expiries, sample_expiries, passed, args.samples)
     rows = [
         (f"{count:,}", f"{job_ms:.2f}", f"{expiry_ms:.2f}")
         for count, job_ms, expiry_ms in zip(passed, jobs, expiries, strict=True)
     ]
-    about = facts() | {"samples": given.samples}
-    write(given.name, "Costs after many deletes", about, markdown_table(_COLUMNS, rows))
+    about = machine_info() | {"samples": args.samples}
+    write_report(args.name, "Costs after many deletes", about, markdown_table(_COLUMNS, rows))
     return int(any(max(costs) > GROWTH_MAX * costs[0] for costs in (jobs, expiries)))

@@ -14,9 +14,9 @@ from typing import Final
 
 from benchmarks.support.clients import kvstore_clients, measure
 from benchmarks.support.local import pids, plan
-from benchmarks.support.machine import facts
+from benchmarks.support.machine import machine_info
 from benchmarks.support.options import parser_for
-from benchmarks.support.report import markdown_table, middle, write
+from benchmarks.support.report import markdown_table, median_or_zero, write_report
 from kvstore import Client, LocalCluster
 from kvstore.client import ClusterStatus
 from kvstore.proof.bench.workloads import PUT
@@ -54,20 +54,20 @@ def main(arguments: Sequence[str]) -> None:
     parser.add_argument("--callers", default="1,64,256,1024", help="caller counts (1,64,256,1024)")
     parser.add_argument("--runs", type=int, default=3, help="runs per case (3)")
     parser.add_argument("--seconds", type=float, default=5.0, help="duration of a run (5)")
-    given = parser.parse_args(arguments)
-    callers = [int(each) for each in given.callers.split(",")]
+    args = parser.parse_args(arguments)
+    callers = [int(each) for each in args.callers.split(",")]
     found: dict[str, dict[str, dict[str, float]]] = {}
     with LocalCluster(nodes=3) as cluster, Client(cluster.endpoints, timeout_s=60) as client:
-        about = facts(cluster.data_dir) | {"runs": given.runs, "seconds": given.seconds}
+        about = machine_info(cluster.data_dir) | {"runs": args.runs, "seconds": args.seconds}
         for leaders in ("spread", "gathered"):
             if leaders == "gathered":
                 client.gather_leaders(next(iter(cluster.node_ids)))
             runs: dict[int, list[dict[str, float]]] = {each: [] for each in callers}
-            for _ in range(given.runs):
+            for _ in range(args.runs):
                 for each in callers:
-                    runs[each].append(run(cluster, client, each, given.seconds))
+                    runs[each].append(run(cluster, client, each, args.seconds))
             found[leaders] = {
-                str(each): {name: middle([one[name] for one in of]) for name in FIELDS}
+                str(each): {name: median_or_zero([one[name] for one in of]) for name in FIELDS}
                 for each, of in runs.items()
             }
     rows = [
@@ -76,7 +76,7 @@ def main(arguments: Sequence[str]) -> None:
         for each, figures in of.items()
     ]
     table = markdown_table(_COLUMNS, rows)
-    write(given.name, "What a put costs", about, table)
+    write_report(args.name, "What a put costs", about, table)
 
 
 def run(cluster: LocalCluster, client: Client, callers: int, seconds: float) -> dict[str, float]:

@@ -21,9 +21,9 @@ from typing import Final
 
 from benchmarks.support.clients import ClientProcess, kvstore_clients
 from benchmarks.support.local import plan, put_keys
-from benchmarks.support.machine import facts
+from benchmarks.support.machine import machine_info
 from benchmarks.support.options import parser_for
-from benchmarks.support.report import markdown_table, middle, write
+from benchmarks.support.report import markdown_table, median_or_zero, write_report
 from kvstore import Client, LocalCluster
 from kvstore.proof.bench.load import LoadPlan
 from kvstore.proof.bench.outcome import LoadResult
@@ -35,8 +35,8 @@ GREEDY_CLIENTS: Final = 2
 EQUAL_CALLERS: Final = 64
 EQUAL_CLIENTS: Final = 4
 MANY_CALLERS: Final = 256
-STILL_S: Final = 0.45
-AWAKE_S: Final = 0.05
+PAUSED_S: Final = 0.45
+RUNNING_S: Final = 0.05
 KEYS: Final = 10_000
 _GRACE_S: Final = 60.0
 
@@ -47,7 +47,7 @@ _BESIDE: Final[Mapping[str, int | None]] = {
     "a hot key": 1,
 }
 """The number of keys that the greedy clients put, or None for no greedy clients."""
-_WELL: Final = "256 callers, nodes well"
+_HEALTHY: Final = "256 callers, nodes well"
 _SLOW: Final = "256 callers, a follower slow"
 
 Runs = dict[str, list[dict[str, float]]]
@@ -59,28 +59,30 @@ def main(arguments: Sequence[str]) -> None:
     parser = parser_for("fairness", __doc__)
     parser.add_argument("--rounds", type=int, default=5, help="runs per case (5)")
     parser.add_argument("--seconds", type=float, default=5.0, help="duration of a run (5)")
-    given = parser.parse_args(arguments)
+    args = parser.parse_args(arguments)
     with LocalCluster(nodes=3) as cluster:
-        about = facts(cluster.data_dir) | {"rounds": given.rounds, "seconds": given.seconds}
+        about = machine_info(cluster.data_dir) | {"rounds": args.rounds, "seconds": args.seconds}
         put_keys(cluster.endpoints, KEYS, 256)
-        runs, shares = beside_others(cluster, given.rounds, given.seconds)
-        runs |= with_a_slow_follower(cluster, given.rounds, given.seconds)
+        runs, shares = run_competing_clients(cluster, args.rounds, args.seconds)
+        runs |= with_a_slow_follower(cluster, args.rounds, args.seconds)
     medians = {
-        name: {field: middle([one[field] for one in of]) for field in FIELDS}
+        name: {field: median_or_zero([one[field] for one in of]) for field in FIELDS}
         for name, of in runs.items()
     }
-    pairs = zip(runs[_SLOW], runs[_WELL], strict=True)
-    ratio = middle([one["puts_per_s"] / other["puts_per_s"] for one, other in pairs])
+    pairs = zip(runs[_SLOW], runs[_HEALTHY], strict=True)
+    ratio = median_or_zero([one["puts_per_s"] / other["puts_per_s"] for one, other in pairs])
     rows = [(name, *(f"{of[field]:g}" for field in FIELDS)) for name, of in medians.items()]
     table = markdown_table(("", "puts/s", "p50 (ms)", "p99 (ms)", "failures"), rows)
     table += (
-        f"\nOf {EQUAL_CLIENTS} equal clients the least gets {middle(shares):.0%} of the most."
-        f" With a slow follower there are {ratio:.0%} of the puts.\n"
+        f"\nOf {EQUAL_CLIENTS} equal clients the least gets {median_or_zero(shares):.0%} of the"
+        f" most. With a slow follower there are {ratio:.0%} of the puts.\n"
     )
-    write(given.name, "Fairness", about, table)
+    write_report(args.name, "Fairness", about, table)
 
 
-def beside_others(cluster: LocalCluster, rounds: int, seconds: float) -> tuple[Runs, list[float]]:
+def run_competing_clients(
+    cluster: LocalCluster, rounds: int, seconds: float
+) -> tuple[Runs, list[float]]:
     """Returns the runs of the modest and greedy clients, and for each round the ratio of the
     slowest to the fastest of the equal clients."""
     runs: Runs = {}
@@ -104,24 +106,24 @@ def beside_others(cluster: LocalCluster, rounds: int, seconds: float) -> tuple[R
 
 def with_a_slow_follower(cluster: LocalCluster, rounds: int, seconds: float) -> Runs:
     """Runs many callers against one leading node, with and without a slow follower."""
-    runs: Runs = {_WELL: [], _SLOW: []}
-    lead_all_on(cluster)
+    runs: Runs = {_HEALTHY: [], _SLOW: []}
+    gather_leaders(cluster)
     many = plan(PUT, MANY_CALLERS, seconds)
     for _ in range(rounds):
-        runs[_WELL].append(figures(run(cluster.endpoints, [many])))
+        runs[_HEALTHY].append(figures(run(cluster.endpoints, [many])))
         with slowed(follower_pid(cluster)):
             runs[_SLOW].append(figures(run(cluster.endpoints, [many])))
     return runs
 
 
-def lead_all_on(cluster: LocalCluster) -> None:
+def gather_leaders(cluster: LocalCluster) -> None:
     """Moves the leaders of all partitions to the first node."""
     with Client(cluster.endpoints) as client:
         client.gather_leaders(next(iter(cluster.node_ids)))
 
 
 def follower_pid(cluster: LocalCluster) -> int:
-    """Returns the process id of the last node, which leads nothing after `lead_all_on`."""
+    """Returns the process id of the last node, which leads nothing after `gather_leaders`."""
     pid = cluster.status()[-1].pid
     assert pid is not None
     return pid
@@ -135,9 +137,9 @@ def slowed(pid: int) -> Iterator[None]:
     def stop_and_go() -> None:
         while not over.is_set():
             os.kill(pid, signal.SIGSTOP)
-            over.wait(STILL_S)
+            over.wait(PAUSED_S)
             os.kill(pid, signal.SIGCONT)
-            over.wait(AWAKE_S)
+            over.wait(RUNNING_S)
 
     thread = threading.Thread(target=stop_and_go)
     thread.start()
@@ -162,7 +164,7 @@ def run(endpoints: str, loads: Sequence[LoadPlan]) -> list[LoadResult]:
         return [client.outcome(_GRACE_S) for client in clients]
     finally:
         for client in clients:
-            client.end()
+            client.kill()
 
 
 def figures(outcomes: Sequence[LoadResult]) -> dict[str, float]:

@@ -14,7 +14,7 @@ from statistics import median_low
 from typing import Final
 
 from benchmarks.support.options import parser_for
-from benchmarks.support.report import markdown_table, write
+from benchmarks.support.report import markdown_table, write_report
 from benchmarks.support.simulated import idle_cluster
 
 REPLICAS: Final = 3
@@ -29,13 +29,13 @@ def main(arguments: Sequence[str]) -> None:
         "--replicas-per-node", type=int, default=3, help="replicas on each node (3)"
     )
     parser.add_argument("--seconds", type=float, default=1.6, help="simulated duration (1.6)")
-    given = parser.parse_args(arguments)
+    args = parser.parse_args(arguments)
     rows = [
         row
-        for nodes in map(int, given.nodes.split(","))
-        for row in _measure(nodes, given.replicas_per_node, given.seconds)
+        for nodes in map(int, args.nodes.split(","))
+        for row in _measure(nodes, args.replicas_per_node, args.seconds)
     ]
-    write(given.name, "Idle nodes", vars(given), markdown_table(_COLUMNS, rows))
+    write_report(args.name, "Idle nodes", vars(args), markdown_table(_COLUMNS, rows))
 
 
 def _measure(nodes: int, held: int, seconds: float) -> list[tuple[object, ...]]:

@@ -15,9 +15,9 @@ from collections.abc import Sequence
 from itertools import count
 from typing import IO, cast
 
-from benchmarks.support.machine import facts
+from benchmarks.support.machine import machine_info
 from benchmarks.support.options import parser_for
-from benchmarks.support.report import markdown_table, middle, write
+from benchmarks.support.report import markdown_table, median_or_zero, write_report
 from kvstore import Client, LocalCluster
 
 _KVSTORE = (sys.executable, "-m", "kvstore")
@@ -30,28 +30,28 @@ def main(arguments: Sequence[str]) -> int:
     parser = parser_for("mirror", __doc__)
     parser.add_argument("--rate", type=int, default=2000, help="puts per second (2000)")
     parser.add_argument("--seconds", type=float, default=30.0, help="duration of the load (30)")
-    given = parser.parse_args(arguments)
+    args = parser.parse_args(arguments)
     with LocalCluster(3, partitions=16) as source, LocalCluster(3, partitions=64) as target:
-        about = facts(source.data_dir) | vars(given)
+        about = machine_info(source.data_dir) | vars(args)
         command = (*_KVSTORE, "mirror", "--endpoints", source.endpoints, "--to", target.endpoints)
         reporting = (*command, "--output", "json", "--interval", "0.5")
         with subprocess.Popen(reporting, stdout=subprocess.PIPE, text=True) as mirror:
             try:
                 lags = (json.loads(line)["lag_s"] for line in cast("IO[str]", mirror.stdout))
                 next(lag_s for lag_s in lags if lag_s is not None)
-                rate, probes = _load(source, target, given.rate, given.seconds)
+                rate, probes = _load(source, target, args.rate, args.seconds)
                 is_equal = subprocess.run((*command, "--verify"), check=False).returncode == 0
             finally:
                 mirror.terminate()
             reported = list(lags)
     rows = [
-        (name, f"{middle(seconds):.3f}", f"{max(seconds):.3f}")
+        (name, f"{median_or_zero(seconds):.3f}", f"{max(seconds):.3f}")
         for name, seconds in (("probe", probes), ("reported", reported))
     ]
     table = markdown_table(("lag", "median (s)", "maximum (s)"), rows)
     verdict = f"\n{rate:,.0f} puts per second. Equal afterwards: {'yes' if is_equal else 'no'}.\n"
-    write(given.name, "The lag of a mirror", about, table + verdict)
-    return int(not is_equal or max(probes) >= _LAG_S_MAX or rate < 0.98 * given.rate)
+    write_report(args.name, "The lag of a mirror", about, table + verdict)
+    return int(not is_equal or max(probes) >= _LAG_S_MAX or rate < 0.98 * args.rate)
 
 
 def _load(

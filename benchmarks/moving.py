@@ -13,10 +13,10 @@ from operator import attrgetter
 from typing import Final, NamedTuple
 
 from benchmarks.support.clients import kvstore_clients, measure
-from benchmarks.support.local import pids, plan, put_keys, settle
-from benchmarks.support.machine import facts
+from benchmarks.support.local import pids, plan, put_keys, wait_until_idle
+from benchmarks.support.machine import machine_info
 from benchmarks.support.options import parser_for
-from benchmarks.support.report import markdown_table, middle, write
+from benchmarks.support.report import markdown_table, median_or_zero, write_report
 from kvstore import Client, LocalCluster
 from kvstore.proof.bench.workloads import BenchOperation, BenchWorkload, KeyDistribution
 
@@ -47,26 +47,29 @@ def main(arguments: Sequence[str]) -> None:
     parser.add_argument("--callers", type=int, default=64)
     parser.add_argument("--seconds", type=float, default=8.0, help="duration of a run (8)")
     parser.add_argument("--setting", action="append", default=[], help="node setting: NAME=VALUE")
-    given = parser.parse_args(arguments)
-    settings = dict(each.split("=", maxsplit=1) for each in given.setting)
+    args = parser.parse_args(arguments)
+    settings = dict(each.split("=", maxsplit=1) for each in args.setting)
     with LocalCluster(nodes=3, settings=settings) as cluster:
-        about = facts(cluster.data_dir) | settings | {"keys": given.keys, "callers": given.callers}
-        put_keys(cluster.endpoints, given.keys, given.value_bytes)
-        settle(pids(cluster))
+        about = (
+            machine_info(cluster.data_dir) | settings | {"keys": args.keys, "callers": args.callers}
+        )
+        put_keys(cluster.endpoints, args.keys, args.value_bytes)
+        wait_until_idle(pids(cluster))
         rows = []
-        for row in run(cluster, given.callers, given.seconds, given.keys, given.value_bytes):
+        for row in run(cluster, args.callers, args.seconds, args.keys, args.value_bytes):
             rows.append(row)
             print(*row, flush=True)
-    said = "".join(f"{compared(rows, state)}\n" for state in (JOINS, DRAINED))
+    summary = "".join(f"{compared(rows, state)}\n" for state in (JOINS, DRAINED))
     table = markdown_table(_COLUMNS, rows)
-    write(given.name, "A node joins and leaves under load", about, f"{table}\n{said}")
+    write_report(args.name, "A node joins and leaves under load", about, f"{table}\n{summary}")
 
 
 def compared(rows: Sequence[Row], state: str) -> str:
     """Compares the runs in `state` with the runs on four nodes without moves."""
     there, at_rest = ([row for row in rows if row.state == each] for each in (state, FOUR))
     rate, p99 = (
-        middle([column(row) for row in there]) / middle([column(row) for row in at_rest])
+        median_or_zero([column(row) for row in there])
+        / median_or_zero([column(row) for row in at_rest])
         for column in (attrgetter("operations_per_s"), attrgetter("p99_ms"))
     )
     return f"{state}: {rate:.0%} of the throughput of four nodes at rest, {p99:.1f} times the p99."
@@ -100,7 +103,7 @@ def run(
         yield from (load(THREE) for _ in range(_AT_REST))
         newcomer = cluster.add()
         yield from load_until_settled(JOINS)
-        settle(pids(cluster))
+        wait_until_idle(pids(cluster))
         yield from (load(FOUR) for _ in range(_AT_REST))
         client.reshape("drain", newcomer)
         yield from load_until_settled(DRAINED)

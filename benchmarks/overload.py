@@ -19,12 +19,12 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Any, Final
 
-from benchmarks.support.clients import Measured, kvstore_clients, measure
+from benchmarks.support.clients import Measurement, kvstore_clients, measure
 from benchmarks.support.local import elections, pids, plan
-from benchmarks.support.machine import facts
+from benchmarks.support.machine import machine_info
 from benchmarks.support.options import parser_for
 from benchmarks.support.procfs import resident_bytes
-from benchmarks.support.report import markdown_table, write
+from benchmarks.support.report import markdown_table, write_report
 from kvstore import Client, KVStoreError, LocalCluster
 from kvstore.proof.bench.outcome import LatencyHistogram
 from kvstore.proof.bench.workloads import PUT, key_of
@@ -32,7 +32,7 @@ from kvstore.proof.bench.workloads import PUT, key_of
 IN_A_ROW: Final = 20
 PROBES: Final = 200
 RECOVERY_S_MAX: Final = 120.0
-_LOOK_EVERY_S: Final = 0.2
+_SAMPLE_INTERVAL_S: Final = 0.2
 _PEAK_SHARES: Final = (64, 16, 4)
 """The peak is measured with the overload's number of callers divided by each of these."""
 
@@ -45,43 +45,43 @@ def main(arguments: Sequence[str]) -> None:
     parser.add_argument("--processes", type=int, default=4, help="client processes (4)")
     parser.add_argument("--callers", type=int, default=16_384, help="callers per process (16384)")
     parser.add_argument("--peak-seconds", type=float, default=10.0, help="per peak run (10)")
-    given = parser.parse_args(arguments)
+    args = parser.parse_args(arguments)
     with LocalCluster(nodes=3) as cluster, Client(cluster.endpoints, timeout_s=60) as client:
-        about = facts(cluster.data_dir) | {
-            "processes": given.processes,
-            "callers_per_process": given.callers,
-            "times": given.times,
+        about = machine_info(cluster.data_dir) | {
+            "processes": args.processes,
+            "callers_per_process": args.callers,
+            "times": args.times,
         }
-        found = run(cluster, client, given)
+        found = run(cluster, client, args)
     table = markdown_table(("", ""), [(name, _cell(value)) for name, value in found.items()])
-    write(given.name, "Overload", about, table)
+    write_report(args.name, "Overload", about, table)
 
 
-def run(cluster: LocalCluster, client: Client, given: argparse.Namespace) -> dict[str, object]:
+def run(cluster: LocalCluster, client: Client, args: argparse.Namespace) -> dict[str, object]:
     """Measures the peak, the overload and the recovery, and returns the figures by name."""
     nodes = pids(cluster)
-    some = [max(1, given.callers // share) for share in _PEAK_SHARES]
-    peak_per_s, callers = max((peak_of(cluster, given, each), each) for each in some)
+    some = [max(1, args.callers // share) for share in _PEAK_SHARES]
+    peak_per_s, callers = max((peak_of(cluster, args, each), each) for each in some)
     normal_p99_ns = probe(client).quantile_ns(0.99)
     before = client.status()
     memory_before = [resident_bytes(pid) for pid in nodes]
-    with Watch(lambda: max(map(resident_bytes, nodes))) as watch:
-        measured = offer(cluster, given, given.times * peak_per_s, given.callers)
+    with PeakSampler(lambda: max(map(resident_bytes, nodes))) as watch:
+        measured = offer(cluster, args, args.times * peak_per_s, args.callers)
     over = measured.outcome
     # The last calls finish after the load has ended.
-    since_s = measured.ended_s - max(0.0, over.elapsed_s - given.seconds)
+    since_s = measured.ended_s - max(0.0, over.elapsed_s - args.seconds)
     waited_s = time.monotonic() - since_s
     recovery_s = recover(client, 2 * normal_p99_ns)
     after = client.status()
     memory_after = max(map(resident_bytes, nodes))
-    peak_after_per_s = peak_of(cluster, given, callers)
+    peak_after_per_s = peak_of(cluster, args, callers)
     mean_peak_per_s = (peak_per_s + peak_after_per_s) / 2
     latencies = over.latencies()
-    delivered_per_s = delivered(over.timeline(), given.seconds)
+    delivered_per_s = delivered(over.timeline(), args.seconds)
     return {
         "peak_per_s": round(peak_per_s),
         "peak_after_per_s": round(peak_after_per_s),
-        "offered_per_s": round(given.times * peak_per_s),
+        "offered_per_s": round(args.times * peak_per_s),
         "delivered_per_s": round(delivered_per_s),
         "delivered_of_peak": round(delivered_per_s / max(1.0, mean_peak_per_s), 3),
         "failures": dict(over.failures),
@@ -90,7 +90,7 @@ def run(cluster: LocalCluster, client: Client, given: argparse.Namespace) -> dic
         "p99_ms_since_due": round(latencies.quantile_ns(0.99) / 1e6, 1),
         "elections": elections(before, after),
         "memory_mib_before": round(max(memory_before) / 2**20),
-        "memory_mib_max": round(watch.most / 2**20),
+        "memory_mib_max": round(watch.peak / 2**20),
         "memory_mib_after": round(memory_after / 2**20),
         "normal_p99_ms": round(normal_p99_ns / 1e6, 1),
         "seconds_until_normal": None if recovery_s is None else round(waited_s + recovery_s, 2),
@@ -99,23 +99,23 @@ def run(cluster: LocalCluster, client: Client, given: argparse.Namespace) -> dic
 
 
 def offer(
-    cluster: LocalCluster, given: argparse.Namespace, rate_per_s: float | None, callers: int
-) -> Measured:
+    cluster: LocalCluster, args: argparse.Namespace, rate_per_s: float | None, callers: int
+) -> Measurement:
     """Runs puts in all client processes: at `rate_per_s`, or in a closed loop if that is None."""
     load = plan(
         PUT,
         callers,
-        given.peak_seconds if rate_per_s is None else given.seconds,
+        args.peak_seconds if rate_per_s is None else args.seconds,
         warm_up_s=1.0,
         rate_per_s=rate_per_s,
-        processes=given.processes,
+        processes=args.processes,
     )
     return measure(kvstore_clients(cluster.endpoints, load), load.warm_up_s, load.seconds)
 
 
-def peak_of(cluster: LocalCluster, given: argparse.Namespace, callers: int) -> float:
+def peak_of(cluster: LocalCluster, args: argparse.Namespace, callers: int) -> float:
     """Returns the puts per second of a closed loop with `callers` in each process."""
-    return offer(cluster, given, None, callers).outcome.operations_per_s
+    return offer(cluster, args, None, callers).outcome.operations_per_s
 
 
 def delivered(timeline: Sequence[int], seconds: float) -> float:
@@ -171,16 +171,16 @@ def recover(
     return None
 
 
-class Watch:
+class PeakSampler:
     """Samples a value in a background thread, and keeps the maximum."""
 
-    def __init__(self, look: Callable[[], int]) -> None:
-        self._look = look
+    def __init__(self, sample: Callable[[], int]) -> None:
+        self._sample = sample
         self._ended = threading.Event()
         self._thread = threading.Thread(target=self._run)
-        self.most = 0
+        self.peak = 0
 
-    def __enter__(self) -> Watch:
+    def __enter__(self) -> PeakSampler:
         self._thread.start()
         return self
 
@@ -190,8 +190,8 @@ class Watch:
 
     def _run(self) -> None:
         while True:
-            self.most = max(self.most, self._look())
-            if self._ended.wait(_LOOK_EVERY_S):
+            self.peak = max(self.peak, self._sample())
+            if self._ended.wait(_SAMPLE_INTERVAL_S):
                 return
 
 

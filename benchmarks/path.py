@@ -31,14 +31,14 @@ from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import BatchSpanProcessor
 from opentelemetry.sdk.trace.sampling import TraceIdRatioBased
 
-from benchmarks.support.machine import facts
+from benchmarks.support.machine import machine_info
 from benchmarks.support.options import parser_for
-from benchmarks.support.report import markdown_table, middle, write
+from benchmarks.support.report import markdown_table, median_or_zero, write_report
 from kvstore import AsyncClient, ClientTraces, LocalCluster
 
 VALUE: Final = bytes(256)
 KEYS: Final = 1000
-TRIES: Final = 2000
+REPETITIONS: Final = 2000
 _PAGE: Final = 4096
 EXPORT_S: Final = 6.0
 """Nodes and clients export their spans within this time."""
@@ -51,7 +51,7 @@ class Collector(ThreadingHTTPServer):
         super().__init__(("127.0.0.1", 0), _Handler)
         self.traces: defaultdict[bytes, list[Span]] = defaultdict(list)
 
-    def take(self, body: bytes) -> None:
+    def add_spans(self, body: bytes) -> None:
         """Stores the spans of one export request."""
         for resource in ExportTraceServiceRequest.FromString(body).resource_spans:
             for scope in resource.scope_spans:
@@ -63,7 +63,7 @@ class _Handler(BaseHTTPRequestHandler):
     server: Collector
 
     def do_POST(self) -> None:
-        self.server.take(self.rfile.read(int(self.headers["content-length"])))
+        self.server.add_spans(self.rfile.read(int(self.headers["content-length"])))
         self.send_response(200)
         self.end_headers()
 
@@ -76,20 +76,22 @@ def main(arguments: Sequence[str]) -> None:
     parser = parser_for("path", __doc__)
     parser.add_argument("--seconds", type=float, default=10.0, help="duration of each load (10)")
     parser.add_argument("--share", type=float, default=0.05, help="fraction to trace (0.05)")
-    given = parser.parse_args(arguments)
+    args = parser.parse_args(arguments)
     tables = [markdown_table(("of this machine", "µs"), _limits())]
     collector = Collector()
     threading.Thread(target=collector.serve_forever, daemon=True).start()
     os.environ["OTEL_EXPORTER_OTLP_ENDPOINT"] = f"http://127.0.0.1:{collector.server_port}"
     with LocalCluster(nodes=3, settings={"traces": "on"}) as cluster:
         for operation in ("put", "get"):
-            took_s = asyncio.run(_load(cluster.endpoints, operation, given.seconds, given.share))
+            took_s = asyncio.run(_load(cluster.endpoints, operation, args.seconds, args.share))
             time.sleep(EXPORT_S)
             rows = list(_steps(operation, list(collector.traces.values())))
             rows.append((f"{operation}, not traced", "0", f"{1e6 * median(took_s):,.0f}"))
             tables.append(markdown_table(("step", "from, µs", "to, µs"), rows))
     collector.shutdown()
-    write(given.name, "The path of a put and a get", facts() | vars(given), "\n".join(tables))
+    write_report(
+        args.name, "The path of a put and a get", machine_info() | vars(args), "\n".join(tables)
+    )
 
 
 def _limits() -> list[tuple[str, str]]:
@@ -102,9 +104,9 @@ def _limits() -> list[tuple[str, str]]:
     server.join()
     writes_s: list[float] = []
     with tempfile.TemporaryFile(dir=".") as file:
-        file.write(bytes(TRIES * _PAGE))
+        file.write(bytes(REPETITIONS * _PAGE))
         os.fsync(file.fileno())
-        for number in range(TRIES):
+        for number in range(REPETITIONS):
             began_s = time.perf_counter()
             os.pwrite(file.fileno(), bytes([1]) * _PAGE, number * _PAGE)
             os.fdatasync(file.fileno())
@@ -131,7 +133,7 @@ def _serve_echoes(port: Connection) -> None:
 async def _echoes(port: int) -> list[float]:
     reader, writer = await asyncio.open_connection("127.0.0.1", port)
     took_s: list[float] = []
-    for _ in range(TRIES):
+    for _ in range(REPETITIONS):
         began_s = time.perf_counter()
         writer.write(VALUE)
         await reader.readexactly(len(VALUE))
@@ -167,8 +169,10 @@ def _steps(operation: str, traces: list[list[Span]]) -> Iterator[tuple[str, str,
         for name, span in _named(spans):
             begins[name].append((span.start_time_unix_nano - root.start_time_unix_nano) / 1000)
             ends[name].append((span.end_time_unix_nano - root.start_time_unix_nano) / 1000)
-    for name in sorted(begins, key=lambda name: (middle(begins[name]), -middle(ends[name]))):
-        yield name, f"{middle(begins[name]):,.0f}", f"{middle(ends[name]):,.0f}"
+    for name in sorted(
+        begins, key=lambda name: (median_or_zero(begins[name]), -median_or_zero(ends[name]))
+    ):
+        yield name, f"{median_or_zero(begins[name]):,.0f}", f"{median_or_zero(ends[name]):,.0f}"
 
 
 def _named(spans: list[Span]) -> Iterator[tuple[str, Span]]:

@@ -18,11 +18,11 @@ from random import Random
 from typing import Final
 from urllib.parse import urlsplit
 
-from benchmarks.support.local import pids, settle
-from benchmarks.support.machine import facts
+from benchmarks.support.local import pids, wait_until_idle
+from benchmarks.support.machine import machine_info
 from benchmarks.support.options import parser_for
 from benchmarks.support.procfs import cpu_seconds_of
-from benchmarks.support.report import markdown_table, middle, write
+from benchmarks.support.report import markdown_table, median_or_zero, write_report
 from kvstore import Client, LocalCluster
 from kvstore.redis.core.replies import encode
 from kvstore.redis.tree.layout import RESERVED
@@ -79,7 +79,7 @@ def main(arguments: Sequence[str]) -> None:
     parser = parser_for("redis-collections", __doc__)
     parser.add_argument("--members", type=int, default=1_000_000, help="large size (1000000)")
     parser.add_argument("--rounds", type=int, default=5, help=f"rounds of {ROUND} commands (5)")
-    given = parser.parse_args(arguments)
+    args = parser.parse_args(arguments)
     os.environ["KVSTORE_TIMEOUT"] = str(TIMEOUT_S)
     changes: list[Sequence[str]] = []
     deletes: list[Sequence[str]] = []
@@ -91,18 +91,20 @@ def main(arguments: Sequence[str]) -> None:
         gateway = int(re.findall(rb"process_id:(\d+)", redis(b"INFO", b"server"))[0])
         processes = [gateway, *pids(cluster)]
         for fill, commands in CHANGES.items():
-            sizes = {b"small": SMALL, b"large": given.members}
+            sizes = {b"small": SMALL, b"large": args.members}
             for key, size in sizes.items():
                 _fill(redis, fill, key, size)
-            settle(processes)
-            changes += _compare(redis, processes, commands, sizes, given.rounds)
+            wait_until_idle(processes)
+            changes += _compare(redis, processes, commands, sizes, args.rounds)
             deletes.append((fill.decode(), *_delete(redis, kv)))
     costs = ("CPU, small, ms", "large", "ratio", "latency, small, ms", "large", "ratio")
     tables = [
         markdown_table(("command", *costs), changes),
         markdown_table(("filled by", "pages", "DEL, ms", "swept after, s"), deletes),
     ]
-    write(given.name, "Large Redis collections", facts() | vars(given), "\n".join(tables))
+    write_report(
+        args.name, "Large Redis collections", machine_info() | vars(args), "\n".join(tables)
+    )
 
 
 def _fill(redis: _Connection, command: bytes, key: bytes, size: int) -> None:
@@ -134,7 +136,7 @@ def _compare(
         row = [command.decode()]
         for clock in (0, 1):
             small, large = (
-                middle([spent[clock] for spent in costs[command, key]]) * 1000 / ROUND
+                median_or_zero([spent[clock] for spent in costs[command, key]]) * 1000 / ROUND
                 for key in sizes
             )
             row += [f"{small:.2f}", f"{large:.2f}", f"{large / small:.2f}"]

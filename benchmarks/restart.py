@@ -11,11 +11,11 @@ import time
 from collections.abc import Sequence
 from typing import Final
 
-from benchmarks.support.local import pids, settle
-from benchmarks.support.machine import facts
+from benchmarks.support.local import pids, wait_until_idle
+from benchmarks.support.machine import machine_info
 from benchmarks.support.options import parser_for
 from benchmarks.support.procfs import cpu_seconds_of
-from benchmarks.support.report import markdown_table, middle, write
+from benchmarks.support.report import markdown_table, median_or_zero, write_report
 from kvstore import Client, LocalCluster
 from kvstore.cluster.partition.ranges import partition_of_hash
 from kvstore.codec.routing import key_hash
@@ -32,22 +32,22 @@ def main(arguments: Sequence[str]) -> None:
     parser = parser_for("restart", __doc__)
     parser.add_argument("--entries", type=int, default=50_000, help="entries to write (50000)")
     parser.add_argument("--runs", type=int, default=3, help="runs per case (3)")
-    given = parser.parse_args(arguments)
+    args = parser.parse_args(arguments)
     cases = {
         "of an empty cluster": (0, 0.0),
-        f"right after {given.entries:,} entries": (given.entries, 0.0),
-        f"{PAUSE_S:g} s after {given.entries:,} entries": (given.entries, PAUSE_S),
+        f"right after {args.entries:,} entries": (args.entries, 0.0),
+        f"{PAUSE_S:g} s after {args.entries:,} entries": (args.entries, PAUSE_S),
     }
     found: dict[str, list[tuple[float, float]]] = {name: [] for name in cases}
-    for _ in range(given.runs):
+    for _ in range(args.runs):
         for name, case in cases.items():
             found[name].append(_crash_after(*case))
     rows = [
-        (name, *(f"{middle(column):.2f}" for column in zip(*runs, strict=True)))
+        (name, *(f"{median_or_zero(column):.2f}" for column in zip(*runs, strict=True)))
         for name, runs in found.items()
     ]
     table = markdown_table(("crash", "serves after, s", "processor time of a node, s"), rows)
-    write(given.name, "Restart after a crash", facts() | vars(given), table)
+    write_report(args.name, "Restart after a crash", machine_info() | vars(args), table)
 
 
 def _crash_after(entries: int, pause_s: float) -> tuple[float, float]:
@@ -67,5 +67,5 @@ def _crash_after(entries: int, pause_s: float) -> tuple[float, float]:
             client.get_many(items)
         took_s = time.monotonic() - began_s
         nodes = pids(cluster)
-        settle(nodes)
+        wait_until_idle(nodes)
         return took_s, cpu_seconds_of(nodes) / NODES

@@ -14,10 +14,10 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from benchmarks.support.clients import kvstore_clients, measure
-from benchmarks.support.local import pids, plan, put_keys, settle
-from benchmarks.support.machine import facts
+from benchmarks.support.local import pids, plan, put_keys, wait_until_idle
+from benchmarks.support.machine import machine_info
 from benchmarks.support.options import parser_for
-from benchmarks.support.report import Pairs, markdown_table, write
+from benchmarks.support.report import Pairs, markdown_table, write_report
 from kvstore import LocalCluster
 from kvstore.proof.bench.load import LoadPlan
 from kvstore.proof.bench.workloads import GET, PUT, BenchWorkload
@@ -72,16 +72,16 @@ def main(arguments: Sequence[str]) -> None:
     parser.add_argument("--warm-up", type=float, default=2.0, help="seconds before each run (2)")
     parser.add_argument("--only", default="", help="partitions, partitions-peak, keys, values")
     parser.add_argument("--many-keys", type=int, default=1_000_000)
-    given = parser.parse_args(arguments)
-    known = comparisons(given.many_keys)
-    names = [name for name in given.only.split(",") if name] or list(known)
+    args = parser.parse_args(arguments)
+    known = comparisons(args.many_keys)
+    names = [name for name in args.only.split(",") if name] or list(known)
     for name in names:
         if name not in known:
             raise SystemExit(f"there is no comparison {name}; there are {', '.join(known)}")
     about: dict[str, object] = {}
     found: dict[str, Any] = {}
     for name in names:
-        found |= compare(known[name], given, about)
+        found |= compare(known[name], args, about)
     rows = [
         (
             each["what"],
@@ -95,11 +95,11 @@ def main(arguments: Sequence[str]) -> None:
         for field, summary in each["summary"].items()
     ]
     table = markdown_table(("", "", "first", "second", "second to first", "range"), rows)
-    write(given.name, "Scaling", about, table)
+    write_report(args.name, "Scaling", about, table)
 
 
 def compare(
-    comparison: Comparison, given: argparse.Namespace, about: dict[str, object]
+    comparison: Comparison, args: argparse.Namespace, about: dict[str, object]
 ) -> dict[str, object]:
     """Starts both clusters, runs each workload on them, and returns the summaries."""
     sides = (comparison.first, comparison.second)
@@ -108,23 +108,23 @@ def compare(
         LocalCluster(nodes=3, partitions=sides[1].partitions) as other,
     ):
         clusters = (one, other)
-        about |= facts(one.data_dir) | {"pairs": given.pairs}
+        about |= machine_info(one.data_dir) | {"pairs": args.pairs}
         for side, cluster in zip(sides, clusters, strict=True):
             put_keys(cluster.endpoints, side.keys, side.value_bytes)
-            if not settle(pids(cluster)):
+            if not wait_until_idle(pids(cluster)):
                 print(f"{side.name}: the nodes are still compacting the loaded keys", flush=True)
         found: dict[str, object] = {}
         for workload in comparison.workloads:
             runs: tuple[list[Mapping[str, Any]], list[Mapping[str, Any]]] = ([], [])
-            for pair in range(given.pairs):
+            for pair in range(args.pairs):
                 for which in (0, 1) if pair % 2 == 0 else (1, 0):
                     load = plan(
                         workload,
                         comparison.callers,
-                        given.seconds,
+                        args.seconds,
                         keys=sides[which].keys,
                         value_bytes=sides[which].value_bytes,
-                        warm_up_s=given.warm_up,
+                        warm_up_s=args.warm_up,
                         seed=pair,
                     )
                     run = run_one(load, clusters[which])

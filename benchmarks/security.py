@@ -16,9 +16,9 @@ from typing import Final
 
 from benchmarks.support.clients import kvstore_clients, measure
 from benchmarks.support.local import pids, plan
-from benchmarks.support.machine import facts
+from benchmarks.support.machine import machine_info
 from benchmarks.support.options import parser_for
-from benchmarks.support.report import markdown_table, middle, write
+from benchmarks.support.report import markdown_table, median_or_zero, write_report
 from kvstore import LocalCluster
 from kvstore.proof.bench.workloads import GET, PUT
 
@@ -42,19 +42,19 @@ def main(arguments: Sequence[str]) -> None:
     parser.add_argument("--callers", type=int, default=256, help="concurrent callers (256)")
     parser.add_argument("--only", default=_USUAL, help=f"clusters to compare ({_USUAL})")
     parser.add_argument("--workloads", default="put,get", help="workloads to run (put,get)")
-    given = parser.parse_args(arguments)
-    kinds, workloads = given.only.split(","), given.workloads.split(",")
+    args = parser.parse_args(arguments)
+    kinds, workloads = args.only.split(","), args.workloads.split(",")
     runs: dict[str, list[tuple[float, float]]] = {}
     with ExitStack() as stack:
         clusters = {
             kind: stack.enter_context(LocalCluster(3, **_KINDS[kind]))  # type: ignore[arg-type]
             for kind in kinds
         }
-        about = facts(clusters[kinds[0]].data_dir) | vars(given)
-        for number in range(given.rounds):
+        about = machine_info(clusters[kinds[0]].data_dir) | vars(args)
+        for number in range(args.rounds):
             for workload in workloads:
                 for kind in (*kinds[number % len(kinds) :], *kinds[: number % len(kinds)]):
-                    found = run(clusters[kind], workload, given.callers, given.seconds)
+                    found = run(clusters[kind], workload, args.callers, args.seconds)
                     runs.setdefault(f"{workload} {kind}", []).append(found)
                     print(f"{workload} {kind}: {found[0]:,.0f}/s, {found[1]:.1f} µs", flush=True)
     rows = []
@@ -64,13 +64,16 @@ def main(arguments: Sequence[str]) -> None:
         cells = []
         for figure in (0, 1):
             ratios = [one[figure] / base[figure] for one, base in zip(of, first, strict=True)]
-            cells += [f"{middle([one[figure] for one in of]):,.0f}", f"{middle(ratios):.2f}"]
+            cells += [
+                f"{median_or_zero([one[figure] for one in of]):,.0f}",
+                f"{median_or_zero(ratios):.2f}",
+            ]
         rows.append((workload, kind, *cells))
     table = markdown_table(_COLUMNS, rows)
-    if given.only != _USUAL:
+    if args.only != _USUAL:
         print(table)
         return
-    write(given.name, "What security costs", about, table)
+    write_report(args.name, "What security costs", about, table)
 
 
 def run(cluster: LocalCluster, workload: str, callers: int, seconds: float) -> tuple[float, float]:

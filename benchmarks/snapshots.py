@@ -13,9 +13,9 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import Executor, ProcessPoolExecutor
 from multiprocessing import get_context
 
-from benchmarks.support.machine import facts
+from benchmarks.support.machine import machine_info
 from benchmarks.support.options import parser_for
-from benchmarks.support.report import markdown_table, middle, write
+from benchmarks.support.report import markdown_table, median_or_zero, write_report
 from kvstore import AsyncClient, Client, LocalCluster
 
 _COLUMNS = (
@@ -38,17 +38,22 @@ def main(arguments: Sequence[str]) -> None:
     parser.add_argument("--partitions", type=int, default=16, help="partition count (16)")
     parser.add_argument("--seconds", type=float, default=5.0, help="duration of a run (5)")
     parser.add_argument("--pairs", type=int, default=3, help="pairs of runs (3)")
-    given = parser.parse_args(arguments)
+    args = parser.parse_args(arguments)
     with (
-        LocalCluster(3, partitions=given.partitions) as cluster,
+        LocalCluster(3, partitions=args.partitions) as cluster,
         ProcessPoolExecutor(1, get_context("spawn")) as other,
     ):
         other.submit(_take, cluster.endpoints, 1.0, _APART_S).result()  # starts the process
         rows = [
-            asyncio.run(_row(cluster.endpoints, other, int(callers), given.seconds, given.pairs))
-            for callers in given.callers.split(",")
+            asyncio.run(_row(cluster.endpoints, other, int(callers), args.seconds, args.pairs))
+            for callers in args.callers.split(",")
         ]
-    write(given.name, "What snapshots cost", facts() | vars(given), markdown_table(_COLUMNS, rows))
+    write_report(
+        args.name,
+        "What snapshots cost",
+        machine_info() | vars(args),
+        markdown_table(_COLUMNS, rows),
+    )
 
 
 async def _row(
@@ -69,9 +74,9 @@ async def _row(
             rate, snapshots = await run(_take, 0.0)
             beside.append(rate)
             taken.append(len(snapshots) / seconds)
-    ratio = middle([one / two for one, two in zip(beside, alone, strict=True)])
-    figures = (middle(taken), 1000 * middle(took_s), 1000 * max(took_s))
-    rates = round(middle(alone)), round(middle(beside))
+    ratio = median_or_zero([one / two for one, two in zip(beside, alone, strict=True)])
+    figures = (median_or_zero(taken), 1000 * median_or_zero(took_s), 1000 * max(took_s))
+    rates = round(median_or_zero(alone)), round(median_or_zero(beside))
     return (callers, *rates, f"{ratio:.2f}", *(f"{each:.1f}" for each in figures))
 
 

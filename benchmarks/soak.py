@@ -15,10 +15,10 @@ from typing import Final
 
 from benchmarks.support.clients import kvstore_clients, measure
 from benchmarks.support.local import pids, plan, put_keys
-from benchmarks.support.machine import facts
+from benchmarks.support.machine import machine_info
 from benchmarks.support.options import parser_for
-from benchmarks.support.procfs import open_files, resident_bytes, usage
-from benchmarks.support.report import markdown_table, write
+from benchmarks.support.procfs import disk_usage, open_files, resident_bytes
+from benchmarks.support.report import markdown_table, write_report
 from kvstore import LocalCluster
 from kvstore.proof.bench.load import LoadPlan
 from kvstore.proof.bench.workloads import BenchOperation, BenchWorkload, KeyDistribution
@@ -81,24 +81,24 @@ def main(arguments: Sequence[str]) -> None:
     parser.add_argument("--callers", type=int, default=64)
     parser.add_argument("--keys", type=int, default=10_000)
     parser.add_argument("--value-bytes", type=int, default=256)
-    given = parser.parse_args(arguments)
-    count = int(given.seconds / given.sample_seconds)
+    args = parser.parse_args(arguments)
+    count = int(args.seconds / args.sample_seconds)
     if count < SAMPLES_MIN:
         raise SystemExit(
-            f"{given.seconds:g} s are {count} samples; a trend needs {SAMPLES_MIN}:"
+            f"{args.seconds:g} s are {count} samples; a trend needs {SAMPLES_MIN}:"
             " give more --seconds or fewer --sample-seconds"
         )
     with LocalCluster(nodes=3) as cluster:
-        about = facts(cluster.data_dir) | {"callers": given.callers, "keys": given.keys}
-        put_keys(cluster.endpoints, given.keys, given.value_bytes)
+        about = machine_info(cluster.data_dir) | {"callers": args.callers, "keys": args.keys}
+        put_keys(cluster.endpoints, args.keys, args.value_bytes)
         samples: list[Mapping[str, float]] = []
         for number in range(count):
             load = plan(
                 MIX,
-                given.callers,
-                given.sample_seconds,
-                keys=given.keys,
-                value_bytes=given.value_bytes,
+                args.callers,
+                args.sample_seconds,
+                keys=args.keys,
+                value_bytes=args.value_bytes,
                 seed=number,
             )
             samples.append(sample(cluster, load))
@@ -112,7 +112,7 @@ def main(arguments: Sequence[str]) -> None:
     columns = list(samples[0])
     each = [(n + 1, *(f"{s[c]:g}" for c in columns)) for n, s in enumerate(samples)]
     table += "\n" + markdown_table(("sample", *columns), each)
-    write(given.name, "Soak", about, table)
+    write_report(args.name, "Soak", about, table)
     if not all(trend.is_flat for trend in found):
         raise SystemExit(1)
 
@@ -120,7 +120,7 @@ def main(arguments: Sequence[str]) -> None:
 def sample(cluster: LocalCluster, load: LoadPlan) -> dict[str, float]:
     """Runs `load`, and returns its figures and the resource use of all nodes afterwards."""
     outcome = measure(kvstore_clients(cluster.endpoints, load), 0.0, load.seconds).outcome
-    files, taken = usage(cluster.data_dir)
+    files, taken = disk_usage(cluster.data_dir)
     nodes = pids(cluster)
     latencies = outcome.latencies()
     return {

@@ -18,9 +18,9 @@ from collections.abc import Awaitable, Callable, Sequence
 from random import Random
 from typing import Any, Final
 
-from benchmarks.support.machine import facts
+from benchmarks.support.machine import machine_info
 from benchmarks.support.options import parser_for
-from benchmarks.support.report import markdown_table, middle, write
+from benchmarks.support.report import markdown_table, median_or_zero, write_report
 from kvstore import AsyncClient, LocalCluster
 
 ACCOUNTS: Final = 10_000
@@ -41,18 +41,18 @@ def main(arguments: Sequence[str]) -> None:
     parser = parser_for("transactions", __doc__)
     parser.add_argument("--rounds", type=int, default=3, help="runs per case (3)")
     parser.add_argument("--seconds", type=float, default=5.0, help="duration of a run (5)")
-    given = parser.parse_args(arguments)
+    args = parser.parse_args(arguments)
     with LocalCluster(nodes=3) as cluster:
-        about = facts(cluster.data_dir) | {"rounds": given.rounds, "seconds": given.seconds}
-        runs = asyncio.run(_measure(cluster.endpoints, given.rounds, given.seconds))
+        about = machine_info(cluster.data_dir) | {"rounds": args.rounds, "seconds": args.seconds}
+        runs = asyncio.run(_measure(cluster.endpoints, args.rounds, args.seconds))
     found = {
-        name: {each: middle([one[each] for one in of]) for each in FIELDS}
+        name: {each: median_or_zero([one[each] for one in of]) for each in FIELDS}
         for name, of in runs.items()
     }
     rows = [(name, *(f"{of[field]:g}" for field in FIELDS)) for name, of in found.items()]
     columns = ("", "per second", "p50 (ms)", "p99 (ms)", "tries", "the least of the mean")
     table = markdown_table(columns, rows)
-    write(given.name, "Transactions over several partitions", about, table)
+    write_report(args.name, "Transactions over several partitions", about, table)
 
 
 async def _measure(endpoints: str, rounds: int, seconds: float) -> Runs:
@@ -104,15 +104,15 @@ async def _measure(endpoints: str, rounds: int, seconds: float) -> Runs:
 
 
 async def _run(kv: AsyncClient, function: Callable[[Any], Awaitable[None]]) -> int:
-    tries = 0
+    attempts = 0
 
     async def counted(txn: Any) -> None:
-        nonlocal tries
-        tries += 1
+        nonlocal attempts
+        attempts += 1
         await function(txn)
 
     await kv.run(counted)
-    return tries
+    return attempts
 
 
 async def _put_both(txn: Any, one: int, other: int) -> None:
@@ -131,15 +131,15 @@ async def _load(
 ) -> dict[str, float]:
     """Runs `callers` for `seconds`. Each sleeps for `pause_s` after every operation."""
     took_s: list[list[float]] = [[] for _ in range(callers)]
-    tries = 0
+    attempts = 0
     until_s = time.perf_counter() + seconds
 
     async def call(number: int) -> None:
-        nonlocal tries
+        nonlocal attempts
         random = Random(f"{seed} {number}")
         while (began_s := time.perf_counter()) < until_s:
             took = await operation(random)
-            tries += took
+            attempts += took
             took_s[number].append(time.perf_counter() - began_s)
             if pause_s:
                 await asyncio.sleep(pause_s)
@@ -150,7 +150,7 @@ async def _load(
         "per_s": round(len(every) / seconds),
         "p50_ms": 1000 * every[len(every) // 2],
         "p99_ms": 1000 * every[len(every) * 99 // 100],
-        "tries": tries / len(every),
+        "tries": attempts / len(every),
         "least": min(map(len, took_s)) * callers / len(every),
     }
 

@@ -146,7 +146,7 @@ def patient_short_commands(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(short_call, "_MAP_TIMEOUT_S", 30.0)
 
 
-def status_when(command: Command, holds: Callable[[Any], bool]) -> Any:
+def wait_for_status(command: Command, holds: Callable[[Any], bool]) -> Any:
     """Polls `kvstore status` until its JSON output satisfies `holds`, and returns that output.
 
     A single response is unreliable. Nodes are queried concurrently, so a partition appears
@@ -168,7 +168,7 @@ def is_healthy(status: Any) -> bool:
     return bool(status["healthy"])
 
 
-def one_sentence(finished: Finished) -> str:
+def error_line(finished: Finished) -> str:
     """Returns the error message, after checking that it is exactly one line (so no traceback) and
     that standard output is empty."""
     lines = finished.err.splitlines()
@@ -178,4 +178,4 @@ def one_sentence(finished: Finished) -> str:
     return lines[0].removeprefix("kvstore: ")
 
 
-__all__ = ["Command", "Finished", "is_healthy", "one_sentence", "status_when"]
+__all__ = ["Command", "Finished", "error_line", "is_healthy", "wait_for_status"]

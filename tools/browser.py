@@ -55,7 +55,7 @@ class Browser:
         )
         os.close(to_read)
         os.close(to_write)
-        self._heard = b""
+        self._received = b""
         self._number = 0
         self._pages: dict[str, Page] = {}
 
@@ -95,15 +95,15 @@ class Browser:
         os.write(self._out, json.dumps(message).encode() + b"\0")
         deadline_s = time.monotonic() + _TIMEOUT_S
         while True:
-            answer = self._next(deadline_s)
-            if answer.get("id") == self._number:
-                if "error" in answer:
-                    raise RuntimeError(f"{method}: {answer['error']['message']}")
-                return answer["result"]
+            response = self._next(deadline_s)
+            if response.get("id") == self._number:
+                if "error" in response:
+                    raise RuntimeError(f"{method}: {response['error']['message']}")
+                return response["result"]
 
     def _next(self, deadline_s: float) -> dict[str, Any]:
         """Returns the next message, and passes events to their pages."""
-        while b"\0" not in self._heard:
+        while b"\0" not in self._received:
             ready, _, _ = select.select(
                 (self._in,), (), (), max(0.0, deadline_s - time.monotonic())
             )
@@ -112,12 +112,12 @@ class Browser:
             some = os.read(self._in, 1 << 20)
             if not some:
                 raise OSError("the browser has exited")
-            self._heard += some
-        first, _, self._heard = self._heard.partition(b"\0")
+            self._received += some
+        first, _, self._received = self._received.partition(b"\0")
         message: dict[str, Any] = json.loads(first)
         page = self._pages.get(message.get("sessionId", ""))
         if page is not None and "method" in message:
-            page.note(message["method"], message["params"])
+            page.on_event(message["method"], message["params"])
         return message
 
 
@@ -132,7 +132,7 @@ class Page:
         self.asked: set[str] = set()
         """All URLs that the page has requested."""
 
-    def note(self, event: str, about: dict[str, Any]) -> None:
+    def on_event(self, event: str, about: dict[str, Any]) -> None:
         """Records the script error, log entry or requested URL of a DevTools event."""
         match event:
             case "Runtime.exceptionThrown":

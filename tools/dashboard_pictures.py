@@ -18,7 +18,7 @@ from typing import Final
 from kvstore import AsyncClient, LocalCluster
 from kvstore.errors import KVStoreError
 from kvstore.local.plan import free_ports
-from tests.dashboard.canned import Canned, served
+from tests.dashboard.canned import CannedClient, served
 from tests.dashboard.clusters import cluster_of
 from tools.browser import Browser, Page, find_chromium
 
@@ -28,7 +28,7 @@ _LOAD_S: Final = 62
 _WIDTH: Final = 1360
 
 
-async def _use(endpoints: str, ended: Event) -> None:
+async def _generate_load(endpoints: str, ended: Event) -> None:
     """Reads and writes as a small shop would, some keys far more often than others."""
     async with AsyncClient(endpoints) as kv:
 
@@ -49,11 +49,11 @@ async def _use(endpoints: str, ended: Event) -> None:
         await asyncio.gather(*map(shop, range(_USERS)))
 
 
-def _says(page: Page, sentence: str) -> None:
+def _wait_for_headline(page: Page, sentence: str) -> None:
     page.until(f"document.querySelector('h1').innerText.includes('{sentence}')", 30)
 
 
-def _take(page: Page, name: str, last: str) -> None:
+def _take_screenshot(page: Page, name: str, last: str) -> None:
     """Saves a screenshot of the page down to the bottom of the panel `last`."""
     page.resize(_WIDTH, 1000)
     end = page.run(f"document.querySelector('{last}').getBoundingClientRect().bottom + scrollY")
@@ -76,32 +76,32 @@ def main() -> None:
     listen = [f"127.0.0.1:{port}" for port in free_ports("127.0.0.1", 2)]
     ended = Event()
     with Browser(chromium) as browser, LocalCluster() as cluster:
-        users = Thread(target=lambda: asyncio.run(_use(cluster.endpoints, ended)))
+        users = Thread(target=lambda: asyncio.run(_generate_load(cluster.endpoints, ended)))
         users.start()
         try:
             with served(AsyncClient(cluster.endpoints), listen[0]) as address:
                 page = browser.open(address, width=_WIDTH)
                 page.prefer("light")
                 time.sleep(_LOAD_S)
-                _says(page, "All is well")
+                _wait_for_headline(page, "All is well")
                 page.run("document.getElementById('key').value = 'article/1/price'")
                 page.run("document.getElementById('lookup').requestSubmit()")
                 page.until("document.querySelector('#explained ul')")
-                _take(page, "well", ".lookup-panel")
+                _take_screenshot(page, "well", ".lookup-panel")
                 cluster.kill("n2")
-                _says(page, "n2 is down; nothing was lost; 16 partitions are served")
+                _wait_for_headline(page, "n2 is down; nothing was lost; 16 partitions are served")
                 time.sleep(5)
                 page.prefer("dark")
-                _take(page, "node-down", ".nodes-panel")
+                _take_screenshot(page, "node-down", ".nodes-panel")
         finally:
             ended.set()
             users.join()
-        with served(Canned(cluster_of(64, 1024, down="n7")), listen[1]) as address:
+        with served(CannedClient(cluster_of(64, 1024, down="n7")), listen[1]) as address:
             page = browser.open(address, width=_WIDTH)
             page.prefer("light")
-            _says(page, "n7 is down")
+            _wait_for_headline(page, "n7 is down")
             time.sleep(20)
-            _take(page, "64-nodes", "#nodes tr:nth-child(5)")
+            _take_screenshot(page, "64-nodes", "#nodes tr:nth-child(5)")
     for file in sorted(FOLDER.glob("dashboard-*.png")):
         sys.stdout.write(f"{file.name}: {file.stat().st_size >> 10} KiB\n")
 

@@ -75,14 +75,14 @@ def render() -> str:
     return _formatted(text)
 
 
-def _for_threads(head: str, held: str, *sources: ast.ClassDef) -> Iterator[str]:
-    """Yields a class with its base's docstring, whose methods (from `sources`) call `held`."""
+def _for_threads(head: str, delegate: str, *sources: ast.ClassDef) -> Iterator[str]:
+    """Yields a class with its base's docstring, whose methods (from `sources`) call `delegate`."""
     base = re.split(r"\W", head)[1]
     module = ast.parse((TARGET.parent / _BASES[base]).read_text())
     yield f"class {head}:"
     yield f'    """{ast.get_docstring(_class(module, base), clean=False)}"""'
     for method in (each for source in sources for each in _methods(source)):
-        yield "    " + _method(method, held).replace("\n", "\n    ")
+        yield "    " + _method(method, delegate).replace("\n", "\n    ")
 
 
 def _class(tree: ast.Module, name: str | None = None) -> ast.ClassDef:
@@ -118,26 +118,26 @@ def _methods(source: ast.ClassDef) -> Iterator[Function]:
             yield from () if each.name in _NOT_GENERATED else (each,)
 
 
-def _method(method: Function, held: str) -> str:
+def _method(method: Function, delegate: str) -> str:
     returns = "" if method.returns is None else ast.unparse(method.returns)
-    maker = "self._background.run({})" if isinstance(method, ast.AsyncFunctionDef) else "{}"
-    for name, (other, its_maker) in _FOR_THREADS.items():
+    wrapper = "self._background.run({})" if isinstance(method, ast.AsyncFunctionDef) else "{}"
+    for name, (other, its_wrapper) in _FOR_THREADS.items():
         if re.match(rf"{name}\b", returns):
             method.returns = ast.parse(returns.replace(name, other), mode="eval").body
-            maker = its_maker
+            wrapper = its_wrapper
     text = ast.get_docstring(method, clean=False)
     if text is not None:  # otherwise the method is only a type overload
         for pattern, words in _WORDS:
             text = re.sub(pattern, words, text)
-        asked = f"{held}.{method.name}"
+        call = f"{delegate}.{method.name}"
         if not method.decorator_list:  # not a property
-            asked += f"({', '.join(_passed_on(method.args))})"
-        body = f"return {maker.format(asked)}"
+            call += f"({', '.join(_passed_on(method.args))})"
+        body = f"return {wrapper.format(call)}"
         if method.name in _ON_ONE_KEY:
-            body = f"return self._run_key_call(lambda client: {asked.replace(held, 'client')})"
-        if "_derive" in maker:  # `_derive` cannot declare its return type
+            body = f"return self._run_key_call(lambda client: {call.replace(delegate, 'client')})"
+        if "_derive" in wrapper:  # `_derive` cannot declare its return type
             gives = ast.unparse(method.returns or ast.Constant(None))
-            body = f"view: {gives} = {maker.format(asked)}\nreturn view"
+            body = f"view: {gives} = {wrapper.format(call)}\nreturn view"
         body = _FIRST.get(method.name, "") + body
         method.body = [ast.Expr(ast.Constant(text)), *ast.parse(body).body]
     return ast.unparse(method).replace("async def ", "def ", 1)

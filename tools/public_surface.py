@@ -233,7 +233,7 @@ def _breaks(place: str, before: Any, now: Any) -> Iterator[str]:
             else:
                 yield f"{place}: {name} is gone"
         if place.endswith(" options"):
-            yield from _new_duties(place, before, now)
+            yield from _new_required_options(place, before, now)
     elif isinstance(before, list) and place.endswith((" flags", " bases", " choices", " labels")):
         yield from (f"{place}: {name} is gone" for name in before if name not in now)
     elif place.endswith(" arguments") and before and now == [*before[:-1], before[-1] | _MANY]:
@@ -259,7 +259,7 @@ def _broken_calls(place: str, before: Surface, now: Surface) -> Iterator[str]:
             yield f"{place}: parameter {name} is new and has no default"
 
 
-def _new_duties(place: str, before: Surface, now: Surface) -> Iterator[str]:
+def _new_required_options(place: str, before: Surface, now: Surface) -> Iterator[str]:
     for name, option in now.items():
         if name not in before and option["required"]:
             yield f"{place}: {name} is new and required"

@@ -38,11 +38,11 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("--from", type=int, default=0, dest="first", help="first seed (0)")
     parser.add_argument("--profile", default="everything", help="fault profile (everything)")
     parser.add_argument("--against", default=sys.executable, help="second Python (this one)")
-    given = parser.parse_args(arguments)
-    seeds = range(given.first, given.first + given.seeds)
+    args = parser.parse_args(arguments)
+    seeds = range(args.first, args.first + args.seeds)
     children = [
-        start(python, hash_seed, given.profile, seeds)
-        for python, hash_seed in zip((sys.executable, given.against), HASH_SEEDS, strict=True)
+        start(python, hash_seed, args.profile, seeds)
+        for python, hash_seed in zip((sys.executable, args.against), HASH_SEEDS, strict=True)
     ]
     try:
         return compare(children, seeds)
@@ -70,11 +70,11 @@ def compare(children: Sequence[subprocess.Popen[str]], seeds: range) -> int:
     """Compares the output of both processes seed by seed, and returns the exit code."""
     events = 0
     for count, seed in enumerate(seeds, 1):
-        said = [(child.stdout.readline() if child.stdout else "").strip() for child in children]
-        if said[0] != said[1] or not said[0] or "breaks" in said[0]:
-            print(f"seed {seed}: {said[0] or 'no output'} and {said[1] or 'no output'}")
+        lines = [(child.stdout.readline() if child.stdout else "").strip() for child in children]
+        if lines[0] != lines[1] or not lines[0] or "breaks" in lines[0]:
+            print(f"seed {seed}: {lines[0] or 'no output'} and {lines[1] or 'no output'}")
             return 1
-        events += int(said[0].split()[1])
+        events += int(lines[0].split()[1])
         if count % 20 == 0 or count == len(seeds):
             print(f"{count} of {len(seeds)} seeds are the same, {events:,} events", flush=True)
     return 0

@@ -14,9 +14,9 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
-from benchmarks.support.machine import facts
+from benchmarks.support.machine import machine_info
 from benchmarks.support.options import parser_for
-from benchmarks.support.report import markdown_table, middle, write
+from benchmarks.support.report import markdown_table, median_or_zero, write_report
 from kvstore import LocalCluster
 
 COMMANDS: Final = (
@@ -48,8 +48,8 @@ def main(arguments: Sequence[str]) -> None:
     """Runs the benchmark with these command-line arguments."""
     parser = parser_for("commands", __doc__)
     parser.add_argument("--rounds", type=int, default=21, help="runs per command (21)")
-    given = parser.parse_args(arguments)
-    rounds = given.rounds
+    args = parser.parse_args(arguments)
+    rounds = args.rounds
     with LocalCluster(nodes=3) as cluster:
         plain = _measure(COMMANDS, {"KVSTORE_ENDPOINTS": cluster.endpoints}, rounds)
     with LocalCluster(nodes=3, secure=True) as cluster:
@@ -60,7 +60,7 @@ def main(arguments: Sequence[str]) -> None:
     rows = [(name, *(each.get(name, "") for each in columns)) for name in certified]
     heads = ("times `python -c pass`", "without TLS", "with a certificate", "with a token")
     table = markdown_table(heads, rows)
-    write(given.name, "Commands as whole processes", facts() | vars(given), table)
+    write_report(args.name, "Commands as whole processes", machine_info() | vars(args), table)
 
 
 def _with_certificate(cluster: LocalCluster) -> dict[str, str]:
@@ -101,8 +101,8 @@ def _measure(commands: Sequence[str], variables: Mapping[str, str], rounds: int)
             line = (sys.executable, "-c", _SHAKE_HANDS) if is_bare else (_PROGRAM, *command.split())
             found.append((_took_s(line, environment), bare_s))
     return {
-        command: f"{middle([took_s / bare_s for took_s, bare_s in found]):.1f}"
-        f" ({middle([1000 * took_s for took_s, _ in found]):.0f} ms)"
+        command: f"{median_or_zero([took_s / bare_s for took_s, bare_s in found]):.1f}"
+        f" ({median_or_zero([1000 * took_s for took_s, _ in found]):.0f} ms)"
         for command, found in pairs.items()
     }
 

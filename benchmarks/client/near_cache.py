@@ -11,9 +11,9 @@ import time
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from benchmarks.support.machine import facts
+from benchmarks.support.machine import machine_info
 from benchmarks.support.options import parser_for
-from benchmarks.support.report import markdown_table, write
+from benchmarks.support.report import markdown_table, write_report
 from kvstore import AsyncClient, Client, LocalCluster, Stale
 from kvstore.client.consistency import Level
 
@@ -26,7 +26,7 @@ CACHE_BYTES: Final = 64 << 20
 
 def main(arguments: Sequence[str]) -> None:
     """Runs the benchmark with these command-line arguments."""
-    given = parser_for("near-cache", __doc__).parse_args(arguments)
+    args = parser_for("near-cache", __doc__).parse_args(arguments)
     rows = []
     with LocalCluster(nodes=3) as cluster:
         for name, level in LEVELS.items():
@@ -35,7 +35,7 @@ def main(arguments: Sequence[str]) -> None:
             )
             rows.append((f"Client, {name}", *_sync_reads(cluster.endpoints, level)))
     table = markdown_table(("reads", "per second of CPU time", "per second"), rows)
-    write(given.name, "Reads from the near cache", facts(), table)
+    write_report(args.name, "Reads from the near cache", machine_info(), table)
 
 
 async def _async_reads(endpoints: str, level: Level) -> list[str]:

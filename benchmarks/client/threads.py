@@ -13,9 +13,9 @@ from concurrent.futures import ThreadPoolExecutor
 from itertools import cycle
 from typing import Final
 
-from benchmarks.support.machine import facts
+from benchmarks.support.machine import machine_info
 from benchmarks.support.options import parser_for
-from benchmarks.support.report import markdown_table, middle, write
+from benchmarks.support.report import markdown_table, median_or_zero, write_report
 from kvstore import AsyncClient, Client, LocalCluster
 
 VALUE: Final = bytes(256)
@@ -30,32 +30,34 @@ def main(arguments: Sequence[str]) -> None:
     parser.add_argument("--callers", default="1,32", help="caller counts (1,32)")
     parser.add_argument("--pairs", type=int, default=7, help="pairs of runs per case (7)")
     parser.add_argument("--seconds", type=float, default=3.0, help="duration of a run (3)")
-    given = parser.parse_args(arguments)
+    args = parser.parse_args(arguments)
     rows = []
     with LocalCluster(nodes=3) as cluster:
         for operation in ("get", "put"):
-            for callers in map(int, given.callers.split(",")):
+            for callers in map(int, args.callers.split(",")):
                 runs: dict[bool, list[Latencies]] = {False: [], True: []}
-                for pair in range(given.pairs):
+                for pair in range(args.pairs):
                     for by_threads in (False, True) if pair % 2 else (True, False):
                         run = _by_threads if by_threads else _by_tasks
-                        found = run(cluster.endpoints, operation, callers, given.seconds)
+                        found = run(cluster.endpoints, operation, callers, args.seconds)
                         runs[by_threads].append(sorted(found))
-                rows.append((operation, callers, *_cells(runs[False], runs[True], given.seconds)))
+                rows.append((operation, callers, *_cells(runs[False], runs[True], args.seconds)))
     columns = ("", "callers", "AsyncClient", "Client", "ratio of rates", "ratio of p50")
     table = markdown_table(columns, rows)
-    write(given.name, "Threads and tasks", facts() | vars(given), table)
+    write_report(args.name, "Threads and tasks", machine_info() | vars(args), table)
 
 
 def _cells(tasks: list[Latencies], threads: list[Latencies], seconds: float) -> Sequence[str]:
-    def told(runs: list[Latencies]) -> str:
-        median_ms = 1000 * middle([each[len(each) // 2] for each in runs])
-        return f"{middle([len(each) / seconds for each in runs]):,.0f}/s, {median_ms:.2f} ms"
+    def formatted(runs: list[Latencies]) -> str:
+        median_ms = 1000 * median_or_zero([each[len(each) // 2] for each in runs])
+        return (
+            f"{median_or_zero([len(each) / seconds for each in runs]):,.0f}/s, {median_ms:.2f} ms"
+        )
 
     pairs = list(zip(tasks, threads, strict=True))
-    rates = middle([len(two) / len(one) for one, two in pairs])
-    medians = middle([two[len(two) // 2] / one[len(one) // 2] for one, two in pairs])
-    return told(tasks), told(threads), f"{rates:.2f}", f"{medians:.2f}"
+    rates = median_or_zero([len(two) / len(one) for one, two in pairs])
+    medians = median_or_zero([two[len(two) // 2] / one[len(one) // 2] for one, two in pairs])
+    return formatted(tasks), formatted(threads), f"{rates:.2f}", f"{medians:.2f}"
 
 
 def _keys(caller: int) -> Iterator[bytes]:

@@ -31,8 +31,8 @@ _WATCH: Final = Method(pb.WatchRequest, pb.WatchResponse)
 _TIMEOUT_S: Final = 5.0
 _RETRY_S: Final = 0.1
 
-Begun = Callable[[], None]
-Take = Callable[[bytes], None]
+OnStarted = Callable[[], None]
+OnValue = Callable[[bytes], None]
 
 
 def prefix_of(watcher: int) -> bytes:
@@ -40,20 +40,22 @@ def prefix_of(watcher: int) -> bytes:
     return b"watcher/%06d/" % watcher
 
 
-def stamped(due_s: float) -> bytes:
+def timestamped_value(due_s: float) -> bytes:
     """Returns a value that carries a time on the machine's monotonic clock."""
     return _TIME.pack(due_s).ljust(VALUE_BYTES)
 
 
-async def watch_with_python(endpoints: str, number: int, begun: Begun, take: Take) -> None:
+async def watch_with_python(
+    endpoints: str, number: int, begun: OnStarted, on_value: OnValue
+) -> None:
     """Watches through a client of its own, until cancelled."""
     async with AsyncClient(endpoints) as kv, kv.watch(prefix=prefix_of(number)) as changes:
         begun()
         async for change in changes:
-            take(change.value or b"")
+            on_value(change.value or b"")
 
 
-async def watch_with_grpc(endpoints: str, number: int, begun: Begun, take: Take) -> None:
+async def watch_with_grpc(endpoints: str, number: int, begun: OnStarted, on_value: OnValue) -> None:
     """Reads a `Watch` stream until cancelled, and resumes at the next node if that fails."""
     addresses = endpoints.split(",")
     request = pb.WatchRequest(prefix=prefix_of(number))
@@ -70,7 +72,7 @@ async def watch_with_grpc(endpoints: str, number: int, begun: Begun, take: Take)
                 begun()
                 request = pb.WatchRequest(cursor=response.cursor)
                 for change in response.changes:
-                    take(change.value)
+                    on_value(change.value)
         except CallFailed as error:
             if error.code is not Code.UNAVAILABLE:
                 raise
@@ -78,7 +80,7 @@ async def watch_with_grpc(endpoints: str, number: int, begun: Begun, take: Take)
             link.disconnect("the watcher leaves")
 
 
-KINDS: Final[dict[str, Callable[[str, int, Begun, Take], Coroutine[Any, Any, None]]]] = {
+KINDS: Final[dict[str, Callable[[str, int, OnStarted, OnValue], Coroutine[Any, Any, None]]]] = {
     "python": watch_with_python,
     "grpc": watch_with_grpc,
 }
@@ -123,14 +125,16 @@ class Watchers:
 
     async def _begin(self, number: int) -> asyncio.Task[None]:
         begun = asyncio.Event()
-        task = asyncio.create_task(self._watch(self._endpoints, number, begun.set, self._take))
+        task = asyncio.create_task(
+            self._watch(self._endpoints, number, begun.set, self._record_latency)
+        )
         task.add_done_callback(lambda _task: begun.set())
         await begun.wait()
         if task.done():
             task.result()
         return task
 
-    def _take(self, value: bytes) -> None:
+    def _record_latency(self, value: bytes) -> None:
         self._latencies_s.append(time.monotonic() - _TIME.unpack_from(value)[0])
 
 

@@ -24,12 +24,12 @@ from pathlib import Path
 from random import Random
 from typing import Any, Final
 
-from benchmarks.client.watcher_process import KINDS, prefix_of, stamped
+from benchmarks.client.watcher_process import KINDS, prefix_of, timestamped_value
 from benchmarks.support.local import elections, pids
-from benchmarks.support.machine import facts
+from benchmarks.support.machine import machine_info
 from benchmarks.support.options import parser_for
 from benchmarks.support.procfs import cpu_seconds_of, resident_bytes
-from benchmarks.support.report import markdown_table, write
+from benchmarks.support.report import markdown_table, write_report
 from kvstore import AsyncClient, KVStoreError, LocalCluster
 
 WATCHERS_PER_PROCESS: Final = 2500
@@ -50,14 +50,14 @@ def main(arguments: Sequence[str]) -> None:
     parser.add_argument("--rate", type=float, default=200.0, help="puts a second (200)")
     parser.add_argument("--seconds", type=float, default=25.0, help="duration of a phase (25)")
     parser.add_argument("--faults", action="store_true", help="also kill a node, and restart it")
-    given = parser.parse_args(arguments)
-    about = facts() | {"watchers": given.watchers, "rate": given.rate, "seconds": given.seconds}
+    args = parser.parse_args(arguments)
+    about = machine_info() | {"watchers": args.watchers, "rate": args.rate, "seconds": args.seconds}
     rows: list[Sequence[object]] = []
-    for kind in given.clients or KINDS:
+    for kind in args.clients or KINDS:
         with LocalCluster(nodes=3) as cluster:
-            run = Run(cluster, kind, given.watchers, given.rate, given.seconds)
-            rows += asyncio.run(run.phases(faults=given.faults))
-    write(given.name, "Many watchers", about, markdown_table(COLUMNS, rows))
+            run = WatchersRun(cluster, kind, args.watchers, args.rate, args.seconds)
+            rows += asyncio.run(run.phases(faults=args.faults))
+    write_report(args.name, "Many watchers", about, markdown_table(COLUMNS, rows))
 
 
 class WatcherProcess:
@@ -68,7 +68,7 @@ class WatcherProcess:
         self._process = process
         self._turn = asyncio.Lock()
 
-    async def ask(self, *request: object) -> Any:
+    async def call(self, *request: object) -> Any:
         """Calls a method of the child process's `Watchers`, and returns the result."""
         requests, responses = self._process.stdin, self._process.stdout
         assert requests is not None
@@ -96,7 +96,7 @@ async def watcher_process(kind: str, endpoints: str) -> AsyncIterator[WatcherPro
 
 
 @dataclass
-class Run:
+class WatchersRun:
     """One run with one kind of watchers: a steady phase, then optionally a kill and a restart."""
 
     cluster: LocalCluster
@@ -118,7 +118,7 @@ class Run:
             began_s = time.monotonic()
             await asyncio.gather(
                 *(
-                    process.ask("start", first, self.watchers, count)
+                    process.call("start", first, self.watchers, count)
                     for first, process in enumerate(self.processes)
                 )
             )
@@ -156,7 +156,9 @@ class Run:
 
         async def put(watcher: int, due_s: float) -> bool:
             try:
-                await kv.put(prefix_of(watcher) + os.urandom(4).hex().encode(), stamped(due_s))
+                await kv.put(
+                    prefix_of(watcher) + os.urandom(4).hex().encode(), timestamped_value(due_s)
+                )
             except KVStoreError:
                 return False
             return True
@@ -174,7 +176,7 @@ class Run:
         outcomes: Counter[bool] = Counter()
         until_s = time.monotonic() + self.seconds - 1 / NEWCOMERS_PER_S
         while not outcomes or time.monotonic() < until_s:
-            outcomes[await self.processes[0].ask("visit", self.watchers + outcomes.total())] += 1
+            outcomes[await self.processes[0].call("visit", self.watchers + outcomes.total())] += 1
             await asyncio.sleep(1 / NEWCOMERS_PER_S)
         return outcomes
 
@@ -185,5 +187,5 @@ class Run:
         while len(found) < written and time.monotonic() < until_s:
             await asyncio.sleep(0.2)
             for process in self.processes:
-                found += await process.ask("take_latencies_s")
+                found += await process.call("take_latencies_s")
         return found

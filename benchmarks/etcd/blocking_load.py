@@ -43,12 +43,12 @@ def run(client: Client, plan: LoadPlan) -> LoadResult:
 
 def main() -> None:
     """Reads a plan, connects, waits for "go", and prints the outcome."""
-    given = json.loads(sys.stdin.readline())
-    with Client(given.pop("endpoints"), timeout_s=given.pop("timeout_s")) as client:
+    args = json.loads(sys.stdin.readline())
+    with Client(args.pop("endpoints"), timeout_s=args.pop("timeout_s")) as client:
         client.get(b"bench")
         print(json.dumps({"ready": True}), flush=True)
         if sys.stdin.readline() == "go\n":
-            print(json.dumps({"outcome": run(client, plan_from_json(given)).to_wire()}), flush=True)
+            print(json.dumps({"outcome": run(client, plan_from_json(args)).to_wire()}), flush=True)
             sys.stdin.readline()
 
 

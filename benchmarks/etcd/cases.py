@@ -20,7 +20,7 @@ _VALKEY_CALLERS_MIN: Final = 16
 _BLOCKING_LOAD: Final = str(Path(__file__).with_name("blocking_load.py"))
 
 
-class Via(Enum):
+class ClientKind(Enum):
     """How callers reach kvstore. The callers of the other stores are always goroutines."""
 
     ASYNC_CLIENT = auto()
@@ -37,7 +37,7 @@ class Case:
     workload: BenchWorkload
     callers: int
     """The number of callers in each process."""
-    via: Via = Via.ASYNC_CLIENT
+    via: ClientKind = ClientKind.ASYNC_CLIENT
     processes: int = 1
 
     @property
@@ -52,18 +52,22 @@ CASES: Final = (
     Case("put-1024", "put, 1,024 tasks", PUT, 1024),
     Case("get-256", "get, 256 tasks", GET, 256),
     Case("batch-64", "batches of 64 puts, 16 tasks", batch_workload(BATCH), 16),
-    Case("put-processes", "put, 16 processes with one `Client` each", PUT, 1, Via.CLIENT, 16),
-    Case("get-processes", "get, 16 processes with one `Client` each", GET, 1, Via.CLIENT, 16),
-    Case("put-go-32", "put, 32 callers in Go, plain gRPC", PUT, 32, Via.GO),
-    Case("put-go-256", "put, 256 callers in Go", PUT, 256, Via.GO),
-    Case("get-go-256", "get, 256 callers in Go", GET, 256, Via.GO),
-    Case("put-1", "put, one caller of `Client`", PUT, 1, Via.CLIENT),
-    Case("get-1", "get, one caller of `Client`", GET, 1, Via.CLIENT),
+    Case(
+        "put-processes", "put, 16 processes with one `Client` each", PUT, 1, ClientKind.CLIENT, 16
+    ),
+    Case(
+        "get-processes", "get, 16 processes with one `Client` each", GET, 1, ClientKind.CLIENT, 16
+    ),
+    Case("put-go-32", "put, 32 callers in Go, plain gRPC", PUT, 32, ClientKind.GO),
+    Case("put-go-256", "put, 256 callers in Go", PUT, 256, ClientKind.GO),
+    Case("get-go-256", "get, 256 callers in Go", GET, 256, ClientKind.GO),
+    Case("put-1", "put, one caller of `Client`", PUT, 1, ClientKind.CLIENT),
+    Case("get-1", "get, one caller of `Client`", GET, 1, ClientKind.CLIENT),
 )
 
 
 @dataclass(frozen=True, slots=True)
-class Size:
+class RunSize:
     """The duration of a run and the size of the data, for all cases."""
 
     seconds: float
@@ -73,10 +77,10 @@ class Size:
 
 
 def start_clients(
-    store: str, case: Case, size: Size, program: Path, *, endpoints: str, seed: int
+    store: str, case: Case, size: RunSize, program: Path, *, endpoints: str, seed: int
 ) -> list[ClientProcess]:
     """Starts the client processes of one run. `program` is the load generator in Go."""
-    if store == "kvstore" and case.via is not Via.GO:
+    if store == "kvstore" and case.via is not ClientKind.GO:
         load = plan(
             case.workload,
             case.callers,
@@ -87,13 +91,13 @@ def start_clients(
             processes=case.processes,
             seed=seed,
         )
-        script = _BLOCKING_LOAD if case.via is Via.CLIENT else None
+        script = _BLOCKING_LOAD if case.via is ClientKind.CLIENT else None
         return kvstore_clients(endpoints, load, script=script)
     op = {PUT.name: "put", GET.name: "get"}.get(case.workload.name, "txn")
     connections = case.callers if store == "valkey" else CONNECTIONS
     return [
         ClientProcess(
-            go_line(
+            go_command(
                 program,
                 endpoints,
                 size,
@@ -106,7 +110,7 @@ def start_clients(
     ]
 
 
-def go_line(program: Path, endpoints: str, size: Size, *more: Sequence[str]) -> list[str]:
+def go_command(program: Path, endpoints: str, size: RunSize, *more: Sequence[str]) -> list[str]:
     """Returns the command line of the load generator in Go."""
     return [
         *(str(program), "-endpoints", endpoints),

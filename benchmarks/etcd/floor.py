@@ -11,7 +11,7 @@ from pathlib import Path
 from random import Random
 from typing import Final, cast
 
-from benchmarks.support.report import middle
+from benchmarks.support.report import median_or_zero
 from kvstore.proof.bench.workloads import key_of
 from kvstore.storage.engine.rocks_engine import RocksEngine
 from kvstore.system.machine import new_event_loop
@@ -63,26 +63,26 @@ def _echo_us(value: bytes) -> float:
         finally:
             server.kill()
             server.join()
-    return middle(took_us)
+    return median_or_zero(took_us)
 
 
 def _await_us() -> float:
     """Returns the cost of awaiting a future and waking up, which every asyncio caller pays."""
     took_us = []
-    asked: list[asyncio.Future[None]] = []
+    pending: list[asyncio.Future[None]] = []
 
     async def call(loop: asyncio.AbstractEventLoop) -> None:
         for _ in range(_WAKINGS):
-            asked.append(loop.create_future())
-            await asked[-1]
+            pending.append(loop.create_future())
+            await pending[-1]
 
     async def answer() -> None:
         loop = asyncio.get_running_loop()
         callers = asyncio.gather(*(call(loop) for _ in range(_TASKS)))
         await asyncio.sleep(0)
-        while asked:
-            began_s, futures = time.perf_counter(), asked[:]
-            asked.clear()
+        while pending:
+            began_s, futures = time.perf_counter(), pending[:]
+            pending.clear()
             for future in futures:
                 future.set_result(None)
             await asyncio.sleep(0)
@@ -91,7 +91,7 @@ def _await_us() -> float:
 
     with asyncio.Runner(loop_factory=new_event_loop) as runner:
         runner.run(answer())
-    return middle(took_us)
+    return median_or_zero(took_us)
 
 
 def _sync_us(path: Path, value: bytes) -> float:
@@ -103,7 +103,7 @@ def _sync_us(path: Path, value: bytes) -> float:
             file.write(value)
             os.fdatasync(file.fileno())
             took_us.append(1e6 * (time.perf_counter() - began_s))
-    return middle(took_us)
+    return median_or_zero(took_us)
 
 
 def _engine_us(path: Path, keys: int, value: bytes) -> float:
@@ -120,4 +120,4 @@ def _engine_us(path: Path, keys: int, value: bytes) -> float:
             took_us.append(1e6 * (time.perf_counter() - began_s) / _BATCH)
     finally:
         engine.close()
-    return middle(took_us)
+    return median_or_zero(took_us)

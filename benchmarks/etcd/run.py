@@ -16,15 +16,15 @@ from pathlib import Path
 from typing import Any, Final
 
 from benchmarks.etcd.build import build, etcd_version, missing_packages
-from benchmarks.etcd.cases import CASES, CONNECTIONS, Case, Size, go_line, start_clients
+from benchmarks.etcd.cases import CASES, CONNECTIONS, Case, RunSize, go_command, start_clients
 from benchmarks.etcd.cluster import EtcdCluster
 from benchmarks.etcd.floor import floor_us
 from benchmarks.redis.servers import valkey
 from benchmarks.support.clients import ClientProcess, measure
 from benchmarks.support.local import pids, put_keys
-from benchmarks.support.machine import facts
+from benchmarks.support.machine import machine_info
 from benchmarks.support.options import parser_for
-from benchmarks.support.report import Pairs, markdown_table, middle, write
+from benchmarks.support.report import Pairs, markdown_table, median_or_zero, write_report
 from kvstore import Client, LocalCluster
 
 Runs = dict[str, list[dict[str, Any]]]
@@ -43,21 +43,21 @@ _TABLES: Final = (
 
 def main(arguments: Sequence[str]) -> None:
     """Runs the benchmark with these command-line arguments."""
-    given = parser().parse_args(arguments)
-    cases = chosen(given.only)
+    args = parser().parse_args(arguments)
+    cases = chosen(args.only)
     missing = missing_packages()
     if missing:
         raise SystemExit(
             f"missing Debian packages: {' '.join(missing)} (apt-get install {' '.join(missing)})"
         )
-    has_valkey = shutil.which("valkey-server") is not None and not given.no_valkey
+    has_valkey = shutil.which("valkey-server") is not None and not args.no_valkey
     stores = _STORES if has_valkey else _STORES[:-1]
-    size = Size(given.seconds, given.warm_up, given.keys, given.value_bytes)
+    size = RunSize(args.seconds, args.warm_up, args.keys, args.value_bytes)
     program = build()
-    with tempfile.TemporaryDirectory(prefix="kvstore-bench-", dir=given.dir) as scratch:
-        about = facts(Path(scratch)) | {
+    with tempfile.TemporaryDirectory(prefix="kvstore-bench-", dir=args.dir) as scratch:
+        about = machine_info(Path(scratch)) | {
             "etcd": etcd_version(),
-            "pairs": given.pairs,
+            "pairs": args.pairs,
             "seconds": size.seconds,
             "warm_up_seconds": size.warm_up_s,
             "keys": size.keys,
@@ -66,12 +66,12 @@ def main(arguments: Sequence[str]) -> None:
             "connections": f"at most {CONNECTIONS} for each Go process; Valkey: 1 for each caller",
         }
         found = {
-            case: compare(case, size, program, Path(scratch), pairs=given.pairs, stores=stores)
+            case: compare(case, size, program, Path(scratch), pairs=args.pairs, stores=stores)
             for case in cases
         }
         floor = floor_us(Path(scratch), size.keys, size.value_bytes)
         about |= {f"bare {what}": f"{took_us:.1f} µs" for what, took_us in floor.items()}
-    write(given.name, "kvstore, etcd and Valkey", about, page(found))
+    write_report(args.name, "kvstore, etcd and Valkey", about, page(found))
 
 
 def parser() -> argparse.ArgumentParser:
@@ -99,7 +99,7 @@ def chosen(only: str) -> list[Case]:
 
 
 def compare(
-    case: Case, size: Size, program: Path, scratch: Path, *, pairs: int, stores: Sequence[str]
+    case: Case, size: RunSize, program: Path, scratch: Path, *, pairs: int, stores: Sequence[str]
 ) -> Runs:
     """Starts those of `stores` that can run `case`, and loads them in turn."""
     folder = scratch / case.name
@@ -129,14 +129,14 @@ def _spread_leaders(cluster: LocalCluster) -> None:
             raise SystemExit(f"the leaders of partitions {unsettled} did not move")
 
 
-def _put_keys(store: str, endpoints: str, size: Size, program: Path) -> None:
+def _put_keys(store: str, endpoints: str, size: RunSize, program: Path) -> None:
     if store == "kvstore":
         put_keys(endpoints, size.keys, size.value_bytes)
         return
     options = ("-store", store, "-load", "-callers", "64", "-connections", "64")
-    loader = ClientProcess(go_line(program, endpoints, size, options))
+    loader = ClientProcess(go_command(program, endpoints, size, options))
     loader.wait_ready()
-    loader.end()
+    loader.kill()
 
 
 def _print_run(name: str, run: Mapping[str, Any]) -> None:
@@ -165,12 +165,16 @@ def page(found: Mapping[Case, Runs]) -> str:
 
 def _cells(runs: Runs, field: str, factor: int, style: str) -> list[str]:
     cells = [
-        format(factor * middle([run[field] for run in runs[store]]), style) if store in runs else ""
+        format(factor * median_or_zero([run[field] for run in runs[store]]), style)
+        if store in runs
+        else ""
         for store in _STORES
     ]
     for peer in _STORES[1:]:
         ratios = Pairs(runs["kvstore"], runs[peer]).ratios(field) if peer in runs else []
         cells.append(
-            f"{middle(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})" if ratios else ""
+            f"{median_or_zero(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
+            if ratios
+            else ""
         )
     return cells

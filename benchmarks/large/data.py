@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from benchmarks.support.local import pids, settle
+from benchmarks.support.local import pids, wait_until_idle
 from kvstore import Client, LocalCluster
 from kvstore.proof.bench.workloads import key_of
 
@@ -21,7 +21,7 @@ SETTLE_S: Final = 600.0
 
 
 @dataclass(frozen=True, slots=True)
-class Data:
+class Dataset:
     """The contents of a cluster of three nodes: keys with random, incompressible values."""
 
     keys: int
@@ -35,7 +35,7 @@ class Data:
 
 
 @contextmanager
-def cluster_with(data: Data, folder: Path, base_port: int | None) -> Iterator[LocalCluster]:
+def cluster_with(data: Dataset, folder: Path, base_port: int | None) -> Iterator[LocalCluster]:
     """Runs a copy of the cluster with `data` in `folder`, which is loaded first if it is missing.
 
     The copy is deleted afterwards, so every run starts from the same files.
@@ -48,7 +48,7 @@ def cluster_with(data: Data, folder: Path, base_port: int | None) -> Iterator[Lo
         cluster = LocalCluster(3, partitions=data.partitions, data_dir=running, base_port=base_port)
         with cluster:
             _load(cluster.endpoints, data)
-            settle(pids(cluster), SETTLE_S)
+            wait_until_idle(pids(cluster), SETTLE_S)
         running.rename(loaded)
     shutil.copytree(loaded, running, copy_function=_link_or_copy)
     try:
@@ -66,7 +66,7 @@ def _link_or_copy(source: str, target: str) -> None:
         shutil.copy2(source, target)
 
 
-def _load(endpoints: str, data: Data) -> None:
+def _load(endpoints: str, data: Dataset) -> None:
     """Puts all keys in ascending order, which needs the least compaction."""
     size, at_once = data.value_bytes, max(1, _BATCH_BYTES // data.record_bytes)
     began_s = shown_s = time.monotonic()

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from random import Random
 from typing import Final
 
-from benchmarks.large.data import Data
+from benchmarks.large.data import Dataset
 from benchmarks.support.procfs import peak_bytes
 from kvstore import Client, LocalCluster
 from kvstore.cluster.ids import NodeId
@@ -23,7 +23,7 @@ _STALL_S: Final = 300.0
 
 
 @dataclass(slots=True)
-class Join:
+class JoinResult:
     """The figures of one join."""
 
     seconds: float = 0.0
@@ -37,9 +37,9 @@ class Join:
     """The peak memory of the new node's killed processes."""
 
 
-def join(cluster: LocalCluster, data: Data) -> Join:
+def join(cluster: LocalCluster, data: Dataset) -> JoinResult:
     """Adds a node, and returns once no partition moves any more."""
-    found, random, founders = Join(), Random(0), cluster.node_ids
+    found, random, founders = JoinResult(), Random(0), cluster.node_ids
     all_bytes = data.keys * data.record_bytes
     began_s = shown_s = moved_s = time.monotonic()
     with Client(cluster.endpoints, timeout_s=60) as client:
@@ -70,7 +70,7 @@ def join(cluster: LocalCluster, data: Data) -> Join:
     return found
 
 
-def _kill_and_start(cluster: LocalCluster, node: str, found: Join) -> None:
+def _kill_and_start(cluster: LocalCluster, node: str, found: JoinResult) -> None:
     pid = next(report.pid for report in cluster.status() if report.node_id == node)
     if pid is None:
         raise SystemExit(f"{node} has exited:\n{cluster.logs(node, 20)}")

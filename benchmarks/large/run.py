@@ -25,16 +25,16 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any, Final
 
-from benchmarks.large.data import SETTLE_S, Data, cluster_with
+from benchmarks.large.data import SETTLE_S, Dataset, cluster_with
 from benchmarks.large.join import join
 from benchmarks.large.page_cache import cached, evicted
 from benchmarks.large.timed import COLUMNS, timed
 from benchmarks.support.clients import kvstore_clients, measure
-from benchmarks.support.local import pids, plan, settle
-from benchmarks.support.machine import facts
+from benchmarks.support.local import pids, plan, wait_until_idle
+from benchmarks.support.machine import machine_info
 from benchmarks.support.options import parser_for
 from benchmarks.support.procfs import peak_bytes
-from benchmarks.support.report import Pairs, markdown_table, write
+from benchmarks.support.report import Pairs, markdown_table, write_report
 from kvstore import LocalCluster
 from kvstore.proof.bench.workloads import BenchOperation, BenchWorkload, KeyDistribution
 from kvstore.spelling.values import parse_size
@@ -53,18 +53,18 @@ _SEEDS: Final = count()
 
 def main(arguments: Sequence[str]) -> None:
     """Runs the benchmark with these command-line arguments."""
-    given = _parse(arguments)
-    data = Data(given.keys, given.value_bytes, given.partitions)
+    args = _parse(arguments)
+    data = Dataset(args.keys, args.value_bytes, args.partitions)
     # As a flag, the setting would be stored with the loaded cluster.
-    os.environ["KVSTORE_MEMORY_BYTES"] = str(given.memory_bytes)
+    os.environ["KVSTORE_MEMORY_BYTES"] = str(args.memory_bytes)
     with ExitStack() as cleanup:
-        folder = given.data_dir or Path(cleanup.enter_context(TemporaryDirectory()))
+        folder = args.data_dir or Path(cleanup.enter_context(TemporaryDirectory()))
         folder.mkdir(parents=True, exist_ok=True)
         shown = ("keys", "value_bytes", "partitions", "memory_bytes", "callers", "seconds", "pairs")
-        about = facts(folder) | {name: getattr(given, name) for name in shown}
-        with cluster_with(data, folder / "many", given.base_port) as cluster:
-            tables = list(_run(cluster, data, folder, given))
-    write(given.name, "Many keys", about, "\n".join(tables))
+        about = machine_info(folder) | {name: getattr(args, name) for name in shown}
+        with cluster_with(data, folder / "many", args.base_port) as cluster:
+            tables = list(_run(cluster, data, folder, args))
+    write_report(args.name, "Many keys", about, "\n".join(tables))
 
 
 def _parse(arguments: Sequence[str]) -> Namespace:
@@ -84,11 +84,11 @@ def _parse(arguments: Sequence[str]) -> Namespace:
     return parser.parse_args(arguments)
 
 
-def _run(cluster: LocalCluster, data: Data, folder: Path, given: Namespace) -> Iterator[str]:
+def _run(cluster: LocalCluster, data: Dataset, folder: Path, args: Namespace) -> Iterator[str]:
     """Runs the chosen steps in the order of STEPS, and yields their tables."""
-    for step in sorted(set(given.steps), key=STEPS.index):
+    for step in sorted(set(args.steps), key=STEPS.index):
         if step == "rates":
-            table = _rates(cluster, data, folder, given)
+            table = _rates(cluster, data, folder, args)
         elif step == "join":
             table = _join(cluster, data)
         else:
@@ -97,12 +97,12 @@ def _run(cluster: LocalCluster, data: Data, folder: Path, given: Namespace) -> I
         yield table
 
 
-def _rates(cluster: LocalCluster, data: Data, folder: Path, given: Namespace) -> str:
-    port = given.base_port and given.base_port + _PORTS_PER_CLUSTER
+def _rates(cluster: LocalCluster, data: Dataset, folder: Path, args: Namespace) -> str:
+    port = args.base_port and args.base_port + _PORTS_PER_CLUSTER
     with cluster_with(replace(data, keys=FEW_KEYS), folder / "few", port) as small:
         rows = [
-            _compare(workload, page_cache, cluster, small, given)
-            for page_cache in given.page_cache
+            _compare(workload, page_cache, cluster, small, args)
+            for page_cache in args.page_cache
             for workload in _WORKLOADS
         ]
     columns = ("", f"{data.keys:,} keys", f"{FEW_KEYS:,} keys", "ratio", "range of the ratio")
@@ -115,15 +115,15 @@ def _compare(
     page_cache: str,
     large: LocalCluster,
     small: LocalCluster,
-    given: Namespace,
+    args: Namespace,
 ) -> tuple[object, ...]:
     runs = []
-    for _ in range(given.pairs):
+    for _ in range(args.pairs):
         # Each run has its own seed, or it would find the keys of an earlier run in the caches.
         seed = next(_SEEDS)
         with _PAGE_CACHE[page_cache](large.data_dir):
-            many = _measure(workload, large, given.keys, given, seed)
-        runs.append((many, _measure(workload, small, FEW_KEYS, given, seed)))
+            many = _measure(workload, large, args.keys, args, seed)
+        runs.append((many, _measure(workload, small, FEW_KEYS, args, seed)))
     summary = Pairs(*zip(*runs, strict=True)).summary(("rate", "cpu_us"))
     rate, cpu = summary["rate"], summary["cpu_us"]
     return (
@@ -137,27 +137,27 @@ def _compare(
 
 
 def _measure(
-    workload: BenchWorkload, cluster: LocalCluster, keys: int, given: Namespace, seed: int
+    workload: BenchWorkload, cluster: LocalCluster, keys: int, args: Namespace, seed: int
 ) -> dict[str, Any]:
     """Runs one load, and waits for its compactions, which would slow down the next run."""
     load = plan(
         workload,
-        given.callers,
-        given.seconds,
+        args.callers,
+        args.seconds,
         keys=keys,
-        value_bytes=given.value_bytes,
+        value_bytes=args.value_bytes,
         warm_up_s=_WARM_UP_S,
         seed=seed,
     )
     nodes = pids(cluster)
-    found = measure(kvstore_clients(cluster.endpoints, load), _WARM_UP_S, given.seconds, nodes)
-    settle(nodes, SETTLE_S)
+    found = measure(kvstore_clients(cluster.endpoints, load), _WARM_UP_S, args.seconds, nodes)
+    wait_until_idle(nodes, SETTLE_S)
     rate, failures = found.outcome.operations_per_s, found.outcome.failures.total()
     print(f"{workload.name}, {keys:,} keys: {rate:,.0f}/s, {failures} failures", flush=True)
     return {"rate": rate, "cpu_us": 1e6 * found.server_cpu_s / max(1, found.outcome.operations)}
 
 
-def _join(cluster: LocalCluster, data: Data) -> str:
+def _join(cluster: LocalCluster, data: Dataset) -> str:
     found = join(cluster, data)
     rows = [
         ("seconds", f"{found.seconds:.0f}"),

@@ -13,7 +13,7 @@ from multiprocessing import get_context
 from typing import Any, Final
 
 from benchmarks.support.local import pids
-from benchmarks.support.procfs import forget_peak, peak_bytes
+from benchmarks.support.procfs import peak_bytes, reset_peak
 from kvstore import AsyncClient, Client, LocalCluster
 from kvstore.client.admin.scrub import ScrubVerdict
 from kvstore.local.waiting import wait_caught_up
@@ -38,7 +38,7 @@ def timed(cluster: LocalCluster, step: str, keys: int) -> Iterator[tuple[object,
     }
     for what, work in parts[step].items():
         for pid in pids(cluster):
-            forget_peak(pid)
+            reset_peak(pid)
         began_s = time.monotonic()
         client_bytes = work()
         took_s = time.monotonic() - began_s

@@ -16,9 +16,9 @@ from statistics import median
 
 import structlog
 
-from benchmarks.support.machine import facts
+from benchmarks.support.machine import machine_info
 from benchmarks.support.options import parser_for
-from benchmarks.support.report import markdown_table, write
+from benchmarks.support.report import markdown_table, write_report
 from kvstore import AsyncClient
 from kvstore.local.plan import free_ports
 from kvstore.metrics.report import render_metrics
@@ -36,17 +36,17 @@ def main(arguments: Sequence[str]) -> None:
     parser = parser_for("scraping", __doc__)
     parser.add_argument("--partitions", default="16,256,1024", help="counts to try (16,256,1024)")
     parser.add_argument("--scrapes", type=int, default=50, help="scrapes per case (50)")
-    given = parser.parse_args(arguments)
-    structlog.configure(processors=[_say_nothing])
+    args = parser.parse_args(arguments)
+    structlog.configure(processors=[_drop_log_event])
     rows = []
-    for partitions in map(int, given.partitions.split(",")):
+    for partitions in map(int, args.partitions.split(",")):
         with asyncio.Runner(loop_factory=new_event_loop) as runner:
-            rows.append((partitions, *runner.run(_scrape(partitions, given.scrapes))))
+            rows.append((partitions, *runner.run(_scrape(partitions, args.scrapes))))
     table = markdown_table(("partitions", "lines", "a scrape (ms)", "longest wait (ms)"), rows)
-    write(given.name, "What a scrape costs", facts() | vars(given), table)
+    write_report(args.name, "What a scrape costs", machine_info() | vars(args), table)
 
 
-def _say_nothing(*_logged: object) -> str:
+def _drop_log_event(*_logged: object) -> str:
     raise structlog.DropEvent
 
 

@@ -14,9 +14,9 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, nullcontext
 
 from benchmarks.security import run
-from benchmarks.support.machine import facts
+from benchmarks.support.machine import machine_info
 from benchmarks.support.options import parser_for
-from benchmarks.support.report import markdown_table, middle, write
+from benchmarks.support.report import markdown_table, median_or_zero, write_report
 from kvstore import LocalCluster
 
 
@@ -26,33 +26,35 @@ def main(arguments: Sequence[str]) -> None:
     parser.add_argument("--rounds", type=int, default=9, help="pairs of runs (9)")
     parser.add_argument("--seconds", type=float, default=4.0, help="duration of a run (4)")
     parser.add_argument("--callers", type=int, default=256, help="concurrent callers (256)")
-    given = parser.parse_args(arguments)
+    args = parser.parse_args(arguments)
     alone: list[tuple[float, float]] = []
     watched: list[tuple[float, float]] = []
     with LocalCluster(3) as cluster:
-        about = facts(cluster.data_dir) | vars(given)
-        for number in range(given.rounds):
+        about = machine_info(cluster.data_dir) | vars(args)
+        for number in range(args.rounds):
             for is_watched in (number % 2 == 0, number % 2 == 1):
                 with top(cluster) if is_watched else nullcontext():
-                    found = run(cluster, "put", given.callers, given.seconds)
+                    found = run(cluster, "put", args.callers, args.seconds)
                 (watched if is_watched else alone).append(found)
     rows = [
-        (name, *(f"{middle([one[figure] for one in of]):,.0f}" for figure in (0, 1)))
+        (name, *(f"{median_or_zero([one[figure] for one in of]):,.0f}" for figure in (0, 1)))
         for name, of in (("alone", alone), ("watched", watched))
     ]
     ratios = [
-        middle([one[figure] / base[figure] for one, base in zip(watched, alone, strict=True)])
+        median_or_zero(
+            [one[figure] / base[figure] for one, base in zip(watched, alone, strict=True)]
+        )
         for figure in (0, 1)
     ]
     rows.append(("ratio", *(f"{ratio:.3f}" for ratio in ratios)))
     table = markdown_table(("", "puts per second", "CPU of nodes and client (µs)"), rows)
-    write(given.name, "What `kvstore top` costs", about, table)
+    write_report(args.name, "What `kvstore top` costs", about, table)
 
 
 @contextmanager
 def top(cluster: LocalCluster) -> Iterator[None]:
     """Runs `kvstore top` against the cluster."""
-    looks = subprocess.Popen(
+    process = subprocess.Popen(
         [sys.executable, "-m", "kvstore", "top", "--interval", "2s", "--output", "json"],
         env=os.environ | {"KVSTORE_ENDPOINTS": cluster.endpoints},
         stdout=subprocess.DEVNULL,
@@ -60,5 +62,5 @@ def top(cluster: LocalCluster) -> Iterator[None]:
     try:
         yield
     finally:
-        looks.terminate()
-        looks.wait()
+        process.terminate()
+        process.wait()

@@ -20,10 +20,10 @@ from multiprocessing import get_context
 from typing import Any, Final
 
 from benchmarks.support.local import pids
-from benchmarks.support.machine import facts
+from benchmarks.support.machine import machine_info
 from benchmarks.support.options import parser_for
 from benchmarks.support.procfs import cpu_seconds_of
-from benchmarks.support.report import markdown_table, middle, write
+from benchmarks.support.report import markdown_table, median_or_zero, write_report
 from kvstore import AsyncClient, ClientTraces, LocalCluster
 
 _WARM_UP_S: Final = 1.0
@@ -79,7 +79,7 @@ def main(arguments: Sequence[str]) -> None:
     parser.add_argument("--rounds", type=int, default=7, help="runs per case (7)")
     parser.add_argument("--seconds", type=float, default=3.0, help="duration of a run (3)")
     parser.add_argument("--callers", type=int, default=128, help="concurrent callers (128)")
-    given = parser.parse_args(arguments)
+    args = parser.parse_args(arguments)
     runs: dict[str, list[tuple[float, float]]] = {kind: [] for kind in _KINDS}
     with ExitStack() as stack:
         collector = ThreadingHTTPServer(("127.0.0.1", 0), _Collector)
@@ -88,16 +88,16 @@ def main(arguments: Sequence[str]) -> None:
         without = stack.enter_context(LocalCluster(3))
         traced = stack.enter_context(LocalCluster(3, settings={"traces": "on"}))
         kinds = list(_KINDS)
-        for number in range(given.rounds * len(kinds)):
+        for number in range(args.rounds * len(kinds)):
             kind = kinds[(number + number // len(kinds)) % len(kinds)]
             cluster = without if kind == "off" else traced
             nodes = pids(cluster)
             with ProcessPoolExecutor(1, get_context("spawn")) as client:
                 before_s = cpu_seconds_of(nodes)
-                asked = (cluster.endpoints, _KINDS[kind], given.callers, given.seconds)
+                asked = (cluster.endpoints, _KINDS[kind], args.callers, args.seconds)
                 done, client_s = client.submit(_load, *asked).result()
             # The nodes' CPU time includes the warm-up, so add an estimate of its puts.
-            puts = done * (1 + _WARM_UP_S / given.seconds)
+            puts = done * (1 + _WARM_UP_S / args.seconds)
             nodes_s = cpu_seconds_of(nodes) - before_s
             runs[kind].append((nodes_s / puts * 1e6, client_s / done * 1e6))
             print(f"{kind}: nodes {runs[kind][-1][0]:.0f} µs, client {runs[kind][-1][1]:.0f} µs")
@@ -105,9 +105,9 @@ def main(arguments: Sequence[str]) -> None:
     for kind, found in runs.items():
         for_nodes, for_client = zip(*found, strict=True)
         cells = [
-            f"{middle(each):.0f} ({min(each):.0f} to {max(each):.0f})"
+            f"{median_or_zero(each):.0f} ({min(each):.0f} to {max(each):.0f})"
             for each in (for_nodes, for_client)
         ]
         rows.append((kind, *cells))
     table = markdown_table(("sampled", "three nodes, µs a put", "client, µs a put"), rows)
-    write(given.name, "What traces cost", facts() | vars(given), table)
+    write_report(args.name, "What traces cost", machine_info() | vars(args), table)

@@ -18,9 +18,9 @@ from pathlib import Path
 from typing import Final, NamedTuple
 
 from benchmarks.redis.servers import gateways, valkey
-from benchmarks.support.machine import facts
+from benchmarks.support.machine import machine_info
 from benchmarks.support.options import parser_for
-from benchmarks.support.report import Pairs, markdown_table, write
+from benchmarks.support.report import Pairs, markdown_table, write_report
 from kvstore import LocalCluster
 
 
@@ -51,7 +51,7 @@ def main(arguments: Sequence[str]) -> None:
     parser = parser_for("redis", __doc__)
     parser.add_argument("--pairs", type=int, default=5, help="pairs of runs per case (5)")
     parser.add_argument("--seconds", type=float, default=5.0, help="duration of a run (5)")
-    given = parser.parse_args(arguments)
+    args = parser.parse_args(arguments)
     if missing := [name for name in ("go", "valkey-server") if not shutil.which(name)]:
         sys.exit(f"install {' and '.join(missing)} first")
     with (
@@ -62,15 +62,15 @@ def main(arguments: Sequence[str]) -> None:
     ):
         program, source = Path(folder, "load"), Path(__file__).with_name("load.go")
         subprocess.run(["go", "build", "-o", program, source], check=True)
-        load = [str(program), f"-seconds={given.seconds}"]
-        rows = [_row(load, case, given.pairs, ours, theirs) for case in CASES]
+        load = [str(program), f"-seconds={args.seconds}"]
+        rows = [_row(load, case, args.pairs, ours, theirs) for case in CASES]
         version = subprocess.check_output(["valkey-server", "--version"], text=True)
-        about = facts(cluster.data_dir) | {
+        about = machine_info(cluster.data_dir) | {
             "Valkey": version.partition("v=")[2].split()[0],
-            "pairs": given.pairs,
-            "seconds": given.seconds,
+            "pairs": args.pairs,
+            "seconds": args.seconds,
         }
-    write(given.name, "The Redis gateway and Valkey", about, markdown_table(_COLUMNS, rows))
+    write_report(args.name, "The Redis gateway and Valkey", about, markdown_table(_COLUMNS, rows))
 
 
 def _row(load: list[str], case: Case, pairs: int, ours: list[str], theirs: str) -> list[object]:

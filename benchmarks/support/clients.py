@@ -44,7 +44,7 @@ class ClientProcess:
             start_new_session=True,
         )
         if plan:
-            self._say(plan)
+            self._send(plan)
 
     @property
     def pid(self) -> int:
@@ -53,26 +53,26 @@ class ClientProcess:
 
     def wait_ready(self) -> None:
         """Waits until the client has connected."""
-        if self._hear(_READY_TIMEOUT_S) != {"ready": True}:
+        if self._receive(_READY_TIMEOUT_S) != {"ready": True}:
             raise ClientFailed("a client process did not get ready")
 
     def go(self) -> None:
         """Starts the load."""
-        self._say("go")
+        self._send("go")
 
     def outcome(self, timeout_s: float) -> LoadResult:
         """Waits for the load's outcome. The process keeps running, so its CPU time can be read."""
         while True:
-            said = self._hear(timeout_s)
-            if "outcome" in said:
-                return LoadResult.from_wire(said["outcome"])
+            message = self._receive(timeout_s)
+            if "outcome" in message:
+                return LoadResult.from_wire(message["outcome"])
 
-    def end(self) -> None:
+    def kill(self) -> None:
         """Kills the process."""
         self._process.kill()
         self._process.communicate()
 
-    def _say(self, line: str) -> None:
+    def _send(self, line: str) -> None:
         assert self._process.stdin is not None
         try:
             self._process.stdin.write(line + "\n")
@@ -80,7 +80,7 @@ class ClientProcess:
         except BrokenPipeError:
             raise ClientFailed("a client process ended before it was done") from None
 
-    def _hear(self, timeout_s: float) -> dict[str, Any]:
+    def _receive(self, timeout_s: float) -> dict[str, Any]:
         assert self._process.stdout is not None
         timer = threading.Timer(timeout_s, self._process.kill)
         timer.start()
@@ -90,8 +90,8 @@ class ClientProcess:
             timer.cancel()
         if not line:
             raise ClientFailed(f"a client process ended, or took more than {timeout_s:.0f} s")
-        said: dict[str, Any] = json.loads(line)
-        return said
+        message: dict[str, Any] = json.loads(line)
+        return message
 
 
 def kvstore_clients(
@@ -108,14 +108,14 @@ def kvstore_clients(
         *([script] if script else ["-m", "kvstore.proof.bench.processes"]),
     )
     plans = [replace(plan, process=number) for number in range(plan.processes)]
-    way: dict[str, object] = {"endpoints": endpoints, "timeout_s": timeout_s}
+    connection: dict[str, object] = {"endpoints": endpoints, "timeout_s": timeout_s}
     if tls is not None:
-        way["tls"] = {name: file and str(file) for name, file in asdict(tls).items()}
-    return [ClientProcess(line, json.dumps({**way, **asdict(each)})) for each in plans]
+        connection["tls"] = {name: file and str(file) for name, file in asdict(tls).items()}
+    return [ClientProcess(line, json.dumps({**connection, **asdict(each)})) for each in plans]
 
 
 @dataclass(frozen=True, slots=True)
-class Measured:
+class Measurement:
     """The result of one run. CPU times exclude the warm-up."""
 
     outcome: LoadResult
@@ -142,7 +142,7 @@ def measure(
     warm_up_s: float,
     seconds: float,
     servers: Collection[int] = (),
-) -> Measured:
+) -> Measurement:
     """Runs the loads of all `clients` at once, then kills the clients. Raises ClientFailed."""
     try:
         for client in clients:
@@ -157,5 +157,5 @@ def measure(
         spent = [cpu_seconds_of(pids) - was for pids, was in zip(watched, before, strict=True)]
     finally:
         for client in clients:
-            client.end()
-    return Measured(merge_results(outcomes), spent[0], spent[1], ended_s)
+            client.kill()
+    return Measurement(merge_results(outcomes), spent[0], spent[1], ended_s)

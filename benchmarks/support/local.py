@@ -33,7 +33,7 @@ def put_keys(endpoints: str, keys: int, value_bytes: int) -> None:
             client.put_many({key_of(number): value for number in numbers})
 
 
-def settle(
+def wait_until_idle(
     nodes: Sequence[int],
     within_s: float = _SETTLES_WITHIN_S,
     *,

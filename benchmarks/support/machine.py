@@ -14,7 +14,7 @@ from pathlib import Path
 from kvstore.system.machine import installed_build
 
 
-def facts(folder: Path | None = None) -> dict[str, object]:
+def machine_info(folder: Path | None = None) -> dict[str, object]:
     """Returns the hardware, the versions, and the file system of `folder` (default: temp files)."""
     folder = folder or Path(tempfile.gettempdir())
     return {

@@ -29,11 +29,11 @@ def resident_bytes(pid: int) -> int:
 
 
 def peak_bytes(pid: int) -> int:
-    """Returns the peak resident memory of a process since its start, or since `forget_peak`."""
+    """Returns the peak resident memory of a process since its start, or since `reset_peak`."""
     return _memory(pid, "VmHWM")
 
 
-def forget_peak(pid: int) -> None:
+def reset_peak(pid: int) -> None:
     """Resets the peak resident memory of a process (proc(5), clear_refs)."""
     Path(f"/proc/{pid}/clear_refs").write_text("5", encoding="ascii")
 
@@ -51,7 +51,7 @@ def open_files(pid: int) -> int:
     return len(os.listdir(f"/proc/{pid}/fd"))
 
 
-def usage(folder: Path) -> tuple[int, int]:
+def disk_usage(folder: Path) -> tuple[int, int]:
     """Returns the number of files below `folder`, and their size on disk in bytes."""
     files = taken = 0
     for path, _folders, names in os.walk(folder):

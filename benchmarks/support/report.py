@@ -30,16 +30,16 @@ class Pairs:
     def _of(self, field: str) -> dict[str, Any]:
         ratios = self.ratios(field)
         return {
-            "first": middle([run[field] for run in self.first]),
-            "second": middle([run[field] for run in self.second]),
+            "first": median_or_zero([run[field] for run in self.first]),
+            "second": median_or_zero([run[field] for run in self.second]),
             "ratios": ratios,
-            "ratio": middle(ratios),
+            "ratio": median_or_zero(ratios),
             "ratio_min": min(ratios, default=0.0),
             "ratio_max": max(ratios, default=0.0),
         }
 
 
-def middle(values: Sequence[float]) -> float:
+def median_or_zero(values: Sequence[float]) -> float:
     """Returns the median, or 0 if there are no values."""
     return round(median(values), 4) if values else 0.0
 
@@ -51,7 +51,7 @@ def markdown_table(columns: Sequence[str], rows: Sequence[Sequence[object]]) -> 
     return "\n".join(lines) + "\n"
 
 
-def write(name: str, title: str, about: Mapping[str, object], tables: str) -> None:
+def write_report(name: str, title: str, about: Mapping[str, object], tables: str) -> None:
     """Prints `tables`, and saves them in results/NAME.md, after the facts `about` the run."""
     page = RESULTS / f"{name}.md"
     facts = markdown_table(("", ""), list(about.items()))

@@ -35,7 +35,7 @@ _SIMULATOR: Final = f"{os.sep}proof{os.sep}"
 
 
 @dataclass(frozen=True, slots=True)
-class Cost:
+class IdleCost:
     """The work that one idle node does per simulated second."""
 
     peers: int
@@ -118,7 +118,7 @@ class IdleCluster:
             leader.host.propose_meta(SetMetaVoters(tuple(voters)))
         return True
 
-    def costs(self, seconds: float) -> dict[str, Cost]:
+    def costs(self, seconds: float) -> dict[str, IdleCost]:
         """Lets `seconds` pass, and returns the cost of each running node."""
         before = self._rounds()
         with _counted_lines() as lines:
@@ -128,7 +128,7 @@ class IdleCluster:
         for node in self.cluster.nodes:
             counts = [sent[node.name, name] for name in self.cluster.machines]
             peers = sum(count > 0 for count in counts)
-            costs[node.name] = Cost(peers, sum(counts) / seconds, lines[node.loop] / seconds)
+            costs[node.name] = IdleCost(peers, sum(counts) / seconds, lines[node.loop] / seconds)
         return costs
 
     def _rounds(self) -> Counter[tuple[str, str]]:

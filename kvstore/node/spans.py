@@ -32,7 +32,7 @@ _log = structlog.get_logger("kvstore.node")
 
 
 class OtelSpanExporter:
-    """Exports a node's trace spans through OpenTelemetry. Implements `Spans`
+    """Exports a node's trace spans through OpenTelemetry. Implements `SpanFactory`
     (replica/traces.py).
     """
 

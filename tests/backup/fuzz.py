@@ -77,7 +77,7 @@ def _input(random: Random, seed: bytes) -> bytes:
         if file:
             _damage(random, file)
     if random.random() < 0.7:
-        _mend(file)
+        _repair_checksums(file)
     return bytes(file)
 
 
@@ -101,7 +101,7 @@ def _damage(random: Random, file: bytearray) -> None:
             del file[at:]
 
 
-def _mend(file: bytearray) -> None:
+def _repair_checksums(file: bytearray) -> None:
     """Recomputes the checksums, so that the input reaches the code after their verification."""
     if len(file) < PROLOGUE_BYTES:
         return

@@ -162,11 +162,11 @@ def test_sections_from_another_backup_are_rejected(tmp_path: Path, whole: bytes)
     """Lengths and offsets match and every frame is valid, so only the overall hash differs."""
     other = {key: value.swapcase() for key, value in DATA.items()}
     write_file(tmp_path / "other", other)
-    strange = (tmp_path / "other").read_bytes()
+    foreign = (tmp_path / "other").read_bytes()
     plain = tmp_path / "plain"
     write_file(plain, DATA)
-    mixed = strange[:PROLOGUE_BYTES] + b"".join(
-        (*frames(strange)[:-1], frames(plain.read_bytes())[-1])
+    mixed = foreign[:PROLOGUE_BYTES] + b"".join(
+        (*frames(foreign)[:-1], frames(plain.read_bytes())[-1])
     )
     with pytest.raises(CorruptionError, match="the footer does not match"):
         read(mixed)

@@ -32,8 +32,8 @@ def outcome_of(latencies_ns: list[int], kind: BenchOperation = BenchOperation.RE
 
 @given(latencies, latencies)
 def test_results_add_up_over_processes(one: list[int], other: list[int]) -> None:
-    said = [json.loads(json.dumps(outcome_of(each).to_wire())) for each in (one, other)]
-    both = merge_results([LoadResult.from_wire(each) for each in said])
+    serialized = [json.loads(json.dumps(outcome_of(each).to_wire())) for each in (one, other)]
+    both = merge_results([LoadResult.from_wire(each) for each in serialized])
     alone = outcome_of(one + other)
     assert both.summary() == alone.summary()
     assert sum(both.timeline()) == both.calls == len(one + other)

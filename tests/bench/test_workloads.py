@@ -27,36 +27,36 @@ from kvstore.proof.bench.workloads import (
 )
 
 
-class Store:
+class CallRecordingClient:
     """A fake client that records its calls."""
 
     def __init__(self) -> None:
-        self.asked: list[tuple[Any, ...]] = []
+        self.calls: list[tuple[Any, ...]] = []
         self.refuses = False
 
     async def get(self, key: bytes) -> bytes:
-        self.asked.append(("get", key))
+        self.calls.append(("get", key))
         return b""
 
     async def put(self, key: bytes, value: bytes) -> None:
-        self.asked.append(("put", key, value))
+        self.calls.append(("put", key, value))
         if self.refuses:
             raise Unavailable("as told")
 
     async def put_many(self, items: Mapping[bytes, bytes]) -> None:
-        self.asked.append(("put_many", dict(items)))
+        self.calls.append(("put_many", dict(items)))
 
     def scan(self, **options: Any) -> Any:
-        self.asked.append(("scan", SimpleNamespace(**options)))
-        return self._empty_result()
+        self.calls.append(("scan", SimpleNamespace(**options)))
+        return self._noop()
 
-    async def _empty_result(self) -> Any:
+    async def _noop(self) -> Any:
         if self.refuses:
             yield b"", b""
 
 
 def operations(
-    store: Store, workload: BenchWorkload, keys: KeyCounter | None = None
+    store: CallRecordingClient, workload: BenchWorkload, keys: KeyCounter | None = None
 ) -> OperationSource:
     return OperationSource(
         cast("Any", store), workload, keys or KeyCounter(100), b"value", Random(1)
@@ -79,14 +79,14 @@ def test_ycsb_workloads_draw_the_published_mixes(
 ) -> None:
     workload = YCSB[name]
     assert (workload.mix, workload.choice) == (mix, choice)
-    drawing = operations(Store(), workload)
+    drawing = operations(CallRecordingClient(), workload)
     found = Counter(drawing.next()[0] for _ in range(20_000))
     for kind, share in mix.items():
         assert found[BenchOperation(kind)] / 20_000 == pytest.approx(share, abs=0.01)
 
 
 async def test_each_operation_kind_issues_the_matching_calls() -> None:
-    store = Store()
+    store = CallRecordingClient()
     for workload, asked in (
         (PUT, ["put"]),
         (GET, ["get"]),
@@ -97,34 +97,34 @@ async def test_each_operation_kind_issues_the_matching_calls() -> None:
             ["get", "put"],
         ),
     ):
-        store.asked.clear()
+        store.calls.clear()
         _, begin = operations(store, workload).next()
         await begin()
-        assert [each[0] for each in store.asked] == asked
+        assert [each[0] for each in store.calls] == asked
         if len(asked) == 2:
-            assert store.asked[0][1] == store.asked[1][1]
+            assert store.calls[0][1] == store.calls[1][1]
 
 
 async def test_a_batch_has_the_configured_number_of_distinct_keys() -> None:
-    store = Store()
+    store = CallRecordingClient()
     drawing = operations(store, batch_workload(64), KeyCounter(64))
     await drawing.next()[1]()
-    assert set(store.asked[0][1]) == {key_of(number) for number in range(64)}
+    assert set(store.calls[0][1]) == {key_of(number) for number in range(64)}
 
 
 async def test_scan_lengths_are_uniform_from_1_to_100() -> None:
-    store = Store()
+    store = CallRecordingClient()
     workload = BenchWorkload("scans", {BenchOperation.SCAN: 1.0}, KeyDistribution.ZIPFIAN)
     drawing = operations(store, workload)
     for _ in range(5_000):
         await drawing.next()[1]()
-    lengths = Counter(options.limit for _, options in store.asked)
+    lengths = Counter(options.limit for _, options in store.calls)
     assert set(lengths) == set(range(1, SCAN_ENTRIES_MAX + 1))
     assert max(lengths.values()) < 2 * 5_000 / SCAN_ENTRIES_MAX
 
 
 async def test_inserts_use_new_keys_even_after_a_failed_one() -> None:
-    store = Store()
+    store = CallRecordingClient()
     keys = KeyCounter(10)
     drawing = operations(
         store, BenchWorkload("in", {BenchOperation.INSERT: 1.0}, KeyDistribution.LATEST), keys
@@ -133,7 +133,7 @@ async def test_inserts_use_new_keys_even_after_a_failed_one() -> None:
     store.refuses = True
     with pytest.raises(Unavailable):
         await drawing.next()[1]()
-    assert [each[1] for each in store.asked] == [key_of(10), key_of(11)]
+    assert [each[1] for each in store.calls] == [key_of(10), key_of(11)]
     assert keys.count == 12
 
 

@@ -37,7 +37,7 @@ def test_a_result_is_one_page_with_the_facts_of_its_run(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(report, "RESULTS", tmp_path)
-    report.write("costs", "Costs", {"cores": 2}, "the tables\n")
+    report.write_report("costs", "Costs", {"cores": 2}, "the tables\n")
     (page,) = tmp_path.iterdir()
     assert page.name == "costs.md"
     assert page.read_text() == "# Costs\n\n|  |  |\n| --- | --- |\n| cores | 2 |\n\nthe tables\n"

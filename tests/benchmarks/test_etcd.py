@@ -8,11 +8,11 @@ from typing import Any
 import pytest
 
 from benchmarks.etcd import build, run
-from benchmarks.etcd.cases import CASES, Size, go_line
+from benchmarks.etcd.cases import CASES, RunSize, go_command
 from benchmarks.etcd.floor import floor_us
 from benchmarks.etcd.run import chosen, main, page
 
-SIZE = Size(10.0, 2.0, 10_000, 256)
+SIZE = RunSize(10.0, 2.0, 10_000, 256)
 
 
 def test_cases_are_chosen_by_name_in_their_own_order() -> None:
@@ -32,7 +32,7 @@ def test_missing_packages_are_named(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_the_load_generator_gets_the_size_as_arguments() -> None:
-    line = go_line(Path("/p"), "a:1,b:2", SIZE, ("-op", "put"))
+    line = go_command(Path("/p"), "a:1,b:2", SIZE, ("-op", "put"))
     assert line == [
         *("/p", "-endpoints", "a:1,b:2", "-seconds", "10.0", "-warm-up", "2.0"),
         *("-keys", "10000", "-value-bytes", "256", "-op", "put"),

@@ -17,13 +17,13 @@ from benchmarks.scaling import comparisons
 from benchmarks.soak import LIMITS, SAMPLES_MIN, trends
 from benchmarks.support import procfs
 from benchmarks.support.clients import ClientFailed, ClientProcess, measure
-from benchmarks.support.local import elections, settle, terms
-from benchmarks.support.machine import facts
+from benchmarks.support.local import elections, terms, wait_until_idle
+from benchmarks.support.machine import machine_info
 from benchmarks.support.report import Pairs, markdown_table
 from kvstore.client import Client, ClusterStatus, GroupStatus
 from kvstore.cluster.ids import GroupId
 
-NOBODY = cast("Client", None)
+NO_CLIENT = cast("Client", None)
 
 
 # Waiting until nodes are idle
@@ -46,7 +46,7 @@ def test_nodes_count_as_idle_once_they_use_almost_no_cpu(
         slept.append(seconds)
         total.append(total[-1] + spent[len(slept) - 1])
 
-    assert settle([7], within_s=5, cpu_s=lambda _pids: total[-1], sleep=sleep) is rests
+    assert wait_until_idle([7], within_s=5, cpu_s=lambda _pids: total[-1], sleep=sleep) is rests
     assert len(slept) == looks
 
 
@@ -108,7 +108,7 @@ def recovered(*takes_ms: float | None, then: float | None) -> float | None:
             yield then
 
     puts = Puts(all_of_them())
-    return recover(NOBODY, 10_000_000, puts.put, puts.clock_s)
+    return recover(NO_CLIENT, 10_000_000, puts.put, puts.clock_s)
 
 
 def test_recovery_time_ends_at_the_first_of_many_fast_puts_in_a_row() -> None:
@@ -188,13 +188,13 @@ def test_disk_usage_counts_files_recursively(tmp_path: Path) -> None:
     (tmp_path / "a").mkdir()
     (tmp_path / "a" / "one").write_bytes(bytes(10_000))
     (tmp_path / "two").write_bytes(b"")
-    files, taken = procfs.usage(tmp_path)
+    files, taken = procfs.disk_usage(tmp_path)
     assert files == 2
     assert 8192 <= taken <= 1 << 20
 
 
 def test_the_machine_is_described(tmp_path: Path) -> None:
-    found = facts(tmp_path)
+    found = machine_info(tmp_path)
     assert found["cores"] == os.cpu_count()
     assert all(value for name, value in found.items() if name != "load_before")
 

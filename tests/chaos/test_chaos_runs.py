@@ -23,7 +23,7 @@ ROUNDS = int(os.environ.get("KVSTORE_CHAOS_ROUNDS") or 10)
 SEED = int(os.environ.get("KVSTORE_CHAOS_SEED") or 1)
 RUN_S = 120
 ROOT = Path(__file__).parents[2]
-PLANTED = "retry-applied-again"
+MUTANT = "retry-applied-again"
 
 pytestmark = [
     pytest.mark.chaos,
@@ -32,9 +32,9 @@ pytestmark = [
 ]
 
 
-def run(report: Path, *words: str, mistake: str = "") -> tuple[int, dict[str, Any], str]:
+def run(report: Path, *words: str, mutant: str = "") -> tuple[int, dict[str, Any], str]:
     """Runs `kvstore chaos` in a subprocess. Returns its exit code, JSON summary and stderr."""
-    planted = [sys.executable, "-m", "tools.mutants", mistake, "--"] if mistake else []
+    planted = [sys.executable, "-m", "tools.mutants", mutant, "--"] if mutant else []
     chaos = [sys.executable, "-m", "kvstore", "--output", "json", "chaos", "--report", report]
     done = subprocess.run(
         [*planted, *chaos, *words],
@@ -55,8 +55,8 @@ def test_all_faults_and_all_workloads_violate_no_guarantee(tmp_path: Path) -> No
     for number in range(ROUNDS):
         report = tmp_path / str(number)
         seed = SEED + number
-        code, figures, said = run(report, "--seed", str(seed), "--duration", str(RUN_S))
-        assert code == 0, f"seed {seed}, kept in {report}: {figures}\n{said}"
+        code, figures, stderr = run(report, "--seed", str(seed), "--duration", str(RUN_S))
+        assert code == 0, f"seed {seed}, kept in {report}: {figures}\n{stderr}"
         faults.update(figures["faults"])
         totals.update({name: figures[name] for name in ("operations", "refused", "unknown")})
         for line in (report / "events.jsonl").read_text().splitlines():
@@ -75,8 +75,8 @@ def test_a_bug_injected_into_the_nodes_is_detected_and_reported(tmp_path: Path) 
     """The mutant applies retried writes again, and connection resets make clients retry."""
     words = ("--seed", "4", "--duration", "45", "--faults", "drop,leader-kill")
     report = tmp_path / "report"
-    code, figures, said = run(report, *words, "--workload", "counter,append", mistake=PLANTED)
-    assert (code, figures["verdict"]) == (1, "violation"), said
+    code, figures, stderr = run(report, *words, "--workload", "counter,append", mutant=MUTANT)
+    assert (code, figures["verdict"]) == (1, "violation"), stderr
     findings = json.loads((report / "verdict.json").read_text())["findings"]
     assert {finding["promise"] for finding in findings} <= {"counter", "list"}
-    print(f"\n{PLANTED}: {figures['violations']} violations in {figures['operations']} operations")
+    print(f"\n{MUTANT}: {figures['violations']} violations in {figures['operations']} operations")

@@ -30,8 +30,8 @@ import pytest
 from kvstore import AsyncClient, LocalCluster, Unavailable
 from kvstore.client.admin.scrub import ScrubVerdict
 from kvstore.local.processes import ProcessState
-from tests.support.agreement import all_agree, all_vote, scrubbed
-from tests.support.damage import Kind, Place, damage, last_batch, places
+from tests.support.agreement import scrubbed, wait_until_all_agree, wait_until_all_vote
+from tests.support.damage import DamageKind, DamageTarget, damage, files_by_target, last_batch
 from tests.support.registers import Workload
 
 pytestmark = [pytest.mark.chaos, pytest.mark.process, pytest.mark.timeout(7200)]
@@ -52,13 +52,13 @@ PARTITIONS = 4
 STARTS_MAX: Final = 4
 """How often a supervisor starts a node that keeps exiting."""
 WEIGHTS: Final = {
-    Place.OLD_SEGMENT: 4,
-    Place.LAST_SEGMENT: 4,
-    Place.LOG_END: 4,
-    Place.TABLE: 5,
-    Place.MANIFEST: 2,
-    Place.CURRENT: 2,
-    Place.IDENTITY: 2,
+    DamageTarget.OLD_SEGMENT: 4,
+    DamageTarget.LAST_SEGMENT: 4,
+    DamageTarget.LOG_END: 4,
+    DamageTarget.TABLE: 5,
+    DamageTarget.MANIFEST: 2,
+    DamageTarget.CURRENT: 2,
+    DamageTarget.IDENTITY: 2,
 }
 
 
@@ -82,7 +82,7 @@ class Campaign:
     client: AsyncClient
     load: Workload
     random: Random
-    counts: Counter[tuple[Place, Kind, Outcome]] = field(default_factory=Counter)
+    counts: Counter[tuple[DamageTarget, DamageKind, Outcome]] = field(default_factory=Counter)
     refusals: list[str] = field(default_factory=list)
     duration_s: list[float] = field(default_factory=list)
     noticed_by: Counter[str] = field(default_factory=Counter)
@@ -103,7 +103,7 @@ class Campaign:
         """Damages one file of one node, and waits until the cluster has recovered."""
         began_s = time.monotonic()
         random = self.random
-        await self.load.acknowledges_more(random.randrange(1, 8) * REGISTERS)
+        await self.load.wait_for_acks(random.randrange(1, 8) * REGISTERS)
         await self.fill(8)
         node = random.choice(self.cluster.node_ids)
         before = await self._replica_of(node)
@@ -114,19 +114,19 @@ class Campaign:
         else:
             place, kind, what = await self._damage_stopped(node)
         is_refused = not await self._start(node, what)
-        await all_agree(self.client, self.cluster.addresses)
-        await self.load.acknowledges_more(REGISTERS)
+        await wait_until_all_agree(self.client, self.cluster.addresses)
+        await self.load.wait_for_acks(REGISTERS)
         await self.verify()
-        said = self.cluster.logs(node)[log_before:]
+        log = self.cluster.logs(node)[log_before:]
         outcome = Outcome.HARMLESS
         if is_refused:
             outcome = Outcome.REFUSED
         elif await self._replica_of(node) != before:
             outcome = Outcome.REBUILT
-        elif "torn end of the commit log cut" in said:
+        elif "torn end of the commit log cut" in log:
             outcome = Outcome.CUT
-            if place is Place.LOG_END:
-                raise AssertionError(f"{node} lost what it had acknowledged: {what}\n{said}")
+            if place is DamageTarget.LOG_END:
+                raise AssertionError(f"{node} lost what it had acknowledged: {what}\n{log}")
         self.counts[place, kind, outcome] += 1
         took_s = time.monotonic() - began_s
         self.duration_s.append(took_s)
@@ -141,39 +141,45 @@ class Campaign:
         for key, value in zip(keys, values, strict=True):
             assert value == self._fillers[key], f"{key!r} is not what was written"
 
-    def _choose(self, node: str, but: tuple[Place, ...] = ()) -> tuple[Place, Kind, Path]:
-        there = places(self._data(node))
+    def _choose(
+        self, node: str, but: tuple[DamageTarget, ...] = ()
+    ) -> tuple[DamageTarget, DamageKind, Path]:
+        there = files_by_target(self._data(node))
         choice = [place for place in there if place not in but]
         weights = [WEIGHTS.get(place, 1) for place in choice]
         (place,) = self.random.choices(choice, weights)
-        kinds = [kind for kind in Kind if place is not Place.LOG_END or kind is not Kind.DELETED]
+        kinds = [
+            kind
+            for kind in DamageKind
+            if place is not DamageTarget.LOG_END or kind is not DamageKind.DELETED
+        ]
         return place, self.random.choice(kinds), self.random.choice(there[place])
 
-    async def _damage_stopped(self, node: str) -> tuple[Place, Kind, str]:
+    async def _damage_stopped(self, node: str) -> tuple[DamageTarget, DamageKind, str]:
         place, kind, _path = self._choose(node)
-        if place is Place.LOG_END:
+        if place is DamageTarget.LOG_END:
             # After the pause, the whole log is acknowledged.
             await self.load.pause()
             await asyncio.sleep(0.3)
         self.cluster.kill(node)
-        self.load.go_on()
-        there = places(self._data(node))
-        path = self.random.choice(there.get(place, there[Place.LAST_SEGMENT]))
+        self.load.resume()
+        there = files_by_target(self._data(node))
+        path = self.random.choice(there.get(place, there[DamageTarget.LAST_SEGMENT]))
         within = None
-        if place in (Place.LOG_END, Place.LAST_SEGMENT):
+        if place in (DamageTarget.LOG_END, DamageTarget.LAST_SEGMENT):
             _batch, begins, ends = last_batch(self._data(node))
-            within = (begins if place is Place.LOG_END else 0, ends)
+            within = (begins if place is DamageTarget.LOG_END else 0, ends)
         return place, kind, damage(path, kind, self.random, within)
 
-    async def _damage_running(self, node: str) -> tuple[Place, Kind, str]:
+    async def _damage_running(self, node: str) -> tuple[DamageTarget, DamageKind, str]:
         """Damages a running node. A scrub and a restart look for damage that it has not noticed."""
-        place, kind, path = self._choose(node, but=(Place.LOG_END,))
+        place, kind, path = self._choose(node, but=(DamageTarget.LOG_END,))
         try:
             what = damage(path, kind, self.random)
         except FileNotFoundError:  # the node has just deleted it
             what = f"{path.name} was gone"
-        await self.load.acknowledges_more(2 * REGISTERS)
-        if place in (Place.TABLE, Place.OLD_SEGMENT):
+        await self.load.wait_for_acks(2 * REGISTERS)
+        if place in (DamageTarget.TABLE, DamageTarget.OLD_SEGMENT):
             verdicts = {each.verdict for each in await scrubbed(self.client, timeout_s=5.0)}
             if ScrubVerdict.DIVERGED in verdicts:
                 self.noticed_by["scrub of a running node"] += 1
@@ -218,8 +224,8 @@ class Campaign:
         """Yields the lines of a table that counts the outcomes by file and kind of damage."""
         outcomes = list(Outcome)
         yield f"{'file':22} {'damage':16}" + "".join(f"{outcome:>20}" for outcome in outcomes)
-        for place in Place:
-            for kind in Kind:
+        for place in DamageTarget:
+            for kind in DamageKind:
                 row = [self.counts[place, kind, outcome] for outcome in outcomes]
                 if any(row):
                     yield f"{place:22} {kind:16}" + "".join(f"{count:20}" for count in row)
@@ -243,7 +249,7 @@ async def test_damage_to_one_node_at_a_time_loses_nothing(tmp_path: Path) -> Non
             campaign = Campaign(cluster, client, load, random)
             await campaign.fill(FILLERS)
             load.start()
-            await all_vote(cluster.addresses)
+            await wait_until_all_vote(cluster.addresses)
             try:
                 for _ in range(ROUNDS):
                     await campaign.round()

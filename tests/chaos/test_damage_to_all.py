@@ -18,8 +18,8 @@ import pytest
 from kvstore import AsyncClient, KVStoreError, LocalCluster, Unavailable
 from kvstore.local.processes import ProcessState
 from kvstore.node.datadir.damage_mark import DAMAGED_NAME
-from tests.support.agreement import all_agree
-from tests.support.damage import Kind, Place, damage, last_batch, places
+from tests.support.agreement import wait_until_all_agree
+from tests.support.damage import DamageKind, DamageTarget, damage, files_by_target, last_batch
 
 pytestmark = [pytest.mark.chaos, pytest.mark.process, pytest.mark.timeout(600)]
 
@@ -39,10 +39,12 @@ async def filled(cluster: LocalCluster) -> None:
         await asyncio.gather(
             *(client.put(key, value, timeout_s=60.0) for key, value in VALUES.items())
         )
-        await all_agree(client, cluster.addresses)
+        await wait_until_all_agree(client, cluster.addresses)
 
 
-def harm(path: Path, kind: Kind, random: Random, within: tuple[int, int] | None = None) -> Undo:
+def damage_with_undo(
+    path: Path, kind: DamageKind, random: Random, within: tuple[int, int] | None = None
+) -> Undo:
     before = path.read_bytes()
     damage(path, kind, random, within)
     return lambda: void(path.write_bytes(before))
@@ -53,21 +55,30 @@ def void(_result: object) -> None:
 
 
 def old_log(data: Path, random: Random) -> Undo:
-    path = places(data)[Place.OLD_SEGMENT][-1]
-    return harm(path, Kind.FLIPS, random, (0, path.stat().st_size // 2))
+    path = files_by_target(data)[DamageTarget.OLD_SEGMENT][-1]
+    return damage_with_undo(path, DamageKind.FLIPS, random, (0, path.stat().st_size // 2))
 
 
 def log_end(data: Path, random: Random) -> Undo:
     _batch, begins, ends = last_batch(data)
-    return harm(places(data)[Place.LAST_SEGMENT][0], Kind.FLIPS, random, (begins, ends))
+    return damage_with_undo(
+        files_by_target(data)[DamageTarget.LAST_SEGMENT][0],
+        DamageKind.FLIPS,
+        random,
+        (begins, ends),
+    )
 
 
 def manifest(data: Path, random: Random) -> Undo:
-    return harm(places(data)[Place.MANIFEST][0], Kind.FLIPS, random)
+    return damage_with_undo(
+        files_by_target(data)[DamageTarget.MANIFEST][0], DamageKind.FLIPS, random
+    )
 
 
 def identity(data: Path, random: Random) -> Undo:
-    return harm(places(data)[Place.IDENTITY][0], Kind.DELETED, random)
+    return damage_with_undo(
+        files_by_target(data)[DamageTarget.IDENTITY][0], DamageKind.DELETED, random
+    )
 
 
 async def starts(cluster: LocalCluster, node: str) -> bool:
@@ -79,7 +90,7 @@ async def starts(cluster: LocalCluster, node: str) -> bool:
     return True
 
 
-async def read_nothing_wrong(endpoints: str) -> int:
+async def count_readable_values(endpoints: str) -> int:
     """Reads a sample of the keys, checks their values, and returns how many were readable."""
     count = 0
     async with AsyncClient(endpoints) as client:
@@ -119,26 +130,26 @@ async def test_damaged_nodes_without_a_healthy_majority_wait_and_keep_their_data
         hasty = LocalCluster(data_dir=folder, ready_timeout_s=TIMEOUT_S / 3)
         served = [await starts(hasty, node) for node in cluster.node_ids]
         assert served == [False] * 3
-        assert await read_nothing_wrong(cluster.endpoints) == 0
+        assert await count_readable_values(cluster.endpoints) == 0
         for node in victims:
-            said = cluster.logs(node)
-            assert "this node's data are damaged and will not be used" in said
-            assert "waiting for the cluster to assign a replica id" in said
+            log = cluster.logs(node)
+            assert "this node's data are damaged and will not be used" in log
+            assert "waiting for the cluster to assign a replica id" in log
             assert (data_of(cluster, node) / DAMAGED_NAME).exists()
-            assert "a new incarnation begins" not in said
+            assert "a new incarnation begins" not in log
         got = await command(cluster, "get", "key/000")
         assert got.returncode == 3, got.stderr
         assert all(each.state is ProcessState.RUNNING for each in cluster.status())
         for node in cluster.node_ids:
             cluster.stop(node)
 
-        for node, mend in zip(victims, undo, strict=True):
-            mend()
+        for node, repair in zip(victims, undo, strict=True):
+            repair()
             (data_of(cluster, node) / DAMAGED_NAME).unlink()
         await asyncio.to_thread(cluster.up)
-        assert await read_nothing_wrong(cluster.endpoints) == 10
+        assert await count_readable_values(cluster.endpoints) == 10
         async with AsyncClient(cluster.endpoints) as client:
-            await all_agree(client, cluster.addresses)
+            await wait_until_all_agree(client, cluster.addresses)
 
 
 async def test_sstables_damaged_on_all_nodes_never_yield_wrong_values(
@@ -156,20 +167,20 @@ async def test_sstables_damaged_on_all_nodes_never_yield_wrong_values(
         for node in cluster.node_ids:
             cluster.stop(node)
         for node in cluster.node_ids:
-            for path in places(data_of(cluster, node))[Place.TABLE]:
-                damage(path, Kind.FLIPS, random)
-                damage(path, Kind.FLIPS, random)
+            for path in files_by_target(data_of(cluster, node))[DamageTarget.TABLE]:
+                damage(path, DamageKind.FLIPS, random)
+                damage(path, DamageKind.FLIPS, random)
         hasty = LocalCluster(data_dir=folder, ready_timeout_s=TIMEOUT_S / 2)
         await asyncio.gather(*(starts(hasty, node) for node in cluster.node_ids))
         for _ in range(4):
-            await read_nothing_wrong(cluster.endpoints)
+            await count_readable_values(cluster.endpoints)
         scrubbed = await command(cluster, "scrub", "--output", "json")
         assert scrubbed.returncode != 0
         if scrubbed.stdout:
             assert not json.loads(scrubbed.stdout)["agreed"]
-        await read_nothing_wrong(cluster.endpoints)
-        said = "".join(cluster.logs(node) for node in cluster.node_ids)
-        assert "this node's data are damaged and will not be used" in said
+        await count_readable_values(cluster.endpoints)
+        log = "".join(cluster.logs(node) for node in cluster.node_ids)
+        assert "this node's data are damaged and will not be used" in log
 
 
 async def test_two_nodes_that_are_damaged_one_after_the_other_both_rebuild(
@@ -185,5 +196,5 @@ async def test_two_nodes_that_are_damaged_one_after_the_other_both_rebuild(
             manifest(data_of(cluster, node), random)
             await asyncio.to_thread(cluster.start, node)
             async with AsyncClient(cluster.endpoints) as client:
-                await all_agree(client, cluster.addresses)
-        assert await read_nothing_wrong(cluster.endpoints) == 10
+                await wait_until_all_agree(client, cluster.addresses)
+        assert await count_readable_values(cluster.endpoints) == 10

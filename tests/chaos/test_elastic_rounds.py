@@ -50,18 +50,18 @@ class Cluster:
         self._client = client
         self._random = random
         self._serving = list(nodes.node_ids)
-        self._delayed_failure: list[str] = []
+        self._leaving: list[str] = []
 
     async def grow(self) -> None:
         for _ in range(3):
             self._serving.append(await asyncio.to_thread(self._nodes.add))
-            tell(f"{self._serving[-1]} has joined")
+            print_event(f"{self._serving[-1]} has joined")
         await self._until(lambda shape: shape.is_settled)
 
     async def shrink(self) -> None:
-        self._delayed_failure = self._random.sample(self._serving, 3)
-        for node in self._delayed_failure:
-            tell(f"{node} is to leave")
+        self._leaving = self._random.sample(self._serving, 3)
+        for node in self._leaving:
+            print_event(f"{node} is to leave")
             await self._drain(node)
         await self._until(lambda shape: shape.is_settled)
 
@@ -78,12 +78,14 @@ class Cluster:
                 else:
                     return
 
-    async def forget(self) -> None:
+    async def remove_drained(self) -> None:
         """Removes the drained nodes."""
-        for node in self._delayed_failure:
+        for node in self._leaving:
             await asyncio.to_thread(self._nodes.remove, node)
 
-    async def with_a_death(self, change: Callable[[], Coroutine[object, object, None]]) -> None:
+    async def run_with_node_crash(
+        self, change: Callable[[], Coroutine[object, object, None]]
+    ) -> None:
         """Does `change`. While partitions move, a node is killed, and started again."""
         async with asyncio.TaskGroup() as group:
             group.create_task(change())
@@ -92,7 +94,7 @@ class Cluster:
             # Attach a second handle, because the first is busy in another thread.
             nodes = LocalCluster.attach(self._nodes.data_dir)
             victim = self._random.choice(self._serving)
-            tell(f"{victim} dies")
+            print_event(f"{victim} dies")
             await asyncio.to_thread(nodes.kill, victim)
             await asyncio.sleep(DOWN_S)
             await asyncio.to_thread(nodes.start, victim, wait=False)
@@ -103,7 +105,7 @@ class Cluster:
                 await asyncio.sleep(0.1)
 
 
-def tell(event: str) -> None:
+def print_event(event: str) -> None:
     print(f"{time.strftime('%H:%M:%S')} {event}", flush=True)
 
 
@@ -134,9 +136,9 @@ async def test_scaling_from_three_nodes_to_six_and_back_fails_no_operation(
             )
             load.start()
             cluster = Cluster(nodes, client, Random(seed))
-            await cluster.with_a_death(cluster.grow)
-            await cluster.with_a_death(cluster.shrink)
-            await cluster.forget()
+            await cluster.run_with_node_crash(cluster.grow)
+            await cluster.run_with_node_crash(cluster.shrink)
+            await cluster.remove_drained()
             load.raise_if_failed()
             await load.stop()
             assert await load.read_back(OPERATION_S_MAX)

@@ -73,11 +73,11 @@ async def test_killing_all_nodes_at_once_under_load_loses_nothing(tmp_path: Path
             load = Workload(client, REGISTERS)
             load.start()
             for number in range(BLACKOUTS):
-                await load.acknowledges_more((4 + number % 5) * REGISTERS)
+                await load.wait_for_acks((4 + number % 5) * REGISTERS)
                 for node in cluster.node_ids:
                     cluster.kill(node)
                 await asyncio.to_thread(cluster.up)
-                await load.acknowledges_more(REGISTERS)
+                await load.wait_for_acks(REGISTERS)
             await load.finish()
             await load.verify()
             print(f"\n{BLACKOUTS} blackouts: {load.tally}")

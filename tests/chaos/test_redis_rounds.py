@@ -68,23 +68,22 @@ class Rounds:
     def run(self, client: Client) -> None:
         with ThreadPoolExecutor(CLIENTS) as threads:
             running = [
-                threads.submit(self._reply_to_late_hash, client, number)
-                for number in range(CLIENTS)
+                threads.submit(self._run_client, client, number) for number in range(CLIENTS)
             ]
             try:
-                self._break_things(running)
+                self._inject_faults(running)
             finally:
                 self._is_over.set()
             for each in running:
                 each.result()
 
-    def _reply_to_late_hash(self, client: Client, number: int) -> None:
+    def _run_client(self, client: Client, number: int) -> None:
         random = Random(number)
         with connect(self.ports[number % 2]) as connection:
             while not self._is_over.is_set():
                 self._successes[number] += client(number, connection, random)
 
-    def _break_things(self, running: Sequence[Future[None]]) -> None:
+    def _inject_faults(self, running: Sequence[Future[None]]) -> None:
         for number, node in enumerate(self._cluster.node_ids):
             self._wait_for_replies(running)
             self._cluster.kill(node)

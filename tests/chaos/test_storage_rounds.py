@@ -58,10 +58,10 @@ async def test_kills_of_one_node_under_load_lose_nothing(tmp_path: Path) -> None
             load = Workload(client, REGISTERS, value_bytes=VALUE_BYTES)
             load.start()
             for _ in range(KILLS):
-                await load.acknowledges_more(random.randrange(1, 40) * REGISTERS)
+                await load.wait_for_acks(random.randrange(1, 40) * REGISTERS)
                 cluster.kill(random.choice(cluster.node_ids))
                 # Sometimes long enough for the others to compact entries that the dead node needs.
-                await load.acknowledges_more(random.choice([1, 1, 1, 80]) * REGISTERS)
+                await load.wait_for_acks(random.choice([1, 1, 1, 80]) * REGISTERS)
                 began_s = time.monotonic()
                 await asyncio.to_thread(cluster.up)
                 took_s.append(time.monotonic() - began_s)
@@ -83,7 +83,7 @@ async def test_kills_of_all_nodes_under_load_lose_nothing(tmp_path: Path) -> Non
             load = Workload(client, REGISTERS, value_bytes=VALUE_BYTES)
             load.start()
             for _ in range(BLACKOUTS):
-                await load.acknowledges_more(random.randrange(1, 60) * REGISTERS)
+                await load.wait_for_acks(random.randrange(1, 60) * REGISTERS)
                 for node in random.sample(cluster.node_ids, len(cluster.node_ids)):
                     cluster.kill(node)
                 await asyncio.to_thread(cluster.up)

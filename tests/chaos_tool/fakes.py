@@ -20,42 +20,42 @@ class FakeTarget(ChaosTarget):
         self._fails_at = fails_at
         self.done: list[str] = []
         self.moves: list[tuple[str, ClockMove]] = []
-        self.fell: str | None = None
+        self.crash_report: str | None = None
 
     def why_unsupported(self, part: ClusterPart) -> str | None:
         return None
 
     async def open(self, parts: frozenset[ClusterPart], folder: Path) -> None:
-        self._note("open")
+        self._record("open")
 
     async def close(self) -> None:
-        self._note("close")
+        self._record("close")
 
     def close_now(self) -> None:
-        self._note("close_now")
+        self._record("close_now")
 
     async def kill(self, node: str) -> None:
-        self._note(f"kill {node}")
+        self._record(f"kill {node}")
 
     async def start(self, node: str) -> None:
-        self._note(f"start {node}")
+        self._record(f"start {node}")
 
     async def start_all(self) -> None:
-        self._note("start all")
+        self._record("start all")
 
     async def pause(self, node: str) -> None:
-        self._note(f"pause {node}")
+        self._record(f"pause {node}")
 
     async def resume(self, node: str) -> None:
-        self._note(f"resume {node}")
+        self._record(f"resume {node}")
 
     async def move_clocks(self, node: str, move: ClockMove) -> None:
         self.moves.append((node, move))
 
     async def describe_crashed_node(self) -> str | None:
-        return self.fell
+        return self.crash_report
 
-    def _note(self, what: str) -> None:
+    def _record(self, what: str) -> None:
         self.done.append(what)
         if what == self._fails_at:
             raise Unavailable(f"{what} did not work")

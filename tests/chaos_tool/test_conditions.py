@@ -27,7 +27,7 @@ STEPS = 15
 CONDITIONS = {"revision": "if_revision", "lock": "fence"}
 
 
-async def left_by(workload: str, folder: Path) -> History:
+async def history_of(workload: str, folder: Path) -> History:
     """Returns the history of a few clients that share an in-process cluster."""
     load, recorder = WORKLOADS[workload](b""), ChaosRecorder(folder)
 
@@ -51,7 +51,7 @@ async def left_by(workload: str, folder: Path) -> History:
 async def test_conditional_writes_that_lose_a_race_are_rejected(
     workload: str, tmp_path: Path
 ) -> None:
-    history = await left_by(workload, tmp_path)
+    history = await history_of(workload, tmp_path)
     writes = [each for each in history.operations if each.op is OpKind.CAS]
     refused = [each for each in writes if each.outcome is OpOutcome.FAIL or each.applied is False]
     assert refused
@@ -69,4 +69,4 @@ async def test_ignoring_the_condition_is_judged_a_violation(
         return await put(client, key, value, **{**more, condition: None})
 
     monkeypatch.setattr(AsyncClient, "put", unconditionally)
-    assert judge(await left_by(workload, tmp_path)).verdict is Verdict.VIOLATION
+    assert judge(await history_of(workload, tmp_path)).verdict is Verdict.VIOLATION

@@ -22,7 +22,7 @@ from kvstore.proof.workloads import WORKLOADS
 from kvstore.proof.workloads.session import WorkloadSession
 
 
-class Told(AsyncClient):
+class SingleValueClient(AsyncClient):
     """A fake client that has one value for all keys, and counts reads by consistency level."""
 
     def __init__(self) -> None:
@@ -32,7 +32,7 @@ class Told(AsyncClient):
         self.revision = 0
         self.age_s = 0.0
         """The staleness that each read reports."""
-        self.last_at_answer = 0
+        self.receipt_revisions_ahead = 0
         """How far the revision in a write's receipt is ahead of the write's own revision."""
 
     async def get(self, key: Any, **_more: Any) -> bytes | None:
@@ -65,7 +65,7 @@ class Told(AsyncClient):
         return len(suffix)
 
     def _receipt(self) -> Receipt:
-        ahead = self.revision + self.last_at_answer
+        ahead = self.revision + self.receipt_revisions_ahead
         return Receipt("n1", 0, 1, ahead, 9, Consistency.LINEARIZABLE)
 
 
@@ -76,14 +76,14 @@ def recorder(tmp_path: Path) -> Iterator[ChaosRecorder]:
     recorder.close()
 
 
-def asked(
-    recorder: ChaosRecorder, folder: Path, client: Told, workload: str, steps: int
+def run_workload(
+    recorder: ChaosRecorder, folder: Path, client: SingleValueClient, workload: str, steps: int
 ) -> list[Operation]:
     """Runs `steps` steps of a workload, and returns the recorded operations."""
 
     async def work() -> None:
         load, random = WORKLOADS[workload](b""), Random(1)
-        session = WorkloadSession(1, client, recorder, Told)
+        session = WorkloadSession(1, client, recorder, SingleValueClient)
         for _ in range(steps):
             await load.step(session, random)
 
@@ -96,10 +96,10 @@ def asked(
 def test_a_share_of_single_key_reads_uses_weaker_consistency_levels(
     recorder: ChaosRecorder, tmp_path: Path, workload: str
 ) -> None:
-    client = Told()
+    client = SingleValueClient()
     reads = [
         each
-        for each in asked(recorder, tmp_path, client, workload, 1000)
+        for each in run_workload(recorder, tmp_path, client, workload, 1000)
         if each.op is OpKind.GET and each.is_ok
     ]
     levels = Counter(each.level for each in reads)
@@ -117,9 +117,9 @@ def test_a_share_of_single_key_reads_uses_weaker_consistency_levels(
 
 def test_a_write_is_recorded_with_its_own_revision(recorder: ChaosRecorder, tmp_path: Path) -> None:
     """The receipt's revision may include later writes that the session has not seen."""
-    client = Told()
-    client.last_at_answer = 5
-    operations = asked(recorder, tmp_path, client, "register", 300)
+    client = SingleValueClient()
+    client.receipt_revisions_ahead = 5
+    operations = run_workload(recorder, tmp_path, client, "register", 300)
     puts = [each.receipt for each in operations if each.op is OpKind.PUT]
     written = [each.receipt for each in operations if each.op is OpKind.CAS and each.applied]
     revisions = sorted(each.revision for each in (*puts, *written) if each is not None)
@@ -129,16 +129,16 @@ def test_a_write_is_recorded_with_its_own_revision(recorder: ChaosRecorder, tmp_
 def test_a_rejected_cas_is_recorded_without_a_receipt(
     recorder: ChaosRecorder, tmp_path: Path
 ) -> None:
-    operations = asked(recorder, tmp_path, Told(), "register", 300)
+    operations = run_workload(recorder, tmp_path, SingleValueClient(), "register", 300)
     refused = [each for each in operations if each.op is OpKind.CAS and each.applied is False]
     assert refused
     assert all(each.receipt is None for each in refused)
 
 
 def test_a_read_staler_than_its_bound_is_found(recorder: ChaosRecorder) -> None:
-    client = Told()
+    client = SingleValueClient()
     client.age_s = 0.2
-    session = WorkloadSession(1, client, recorder, Told)
+    session = WorkloadSession(1, client, recorder, SingleValueClient)
     asyncio.run(session.get(b"key", Stale(0.2)))
     with pytest.raises(Violation, match="levels of reads"):
         asyncio.run(session.get(b"key", Stale(0.1)))

@@ -22,10 +22,10 @@ from kvstore.proof.chaos.namespace_mesh import NamespaceMesh
 from kvstore.proof.chaos.namespace_plan import CommandLine
 from kvstore.proof.chaos.target import ClusterPart
 from tests.conftest import Command as Typed
-from tests.conftest import one_sentence
+from tests.conftest import error_line
 
 
-class Machine:
+class FakeMachine:
     """Fake `ip` and `iptables` that record commands. One that contains `fails_at` fails."""
 
     def __init__(self) -> None:
@@ -52,7 +52,7 @@ class Machine:
                 self.links.remove(name)
         return ""
 
-    def in_force(self) -> list[str]:
+    def active_rules(self) -> list[str]:
         rules: list[str] = []
         for line in self.lines:
             if " -A " in line:
@@ -63,8 +63,8 @@ class Machine:
 
 
 @pytest.fixture
-def machine(monkeypatch: pytest.MonkeyPatch) -> Machine:
-    machine = Machine()
+def machine(monkeypatch: pytest.MonkeyPatch) -> FakeMachine:
+    machine = FakeMachine()
     monkeypatch.setattr(commands, "why_namespaces_unavailable", lambda: None)
     monkeypatch.setattr(commands, "run", machine.run)
     monkeypatch.setattr(commands, "routes", list)
@@ -75,64 +75,64 @@ def machine(monkeypatch: pytest.MonkeyPatch) -> Machine:
     return machine
 
 
-def make_mesh(tell: Callable[[str], None] = lambda _sentence: None) -> NamespaceMesh:
-    return NamespaceMesh(("n1", "n2", "n3"), tell)
+def make_mesh(notify: Callable[[str], None] = lambda _sentence: None) -> NamespaceMesh:
+    return NamespaceMesh(("n1", "n2", "n3"), notify)
 
 
-async def test_cuts_are_cleared_selectively_or_all_at_once(machine: Machine) -> None:
+async def test_cuts_are_cleared_selectively_or_all_at_once(machine: FakeMachine) -> None:
     mesh = make_mesh()
     await mesh.open()
-    assert not machine.in_force(), "the probe rules are removed again"
+    assert not machine.active_rules(), "the probe rules are removed again"
     await mesh.cut([("n1", "n2"), ("n3", "n2")])
     await mesh.cut([("n1", "n2")])
-    assert len(machine.in_force()) == 1
+    assert len(machine.active_rules()) == 1
     await mesh.clear()
-    assert not machine.in_force()
+    assert not machine.active_rules()
     await mesh.cut([("n1", "n2")])
     await mesh.cut([("n2", "n1")])
     await mesh.clear([("n2", "n1"), ("n2", "n3")])
-    assert [line.split()[3][-2:] for line in machine.in_force()] == ["n2"]
+    assert [line.split()[3][-2:] for line in machine.active_rules()] == ["n2"]
 
 
-async def test_a_rule_that_failed_to_install_is_not_deleted(machine: Machine) -> None:
+async def test_a_rule_that_failed_to_install_is_not_deleted(machine: FakeMachine) -> None:
     mesh = make_mesh()
     await mesh.open()
     machine.fails_at = "n3 iptables"
     with pytest.raises(Unavailable, match=r"n3 iptables .* failed"):
         await mesh.cut([("n1", "n2"), ("n1", "n3")])
     await mesh.clear()
-    assert not machine.in_force()
+    assert not machine.active_rules()
 
 
 async def test_a_reset_rule_is_removed_after_its_duration_or_on_cancellation(
-    machine: Machine, monkeypatch: pytest.MonkeyPatch
+    machine: FakeMachine, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     mesh = make_mesh()
     await mesh.open()
     monkeypatch.setattr(mesh_module, "_RESET_S", 0.01)
     await mesh.reset("n1", "n2")
     assert "tcp-reset" in machine.lines[-1]
-    assert not machine.in_force()
+    assert not machine.active_rules()
     monkeypatch.setattr(mesh_module, "_RESET_S", 3600)
     reset = asyncio.create_task(mesh.reset("n1", "n2"))
     async with asyncio.timeout(20):
-        while not machine.in_force():
+        while not machine.active_rules():
             await asyncio.sleep(0.005)
     reset.cancel()
     with pytest.raises(asyncio.CancelledError):
         await reset
-    assert not machine.in_force()
+    assert not machine.active_rules()
 
 
-async def test_the_mesh_cleans_up_after_itself_and_after_killed_runs(machine: Machine) -> None:
+async def test_the_mesh_cleans_up_after_itself_and_after_killed_runs(machine: FakeMachine) -> None:
     machine.namespaces = ["other", "kvchaos-7-hub", "kvchaos-7-n1", "kvchaos-8-n1"]
     machine.links = ["lo", "kvchaos-7", "kvchaos-8"]
     machine.alive.add(8)
-    told: list[str] = []
-    mesh = make_mesh(told.append)
+    messages: list[str] = []
+    mesh = make_mesh(messages.append)
     await mesh.open()
-    assert len(told) == 1
-    assert "a run that was killed (pid 7)" in told[0]
+    assert len(messages) == 1
+    assert "a run that was killed (pid 7)" in messages[0]
     assert machine.killed == ["kvchaos-7-hub", "kvchaos-7-n1"]
     assert f"kvchaos-{os.getpid()}-n3" in machine.namespaces
     await mesh.close()
@@ -140,7 +140,7 @@ async def test_the_mesh_cleans_up_after_itself_and_after_killed_runs(machine: Ma
     assert machine.links == ["lo", "kvchaos-8"]
 
 
-async def test_a_partially_created_network_is_torn_down(machine: Machine) -> None:
+async def test_a_partially_created_network_is_torn_down(machine: FakeMachine) -> None:
     mesh = make_mesh()
     machine.fails_at = "-n2 link set lo up"
     with pytest.raises(Unavailable, match="link set lo up` failed: no"):
@@ -149,7 +149,7 @@ async def test_a_partially_created_network_is_torn_down(machine: Machine) -> Non
     assert (machine.namespaces, machine.links) == ([], ["lo"])
 
 
-async def test_a_closed_mesh_cannot_be_opened(machine: Machine) -> None:
+async def test_a_closed_mesh_cannot_be_opened(machine: FakeMachine) -> None:
     mesh = make_mesh()
     mesh.close_now()
     with pytest.raises(Unavailable, match="torn down"):
@@ -157,7 +157,7 @@ async def test_a_closed_mesh_cannot_be_opened(machine: Machine) -> None:
     assert not machine.namespaces
 
 
-def test_faults_that_need_link_delays_or_new_nodes_are_refused(machine: Machine) -> None:
+def test_faults_that_need_link_delays_or_new_nodes_are_refused(machine: FakeMachine) -> None:
     target = LocalTarget(network=NetworkKind.NAMESPACES)
     refused = [
         part
@@ -188,9 +188,9 @@ def test_the_error_names_what_is_missing_for_namespaces(
     "named", [("--endpoints", "127.0.0.1:1"), ("--compose", "docker-compose.yml")]
 )
 def test_namespaces_are_refused_for_an_external_cluster(named: tuple[str, str]) -> None:
-    typed = parser_of("chaos").read((*named, "--network", "namespaces"))
+    args = parser_of("chaos").read((*named, "--network", "namespaces"))
     with pytest.raises(ConfigurationError, match="--network namespaces is for a cluster of proc"):
-        choose_target(typed, Options())
+        choose_target(args, Options())
 
 
 def test_a_failed_command_is_reported_with_its_last_line_of_stderr() -> None:
@@ -214,11 +214,11 @@ def test_a_zombie_process_does_not_count_as_running() -> None:
 
 def test_the_reproduce_command_keeps_the_options_of_the_run() -> None:
     words = ("--seed", "7", "--duration", "1m", "--network", "namespaces", "--rate", "0.5")
-    typed = parser_of("chaos").read(words)
-    program, name, *again = reproduce_command(typed, ["bank"], [])
+    args = parser_of("chaos").read(words)
+    program, name, *again = reproduce_command(args, ["bank"], [])
     assert (program, name) == ("kvstore", "chaos")
     assert vars(parser_of("chaos").read(again)) == {
-        **vars(typed),
+        **vars(args),
         "faults": "none",
         "workload": "bank",
     }
@@ -231,5 +231,5 @@ def test_without_root_the_command_fails_before_it_creates_anything(
     monkeypatch.setattr(os, "geteuid", lambda: 1000)
     done = command("chaos", "--network", "namespaces")
     assert done.code == 2
-    assert "network is namespaces, and only root may make them" in one_sentence(done)
+    assert "network is namespaces, and only root may make them" in error_line(done)
     assert not list(tmp_path.iterdir())

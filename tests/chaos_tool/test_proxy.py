@@ -24,7 +24,7 @@ class Peer:
     """A server that stores the bytes it receives, and can respond on every connection."""
 
     def __init__(self) -> None:
-        self.heard = bytearray()
+        self.received = bytearray()
         self.writers: list[asyncio.StreamWriter] = []
         self.ended = 0
         self.is_listening = asyncio.Event()
@@ -42,7 +42,7 @@ class Peer:
                 data = await reader.read(1 << 16)
                 if not data:
                     break
-                self.heard += data
+                self.received += data
         self.ended += 1
 
     async def close(self) -> None:
@@ -92,8 +92,8 @@ async def test_bytes_go_through_in_both_directions_and_in_order(world: World) ->
     sent = bytes(range(256)) * 4096
     writer.write(sent)
     await writer.drain()
-    await until(lambda: len(world.peers["b"].heard) == len(sent))
-    assert bytes(world.peers["b"].heard) == sent
+    await until(lambda: len(world.peers["b"].received) == len(sent))
+    assert bytes(world.peers["b"].received) == sent
     world.peers["b"].writers[0].write(b"answer")
     assert await reader.readexactly(6) == b"answer"
 
@@ -110,12 +110,12 @@ async def test_each_dialler_has_its_own_route_to_each_other_node(world: World) -
 async def test_one_direction_is_cut_and_the_other_is_not(world: World) -> None:
     reader, writer = await world.dial("a", "b")
     writer.write(b"1")
-    await until(lambda: bytes(world.peers["b"].heard) == b"1")
+    await until(lambda: bytes(world.peers["b"].received) == b"1")
     world.mesh.directions["a", "b"].cut()
     writer.write(b"2")
     world.peers["b"].writers[0].write(b"heard")
     assert await reader.readexactly(5) == b"heard"
-    assert bytes(world.peers["b"].heard) == b"1"
+    assert bytes(world.peers["b"].received) == b"1"
 
 
 async def test_buffered_bytes_arrive_when_the_cut_is_healed(world: World) -> None:
@@ -123,7 +123,7 @@ async def test_buffered_bytes_arrive_when_the_cut_is_healed(world: World) -> Non
     world.mesh.directions["a", "b"].cut()
     writer.write(b"late")
     await world.mesh.clear()
-    await until(lambda: bytes(world.peers["b"].heard) == b"late")
+    await until(lambda: bytes(world.peers["b"].received) == b"late")
 
 
 async def test_a_cut_applies_to_connections_opened_by_either_side_and_to_new_ones(
@@ -139,21 +139,21 @@ async def test_a_cut_applies_to_connections_opened_by_either_side_and_to_new_one
     # A third route is open: by the time its bytes have arrived, the others' could have.
     _, other = await world.dial("a", "c")
     other.write(b"open")
-    await until(lambda: bytes(world.peers["c"].heard) == b"open")
+    await until(lambda: bytes(world.peers["c"].received) == b"open")
     assert not world.peers["b"].writers
     with pytest.raises(TimeoutError):
         async with asyncio.timeout(0.05):
             await back_reader.read(1)
     await world.mesh.clear()
     assert await back_reader.readexactly(4) == b"held"
-    await until(lambda: bytes(world.peers["b"].heard) == b"new")
+    await until(lambda: bytes(world.peers["b"].received) == b"new")
 
 
 async def test_bytes_are_delayed_as_configured_and_keep_their_order(world: World) -> None:
     reader, writer = await world.dial("a", "b")
     world.mesh.directions["b", "a"].slow(delay_s=0.2)
     writer.write(b"x")
-    await until(lambda: bool(world.peers["b"].heard))
+    await until(lambda: bool(world.peers["b"].received))
     loop = asyncio.get_running_loop()
     began_s = loop.time()
     for number in range(10):
@@ -169,7 +169,7 @@ async def test_a_throttled_direction_respects_its_bandwidth_limit(world: World) 
     loop = asyncio.get_running_loop()
     began_s = loop.time()
     writer.write(bytes(128 << 10))
-    await until(lambda: len(world.peers["b"].heard) == 128 << 10)
+    await until(lambda: len(world.peers["b"].received) == 128 << 10)
     # The first chunk is not delayed.
     assert loop.time() - began_s >= 0.4
 
@@ -179,31 +179,31 @@ async def test_clearing_a_delay_releases_bytes_at_once(world: World) -> None:
     world.mesh.directions["a", "b"].slow(delay_s=3600)
     writer.write(b"soon")
     await world.mesh.clear()
-    await until(lambda: bytes(world.peers["b"].heard) == b"soon")
+    await until(lambda: bytes(world.peers["b"].received) == b"soon")
 
 
 async def test_a_reset_breaks_open_connections_on_both_sides_but_not_new_ones(world: World) -> None:
     reader, writer = await world.dial("a", "b")
     writer.write(b"1")
-    await until(lambda: bytes(world.peers["b"].heard) == b"1")
+    await until(lambda: bytes(world.peers["b"].received) == b"1")
     await world.mesh.reset("b", "a")
     with pytest.raises(ConnectionResetError):
         await reader.readexactly(1)
     await until(lambda: world.peers["b"].ended == 1)
     _, again = await world.dial("a", "b")
     again.write(b"2")
-    await until(lambda: bytes(world.peers["b"].heard) == b"12")
+    await until(lambda: bytes(world.peers["b"].received) == b"12")
 
 
 async def test_a_close_reaches_the_other_side_only_after_the_cut_is_healed(world: World) -> None:
     _, writer = await world.dial("a", "b")
     writer.write(b"1")
-    await until(lambda: bytes(world.peers["b"].heard) == b"1")
+    await until(lambda: bytes(world.peers["b"].received) == b"1")
     world.mesh.directions["a", "b"].cut()
     writer.transport.abort()
     _, other = await world.dial("a", "c")
     other.write(b"open")
-    await until(lambda: bytes(world.peers["c"].heard) == b"open")
+    await until(lambda: bytes(world.peers["c"].received) == b"open")
     assert world.peers["b"].ended == 0
     await world.mesh.clear()
     await until(lambda: world.peers["b"].ended == 1)
@@ -240,7 +240,7 @@ async def test_connections_above_the_limit_of_a_link_are_rejected(
     for _ in range(2):
         _, writer = await world.dial("a", "b")
         writer.write(b".")
-    await until(lambda: len(world.peers["b"].heard) == 2)
+    await until(lambda: len(world.peers["b"].received) == 2)
     reader, _ = await world.dial("a", "b")
     with contextlib.suppress(ConnectionResetError):
         assert await reader.read(1) == b""

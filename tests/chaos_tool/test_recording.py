@@ -64,8 +64,8 @@ async def test_an_operation_is_written_to_the_history_once_it_has_ended(
     session = session_of(recorder)
     with session.recording(OpKind.PUT, b"key", b"value"):
         assert recorded(recorder, tmp_path) == []
-    with session.recording(OpKind.GET, b"key") as answer:
-        answer.output = b"value"
+    with session.recording(OpKind.GET, b"key") as result:
+        result.output = b"value"
     put, get = recorded(recorder, tmp_path)
     assert (put.op, put.input, put.outcome, put.client) == (OpKind.PUT, b"value", OpOutcome.OK, 3)
     assert (get.op, get.output) == (OpKind.GET, b"value")
@@ -155,8 +155,8 @@ async def test_error_counts_are_logged_once_per_kind(
     recorder.record_error_counts()
     fail(session, Unavailable("no"), OpKind.GET)
     recorder.record_error_counts()
-    told = [(each["event"], each["kind"], each["count"]) for each in events(recorder, tmp_path)]
-    assert told == [("error", "Unavailable", 2), ("error", "Unavailable", 1)]
+    logged = [(each["event"], each["kind"], each["count"]) for each in events(recorder, tmp_path)]
+    assert logged == [("error", "Unavailable", 2), ("error", "Unavailable", 1)]
 
 
 def test_memory_does_not_grow_with_what_was_recorded(
@@ -182,10 +182,10 @@ async def test_a_receipt_is_recorded_with_its_operation(
     recorder: ChaosRecorder, tmp_path: Path
 ) -> None:
     session = session_of(recorder)
-    with session.recording(OpKind.PUT, b"key", b"value") as answer:
-        answer.receipt = receipt(17, Consistency.LINEARIZABLE)
-    with session.recording(OpKind.GET, b"key") as answer:
-        answer.output, answer.receipt = b"value", receipt(18, Consistency.SESSION)
+    with session.recording(OpKind.PUT, b"key", b"value") as result:
+        result.receipt = receipt(17, Consistency.LINEARIZABLE)
+    with session.recording(OpKind.GET, b"key") as result:
+        result.output, result.receipt = b"value", receipt(18, Consistency.SESSION)
     put, get = recorded(recorder, tmp_path)
     assert (put.node, put.partition, put.receipt) == ("n2", 5, Told(17, 3))
     assert (get.node, get.partition, get.receipt) == ("n2", 5, Told(18, 3, "session"))
@@ -195,8 +195,8 @@ async def test_successful_reads_are_counted_by_consistency_level(recorder: Chaos
     session = session_of(recorder)
     levels = (None, Consistency.LINEARIZABLE, Consistency.SESSION, Consistency.STALE)
     for level in levels:
-        with session.recording(OpKind.GET, b"key") as answer:
-            answer.receipt = None if level is None else receipt(1, level)
+        with session.recording(OpKind.GET, b"key") as result:
+            result.receipt = None if level is None else receipt(1, level)
     fail(session, Unavailable("no"), OpKind.GET)
     with session.recording(OpKind.PUT, b"key", b"value"):
         pass

@@ -28,7 +28,7 @@ from kvstore.proof.chaos.watcher import (
 from tests.chaos_tool.fakes import FakeTarget
 
 
-class AtOnce(RecoveryProber):
+class InstantProber(RecoveryProber):
     """A prober for which all partitions accept writes immediately."""
 
     def __init__(self) -> None:
@@ -40,7 +40,7 @@ class AtOnce(RecoveryProber):
         return watch
 
 
-class Whole(LeaderMonitor):
+class HealthyMonitor(LeaderMonitor):
     """A monitor of a healthy cluster in which n2 leads all groups."""
 
     async def poll(self) -> ClusterStatus | None:
@@ -57,8 +57,10 @@ class World:
         self.folder = folder
         self.recorder = ChaosRecorder(folder)
         self.summary = ChaosSummary()
-        self.watcher = Whole(AsyncClient("127.0.0.1:1"), self.recorder)
-        self.rounds = FaultRunner(target, self.recorder, AtOnce(), self.watcher, self.summary)
+        self.watcher = HealthyMonitor(AsyncClient("127.0.0.1:1"), self.recorder)
+        self.rounds = FaultRunner(
+            target, self.recorder, InstantProber(), self.watcher, self.summary
+        )
 
     async def run(self, kind: type[Fault]) -> None:
         round_ = ChaosRound(4, kind, ("n3", "n1", "n2"), duration_s=0.0, calm_s=0.0, strength=0.5)
@@ -92,10 +94,10 @@ def failing(tmp_path: Path) -> Iterator[list[World]]:
 async def test_a_round_is_recorded_from_injection_to_recovery(world: World) -> None:
     await world.run(Kill)
     assert world.target.done == ["kill n3", "start n3"]
-    told = {each["event"]: each for each in world.events()}
-    begins = told["fault-begins"]
+    events_by_name = {each["event"]: each for each in world.events()}
+    begins = events_by_name["fault-begins"]
     assert (begins["fault"], begins["targets"], begins["id"]) == ("kill", ["n3"], 4)
-    assert told["fault-ends"]["id"] == 4
+    assert events_by_name["fault-ends"]["id"] == 4
     since = [each["since"] for each in world.events() if each["event"] == "recovered"]
     assert since == ["begin", "end"]
     states = [each["state"] for each in world.events() if each["event"] == "node"]
@@ -128,7 +130,7 @@ async def test_a_fault_is_healed_only_once(world: World) -> None:
 async def test_a_node_that_exited_unexpectedly_raises_an_error(
     world: World,
 ) -> None:
-    world.target.fell = "n1 exited although no fault stopped it"
+    world.target.crash_report = "n1 exited although no fault stopped it"
     with pytest.raises(Unavailable, match="n1 exited"):
         await world.rounds.raise_if_node_crashed()
 

@@ -22,9 +22,9 @@ from kvstore.proof.chaos.faults.processes import Kill, Wipe
 from kvstore.proof.chaos.local_target import LocalTarget
 from kvstore.proof.chaos.running_target import RunningTarget
 from kvstore.proof.chaos.target import ChaosTarget
-from tests.conftest import Command, one_sentence
+from tests.conftest import Command, error_line
 
-OTHERS = ("--endpoints", "127.0.0.1:1")
+EXTERNAL_CLUSTER = ("--endpoints", "127.0.0.1:1")
 
 
 def choose(*words: str) -> ChaosTarget:
@@ -33,17 +33,17 @@ def choose(*words: str) -> ChaosTarget:
 
 
 def test_an_external_cluster_gets_no_faults_by_default() -> None:
-    assert select_fault_kinds(choose(*OTHERS), None) == ()
+    assert select_fault_kinds(choose(*EXTERNAL_CLUSTER), None) == ()
 
 
 @pytest.mark.parametrize("kind", FAULTS.values())
 def test_a_fault_in_an_external_cluster_is_refused_without_permission(kind: type[Fault]) -> None:
     with pytest.raises(ConfigurationError, match="faults need --i-own-this-cluster"):
-        select_fault_kinds(choose(*OTHERS), [kind])
+        select_fault_kinds(choose(*EXTERNAL_CLUSTER), [kind])
 
 
 def test_even_with_permission_only_known_processes_may_be_harmed() -> None:
-    target = choose(*OTHERS, "--i-own-this-cluster")
+    target = choose(*EXTERNAL_CLUSTER, "--i-own-this-cluster")
     assert select_fault_kinds(target, None) == ()
     with pytest.raises(ConfigurationError, match="give --data-dir"):
         select_fault_kinds(target, [Kill])
@@ -64,7 +64,7 @@ def test_ownership_options_require_a_running_cluster(words: tuple[str, ...]) -> 
 
 def test_endpoints_and_compose_are_mutually_exclusive() -> None:
     with pytest.raises(ConfigurationError, match="give one"):
-        choose(*OTHERS, "--compose", "docker-compose.yml")
+        choose(*EXTERNAL_CLUSTER, "--compose", "docker-compose.yml")
 
 
 def test_a_local_cluster_allows_every_fault_as_root(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -147,7 +147,7 @@ def test_an_invalid_command_line_fails_in_one_sentence_before_anything_is_create
     monkeypatch.chdir(tmp_path)
     done = command("chaos", *words)
     assert done.code == 2
-    assert sentence in one_sentence(done)
+    assert sentence in error_line(done)
     assert not list(tmp_path.iterdir())
 
 
@@ -155,5 +155,5 @@ def test_a_non_empty_report_folder_is_refused(command: Command, tmp_path: Path) 
     (tmp_path / "mine").write_text("kept")
     done = command("chaos", "--report", str(tmp_path))
     assert done.code == 2
-    assert "is not empty: name another folder by --report" in one_sentence(done)
+    assert "is not empty: name another folder by --report" in error_line(done)
     assert [path.name for path in tmp_path.iterdir()] == ["mine"]

@@ -8,18 +8,20 @@ from tempfile import TemporaryFile
 
 import pytest
 
-from tests.client.background import Background, in_background
+from tests.client.background import BackgroundCluster, in_background
 from tests.conftest import Command
 
 
 @pytest.fixture
-def background() -> Iterator[Background]:
+def background() -> Iterator[BackgroundCluster]:
     with in_background() as background:
         yield background
 
 
 @pytest.fixture
-def kvstore(command: Command, background: Background, monkeypatch: pytest.MonkeyPatch) -> Command:
+def kvstore(
+    command: Command, background: BackgroundCluster, monkeypatch: pytest.MonkeyPatch
+) -> Command:
     """The command line, pointed to a fake cluster."""
     monkeypatch.setenv("KVSTORE_ENDPOINTS", ",".join(background.cluster.endpoints))
     monkeypatch.setenv("KVSTORE_TIMEOUT", "20")

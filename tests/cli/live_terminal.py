@@ -17,7 +17,7 @@ from contextlib import contextmanager
 
 PROMPT = "ready>"
 _PIECE = re.compile(r"\x1b\[(?P<private>\??)(?P<numbers>[0-9;]*)(?P<verb>[A-Za-z])|[^\x1b]")
-_BEGUN = re.compile(r"(\x1b(\[\??[0-9;]*)?)?")
+_INCOMPLETE = re.compile(r"(\x1b(\[\??[0-9;]*)?)?")
 """Matches an incomplete escape sequence."""
 _CURSOR, _ALTERNATE = "25", "1049"
 _HARMLESS_MODES = ("7", "2004", "2026")
@@ -67,21 +67,21 @@ class LiveTerminal:
             left_s = deadline_s - time.monotonic()
             assert left_s > 0, f"{wanted!r} did not appear; the screen shows:\n{self.text()}"
             if select.select([self._descriptor], [], [], left_s)[0]:
-                self._take(os.read(self._descriptor, 65536))
+                self._feed(os.read(self._descriptor, 65536))
         return self.text()
 
-    def _take(self, data: bytes) -> None:
+    def _feed(self, data: bytes) -> None:
         self.sent += data
         text = self._unread + self._decoder.decode(data)
         place = 0
         while found := _PIECE.match(text, place):
             if found["verb"]:
-                self._obey(found["private"], found["numbers"], found["verb"])
+                self._apply_escape(found["private"], found["numbers"], found["verb"])
             else:
                 self._write(found[0])
             place = found.end()
         self._unread = text[place:]
-        assert _BEGUN.fullmatch(self._unread), f"invalid escape sequence: {self._unread!r}"
+        assert _INCOMPLETE.fullmatch(self._unread), f"invalid escape sequence: {self._unread!r}"
 
     def _write(self, character: str) -> None:
         line, column = self._at
@@ -96,7 +96,7 @@ class LiveTerminal:
             self._cells[line, column] = character
             self._at = (line, column + 1)
 
-    def _obey(self, private: str, numbers: str, verb: str) -> None:
+    def _apply_escape(self, private: str, numbers: str, verb: str) -> None:
         match private, numbers, verb:
             case "?", _, "h" | "l" if numbers in (_CURSOR, _ALTERNATE, *_HARMLESS_MODES):
                 self._switch(numbers, is_on=verb == "h")

@@ -7,8 +7,8 @@ from collections.abc import Iterator
 import pytest
 
 from kvstore.codec.tokens import Cursor, encode_cursor, encode_session_token
-from tests.client.background import Background, in_background
-from tests.conftest import Command, one_sentence
+from tests.client.background import BackgroundCluster, in_background
+from tests.conftest import Command, error_line
 
 Case = tuple[tuple[str, ...], str, int]
 USAGE, REFUSED = 2, 5
@@ -123,7 +123,7 @@ CASES: list[Case] = [
 
 
 @pytest.fixture(scope="module")
-def background() -> Iterator[Background]:
+def background() -> Iterator[BackgroundCluster]:
     with in_background() as background:
         yield background
 
@@ -133,7 +133,7 @@ def background() -> Iterator[Background]:
 )
 def test_an_invalid_argument_is_a_one_line_error_and_changes_nothing(
     command: Command,
-    background: Background,
+    background: BackgroundCluster,
     monkeypatch: pytest.MonkeyPatch,
     arguments: tuple[str, ...],
     words: str,
@@ -141,6 +141,6 @@ def test_an_invalid_argument_is_a_one_line_error_and_changes_nothing(
 ) -> None:
     monkeypatch.setenv("KVSTORE_ENDPOINTS", ",".join(background.cluster.endpoints))
     finished = command(*arguments)
-    assert words in one_sentence(finished)
+    assert words in error_line(finished)
     assert (finished.code, finished.out) == (code, b"")
     assert background.cluster.calls == 0

@@ -8,7 +8,7 @@ import pytest
 
 from kvstore.cli.commands import parser_of
 from kvstore.cli.options import Options, options_from_environment
-from tests.conftest import Command, one_sentence
+from tests.conftest import Command, error_line
 
 
 @pytest.fixture
@@ -67,11 +67,11 @@ def test_an_error_in_the_config_file_is_reported(
     file.write_text(text)
     finished = command("get", "a")
     assert finished.code == 2
-    assert said in one_sentence(finished)
+    assert said in error_line(finished)
 
 
 def test_an_explicitly_named_config_file_must_exist(
     command: Command, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("KVSTORE_CLIENT_CONFIG", "/nowhere/client.toml")
-    assert "/nowhere/client.toml: No such file" in one_sentence(command("get", "a"))
+    assert "/nowhere/client.toml: No such file" in error_line(command("get", "a"))

@@ -35,10 +35,10 @@ from kvstore.errors import (
     SessionExpired,
     Unavailable,
 )
-from tests.conftest import Command, one_sentence
+from tests.conftest import Command, error_line
 
 KVSTORE = (sys.executable, "-m", "kvstore")
-NOBODY = "127.0.0.1:1"
+UNREACHABLE = "127.0.0.1:1"
 NAMES = [name for name in COMMANDS if not is_group(name)]
 
 
@@ -85,7 +85,7 @@ def test_ctrl_c_while_modules_load_is_exit_code_130(tmp_path: Path) -> None:
         (("put", "a", "-v"), "put -- before an argument that begins with a dash (see"),
         (("put", "a", "b", "--ex", "5"), "no such option: --ex; did you mean --ttl?"),
         (("get", "a", "--json"), "did you mean --output json?"),
-        (("health", f"http://{NOBODY}"), f"is not host:port; write {NOBODY}"),
+        (("health", f"http://{UNREACHABLE}"), f"is not host:port; write {UNREACHABLE}"),
         (("scan", "--limit", "-1"), "--limit is '-1'; it must be a whole number"),
         (("scan", "user/"), "unexpected argument 'user/'; write --prefix user/"),
         (("get", "a", "--recipt"), "no such option: --recipt; did you mean --receipt?"),
@@ -117,7 +117,7 @@ def test_wrong_usage_is_one_sentence_and_exit_code_2(
     command: Command, arguments: tuple[str, ...], sentence: str
 ) -> None:
     finished = command(*arguments)
-    assert sentence in one_sentence(finished)
+    assert sentence in error_line(finished)
     assert finished.code == 2
 
 
@@ -172,14 +172,14 @@ def test_exit_codes_are_stable() -> None:
     ],
 )
 def test_an_unreachable_cluster_is_exit_code_3(command: Command, verb: tuple[str, ...]) -> None:
-    finished = command("--endpoints", NOBODY, "--timeout", "0.2", *verb)
-    one_sentence(finished)
+    finished = command("--endpoints", UNREACHABLE, "--timeout", "0.2", *verb)
+    error_line(finished)
     assert finished.code == 3
 
 
 def test_health_of_an_unreachable_node_is_exit_code_3(command: Command) -> None:
-    finished = command("health", NOBODY, "--timeout", "0.2")
-    assert one_sentence(finished) == f"{NOBODY} does not serve"
+    finished = command("health", UNREACHABLE, "--timeout", "0.2")
+    assert error_line(finished) == f"{UNREACHABLE} does not serve"
     assert finished.code == 3
 
 
@@ -197,17 +197,18 @@ def test_an_invalid_variable_is_named_in_the_error(
     command: Command, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("KVSTORE_OUTPUT", "yaml")
-    assert "KVSTORE_OUTPUT" in one_sentence(command("get", "a"))
+    assert "KVSTORE_OUTPUT" in error_line(command("get", "a"))
 
 
 def test_a_misspelt_variable_gets_a_warning(
     command: Command, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.delenv("KVSTORE_ENDPOINTS", raising=False)
-    monkeypatch.setenv("KVSTORE_ENDPOINT", NOBODY)
-    said = command("get", "a", "--endpoints", "wrong").err
+    monkeypatch.setenv("KVSTORE_ENDPOINT", UNREACHABLE)
+    stderr = command("get", "a", "--endpoints", "wrong").err
     assert (
-        "KVSTORE_ENDPOINT is not a setting, and is ignored: did you mean KVSTORE_ENDPOINTS?" in said
+        "KVSTORE_ENDPOINT is not a setting, and is ignored: did you mean KVSTORE_ENDPOINTS?"
+        in stderr
     )
 
 
@@ -272,7 +273,7 @@ def test_simple_commands_load_neither_grpc_nor_rich_nor_the_node(
 
 @pytest.mark.parametrize("verb", [("get", "a", "--receipt"), ("put", "a", "b", "--ttl", "5")])
 def test_common_commands_load_neither_grpc_nor_rich_nor_each_other(verb: tuple[str, ...]) -> None:
-    loaded = _modules_after("--endpoints", NOBODY, "--timeout", "0.1", *verb)
+    loaded = _modules_after("--endpoints", UNREACHABLE, "--timeout", "0.1", *verb)
     assert "kvstore.client" in loaded
     assert not loaded & {
         "grpc",

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.conftest import Command, one_sentence
+from tests.conftest import Command, error_line
 
 
 @pytest.mark.parametrize(
@@ -61,4 +61,4 @@ def test_an_unsupported_shell_is_reported(
     command: Command, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("SHELL", "/bin/tcsh")
-    assert one_sentence(command("--show-completion")).startswith("SHELL is 'tcsh'")
+    assert error_line(command("--show-completion")).startswith("SHELL is 'tcsh'")

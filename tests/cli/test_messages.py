@@ -20,7 +20,7 @@ from kvstore.cli import progress
 from kvstore.cli.printing import json_line, write, write_json
 from kvstore.cli.shell import line_editing
 from kvstore.errors import ConfigurationError
-from tests.conftest import Command, one_sentence
+from tests.conftest import Command, error_line
 
 
 @pytest.mark.parametrize(
@@ -38,7 +38,7 @@ def test_commands_of_other_tools_get_a_suggestion(
     command: Command, arguments: tuple[str, ...], command_meant: str
 ) -> None:
     finished = command(*arguments)
-    assert one_sentence(finished).endswith(f" here: use kvstore {command_meant}")
+    assert error_line(finished).endswith(f" here: use kvstore {command_meant}")
     assert finished.code == 2
 
 
@@ -46,25 +46,25 @@ def test_an_invalid_choice_lists_the_valid_ones(
     command: Command, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for arguments in (("--output", "yaml", "get", "a"), ("get", "a", "--output", "yaml")):
-        said = one_sentence(command(*arguments))
-        assert all(choice in said for choice in ("'yaml'", "simple", "table", "json"))
+        message = error_line(command(*arguments))
+        assert all(choice in message for choice in ("'yaml'", "simple", "table", "json"))
     monkeypatch.setenv("KVSTORE_OUTPUT", "yaml")
-    said = one_sentence(command("get", "a"))
-    assert said.startswith("KVSTORE_OUTPUT is 'yaml'; it must be one of simple, table, json")
+    message = error_line(command("get", "a"))
+    assert message.startswith("KVSTORE_OUTPUT is 'yaml'; it must be one of simple, table, json")
 
 
 def test_an_unreachable_local_endpoint_suggests_starting_a_cluster(command: Command) -> None:
     finished = command("--endpoints", "127.0.0.1:1", "--timeout", "0.2", "get", "a")
-    assert one_sentence(finished).endswith("no node runs here: kvstore local up starts a cluster")
+    assert error_line(finished).endswith("no node runs here: kvstore local up starts a cluster")
     finished = command("--endpoints", "127.0.0.1:1,127.0.0.2:1", "--timeout", "0.2", "get", "a")
-    assert "kvstore local up" not in one_sentence(finished)
+    assert "kvstore local up" not in error_line(finished)
 
 
 def test_a_long_argument_is_truncated_in_the_error(command: Command) -> None:
-    said = one_sentence(command("k" * 100_000))
-    assert said.startswith("no such command 'kkk")
-    assert said.endswith("(see kvstore --help)")
-    assert len(said) < 3000
+    message = error_line(command("k" * 100_000))
+    assert message.startswith("no such command 'kkk")
+    assert message.endswith("(see kvstore --help)")
+    assert len(message) < 3000
 
 
 @given(st.text())
@@ -134,9 +134,9 @@ def test_long_commands_report_progress_on_standard_error(
     monkeypatch.setattr(progress, "_LINE_AFTER_S", 0.0)
     counted = at_cluster("count")
     assert counted.code == 0
-    told = re.findall("kvstore: counting: ([0-9]+) records", counted.err)
-    assert told
-    assert max(map(int, told)) <= int(counted.out)
+    reported = re.findall("kvstore: counting: ([0-9]+) records", counted.err)
+    assert reported
+    assert max(map(int, reported)) <= int(counted.out)
     rows = tmp_path / "rows.jsonl"
     rows.write_text('{"key": "far/b", "value": "2"}\n')
     assert "kvstore: importing: 1 records, 100%" in at_cluster("import", str(rows)).err

@@ -21,11 +21,11 @@ from kvstore.cli import shell as shell_module
 from kvstore.cli.commands import subcommands
 from kvstore.cli.shell import BUILT_IN, NOT_IN_SHELL, PROMPT, completions
 from kvstore.local import LocalCluster
-from tests.client.background import Background
+from tests.client.background import BackgroundCluster
 from tests.conftest import Command, Finished
 
 KVSTORE = (sys.executable, "-m", "kvstore")
-NOBODY = "127.0.0.1:1"
+UNREACHABLE = "127.0.0.1:1"
 Shell = Callable[..., Finished]
 
 
@@ -77,7 +77,7 @@ def test_a_failure_is_one_sentence_and_the_next_command_runs(shell: Shell) -> No
         "shell",
         "exit now",
         "timing perhaps",
-        f"get a --endpoints {NOBODY} --timeout 0.2",
+        f"get a --endpoints {UNREACHABLE} --timeout 0.2",
         "put a 1",
         "get a",
     )
@@ -108,19 +108,19 @@ def test_a_failure_is_one_sentence_and_the_next_command_runs(shell: Shell) -> No
     [
         ("get missing", 1),
         ("get", 2),
-        (f"get a --endpoints {NOBODY} --timeout 0.2", 3),
+        (f"get a --endpoints {UNREACHABLE} --timeout 0.2", 3),
         ("get ''", 5),
     ],
 )
 def test_strict_ends_at_the_first_failure_with_its_code(
-    shell: Shell, background: Background, line: str, code: int
+    shell: Shell, background: BackgroundCluster, line: str, code: int
 ) -> None:
     finished = shell("put before 1", line, "put after 1", options=("--strict",))
     assert finished.code == code
     assert set(background.cluster.data) == {b"before"}
 
 
-def test_all_commands_share_one_connection(shell: Shell, background: Background) -> None:
+def test_all_commands_share_one_connection(shell: Shell, background: BackgroundCluster) -> None:
     lines = [f"put k{number} {number}" for number in range(20)] + ["get k7"] * 20
     assert shell(*lines).out.splitlines()[20:] == [b"7"] * 20
     assert sum(node.map_calls for node in background.cluster.nodes.values()) == 1
@@ -133,7 +133,7 @@ def test_shared_options_apply_to_all_commands_and_can_be_overridden(shell: Shell
     assert third == b"1"
 
 
-def test_arbitrary_bytes_round_trip(shell: Shell, background: Background) -> None:
+def test_arbitrary_bytes_round_trip(shell: Shell, background: BackgroundCluster) -> None:
     finished = shell(b"put k\xff 'gr\xc3\xbc\xc3\x9fe\xfe'", b"get k\xff")
     assert finished.out.splitlines()[1] == b"gr\xc3\xbc\xc3\x9fe\xfe"
     assert background.cluster.data == {b"k\xff": b"gr\xc3\xbc\xc3\x9fe\xfe"}
@@ -153,7 +153,7 @@ def test_timing_says_how_long_each_command_took(shell: Shell) -> None:
     assert "took" in shell("timing", "count").err
 
 
-def test_quit_ends_the_shell(shell: Shell, background: Background) -> None:
+def test_quit_ends_the_shell(shell: Shell, background: BackgroundCluster) -> None:
     assert shell("quit", "put a 1").code == 0
     assert background.cluster.data == {}
 
@@ -273,7 +273,7 @@ def test_at_a_terminal_tab_completes_ctrl_c_ends_the_command_and_ctrl_d_the_shel
     history = tmp_path / "kvstore" / "history"
     assert history.stat().st_mode & 0o777 == 0o600
     assert history.read_text().splitlines()[-1] == "get shell/visits"
-    with terminal("--endpoints", NOBODY, "--no-history", state=tmp_path) as screen:
+    with terminal("--endpoints", UNREACHABLE, "--no-history", state=tmp_path) as screen:
         screen.shows(PROMPT)
         screen.type("quit\r")
         assert screen.process.wait(60) == 0

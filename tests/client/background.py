@@ -12,7 +12,7 @@ from typing import Any
 from tests.client.fake_cluster import FakeCluster, running
 
 
-class Background:
+class BackgroundCluster:
     """A fake cluster on an event loop in another thread."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, cluster: FakeCluster) -> None:
@@ -27,21 +27,21 @@ class Background:
 
 
 @contextmanager
-def in_background() -> Iterator[Background]:
+def in_background() -> Iterator[BackgroundCluster]:
     """Runs a fake cluster in a thread. An unhandled exception in its loop fails the test."""
-    ready: Future[Background] = Future()
+    ready: Future[BackgroundCluster] = Future()
     stop = threading.Event()
     unhandled: list[dict[str, Any]] = []
 
-    def note(_loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
+    def record_unhandled(_loop: asyncio.AbstractEventLoop, context: dict[str, Any]) -> None:
         # Loops of one process share gRPC's wake-up socket: one may find it emptied by another.
         if not isinstance(context.get("exception"), BlockingIOError):
             unhandled.append(context)
 
     async def serve() -> None:
-        asyncio.get_running_loop().set_exception_handler(note)
+        asyncio.get_running_loop().set_exception_handler(record_unhandled)
         async with running() as cluster:
-            ready.set_result(Background(asyncio.get_running_loop(), cluster))
+            ready.set_result(BackgroundCluster(asyncio.get_running_loop(), cluster))
             await asyncio.to_thread(stop.wait)
 
     thread = threading.Thread(target=lambda: asyncio.run(serve()))

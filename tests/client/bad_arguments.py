@@ -21,7 +21,7 @@ TOO_LARGE: Final = bytes((1 << 20) + 1)
 HUGE: Final = 10**5000
 
 # The single-key operations, with the arguments that they require besides the key.
-SINGLE: Final[dict[str, tuple[Any, ...]]] = {
+SINGLE_KEY_OPERATIONS: Final[dict[str, tuple[Any, ...]]] = {
     "put": ("v",),
     "get": (),
     "exists": (),
@@ -104,9 +104,9 @@ BAD_CURSORS: Final = (
     ),
 )
 BAD_RANGES: Final = tuple(
-    (name, bad, words)
+    (name, bad, message)
     for name in ("prefix", "start", "end")
-    for bad, words in (
+    for bad, message in (
         (5, f"{name} must be bytes or str, not int"),
         ("\ud800", "cannot be encoded as UTF-8"),
     )
@@ -131,45 +131,51 @@ SCANS: Final = ("scan", "scan_keys", "scan_records")
 WATCHES: Final = ("watch", "snapshot_and_watch")
 
 
-def _place(cluster_id: str, revisions: dict[int, int]) -> str:
+def _watch_cursor(cluster_id: str, revisions: dict[int, int]) -> str:
     return encode_watch_cursor(WatchCursor(cluster_id, b"", None, None, revisions))
 
 
-BAD_PLACES: Final = (
+BAD_WATCH_CURSORS: Final = (
     *BAD_CURSORS[:3],
     (BAD_CURSORS[3][0], "it is a scan cursor, which only `scan` accepts"),
-    (_place("elsewhere", {0: 1}), "the cursor is for cluster elsewhere, not fake-cluster"),
-    (_place("fake-cluster", {99: 1}), "the cursor names partition 99; there are 4"),
+    (_watch_cursor("elsewhere", {0: 1}), "the cursor is for cluster elsewhere, not fake-cluster"),
+    (_watch_cursor("fake-cluster", {99: 1}), "the cursor names partition 99; there are 4"),
 )
 
 
-def _named(names: Iterable[str], option: str, table: tuple[tuple[Any, str], ...]) -> list[Case]:
+def _option_cases(
+    names: Iterable[str], option: str, table: tuple[tuple[Any, str], ...]
+) -> list[Case]:
     """Returns a case for each operation in `names`, which need no other arguments, and each bad
     value of `option`."""
-    return [(name, (), {option: bad}, words) for name in names for bad, words in table]
+    return [(name, (), {option: bad}, message) for name in names for bad, message in table]
 
 
-def _with(names: str, option: str, table: tuple[tuple[Any, str], ...]) -> list[Case]:
+def _single_key_cases(names: str, option: str, table: tuple[tuple[Any, str], ...]) -> list[Case]:
     """Returns a case for each single-key operation in `names` and each bad value of `option`."""
     return [
-        (name, (K, *SINGLE[name]), {option: bad}, words)
+        (name, (K, *SINGLE_KEY_OPERATIONS[name]), {option: bad}, message)
         for name in names.split()
-        for bad, words in table
+        for bad, message in table
     ]
 
 
 CASES: Final[list[Case]] = [
-    *((name, (key, *rest), {}, words) for name, rest in SINGLE.items() for key, words in BAD_KEYS),
-    *_with(" ".join(SINGLE), "timeout_s", BAD_TIMEOUTS),
-    *_with("put increment append", "ttl", BAD_TTLS),
-    *(("touch", (K, ttl), {}, words) for ttl, words in BAD_TTLS),
-    *_with("put delete touch", "if_revision", BAD_REVISIONS),
-    *_with("put delete touch", "if_value", BAD_VALUES),
-    *_with("put delete increment append touch", "fence", BAD_FENCES),
-    *_with("put delete", "return_previous", BAD_FLAGS),
-    *_with("put", "if_absent", BAD_FLAGS),
-    *(("increment", (K, number), {}, f"by {words}") for number, words in BAD_NUMBERS),
-    *_with("increment", "initial", BAD_NUMBERS),
+    *(
+        (name, (key, *rest), {}, message)
+        for name, rest in SINGLE_KEY_OPERATIONS.items()
+        for key, message in BAD_KEYS
+    ),
+    *_single_key_cases(" ".join(SINGLE_KEY_OPERATIONS), "timeout_s", BAD_TIMEOUTS),
+    *_single_key_cases("put increment append", "ttl", BAD_TTLS),
+    *(("touch", (K, ttl), {}, message) for ttl, message in BAD_TTLS),
+    *_single_key_cases("put delete touch", "if_revision", BAD_REVISIONS),
+    *_single_key_cases("put delete touch", "if_value", BAD_VALUES),
+    *_single_key_cases("put delete increment append touch", "fence", BAD_FENCES),
+    *_single_key_cases("put delete", "return_previous", BAD_FLAGS),
+    *_single_key_cases("put", "if_absent", BAD_FLAGS),
+    *(("increment", (K, number), {}, f"by {message}") for number, message in BAD_NUMBERS),
+    *_single_key_cases("increment", "initial", BAD_NUMBERS),
     ("put", (K, None), {}, "value must be bytes or str, not NoneType"),
     ("put", (K, TOO_LARGE), {}, "value has 1048577 bytes; the limit is 1048576"),
     ("put", (K, TOO_LARGE), {"ttl": 5}, "value has 1048577 bytes; the limit is 1048576"),
@@ -177,24 +183,24 @@ CASES: Final[list[Case]] = [
     ("put", (K, "v"), {"if_absent": True, "if_value": "x"}, "if_absent cannot be combined"),
     ("append", (K, TOO_LARGE), {}, "suffix has 1048577 bytes; the limit is 0 to 1048576"),
     ("append", (K, 5), {}, "suffix must be bytes or str, not int"),
-    *(("get_many", ([K, key],), {}, words) for key, words in BAD_KEYS),
-    *(("get_many_records", ([K, key],), {}, words) for key, words in BAD_KEYS),
+    *(("get_many", ([K, key],), {}, message) for key, message in BAD_KEYS),
+    *(("get_many_records", ([K, key],), {}, message) for key, message in BAD_KEYS),
     ("get_many", (K,), {}, "keys must be a list or another iterable, not str"),
-    *(("delete_many", ([K, key],), {}, words) for key, words in BAD_KEYS),
+    *(("delete_many", ([K, key],), {}, message) for key, message in BAD_KEYS),
     ("delete_many", (K,), {}, "keys must be a list or another iterable, not str"),
     ("get_many", (5,), {}, "keys must be a list or another iterable, not int"),
     *(
-        ("put_many", ({K: "v", key: "v"},), {}, words)
-        for key, words in BAD_KEYS
+        ("put_many", ({K: "v", key: "v"},), {}, message)
+        for key, message in BAD_KEYS
         if not isinstance(key, bytearray)
     ),
-    *(("put_many", ({K: "v"},), {"ttl": ttl}, words) for ttl, words in BAD_TTLS),
+    *(("put_many", ({K: "v"},), {"ttl": ttl}, message) for ttl, message in BAD_TTLS),
     ("put_many", ([(K, "v")],), {}, "items must be a mapping, not list"),
     ("put_many", ({K: "v", "k": TOO_LARGE},), {}, "value has 1048577 bytes"),
-    *(("apply", (Append(key, "v"),), {}, words) for key, words in BAD_KEYS),
-    *(("apply", (Append(K, "v", ttl),), {}, words) for ttl, words in BAD_TTLS),
-    *(("apply", (Append(K, "v"),), {"fence": fence}, words) for fence, words in BAD_FENCES),
-    *(("apply", (Append(K, "v"),), {"timeout_s": bad}, words) for bad, words in BAD_TIMEOUTS),
+    *(("apply", (Append(key, "v"),), {}, message) for key, message in BAD_KEYS),
+    *(("apply", (Append(K, "v", ttl),), {}, message) for ttl, message in BAD_TTLS),
+    *(("apply", (Append(K, "v"),), {"fence": fence}, message) for fence, message in BAD_FENCES),
+    *(("apply", (Append(K, "v"),), {"timeout_s": bad}, message) for bad, message in BAD_TIMEOUTS),
     ("apply", (Append(K, "v"),), {"receipts": ()}, BAD_RECEIPTS[0][1]),
     (
         "apply",
@@ -202,10 +208,13 @@ CASES: Final[list[Case]] = [
         {},
         "operation must be a Put, Delete, Increment, Append or Touch, not Get",
     ),
-    *(("transaction", ([], [Get(key)]), {}, words) for key, words in BAD_KEYS),  # type: ignore[arg-type]
-    *(("transaction", ([], [Put(K, "v", ttl)]), {}, words) for ttl, words in BAD_TTLS),  # type: ignore[arg-type]
-    *(("transaction", ([], [Get(K)]), {"fence": fence}, words) for fence, words in BAD_FENCES),
-    *(("transaction", ([], [Get(K)]), {"timeout_s": bad}, words) for bad, words in BAD_TIMEOUTS),
+    *(("transaction", ([], [Get(key)]), {}, message) for key, message in BAD_KEYS),  # type: ignore[arg-type]
+    *(("transaction", ([], [Put(K, "v", ttl)]), {}, message) for ttl, message in BAD_TTLS),  # type: ignore[arg-type]
+    *(("transaction", ([], [Get(K)]), {"fence": fence}, message) for fence, message in BAD_FENCES),
+    *(
+        ("transaction", ([], [Get(K)]), {"timeout_s": bad}, message)
+        for bad, message in BAD_TIMEOUTS
+    ),
     ("transaction", ([], [Get(K)] * 1025), {}, "then has 1025 parts; the limit is 1024"),
     ("transaction", ([Compare.value(K, "=~", "v")],), {}, "relation is '=~'"),  # type: ignore[arg-type]
     ("transaction", ([Compare.version(K, "==", HUGE)],), {}, "version is a number of 16610 bits"),
@@ -219,68 +228,76 @@ CASES: Final[list[Case]] = [
     ("run", (len,), {"fence": 5}, "fence"),
     ("begin", (), {"fence": 5}, "fence"),
     ("transaction", (), {}, "names no key"),
-    *_with("put delete increment append touch", "receipts", BAD_RECEIPTS),
+    *_single_key_cases("put delete increment append touch", "receipts", BAD_RECEIPTS),
     ("put_many", ({K: "v"},), {"receipts": ()}, BAD_RECEIPTS[0][1]),
     ("transaction", ([], [Get(K)]), {"receipts": ()}, BAD_RECEIPTS[0][1]),
     # Consistency levels and session tokens.
-    *_with("get get_record", "consistency", BAD_LEVELS),
-    *(("read", (key,), {}, words) for key, words in BAD_KEYS),
-    *(("read", (K,), {"consistency": bad}, words) for bad, words in BAD_LEVELS),
-    *(("read", (K,), {"timeout_s": bad}, words) for bad, words in BAD_TIMEOUTS),
+    *_single_key_cases("get get_record", "consistency", BAD_LEVELS),
+    *(("read", (key,), {}, message) for key, message in BAD_KEYS),
+    *(("read", (K,), {"consistency": bad}, message) for bad, message in BAD_LEVELS),
+    *(("read", (K,), {"timeout_s": bad}, message) for bad, message in BAD_TIMEOUTS),
     *(
-        ("read", (K,), {"consistency": "session", "min_index": bad}, words)
-        for bad, words in BAD_INDEXES
+        ("read", (K,), {"consistency": "session", "min_index": bad}, message)
+        for bad, message in BAD_INDEXES
     ),
     ("read", (K,), {"min_index": 1}, "min_index is 1; it is for session reads only"),
     *(
-        (name, ([K],), {option: bad}, words)
+        (name, ([K],), {option: bad}, message)
         for name in ("get_many", "get_many_records")
         for option, table in (
             ("consistency", BAD_LEVELS),
             ("receipts", BAD_RECEIPTS),
             ("timeout_s", BAD_TIMEOUTS),
         )
-        for bad, words in table
+        for bad, message in table
     ),
-    *(("merge_token", (bad,), {}, words) for bad, words in BAD_TOKENS),
+    *(("merge_token", (bad,), {}, message) for bad, message in BAD_TOKENS),
     # Ranges.
     *((name, (), {part: bad}, w) for name in (*SCANS, "count") for part, bad, w in BAD_RANGES),
-    *(("delete_range", (), {part: bad}, words) for part, bad, words in BAD_RANGES),
+    *(("delete_range", (), {part: bad}, message) for part, bad, message in BAD_RANGES),
     ("delete_range", (), {}, "delete_range needs prefix, start or end"),
-    *(("delete_range", (), {"prefix": K, "timeout_s": bad}, words) for bad, words in BAD_TIMEOUTS),
+    *(
+        ("delete_range", (), {"prefix": K, "timeout_s": bad}, message)
+        for bad, message in BAD_TIMEOUTS
+    ),
     ("delete_range", (), {"prefix": K, "receipts": ()}, BAD_RECEIPTS[0][1]),
-    *_named((*SCANS, "count"), "timeout_s", BAD_TIMEOUTS),
-    *_named((*SCANS, "count"), "receipts", BAD_RECEIPTS),
-    *_named(SCANS, "limit", BAD_LIMITS),
-    *_named(SCANS, "reverse", BAD_FLAGS),
-    *_named(SCANS, "consistent", BAD_FLAGS),
-    *_named(SCANS, "consistency", BAD_LEVELS),
-    *_named(SCANS, "cursor", BAD_CURSORS),
+    *_option_cases((*SCANS, "count"), "timeout_s", BAD_TIMEOUTS),
+    *_option_cases((*SCANS, "count"), "receipts", BAD_RECEIPTS),
+    *_option_cases(SCANS, "limit", BAD_LIMITS),
+    *_option_cases(SCANS, "reverse", BAD_FLAGS),
+    *_option_cases(SCANS, "consistent", BAD_FLAGS),
+    *_option_cases(SCANS, "consistency", BAD_LEVELS),
+    *_option_cases(SCANS, "cursor", BAD_CURSORS),
     *(
         (n, (), {"consistent": True, "consistency": "session"}, "give only one of them")
         for n in SCANS
     ),
     *((n, (), {"cursor": BAD_CURSORS[3][0], "prefix": K}, "give it alone") for n in SCANS),
-    *(("unpin", (bad,), {}, words) for bad, words in BAD_CURSORS[:3]),
-    *_named(["snapshot"], "timeout_s", BAD_TIMEOUTS),
+    *(("unpin", (bad,), {}, message) for bad, message in BAD_CURSORS[:3]),
+    *_option_cases(["snapshot"], "timeout_s", BAD_TIMEOUTS),
     ("unpin", (BAD_CURSORS[3][0],), {}, "the cursor does not belong to a pinned consistent scan"),
-    ("scan", (), {"cursor": _place("fake-cluster", {0: 1})}, "it is a watch cursor"),
+    ("scan", (), {"cursor": _watch_cursor("fake-cluster", {0: 1})}, "it is a watch cursor"),
     # Watches.
-    *((name, (key,), {}, words) for name in WATCHES for key, words in BAD_KEYS if key is not None),
-    *((name, (), {part: bad}, words) for name in WATCHES for part, bad, words in BAD_RANGES),
+    *(
+        (name, (key,), {}, message)
+        for name in WATCHES
+        for key, message in BAD_KEYS
+        if key is not None
+    ),
+    *((name, (), {part: bad}, message) for name in WATCHES for part, bad, message in BAD_RANGES),
     *((name, (K,), {"prefix": K}, "give one of the two") for name in WATCHES),
     *((name, (), {"start": "b", "end": "a"}, "no key can be watched") for name in WATCHES),
-    *_named(WATCHES, "previous", BAD_FLAGS),
-    *_named(WATCHES, "keys_only", BAD_FLAGS),
-    *_named(WATCHES, "timeout_s", BAD_TIMEOUTS),
-    *_named(("watch",), "cursor", BAD_PLACES),
-    ("watch", (K,), {"cursor": BAD_PLACES[4][0]}, "give it alone"),
-    *(("wait_for", (key,), {}, words) for key, words in BAD_KEYS),
-    *(("wait_for", (K,), {"timeout_s": bad}, words) for bad, words in BAD_TIMEOUTS),
+    *_option_cases(WATCHES, "previous", BAD_FLAGS),
+    *_option_cases(WATCHES, "keys_only", BAD_FLAGS),
+    *_option_cases(WATCHES, "timeout_s", BAD_TIMEOUTS),
+    *_option_cases(("watch",), "cursor", BAD_WATCH_CURSORS),
+    ("watch", (K,), {"cursor": BAD_WATCH_CURSORS[4][0]}, "give it alone"),
+    *(("wait_for", (key,), {}, message) for key, message in BAD_KEYS),
+    *(("wait_for", (K,), {"timeout_s": bad}, message) for bad, message in BAD_TIMEOUTS),
     ("wait_for", (K, "exist"), {}, "until is 'exist'; it must be one of ('exists', 'gone', 'cha"),
     ("wait_for", (K,), {"revision": 5}, "revision is 5; it is for until='changed' only"),
     ("wait_for", (K, "changed"), {"revision": -1}, "revision is -1; it must be 0 to"),
     ("with_codec", ("json",), {}, "codec must be a Codec, not str"),
     ("prefixed", (5,), {}, "prefix must be bytes or str, not int"),
-    *(("locate", (key,), {}, words) for key, words in BAD_KEYS),
+    *(("locate", (key,), {}, message) for key, message in BAD_KEYS),
 ]

@@ -9,7 +9,7 @@ from kvstore.client import AsyncClient
 from kvstore.client.dispatch import lane
 from kvstore.client.sync import direct
 from kvstore.net.http2 import calls
-from tests.client.background import Background, in_background
+from tests.client.background import BackgroundCluster, in_background
 from tests.client.fake_cluster import FakeCluster, running
 from tests.support import solo_time
 
@@ -48,7 +48,7 @@ def patient(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture
-def background() -> Iterator[Background]:
+def background() -> Iterator[BackgroundCluster]:
     """A fake cluster on an event loop in another thread."""
     with in_background() as background:
         yield background

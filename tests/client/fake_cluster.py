@@ -36,7 +36,7 @@ from kvstore.service.rpc.handlers import ADMIN, KV, service_methods
 from tests.client.fake_events import OnEvents, honest_events
 from tests.client.fake_sessions import FakeSessions
 from tests.client.fake_state import FakeState
-from tests.http2.support import generic
+from tests.http2.support import grpcio_handler
 
 CLUSTER_ID = "fake-cluster"
 READ_LEVELS = (kv_pb2.SECTION_KIND_READ_SESSION, kv_pb2.SECTION_KIND_READ_STALE)
@@ -155,7 +155,7 @@ class FakeNode:
         self.cluster = cluster
         self.replica = replica
         self.name = f"n{replica}"
-        self.port, self._held = free_port()
+        self.port, self._port_reservation = free_port()
         self.calls: list[kv_pb2.BatchRequest] = []
         self.map_calls = 0
         self.faults: deque[Fault] = deque()
@@ -167,12 +167,12 @@ class FakeNode:
         """The handler of Backup calls."""
         self.backups: list[int] = []
         """The partitions whose backup was requested."""
-        self.questions: list[kv_pb2.EventsRequest] = []
+        self.events_requests: list[kv_pb2.EventsRequest] = []
         """All Events requests received so far."""
         self.on_events: OnEvents = honest_events
         """The handler of Events requests."""
         self.is_behind = False
-        self.is_of_f8b6424 = False
+        self.is_release_0_1_0 = False
         """Whether the node acts like release 0.1.0, which does not know TTL queries."""
         self.stale_age_ms = 7
         self.unapplied = 0
@@ -186,7 +186,7 @@ class FakeNode:
         return f"127.0.0.1:{self.port}"
 
     async def start(self) -> None:
-        self._held.close()
+        self._port_reservation.close()
         self.server = grpc.aio.server(
             options=[
                 ("grpc.so_reuseport", 0),
@@ -195,7 +195,10 @@ class FakeNode:
             ]
         )
         self.server.add_generic_rpc_handlers(
-            (generic(service_methods(KV, self)), generic(service_methods(ADMIN, self)))
+            (
+                grpcio_handler(service_methods(KV, self)),
+                grpcio_handler(service_methods(ADMIN, self)),
+            )
         )
         assert self.server.add_insecure_port(self.address) == self.port
         await self.server.start()
@@ -259,9 +262,9 @@ class FakeNode:
         elif kind == kv_pb2.SECTION_KIND_READ:
             result = partition.read(body)
         elif kind == kv_pb2.SECTION_KIND_LIFETIMES:
-            if self.is_of_f8b6424:
-                words = f"section kind {kind} is not known here"
-                return kv_pb2.SECTION_STATUS_INVALID, b"", words, 0
+            if self.is_release_0_1_0:
+                message = f"section kind {kind} is not known here"
+                return kv_pb2.SECTION_STATUS_INVALID, b"", message, 0
             records, _ = decode_optional_list(partition.read(body))
             clock_ms = partition.clock_ms
             result = encode_optional_list(
@@ -278,8 +281,8 @@ class FakeNode:
         self, partition: FakePartition, kind: int, body: bytes
     ) -> tuple[int, bytes, str, int]:
         if kind in SCAN_LEVELS:
-            bound, question = split_bound(body)
-            result = partition.scan(question, self.cluster.page_keys_max) or b""
+            bound, scan_body = split_bound(body)
+            result = partition.scan(scan_body, self.cluster.page_keys_max) or b""
         else:
             bound, keys = decode_level_read(body)
             result = encode_optional_list([partition.data.get(key) for key in keys])
@@ -299,7 +302,7 @@ class FakeNode:
     async def events(
         self, request: kv_pb2.EventsRequest, context: Context
     ) -> kv_pb2.EventsResponse:
-        self.questions.append(request)
+        self.events_requests.append(request)
         if request.cluster_id != self.cluster.cluster_id:
             await context.abort(grpc.StatusCode.FAILED_PRECONDITION, "of another cluster")
         return await self.on_events(self, request, context)
@@ -361,9 +364,9 @@ class FakeCluster:
         self.epoch = 1
         self.cluster_id = CLUSTER_ID
         self.limits = Limits(value_bytes_max=1 << 20)
-        self.tell_leaders = True
+        self.map_has_leaders = True
         """Whether cluster maps name the leaders."""
-        self.tell_partitions = True
+        self.map_has_partitions = True
         """Whether cluster maps list the partitions. False imitates a cluster that is starting."""
         self.page_keys_max = 1 << 30
         self.page_events_max = 1 << 30
@@ -398,7 +401,7 @@ class FakeCluster:
     def partition_of(self, key: bytes) -> int:
         return partition_of_hash(key_hash(key), len(self.partitions))
 
-    def connect_to_leader(self, key: bytes) -> FakeNode:
+    def leader_of(self, key: bytes) -> FakeNode:
         return self.nodes[self.partitions[self.partition_of(key)].leader]
 
     def keys_of(self, partition: int, count: int) -> list[bytes]:
@@ -422,12 +425,12 @@ class FakeCluster:
         )
         for node in self.nodes.values():
             message.nodes.add(replica_id=node.replica, node_id=node.name, address=node.address)
-        if self.tell_partitions:
+        if self.map_has_partitions:
             for number, partition in enumerate(self.partitions):
                 message.partitions.add(
                     partition_id=number,
                     replica_ids=list(self.nodes),
-                    leader_replica_id=partition.leader if self.tell_leaders else 0,
+                    leader_replica_id=partition.leader if self.map_has_leaders else 0,
                 )
         return message
 
@@ -502,7 +505,7 @@ def drop(*, applied: bool) -> Fault:
     return answer
 
 
-async def unanswered(
+async def apply_then_abort(
     node: FakeNode, request: kv_pb2.BatchRequest, context: Context
 ) -> kv_pb2.BatchResponse:
     """Applies the request, and then fails the call with INTERNAL instead of responding."""
@@ -531,8 +534,8 @@ def abort(
     async def answer(
         node: FakeNode, request: kv_pb2.BatchRequest, context: Context
     ) -> kv_pb2.BatchResponse:
-        said = {"kvstore-outcome": outcome, "grpc-retry-pushback-ms": pushback_ms}
-        metadata = tuple((key, value) for key, value in said.items() if value is not None)
+        trailers = {"kvstore-outcome": outcome, "grpc-retry-pushback-ms": pushback_ms}
+        metadata = tuple((key, value) for key, value in trailers.items() if value is not None)
         await context.abort(code, "as told", metadata)
 
     return answer

@@ -38,7 +38,7 @@ Result = tuple[int, bytes | None]
 _NEEDS_KEY = (Action.DELETE, Action.TOUCH)
 
 
-class Happened(NamedTuple):
+class HistoryEntry(NamedTuple):
     """An entry of the change history, with the previous record of its key."""
 
     revision: int
@@ -51,9 +51,9 @@ class Happened(NamedTuple):
 class Refused(Exception):
     """An operation of a transaction was rejected."""
 
-    def __init__(self, answer: ChangeResult) -> None:
-        super().__init__(answer.status.name)
-        self.answer = answer
+    def __init__(self, result: ChangeResult) -> None:
+        super().__init__(result.status.name)
+        self.result = result
 
 
 @dataclass
@@ -64,17 +64,17 @@ class FakeState:
     revision: int = 0
     clock_ms: int = 1_000_000
     fences: dict[bytes, int] = field(default_factory=dict)
-    room: int = BYTES_MAX
-    happened: list[Happened] = field(default_factory=list)
+    budget_bytes: int = BYTES_MAX
+    history: list[HistoryEntry] = field(default_factory=list)
     """All changes, in order."""
 
     def expire(self) -> None:
         """Removes the keys that have expired."""
-        for key in [key for key, record in self.data.items() if self._is_over(record)]:
-            self._note(OperationKind.EXPIRE, key)
+        for key in [key for key, record in self.data.items() if self._is_expired(record)]:
+            self._append_history(OperationKind.EXPIRE, key)
             del self.data[key]
 
-    def _is_over(self, record: bytes) -> bool:
+    def _is_expired(self, record: bytes) -> bool:
         return 0 < decode_record(record).expiry_ms <= self.clock_ms
 
     def write(self, body: bytes) -> bytes:
@@ -84,7 +84,7 @@ class FakeState:
     def apply(self, command: Command) -> bytes:
         """Applies a decoded command and returns its results."""
         self.expire()
-        self.room = BYTES_MAX
+        self.budget_bytes = BYTES_MAX
         results = [
             self._do(kind, key, argument)
             for kind, key, argument in zip(
@@ -106,13 +106,13 @@ class FakeState:
         if kind == OperationKind.TRANSACTION:
             return self._transact(argument)
         assert kind == OperationKind.CHANGE
-        revision, answer = self._change(key, decode_change(argument))
-        if inside and answer.status not in (ChangeStatus.DONE, ChangeStatus.ABSENT):
-            raise Refused(answer)
-        return revision, encode_change_result(answer)
+        revision, result = self._change(key, decode_change(argument))
+        if inside and result.status not in (ChangeStatus.DONE, ChangeStatus.ABSENT):
+            raise Refused(result)
+        return revision, encode_change_result(result)
 
     def _store(self, key: bytes, value: bytes, expiry_ms: int) -> int:
-        self._note(OperationKind.PUT, key, value)
+        self._append_history(OperationKind.PUT, key, value)
         old = self._record(key)
         version, created = (1, self.revision)
         if old is not None:
@@ -123,14 +123,14 @@ class FakeState:
     def _remove(self, key: bytes) -> int:
         if key not in self.data:
             return 0
-        self._note(OperationKind.DELETE, key)
+        self._append_history(OperationKind.DELETE, key)
         del self.data[key]
         return self.revision
 
-    def _note(self, kind: OperationKind, key: bytes, value: bytes = b"") -> None:
+    def _append_history(self, kind: OperationKind, key: bytes, value: bytes = b"") -> None:
         """Advances the revision and appends the change to the history."""
         self.revision += 1
-        self.happened.append(Happened(self.revision, kind, key, value, self.data.get(key)))
+        self.history.append(HistoryEntry(self.revision, kind, key, value, self.data.get(key)))
 
     def _record(self, key: bytes) -> Record | None:
         stored = self.data.get(key)
@@ -153,16 +153,16 @@ class FakeState:
         if change.action is Action.TOUCH:
             if old is None:
                 return 0, ChangeResult(ChangeStatus.ABSENT)
-            answer = ChangeResult(ChangeStatus.DONE, 0, previous)
-            return self._store(key, old.value, expiry_ms), answer
+            result = ChangeResult(ChangeStatus.DONE, 0, previous)
+            return self._store(key, old.value, expiry_ms), result
         if change.action is Action.PUT:
-            answer = ChangeResult(ChangeStatus.DONE, 0, previous)
-            return self._store(key, change.operand, expiry_ms), answer
+            result = ChangeResult(ChangeStatus.DONE, 0, previous)
+            return self._store(key, change.operand, expiry_ms), result
         if old is not None and change.ttl_ms is None:
             expiry_ms = old.expiry_ms
         value, number = self._sum(old, change)
-        answer = ChangeResult(ChangeStatus.DONE, number, previous)
-        return self._store(key, value, expiry_ms), answer
+        result = ChangeResult(ChangeStatus.DONE, number, previous)
+        return self._store(key, value, expiry_ms), result
 
     def _refusal(self, old: Record | None, change: Mutation) -> ChangeResult | None:
         """Returns the result that rejects `change`, or None if it can be applied."""
@@ -176,10 +176,10 @@ class FakeState:
         if not holds:
             return ChangeResult(ChangeStatus.CONDITION_FAILED, revision)
         if change.returns_previous and old is not None:
-            self.room -= len(old.value)
+            self.budget_bytes -= len(old.value)
         if change.action in (Action.APPEND, Action.TOUCH) and old is not None:
-            self.room -= len(old.value)
-        if self.room < 0:
+            self.budget_bytes -= len(old.value)
+        if self.budget_bytes < 0:
             return ChangeResult(ChangeStatus.BUSY)
         if change.action is Action.INCREMENT:
             return _cannot_add(old, change)
@@ -202,49 +202,49 @@ class FakeState:
 
     def _transact(self, argument: bytes) -> Result:
         transaction = decode_transaction(argument)
-        succeeded = all(self._is_unchanged(each) for each in transaction.comparisons)
+        succeeded = all(self._comparison_holds(each) for each in transaction.comparisons)
         branch = transaction.then if succeeded else transaction.otherwise
         before = dict(self.data), self.revision, dict(self.fences)
-        happened = len(self.happened)
+        history_length = len(self.history)
         results: list[Result] = []
         try:
             for kind, key, part in zip(branch.kinds, branch.keys, branch.arguments, strict=True):
                 results.append(self._do(kind, key, part, inside=True))
         except Refused as refused:
             self.data, self.revision, self.fences = before
-            del self.happened[happened:]
-            body = encode_change_result(refused.answer)
+            del self.history[history_length:]
+            body = encode_change_result(refused.result)
             failed = BranchResult(Branch.FAILED, len(results), body)
             return 0, encode_branch_result(failed)
         body = encode_results([each for each, _ in results], [extra for _, extra in results])
-        answer = BranchResult(Branch.THEN if succeeded else Branch.ELSE, 0, body)
-        return max((each for each, _ in results), default=0), encode_branch_result(answer)
+        result = BranchResult(Branch.THEN if succeeded else Branch.ELSE, 0, body)
+        return max((each for each, _ in results), default=0), encode_branch_result(result)
 
-    def _is_unchanged(self, comparison: Comparison) -> bool:
+    def _comparison_holds(self, comparison: Comparison) -> bool:
         old = self._record(comparison.key)
-        there: bytes | int
+        current: bytes | int
         operand: bytes | int = comparison.operand
         if comparison.subject is Subject.VALUE:
-            there = b"" if old is None else old.value
+            current = b"" if old is None else old.value
         else:
-            there = 0 if old is None else getattr(old, comparison.subject.name.lower())
+            current = 0 if old is None else getattr(old, comparison.subject.name.lower())
             operand = int.from_bytes(comparison.operand, "little")
         return {
-            Relation.EQUAL: there == operand,
-            Relation.NOT_EQUAL: there != operand,
-            Relation.LESS: there < operand,  # type: ignore[operator]  # two of one type
-            Relation.GREATER: there > operand,  # type: ignore[operator]  # two of one type
+            Relation.EQUAL: current == operand,
+            Relation.NOT_EQUAL: current != operand,
+            Relation.LESS: current < operand,  # type: ignore[operator]  # two of one type
+            Relation.GREATER: current > operand,  # type: ignore[operator]  # two of one type
         }[comparison.relation]
 
 
 def _cannot_add(old: Record | None, change: Mutation) -> ChangeResult | None:
     by, initial = unpack_increment(change.operand)
-    there = initial
+    current = initial
     if old is not None:
         digits = old.value.removeprefix(b"-")
         if not digits.isdigit() or not INTEGER_MIN <= int(old.value) <= INTEGER_MAX:
             return ChangeResult(ChangeStatus.NOT_A_NUMBER)
-        there = int(old.value)
-    if not INTEGER_MIN <= there + by <= INTEGER_MAX:
-        return ChangeResult(ChangeStatus.OVERFLOW, there)
+        current = int(old.value)
+    if not INTEGER_MIN <= current + by <= INTEGER_MAX:
+        return ChangeResult(ChangeStatus.OVERFLOW, current)
     return None

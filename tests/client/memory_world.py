@@ -30,7 +30,7 @@ LATE_S = 3.0
 
 
 @unique
-class Fate(Enum):
+class CallFault(Enum):
     """What happens to one Batch call that carries writes."""
 
     ANSWERED = auto()
@@ -68,7 +68,7 @@ class MemoryChannel:
     """An in-memory `Channel` that is always connected."""
 
     def __init__(self, world: World, node: FakeNode) -> None:
-        self._environment = world
+        self._world = world
         self._node = node
 
     def is_ready(self) -> bool:
@@ -85,20 +85,20 @@ class MemoryChannel:
 
     async def call(self, method: Method[Any, Any], request: Any, timeout_s: float) -> Any:
         if method is BATCH:
-            return await self._environment.batch(self._node, request, timeout_s)
+            return await self._world.batch(self._node, request, timeout_s)
         assert method is GET_MAP
-        return admin_pb2.GetMapResponse(map=self._environment.cluster.map_message())
+        return admin_pb2.GetMapResponse(map=self._world.cluster.map_message())
 
 
 class World:
     """A client and a cluster in memory. After the last scripted fault, all calls succeed."""
 
-    def __init__(self, fates: Iterator[Fate], seed: int = 0, nodes: int = 3) -> None:
+    def __init__(self, faults: Iterator[CallFault], seed: int = 0, nodes: int = 3) -> None:
         self.cluster = FakeCluster(nodes)
         for node in self.cluster.nodes.values():
-            node._held.close()
+            node._port_reservation.close()
         self.random = Random(seed)
-        self.fates = fates
+        self.faults = faults
         self.sent: list[kv_pb2.BatchRequest] = []
         """All Batch calls with writes."""
         self.timeouts_s: list[float] = []
@@ -134,50 +134,50 @@ class World:
             return node.honest(request)
         self.sent.append(request)
         self.timeouts_s.append(timeout_s)
-        fate = next(self.fates, Fate.ANSWERED)
+        fault = next(self.faults, CallFault.ANSWERED)
         await asyncio.sleep(0.001)
-        match fate:
-            case Fate.REFUSED:
-                return self._all_groups(request, kv_pb2.SECTION_STATUS_UNAVAILABLE)
-            case Fate.INVALID:
-                return self._all_groups(request, kv_pb2.SECTION_STATUS_INVALID)
-            case Fate.FULL:
+        match fault:
+            case CallFault.REFUSED:
+                return self._all_sections(request, kv_pb2.SECTION_STATUS_UNAVAILABLE)
+            case CallFault.INVALID:
+                return self._all_sections(request, kv_pb2.SECTION_STATUS_INVALID)
+            case CallFault.FULL:
                 return self._refuse(request, CommandOutcome.WINDOW_FULL)
-            case Fate.GIVEN_UP:
+            case CallFault.GIVEN_UP:
                 return self._refuse(request, CommandOutcome.FORGOTTEN)
-            case Fate.NOT_RECEIVED:
+            case CallFault.NOT_RECEIVED:
                 raise CallFailed(Code.UNAVAILABLE, "connection lost")
-            case Fate.LATE:
+            case CallFault.LATE:
                 self.loop.call_later(self.random.uniform(0, LATE_S), self._apply, request)
                 raise CallFailed(Code.UNAVAILABLE, "connection lost")
-            case Fate.SLOW:
+            case CallFault.SLOW:
                 await asyncio.sleep(min(timeout_s / 2, self.random.uniform(0, 3)))
-            case Fate.MOVED:
+            case CallFault.MOVED:
                 for partition in request.partition_ids:
                     leader = self.random.choice(list(self.cluster.nodes))
                     self.cluster.partitions[partition].leader = leader
-            case Fate.FORGOTTEN:
+            case CallFault.FORGOTTEN:
                 self._forget(request)
         response = node.honest(request)
-        match fate:
-            case Fate.TWICE:
+        match fault:
+            case CallFault.TWICE:
                 delay_s = self.random.uniform(0, LATE_S)
                 self.loop.call_later(delay_s, self._apply, self._done(request, response))
-            case Fate.UNKNOWN:
+            case CallFault.UNKNOWN:
                 self.forced += sum(s == kv_pb2.SECTION_STATUS_OK for s in response.statuses)
-                return self._all_groups(request, kv_pb2.SECTION_STATUS_UNKNOWN)
-            case Fate.LOST | Fate.LOST_AND_FORGOTTEN:
+                return self._all_sections(request, kv_pb2.SECTION_STATUS_UNKNOWN)
+            case CallFault.LOST | CallFault.LOST_AND_FORGOTTEN:
                 self.forced += sum(s == kv_pb2.SECTION_STATUS_OK for s in response.statuses)
-                if fate is Fate.LOST_AND_FORGOTTEN:
+                if fault is CallFault.LOST_AND_FORGOTTEN:
                     self._forget(request)
                 raise CallFailed(Code.UNAVAILABLE, "connection lost")
-            case Fate.HANGS:
+            case CallFault.HANGS:
                 await asyncio.sleep(timeout_s)
                 raise CallFailed(Code.DEADLINE_EXCEEDED, "no answer")
         return response
 
     @staticmethod
-    def _all_groups(request: kv_pb2.BatchRequest, status: int) -> kv_pb2.BatchResponse:
+    def _all_sections(request: kv_pb2.BatchRequest, status: int) -> kv_pb2.BatchResponse:
         count = len(request.bodies)
         return kv_pb2.BatchResponse(
             statuses=[status] * count,  # type: ignore[list-item]  # an enum's number
@@ -189,7 +189,7 @@ class World:
     def _refuse(
         self, request: kv_pb2.BatchRequest, outcome: CommandOutcome
     ) -> kv_pb2.BatchResponse:
-        response = self._all_groups(request, kv_pb2.SECTION_STATUS_OK)
+        response = self._all_sections(request, kv_pb2.SECTION_STATUS_OK)
         response.results[:] = [encode_refusal(outcome, 1)] * len(request.bodies)
         return response
 

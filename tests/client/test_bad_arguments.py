@@ -11,11 +11,11 @@ import pytest_asyncio
 
 from kvstore.client import AsyncClient, AsyncScan, AsyncWatch, Client, SyncScan, SyncWatch
 from kvstore.errors import InvalidArgument, Outcome
-from tests.client.background import Background
+from tests.client.background import BackgroundCluster
 from tests.client.bad_arguments import CASES
 from tests.client.fake_cluster import FakeCluster, running
 
-ELSEWHERE = {
+EXEMPT_METHODS = {
     *(
         "lock",
         "backup",
@@ -35,16 +35,16 @@ def test_every_public_method_has_bad_argument_cases_or_is_exempt(
     client: type[AsyncClient] | type[Client],
 ) -> None:
     public = {name for name in dir(client) if not name.startswith("_")}
-    assert public - ELSEWHERE == {name for name, *_ in CASES}
+    assert public - EXEMPT_METHODS == {name for name, *_ in CASES}
 
 
-async def _begun(call: Any, arguments: tuple[Any, ...], options: dict[str, Any]) -> None:
+async def _start_async(call: Any, arguments: tuple[Any, ...], options: dict[str, Any]) -> None:
     """Makes the call and, for a scan or a watch, fetches the first entry."""
     result = call(*arguments, **options)
     await (anext(result) if isinstance(result, AsyncScan | AsyncWatch) else result)
 
 
-def _begun_in_thread(call: Any, arguments: tuple[Any, ...], options: dict[str, Any]) -> None:
+def _start_sync(call: Any, arguments: tuple[Any, ...], options: dict[str, Any]) -> None:
     result = call(*arguments, **options)
     if isinstance(result, SyncScan | SyncWatch):
         next(result)
@@ -74,14 +74,14 @@ async def test_the_async_client_rejects_a_bad_argument_without_sending_it(
     words: str,
 ) -> None:
     with pytest.raises(InvalidArgument, match=re.escape(words)) as caught:
-        await _begun(getattr(kv, name), arguments, options)
+        await _start_async(getattr(kv, name), arguments, options)
     assert caught.value.outcome is Outcome.DEFINITE
     assert cluster.calls == 0
 
 
-def test_the_sync_client_rejects_the_same_bad_arguments(background: Background) -> None:
+def test_the_sync_client_rejects_the_same_bad_arguments(background: BackgroundCluster) -> None:
     with Client(background.cluster.endpoints) as kv:
         for name, arguments, options, words in CASES:
             with pytest.raises(InvalidArgument, match=re.escape(words)):
-                _begun_in_thread(getattr(kv, name), arguments, options)
+                _start_sync(getattr(kv, name), arguments, options)
     assert background.cluster.calls == 0

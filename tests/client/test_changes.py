@@ -32,7 +32,7 @@ from tests.client.fake_cluster import Context, FakeCluster, FakeNode
 CLOCK_MS = 1_000_000
 
 
-def later(cluster: FakeCluster, seconds: float) -> None:
+def advance_clock(cluster: FakeCluster, seconds: float) -> None:
     for partition in cluster.partitions:
         partition.clock_ms += round(seconds * 1000)
 
@@ -119,16 +119,16 @@ async def test_a_key_with_a_ttl_expires(
     record = await kv.get_record("key")
     assert record is not None
     assert record.expiry_ms == CLOCK_MS + ttl_ms
-    later(cluster, ttl_ms / 1000)
+    advance_clock(cluster, ttl_ms / 1000)
     assert await kv.get("key") is None
 
 
 async def test_ttl_returns_the_remaining_time(kv: AsyncClient, cluster: FakeCluster) -> None:
     await kv.put_many({"mortal": "x", "brief": "x"}, ttl=2.5)
     await kv.put("immortal", "x")
-    later(cluster, 1)
+    advance_clock(cluster, 1)
     assert [await kv.ttl(key) for key in ("mortal", "immortal", "absent")] == [1.5, None, 0.0]
-    later(cluster, 1.5)
+    advance_clock(cluster, 1.5)
     assert await kv.ttl("brief") == 0.0
 
 
@@ -136,7 +136,7 @@ async def test_ttl_is_unavailable_if_the_leader_runs_an_earlier_release(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     for node in cluster.nodes.values():
-        node.is_of_f8b6424 = True
+        node.is_release_0_1_0 = True
     with pytest.raises(Unavailable, match=r"key 'key' is led by a node of an earlier release"):
         await kv.ttl("key")
 
@@ -164,7 +164,7 @@ async def test_numeric_arguments_accept_objects_with_index_or_float_methods(
 async def test_a_put_without_a_ttl_clears_the_ttl(kv: AsyncClient, cluster: FakeCluster) -> None:
     await kv.put("key", "one", ttl=1)
     await kv.put("key", "two")
-    later(cluster, 2)
+    advance_clock(cluster, 2)
     assert await kv.get("key") == b"two"
 
 
@@ -220,20 +220,20 @@ async def test_increment_and_append_keep_the_ttl_unless_given_a_new_one(
         await kv.put(key, "1", ttl=10)
     await kv.increment("number")
     await kv.append("text", "2", ttl=30)
-    later(cluster, 10)
+    advance_clock(cluster, 10)
     assert await kv.get("number") is None
     assert await kv.get("text") == b"12"
-    later(cluster, 20)
+    advance_clock(cluster, 20)
     assert await kv.get("text") is None
 
 
 async def test_touch_sets_or_clears_the_ttl(kv: AsyncClient, cluster: FakeCluster) -> None:
     await kv.put("key", "value", ttl=1)
     assert await kv.touch("key", 10) is True
-    later(cluster, 5)
+    advance_clock(cluster, 5)
     assert await kv.get("key") == b"value"
     assert await kv.touch("key", None) is True
-    later(cluster, 100)
+    advance_clock(cluster, 100)
     assert await kv.get("key") == b"value"
     assert await kv.touch("other", 10) is False
 
@@ -292,7 +292,7 @@ async def test_an_undecodable_write_result_leaves_the_outcome_unknown(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     await kv.put("key", "1")
-    node = cluster.connect_to_leader(b"key")
+    node = cluster.leader_of(b"key")
 
     async def garbled(
         node: FakeNode, request: kv_pb2.BatchRequest, context: Context

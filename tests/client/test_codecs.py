@@ -6,7 +6,7 @@ import pytest
 
 from kvstore import Client, Codec, ConditionFailed, InvalidArgument
 from kvstore.client import AsyncClient
-from tests.client.background import Background
+from tests.client.background import BackgroundCluster
 
 
 async def test_a_client_with_a_codec_encodes_and_decodes_values(kv: AsyncClient) -> None:
@@ -49,7 +49,7 @@ async def test_a_lock_works_on_a_client_with_a_codec(kv: AsyncClient) -> None:
         assert not lock.is_lost
 
 
-def test_the_sync_client_supports_codecs(background: Background) -> None:
+def test_the_sync_client_supports_codecs(background: BackgroundCluster) -> None:
     with Client(background.cluster.endpoints, timeout_s=20) as kv:
         names = kv.with_codec(Codec.TEXT)
         names.put("name", "Ada")

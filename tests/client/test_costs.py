@@ -14,7 +14,7 @@ from types import FrameType
 import pytest
 
 from kvstore import AsyncClient, Client
-from tests.client.background import Background
+from tests.client.background import BackgroundCluster
 
 CALLS = 200
 TOLERANCE = 0.1
@@ -22,13 +22,13 @@ TOLERANCE = 0.1
 pytestmark = pytest.mark.usefixtures("patient")
 
 
-class Counter:
+class CallCounter:
     """Counts this thread's calls to functions of kvstore inside a `with` block."""
 
     def __init__(self) -> None:
-        self.begun = 0
+        self.calls = 0
 
-    def __enter__(self) -> Counter:
+    def __enter__(self) -> CallCounter:
         sys.setprofile(self._note)
         return self
 
@@ -37,36 +37,36 @@ class Counter:
 
     def _note(self, frame: FrameType, event: str, _argument: object) -> None:
         if event == "call":
-            self.begun += frame.f_globals["__name__"].startswith("kvstore.")
+            self.calls += frame.f_globals["__name__"].startswith("kvstore.")
 
 
 @pytest.mark.parametrize(("operation", "functions"), [("get", 123), ("put", 139)])
 def test_an_async_operation_makes_the_expected_number_of_function_calls(
-    background: Background, operation: str, functions: int
+    background: BackgroundCluster, operation: str, functions: int
 ) -> None:
     async def load() -> float:
         async with AsyncClient(background.cluster.endpoints) as kv:
-            ask = kv.get if operation == "get" else lambda key: kv.put(key, b"value")
-            await ask(b"key")
-            with Counter() as counter:
+            operate = kv.get if operation == "get" else lambda key: kv.put(key, b"value")
+            await operate(b"key")
+            with CallCounter() as counter:
                 for _ in range(CALLS):
-                    await ask(b"key")
-            return counter.begun / CALLS
+                    await operate(b"key")
+            return counter.calls / CALLS
 
     assert asyncio.run(load()) == pytest.approx(functions, rel=TOLERANCE)
 
 
 @pytest.mark.parametrize(("operation", "functions"), [("get", 63), ("put", 63)])
 def test_a_sync_operation_makes_the_expected_number_of_function_calls(
-    background: Background, operation: str, functions: int
+    background: BackgroundCluster, operation: str, functions: int
 ) -> None:
     with Client(background.cluster.endpoints) as kv:
-        ask: Callable[[bytes], object] = (
+        operate: Callable[[bytes], object] = (
             kv.get if operation == "get" else lambda key: kv.put(key, b"value")
         )
         for _ in range(CALLS):
-            ask(b"key")
-        with Counter() as counter:
+            operate(b"key")
+        with CallCounter() as counter:
             for _ in range(CALLS):
-                ask(b"key")
-    assert counter.begun / CALLS == pytest.approx(functions, rel=TOLERANCE)
+                operate(b"key")
+    assert counter.calls / CALLS == pytest.approx(functions, rel=TOLERANCE)

@@ -16,7 +16,7 @@ from kvstore import (
 )
 from kvstore.client import AsyncClient
 from tests.client import fake_cluster as fake
-from tests.client.background import Background
+from tests.client.background import BackgroundCluster
 from tests.client.fake_cluster import FakeCluster
 
 
@@ -115,7 +115,7 @@ async def test_prefixed_clients_nest_and_closing_one_leaves_the_parent_open(
         kv.prefixed(5)  # type: ignore[arg-type]
 
 
-def test_the_sync_client_supports_prefixes(background: Background) -> None:
+def test_the_sync_client_supports_prefixes(background: BackgroundCluster) -> None:
     app = Client(background.cluster.endpoints, timeout_s=20).prefixed("app/")
     with app:
         app.put_many(dict.fromkeys("abc", b"v"))

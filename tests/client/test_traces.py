@@ -16,7 +16,7 @@ from opentelemetry.sdk.trace.sampling import ALWAYS_OFF
 from kvstore import AsyncClient, Client, ClientTraces, NotANumber, Put
 from kvstore.generated.kvstore.v1 import kv_pb2
 from tests.client.fake_cluster import FakeCluster
-from tests.client.memory_world import Fate, World
+from tests.client.memory_world import CallFault, World
 
 
 class Program:
@@ -127,7 +127,7 @@ def test_only_sampled_operations_send_their_trace_context_to_the_node(sampled: b
 
 
 def test_retries_are_recorded_as_span_events() -> None:
-    program, world = Program(), World(iter((Fate.REFUSED, Fate.LOST)))
+    program, world = Program(), World(iter((CallFault.REFUSED, CallFault.LOST)))
 
     async def main() -> None:
         async with world.client(traces=program.traces) as kv:

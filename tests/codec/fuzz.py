@@ -103,13 +103,13 @@ SAMPLES = [
 JSON_WORDS = (b"[" * 2000, b"9" * 5000, b"-1", b"1e400", b"null", b"[]", b"\\ud800", b"0", b'"')
 
 
-def sealed(decode: Callable[[str], object], body: bytes) -> object:
+def decode_with_checksum(decode: Callable[[str], object], body: bytes) -> object:
     """Decodes a cursor or token with a valid checksum, so that the decoder reaches its body."""
     data = body + checksum(body).to_bytes(4, "little")
     return decode(base64.urlsafe_b64encode(data).rstrip(b"=").decode())
 
 
-def is_taken(decode: Decoder, data: bytes) -> bool:
+def is_accepted(decode: Decoder, data: bytes) -> bool:
     try:
         decode(data)
     except (CodecError, InvalidArgument):
@@ -122,14 +122,14 @@ def targets() -> list[tuple[str, Decoder, list[bytes]]]:
     """Returns each decoder with its name and its samples."""
     names = [f"kvstore.codec.{each.name}" for each in pkgutil.iter_modules(kvstore.codec.__path__)]
     decoders: dict[str, Any] = {
-        name: partial(sealed, found) if module is tokens else found
+        name: partial(decode_with_checksum, found) if module is tokens else found
         for module in map(importlib.import_module, [*names, "kvstore.security.access_format"])
         for name, found in vars(module).items()
         if name.startswith("decode_") and found.__module__ == module.__name__
     }
     decoders["check_command"] = lambda body: check_command(body, PartitionId(0), 1, Limits())
     return [
-        (name, decode, [each for each in SAMPLES if is_taken(decode, each)] or SAMPLES)
+        (name, decode, [each for each in SAMPLES if is_accepted(decode, each)] or SAMPLES)
         for name, decode in decoders.items()
     ]
 
@@ -140,7 +140,7 @@ def case(random: Random) -> str:
     sample = random.choice(samples)
     data = damaged(random, sample, JSON_WORDS) if sample[:2] == b'{"' else damaged(random, sample)
     began_s = time.process_time()
-    outcome = name if is_taken(decode, data) else "refused"
+    outcome = name if is_accepted(decode, data) else "refused"
     assert time.process_time() - began_s < CASE_S_MAX
     return outcome
 

@@ -23,7 +23,7 @@ def assert_every_truncation_is_refused(decode: Decoder, data: bytes) -> None:
             decode(data[:length])
 
 
-def assert_more_bytes_are_refused(decode: Decoder, data: bytes) -> None:
+def assert_trailing_bytes_are_refused(decode: Decoder, data: bytes) -> None:
     with pytest.raises(CodecError):
         decode(data + b"\0")
 
@@ -37,7 +37,7 @@ def decodes(decode: Decoder, data: bytes) -> bool:
     return True
 
 
-def assert_refused_without_memory(decode: Decoder, data: bytes) -> None:
+def assert_refused_without_allocating(decode: Decoder, data: bytes) -> None:
     tracemalloc.start()
     try:
         with pytest.raises(CodecError):

@@ -15,7 +15,7 @@ from kvstore.codec.byteslist import (
 )
 from tests.codec.robustness import (
     assert_every_truncation_is_refused,
-    assert_refused_without_memory,
+    assert_refused_without_allocating,
     byte_strings,
     decodes,
 )
@@ -87,9 +87,9 @@ def test_an_absent_string_is_refused_where_none_may_be_absent() -> None:
     ],
 )
 def test_a_huge_count_or_length_is_refused_without_allocating_it(data: bytes) -> None:
-    assert_refused_without_memory(decode_list, data)
+    assert_refused_without_allocating(decode_list, data)
     if data[4:] != b"\xff" * 8:  # two absent strings
-        assert_refused_without_memory(decode_optional_list, data)
+        assert_refused_without_allocating(decode_optional_list, data)
 
 
 def test_an_offset_beyond_the_end_is_refused() -> None:

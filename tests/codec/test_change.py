@@ -30,8 +30,8 @@ from kvstore.codec.change import (
 )
 from tests.codec.robustness import (
     assert_every_truncation_is_refused,
-    assert_more_bytes_are_refused,
-    assert_refused_without_memory,
+    assert_refused_without_allocating,
+    assert_trailing_bytes_are_refused,
     byte_strings,
     decodes,
 )
@@ -68,7 +68,7 @@ def changes_of(actions: st.SearchStrategy[Action]) -> st.SearchStrategy[Mutation
 
 changes = changes_of(st.sampled_from(Action))
 of_fixed_length = changes_of(st.sampled_from([Action.DELETE, Action.INCREMENT, Action.TOUCH]))
-answers = st.builds(
+change_results = st.builds(
     ChangeResult, st.sampled_from(ChangeStatus), i64s, st.none() | st.binary(max_size=40)
 )
 
@@ -132,7 +132,7 @@ def test_the_operand_of_an_append_round_trips(bytes_max: int, suffix: bytes) -> 
     assert unpack_append(append_operand(bytes_max, suffix)) == (bytes_max, suffix)
 
 
-@given(answers)
+@given(change_results)
 def test_a_change_result_round_trips(answer: ChangeResult) -> None:
     assert decode_change_result(encode_change_result(answer)) == answer
 
@@ -142,7 +142,7 @@ def test_a_fixed_length_change_is_refused_if_truncated_or_extended(
     change: Mutation,
 ) -> None:
     assert_every_truncation_is_refused(decode_change, encode_change(change))
-    assert_more_bytes_are_refused(decode_change, encode_change(change))
+    assert_trailing_bytes_are_refused(decode_change, encode_change(change))
 
 
 @given(changes)
@@ -159,13 +159,13 @@ def test_a_truncated_change_decodes_only_if_the_cut_is_in_a_put_or_appended_valu
             assert change.action in (Action.PUT, Action.APPEND)
 
 
-@given(answers)
+@given(change_results)
 def test_a_result_without_a_record_is_refused_if_truncated_or_extended(
     answer: ChangeResult,
 ) -> None:
     bare = replace(answer, record=None)
     assert_every_truncation_is_refused(decode_change_result, encode_change_result(bare))
-    assert_more_bytes_are_refused(decode_change_result, encode_change_result(bare))
+    assert_trailing_bytes_are_refused(decode_change_result, encode_change_result(bare))
 
 
 @given(st.binary(max_size=60), st.sampled_from(Action), st.integers(0, 63))
@@ -219,5 +219,5 @@ def test_the_maximum_ttl_is_accepted_and_a_longer_one_is_refused() -> None:
 
 
 def test_a_huge_length_is_refused_without_allocating_it() -> None:
-    assert_refused_without_memory(decode_change, b"\1\4\xff\xff\xff\xff" + bytes(8))
-    assert_refused_without_memory(decode_change, b"\1\x20\xff\xff" + bytes(8))
+    assert_refused_without_allocating(decode_change, b"\1\4\xff\xff\xff\xff" + bytes(8))
+    assert_refused_without_allocating(decode_change, b"\1\x20\xff\xff" + bytes(8))

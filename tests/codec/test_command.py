@@ -26,8 +26,8 @@ from kvstore.codec.command import (
 )
 from tests.codec.robustness import (
     assert_every_truncation_is_refused,
-    assert_more_bytes_are_refused,
-    assert_refused_without_memory,
+    assert_refused_without_allocating,
+    assert_trailing_bytes_are_refused,
     byte_strings,
     decodes,
 )
@@ -169,7 +169,7 @@ def test_truncations_and_trailing_bytes_are_refused(
     ops: list[tuple[OperationKind, bytes, bytes]], request_id: RequestId | None
 ) -> None:
     assert_every_truncation_is_refused(decode_command, encoded(ops, request_id))
-    assert_more_bytes_are_refused(decode_command, encoded(ops, request_id))
+    assert_trailing_bytes_are_refused(decode_command, encoded(ops, request_id))
 
 
 @given(st.data())
@@ -233,4 +233,4 @@ def test_lists_of_different_length_are_refused() -> None:
 
 
 def test_a_huge_count_is_refused_without_allocating_it() -> None:
-    assert_refused_without_memory(decode_command, GOLDEN[:4] + b"\xff" * 4 + GOLDEN[8:])
+    assert_refused_without_allocating(decode_command, GOLDEN[:4] + b"\xff" * 4 + GOLDEN[8:])

@@ -17,8 +17,8 @@ from kvstore.codec.results import (
 )
 from tests.codec.robustness import (
     assert_every_truncation_is_refused,
-    assert_more_bytes_are_refused,
-    assert_refused_without_memory,
+    assert_refused_without_allocating,
+    assert_trailing_bytes_are_refused,
     byte_strings,
     decodes,
 )
@@ -89,13 +89,13 @@ def test_truncations_and_trailing_bytes_are_refused(
         [each for each, _ in pairs], [e for _, e in pairs] if has_extras else None
     )
     assert_every_truncation_is_refused(decode_results, data)
-    assert_more_bytes_are_refused(decode_results, data)
+    assert_trailing_bytes_are_refused(decode_results, data)
 
 
 @given(refusals, u64s)
 def test_every_truncation_of_a_refusal_is_refused(outcome: CommandOutcome, index: int) -> None:
     assert_every_truncation_is_refused(decode_results, encode_refusal(outcome, index))
-    assert_more_bytes_are_refused(decode_results, encode_refusal(outcome, index))
+    assert_trailing_bytes_are_refused(decode_results, encode_refusal(outcome, index))
 
 
 @given(st.binary(max_size=30), st.sampled_from([b"", b"\2\0", b"\2\0\1", b"\2\1"]))
@@ -126,4 +126,4 @@ def test_malformed_or_unknown_results_are_refused(data: bytes) -> None:
 
 @pytest.mark.parametrize("head", [b"\2\0\0", b"\2\0\1", b"\2\0\1\0\0\0\0"])
 def test_a_huge_count_is_refused_without_allocating_it(head: bytes) -> None:
-    assert_refused_without_memory(decode_results, head + b"\xff" * 12)
+    assert_refused_without_allocating(decode_results, head + b"\xff" * 12)

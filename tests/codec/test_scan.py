@@ -18,8 +18,8 @@ from kvstore.codec.scan import (
 )
 from tests.codec.robustness import (
     assert_every_truncation_is_refused,
-    assert_more_bytes_are_refused,
-    assert_refused_without_memory,
+    assert_refused_without_allocating,
+    assert_trailing_bytes_are_refused,
     byte_strings,
     decodes,
 )
@@ -45,8 +45,8 @@ scans = st.builds(
 def pages(draw: st.DrawFn) -> Page:
     keys = draw(st.lists(byte_strings, max_size=6))
     records = draw(st.just([]) | st.lists(byte_strings, min_size=len(keys), max_size=len(keys)))
-    told = st.just(0) | u64s
-    return Page(keys, records, draw(st.booleans()), draw(told), draw(told))
+    numbers = st.just(0) | u64s
+    return Page(keys, records, draw(st.booleans()), draw(numbers), draw(numbers))
 
 
 @pytest.mark.parametrize(
@@ -110,9 +110,9 @@ def test_a_page_round_trips(page: Page) -> None:
 @given(scans, pages())
 def test_truncations_and_trailing_bytes_are_refused(scan: Scan, page: Page) -> None:
     assert_every_truncation_is_refused(decode_scan, encode_scan(scan))
-    assert_more_bytes_are_refused(decode_scan, encode_scan(scan))
+    assert_trailing_bytes_are_refused(decode_scan, encode_scan(scan))
     assert_every_truncation_is_refused(decode_page, encode_page(page))
-    assert_more_bytes_are_refused(decode_page, encode_page(page))
+    assert_trailing_bytes_are_refused(decode_page, encode_page(page))
 
 
 @given(st.binary(max_size=40))
@@ -158,6 +158,6 @@ def test_a_malformed_or_unknown_page_is_refused(data: bytes) -> None:
 
 
 def test_a_huge_count_is_refused_without_allocating_it() -> None:
-    assert_refused_without_memory(decode_scan, b"\1\0" + bytes(8) + b"\xff" * 12)
-    assert_refused_without_memory(decode_page, b"\1\0" + b"\xff" * 12)
-    assert_refused_without_memory(decode_page, b"\2\0" + b"\xff" * 28)
+    assert_refused_without_allocating(decode_scan, b"\1\0" + bytes(8) + b"\xff" * 12)
+    assert_refused_without_allocating(decode_page, b"\1\0" + b"\xff" * 12)
+    assert_refused_without_allocating(decode_page, b"\2\0" + b"\xff" * 28)

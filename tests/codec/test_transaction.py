@@ -29,8 +29,8 @@ from kvstore.codec.transaction import (
 )
 from tests.codec.robustness import (
     assert_every_truncation_is_refused,
-    assert_more_bytes_are_refused,
-    assert_refused_without_memory,
+    assert_refused_without_allocating,
+    assert_trailing_bytes_are_refused,
     byte_strings,
     decodes,
 )
@@ -157,7 +157,7 @@ def test_a_transaction_is_timed_if_either_branch_sets_a_ttl(
 @given(transactions)
 def test_truncations_and_trailing_bytes_are_refused(transaction: Transaction) -> None:
     assert_every_truncation_is_refused(decode_transaction, encode_transaction(transaction))
-    assert_more_bytes_are_refused(decode_transaction, encode_transaction(transaction))
+    assert_trailing_bytes_are_refused(decode_transaction, encode_transaction(transaction))
 
 
 @given(st.integers(0, len(GOLDEN) - 1), st.integers(0, 255))
@@ -227,4 +227,4 @@ def test_the_maximum_number_of_operations_is_accepted_and_one_more_is_refused() 
     ],
 )
 def test_a_huge_count_is_refused_without_allocating_it(data: bytes) -> None:
-    assert_refused_without_memory(decode_transaction, data)
+    assert_refused_without_allocating(decode_transaction, data)

@@ -34,7 +34,7 @@ from kvstore.commitlog.log_reader import SegmentReader
 from kvstore.errors import ConfigurationError, CorruptionError
 
 PAYLOAD_BYTES_MAX = 5000
-PIECE_BYTES = (1 << 20) + FRAME_HEADER_BYTES
+CHUNK_BYTES = (1 << 20) + FRAME_HEADER_BYTES
 """The size of the reader's chunks, unless a record is larger."""
 _FRAME = Struct("<QIIIQBBHI")
 _SEGMENT = Struct("<IQQQQII")
@@ -45,10 +45,10 @@ class BytesFile:
 
     def __init__(self, data: bytes) -> None:
         self._data = data
-        self.asked_max = 0
+        self.read_bytes_max = 0
 
     def pread(self, length: int, offset: int) -> bytes:
-        self.asked_max = max(self.asked_max, length)
+        self.read_bytes_max = max(self.read_bytes_max, length)
         return self._data[offset : offset + length]
 
     def size(self) -> int:
@@ -105,7 +105,7 @@ class Fuzzer:
         reader = SegmentReader(file, header)
         walk = reader.scan(lambda record, position: found.append((record, position)), None)
         tail = reader.inspect_tail(walk)
-        assert file.asked_max <= max(header.payload_bytes_max, PIECE_BYTES)
+        assert file.read_bytes_max <= max(header.payload_bytes_max, CHUNK_BYTES)
         assert SEGMENT_HEADER_BYTES <= walk.end <= walk.stopped
         assert walk.end < len(data) + ALIGNMENT, "at most the padding is missing"
         assert 0 <= tail.bytes_torn <= max(len(data) - walk.end, 0)

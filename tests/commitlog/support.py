@@ -29,7 +29,7 @@ STICKY_OPTIONS = CommitLogOptions(
 
 
 @dataclass
-class Visited:
+class RecordCollector:
     """Collects the records that a log replays when it is opened, and their positions."""
 
     records: list[LogRecord] = field(default_factory=list)
@@ -44,12 +44,14 @@ def open_log(
     files: MemoryFileSystem, options: CommitLogOptions = OPTIONS
 ) -> tuple[CommitLog, list[LogRecord]]:
     """Opens the log, and returns it with the records that it recovered."""
-    visited = Visited()
+    visited = RecordCollector()
     log = CommitLog.open(files, FOLDER, options, visited)
     return log, visited.records
 
 
-def found(files: MemoryFileSystem, options: CommitLogOptions = OPTIONS) -> list[LogRecord]:
+def recovered_records(
+    files: MemoryFileSystem, options: CommitLogOptions = OPTIONS
+) -> list[LogRecord]:
     """Returns the records that recovery would find now, without changing the files."""
     log, records = open_log(files.copy(), options)
     log.close()
@@ -74,13 +76,13 @@ def log_files(files: MemoryFileSystem) -> list[str]:
     return [name for name in files.list(FOLDER) if name != MARK_NAME]
 
 
-def forget_mark(files: MemoryFileSystem) -> None:
+def delete_sync_mark(files: MemoryFileSystem) -> None:
     """Deletes the sync mark, so that only the log's own batches show what was synced."""
     files.remove(f"{FOLDER}/{MARK_NAME}")
     files.sync_folder(FOLDER)
 
 
-def bytes_of(files: MemoryFileSystem) -> int:
+def log_bytes(files: MemoryFileSystem) -> int:
     """Returns the total size of the log's segments and spares."""
     return sum(len(files.contents(f"{FOLDER}/{name}")) for name in log_files(files))
 
@@ -89,7 +91,7 @@ def frame_end(position: LogPosition) -> int:
     return position.offset + frame_bytes(position.length)
 
 
-def written(
+def write_log(
     *batches: list[LogRecord], options: CommitLogOptions = OPTIONS
 ) -> tuple[MemoryFileSystem, list[list[LogPosition]]]:
     """Returns the files of a closed log with `batches`, and the positions of their records. The
@@ -98,12 +100,12 @@ def written(
     log, _ = open_log(files, options)
     positions = [log.append(batch) for batch in batches]
     log.close()
-    forget_mark(files)
+    delete_sync_mark(files)
     files.restart()
     return files, positions
 
 
-def flip(files: MemoryFileSystem, path: str, bit: int) -> None:
+def flip_bit(files: MemoryFileSystem, path: str, bit: int) -> None:
     """Flips one bit of a file."""
     content = bytearray(files.contents(path))
     content[bit // 8] ^= 1 << bit % 8

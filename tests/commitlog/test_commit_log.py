@@ -19,14 +19,14 @@ from tests.commitlog.support import (
     SEAL_BYTES,
     STICKY,
     STICKY_OPTIONS,
-    Visited,
-    flip,
-    found,
+    RecordCollector,
+    flip_bit,
     log_files,
     open_log,
     path_of,
     record,
-    written,
+    recovered_records,
+    write_log,
 )
 
 
@@ -41,14 +41,14 @@ def test_a_new_log_is_empty_and_one_segment_long() -> None:
 
 def test_appended_records_are_recovered_in_order() -> None:
     batches = [[record("a"), record("b", group=7, kind=255)], [record("")], [record("c" * 100)]]
-    files, _ = written(*batches)
-    assert found(files) == [each for batch in batches for each in batch]
+    files, _ = write_log(*batches)
+    assert recovered_records(files) == [each for batch in batches for each in batch]
 
 
 def test_the_extreme_group_and_kind_numbers_round_trip() -> None:
     records = [LogRecord(0, 0, b"x"), LogRecord((1 << 32) - 1, 255, b"y")]
-    files, _ = written(records)
-    assert found(files) == records
+    files, _ = write_log(records)
+    assert recovered_records(files) == records
 
 
 def test_an_append_costs_one_write_one_sync_and_one_sync_mark_update() -> None:
@@ -80,7 +80,7 @@ def test_records_are_read_by_the_positions_that_append_and_visit_give() -> None:
     assert log.segments > 2
     assert [log.read(position).decode() for position in positions] == texts
     log.close()
-    visited = Visited()
+    visited = RecordCollector()
     log = CommitLog.open(files, FOLDER, OPTIONS, visited)
     assert visited.positions == positions
     assert [log.read(position).decode() for position in positions] == texts
@@ -133,7 +133,7 @@ def test_the_number_of_segments_open_for_reading_is_limited(
 def test_reading_at_an_invalid_position_raises_corruption_error(
     change: LogPosition, error: str
 ) -> None:
-    files, positions = written([record("hello")])
+    files, positions = write_log([record("hello")])
     assert positions == [[LogPosition(1, HEADER_END, 5)]]
     log, _ = open_log(files)
     with pytest.raises(CorruptionError, match=error):
@@ -142,21 +142,21 @@ def test_reading_at_an_invalid_position_raises_corruption_error(
 
 @pytest.mark.parametrize("length", [-1, 4097])
 def test_a_position_with_an_invalid_length_is_refused_before_anything_is_read(length: int) -> None:
-    files, _ = written([record("hello")])
+    files, _ = write_log([record("hello")])
     log, _ = open_log(files)
     with pytest.raises(InvalidArgument, match=f"{length} bytes"):
         log.read(LogPosition(1, HEADER_END, length))
 
 
 def test_read_detects_every_flipped_bit_of_a_record() -> None:
-    files, positions = written([record("hello")])
+    files, positions = write_log([record("hello")])
     log, _ = open_log(files)
     start = positions[0][0].offset * 8
     for bit in range(start, start + (FRAME_HEADER_BYTES + 5) * 8):
-        flip(files, path_of(1), bit)
+        flip_bit(files, path_of(1), bit)
         with pytest.raises(CorruptionError, match=r"0001\.segment: damage at byte 56"):
             log.read(positions[0][0])
-        flip(files, path_of(1), bit)
+        flip_bit(files, path_of(1), bit)
     assert log.read(positions[0][0]) == b"hello"
 
 
@@ -164,7 +164,7 @@ def test_reads_work_while_another_thread_appends(tmp_path: Path) -> None:
     options = CommitLogOptions(
         segment_bytes=1024, payload_bytes_max=4096, batch_bytes_max=16384, open_files_max=2
     )
-    log = CommitLog.open(SystemFileSystem(), str(tmp_path / "log"), options, Visited())
+    log = CommitLog.open(SystemFileSystem(), str(tmp_path / "log"), options, RecordCollector())
     positions: list[tuple[LogPosition, bytes]] = []
 
     def write() -> None:
@@ -202,11 +202,11 @@ def test_an_oversized_record_is_refused_and_the_log_stays_usable() -> None:
             log.append([wrong])
     log.append([record("b")])
     assert files.operations > before
-    assert found(files) == [record("x" * 4096), record("b")]
+    assert recovered_records(files) == [record("x" * 4096), record("b")]
 
 
 def test_a_lower_limit_still_reads_what_was_written_under_a_higher_one() -> None:
-    files, positions = written([record("x" * 4096)])
+    files, positions = write_log([record("x" * 4096)])
     lower = CommitLogOptions(segment_bytes=1024, payload_bytes_max=100, batch_bytes_max=1000)
     log, records = open_log(files, lower)
     assert records == [record("x" * 4096)]
@@ -214,12 +214,12 @@ def test_a_lower_limit_still_reads_what_was_written_under_a_higher_one() -> None
     with pytest.raises(InvalidArgument, match="above the limit of 100"):
         log.append([record("x" * 101)])
     log.append([record("x" * 100)])
-    assert found(files) == [record("x" * 4096), record("x" * 100)]
+    assert recovered_records(files) == [record("x" * 4096), record("x" * 100)]
 
 
 def test_a_sticky_record_above_a_lower_limit_is_still_repeated() -> None:
     large = record("s" * 2000, kind=STICKY)
-    files, _ = written([large], options=STICKY_OPTIONS)
+    files, _ = write_log([large], options=STICKY_OPTIONS)
     lower = CommitLogOptions(
         segment_bytes=1024,
         payload_bytes_max=900,
@@ -230,17 +230,17 @@ def test_a_sticky_record_above_a_lower_limit_is_still_repeated() -> None:
         log, _ = open_log(files, lower)
         log.append([record(str(number) * 900)])
         log.close()
-    records = found(files, lower)
+    records = recovered_records(files, lower)
     assert records.count(large) > 1
     assert [each.payload[:1] for each in records if each != large] == [b"0", b"1", b"2", b"3"]
 
 
 def test_a_higher_payload_limit_applies_immediately() -> None:
-    files, _ = written([record("a")])
+    files, _ = write_log([record("a")])
     higher = CommitLogOptions(segment_bytes=16384, payload_bytes_max=8192, batch_bytes_max=16384)
     log, _ = open_log(files, higher)
     log.append([record("x" * 8192)])
-    assert found(files) == [record("a"), record("x" * 8192)]
+    assert recovered_records(files) == [record("a"), record("x" * 8192)]
 
 
 @pytest.mark.parametrize(
@@ -267,8 +267,8 @@ def test_invalid_options_are_refused(options: dict[str, int]) -> None:
 def test_a_batch_that_does_not_fit_begins_a_new_segment() -> None:
     files = MemoryFileSystem()
     log, _ = open_log(files)
-    room = OPTIONS.segment_bytes - HEADER_END - SEAL_BYTES
-    assert log.append([record("x" * (room - FRAME_HEADER_BYTES))])[0].segment == 1
+    capacity = OPTIONS.segment_bytes - HEADER_END - SEAL_BYTES
+    assert log.append([record("x" * (capacity - FRAME_HEADER_BYTES))])[0].segment == 1
     assert log.append([record("a")])[0] == LogPosition(2, HEADER_END, 1)
     assert log.segments == 2
     assert log.bytes_on_disk == 2 * OPTIONS.segment_bytes
@@ -283,21 +283,21 @@ def test_a_batch_larger_than_a_segment_gets_one_of_its_own_size() -> None:
     assert log.append([record("z")])[0].segment == 3
     assert len(files.contents(path_of(3))) == OPTIONS.segment_bytes
     assert log.bytes_on_disk == sum(len(files.contents(path_of(number))) for number in (1, 2, 3))
-    assert found(files) == [*batch, record("z")]
+    assert recovered_records(files) == [*batch, record("z")]
 
 
 def test_a_reopened_log_appends_to_its_last_segment() -> None:
-    files, positions = written([record("a")], [record("b")])
+    files, positions = write_log([record("a")], [record("b")])
     log, _ = open_log(files)
     assert log.segments == 1
     (position,) = log.append([record("c")])
     assert position.segment == 1
     assert position.offset == positions[1][0].offset + frame_bytes(1)
-    assert found(files) == [record("a"), record("b"), record("c")]
+    assert recovered_records(files) == [record("a"), record("b"), record("c")]
 
 
 def test_other_files_in_the_folder_are_left_alone() -> None:
-    files, _ = written([record("a")])
+    files, _ = write_log([record("a")])
     for name in ("notes", "1.segment", "000000000000000G.segment", "x.segment.new"):
         files.put(f"{FOLDER}/{name}", b"other")
     log, records = open_log(files)
@@ -314,13 +314,13 @@ def sticky(text: str, group: int = 1) -> LogRecord:
 
 
 def test_a_new_segment_begins_with_the_latest_sticky_records_and_recovery_replays_them() -> None:
-    files, _ = written(
+    files, _ = write_log(
         [sticky("old"), sticky("other", group=2)],
         [sticky("new"), record("x" * 750)],
         [record("y" * 500)],
         options=STICKY_OPTIONS,
     )
-    assert found(files, STICKY_OPTIONS) == [
+    assert recovered_records(files, STICKY_OPTIONS) == [
         sticky("old"),
         sticky("other", group=2),
         sticky("new"),
@@ -332,20 +332,24 @@ def test_a_new_segment_begins_with_the_latest_sticky_records_and_recovery_replay
 
 
 def test_sticky_records_are_still_repeated_after_a_restart() -> None:
-    files, _ = written([sticky("kept"), record("x" * 800)], options=STICKY_OPTIONS)
+    files, _ = write_log([sticky("kept"), record("x" * 800)], options=STICKY_OPTIONS)
     log, _ = open_log(files, STICKY_OPTIONS)
     log.append([record("y" * 900)])
     log.close()
-    assert found(files, STICKY_OPTIONS)[-2:] == [sticky("kept"), record("y" * 900)]
+    assert recovered_records(files, STICKY_OPTIONS)[-2:] == [sticky("kept"), record("y" * 900)]
 
 
 def test_a_batch_that_begins_a_segment_is_not_in_its_checkpoint() -> None:
-    files, _ = written(
+    files, _ = write_log(
         [sticky("old"), record("x" * 800)],
         [sticky("new"), record("y" * 500)],
         options=STICKY_OPTIONS,
     )
-    assert found(files, STICKY_OPTIONS)[2:] == [sticky("old"), sticky("new"), record("y" * 500)]
+    assert recovered_records(files, STICKY_OPTIONS)[2:] == [
+        sticky("old"),
+        sticky("new"),
+        record("y" * 500),
+    ]
 
 
 def test_a_segment_is_made_large_enough_for_checkpoint_and_batch() -> None:
@@ -357,4 +361,4 @@ def test_a_segment_is_made_large_enough_for_checkpoint_and_batch() -> None:
     assert log.segments == 3
     frames = 20 * frame_bytes(100) + frame_bytes(1)
     assert len(files.contents(path_of(3))) == HEADER_END + frames + SEAL_BYTES
-    assert found(files, STICKY_OPTIONS) == [*many, *many, record("x")]
+    assert recovered_records(files, STICKY_OPTIONS) == [*many, *many, record("x")]

@@ -25,7 +25,14 @@ from kvstore.commitlog.commit_log import (
 )
 from kvstore.commitlog.log_format import decode_segment_header
 from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
-from tests.commitlog.support import FOLDER, STICKY, Visited, bytes_of, path_of, write_without_sync
+from tests.commitlog.support import (
+    FOLDER,
+    STICKY,
+    RecordCollector,
+    log_bytes,
+    path_of,
+    write_without_sync,
+)
 
 OPTIONS = CommitLogOptions(
     segment_bytes=768,
@@ -72,7 +79,7 @@ class Model:
             records.append(LogRecord(self.serial % 4, kind, payload))
         return Batch(records)
 
-    def settle(self, visited: Visited, oldest: int) -> None:
+    def settle(self, visited: RecordCollector, oldest: int) -> None:
         """Checks the records recovered from segment `oldest` on, and updates the model to match."""
         assert oldest == 1 or oldest <= self.released
         self._drop_before(oldest)
@@ -97,7 +104,7 @@ class Model:
             self.gone += self.batches.pop(0).records
             self.synced = max(self.synced - 1, 0)
 
-    def _without_checkpoints(self, visited: Visited) -> list[tuple[LogRecord, LogPosition]]:
+    def _without_checkpoints(self, visited: RecordCollector) -> list[tuple[LogRecord, LogPosition]]:
         """Drops the sticky records that checkpoints repeat, after checking they are the latest."""
         seen = {record.payload for record in self.gone}
         state = sticky_of(self.gone)
@@ -116,9 +123,9 @@ def sticky_of(records: Sequence[LogRecord]) -> Sticky:
     return {(each.group, each.kind): each.payload for each in records if each.kind == STICKY}
 
 
-def start(files: MemoryFileSystem, model: Model) -> CommitLog:
+def recover(files: MemoryFileSystem, model: Model) -> CommitLog:
     """Opens the log, checks it against the model, and reads back the last recovered records."""
-    visited = Visited()
+    visited = RecordCollector()
     log = CommitLog.open(files, FOLDER, OPTIONS, visited)
     model.settle(visited, log.oldest_segment)
     check_reads(log, visited.positions[-5:], visited.records[-5:])
@@ -132,7 +139,7 @@ def check_reads(log: CommitLog, positions: list[LogPosition], records: list[LogR
 
 
 def check_space(log: CommitLog, files: MemoryFileSystem) -> None:
-    assert log.bytes_on_disk == bytes_of(files)
+    assert log.bytes_on_disk == log_bytes(files)
     assert log.spares <= 1
 
 
@@ -161,7 +168,7 @@ Step = list[int] | str | int
 END = st.sampled_from(["power", "power", "process", "close", "failed sync", "failed write"])
 
 
-def take(files: MemoryFileSystem, log: CommitLog, model: Model, step: Step) -> None:
+def run_step(files: MemoryFileSystem, log: CommitLog, model: Model, step: Step) -> None:
     match step:
         case str():
             log.preallocate()
@@ -190,11 +197,11 @@ def test_recovery_matches_the_model_after_random_crashes_and_failures(
         with contextlib.suppress(OSError, CommitLogFailed):
             if end == "power":
                 files.fail_all_after(operations)
-            log = start(files, model)
+            log = recover(files, model)
             if end.startswith("failed"):
                 files.fail(end.removeprefix("failed "), after=operations % 9)
             for step in steps:
-                take(files, log, model, step)
+                run_step(files, log, model, step)
             if end == "close":
                 log.close()
                 model.synced = len(model.batches)
@@ -202,7 +209,7 @@ def test_recovery_matches_the_model_after_random_crashes_and_failures(
             files.crash(random)
         else:
             files.restart()
-    start(files, model)
+    recover(files, model)
 
 
 SCENARIO: list[Step] = [
@@ -232,9 +239,9 @@ SCENARIO: list[Step] = [
 
 
 def run_scenario(files: MemoryFileSystem, model: Model) -> CommitLog:
-    log = start(files, model)
+    log = recover(files, model)
     for step in SCENARIO:
-        take(files, log, model, step)
+        run_step(files, log, model, step)
     log.close()
     return log
 
@@ -266,7 +273,7 @@ def test_the_log_survives_a_power_loss_at_every_file_operation(torn: int | None)
         files.crash(None if torn is None else Random(1000 * torn + point))
         run_scenario(files, model)
         files.crash()
-        start(files, model)
+        recover(files, model)
         appends = sum(isinstance(step, list) for step in SCENARIO)
         assert len(model.gone) > 0
         assert model.serial >= appends
@@ -278,11 +285,11 @@ def test_any_failing_operation_on_a_file_stops_the_log_and_loses_nothing(operati
     for after in range(20):
         files = MemoryFileSystem()
         model = Model()
-        log = start(files, model)
+        log = recover(files, model)
         files.fail(operation, after=after)
         try:
             for step in SCENARIO:
-                take(files, log, model, step)
+                run_step(files, log, model, step)
         except CommitLogFailed:
             met += 1
         files.crash(Random(after))
@@ -296,12 +303,12 @@ def test_simulated_crashes_produce_many_different_torn_tails() -> None:
     for seed in range(60):
         files = MemoryFileSystem()
         model = Model()
-        log = start(files, model)
+        log = recover(files, model)
         append(files, log, model, [50])
         model.batches.append(model.batch([60] * 5))
         write_without_sync(log, model.batches[-1].records)
         files.crash(Random(seed))
-        log = start(files, model)
+        log = recover(files, model)
         if log.recovery.cut is not None:
             cuts.add((log.recovery.cut.offset, log.recovery.cut.bytes_cut))
     assert len(cuts) > 10

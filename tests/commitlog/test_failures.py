@@ -19,14 +19,14 @@ from tests.commitlog.support import (
     OPTIONS,
     STICKY,
     STICKY_OPTIONS,
-    Visited,
-    flip,
-    found,
+    RecordCollector,
+    flip_bit,
     log_files,
     open_log,
     path_of,
     record,
-    written,
+    recovered_records,
+    write_log,
 )
 from tests.support.limits import descriptors_left
 
@@ -55,7 +55,7 @@ def test_after_a_failed_write_or_sync_every_append_fails_at_once(
         log.append([])
     log.close()
     assert files.operations == before, "nothing was retried, not even by close"
-    assert found(files)[:1] == [record("before")]
+    assert recovered_records(files)[:1] == [record("before")]
     assert position.segment == 1
 
 
@@ -82,7 +82,7 @@ def test_a_failure_to_create_a_segment_fails_the_log(operation: str) -> None:
     with pytest.raises(CommitLogFailed, match="accepts no more"):
         log.append([record("small")])
     files.crash()
-    assert found(files) == LARGE
+    assert recovered_records(files) == LARGE
 
 
 def test_recovery_makes_a_batch_durable_whose_sync_had_failed() -> None:
@@ -98,7 +98,7 @@ def test_recovery_makes_a_batch_durable_whose_sync_had_failed() -> None:
     log, records = open_log(files)
     assert records == [record("before"), record("not known")]
     files.crash()
-    assert found(files) == records
+    assert recovered_records(files) == records
 
 
 def test_recovery_makes_the_unsynced_rename_of_a_segment_durable() -> None:
@@ -113,7 +113,7 @@ def test_recovery_makes_the_unsynced_rename_of_a_segment_durable() -> None:
     assert log.segments == 2
     log.append([record("in the second")])
     files.crash()
-    assert found(files) == [*LARGE, record("in the second")]
+    assert recovered_records(files) == [*LARGE, record("in the second")]
 
 
 @pytest.mark.parametrize("operation", ["create", "allocate", "write", "sync"])
@@ -133,7 +133,7 @@ def test_no_space_for_a_segment_refuses_the_append_and_the_log_stays_usable(oper
     log.append(LARGE)
     files.crash()
     state = record("state", kind=STICKY)
-    assert found(files, STICKY_OPTIONS) == [
+    assert recovered_records(files, STICKY_OPTIONS) == [
         state,
         record("x" * 700),
         record("waits"),
@@ -158,7 +158,7 @@ def test_a_temporary_resource_shortage_refuses_the_append_and_the_log_stays_usab
     log.append(LARGE)
     assert not log.shortage
     files.crash()
-    assert found(files) == [*LARGE, *LARGE]
+    assert recovered_records(files) == [*LARGE, *LARGE]
 
 
 def test_a_file_system_that_turns_read_only_fails_the_log_with_advice() -> None:
@@ -200,7 +200,7 @@ def test_a_full_disk_is_only_noticed_when_a_segment_is_made() -> None:
     log.append([record("fits")])
     files.capacity_bytes = None
     log.append(large)
-    assert found(files) == [*large, record("fits"), *large]
+    assert recovered_records(files) == [*large, record("fits"), *large]
 
 
 def test_a_write_that_runs_out_of_space_leaves_the_log_unchanged() -> None:
@@ -223,7 +223,7 @@ def test_a_write_that_runs_out_of_space_leaves_the_log_unchanged() -> None:
     files.capacity_bytes = None
     log.append([record("c"), record("d")])
     files.crash()
-    assert found(files) == [record(text) for text in ("before", "waits", "c", "d")]
+    assert recovered_records(files) == [record(text) for text in ("before", "waits", "c", "d")]
 
 
 @pytest.mark.parametrize("seed", range(200))
@@ -239,7 +239,7 @@ def test_a_partial_batch_from_a_full_disk_never_mixes_with_a_later_batch(seed: i
     with contextlib.suppress(CommitLogFailed):
         log.append([record(f"kept {n}") for n in range(4)])
     files.crash(Random(seed))
-    assert found(files) in (
+    assert recovered_records(files) in (
         [record("before")],
         [record("before"), *(record(f"kept {n}") for n in range(4))],
     )
@@ -265,31 +265,31 @@ def test_a_short_segment_is_created_if_a_full_size_one_does_not_fit() -> None:
     with pytest.raises(ResourceExhausted):
         log.append([record("x" * (1 << 16))])
     files.crash()
-    assert found(files, SHORT_OPTIONS)[-1] == record("vote 3", kind=STICKY)
+    assert recovered_records(files, SHORT_OPTIONS)[-1] == record("vote 3", kind=STICKY)
 
 
-def has_room(log: CommitLog) -> bool:
+def has_space(log: CommitLog) -> bool:
     return log.has_space
 
 
 def test_has_space_turns_false_before_the_log_runs_out_of_space() -> None:
     files = MemoryFileSystem()
     log, _ = open_log(files)
-    assert has_room(log)
+    assert has_space(log)
     log.append([record("x" * 600)])
-    assert not has_room(log), "more than half of the segment is used, and no other is ready"
+    assert not has_space(log), "more than half of the segment is used, and no other is ready"
     files.capacity_bytes = files.used_bytes
     log.preallocate()
-    assert not has_room(log)
+    assert not has_space(log)
     log.append([record("vote")])
     files.capacity_bytes = None
     log.preallocate()
-    assert has_room(log)
+    assert has_space(log)
 
 
 def test_a_torn_tail_is_truncated_even_on_a_full_disk() -> None:
-    files, positions = written([record("a")], [record("torn")])
-    flip(files, path_of(1), 8 * positions[1][0].offset)
+    files, positions = write_log([record("a")], [record("torn")])
+    flip_bit(files, path_of(1), 8 * positions[1][0].offset)
     files.capacity_bytes = OPTIONS.segment_bytes
     log, records = open_log(files)
     assert records == [record("a")]
@@ -297,7 +297,7 @@ def test_a_torn_tail_is_truncated_even_on_a_full_disk() -> None:
         log.append([record("b")])
     files.capacity_bytes = None
     log.append([record("b")])
-    assert found(files) == [record("a"), record("b")]
+    assert recovered_records(files) == [record("a"), record("b")]
 
 
 def test_creating_a_log_on_a_full_disk_raises_resource_exhausted() -> None:
@@ -314,6 +314,6 @@ def test_recovery_on_a_failing_disk_fails_and_the_next_one_finds_everything(oper
     files.restart()
     files.fail(operation)
     with pytest.raises(OSError, match="Input/output error"):
-        CommitLog.open(files, FOLDER, OPTIONS, Visited())
+        CommitLog.open(files, FOLDER, OPTIONS, RecordCollector())
     files.crash()
-    assert found(files) == [record("a")]
+    assert recovered_records(files) == [record("a")]

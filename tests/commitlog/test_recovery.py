@@ -25,16 +25,16 @@ from tests.commitlog.support import (
     HEADER_END,
     OPTIONS,
     SEAL_BYTES,
-    Visited,
-    flip,
-    forget_mark,
-    found,
+    RecordCollector,
+    delete_sync_mark,
+    flip_bit,
     frame_end,
     log_files,
     open_log,
     path_of,
     record,
-    written,
+    recovered_records,
+    write_log,
 )
 
 BATCHES = [
@@ -54,7 +54,7 @@ def header_of(files: MemoryFileSystem, segment: int) -> SegmentHeader:
     return decode_segment_header(files.contents(path), path, segment)
 
 
-def goes_on_after(files: MemoryFileSystem, before: list[LogRecord]) -> None:
+def check_recovers_and_appends(files: MemoryFileSystem, before: list[LogRecord]) -> None:
     """Checks that recovery finds `before`, and that a later append survives further crashes."""
     log, records = open_log(files)
     assert records == before
@@ -75,7 +75,7 @@ def test_a_log_truncated_at_any_byte_of_its_last_three_records_keeps_its_complet
     filled: bool,
 ) -> None:
     batches = [*BATCHES[:2], [record("alone")], [record("a" * 9)], [record("b"), record("c" * 30)]]
-    files, positions = written(*batches)
+    files, positions = write_log(*batches)
     content = files.contents(path_of(1))
     whole = [
         max(each.offset + FRAME_HEADER_BYTES + each.length for each in batch) for batch in positions
@@ -86,7 +86,7 @@ def test_a_log_truncated_at_any_byte_of_its_last_three_records_keeps_its_complet
         kept = content[:cut]
         files.replace(path_of(1), kept + bytes(len(content) - cut) if filled else kept)
         survivors = sum(end <= cut for end in whole)
-        assert found(files) == records_of(batches[:survivors]), f"cut at {cut}"
+        assert recovered_records(files) == records_of(batches[:survivors]), f"cut at {cut}"
         outcomes[survivors] += 1
     # The payload of the fourth batch ends 7 bytes of padding before its frame does.
     assert outcomes == {3: 32 + 9, 4: 7 + 40 + 62, 5: 2}
@@ -94,19 +94,19 @@ def test_a_log_truncated_at_any_byte_of_its_last_three_records_keeps_its_complet
 
 @pytest.mark.parametrize("filled", [False, True], ids=["file cut", "zeros instead"])
 def test_a_log_accepts_appends_after_any_truncation_of_its_last_batch(filled: bool) -> None:
-    files, positions = written(*BATCHES)
+    files, positions = write_log(*BATCHES)
     content = files.contents(path_of(1))
     start = positions[3][0].offset
     for cut in range(start, frame_end(positions[3][-1]), 3):
-        files, _ = written(*BATCHES)
+        files, _ = write_log(*BATCHES)
         files.replace(path_of(1), content[:cut] + (bytes(len(content) - cut) if filled else b""))
-        goes_on_after(files, records_of(BATCHES[:3]))
+        check_recovers_and_appends(files, records_of(BATCHES[:3]))
 
 
 def test_a_torn_tail_is_truncated_and_reported() -> None:
-    files, positions = written(*BATCHES)
+    files, positions = write_log(*BATCHES)
     last = positions[3][0]
-    flip(files, path_of(1), 8 * (last.offset + FRAME_HEADER_BYTES))
+    flip_bit(files, path_of(1), 8 * (last.offset + FRAME_HEADER_BYTES))
     log, records = open_log(files)
     assert records == records_of(BATCHES[:3])
     assert log.recovery.records == 4
@@ -119,8 +119,8 @@ def test_a_torn_tail_is_truncated_and_reported() -> None:
 
 
 def test_truncation_frees_the_torn_space_and_the_log_continues_in_a_new_segment() -> None:
-    files, positions = written(*BATCHES)
-    flip(files, path_of(1), 8 * positions[3][0].offset)
+    files, positions = write_log(*BATCHES)
+    flip_bit(files, path_of(1), 8 * positions[3][0].offset)
     log, _ = open_log(files)
     left = positions[3][0].offset + SEAL_BYTES
     assert (log.segments, log.bytes_on_disk) == (1, left)
@@ -132,25 +132,25 @@ def test_truncation_frees_the_torn_space_and_the_log_continues_in_a_new_segment(
 
 def test_a_truncation_that_a_crash_undoes_is_repeated() -> None:
     """The truncation never reaches the disk: the same tail is there at the next start."""
-    files, positions = written(*BATCHES)
-    flip(files, path_of(1), 8 * positions[3][0].offset)
+    files, positions = write_log(*BATCHES)
+    flip_bit(files, path_of(1), 8 * positions[3][0].offset)
     for _ in range(3):
         log, records = open_log(files)
         assert records == records_of(BATCHES[:3])
         assert log.recovery.cut is not None
         files.crash()
-    goes_on_after(files, records_of(BATCHES[:3]))
+    check_recovers_and_appends(files, records_of(BATCHES[:3]))
 
 
 def test_a_batch_is_recovered_completely_or_not_at_all() -> None:
     """The first two frames are valid and the last is torn, so all three are truncated."""
-    files, positions = written(*BATCHES)
-    flip(files, path_of(1), 8 * positions[3][2].offset)
-    assert found(files) == records_of(BATCHES[:3])
+    files, positions = write_log(*BATCHES)
+    flip_bit(files, path_of(1), 8 * positions[3][2].offset)
+    assert recovered_records(files) == records_of(BATCHES[:3])
 
 
 def test_a_tail_of_garbage_without_a_frame_is_truncated() -> None:
-    files, positions = written(*BATCHES)
+    files, positions = write_log(*BATCHES)
     content = bytearray(files.contents(path_of(1)))
     content[-100:] = b"rubbish!  " * 10
     files.replace(path_of(1), bytes(content))
@@ -166,21 +166,21 @@ def test_a_tail_of_garbage_without_a_frame_is_truncated() -> None:
 
 def test_a_truncated_batch_stays_gone_even_if_its_bytes_reappear() -> None:
     """The torn segment has its old bytes again, but the new segment takes precedence."""
-    files, positions = written(*BATCHES)
+    files, positions = write_log(*BATCHES)
     path = path_of(1)
     whole = files.contents(path)
-    flip(files, path, 8 * positions[3][2].offset)
+    flip_bit(files, path, 8 * positions[3][2].offset)
     log, _ = open_log(files)
     log.append([record("instead")])
     log.close()
     files.replace(path, whole)
-    assert found(files) == [*records_of(BATCHES[:3]), record("instead")]
+    assert recovered_records(files) == [*records_of(BATCHES[:3]), record("instead")]
 
 
 def test_a_recovery_that_truncates_can_be_interrupted_at_any_operation() -> None:
-    files, positions = written(*BATCHES)
-    flip(files, path_of(1), 8 * positions[3][0].offset)
-    total = operations_of_a_start(files.copy())
+    files, positions = write_log(*BATCHES)
+    flip_bit(files, path_of(1), 8 * positions[3][0].offset)
+    total = count_recovery_operations(files.copy())
     assert total == 7, (
         "1 folder sync, 2 to write and sync the last batch, 2 to truncate, 2 for the sync mark"
     )
@@ -188,19 +188,19 @@ def test_a_recovery_that_truncates_can_be_interrupted_at_any_operation() -> None
         twin = files.copy()
         twin.fail_all_after(point)
         with pytest.raises(OSError, match="Input/output error"):
-            CommitLog.open(twin, FOLDER, OPTIONS, Visited())
+            CommitLog.open(twin, FOLDER, OPTIONS, RecordCollector())
         twin.crash()
-        goes_on_after(twin, records_of(BATCHES[:3]))
+        check_recovers_and_appends(twin, records_of(BATCHES[:3]))
 
 
-def operations_of_a_start(files: MemoryFileSystem) -> int:
+def count_recovery_operations(files: MemoryFileSystem) -> int:
     before = files.operations
     open_log(files)
     return files.operations - before
 
 
 def test_recovery_leaves_an_intact_log_unchanged() -> None:
-    files, _ = written(*BATCHES)
+    files, _ = write_log(*BATCHES)
     before = files.contents(path_of(1))
     log, _ = open_log(files)
     log.close()
@@ -213,7 +213,7 @@ def test_recovery_leaves_an_intact_log_unchanged() -> None:
 
 def outcome_of(files: MemoryFileSystem) -> tuple[str, list[LogRecord]]:
     """Returns the outcome of recovery ("whole", "cut" or "corrupt"), and the replayed records."""
-    visited = Visited()
+    visited = RecordCollector()
     try:
         log = CommitLog.open(files.copy(), FOLDER, OPTIONS, visited)
     except CorruptionError as problem:
@@ -241,7 +241,7 @@ OUTCOMES = {
 }
 
 
-def place_of(byte: int, positions: list[list[LogPosition]]) -> str:
+def region_of(byte: int, positions: list[list[LogPosition]]) -> str:
     if byte < HEADER_END:
         return "segment header"
     if is_padding(byte, [each for batch in positions for each in batch]):
@@ -253,13 +253,13 @@ def place_of(byte: int, positions: list[list[LogPosition]]) -> str:
 
 
 def test_every_flipped_bit_of_a_log_has_the_right_outcome() -> None:
-    files, positions = written(*BATCHES)
+    files, positions = write_log(*BATCHES)
     met: Counter[str] = Counter()
     for bit in range(8 * OPTIONS.segment_bytes):
-        flip(files, path_of(1), bit)
+        flip_bit(files, path_of(1), bit)
         outcome, records = outcome_of(files)
-        flip(files, path_of(1), bit)
-        place = place_of(bit // 8, positions)
+        flip_bit(files, path_of(1), bit)
+        place = region_of(bit // 8, positions)
         expected, batches = OUTCOMES[place]
         assert (outcome, records) == (expected, records_of(BATCHES[:batches])), f"bit {bit}"
         met[place] += 1
@@ -271,14 +271,14 @@ def test_every_flipped_bit_before_a_later_segment_is_corruption_or_harmless() ->
     options = CommitLogOptions(
         segment_bytes=336 + SEAL_BYTES, payload_bytes_max=4096, batch_bytes_max=16384, salt=1
     )
-    files, positions = written(*batches, options=options)
+    files, positions = write_log(*batches, options=options)
     assert [each.segment for batch in positions for each in batch] == [1, 1, 2]
     end = frame_end(positions[1][0])
     for bit in range(8 * (336 + SEAL_BYTES)):
         byte = bit // 8
-        flip(files, path_of(1), bit)
+        flip_bit(files, path_of(1), bit)
         outcome, records = outcome_of(files)
-        flip(files, path_of(1), bit)
+        flip_bit(files, path_of(1), bit)
         if byte >= end or is_padding(byte, [positions[0][0], positions[1][0]]):
             assert (outcome, records) == ("whole", records_of(batches)), f"bit {bit}"
         else:
@@ -287,9 +287,9 @@ def test_every_flipped_bit_before_a_later_segment_is_corruption_or_harmless() ->
 
 
 def test_corruption_before_the_tail_is_reported_with_file_and_offset_and_not_truncated() -> None:
-    files, positions = written(*BATCHES)
+    files, positions = write_log(*BATCHES)
     bad = positions[1][1].offset
-    flip(files, path_of(1), 8 * (bad + FRAME_HEADER_BYTES + 3))
+    flip_bit(files, path_of(1), 8 * (bad + FRAME_HEADER_BYTES + 3))
     before = files.contents(path_of(1))
     with pytest.raises(CorruptionError, match=rf"0001\.segment: damage at byte {bad}: batch 2"):
         open_log(files)
@@ -297,7 +297,7 @@ def test_corruption_before_the_tail_is_reported_with_file_and_offset_and_not_tru
 
 
 def test_a_batch_of_zeros_before_a_later_one_is_corruption() -> None:
-    files, positions = written(*BATCHES)
+    files, positions = write_log(*BATCHES)
     content = bytearray(files.contents(path_of(1)))
     start, end = positions[2][0].offset, frame_end(positions[2][0])
     content[start:end] = bytes(end - start)
@@ -308,11 +308,11 @@ def test_a_batch_of_zeros_before_a_later_one_is_corruption() -> None:
 
 def test_the_frame_header_of_a_torn_later_batch_proves_corruption() -> None:
     """Two batches are damaged. The later one may be torn, but it began after the earlier sync."""
-    files, positions = written(*BATCHES)
-    flip(files, path_of(1), 8 * positions[2][0].offset)
+    files, positions = write_log(*BATCHES)
+    flip_bit(files, path_of(1), 8 * positions[2][0].offset)
     for torn in positions[3]:
         if torn.length:
-            flip(files, path_of(1), 8 * (torn.offset + FRAME_HEADER_BYTES))
+            flip_bit(files, path_of(1), 8 * (torn.offset + FRAME_HEADER_BYTES))
     with pytest.raises(CorruptionError, match="had been on stable storage"):
         open_log(files)
 
@@ -321,17 +321,17 @@ def test_a_later_batch_is_found_far_beyond_the_corruption() -> None:
     """The batch lies beyond the first chunk that is read, or across a chunk boundary."""
     options = CommitLogOptions(segment_bytes=5 << 20)
     for length in ((1 << 20) - 8 * step for step in range(8)):
-        files, positions = written(
+        files, positions = write_log(
             [record("a")], [record("x" * length)], [record("b")], options=options
         )
-        flip(files, path_of(1), 8 * positions[1][0].offset)
+        flip_bit(files, path_of(1), 8 * positions[1][0].offset)
         with pytest.raises(CorruptionError, match="batch 2"):
             open_log(files, options)
 
 
 def test_a_value_that_looks_like_a_later_batch_is_not_mistaken_for_one() -> None:
     """Log bytes inside a record, from a log with another salt: only the log's own frames count."""
-    files, positions = written(BATCHES[0])
+    files, positions = write_log(BATCHES[0])
     offset = frame_end(positions[0][0]) + FRAME_HEADER_BYTES
     foreign = SegmentHeader(1, 1, 1, salt=OPTIONS.salt + 1, payload_bytes_max=4096)
     fake = b"".join(encode_batch(foreign, offset, 3, [record("fake")])[0])
@@ -342,8 +342,8 @@ def test_a_value_that_looks_like_a_later_batch_is_not_mistaken_for_one() -> None
         (torn,) = log.append([LogRecord(1, 1, fake)])
         assert torn.offset + FRAME_HEADER_BYTES == offset
         log.close()
-        forget_mark(twin)
-        flip(twin, path_of(1), 8 * torn.offset)
+        delete_sync_mark(twin)
+        flip_bit(twin, path_of(1), 8 * torn.offset)
         assert outcome_of(twin)[0] == outcome, "only the fake with the right salt counts"
 
 
@@ -351,7 +351,7 @@ def test_a_value_that_looks_like_a_later_batch_is_not_mistaken_for_one() -> None
 
 
 def three_segments() -> MemoryFileSystem:
-    files, _ = written(*[[record(letter * 900)] for letter in "abc"])
+    files, _ = write_log(*[[record(letter * 900)] for letter in "abc"])
     return files
 
 
@@ -369,9 +369,9 @@ def test_segments_before_the_oldest_that_the_last_header_names_are_ignored() -> 
     content = files.contents(path_of(3))
     later = SegmentHeader(3, 2, header.first_batch, header.salt, header.payload_bytes_max)
     files.replace(path_of(3), encode_segment_header(later) + content[HEADER_END:])
-    assert found(files) == [record("b" * 900), record("c" * 900)]
+    assert recovered_records(files) == [record("b" * 900), record("c" * 900)]
     files.remove(path_of(1))
-    assert found(files) == [record("b" * 900), record("c" * 900)]
+    assert recovered_records(files) == [record("b" * 900), record("c" * 900)]
     files.remove(path_of(2))
     with pytest.raises(CorruptionError, match="missing"):
         open_log(files)
@@ -407,7 +407,7 @@ def test_a_partly_created_segment_is_deleted(content: bytes) -> None:
     files = three_segments()
     unfinished = f"{FOLDER}/{spare_name(4)}"
     files.put(unfinished, content)
-    goes_on_after(files, [record(letter * 900) for letter in "abc"])
+    check_recovers_and_appends(files, [record(letter * 900) for letter in "abc"])
     assert not files.exists(unfinished)
 
 
@@ -421,7 +421,7 @@ def as_newer_format(files: MemoryFileSystem) -> bytes:
 
 
 def test_a_newer_format_is_refused_and_nothing_is_touched() -> None:
-    files, _ = written([record("a")])
+    files, _ = write_log([record("a")])
     newer = as_newer_format(files)
     with pytest.raises(ConfigurationError, match="commit log format 2"):
         open_log(files)
@@ -430,7 +430,7 @@ def test_a_newer_format_is_refused_and_nothing_is_touched() -> None:
 
 def test_batches_missing_at_a_segments_end_are_corruption() -> None:
     """Segment 1 ends at a batch boundary, so only the next segment shows that one is missing."""
-    files, positions = written([record("a")], [record("b" * 400)], [record("c" * 900)])
+    files, positions = write_log([record("a")], [record("b" * 400)], [record("c" * 900)])
     assert positions[2][0].segment == 2
     files.replace(path_of(1), files.contents(path_of(1))[: positions[1][0].offset])
     with pytest.raises(CorruptionError, match=f"damage at byte {positions[1][0].offset}: batch 2"):
@@ -438,7 +438,7 @@ def test_batches_missing_at_a_segments_end_are_corruption() -> None:
 
 
 def test_an_exception_of_the_visitor_propagates() -> None:
-    files, _ = written(*BATCHES)
+    files, _ = write_log(*BATCHES)
 
     def refuse(record: LogRecord, position: LogPosition) -> None:
         raise RuntimeError("not mine")
@@ -451,7 +451,7 @@ def test_large_records_are_recovered_across_read_chunks() -> None:
     options = CommitLogOptions(segment_bytes=8 << 20)
     sizes = [0, 1, (1 << 20) - 33, 1 << 20, (1 << 20) + 1, 3 << 20, 5]
     batch = [LogRecord(1, 1, bytes([index]) * size) for index, size in enumerate(sizes)]
-    files, _ = written(batch, batch[::-1], options=options)
+    files, _ = write_log(batch, batch[::-1], options=options)
     log, records = open_log(files, options)
     assert log.segments == 2
     assert records == [*batch, *batch[::-1]]

@@ -28,17 +28,17 @@ from tests.commitlog.support import (
     HEADER_END,
     OPTIONS,
     SEAL_BYTES,
-    Visited,
-    bytes_of,
-    flip,
-    forget_mark,
-    found,
+    RecordCollector,
+    delete_sync_mark,
+    flip_bit,
     frame_end,
+    log_bytes,
     open_log,
     path_of,
     record,
+    recovered_records,
+    write_log,
     write_without_sync,
-    written,
 )
 
 BATCHES = [[record(f"{number}" * 10), record(f"{number}" * 20, 2)] for number in range(8)]
@@ -60,7 +60,7 @@ class RecycledLog:
         self.positions = [log.append(batch) for batch in batches]
         self.segment = log.active_segment
         log.close()
-        forget_mark(self.files)
+        delete_sync_mark(self.files)
         self.before = [record("x" * 900), record("y" * 900)]
         self.path = path_of(self.segment)
         header = decode_segment_header(self.files.contents(self.path), self.path, self.segment)
@@ -68,7 +68,7 @@ class RecycledLog:
         self.header = header
 
     def found(self) -> list[LogRecord]:
-        records = found(self.files)
+        records = recovered_records(self.files)
         assert records[:2] == self.before
         return records[2:]
 
@@ -105,7 +105,7 @@ def test_after_recovering_a_recycled_segment_the_log_continues_in_a_new_one() ->
     log = RecycledLog(*BATCHES[:3])
     end = frame_end(log.positions[-1][-1])
     again, _ = open_log(log.files)
-    assert again.bytes_on_disk == bytes_of(log.files)
+    assert again.bytes_on_disk == log_bytes(log.files)
     assert log.files.contents(log.path)[end:] == bytes(SEAL_BYTES)
     assert again.append([record("on")])[0].segment == log.segment + 1
     again.close()
@@ -132,7 +132,7 @@ def test_stale_frames_are_ignored_even_if_their_checksums_are_valid() -> None:
 def test_a_torn_batch_in_a_recycled_segment_is_truncated_and_reported() -> None:
     log = RecycledLog(*BATCHES[:4])
     torn = log.positions[3]
-    flip(log.files, log.path, 8 * (torn[1].offset + FRAME_HEADER_BYTES))
+    flip_bit(log.files, log.path, 8 * (torn[1].offset + FRAME_HEADER_BYTES))
     again, records = open_log(log.files)
     assert records[2:] == records_of(BATCHES[:3])
     assert again.recovery.cut is not None
@@ -172,7 +172,7 @@ def test_damage_before_the_tail_of_a_recycled_segment_is_corruption() -> None:
     outcomes: Counter[str] = Counter()
     last = log.positions[3][0].offset
     for byte in range(HEADER_END, 1024):
-        flip(log.files, log.path, 8 * byte + byte % 8)
+        flip_bit(log.files, log.path, 8 * byte + byte % 8)
         try:
             records = log.found()
         except CorruptionError:
@@ -182,7 +182,7 @@ def test_damage_before_the_tail_of_a_recycled_segment_is_corruption() -> None:
             whole = 4 if is_unused(byte, log.positions) else 3
             assert records == records_of(BATCHES[:whole])
             outcomes[f"{whole} batches"] += 1
-        flip(log.files, log.path, 8 * byte + byte % 8)
+        flip_bit(log.files, log.path, 8 * byte + byte % 8)
     assert outcomes["corrupt"] == last - HEADER_END - 3 * (frame_padding(10) + frame_padding(20))
     assert outcomes["3 batches"] == 2 * FRAME_HEADER_BYTES + 10 + 20
 
@@ -240,13 +240,13 @@ def test_a_recycled_segment_truncated_in_its_last_padding_loses_nothing() -> Non
 
 @pytest.mark.parametrize("batch", range(3))
 def test_zeros_instead_of_a_batch_are_a_torn_tail_only_at_the_end(batch: int) -> None:
-    files, positions = written(*BATCHES[:3])
+    files, positions = write_log(*BATCHES[:3])
     content = bytearray(files.contents(path_of(1)))
     start, end = positions[batch][0].offset, frame_end(positions[batch][1])
     content[start:end] = bytes(end - start)
     files.replace(path_of(1), bytes(content))
     if batch == 2:
-        assert found(files) == records_of(BATCHES[:2])
+        assert recovered_records(files) == records_of(BATCHES[:2])
     else:
         with pytest.raises(CorruptionError, match=f"damage at byte {start}"):
             open_log(files)
@@ -272,7 +272,7 @@ def test_the_sectors_of_a_log_in_any_other_order_are_never_read_as_records() -> 
         segment_bytes=4096, payload_bytes_max=4096, batch_bytes_max=16384, salt=5
     )
     batches = [[record(f"{number:02}" * (number % 60))] for number in range(40)]
-    files, _ = written(*batches, options=options)
+    files, _ = write_log(*batches, options=options)
     content = files.contents(path_of(1))
     sectors = [content[at : at + 512] for at in range(0, 4096, 512)]
     used = sum(any(sector) for sector in sectors)
@@ -288,7 +288,7 @@ def test_the_sectors_of_a_log_in_any_other_order_are_never_read_as_records() -> 
             else:
                 moved[one] = moved[other]
         files.replace(path_of(1), b"".join(moved))
-        visited = Visited()
+        visited = RecordCollector()
         try:
             CommitLog.open(files.copy(), FOLDER, options, visited).close()
             outcomes["opened"] += 1
@@ -304,7 +304,7 @@ def test_the_sectors_of_a_log_in_any_other_order_are_never_read_as_records() -> 
 
 
 def four_segments() -> MemoryFileSystem:
-    files, _ = written(*[[record(letter * 900)] for letter in "abcd"])
+    files, _ = write_log(*[[record(letter * 900)] for letter in "abcd"])
     return files
 
 
@@ -315,7 +315,7 @@ def test_a_copy_of_a_segment_under_another_number_is_detected(source: int, targe
     content = files.contents(path_of(source))
     files.put(path_of(target), content)
     if source == target:
-        assert len(found(files)) == 4
+        assert len(recovered_records(files)) == 4
         return
     with pytest.raises(CorruptionError, match=f"the header at byte 0 is of segment {source}"):
         open_log(files)
@@ -324,13 +324,13 @@ def test_a_copy_of_a_segment_under_another_number_is_detected(source: int, targe
 def test_a_copy_of_a_segment_among_the_spares_is_not_replayed() -> None:
     files = four_segments()
     files.put(f"{FOLDER}/{spare_name(4)}", files.contents(path_of(4)))
-    before = found(files)
+    before = recovered_records(files)
     log, records = open_log(files)
     assert records == before
     assert log.spares == 1
     log.append([record("e" * 900)])
     log.close()
-    assert found(files) == [*before, record("e" * 900)]
+    assert recovered_records(files) == [*before, record("e" * 900)]
 
 
 @pytest.mark.parametrize("segment", [1, 2, 3, 4])
@@ -363,16 +363,16 @@ def test_a_seal_is_never_durable_before_the_next_segment_exists() -> None:
         except Exception:
             ended = False
         files.crash(Random(point))
-        assert found(files)[:1] == [record("a" * 900)]
+        assert recovered_records(files)[:1] == [record("a" * 900)]
         if ended:
-            assert found(files) == [record("a" * 900), record("b" * 900)]
+            assert recovered_records(files) == [record("a" * 900), record("b" * 900)]
             break
     else:
         pytest.fail("the append never ended")
 
 
 def test_a_seal_that_was_not_synced_is_not_needed() -> None:
-    files, positions = written([record("a" * 900)], [record("b" * 900)])
+    files, positions = write_log([record("a" * 900)], [record("b" * 900)])
     content = bytearray(files.contents(path_of(1)))
     end = frame_end(positions[0][0])
     assert any(content[end : end + SEAL_BYTES])
@@ -380,12 +380,12 @@ def test_a_seal_that_was_not_synced_is_not_needed() -> None:
         twin = content.copy()
         twin[end + kept : end + SEAL_BYTES] = bytes(SEAL_BYTES - kept)
         files.replace(path_of(1), bytes(twin))
-        assert len(found(files)) == 2
+        assert len(recovered_records(files)) == 2
 
 
 def test_an_older_segment_header_is_read_as_not_recycled() -> None:
     """The flags field was zero before any flag was defined."""
-    files, _ = written([record("a")])
+    files, _ = write_log([record("a")])
     header = decode_segment_header(files.contents(path_of(1)), "", 1)
     assert not header.is_recycled
     assert encode_segment_header(header)[-4:] == bytes(4)

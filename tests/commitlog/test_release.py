@@ -23,14 +23,14 @@ from tests.commitlog.support import (
     OPTIONS,
     STICKY,
     STICKY_OPTIONS,
-    Visited,
-    bytes_of,
-    flip,
-    found,
+    RecordCollector,
+    flip_bit,
+    log_bytes,
     log_files,
     open_log,
     path_of,
     record,
+    recovered_records,
 )
 
 FULL = "x" * 800
@@ -65,9 +65,9 @@ def test_released_segments_are_removed_when_the_next_segment_begins() -> None:
     assert log.oldest_segment == 1
     log.append([record(FULL)])
     assert (log.oldest_segment, log.active_segment, log.segments) == (3, 5, 3)
-    assert log.bytes_on_disk == bytes_of(files)
+    assert log.bytes_on_disk == log_bytes(files)
     log.close()
-    assert found(files) == [
+    assert recovered_records(files) == [
         *map(record, full(4)[2:]),
         record("fits in segment 4"),
         record(FULL),
@@ -131,7 +131,7 @@ def test_sticky_records_outlive_the_segments_that_they_were_written_to() -> None
     log.append([record(FULL)])
     log.close()
     sticky = [record("new", 1, STICKY), record("other", 2, STICKY)]
-    assert found(files, STICKY_OPTIONS) == [
+    assert recovered_records(files, STICKY_OPTIONS) == [
         *sticky,
         record(full(3)[2]),
         *sticky,
@@ -152,7 +152,10 @@ def test_an_empty_sticky_record_stops_the_repetition_in_new_segments() -> None:
     assert records[-2:] == [record("stays", 1, STICKY), record(FULL)]
     log.append([record(FULL)])
     log.close()
-    assert found(files, STICKY_OPTIONS)[-2:] == [record("stays", 1, STICKY), record(FULL)]
+    assert recovered_records(files, STICKY_OPTIONS)[-2:] == [
+        record("stays", 1, STICKY),
+        record(FULL),
+    ]
 
 
 def test_a_released_segment_that_reappears_is_ignored_and_removed() -> None:
@@ -166,18 +169,18 @@ def test_a_released_segment_that_reappears_is_ignored_and_removed() -> None:
     log, records = open_log(files)
     assert records == [record(full(3)[2]), record(FULL)]
     assert not files.exists(path_of(1))
-    assert log.bytes_on_disk == bytes_of(files)
+    assert log.bytes_on_disk == log_bytes(files)
 
 
 def test_a_damaged_segment_does_not_matter_once_it_is_released() -> None:
     files, log, _ = filled(3)
     log.close()
     log, _ = open_log(files)
-    flip(files, path_of(1), 8 * 200)
+    flip_bit(files, path_of(1), 8 * 200)
     log.release(2)
     log.append([record(FULL)])
     log.close()
-    assert found(files) == [record(full(3)[1]), record(full(3)[2]), record(FULL)]
+    assert recovered_records(files) == [record(full(3)[1]), record(full(3)[2]), record(FULL)]
 
 
 # Spares
@@ -195,9 +198,9 @@ def test_a_released_segment_becomes_a_spare_and_then_a_segment_again() -> None:
     log.append([record(FULL)])
     assert not files.exists(f"{FOLDER}/{spare}")
     assert (log.spares, log.segments) == (0, 3)
-    assert log.bytes_on_disk == bytes_of(files)
+    assert log.bytes_on_disk == log_bytes(files)
     log.close()
-    assert found(files) == [record(full(3)[2]), record(FULL), record(FULL)]
+    assert recovered_records(files) == [record(full(3)[2]), record(FULL), record(FULL)]
 
 
 def test_only_one_spare_is_kept() -> None:
@@ -205,12 +208,12 @@ def test_only_one_spare_is_kept() -> None:
     log.release(6)
     log.append([record(FULL)])
     assert log.spares == 1
-    assert log.bytes_on_disk == bytes_of(files) == 3 * 1024
+    assert log.bytes_on_disk == log_bytes(files) == 3 * 1024
     log.close()
     files.put(f"{FOLDER}/{spare_name(77)}", bytes(1024))
     log, _ = open_log(files)
     assert log.spares == 1
-    assert log.bytes_on_disk == bytes_of(files)
+    assert log.bytes_on_disk == log_bytes(files)
 
 
 def test_only_files_of_the_standard_segment_size_are_kept_as_spares() -> None:
@@ -225,7 +228,7 @@ def test_only_files_of_the_standard_segment_size_are_kept_as_spares() -> None:
     log.append([record(FULL)])
     log.append([record(FULL)])
     assert (log.oldest_segment, log.spares, log.segments) == (3, 0, 4)
-    assert log.bytes_on_disk == bytes_of(files) == 4 * OPTIONS.segment_bytes
+    assert log.bytes_on_disk == log_bytes(files) == 4 * OPTIONS.segment_bytes
     log.close()
     log, _ = open_log(files, CommitLogOptions(segment_bytes=2048, payload_bytes_max=4096))
     assert log.spares == 0
@@ -240,14 +243,14 @@ def test_a_segment_is_preallocated_once_the_active_one_is_half_full() -> None:
     log.preallocate()
     log.preallocate()
     assert log.spares == 1
-    assert log.bytes_on_disk == bytes_of(files) == 2 * OPTIONS.segment_bytes
+    assert log.bytes_on_disk == log_bytes(files) == 2 * OPTIONS.segment_bytes
     before = files.operations
     log.append([record(FULL)])
     assert files.operations - before == 8, (
         "segment: written, synced, named, folder synced; seal; batch: written, synced, marked"
     )
     log.close()
-    assert found(files) == [record("x" * 500), record(FULL)]
+    assert recovered_records(files) == [record("x" * 500), record(FULL)]
 
 
 def test_a_preallocated_segment_is_as_good_as_a_new_one() -> None:
@@ -293,11 +296,11 @@ def test_a_large_batch_beside_a_spare_gets_a_file_of_its_own() -> None:
     log.preallocate()
     log.append([record("y" * 3000)])
     assert (log.spares, log.segments) == (1, 2)
-    assert log.bytes_on_disk == bytes_of(files)
+    assert log.bytes_on_disk == log_bytes(files)
     log.append([record(FULL)])
     assert (log.spares, log.segments) == (0, 3)
     log.close()
-    assert found(files) == [record("x" * 600), record("y" * 3000), record(FULL)]
+    assert recovered_records(files) == [record("x" * 600), record("y" * 3000), record(FULL)]
 
 
 # The bound on disk use
@@ -322,11 +325,11 @@ def test_beyond_the_bound_appends_are_refused_before_anything_is_written() -> No
         assert refusal.value.outcome is Outcome.DEFINITE
         log.preallocate()
     assert log.spares == 1
-    assert log.bytes_on_disk == bytes_of(files) == BOUND
+    assert log.bytes_on_disk == log_bytes(files) == BOUND
     assert files.operations - before == 3, "only the spare was created, in the reserved space"
     log.append([record("fits in the segment")])
     log.close()
-    assert found(files, BOUNDED)[-1] == record("fits in the segment")
+    assert recovered_records(files, BOUNDED)[-1] == record("fits in the segment")
 
 
 @pytest.mark.parametrize("is_prepared", [False, True])
@@ -339,11 +342,11 @@ def test_a_full_log_accepts_appends_again_once_segments_are_released(is_prepared
     log.release(2)
     log.append([record("again" + FULL)])
     assert log.oldest_segment == 2
-    assert log.bytes_on_disk == bytes_of(files) <= BOUND
+    assert log.bytes_on_disk == log_bytes(files) <= BOUND
     with pytest.raises(ResourceExhausted):
         log.append([record(FULL)])
     log.close()
-    assert found(files, BOUNDED) == [*map(record, full(7)[1:]), record("again" + FULL)]
+    assert recovered_records(files, BOUNDED) == [*map(record, full(7)[1:]), record("again" + FULL)]
 
 
 def test_a_small_segment_is_created_first_to_free_space_for_a_large_batch() -> None:
@@ -354,10 +357,10 @@ def test_a_small_segment_is_created_first_to_free_space_for_a_large_batch() -> N
     log.release(7)
     log.append([record("y" * 4096)])
     assert log.segments == 3, "the one before, a small one, and the one of the batch"
-    assert log.bytes_on_disk == bytes_of(files) <= BOUND
+    assert log.bytes_on_disk == log_bytes(files) <= BOUND
     log.close()
     state = record("state", kind=STICKY)
-    assert found(files, BOUNDED) == [
+    assert recovered_records(files, BOUNDED) == [
         record(full(7)[6]),
         *[state] * 3,
         record("y" * 4096),
@@ -377,7 +380,7 @@ def test_disk_use_never_exceeds_the_bound_whatever_is_appended() -> None:
             log.release(max(log.active_segment - number % 3, 1))
         if number % 5 == 0:
             log.preallocate()
-        assert log.bytes_on_disk == bytes_of(files) <= BOUND
+        assert log.bytes_on_disk == log_bytes(files) <= BOUND
     assert 10 < refused < 300
     assert log.active_segment > 40
 
@@ -390,7 +393,7 @@ def test_released_segments_are_removed_even_if_the_bound_is_below_current_use() 
         log.append([record(FULL)])
     log.release(12)
     log.append([record(FULL)])
-    assert log.bytes_on_disk == bytes_of(files) <= BOUND
+    assert log.bytes_on_disk == log_bytes(files) <= BOUND
 
 
 def test_a_bound_too_low_for_the_largest_batch_is_refused() -> None:
@@ -413,15 +416,15 @@ def test_on_a_full_disk_a_small_segment_allows_removing_released_ones(operation:
     files.fail(operation, errno.ENOSPC)
     log.append([record(FULL)])
     assert (log.oldest_segment, log.active_segment) == (4, 6)
-    assert log.bytes_on_disk == bytes_of(files)
+    assert log.bytes_on_disk == log_bytes(files)
     log.close()
-    assert found(files) == [record(full(4)[3]), record(FULL)]
+    assert recovered_records(files) == [record(full(4)[3]), record(FULL)]
 
 
 def test_on_a_full_disk_a_spare_lasts_for_one_more_segment() -> None:
     files, log, _ = filled(2)
     log.preallocate()
-    files.capacity_bytes = bytes_of(files)
+    files.capacity_bytes = log_bytes(files)
     log.append([record(FULL)])
     with pytest.raises(ResourceExhausted):
         log.append([record(FULL)])
@@ -431,7 +434,7 @@ def test_on_a_full_disk_a_spare_lasts_for_one_more_segment() -> None:
     files.capacity_bytes += 200
     log.append([record(FULL)])
     assert log.oldest_segment == 2
-    assert log.bytes_on_disk == bytes_of(files)
+    assert log.bytes_on_disk == log_bytes(files)
 
 
 # A log that must exist
@@ -440,10 +443,10 @@ def test_on_a_full_disk_a_spare_lasts_for_one_more_segment() -> None:
 def test_a_log_that_must_exist_and_does_not_is_corruption() -> None:
     files = MemoryFileSystem()
     with pytest.raises(CorruptionError, match="the commit log is gone"):
-        CommitLog.open(files, FOLDER, OPTIONS, Visited(), must_exist=True)
+        CommitLog.open(files, FOLDER, OPTIONS, RecordCollector(), must_exist=True)
     assert log_files(files) == []
     open_log(files)[0].close()
-    CommitLog.open(files, FOLDER, OPTIONS, Visited(), must_exist=True).close()
+    CommitLog.open(files, FOLDER, OPTIONS, RecordCollector(), must_exist=True).close()
 
 
 def test_reclaim_space_removes_released_segments_immediately() -> None:
@@ -462,9 +465,9 @@ def test_reclaim_space_removes_released_segments_immediately() -> None:
     assert (log.segments, log.active_segment) == (2, active + 1), "once"
     assert log.spares == 1
     log.append([record("on")])
-    assert log.bytes_on_disk == bytes_of(files)
+    assert log.bytes_on_disk == log_bytes(files)
     files.crash()
-    texts = [each.payload.decode()[:5] for each in found(files, STICKY_OPTIONS)]
+    texts = [each.payload.decode()[:5] for each in recovered_records(files, STICKY_OPTIONS)]
     assert texts[-2:] == ["state", "on"]
     assert "waits" in texts
     assert "00000" not in texts

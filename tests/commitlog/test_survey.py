@@ -14,13 +14,13 @@ from kvstore.errors import ConfigurationError, CorruptionError
 from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
 from tests.commitlog.support import (
     FOLDER,
-    Visited,
-    flip,
+    RecordCollector,
+    flip_bit,
     log_files,
     open_log,
     path_of,
     record,
-    written,
+    write_log,
 )
 
 SMALL = CommitLogOptions(segment_bytes=256, payload_bytes_max=4096, batch_bytes_max=16384, salt=9)
@@ -30,7 +30,7 @@ def survey_of(files: MemoryFileSystem) -> tuple[LogSurvey, list[LogRecord]]:
     """Returns the survey and the records of the log, and checks that no file was changed."""
     before = {name: files.contents(f"{FOLDER}/{name}") for name in log_files(files)}
     operations = files.operations
-    visited = Visited()
+    visited = RecordCollector()
     surveyor = LogSurveyor(files, FOLDER)
     survey = surveyor.survey(visited)
     for record_, position in zip(visited.records, visited.positions, strict=True):
@@ -41,10 +41,10 @@ def survey_of(files: MemoryFileSystem) -> tuple[LogSurvey, list[LogRecord]]:
     return survey, visited.records
 
 
-def check_against_a_start(files: MemoryFileSystem) -> str:
+def check_against_recovery(files: MemoryFileSystem) -> str:
     """Checks that the survey and recovery agree, and returns "damaged", "torn" or "whole"."""
     survey, records = survey_of(files)
-    visited = Visited()
+    visited = RecordCollector()
     damages = [(each.file, each.byte) for each in survey.findings if each.is_damage]
     refusal = ""
     cut = None
@@ -68,7 +68,7 @@ def check_against_a_start(files: MemoryFileSystem) -> str:
 
 def three_segments() -> MemoryFileSystem:
     batches = [[record(text)] for text in ("a" * 40, "b" * 20, "c" * 90, "d" * 60, "e" * 10)]
-    files, positions = written(*batches, options=SMALL)
+    files, positions = write_log(*batches, options=SMALL)
     assert [each[0].segment for each in positions] == [1, 1, 2, 3, 3]
     return files
 
@@ -101,9 +101,9 @@ def test_survey_and_recovery_agree_on_flipped_bits() -> None:
     met = set()
     for number in (1, 2, 3):
         for bit in range(0, 8 * 256, 3):
-            flip(files, path_of(number), bit)
-            met.add(check_against_a_start(files))
-            flip(files, path_of(number), bit)
+            flip_bit(files, path_of(number), bit)
+            met.add(check_against_recovery(files))
+            flip_bit(files, path_of(number), bit)
     assert met == {"damaged", "torn", "whole"}
 
 
@@ -113,7 +113,7 @@ def test_survey_and_recovery_agree_on_truncated_segments(number: int) -> None:
     content = files.contents(path_of(number))
     for cut in range(0, len(content), 5):
         files.replace(path_of(number), content[:cut])
-        check_against_a_start(files)
+        check_against_recovery(files)
 
 
 def test_survey_and_recovery_agree_on_missing_released_copied_and_foreign_files() -> None:
@@ -140,13 +140,13 @@ def test_survey_and_recovery_agree_on_missing_released_copied_and_foreign_files(
             case _:
                 files.put(f"{FOLDER}/other", b"other")
         if any(name.endswith("segment") for name in log_files(files)):
-            met.add(check_against_a_start(files))
+            met.add(check_against_recovery(files))
     assert met == {"damaged", "whole"}
 
 
 def test_the_survey_reads_past_corruption() -> None:
-    files, positions = written(*[[record(letter * 900)] for letter in "abcd"])
-    flip(files, path_of(1), 8 * (positions[0][0].offset + 40))
+    files, positions = write_log(*[[record(letter * 900)] for letter in "abcd"])
+    flip_bit(files, path_of(1), 8 * (positions[0][0].offset + 40))
     files.remove(path_of(3))
     survey, records = survey_of(files)
     assert [each.payload[:1] for each in records] == [b"b", b"d"]
@@ -163,7 +163,7 @@ def test_the_survey_reads_past_corruption() -> None:
 
 
 def test_a_huge_segment_number_does_not_cause_an_endless_list_of_missing_segments() -> None:
-    files, _ = written([record("a")])
+    files, _ = write_log([record("a")])
     files.put(path_of((1 << 64) - 1), b"rubbish")
     survey, _ = survey_of(files)
     assert len(survey.segments) == 3
@@ -172,24 +172,24 @@ def test_a_huge_segment_number_does_not_cause_an_endless_list_of_missing_segment
 
 def test_the_survey_of_a_missing_log_is_empty() -> None:
     files = MemoryFileSystem()
-    survey = LogSurveyor(files, FOLDER).survey(Visited())
+    survey = LogSurveyor(files, FOLDER).survey(RecordCollector())
     assert (survey.segments, survey.findings, survey.bytes_on_disk) == ([], [], 0)
 
 
 def test_a_newer_format_is_refused() -> None:
     from tests.commitlog.test_recovery import as_newer_format
 
-    files, _ = written([record("a")])
+    files, _ = write_log([record("a")])
     as_newer_format(files)
     with pytest.raises(ConfigurationError, match="commit log format 2"):
-        LogSurveyor(files, FOLDER).survey(Visited())
+        LogSurveyor(files, FOLDER).survey(RecordCollector())
 
 
 def test_reading_a_record_that_was_corrupted_after_the_survey_fails() -> None:
-    files, positions = written([record("a")])
+    files, positions = write_log([record("a")])
     surveyor = LogSurveyor(files, FOLDER)
-    surveyor.survey(Visited())
+    surveyor.survey(RecordCollector())
     position: LogPosition = positions[0][0]
-    flip(files, path_of(1), 8 * position.offset)
+    flip_bit(files, path_of(1), 8 * position.offset)
     with pytest.raises(CorruptionError, match=f"damage at byte {position.offset}"):
         surveyor.read(position)

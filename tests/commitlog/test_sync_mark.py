@@ -17,21 +17,21 @@ from tests.commitlog.support import (
     OPTIONS,
     STICKY,
     STICKY_OPTIONS,
-    Visited,
-    flip,
-    forget_mark,
-    found,
+    RecordCollector,
+    delete_sync_mark,
+    flip_bit,
     frame_end,
     open_log,
     path_of,
     record,
+    recovered_records,
 )
 
 MARK = f"{FOLDER}/{MARK_NAME}"
 BATCHES = [[record(f"{number}" * 10), record(f"{number}" * 20, 2)] for number in range(4)]
 
 
-def killed() -> tuple[MemoryFileSystem, int, int]:
+def killed_log() -> tuple[MemoryFileSystem, int, int]:
     """Returns the files of a log whose process was killed, and its last batch's start and end."""
     files = MemoryFileSystem()
     log, _ = open_log(files)
@@ -44,26 +44,26 @@ def killed() -> tuple[MemoryFileSystem, int, int]:
 
 def is_refused(files: MemoryFileSystem) -> bool:
     try:
-        found(files)
+        recovered_records(files)
     except CorruptionError as problem:
         return "had been on stable storage up to batch 4" in str(problem)
     return False
 
 
 def test_every_flipped_bit_in_the_last_batch_is_corruption() -> None:
-    files, begins, ends = killed()
+    files, begins, ends = killed_log()
     harmless = 0
     for bit in range(8 * begins, 8 * ends):
         twin = files.copy()
-        flip(twin, path_of(1), bit)
+        flip_bit(twin, path_of(1), bit)
         if not is_refused(twin):
             harmless += 1
-            assert found(twin) == [each for batch in BATCHES for each in batch]
+            assert recovered_records(twin) == [each for batch in BATCHES for each in batch]
     assert harmless == 8 * 10, "only padding: 6 and 4 bytes"
 
 
 def test_a_truncation_anywhere_in_the_synced_batches_is_corruption() -> None:
-    files, _, ends = killed()
+    files, _, ends = killed_log()
     content = files.contents(path_of(1))
     for length in range(60, ends - 4):
         twin = files.copy()
@@ -72,7 +72,7 @@ def test_a_truncation_anywhere_in_the_synced_batches_is_corruption() -> None:
 
 
 def test_zeros_in_place_of_the_last_batch_are_corruption() -> None:
-    files, begins, ends = killed()
+    files, begins, ends = killed_log()
     content = bytearray(files.contents(path_of(1)))
     content[begins:ends] = bytes(ends - begins)
     files.replace(path_of(1), bytes(content))
@@ -87,16 +87,16 @@ def test_an_unsynced_batch_may_be_torn() -> None:
     with pytest.raises(CommitLogFailed):
         log.append(BATCHES[-1])
     files.restart()
-    flip(files, path_of(1), 8 * frame_end(positions[-1][-1]))
-    assert found(files) == [each for batch in BATCHES[:-1] for each in batch]
+    flip_bit(files, path_of(1), 8 * frame_end(positions[-1][-1]))
+    assert recovered_records(files) == [each for batch in BATCHES[:-1] for each in batch]
 
 
 def test_a_corrupt_sync_mark_does_not_affect_the_log() -> None:
     """A corrupt mark proves nothing, and recovery rewrites it."""
-    files, _, _ = killed()
+    files, _, _ = killed_log()
     for bit in range(8 * len(files.contents(MARK))):
         twin = files.copy()
-        flip(twin, MARK, bit)
+        flip_bit(twin, MARK, bit)
         assert read_mark(twin, FOLDER) == 0
         log, records = open_log(twin)
         assert records == [each for batch in BATCHES for each in batch]
@@ -112,8 +112,8 @@ def test_an_invalid_sync_mark_decodes_to_zero(content: bytes) -> None:
 
 
 def test_recovery_recreates_a_lost_sync_mark() -> None:
-    files, _, _ = killed()
-    forget_mark(files)
+    files, _, _ = killed_log()
+    delete_sync_mark(files)
     open_log(files)
     assert read_mark(files, FOLDER) == 4
 
@@ -136,10 +136,10 @@ def test_the_loss_of_the_newest_segment_is_detected_without_a_seal() -> None:
 
 
 def test_the_loss_of_all_segments_is_detected() -> None:
-    files, _, _ = killed()
+    files, _, _ = killed_log()
     files.remove(path_of(1))
     with pytest.raises(CorruptionError, match="the commit log is gone"):
-        CommitLog.open(files, FOLDER, OPTIONS, Visited())
+        CommitLog.open(files, FOLDER, OPTIONS, RecordCollector())
 
 
 def test_the_sync_mark_is_never_ahead_of_the_synced_batches() -> None:
@@ -168,7 +168,7 @@ def test_no_space_for_the_sync_mark_does_not_fail_the_log() -> None:
     log.append(BATCHES[2])
     assert read_mark(files, FOLDER) == 3
     log.close()
-    forget_mark(files)
+    delete_sync_mark(files)
     files.fail("create", errno.ENOSPC)
     again, records = open_log(files)
     assert len(records) == 6

@@ -81,7 +81,7 @@ def _ports_reserved() -> Iterator[None]:
         yield
 
 
-def in_short(data: bytes) -> str:
+def hex_or_digest(data: bytes) -> str:
     """Returns a key or value in the format of records.json."""
     return data.hex() if len(data) < HASHED_BYTES_MIN else sha256(data).hexdigest()
 
@@ -89,7 +89,7 @@ def in_short(data: bytes) -> str:
 def as_listed(record: Record) -> list[Any]:
     """Returns a record in the format of records.json."""
     return [
-        in_short(record.value),
+        hex_or_digest(record.value),
         record.version,
         record.create_revision,
         record.mod_revision,

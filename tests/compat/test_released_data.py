@@ -38,7 +38,7 @@ def test_a_cluster_stored_by_a_release_serves_all_its_data(
     with release.cluster(tmp_path) as cluster, Client(cluster.endpoints, timeout_s=30) as kv:
         kv.merge_token(release.read("records")["token"])
         found = {
-            released.in_short(key): released.as_listed(record)
+            released.hex_or_digest(key): released.as_listed(record)
             for key, record in kv.scan_records(consistency="session")
             if key not in released.UNLISTED
         }
@@ -96,6 +96,6 @@ def test_a_backup_of_a_release_is_restored_completely(
         finished = command("restore", str(backup), "--verify", *at)
         assert finished.code == 0, finished.err
         with Client(cluster.endpoints, timeout_s=30) as kv:
-            found = {released.in_short(key): value for key, value in kv.scan()}
+            found = {released.hex_or_digest(key): value for key, value in kv.scan()}
     values = {key: fields[0] for key, fields in release.records().items()}
-    assert {key: released.in_short(found[key]) for key in values} == values
+    assert {key: released.hex_or_digest(found[key]) for key in values} == values

@@ -25,7 +25,7 @@ from kvstore.cluster.levels import LEVEL
 from tests.compat import upgrade_load
 from tests.compat.released import RELEASES
 from tests.process.test_traces import Collector
-from tests.support.agreement import all_vote
+from tests.support.agreement import wait_until_all_vote
 from tests.support.moving import move, new_addresses
 from tests.support.registers import Workload
 
@@ -131,7 +131,7 @@ async def test_a_rolling_upgrade_under_load_loses_nothing(
             load = Workload(kv, REGISTERS, timeout_s=60, pause_s=0.01)
 
             async def all_advance() -> None:
-                writes = load.acknowledges_more(WRITES_BETWEEN)
+                writes = load.wait_for_acks(WRITES_BETWEEN)
                 await asyncio.gather(writes, old_advances(), new_advances())
 
             load.start()
@@ -143,7 +143,7 @@ async def test_a_rolling_upgrade_under_load_loses_nothing(
                 await asyncio.to_thread(getattr(cluster, how), node)
                 await all_advance()
                 await asyncio.to_thread(cluster.start, node)
-                await all_vote(cluster.addresses)
+                await wait_until_all_vote(cluster.addresses)
                 await all_advance()
                 await _replicas_agree(kv)
             await _level_reaches(kv, LEVEL)
@@ -208,9 +208,9 @@ async def test_clients_of_the_release_find_nodes_that_change_their_addresses(
                 move(cluster, {"n2": before["n3"], "n3": place})
                 for node in ("n2", "n3"):
                     await asyncio.to_thread(cluster.start, node)
-                    await load.acknowledges_more(WRITES_BETWEEN)
+                    await load.wait_for_acks(WRITES_BETWEEN)
                 await asyncio.to_thread(cluster.kill, "n1")
-                await load.acknowledges_more(WRITES_BETWEEN)
+                await load.wait_for_acks(WRITES_BETWEEN)
                 await old_advances()
             await load.finish()
             await load.verify()

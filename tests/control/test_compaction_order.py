@@ -9,7 +9,7 @@ from kvstore.cluster.raft.messages import AppendResponse
 from kvstore.control.compactor import CompactionPolicy
 from kvstore.replica.requests import Status
 from kvstore.system.environment import GroupMessage
-from tests.replica.world import LONG_TICKS, Answers, Member, World
+from tests.replica.world import LONG_TICKS, Member, RecordedReply, World
 
 VALUE = bytes(200)
 LATE, BUSY = GroupId(1), GroupId(2)
@@ -25,7 +25,7 @@ def world() -> World:
 
 
 def leader(world: World, group: GroupId) -> Member:
-    me = world.connect_to_leader(group)
+    me = world.leader_of(group)
     assert me is not None
     return world.members[me]
 
@@ -35,7 +35,7 @@ def key_of(world: World, group: GroupId) -> bytes:
     return next(key for key in keys if group_of(PartitionId(world.partition_of(key))) == group)
 
 
-def put(world: World, group: GroupId) -> Answers:
+def put(world: World, group: GroupId) -> RecordedReply:
     return world.put(key_of(world, group), VALUE)
 
 

@@ -40,7 +40,7 @@ def load(world: World, rounds: int, keys: int = 10) -> None:
         assert written.status is Status.OK
 
 
-def strain(world: World, member: Member) -> None:
+def write_until_failure(world: World, member: Member) -> None:
     """Writes until `member` fails."""
     for number in range(500):
         if member.problem is not None:
@@ -52,7 +52,7 @@ def strain(world: World, member: Member) -> None:
 
 
 def leads(world: World, key: bytes) -> bool:
-    return world.connect_to_leader(group_of(world.partition_of(key))) is not None
+    return world.leader_of(group_of(world.partition_of(key))) is not None
 
 
 def segments(world: World) -> list[int]:
@@ -245,7 +245,7 @@ def test_a_full_disk_under_the_engine_postpones_compaction(world: World) -> None
 @pytest.mark.parametrize("operation", ["create", "rename", "sync_folder"])
 def test_a_disk_that_fails_under_a_segment_stops_the_node(world: World, operation: str) -> None:
     world.members[ONE].files.fail(operation, errno.EIO)
-    strain(world, world.members[ONE])
+    write_until_failure(world, world.members[ONE])
     assert isinstance(world.members[ONE].problem, CommitLogFailed)
     assert not world.members[TWO].problem
 
@@ -258,7 +258,7 @@ def test_an_engine_that_fails_to_flush_stops_the_node(world: World) -> None:
         raise problem
 
     member.compactor._flush = flush
-    strain(world, member)
+    write_until_failure(world, member)
     assert member.problem is problem
 
 

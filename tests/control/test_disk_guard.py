@@ -23,7 +23,7 @@ TIMEOUT = DiskTimeout.from_election_timeout(RAFT.election_ticks_max)
 GROUP = GroupId(1)
 
 
-class PickyEngine(MemoryEngine):
+class FillableEngine(MemoryEngine):
     """An engine that refuses writes while `is_full` is set."""
 
     is_full = False
@@ -41,13 +41,13 @@ def world() -> World:
 
 def settled(world: World) -> World:
     world.until(world.serves)
-    world.until(lambda: world.connect_to_leader(GROUP) is not None)
+    world.until(lambda: world.leader_of(GROUP) is not None)
     world.tick(4)
     return world
 
 
 def leader(world: World) -> ReplicaId:
-    found = world.connect_to_leader(GROUP)
+    found = world.leader_of(GROUP)
     assert found is not None
     return found
 
@@ -141,12 +141,12 @@ def test_with_all_disks_full_writes_fail_definitely_and_reads_continue(world: Wo
     last = world.members[leader(world)].host.replicas[GROUP].core.last_index
     refused = world.put(b"k", b"2")
     assert refused.status is Status.OVERLOADED, "at once"
-    assert refused.answer is not None
-    assert f"n{leader(world)}" in refused.answer.detail
-    assert "free some space" in refused.answer.detail
+    assert refused.response is not None
+    assert f"n{leader(world)}" in refused.response.detail
+    assert "free some space" in refused.response.detail
     assert get(world, b"k") == b"1"
     world.crash(leader(world))  # forces an election, and the new leader's first entry
-    world.until(lambda: world.connect_to_leader(GROUP) is not None)
+    world.until(lambda: world.leader_of(GROUP) is not None)
     assert get(world, b"k") == b"1"
     assert put(world, b"k", b"3") is Status.OVERLOADED
     assert world.members[leader(world)].host.replicas[GROUP].core.last_index <= last + 2
@@ -188,7 +188,7 @@ def test_a_log_that_ran_out_of_space_resumes_without_leaving_a_hole(
         member.worker.is_holding = False
         member.worker.release()
     for number in range(40, 60):
-        at = world.connect_to_leader(GROUP)
+        at = world.leader_of(GROUP)
         if at is not None:
             answers.append(world.put(b"%d" % number, bytes(200), at))
         world.tick()
@@ -196,7 +196,7 @@ def test_a_log_that_ran_out_of_space_resumes_without_leaving_a_hole(
     acknowledged = [n for n, each in enumerate(answers) if each.status is Status.OK]
     empty(*world.nodes)
     world.until(lambda: not any(member.host.pipeline.is_refused for member in world.nodes))
-    world.until(lambda: world.connect_to_leader(GROUP) is not None)
+    world.until(lambda: world.leader_of(GROUP) is not None)
     world.until(lambda: put(world, b"last", b"x") is Status.OK)
     acknowledged = [n for n, each in enumerate(answers) if each.status is Status.OK]
     assert len(acknowledged) >= 3
@@ -212,7 +212,7 @@ def test_a_log_that_ran_out_of_space_resumes_without_leaving_a_hole(
 def test_entries_that_a_full_engine_refuses_are_applied_later_in_order() -> None:
     world = World(size=1, partitions=1)
     member = world.crash(ONE)
-    engine = PickyEngine()
+    engine = FillableEngine()
     world.start(ONE, member.files, engine)
     settled(world)
     host = world.members[ONE].host
@@ -259,7 +259,7 @@ def test_a_leader_with_a_stuck_disk_transfers_all_groups_and_regains_none_meanwh
     assert leads()
     world.until(lambda: not leads(), TIMEOUT.step_down_ticks)
     world.until(
-        lambda: all(world.connect_to_leader(GroupId(g)) not in (None, old) for g in range(7)),
+        lambda: all(world.leader_of(GroupId(g)) not in (None, old) for g in range(7)),
         2 * RAFT.election_ticks_max,
     )
     for _ in range(10 * RAFT.election_ticks_max):
@@ -268,7 +268,7 @@ def test_a_leader_with_a_stuck_disk_transfers_all_groups_and_regains_none_meanwh
     term = world.members[leader(world)].host.replicas[GROUP].core.term
     member.worker.is_holding = False
     member.worker.release()
-    world.until(lambda: old in {world.connect_to_leader(GroupId(g)) for g in range(7)}, 1000)
+    world.until(lambda: old in {world.leader_of(GroupId(g)) for g in range(7)}, 1000)
     assert world.members[leader(world)].host.replicas[GROUP].core.term <= term + 1
     assert world.problems() == []
 
@@ -287,7 +287,7 @@ def test_a_leader_with_a_stuck_disk_steps_down_if_no_transfer_is_possible(world:
             member.host.contacts.record_unfit(peer, accepts_entries=True, for_ticks=10)
         world.tick()
     assert not member.host.replicas[GROUP].is_leader
-    world.until(lambda: world.connect_to_leader(GROUP) not in (None, old))
+    world.until(lambda: world.leader_of(GROUP) not in (None, old))
 
 
 def test_a_stuck_leader_that_no_node_could_replace_keeps_serving_reads(world: World) -> None:

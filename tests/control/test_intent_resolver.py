@@ -41,9 +41,9 @@ async def test_a_txn_status_is_kept_while_an_intent_waits_for_it(
         return [found for _ in names]
 
     monkeypatch.setattr(open_transactions, "txn_statuses_of", txn_statuses_of)
-    keeper: Any = IntentResolver.__new__(IntentResolver)
-    keeper._client = None
-    assert await keeper._is_unneeded(b"T" * 16, TXN_STATUS) is is_unneeded
+    resolver: Any = IntentResolver.__new__(IntentResolver)
+    resolver._client = None
+    assert await resolver._is_unneeded(b"T" * 16, TXN_STATUS) is is_unneeded
 
 
 @pytest.mark.parametrize(
@@ -62,9 +62,9 @@ async def test_a_transaction_is_aborted_at_the_intent_age_limit_despite_a_longer
 
     monkeypatch.setattr(open_transactions, "txn_statuses_of", txn_statuses_of)
     monkeypatch.setattr(open_transactions, "abort", abort)
-    keeper: Any = IntentResolver.__new__(IntentResolver)
-    keeper._client, keeper._host = None, SimpleNamespace(clock_ms=lambda _replica: age_ms)
+    resolver: Any = IntentResolver.__new__(IntentResolver)
+    resolver._client, resolver._host = None, SimpleNamespace(clock_ms=lambda _replica: age_ms)
     part = Transaction([], Operations(), Operations())
     intent = Intent(1, 0, Prepare(b"T" * 16, 3_600_000, b"home", part), claims_of(part))
-    await keeper._check_and_resolve(SimpleNamespace(is_leader=True), intent)
+    await resolver._check_and_resolve(SimpleNamespace(is_leader=True), intent)
     assert aborted == aborts

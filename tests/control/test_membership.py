@@ -19,7 +19,7 @@ from tests.replica.world import LONG_TICKS, RAFT, Member, World
 
 GROUP = GroupId(1)
 PERIOD_TICKS = 2 * RAFT.heartbeat_ticks
-Asked = tuple[int, GroupId, frozenset[ReplicaId], frozenset[ReplicaId]]
+RequestedChange = tuple[int, GroupId, frozenset[ReplicaId], frozenset[ReplicaId]]
 """A requested membership change: its tick, group, voters and learners."""
 
 
@@ -27,16 +27,16 @@ def ids(*numbers: int) -> frozenset[ReplicaId]:
     return frozenset(map(ReplicaId, numbers))
 
 
-class Regrouped(World):
+class ReconcilingWorld(World):
     """A simulated cluster whose leaders reconcile membership while `is_reconciling` is set.
 
     It records the requested changes.
     """
 
     def __post_init__(self) -> None:
-        self.is_regrouping = False
-        self.regroupings: dict[ReplicaId, MembershipReconciler] = {}
-        self.asked: list[Asked] = []
+        self.is_reconciling = False
+        self.reconcilers: dict[ReplicaId, MembershipReconciler] = {}
+        self.requested: list[RequestedChange] = []
         super().__post_init__()
 
     def start(self, me: ReplicaId, files: MemoryFileSystem, engine: MemoryEngine) -> None:
@@ -45,20 +45,20 @@ class Regrouped(World):
         change_members = host.change_members
 
         def noted_change(group: GroupId, change: MembershipChange) -> None:
-            self.asked.append((host.ticks, group, change.voters, change.learners))
+            self.requested.append((host.ticks, group, change.voters, change.learners))
             change_members(group, change)
 
         host.change_members = noted_change  # type: ignore[method-assign]
-        self.regroupings[me] = MembershipReconciler(host)
+        self.reconcilers[me] = MembershipReconciler(host)
 
     def tick_without_running(self) -> None:
         super().tick_without_running()
-        if self.is_regrouping:
+        if self.is_reconciling:
             for me in self.members:
-                self.regroupings[me].tick()
+                self.reconcilers[me].tick()
 
     def leader(self, group: GroupId = GROUP) -> Member:
-        found = self.connect_to_leader(group)
+        found = self.leader_of(group)
         assert found is not None
         return self.members[found]
 
@@ -94,26 +94,26 @@ class Regrouped(World):
 
         self.until(is_begun)
         self.until(lambda: self.has(voters, learners, group))
-        self.asked.clear()
+        self.requested.clear()
 
-    def regroup_for(self, ticks: int) -> None:
-        self.is_regrouping = True
+    def reconcile_for(self, ticks: int) -> None:
+        self.is_reconciling = True
         self.tick(ticks)
-        self.is_regrouping = False
+        self.is_reconciling = False
 
-    def regroup_until_asked(self, count: int = 1) -> None:
+    def reconcile_until_requested(self, count: int = 1) -> None:
         """Reconciles until `count` changes were requested. The last is not yet processed."""
-        self.is_regrouping = True
+        self.is_reconciling = True
         for _ in range(LONG_TICKS):
             self.tick_without_running()
-            if len(self.asked) >= count:
+            if len(self.requested) >= count:
                 break
             self.run()
-        self.is_regrouping = False
-        assert len(self.asked) == count
+        self.is_reconciling = False
+        assert len(self.requested) == count
 
 
-def settled(world: Regrouped) -> Regrouped:
+def settled(world: ReconcilingWorld) -> ReconcilingWorld:
     world.until(world.serves)
     world.tick(4 * RAFT.election_ticks_max)
     world.run()
@@ -121,16 +121,16 @@ def settled(world: Regrouped) -> Regrouped:
 
 
 @pytest.fixture
-def world() -> Regrouped:
-    return settled(Regrouped(partitions=1))
+def world() -> ReconcilingWorld:
+    return settled(ReconcilingWorld(partitions=1))
 
 
-def a_follower(world: Regrouped, group: GroupId = GROUP) -> ReplicaId:
-    leader = world.connect_to_leader(group)
+def a_follower(world: ReconcilingWorld, group: GroupId = GROUP) -> ReplicaId:
+    leader = world.leader_of(group)
     return next(me for me in world.members if me != leader)
 
 
-def wanted(world: Regrouped) -> frozenset[ReplicaId]:
+def wanted(world: ReconcilingWorld) -> frozenset[ReplicaId]:
     cluster_map = world.leader().host.meta.map
     assert cluster_map is not None
     return frozenset(cluster_map.partitions[0].replicas)
@@ -139,27 +139,27 @@ def wanted(world: Regrouped) -> frozenset[ReplicaId]:
 # Members
 
 
-def test_a_group_that_matches_the_map_is_left_alone(world: Regrouped) -> None:
+def test_a_group_that_matches_the_map_is_left_alone(world: ReconcilingWorld) -> None:
     before = [member.host.rounds for member in world.nodes]
-    world.regroup_for(10 * PERIOD_TICKS)
-    assert world.asked == []
+    world.reconcile_for(10 * PERIOD_TICKS)
+    assert world.requested == []
     assert [member.host.rounds for member in world.nodes] == before, "nothing was woken"
 
 
-def test_a_missing_member_becomes_a_learner_and_then_a_voter(world: Regrouped) -> None:
+def test_a_missing_member_becomes_a_learner_and_then_a_voter(world: ReconcilingWorld) -> None:
     lost = a_follower(world)
     everybody = wanted(world)
     world.set_members(everybody - {lost})
-    world.is_regrouping = True
+    world.is_reconciling = True
     world.until(lambda: world.has(everybody))
     world.tick(4 * PERIOD_TICKS)
-    assert [asked[2:] for asked in world.asked] == [
+    assert [asked[2:] for asked in world.requested] == [
         (everybody - {lost}, ids(lost)),
         (everybody, ids()),
     ]
 
 
-def test_a_learner_that_has_not_caught_up_is_not_promoted(world: Regrouped) -> None:
+def test_a_learner_that_has_not_caught_up_is_not_promoted(world: ReconcilingWorld) -> None:
     lost = a_follower(world)
     everybody = wanted(world)
     world.set_members(everybody - {lost})
@@ -170,45 +170,45 @@ def test_a_learner_that_has_not_caught_up_is_not_promoted(world: Regrouped) -> N
         if number % 64 == 0:
             world.run()
     world.run()
-    world.is_regrouping = True
+    world.is_reconciling = True
     world.until(lambda: world.has(everybody - {lost}, {lost}))
     world.tick(4 * PERIOD_TICKS)
     assert world.has(everybody - {lost}, {lost})
-    assert len(world.asked) == 1, "no promotion was even requested"
+    assert len(world.requested) == 1, "no promotion was even requested"
     world.heal()
     world.until(lambda: world.has(everybody))
 
 
 def test_a_member_that_is_not_in_the_map_is_removed() -> None:
-    world = settled(Regrouped(size=4, partitions=1))
+    world = settled(ReconcilingWorld(size=4, partitions=1))
     inside = wanted(world)
     outsiders = frozenset(world.members) - inside
     world.set_members(inside, outsiders)
-    world.is_regrouping = True
+    world.is_reconciling = True
     world.until(lambda: world.has(inside))
-    assert [asked[2:] for asked in world.asked] == [(inside, ids())]
+    assert [asked[2:] for asked in world.requested] == [(inside, ids())]
 
 
 def test_a_learner_from_an_older_map_is_replaced_by_the_wanted_one() -> None:
-    world = settled(Regrouped(size=4, partitions=1))
+    world = settled(ReconcilingWorld(size=4, partitions=1))
     inside, lost = wanted(world), a_follower(world)
     world.set_members(inside - {lost}, frozenset(world.members) - inside)
-    world.is_regrouping = True
+    world.is_reconciling = True
     world.until(lambda: world.has(inside))
-    assert [asked[2:] for asked in world.asked][:1] == [(inside - {lost}, ids(lost))]
+    assert [asked[2:] for asked in world.requested][:1] == [(inside - {lost}, ids(lost))]
 
 
 def test_the_meta_group_follows_all_nodes_of_the_map() -> None:
-    world = settled(Regrouped(size=4, partitions=1))
+    world = settled(ReconcilingWorld(size=4, partitions=1))
     everybody = frozenset(world.members)
     world.set_members(everybody - {a_follower(world, META_GROUP)}, group=META_GROUP)
-    world.regroup_for(LONG_TICKS)
+    world.reconcile_for(LONG_TICKS)
     assert world.has(everybody, group=META_GROUP)
-    assert {asked[1] for asked in world.asked} == {META_GROUP}
+    assert {asked[1] for asked in world.requested} == {META_GROUP}
 
 
 def test_a_learner_of_the_meta_group_is_promoted_only_with_the_newest_map(
-    world: Regrouped,
+    world: ReconcilingWorld,
 ) -> None:
     """It may have died just before its promotion, and then the quorum would depend on it."""
     everybody, learner = frozenset(world.members), a_follower(world, META_GROUP)
@@ -216,27 +216,29 @@ def test_a_learner_of_the_meta_group_is_promoted_only_with_the_newest_map(
     world.isolate(learner)
     world.leader(META_GROUP).host.propose_meta(RaiseLevel(ELASTIC))
     world.run()
-    world.regroup_for(4 * PERIOD_TICKS)
-    assert world.asked == []
+    world.reconcile_for(4 * PERIOD_TICKS)
+    assert world.requested == []
     world.heal()
-    world.is_regrouping = True
+    world.is_reconciling = True
     world.until(lambda: world.has(everybody, group=META_GROUP))
 
 
-def test_only_the_leader_of_a_group_requests_membership_changes(world: Regrouped) -> None:
+def test_only_the_leader_of_a_group_requests_membership_changes(world: ReconcilingWorld) -> None:
     lost = a_follower(world)
     world.set_members(wanted(world) - {lost})
-    led_by = world.connect_to_leader(GROUP)
+    led_by = world.leader_of(GROUP)
     assert led_by is not None
-    del world.regroupings[led_by]
+    del world.reconcilers[led_by]
     for _ in range(4 * PERIOD_TICKS):
         world.tick()
-        for regrouping in world.regroupings.values():
-            regrouping.tick()
-    assert world.asked == []
+        for reconciler in world.reconcilers.values():
+            reconciler.tick()
+    assert world.requested == []
 
 
-def test_no_membership_change_is_requested_while_one_is_in_progress(world: Regrouped) -> None:
+def test_no_membership_change_is_requested_while_one_is_in_progress(
+    world: ReconcilingWorld,
+) -> None:
     lost = a_follower(world)
     member = world.leader()
     world.put(b"key", b"value")  # wakes the group, so the change begins at once
@@ -244,54 +246,54 @@ def test_no_membership_change_is_requested_while_one_is_in_progress(world: Regro
     world.isolate(member.replica_id)
     others = wanted(world) - {lost}
     member.host.change_members(GROUP, MembershipChange(others))
-    world.asked.clear()
+    world.requested.clear()
     core = member.host.replicas[GROUP].core
     for _ in range(2 * PERIOD_TICKS):
         world.tick()
-        world.regroupings[member.replica_id].tick()
+        world.reconcilers[member.replica_id].tick()
         assert core.configuration.is_joint
     assert member.host.replicas[GROUP].is_leader
-    assert world.asked == []
+    assert world.requested == []
 
 
-def test_the_reconciler_checks_once_every_two_heartbeats(world: Regrouped) -> None:
+def test_the_reconciler_checks_once_every_two_heartbeats(world: ReconcilingWorld) -> None:
     """By then, the previous request has been processed."""
     lost, everybody = a_follower(world), wanted(world)
     world.set_members(everybody - {lost})
-    world.is_regrouping = True
+    world.is_reconciling = True
     world.until(lambda: world.has(everybody))
-    times = [asked[0] for asked in world.asked]
+    times = [asked[0] for asked in world.requested]
     assert [time % PERIOD_TICKS for time in times] == [0, 0]
     assert times[1] > times[0]
 
 
-def test_a_refused_membership_change_is_retried(world: Regrouped) -> None:
+def test_a_refused_membership_change_is_retried(world: ReconcilingWorld) -> None:
     lost, everybody = a_follower(world), wanted(world)
     world.set_members(everybody - {lost})
     host = world.leader().host
     change_members = host.change_members
 
     def refuse(group: GroupId, change: MembershipChange) -> None:
-        world.asked.append((host.ticks, group, change.voters, change.learners))
+        world.requested.append((host.ticks, group, change.voters, change.learners))
         raise ProposalRefused("another is under way")
 
     host.change_members = refuse  # type: ignore[method-assign]
-    world.regroup_for(3 * PERIOD_TICKS)
-    assert [asked[2:] for asked in world.asked] == 3 * [(everybody - {lost}, ids(lost))]
+    world.reconcile_for(3 * PERIOD_TICKS)
+    assert [asked[2:] for asked in world.requested] == 3 * [(everybody - {lost}, ids(lost))]
     assert world.has(everybody - {lost})
     assert not host.is_stopped
     host.change_members = change_members  # type: ignore[method-assign]
-    world.is_regrouping = True
+    world.is_reconciling = True
     world.until(lambda: world.has(everybody))
 
 
-def test_a_new_leader_continues_the_reconciliation(world: Regrouped) -> None:
+def test_a_new_leader_continues_the_reconciliation(world: ReconcilingWorld) -> None:
     lost, everybody = a_follower(world), wanted(world)
     world.set_members(everybody - {lost})
-    world.regroup_until_asked()
+    world.reconcile_until_requested()
     world.until(lambda: world.has(everybody - {lost}, {lost}))
     (other,) = everybody - {lost, world.leader().replica_id}
     world.leader().host.transfer_leadership(GROUP, other)
-    world.until(lambda: world.connect_to_leader(GROUP) == other)
-    world.is_regrouping = True
+    world.until(lambda: world.leader_of(GROUP) == other)
+    world.is_reconciling = True
     world.until(lambda: world.has(everybody))

@@ -35,7 +35,7 @@ from kvstore.replica.requests import Status
 from kvstore.replica.snapshot import partials
 from kvstore.storage.engine.keys import replica_prefix
 from kvstore.system.environment import GroupMessage
-from tests.replica.world import LONG_TICKS, Answers, Wire, World, value_of
+from tests.replica.world import LONG_TICKS, NetworkTap, RecordedReply, World, value_of
 
 PARTITION = PartitionId(0)
 GROUP = GroupId(1)
@@ -43,11 +43,11 @@ KEYS = [b"key %d" % number for number in range(20)]
 KEYS_OF_GROUP = replica_prefix(GROUP, 0), replica_prefix(GroupId(GROUP + 1), 0)
 
 
-class Moving(World):
+class MovingWorld(World):
     """A simulated cluster at feature level 1, whose Raft groups follow the map."""
 
     def __post_init__(self) -> None:
-        self.regroupings: dict[ReplicaId, MembershipReconciler] = {}
+        self.reconcilers: dict[ReplicaId, MembershipReconciler] = {}
         self.moves: dict[ReplicaId, MoveTracker] = {}
         self.ended: list[EndMove] = []
         self.propose_ends = True
@@ -59,7 +59,7 @@ class Moving(World):
         super().start(me, files, engine)
         host = self.members[me].host
         moves = self.moves[me] = MoveTracker(host, self.end)
-        self.regroupings[me] = MembershipReconciler(host, moves.is_map_fresh)
+        self.reconcilers[me] = MembershipReconciler(host, moves.is_map_fresh)
 
     def end(self, command: EndMove) -> None:
         self.ended.append(command)
@@ -67,7 +67,7 @@ class Moving(World):
             self.propose(command)
 
     def propose(self, command: MetaCommand) -> None:
-        leader = self.connect_to_leader(META_GROUP)
+        leader = self.leader_of(META_GROUP)
         if leader is not None:
             with contextlib.suppress(ProposalRefused):
                 self.members[leader].host.propose_meta(command)
@@ -85,7 +85,7 @@ class Moving(World):
     def tick_without_running(self) -> None:
         super().tick_without_running()
         for me in self.members:
-            self.regroupings[me].tick()
+            self.reconcilers[me].tick()
             self.moves[me].tick()
 
     @property
@@ -121,9 +121,9 @@ class Moving(World):
             for me, member in self.members.items()
         )
 
-    def ask_all(self, ask: Callable[[bytes], Answers]) -> dict[bytes, Answers]:
+    def ask_all(self, ask: Callable[[bytes], RecordedReply]) -> dict[bytes, RecordedReply]:
         """Runs `ask` for each of KEYS and returns the results. Retries after leader changes."""
-        done: dict[bytes, Answers] = {}
+        done: dict[bytes, RecordedReply] = {}
         for _ in range(10):
             asked = {key: ask(key) for key in KEYS if key not in done}
             self.until(lambda asked=asked: all(each.status for each in asked.values()))
@@ -143,9 +143,9 @@ class Moving(World):
 
 
 @pytest.fixture
-def world() -> Moving:
+def world() -> MovingWorld:
     """A cluster of four nodes, three of which hold the only partition."""
-    world = Moving(size=4, partitions=1, checkers=all_checkers(), compaction=POLICY)
+    world = MovingWorld(size=4, partitions=1, checkers=all_checkers(), compaction=POLICY)
     world.put_all(b"first ")
     return world
 
@@ -153,7 +153,7 @@ def world() -> Moving:
 POLICY = CompactionPolicy(kept_segments=0, lagging_segments=0, retry_ticks=20)
 
 
-def test_a_partition_moves_and_the_old_node_keeps_none_of_its_data(world: Moving) -> None:
+def test_a_partition_moves_and_the_old_node_keeps_none_of_its_data(world: MovingWorld) -> None:
     old, new = world.info.replicas[1], world.spare()
     world.move(old, new)
     assert set(world.info.replicas) == {*world.members_ids} - {old}
@@ -168,16 +168,16 @@ def member_epoch_of(member: MemberId) -> int:
     return member >> 32
 
 
-def test_the_leader_can_be_the_one_that_leaves(world: Moving) -> None:
-    old = world.connect_to_leader(GROUP)
+def test_the_leader_can_be_the_one_that_leaves(world: MovingWorld) -> None:
+    old = world.leader_of(GROUP)
     assert old is not None
     world.move(old, world.spare())
     world.until(world.serves)
-    assert world.connect_to_leader(GROUP) != old
+    assert world.leader_of(GROUP) != old
     world.check_all(b"first ")
 
 
-def test_a_returning_node_is_a_new_member_and_starts_empty(world: Moving) -> None:
+def test_a_returning_node_is_a_new_member_and_starts_empty(world: MovingWorld) -> None:
     old, new = world.info.replicas[2], world.spare()
     first = world.member(old)
     world.move(old, new)
@@ -188,16 +188,18 @@ def test_a_returning_node_is_a_new_member_and_starts_empty(world: Moving) -> Non
     world.check_all(b"second ")
 
 
-def test_acknowledgements_from_an_earlier_member_epoch_are_ignored(world: Moving) -> None:
+def test_acknowledgements_from_an_earlier_member_epoch_are_ignored(world: MovingWorld) -> None:
     """The acknowledgements were true when sent, but the data has been deleted since."""
     old, new = world.info.replicas[2], world.spare()
-    wire = Wire(world)
+    wire = NetworkTap(world)
     world.put_all(b"second ")
-    late = [each for each in wire.heard_of(AppendResponse) if replica_of(each.sender) == old]
+    late = [each for each in wire.messages_of(AppendResponse) if replica_of(each.sender) == old]
     world.move(old, new)
-    wire.lose = lambda message: isinstance(message, AppendRequest) and replica_of(message.to) == old
+    wire.should_drop = lambda message: (
+        isinstance(message, AppendRequest) and replica_of(message.to) == old
+    )
     world.command(Move(PARTITION, world.member(new), old))
-    leader = world.connect_to_leader(GROUP)
+    leader = world.leader_of(GROUP)
     assert leader is not None
     replica = world.members[leader].host.replicas[GROUP]
     world.until(lambda: world.member(old) in replica.members)
@@ -205,13 +207,13 @@ def test_acknowledgements_from_an_earlier_member_epoch_are_ignored(world: Moving
     matches = {peer.replica: peer.match for peer in replica.core.status().peers}
     assert late
     assert matches[world.member(old)] == 0
-    wire.lose = lambda _message: False
+    wire.should_drop = lambda _message: False
     world.until_moved()
     world.check_all(b"second ")
 
 
 def test_a_group_grows_and_shrinks() -> None:
-    world = Moving(size=3, partitions=1, checkers=all_checkers())
+    world = MovingWorld(size=3, partitions=1, checkers=all_checkers())
     world.put_all(b"first ")
     gone = world.info.replicas[2]
     world.command(Move(PARTITION, world.member(gone), ReplicaId(0)))
@@ -224,7 +226,7 @@ def test_a_group_grows_and_shrinks() -> None:
     world.check_all(b"second ")
 
 
-def test_a_move_to_a_node_that_is_down_can_be_cancelled(world: Moving) -> None:
+def test_a_move_to_a_node_that_is_down_can_be_cancelled(world: MovingWorld) -> None:
     old, new = world.info.replicas[1], world.spare()
     held = world.member(old)
     crashed = world.crash(new)
@@ -241,24 +243,22 @@ def test_a_move_to_a_node_that_is_down_can_be_cancelled(world: Moving) -> None:
 
 
 def test_a_leader_changes_no_members_until_it_confirms_that_its_map_is_current(
-    world: Moving,
+    world: MovingWorld,
 ) -> None:
-    wire = Wire(world)
-    wire.lose = lambda message: isinstance(message, ReadIndexResponse)
-    leader = world.connect_to_leader(GROUP)
+    wire = NetworkTap(world)
+    wire.should_drop = lambda message: isinstance(message, ReadIndexResponse)
+    leader = world.leader_of(GROUP)
     assert leader is not None
-    asks = next(
-        me for me in world.info.replicas if me not in (leader, world.connect_to_leader(META_GROUP))
-    )
+    asks = next(me for me in world.info.replicas if me not in (leader, world.leader_of(META_GROUP)))
     world.members[leader].host.transfer_leadership(GROUP, asks)
-    world.until(lambda: world.connect_to_leader(GROUP) == asks)
-    world.balancers_rest = True
+    world.until(lambda: world.leader_of(GROUP) == asks)
+    world.balancers_paused = True
     world.command(Move(PARTITION, world.member(leader), world.spare()))
     before = world.members[asks].host.replicas[GROUP].members
     world.tick(LONG_TICKS)
-    assert world.connect_to_leader(GROUP) == asks
+    assert world.leader_of(GROUP) == asks
     assert world.members[asks].host.replicas[GROUP].members == before
-    wire.lose = lambda _message: False
+    wire.should_drop = lambda _message: False
     world.until_moved()
 
 
@@ -267,7 +267,7 @@ def test_a_leader_changes_no_members_until_it_confirms_that_its_map_is_current(
 def test_power_loss_at_any_step_of_leaving_a_group_does_not_change_the_outcome(
     steps: int, is_torn: bool
 ) -> None:
-    world = Moving(size=4, partitions=1, checkers=all_checkers(), compaction=POLICY)
+    world = MovingWorld(size=4, partitions=1, checkers=all_checkers(), compaction=POLICY)
     world.put_all(b"first ")
     old, new = world.info.replicas[1], world.spare()
     world.until(world.is_tidy)
@@ -286,7 +286,7 @@ def test_power_loss_at_any_step_of_leaving_a_group_does_not_change_the_outcome(
 
 
 def test_the_commit_log_releases_a_group_that_the_node_left_even_after_a_restart(
-    world: Moving,
+    world: MovingWorld,
 ) -> None:
     old, new = world.info.replicas[1], world.spare()
     left = world.member(old)
@@ -303,13 +303,13 @@ def test_the_commit_log_releases_a_group_that_the_node_left_even_after_a_restart
     assert member.replica_manager.first_unclaimed_segment is None
 
 
-def test_an_isolated_leader_ends_no_move(world: Moving) -> None:
+def test_an_isolated_leader_ends_no_move(world: MovingWorld) -> None:
     """Another node may lead by now, and may have cancelled the move."""
-    world.balancers_rest = True
+    world.balancers_paused = True
     world.propose_ends = False
     world.command(Move(PARTITION, world.info.members[2], world.spare()))
     world.until(lambda: bool(world.ended))
-    leader = world.connect_to_leader(GROUP)
+    leader = world.leader_of(GROUP)
     assert leader is not None
     world.isolate(leader)
     world.ended.clear()
@@ -321,8 +321,8 @@ def test_an_isolated_leader_ends_no_move(world: Moving) -> None:
     world.until_moved()
 
 
-def test_removing_a_replica_completes_its_pending_requests(world: Moving) -> None:
-    leader = world.connect_to_leader(GROUP)
+def test_removing_a_replica_completes_its_pending_requests(world: MovingWorld) -> None:
+    leader = world.leader_of(GROUP)
     assert leader is not None
     world.isolate(leader)
     waiting = [
@@ -347,7 +347,7 @@ def test_removing_a_replica_completes_its_pending_requests(world: Moving) -> Non
 def test_power_loss_soon_after_a_return_restores_no_data_of_the_earlier_member_epoch(
     ticks: int,
 ) -> None:
-    world = Moving(size=4, partitions=1, checkers=all_checkers())
+    world = MovingWorld(size=4, partitions=1, checkers=all_checkers())
     world.put_all(b"first ")
     old, new = world.info.replicas[1], world.spare()
     world.until(world.is_tidy)
@@ -362,7 +362,7 @@ def test_power_loss_soon_after_a_return_restores_no_data_of_the_earlier_member_e
     world.check_all(b"first ")
 
 
-class Echo:
+class MessageReplayer:
     """Replays old messages at any time, including those for an earlier member epoch."""
 
     def __init__(self, world: World, random: Random) -> None:
@@ -385,7 +385,7 @@ class Echo:
 def test_no_write_is_lost_despite_crashes_and_replayed_messages(seed: int) -> None:
     """All nodes leave and return, so most members were known under an earlier member epoch."""
     random = Random(seed)
-    world = Moving(
+    world = MovingWorld(
         size=4,
         partitions=1,
         seed=seed,
@@ -393,7 +393,7 @@ def test_no_write_is_lost_despite_crashes_and_replayed_messages(seed: int) -> No
         compaction=POLICY,
         segment_bytes=4096,
     )
-    echo = Echo(world, random)
+    echo = MessageReplayer(world, random)
     value = b""
     for number in range(6):
         value = b"%d of " % number
@@ -411,7 +411,7 @@ def test_no_write_is_lost_despite_crashes_and_replayed_messages(seed: int) -> No
             world.tick()
             echo.repeat()
         world.start(me, crashed.files, crashed.engine)
-        world.until(lambda: world.connect_to_leader(META_GROUP) is not None)
+        world.until(lambda: world.leader_of(META_GROUP) is not None)
         world.until_moved()
         world.until(world.serves)
     world.check_all(value)
@@ -422,7 +422,7 @@ def test_the_partial_snapshot_of_a_cancelled_move_is_resumed_or_expires(
     returns: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(partials, "KEPT_TICKS", LONG_TICKS)
-    world = Moving(
+    world = MovingWorld(
         size=4,
         partitions=1,
         checkers=all_checkers(),
@@ -434,9 +434,9 @@ def test_the_partial_snapshot_of_a_cancelled_move_is_resumed_or_expires(
     world.command(RaiseLevel(2))
     for _ in range(3):
         world.put_all(bytes(200))
-    old, new, wire = world.info.replicas[-1], world.spare(), Wire(world)
+    old, new, wire = world.info.replicas[-1], world.spare(), NetworkTap(world)
     world.command(Move(PARTITION, world.member(old), new))
-    world.until(lambda: len(wire.heard_of(SnapshotChunk)) > 10)
+    world.until(lambda: len(wire.messages_of(SnapshotChunk)) > 10)
     world.command(CancelMove(PARTITION, world.info.coming))
     world.until(lambda: not world.info.is_moving and GROUP not in world.members[new].host.replicas)
     crashed = world.crash(new)

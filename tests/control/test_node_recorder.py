@@ -22,12 +22,12 @@ ONE, TWO, THREE = map(ReplicaId, (1, 2, 3))
 A_WHILE_TICKS = 2 * RAFT.election_ticks_max
 
 
-class Counted(World):
+class RecordingWorld(World):
     """A simulated cluster whose nodes have all received the same handshakes. Records proposals."""
 
     def __post_init__(self) -> None:
         self.met: dict[ReplicaId, PeerHandshake] = {}
-        self.censuses: dict[ReplicaId, NodeRecorder] = {}
+        self.recorders: dict[ReplicaId, NodeRecorder] = {}
         self.proposed: list[MetaCommand] = []
         super().__post_init__()
 
@@ -41,21 +41,21 @@ class Counted(World):
             propose_meta(command)
 
         host.propose_meta = noted  # type: ignore[method-assign]
-        self.censuses[me] = NodeRecorder(host, self.met)
+        self.recorders[me] = NodeRecorder(host, self.met)
 
-    def says(self, replica: ReplicaId, incarnation: int = 0, level: int = 0) -> None:
+    def set_handshake(self, replica: ReplicaId, incarnation: int = 0, level: int = 0) -> None:
         self.met[replica] = PeerHandshake("c", incarnation, 0, f"n{replica}:7001", level)
 
-    def count(self, ticks: int = A_WHILE_TICKS) -> None:
+    def run_recorders(self, ticks: int = A_WHILE_TICKS) -> None:
         for _ in range(ticks):
             self.tick()
             for me in self.members:
-                self.censuses[me].tick()
+                self.recorders[me].tick()
         self.run()
 
     @property
     def leader(self) -> Member:
-        found = self.connect_to_leader(META_GROUP)
+        found = self.leader_of(META_GROUP)
         assert found is not None
         return self.members[found]
 
@@ -78,102 +78,102 @@ class Counted(World):
 
 
 @pytest.fixture
-def world() -> Counted:
-    world = Counted(partitions=1)
+def world() -> RecordingWorld:
+    world = RecordingWorld(partitions=1)
     world.until(world.serves)
     world.tick(4 * RAFT.election_ticks_max)
     world.proposed.clear()
     return world
 
 
-def test_incarnations_from_handshakes_are_recorded_in_the_map(world: Counted) -> None:
-    world.says(ONE, incarnation=11)
-    world.says(THREE, incarnation=33)
-    world.count()
+def test_incarnations_from_handshakes_are_recorded_in_the_map(world: RecordingWorld) -> None:
+    world.set_handshake(ONE, incarnation=11)
+    world.set_handshake(THREE, incarnation=33)
+    world.run_recorders()
     assert world.incarnations() == {1: 11, 3: 33}
     assert world.proposed == [RecordIncarnations({ONE: 11, THREE: 33})], "in one command, and once"
 
 
-def test_a_recorded_incarnation_is_not_overwritten(world: Counted) -> None:
-    world.says(ONE, incarnation=11)
-    world.count()
-    world.says(ONE, incarnation=99)
-    world.says(TWO, incarnation=22)
-    world.count()
+def test_a_recorded_incarnation_is_not_overwritten(world: RecordingWorld) -> None:
+    world.set_handshake(ONE, incarnation=11)
+    world.run_recorders()
+    world.set_handshake(ONE, incarnation=99)
+    world.set_handshake(TWO, incarnation=22)
+    world.run_recorders()
     assert world.incarnations() == {1: 11, 2: 22}
     assert world.proposed[1:] == [RecordIncarnations({TWO: 22})]
 
 
-def test_a_node_that_is_not_in_the_map_is_not_recorded(world: Counted) -> None:
-    world.says(ReplicaId(9), incarnation=99, level=LEVEL)
-    world.count()
+def test_a_node_that_is_not_in_the_map_is_not_recorded(world: RecordingWorld) -> None:
+    world.set_handshake(ReplicaId(9), incarnation=99, level=LEVEL)
+    world.run_recorders()
     assert world.proposed == []
 
 
-def test_the_feature_level_rises_when_the_last_node_supports_it(world: Counted) -> None:
+def test_the_feature_level_rises_when_the_last_node_supports_it(world: RecordingWorld) -> None:
     for replica in (ONE, TWO, THREE):
-        world.says(replica, incarnation=1, level=0)
-    world.count()
-    world.says(ONE, incarnation=1, level=LEVEL)
-    world.says(TWO, incarnation=1, level=LEVEL)
-    world.count()
+        world.set_handshake(replica, incarnation=1, level=0)
+    world.run_recorders()
+    world.set_handshake(ONE, incarnation=1, level=LEVEL)
+    world.set_handshake(TWO, incarnation=1, level=LEVEL)
+    world.run_recorders()
     assert world.level() == 0
-    world.says(THREE, incarnation=1, level=LEVEL)
-    world.count()
+    world.set_handshake(THREE, incarnation=1, level=LEVEL)
+    world.run_recorders()
     assert world.level() == LEVEL
     assert world.proposed[1:] == [RaiseLevel(level) for level in range(1, LEVEL + 1)]
 
 
-def test_the_feature_level_waits_for_a_silent_node(world: Counted) -> None:
+def test_the_feature_level_waits_for_a_silent_node(world: RecordingWorld) -> None:
     """It may be restarting with its old release."""
     for replica in (ONE, TWO, THREE):
-        world.says(replica, incarnation=1)
-    world.count()
+        world.set_handshake(replica, incarnation=1)
+    world.run_recorders()
     silent = next(me for me in world.members if me != world.leader.replica_id)
     world.isolate(silent)
     world.tick(RAFT.election_ticks_max)
     for replica in (ONE, TWO, THREE):
-        world.says(replica, incarnation=1, level=LEVEL)
-    world.count()
+        world.set_handshake(replica, incarnation=1, level=LEVEL)
+    world.run_recorders()
     assert world.level() == 0
     world.heal()
-    world.count()
+    world.run_recorders()
     assert world.level() == LEVEL
 
 
-def test_addresses_from_handshakes_are_recorded_in_the_map(world: Counted) -> None:
+def test_addresses_from_handshakes_are_recorded_in_the_map(world: RecordingWorld) -> None:
     for replica in (ONE, TWO, THREE):
-        world.says(replica, incarnation=1, level=LEVEL)
+        world.set_handshake(replica, incarnation=1, level=LEVEL)
     world.met[TWO] = replace(world.met[TWO], address="")  # it does not know its address yet
     world.met[THREE] = replace(world.met[THREE], address="new:1")
-    world.count()
+    world.run_recorders()
     before = {node.replica: node.address for node in world.first_map().nodes}
     assert [{node.replica: node.address for node in each.nodes} for each in world.maps] == 3 * [
         before | {ONE: "n1:7001", THREE: "new:1"}
     ]
 
 
-def test_nothing_is_proposed_while_the_last_command_is_in_flight(world: Counted) -> None:
+def test_nothing_is_proposed_while_the_last_command_is_in_flight(world: RecordingWorld) -> None:
     for worker in (member.worker for member in world.nodes):
         worker.is_holding = True  # nothing is persisted, so nothing is committed
-    world.says(ONE, incarnation=11)
-    world.count()
-    world.says(TWO, incarnation=22)
-    world.count()
+    world.set_handshake(ONE, incarnation=11)
+    world.run_recorders()
+    world.set_handshake(TWO, incarnation=22)
+    world.run_recorders()
     assert world.proposed == [RecordIncarnations({ONE: 11})]
 
 
-def test_only_the_leader_of_the_meta_group_records(world: Counted) -> None:
-    world.says(ONE, incarnation=11)
-    del world.censuses[world.leader.replica_id]
+def test_only_the_leader_of_the_meta_group_records(world: RecordingWorld) -> None:
+    world.set_handshake(ONE, incarnation=11)
+    del world.recorders[world.leader.replica_id]
     for _ in range(A_WHILE_TICKS):
         world.tick()
-        for node_recorder in world.censuses.values():
+        for node_recorder in world.recorders.values():
             node_recorder.tick()
     assert world.proposed == []
 
 
-def test_a_refused_proposal_is_retried(world: Counted) -> None:
+def test_a_refused_proposal_is_retried(world: RecordingWorld) -> None:
     host = world.leader.host
     propose_meta = host.propose_meta
 
@@ -181,10 +181,10 @@ def test_a_refused_proposal_is_retried(world: Counted) -> None:
         raise ProposalRefused("leadership is being handed over")
 
     host.propose_meta = refuse  # type: ignore[method-assign]
-    world.says(ONE, incarnation=11)
-    world.count()
+    world.set_handshake(ONE, incarnation=11)
+    world.run_recorders()
     assert world.incarnations() == {}
     assert not host.is_stopped
     host.propose_meta = propose_meta  # type: ignore[method-assign]
-    world.count()
+    world.run_recorders()
     assert world.incarnations() == {1: 11}

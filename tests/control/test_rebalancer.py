@@ -31,7 +31,7 @@ class Leader:
         self.applied = self.last_index = 5
         self.refuses = False
         self.count = 0
-        self.asked_at: list[int] = []
+        self.polled_at: list[int] = []
         self.config = SimpleNamespace(heartbeat_ticks=2)
         self.contacts = SimpleNamespace(suspects=lambda: sorted(cluster.silent_s))
         self.replicas = {META_GROUP: self}
@@ -55,7 +55,7 @@ class Leader:
         self.cluster.change(command)
 
     def start_poll(self) -> bool:
-        self.asked_at.append(self.ticks)
+        self.polled_at.append(self.ticks)
         self.count += 1
         return True
 
@@ -80,9 +80,9 @@ def test_a_joining_node_gets_its_share_and_then_polling_slows_down() -> None:
     leader.wait(30)
     assert loads(leader.cluster) == {1: 12, 2: 12, 3: 12, 4: 12}
     assert leader.planning.is_settled
-    leader.asked_at.clear()
+    leader.polled_at.clear()
     leader.wait(60)
-    assert len(leader.asked_at) == 2
+    assert len(leader.polled_at) == 2
     leader.cluster.join("n5")
     leader.wait(0.2)
     assert not leader.planning.is_settled, "a new map triggers planning at once"
@@ -143,4 +143,4 @@ def test_a_cluster_at_feature_level_0_is_not_rebalanced() -> None:
     cluster.map = replace(cluster.map, level=0, meta_voters=())
     leader = Leader(cluster)
     leader.wait(5)
-    assert leader.asked_at == []
+    assert leader.polled_at == []

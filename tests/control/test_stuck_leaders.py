@@ -25,13 +25,13 @@ def settled() -> tuple[World, ReplicaId, list[ReplicaId]]:
     world = World(partitions=1)
     world.until(world.serves)
     world.tick(RAFT.election_ticks_max)
-    leader = world.connect_to_leader(GROUP)
+    leader = world.leader_of(GROUP)
     assert leader is not None
     return world, leader, [me for me in world.members_ids if me != leader]
 
 
 def assert_reads_are_served(world: World, leader: ReplicaId) -> None:
-    assert world.connect_to_leader(GROUP) == leader
+    assert world.leader_of(GROUP) == leader
     read = world.get(b"key")
     world.run()
     assert read.status is Status.OK

@@ -25,12 +25,12 @@ from tests.support.turns import settled
 KEYS = (b"counter/views", b"user/{42}/name", b"<img src=x onerror=alert(1)>", b"\x00\xff\x01")
 
 
-class Canned:
+class CannedClient:
     """The client methods that the dashboard calls. Tests may replace the status at any time."""
 
     def __init__(self, found: ClusterStatus) -> None:
         self.found: ClusterStatus | None = found
-        self.looks = 0
+        self.polls = 0
         self.late = ""
         """A node that appears to be down in the next poll only."""
         self.changes: list[tuple[str, str]] = []
@@ -41,7 +41,7 @@ class Canned:
         return True
 
     async def status(self, *, timeout_s: float) -> ClusterStatus:
-        self.looks += 1
+        self.polls += 1
         if self.late:
             late, self.late = self.late, ""
             return cluster_of(down=late)
@@ -92,7 +92,7 @@ class Canned:
 
 @contextmanager
 def served(
-    client: Canned | AsyncClient, listen: str | None = None, secret: str | None = None
+    client: CannedClient | AsyncClient, listen: str | None = None, secret: str | None = None
 ) -> Iterator[str]:
     """Serves the dashboard of a cluster on another thread, and yields its address."""
     started: Future[tuple[str, Callable[[], object]]] = Future()

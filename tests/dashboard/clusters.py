@@ -12,7 +12,7 @@ from kvstore.cluster.ids import META_GROUP, NodeId, PartitionId, ReplicaId, grou
 NODE_SHAPE = NodeShape("", 100, False, True, 0, 0, 0.0, "")
 
 
-def _well(name: NodeId, place: int) -> NodeStatus:
+def _healthy_node(name: NodeId, place: int) -> NodeStatus:
     return NodeStatus(
         name,
         ReplicaId(place),
@@ -47,7 +47,7 @@ def cluster_of(
     found = tuple(
         NodeStatus(name, ReplicaId(place), f"10.0.0.{place}:7001", "cannot connect")
         if name in silent
-        else replace(_well(name, place), **(about or {}).get(name, {}))
+        else replace(_healthy_node(name, place), **(about or {}).get(name, {}))
         for place, name in enumerate(names, 1)
     )
     meta = GroupStatus(META_GROUP, tuple(names), names[0])

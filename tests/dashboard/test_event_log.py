@@ -10,7 +10,7 @@ from kvstore.dashboard.observer import PollResult
 from tests.dashboard.clusters import cluster_of
 
 
-def told(*seen: ClusterStatus | None) -> list[str]:
+def events_of(*seen: ClusterStatus | None) -> list[str]:
     """Returns the events logged for this sequence of polls; None is a failed poll."""
     event_log = EventLog()
     last = cluster_of()
@@ -22,12 +22,12 @@ def told(*seen: ClusterStatus | None) -> list[str]:
 
 
 def test_an_unchanged_cluster_logs_no_events() -> None:
-    assert told(cluster_of(), cluster_of()) == []
+    assert events_of(cluster_of(), cluster_of()) == []
 
 
 def test_a_node_failure_and_recovery_are_logged() -> None:
     without_leaders = cluster_of(down="n1", leaderless=16)
-    assert told(cluster_of(), without_leaders, cluster_of(down="n1"), cluster_of()) == [
+    assert events_of(cluster_of(), without_leaders, cluster_of(down="n1"), cluster_of()) == [
         "n1 does not answer any more",
         "6 new leaders of partitions",
         "n1 answers again",
@@ -36,7 +36,7 @@ def test_a_node_failure_and_recovery_are_logged() -> None:
 
 
 def test_loss_and_recovery_of_quorum_are_logged() -> None:
-    assert told(cluster_of(), cluster_of(down="n1 n2"), cluster_of())[2:] == [
+    assert events_of(cluster_of(), cluster_of(down="n1 n2"), cluster_of())[2:] == [
         "16 partitions cannot be used",
         "n1 answers again",
         "n2 answers again",
@@ -45,7 +45,7 @@ def test_loss_and_recovery_of_quorum_are_logged() -> None:
 
 
 def test_consecutive_failed_polls_are_one_event() -> None:
-    assert told(cluster_of(), None, None, cluster_of()) == [
+    assert events_of(cluster_of(), None, None, cluster_of()) == [
         "No node answers any more",
         "Nodes answer again",
     ]
@@ -53,9 +53,9 @@ def test_consecutive_failed_polls_are_one_event() -> None:
 
 def test_node_restarts_joins_and_removals_are_logged() -> None:
     young = cluster_of(about={"n2": {"uptime_s": 1.0}})
-    assert told(cluster_of(), young) == ["n2 has restarted"]
-    assert "n4 has joined the cluster" in told(cluster_of(), cluster_of(4))
-    assert "n4 has left the cluster" in told(cluster_of(4), cluster_of())
+    assert events_of(cluster_of(), young) == ["n2 has restarted"]
+    assert "n4 has joined the cluster" in events_of(cluster_of(), cluster_of(4))
+    assert "n4 has left the cluster" in events_of(cluster_of(4), cluster_of())
 
 
 def test_rebalancing_and_partition_moves_are_logged() -> None:
@@ -63,7 +63,7 @@ def test_rebalancing_and_partition_moves_are_logged() -> None:
     assert status.shape is not None
     moving = replace(status, shape=replace(status.shape, moves=2, is_settled=False, is_paused=True))
     between = replace(status, shape=replace(status.shape, is_settled=False, is_paused=True))
-    assert told(status, moving, between, moving, status) == [
+    assert events_of(status, moving, between, moving, status) == [
         "Rebalancing is paused",
         "Partitions begin to move",
         "Rebalancing has resumed",
@@ -74,4 +74,4 @@ def test_rebalancing_and_partition_moves_are_logged() -> None:
 def test_many_new_leaders_are_one_event() -> None:
     one, other = cluster_of(), cluster_of(down="n1")
     leads = replace(one, partitions=other.partitions)
-    assert told(one, leads, one, leads) == ["18 new leaders of partitions"]
+    assert events_of(one, leads, one, leads) == ["18 new leaders of partitions"]

@@ -15,7 +15,7 @@ import pytest
 
 from kvstore import Client, LocalCluster
 from kvstore.local.plan import free_ports
-from tests.dashboard.canned import KEYS, Canned, served
+from tests.dashboard.canned import KEYS, CannedClient, served
 from tests.dashboard.clusters import cluster_of
 from tools.browser import Browser, Page, find_chromium
 
@@ -56,11 +56,11 @@ def dashboard(endpoints: str) -> Iterator[tuple[subprocess.Popen[str], str]]:
 def page(browser: Browser, cluster: LocalCluster) -> Iterator[Page]:
     with dashboard(cluster.endpoints) as (_, address):
         opened = browser.open(address)
-        says(opened, "All is well")
+        wait_for_headline(opened, "All is well")
         yield opened
 
 
-def says(page: Page, sentence: str, within_s: float = 15.0) -> None:
+def wait_for_headline(page: Page, sentence: str, within_s: float = 15.0) -> None:
     """Waits until the page's headline contains `sentence`."""
     page.until(f"document.querySelector('h1').innerText.includes({json.dumps(sentence)})", within_s)
 
@@ -113,12 +113,12 @@ def test_the_page_shows_that_a_node_died_and_nothing_was_lost(
 ) -> None:
     cluster.kill("n2")
     try:
-        says(page, "n2 is down; nothing was lost", within_s=10)
-        says(page, "16 partitions are served by 2 of 3 replicas")
+        wait_for_headline(page, "n2 is down; nothing was lost", within_s=10)
+        wait_for_headline(page, "16 partitions are served by 2 of 3 replicas")
         assert "down" in page.text("#nodes tr[data-place='1']")
     finally:
         cluster.start("n2")
-    says(page, "All is well")
+    wait_for_headline(page, "All is well")
     assert "n2 answers again" in page.text("#events")
 
 
@@ -128,13 +128,13 @@ def test_figures_are_marked_stale_while_the_cluster_is_paused(
     for node in cluster.node_ids:
         cluster.pause(node)
     try:
-        says(page, "None of the 3 nodes answers")
+        wait_for_headline(page, "None of the 3 nodes answers")
         page.until("document.body.classList.contains('is-old')")
         assert "Figures from" in page.text("#freshness")
     finally:
         for node in cluster.node_ids:
             cluster.resume(node)
-    says(page, "All is well")
+    wait_for_headline(page, "All is well")
     page.until("!document.body.classList.contains('is-old')")
 
 
@@ -143,10 +143,10 @@ def test_the_page_reconnects_after_a_restart_of_all_nodes(
 ) -> None:
     cluster.kill_all()
     try:
-        says(page, "None of the 3 nodes answers")
+        wait_for_headline(page, "None of the 3 nodes answers")
     finally:
         cluster.up()
-    says(page, "All is well")
+    wait_for_headline(page, "All is well")
     assert page.complaints == []
 
 
@@ -155,21 +155,23 @@ def test_the_command_ends_at_ctrl_c_and_the_page_says_so(
 ) -> None:
     with dashboard(cluster.endpoints) as (command, address):
         page = browser.open(address)
-        says(page, "All is well")
+        wait_for_headline(page, "All is well")
         command.send_signal(signal.SIGINT)
         assert command.wait(10) == 0
         assert command.stderr is not None
         assert "Traceback" not in command.stderr.read()
-        says(page, "This page has lost its server")
+        wait_for_headline(page, "This page has lost its server")
 
 
 @pytest.fixture(scope="module")
 def large(browser: Browser) -> Iterator[Page]:
     """64 nodes with 1,024 partitions."""
-    canned = Canned(cluster_of(64, 1024, down="n7"))
+    canned = CannedClient(cluster_of(64, 1024, down="n7"))
     with served(canned, f"127.0.0.1:{free_ports('127.0.0.1', 1)[0]}") as address:
         page = browser.open(address)
-        says(page, "n7 is down; nothing was lost; 48 partitions are served by 2 of 3 replicas")
+        wait_for_headline(
+            page, "n7 is down; nothing was lost; 48 partitions are served by 2 of 3 replicas"
+        )
         yield page
 
 

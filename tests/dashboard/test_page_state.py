@@ -27,7 +27,7 @@ from tests.dashboard.clusters import cluster_of
 IDLE = dict.fromkeys(OPERATION_KINDS, RateAndLatency())
 
 
-def moment(at_s: float, **refused_per_s: float) -> ClusterActivity:
+def activity(at_s: float, **refused_per_s: float) -> ClusterActivity:
     node = NodeActivity(IDLE, refused_per_s, 0.5, 1 << 20, 7, RateAndLatency())
     return ClusterActivity(at_s, IDLE, {NodeId("n1"): node}, duration_s=2.0)
 
@@ -39,7 +39,7 @@ def test_the_state_of_a_large_cluster_is_under_64_kib() -> None:
 
 def test_a_node_that_is_down_has_no_figures_and_a_reason() -> None:
     view = PollResult(100.0, cluster_of(down="n2"), None, (), None)
-    up, down, _ = page_state(view, [moment(99.0)], ())["nodes"]
+    up, down, _ = page_state(view, [activity(99.0)], ())["nodes"]
     assert (up["state"], up["cpu"], up["connections"], up["notes"]) == ("up", 0.5, 7, [])
     assert (down["state"], down["cpu"], down["notes"]) == ("down", None, ["cannot connect"])
 
@@ -69,7 +69,7 @@ def test_an_unreachable_node_is_explained_in_plain_words(problem: str, reason: s
 
 def test_stale_figures_are_not_shown() -> None:
     view = PollResult(100.0, cluster_of(), None, (), None)
-    assert page_state(view, [moment(20.0)], ())["nodes"][0]["cpu"] is None
+    assert page_state(view, [activity(20.0)], ())["nodes"][0]["cpu"] is None
 
 
 def test_all_nodes_are_shown_as_down_after_a_failed_poll() -> None:
@@ -78,12 +78,12 @@ def test_all_nodes_are_shown_as_down_after_a_failed_poll() -> None:
 
 
 def test_chart_rows_include_only_samples_after_the_given_time() -> None:
-    rows = chart_rows([moment(1.0), moment(3.0), moment(5.0, overloaded=2.0)], after_s=1.0)
+    rows = chart_rows([activity(1.0), activity(3.0), activity(5.0, overloaded=2.0)], after_s=1.0)
     assert [row[:3] for row in rows] == [[3.0, 2.0, 0.0], [5.0, 2.0, 2.0]]
 
 
 def test_refusals_are_counted_by_reason() -> None:
-    moments = [moment(1.0, not_leader=1.0), moment(3.0, overloaded=3.0, not_leader=0.5)]
+    moments = [activity(1.0, not_leader=1.0), activity(3.0, overloaded=3.0, not_leader=0.5)]
     assert list(count_refusals(moments).items()) == [("overloaded", 6), ("not_leader", 3)]
 
 

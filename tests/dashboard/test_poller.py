@@ -12,7 +12,7 @@ from kvstore.dashboard import poller
 from kvstore.dashboard.observer import ClusterObserver
 from kvstore.dashboard.poller import Poller
 from tests.client.fake_cluster import until
-from tests.dashboard.canned import Canned
+from tests.dashboard.canned import CannedClient
 from tests.dashboard.clusters import cluster_of
 
 
@@ -21,15 +21,15 @@ async def test_the_poller_idles_until_a_page_sends_a_request(
 ) -> None:
     monkeypatch.setattr(poller, "_INTERVAL_S", 0.01)
     monkeypatch.setattr(poller, "_OPEN_FOR_S", 0.05)
-    canned = Canned(cluster_of())
+    canned = CannedClient(cluster_of())
     watching = Poller(ClusterObserver(cast("AsyncClient", canned)))
     task = asyncio.create_task(watching.run())
     await until(lambda: watching.is_idle)
-    looks = canned.looks
+    polls = canned.polls
     await asyncio.sleep(0.1)
-    assert canned.looks == looks
+    assert canned.polls == polls
     watching.on_page_request()
-    await until(lambda: canned.looks > looks)
+    await until(lambda: canned.polls > polls)
     task.cancel()
 
 
@@ -38,7 +38,7 @@ async def test_a_node_that_misses_one_poll_is_not_reported_as_down(
 ) -> None:
     monkeypatch.setattr(poller, "_INTERVAL_S", 0.01)
     monkeypatch.setattr(poller, "_RECHECK_DELAY_S", 0.0)
-    canned = Canned(cluster_of())
+    canned = CannedClient(cluster_of())
     watching = Poller(ClusterObserver(cast("AsyncClient", canned)))
     task = asyncio.create_task(watching.run())
     await until(lambda: watching.poll_count > 0)

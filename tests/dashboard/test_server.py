@@ -14,7 +14,7 @@ import pytest
 from kvstore.dashboard import server
 from kvstore.errors import ConfigurationError
 from kvstore.local.plan import free_ports
-from tests.dashboard.canned import Canned, served
+from tests.dashboard.canned import CannedClient, served
 from tests.dashboard.clusters import cluster_of
 
 SECRET = "a-secret"
@@ -22,18 +22,18 @@ CHANGE = json.dumps({"change": "drain", "node": "n2"}).encode()
 
 
 @pytest.fixture(scope="module")
-def canned() -> Canned:
-    return Canned(cluster_of())
+def canned() -> CannedClient:
+    return CannedClient(cluster_of())
 
 
 @pytest.fixture(scope="module")
-def port(canned: Canned) -> Iterator[int]:
+def port(canned: CannedClient) -> Iterator[int]:
     (found,) = free_ports("127.0.0.1", 1)
     with served(canned, f"127.0.0.1:{found}", SECRET):
         yield found
 
 
-def ask(
+def http_request(
     port: int, method: str, path: str, body: bytes | None = None, **headers: str
 ) -> tuple[int, dict[str, str], bytes]:
     """Sends an HTTP request, and returns the status, headers and body of the response."""
@@ -41,14 +41,14 @@ def ask(
     named = {name.replace("_", "-"): value for name, value in headers.items()}
     try:
         connection.request(method, path, body, named)
-        answer = connection.getresponse()
-        return answer.status, dict(answer.getheaders()), answer.read()
+        response = connection.getresponse()
+        return response.status, dict(response.getheaders()), response.read()
     finally:
         connection.close()
 
 
 def test_the_content_security_policy_forbids_external_resources(port: int) -> None:
-    status, headers, body = ask(port, "GET", "/")
+    status, headers, body = http_request(port, "GET", "/")
     assert status == 200
     assert b"<h1" in body
     policy = headers["Content-Security-Policy"]
@@ -74,10 +74,10 @@ def test_the_content_security_policy_forbids_external_resources(port: int) -> No
 def test_cross_site_requests_are_rejected(
     port: int, path: str, headers: dict[str, str], expected: int
 ) -> None:
-    assert ask(port, "GET", path, **headers)[0] == expected
+    assert http_request(port, "GET", path, **headers)[0] == expected
 
 
-def test_changes_need_the_secret_and_the_same_origin(port: int, canned: Canned) -> None:
+def test_changes_need_the_secret_and_the_same_origin(port: int, canned: CannedClient) -> None:
     origin = f"http://127.0.0.1:{port}"
     for headers in (
         {},
@@ -86,23 +86,23 @@ def test_changes_need_the_secret_and_the_same_origin(port: int, canned: Canned) 
         {"X_Kvstore_Secret": SECRET},
         {"Origin": "http://elsewhere.example", "X_Kvstore_Secret": SECRET},
     ):
-        assert ask(port, "POST", "/change", CHANGE, **headers)[0] == 403
+        assert http_request(port, "POST", "/change", CHANGE, **headers)[0] == 403
     assert canned.changes == []
     entitled = {"Origin": origin, "X_Kvstore_Secret": SECRET}
-    assert ask(port, "POST", "/change", CHANGE, **entitled)[0] == 200
+    assert http_request(port, "POST", "/change", CHANGE, **entitled)[0] == 200
     assert canned.changes == [("drain", "n2")]
     removal = b'{"change": "remove-dead", "node": "n2"}'
-    assert ask(port, "POST", "/change", removal, **entitled)[0] == 422
-    assert ask(port, "POST", "/change", b"[]", **entitled)[0] == 400
+    assert http_request(port, "POST", "/change", removal, **entitled)[0] == 422
+    assert http_request(port, "POST", "/change", b"[]", **entitled)[0] == 400
     assert canned.changes == [("drain", "n2")]
 
 
 def test_changes_are_refused_without_allow_changes() -> None:
-    canned = Canned(cluster_of())
+    canned = CannedClient(cluster_of())
     (port,) = free_ports("127.0.0.1", 1)
     with served(canned, f"127.0.0.1:{port}"):
         headers = {"Origin": f"http://127.0.0.1:{port}", "X_Kvstore_Secret": ""}
-        status, _, body = ask(port, "POST", "/change", CHANGE, **headers)
+        status, _, body = http_request(port, "POST", "/change", CHANGE, **headers)
     assert status == 403
     assert b"--allow-changes" in body
     assert canned.changes == []
@@ -131,17 +131,17 @@ def test_malformed_or_unsupported_requests_are_refused(
         assert connection.recv(100).split(b" ")[1] == expected
 
 
-def test_all_pages_share_one_poll(port: int, canned: Canned) -> None:
-    before = canned.looks
+def test_all_pages_share_one_poll(port: int, canned: CannedClient) -> None:
+    before = canned.polls
     for _ in range(50):
-        assert ask(port, "GET", "/state")[0] == 200
-        assert ask(port, "GET", "/hot?by=writes")[0] == 200
-    assert canned.looks <= before + 3
+        assert http_request(port, "GET", "/state")[0] == 200
+        assert http_request(port, "GET", "/hot?by=writes")[0] == 200
+    assert canned.polls <= before + 3
 
 
 def test_a_page_that_is_up_to_date_gets_no_content(port: int) -> None:
-    number = json.loads(ask(port, "GET", "/state")[2])["number"]
-    statuses = {ask(port, "GET", f"/state?after={number + ahead}")[0] for ahead in (0, 1)}
+    number = json.loads(http_request(port, "GET", "/state")[2])["number"]
+    statuses = {http_request(port, "GET", f"/state?after={number + ahead}")[0] for ahead in (0, 1)}
     assert statuses == {200, 204}
 
 
@@ -149,16 +149,16 @@ def test_the_next_free_port_is_used_if_the_default_is_taken(
     port: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(server, "DEFAULT_LISTEN", f"127.0.0.1:{port}")
-    with served(Canned(cluster_of())) as address:
+    with served(CannedClient(cluster_of())) as address:
         found = int(address.rstrip("/").rpartition(":")[2])
         assert port < found < port + 20
-        assert ask(found, "GET", "/")[0] == 200
+        assert http_request(found, "GET", "/")[0] == 200
 
 
 def test_a_port_in_use_is_reported(port: int) -> None:
     with (
         pytest.raises(ConfigurationError, match=f"--listen 127.0.0.1:{port}"),
-        served(Canned(cluster_of()), f"127.0.0.1:{port}"),
+        served(CannedClient(cluster_of()), f"127.0.0.1:{port}"),
     ):
         pass
 

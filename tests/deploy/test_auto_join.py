@@ -37,7 +37,7 @@ class Supervisor:
         ports = iter(free_ports(HOST, 2 * len(NODES)))
         self._addresses = {node: f"{HOST}:{next(ports)}" for node in NODES}
         self._http_ports = {node: next(ports) for node in NODES}
-        self._require_process: dict[str, ProcessIdentity] = {}
+        self._processes: dict[str, ProcessIdentity] = {}
         self.endpoints = ",".join(self._addresses[node] for node in FOUNDERS)
 
     def start(self, *nodes: str, **variables: str) -> None:
@@ -54,11 +54,11 @@ class Supervisor:
             ]
             log = self.folder / f"{node}.log"
             log.write_text("")
-            self._require_process[node] = launch.spawn(argv, inherited | variables, log)
+            self._processes[node] = launch.spawn(argv, inherited | variables, log)
 
     def stop(self, *nodes: str, how: signal.Signals = signal.SIGKILL) -> None:
         for node in nodes:
-            process = self._require_process.pop(node)
+            process = self._processes.pop(node)
             send_signal(process, how)
             assert wait_until(process, ProcessState.DOWN, TIMEOUT_S)
 
@@ -68,7 +68,7 @@ class Supervisor:
             shutil.rmtree(self.folder / node)
 
     def close(self) -> None:
-        self.stop(*self._require_process)
+        self.stop(*self._processes)
 
     def log(self, node: str) -> str:
         return (self.folder / f"{node}.log").read_text()
@@ -86,7 +86,7 @@ class Supervisor:
     def until(self, condition: Callable[[], object]) -> None:
         deadline_s = time.monotonic() + TIMEOUT_S
         while not condition():
-            assert time.monotonic() < deadline_s, "\n".join(map(self.log, self._require_process))
+            assert time.monotonic() < deadline_s, "\n".join(map(self.log, self._processes))
             time.sleep(0.1)
 
     def until_caught_up(self, *nodes: str) -> None:

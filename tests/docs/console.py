@@ -45,7 +45,7 @@ class Operator:
         self._ports = free_ports(HOST, _ADDRESSES_MAX)
         self._addresses: dict[str, str] = {}
         self._command_lines: dict[str, str] = {}
-        self._require_process: dict[str, ProcessIdentity] = {}
+        self._processes: dict[str, ProcessIdentity] = {}
         self._node = ""
         """The node on whose machine commands currently run."""
         inherited = {name: value for name, value in os.environ.items() if "KVSTORE_" not in name}
@@ -95,7 +95,7 @@ class Operator:
         self._environment = dict(each.split("=", 1) for each in variables)
         return finished.stdout
 
-    def like(self, other: str, node: str) -> None:
+    def start_like(self, other: str, node: str) -> None:
         """Starts `node` with the command of `other`, a step that pages leave to their readers."""
         command = self._command_lines[other]
         command = re.sub(rf"(?<=--node-id ){other}|(?<=kvstore/){other}", node, command)
@@ -110,7 +110,7 @@ class Operator:
         log.unlink(missing_ok=True)
         command = re.sub(r"(?= /(etc|var/lib)/kvstore) ", f" {home}", self._command_lines[node])
         argv = [sys.executable, "-P", "-m", *shlex.split(self._local(command))]
-        process = self._require_process[node] = launch.spawn(argv, self._node_environment, log)
+        process = self._processes[node] = launch.spawn(argv, self._node_environment, log)
         deadline_s = time.monotonic() + _TIMEOUT_S
         while not log.exists() or "event=serving" not in log.read_text():
             has_ended = wait_until(process, ProcessState.DOWN, 0.05)
@@ -120,7 +120,7 @@ class Operator:
 
     def stop(self, node: str, how: signal.Signals = signal.SIGTERM) -> str:
         """Stops a node if it is running. Like systemctl, it prints nothing."""
-        if process := self._require_process.pop(node, None):
+        if process := self._processes.pop(node, None):
             send_signal(process, how)
             assert wait_until(process, ProcessState.DOWN, _TIMEOUT_S)
         return ""
@@ -129,7 +129,7 @@ class Operator:
         self.type("until kvstore status | grep ': healthy'; do sleep 0.2; done")
 
     def close(self) -> None:
-        for node in list(self._require_process):
+        for node in list(self._processes):
             self.stop(node, signal.SIGKILL)
 
     def _local(self, text: str) -> str:

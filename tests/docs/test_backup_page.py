@@ -25,7 +25,7 @@ def serve(operator: Operator, node: str, address: str, certs: str, partitions: i
     )
 
 
-def found(operator: Operator, node: str, address: str, certs: str, token: str) -> None:
+def bootstrap(operator: Operator, node: str, address: str, certs: str, token: str) -> None:
     """Starts a cluster with its own CA and an admin, whose token goes into the file `token`."""
     operator.type(f"kvstore certs create {certs} --nodes {node}")
     serve(operator, node, address, certs, 4)
@@ -38,8 +38,8 @@ def found(operator: Operator, node: str, address: str, certs: str, token: str) -
 
 def test_the_backup_and_standby_commands_work_as_documented(tmp_path: Path) -> None:
     with closing(Operator("backup-and-recovery.md", tmp_path)) as operator:
-        found(operator, "n1", "10.0.0.1:7001", "certs", "ada.token")
-        found(operator, "n2", "10.0.1.1:7001", "standby", "standby/mirror.token")
+        bootstrap(operator, "n1", "10.0.0.1:7001", "certs", "ada.token")
+        bootstrap(operator, "n2", "10.0.1.1:7001", "standby", "standby/mirror.token")
         operator.type(
             "export KVSTORE_ENDPOINTS=10.0.0.1:7001 KVSTORE_TLS_CA=certs/ca.pem"
             " KVSTORE_TOKEN_FILE=ada.token && kvstore put greeting hello && kvstore put other key"

@@ -24,8 +24,8 @@ def test_the_commands_of_the_security_page_work_as_documented(tmp_path: Path) ->
     with closing(Operator("security.md", tmp_path)) as operator:
         operator.follow("Set it up")
         operator.follow("Set it up")
-        operator.like("n1", "n2")
-        operator.like("n1", "n3")
+        operator.start_like("n1", "n2")
+        operator.start_like("n1", "n3")
         operator.follow("Set it up")
         operator.follow("Users and roles")
         for node in NODES:
@@ -45,8 +45,8 @@ def test_the_commands_of_the_operating_page_work_as_documented(tmp_path: Path) -
             "kvstore serve --node-id n1 --listen 10.0.0.1:7001 --data-dir /var/lib/kvstore"
             " --initial-nodes n1=10.0.0.1:7001,n2=10.0.0.2:7001,n3=10.0.0.3:7001 --partitions 4"
         )
-        operator.like("n1", "n2")
-        operator.like("n1", "n3")
+        operator.start_like("n1", "n2")
+        operator.start_like("n1", "n3")
         operator.type("export KVSTORE_ENDPOINTS=10.0.0.1:7001,10.0.0.2:7001,10.0.0.3:7001")
         operator.type("kvstore put greeting hello")
         for heading in ("Grow", "Grow", "Zones and weights", "Shrink"):

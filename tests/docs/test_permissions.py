@@ -12,8 +12,8 @@ PAGE = Path(__file__).parents[2] / "docs" / "security.md"
 
 def test_the_page_lists_every_rpc_with_its_required_permission() -> None:
     rows = re.findall(r"^\| ([^|`]+) \| (`\w+\.\w+`.*) \|$", PAGE.read_text(), re.MULTILINE)
-    told = {call: need for need, calls in rows for call in re.findall(r"`(\w+\.\w+)`", calls)}
-    assert told == {
+    documented = {call: need for need, calls in rows for call in re.findall(r"`(\w+\.\w+)`", calls)}
+    assert documented == {
         path.rpartition(".")[2].replace("/", "."): need.value
         for path, need in REQUIRED_CALLERS.items()
     }

@@ -23,8 +23,8 @@ def test_the_commands_recover_from_a_lost_majority_and_from_a_rollback(tmp_path:
             "kvstore serve --node-id n1 --listen 10.0.0.1:7001 --data-dir /var/lib/kvstore"
             " --initial-nodes n1=10.0.0.1:7001,n2=10.0.0.2:7001,n3=10.0.0.3:7001 --partitions 4"
         )
-        operator.like("n1", "n2")
-        operator.like("n1", "n3")
+        operator.start_like("n1", "n2")
+        operator.start_like("n1", "n3")
         operator.type("export KVSTORE_ENDPOINTS=10.0.0.1:7001")
         operator.type("until kvstore scrub; do sleep 0.2; done")  # n1 has all partitions
         operator.stop("n3", signal.SIGKILL)

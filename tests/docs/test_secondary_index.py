@@ -42,12 +42,12 @@ async def kv(cluster: FakeCluster) -> AsyncIterator[AsyncClient]:
         yield kv
 
 
-async def moves(kv: AsyncClient, number: int, city: str) -> None:
+async def put_user(kv: AsyncClient, number: int, city: str) -> None:
     await kv.put(f"user/{{{number}}}", json.dumps({"name": f"user {number}", "city": city}))
 
 
 @asynccontextmanager
-async def kept(kv: AsyncClient) -> AsyncIterator[None]:
+async def maintaining_index(kv: AsyncClient) -> AsyncIterator[None]:
     keeper = asyncio.create_task(index.keep(kv))
     yield
     assert not keeper.done()
@@ -65,11 +65,11 @@ async def until_found(kv: AsyncClient, city: str, *numbers: int) -> None:
 async def test_the_index_is_built_from_existing_keys_and_follows_every_change(
     kv: AsyncClient,
 ) -> None:
-    await moves(kv, 1, "Oslo")
-    await moves(kv, 2, "Rome")
-    async with kept(kv):
+    await put_user(kv, 1, "Oslo")
+    await put_user(kv, 2, "Rome")
+    async with maintaining_index(kv):
         await until_found(kv, "Oslo", 1)
-        await moves(kv, 2, "Oslo")
+        await put_user(kv, 2, "Oslo")
         await until_found(kv, "Oslo", 1, 2)
         assert await index.find(kv, "Rome") == []
         await kv.delete("user/{1}")
@@ -79,13 +79,13 @@ async def test_the_index_is_built_from_existing_keys_and_follows_every_change(
 async def test_the_index_resumes_from_its_saved_cursor(
     kv: AsyncClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async with kept(kv):
-        await moves(kv, 1, "Oslo")
+    async with maintaining_index(kv):
+        await put_user(kv, 1, "Oslo")
         await until_found(kv, "Oslo", 1)
-    await moves(kv, 1, "Rome")
-    await moves(kv, 2, "Oslo")
+    await put_user(kv, 1, "Rome")
+    await put_user(kv, 2, "Oslo")
     monkeypatch.delattr(index, "build")
-    async with kept(kv):
+    async with maintaining_index(kv):
         await until_found(kv, "Rome", 1)
         await until_found(kv, "Oslo", 2)
 
@@ -93,20 +93,20 @@ async def test_the_index_resumes_from_its_saved_cursor(
 async def test_the_index_is_rebuilt_when_its_cursor_is_in_trimmed_history(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
-    async with kept(kv):
-        await moves(kv, 1, "Oslo")
+    async with maintaining_index(kv):
+        await put_user(kv, 1, "Oslo")
         await until_found(kv, "Oslo", 1)
     await kv.delete("user/{1}")
-    await moves(kv, 2, "Oslo")
+    await put_user(kv, 2, "Oslo")
     for partition in cluster.partitions:
         partition.since = partition.revision
-    async with kept(kv):
+    async with maintaining_index(kv):
         await until_found(kv, "Oslo", 2)
 
 
 async def test_a_check_reports_and_repairs_wrong_entries(kv: AsyncClient) -> None:
-    await moves(kv, 1, "Oslo")
-    await moves(kv, 2, "Rome")
+    await put_user(kv, 1, "Oslo")
+    await put_user(kv, 2, "Rome")
     assert sorted(await index.check(kv)) == ["{1}", "{2}"]
     assert await index.check(kv) == []
     await kv.delete("user/{1}")

@@ -29,7 +29,7 @@ from kvstore.net.status import NODE_KEY, OUTCOME_KEY, CallFailed
 from tests.http2.support import (
     GRPC,
     SETTINGS,
-    Pipe,
+    FakeTransport,
     Service,
     block_frames,
     call_frames,
@@ -37,7 +37,7 @@ from tests.http2.support import (
     frames_of,
     headers_frame,
     path,
-    served,
+    server_link,
     with_prefix,
 )
 
@@ -94,7 +94,7 @@ class Fuzzer:
     async def _check_server(self, data: bytes) -> None:
         service = Service()
         service.go.set()
-        link, pipe = served(service)
+        link, pipe = server_link(service)
         self._feed(link, data)
         for _ in range(3):
             await asyncio.sleep(0)
@@ -105,7 +105,7 @@ class Fuzzer:
 
     async def _check_odd_calls(self) -> None:
         """Checks that each call ends with a status, and that each failure reports its outcome."""
-        link, pipe = served(Service())
+        link, pipe = server_link(Service())
         numbers = range(1, 2 * self._random.randint(1, 4), 2)
         self._feed(link, SETTINGS + b"".join(self._odd_call(number) for number in numbers))
         while link.tasks:
@@ -115,7 +115,7 @@ class Fuzzer:
         assert not link.streams
         ends = {
             number: dict(Decoder().decode(payload))
-            for kind, flags, number, payload in pipe.taken()
+            for kind, flags, number, payload in pipe.take_frames()
             if kind == FrameType.HEADERS and flags & frames.END_STREAM
         }
         assert sorted(ends) == list(numbers)
@@ -125,10 +125,10 @@ class Fuzzer:
         await link.stop(None)
 
     async def _check_client(self, data: bytes) -> None:
-        link, pipe = ClientLink("host"), Pipe()
+        link, pipe = ClientLink("host"), FakeTransport()
         link.connection_made(pipe)
         link.data_received(SETTINGS)
-        pipe.taken()
+        pipe.take_frames()
         futures = [link.unary(path("Echo"), b"x" * 100, None, bytes) for _ in range(3)]
         ends: list[object] = []
         stream = link.open_stream(path("Count"), lambda *end: ends.append(end))
@@ -147,7 +147,7 @@ class Fuzzer:
                 self.outcomes["failures"] += 1
         await asyncio.sleep(0)
 
-    def _conclude(self, link: Link, pipe: Pipe, end: str) -> None:
+    def _conclude(self, link: Link, pipe: FakeTransport, end: str) -> None:
         assert link.is_closed == pipe.is_shut
         assert len(pipe.written) < _WRITTEN_BYTES_MAX
         frames_of(bytes(pipe.written))

@@ -65,7 +65,7 @@ def frames_of(data: bytes) -> list[Frame]:
     return found
 
 
-class Pipe(asyncio.Transport):
+class FakeTransport(asyncio.Transport):
     """A fake transport that records what is written to it."""
 
     def __init__(self) -> None:
@@ -82,7 +82,7 @@ class Pipe(asyncio.Transport):
         self.written += data
         self.writes += 1
 
-    def taken(self) -> list[Frame]:
+    def take_frames(self) -> list[Frame]:
         """Returns the frames written so far, and clears the buffer."""
         data = bytes(self.written)
         self.written.clear()
@@ -90,7 +90,7 @@ class Pipe(asyncio.Transport):
 
     def kinds(self) -> list[int]:
         """Returns the types of the frames written so far, and clears the buffer."""
-        return [kind for kind, _flags, _stream, _payload in self.taken()]
+        return [kind for kind, _flags, _stream, _payload in self.take_frames()]
 
     def set_write_buffer_limits(self, high: int | None = None, low: int | None = None) -> None:
         pass
@@ -243,35 +243,35 @@ def call_frames(number: int, method: str, request: bytes = b"") -> bytes:
     return headers_frame(number, method) + data_frame(number, with_prefix(request), is_last=True)
 
 
-def served(service: Service) -> tuple[ServerLink, Pipe]:
+def server_link(service: Service) -> tuple[ServerLink, FakeTransport]:
     """Returns a server link on a fake transport, after it has received the preface and sent its
     settings."""
-    link, pipe = ServerLink(service.handler(), {}), Pipe()
+    link, pipe = ServerLink(service.handler(), {}), FakeTransport()
     link.connection_made(pipe)
     link.data_received(frames.PREFACE)
-    pipe.taken()
+    pipe.take_frames()
     return link, pipe
 
 
-def calling() -> tuple[ClientLink, Pipe]:
+def client_link() -> tuple[ClientLink, FakeTransport]:
     """Returns a client link on a fake transport, after both sides have sent their settings."""
-    client, pipe = ClientLink("host:1"), Pipe()
+    client, pipe = ClientLink("host:1"), FakeTransport()
     client.connection_made(pipe)
     client.data_received(SETTINGS)
-    pipe.taken()
+    pipe.take_frames()
     return client, pipe
 
 
-def answer(number: int, message: bytes) -> bytes:
+def response_frames(number: int, message: bytes) -> bytes:
     head = frames.frame(FrameType.HEADERS, frames.END_HEADERS, number, RESPONSE_BLOCK)
     flags = frames.END_HEADERS | frames.END_STREAM
     tail = frames.frame(FrameType.HEADERS, flags, number, OK_TRAILERS)
     return head + data_frame(number, with_prefix(message)) + tail
 
 
-def code_of(pipe: Pipe) -> ErrorCode:
+def goaway_code(pipe: FakeTransport) -> ErrorCode:
     """Returns the error code of the GOAWAY frame, which must be the last frame written."""
-    kind, _flags, _number, payload = pipe.taken()[-1]
+    kind, _flags, _number, payload = pipe.take_frames()[-1]
     assert kind == FrameType.GOAWAY
     assert pipe.is_shut
     return ErrorCode(frames.read_goaway(payload)[1])
@@ -310,7 +310,7 @@ async def direct_server(
             await link.stop(None)
 
 
-class _GenuineCall:
+class _GrpcioCall:
     """Adapts the context of a grpcio call to the interface that our handlers expect."""
 
     def __init__(self, context: Any) -> None:
@@ -324,13 +324,13 @@ class _GenuineCall:
         return None if message is grpc.aio.EOF else message  # type: ignore[attr-defined]
 
 
-def generic(methods: Mapping[str, Handler]) -> grpc.GenericRpcHandler[Any, Any]:
+def grpcio_handler(methods: Mapping[str, Handler]) -> grpc.GenericRpcHandler[Any, Any]:
     """Wraps `methods` as a handler for a grpcio server."""
 
     def served_there(handler: Handler) -> Any:
         async def answer(request: Any, context: Any) -> Any:
             try:
-                return await handler.serve(request, _GenuineCall(context))
+                return await handler.serve(request, _GrpcioCall(context))
             except CallFailed as end:
                 trailers = tuple(end.trailers.items())
                 await context.abort(grpc.StatusCode[end.code.name], end.details, trailers)
@@ -345,12 +345,12 @@ def generic(methods: Mapping[str, Handler]) -> grpc.GenericRpcHandler[Any, Any]:
 
 
 @asynccontextmanager
-async def genuine_server(
+async def grpcio_server(
     service: Service, *options: tuple[str, Any]
 ) -> AsyncIterator[tuple[str, grpc.aio.Server]]:
     """Runs a grpcio server, and yields its address and the server."""
     server = grpc.aio.server(options=[*OPTIONS, *options])
-    server.add_generic_rpc_handlers((generic(service.handler()),))
+    server.add_generic_rpc_handlers((grpcio_handler(service.handler()),))
     port = server.add_insecure_port("127.0.0.1:0")
     await server.start()
     try:

@@ -10,7 +10,7 @@ import pytest
 from kvstore.net.http2.calls import ClientLink
 from kvstore.net.http2.dialer import Dialer
 from kvstore.net.status import CallFailed, Code
-from tests.http2.support import Service, genuine_server, holds, path, until
+from tests.http2.support import Service, grpcio_server, holds, path, until
 
 SIZES = (0, 1, 16 << 10, 1 << 20, 20 << 20)
 
@@ -39,7 +39,7 @@ async def service() -> Service:
 
 @pytest.fixture
 async def link(service: Service) -> AsyncIterator[ClientLink]:
-    async with genuine_server(service) as (address, _server):
+    async with grpcio_server(service) as (address, _server):
         dialer = dialer_to(address)
         yield await link_of(dialer)
         await dialer.close()
@@ -56,7 +56,7 @@ async def test_the_client_respects_the_small_windows_of_a_server(
     service: Service,
 ) -> None:
     small = (("grpc.http2.lookahead_bytes", 1024), ("grpc.http2.bdp_probe", 0))
-    async with genuine_server(service, *small) as (address, _server):
+    async with grpcio_server(service, *small) as (address, _server):
         dialer = dialer_to(address)
         link = await link_of(dialer)
         requests = [bytes([number]) * 500_000 for number in range(8)]
@@ -139,7 +139,7 @@ async def test_a_stream_that_the_server_ends_reports_its_status(link: ClientLink
 
 
 async def test_a_stopping_server_lets_calls_finish_and_accepts_no_more(service: Service) -> None:
-    async with genuine_server(service) as (address, server):
+    async with grpcio_server(service) as (address, server):
         dialer = dialer_to(address)
         link = await link_of(dialer)
         future = link.unary(path("Wait"), b"answer", 60, bytes)
@@ -155,7 +155,7 @@ async def test_a_stopping_server_lets_calls_finish_and_accepts_no_more(service: 
 
 
 async def test_calls_beyond_max_concurrent_streams_use_a_new_connection(service: Service) -> None:
-    async with genuine_server(service, ("grpc.max_concurrent_streams", 2)) as (address, _server):
+    async with grpcio_server(service, ("grpc.max_concurrent_streams", 2)) as (address, _server):
         dialer = dialer_to(address)
         first = await link_of(dialer)
         assert first.peer_streams_max == 2
@@ -170,7 +170,7 @@ async def test_calls_beyond_max_concurrent_streams_use_a_new_connection(service:
 
 
 async def test_closing_fails_the_calls_in_flight(service: Service) -> None:
-    async with genuine_server(service) as (address, _server):
+    async with grpcio_server(service) as (address, _server):
         dialer = dialer_to(address)
         future = (await link_of(dialer)).unary(path("Wait"), b"", 60, bytes)
         await until(lambda: service.running == 1)

@@ -21,7 +21,7 @@ from tests.http2.support import (
     frames_of,
     headers_frame,
     path,
-    served,
+    server_link,
     until,
     with_prefix,
 )
@@ -57,13 +57,13 @@ def conversation() -> bytes:
 
 async def replies(pieces: list[bytes]) -> dict[int, list[Frame]]:
     """Feeds `pieces` to a server and returns the frames that it sends, by stream."""
-    server, pipe = served(Service())
+    server, pipe = server_link(Service())
     for piece in pieces:
         server.data_received(piece)
         assert not server.is_closed
     await until(lambda: not server.streams and not server.tasks)
     found: dict[int, list[Frame]] = {}
-    for frame in pipe.taken():
+    for frame in pipe.take_frames():
         found.setdefault(frame[2], []).append(frame)
     for each in found.values():
         whole = b"".join(frame[3] for frame in each if frame[0] == FrameType.DATA)
@@ -78,21 +78,21 @@ EXPECTED: dict[int, list[Frame]] = {}
 @settings(max_examples=60, suppress_health_check=list(HealthCheck))
 @given(st.data())
 def test_responses_are_the_same_however_the_input_is_fragmented(data: st.DataObject) -> None:
-    said = conversation()
+    sent = conversation()
     if not EXPECTED:
-        EXPECTED.update(asyncio.run(replies([said])))
+        EXPECTED.update(asyncio.run(replies([sent])))
         assert set(EXPECTED) == {0, 1, 3, 5, 7, 11}
         assert EXPECTED[3][-1][3] == with_prefix(b"3 12")
-    edges = data.draw(st.lists(st.integers(0, len(said)), max_size=60))
-    edges = sorted({0, len(said), *edges})
-    pieces = [said[start:end] for start, end in pairwise(edges)]
+    edges = data.draw(st.lists(st.integers(0, len(sent)), max_size=60))
+    edges = sorted({0, len(sent), *edges})
+    pieces = [sent[start:end] for start, end in pairwise(edges)]
     assert asyncio.run(replies(pieces)) == EXPECTED
 
 
 def test_responses_are_the_same_when_the_input_arrives_byte_by_byte() -> None:
-    said = conversation()
-    whole = asyncio.run(replies([said]))
-    assert asyncio.run(replies([said[at : at + 1] for at in range(len(said))])) == whole
+    sent = conversation()
+    whole = asyncio.run(replies([sent]))
+    assert asyncio.run(replies([sent[at : at + 1] for at in range(len(sent))])) == whole
 
 
 def test_frames_of_splits_concatenated_frames() -> None:

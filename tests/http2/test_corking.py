@@ -6,21 +6,29 @@ import asyncio
 
 from kvstore.net.http2 import frames
 from kvstore.net.http2.frames import FrameType
-from tests.http2.support import SETTINGS, Pipe, Service, call_frames, served, until, with_prefix
+from tests.http2.support import (
+    SETTINGS,
+    FakeTransport,
+    Service,
+    call_frames,
+    server_link,
+    until,
+    with_prefix,
+)
 
 
 async def waiting_calls(count):
     service = Service()
-    server, pipe = served(service)
+    server, pipe = server_link(service)
     calls = [call_frames(number, "Wait", bytes(1)) for number in range(1, 2 * count, 2)]
     server.data_received(SETTINGS + b"".join(calls))
     await until(lambda: service.running == count)
-    pipe.taken()
+    pipe.take_frames()
     pipe.writes = 0
     return service, server, pipe
 
 
-def responses(pipe: Pipe) -> int:
+def responses(pipe: FakeTransport) -> int:
     return pipe.kinds().count(FrameType.DATA)
 
 
@@ -65,5 +73,5 @@ async def test_every_ping_gets_its_reply_although_no_response_follows() -> None:
     pings = [frames.frame(FrameType.PING, 0, 0, bytes([number]) * 8) for number in range(3)]
     server.data_received(b"".join(pings))
     await until(lambda: len(pipe.written) == 3 * len(PING))
-    assert [payload[0] for *_head, payload in pipe.taken()] == [0, 1, 2]
+    assert [payload[0] for *_head, payload in pipe.take_frames()] == [0, 1, 2]
     await server.stop(None)

@@ -14,7 +14,7 @@ from kvstore.net.http2.encrypted import EncryptedTransport
 from kvstore.net.http2.serving import ServerLink
 from kvstore.net.status import CallFailed, Code
 from kvstore.security.tls_contexts import node_certificate_error
-from tests.http2.support import Pipe, Service, path
+from tests.http2.support import FakeTransport, Service, path
 from tests.support.certs import Certs
 
 
@@ -38,7 +38,7 @@ class Wire:
                 self.server, answerer.server_context(), self.server.identify, is_server=True
             ),
         )
-        self.pipes = Pipe(), Pipe()
+        self.pipes = FakeTransport(), FakeTransport()
         self._size = size
         for end, pipe in zip(reversed(self.ends), reversed(self.pipes), strict=True):
             end.connection_made(pipe)

@@ -10,7 +10,7 @@ from kvstore.net.http2 import frames
 from kvstore.net.http2.frames import ErrorCode, FrameType
 from kvstore.net.http2.headers import encode
 from kvstore.net.status import CallFailed, Code
-from tests.http2.support import answer, calling, data_frame, path
+from tests.http2.support import client_link, data_frame, path, response_frames
 
 PAGE = b"<html>\r\n<head><title>502 Bad Gateway</title></head>\r\n</html>\r\n"
 
@@ -21,12 +21,12 @@ def page(status: str, body: bytes, kind: str = "text/html") -> bytes:
     return head + (data_frame(1, body, is_last=True) if body else b"")
 
 
-async def failure_of(said: bytes) -> CallFailed:
+async def failure_of(data: bytes) -> CallFailed:
     """Returns the error of a call that receives `data`. Another call must be unaffected."""
-    client, _pipe = calling()
+    client, _pipe = client_link()
     future, other = (client.unary(path("Echo"), b"", None, bytes) for _ in range(2))
-    client.data_received(said)
-    client.data_received(answer(3, b"fine"))
+    client.data_received(data)
+    client.data_received(response_frames(3, b"fine"))
     assert await other == b"fine"
     with pytest.raises(CallFailed) as caught:
         await future
@@ -70,10 +70,10 @@ async def test_an_html_page_with_status_200_has_an_unknown_outcome() -> None:
 
 
 async def test_an_informational_response_is_ignored() -> None:
-    client, pipe = calling()
+    client, pipe = client_link()
     future = client.unary(path("Echo"), b"", None, bytes)
     hints = frames.headers(1, encode([(":status", "103"), ("link", "x")]))
-    client.data_received(hints + answer(1, b"answer"))
+    client.data_received(hints + response_frames(1, b"answer"))
     assert await future == b"answer"
     assert FrameType.RST_STREAM not in pipe.kinds()
 
@@ -94,7 +94,7 @@ async def test_of_the_reset_codes_only_refused_stream_is_safe_to_retry(
 
 
 async def test_only_calls_above_the_last_stream_id_of_a_goaway_are_safe_to_retry() -> None:
-    client, _pipe = calling()
+    client, _pipe = client_link()
     futures = [client.unary(path("Echo"), b"", None, bytes) for _ in range(2)]
     client.data_received(frames.goaway(1, ErrorCode.NO_ERROR, "stopping"))
     futures.append(client.unary(path("Echo"), b"", None, bytes))  # which is not sent at all

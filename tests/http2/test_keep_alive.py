@@ -13,32 +13,32 @@ from tests.http2.support import (
     SETTINGS,
     Service,
     call_frames,
-    calling,
+    client_link,
     data_frame,
     headers_frame,
     path,
-    served,
+    server_link,
     until,
     with_prefix,
 )
 
 
 async def test_a_silent_peer_is_pinged_and_then_disconnected() -> None:
-    client, pipe = calling()
+    client, pipe = client_link()
     future = client.unary(path("Wait"), b"", None, bytes)
-    pipe.taken()
+    pipe.take_frames()
     client.keep_alive(0.02, 0.02)
     with pytest.raises(CallFailed, match=r"did not answer within 0\.02 s") as caught:
         await asyncio.wait_for(future, 20)
     assert caught.value.code is Code.UNAVAILABLE
-    assert pipe.taken() == [(FrameType.PING, 0, 0, bytes(8))]
+    assert pipe.take_frames() == [(FrameType.PING, 0, 0, bytes(8))]
     assert pipe.is_aborted, "the peer will never read the buffered bytes"
 
 
 async def test_a_peer_that_acknowledges_pings_stays_connected() -> None:
-    client, pipe = calling()
+    client, pipe = client_link()
     client.unary(path("Wait"), b"", None, bytes)
-    pipe.taken()
+    pipe.take_frames()
     client.keep_alive(0.01, 1.0)
     for _ in range(3):
         await until(lambda: pipe.kinds() == [FrameType.PING])
@@ -48,19 +48,19 @@ async def test_a_peer_that_acknowledges_pings_stays_connected() -> None:
 
 
 async def test_without_calls_only_the_server_sends_pings() -> None:
-    client, client_pipe = calling()
-    server, server_pipe = served(Service())
+    client, client_pipe = client_link()
+    server, server_pipe = server_link(Service())
     client.keep_alive(0.001, 0.001)
     server.keep_alive(0.001, 0.001, without_calls=True)
     await until(lambda: server.is_closed)
     assert server_pipe.kinds()[0] == FrameType.PING
-    assert client_pipe.taken() == []
+    assert client_pipe.take_frames() == []
     assert not client.is_closed
     client.disconnect("done")
 
 
 async def test_a_peer_that_drains_the_write_buffer_stays_connected() -> None:
-    server, pipe = served(Service())
+    server, pipe = server_link(Service())
     server.data_received(SETTINGS + call_frames(1, "Wait"))
     pipe.unwritten_bytes = 1 << 30
     looks = 0
@@ -83,7 +83,7 @@ async def test_a_peer_is_not_pinged_or_disconnected_while_reading_is_paused(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(server_end, "_INBOX_BYTES_MAX", 10)
-    server, pipe = served(Service())
+    server, pipe = server_link(Service())
     looks = 0
 
     def look() -> int:
@@ -95,10 +95,10 @@ async def test_a_peer_is_not_pinged_or_disconnected_while_reading_is_paused(
     server.data_received(
         SETTINGS + headers_frame(1, "Slow") + data_frame(1, with_prefix(bytes(99)))
     )
-    pipe.taken()
+    pipe.take_frames()
     server.keep_alive(0.001, 0.001)
     await until(lambda: looks > 10)
-    assert pipe.taken() == []
+    assert pipe.take_frames() == []
     assert not server.is_closed
     await server.stop(None)
 
@@ -107,7 +107,7 @@ async def test_a_closing_connection_is_aborted_after_the_linger_timeout(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(link, "_LINGER_S", 0.01)
-    server, pipe = served(Service())
+    server, pipe = server_link(Service())
     pipe.unwritten_bytes = 100
     server.disconnect("done")
     assert not pipe.is_aborted

@@ -13,28 +13,28 @@ from kvstore.net.http2.frames import ErrorCode, FrameType, Setting
 from tests.http2.support import (
     GRPC,
     SETTINGS,
-    Pipe,
+    FakeTransport,
     Service,
     call_frames,
-    code_of,
     data_frame,
+    goaway_code,
     headers_frame,
     of_kind,
     path,
-    served,
+    server_link,
     until,
     with_prefix,
 )
 
 
 async def test_the_client_preface_advertises_its_settings_and_the_direct_extension() -> None:
-    client, pipe = ClientLink("host:1"), Pipe()
+    client, pipe = ClientLink("host:1"), FakeTransport()
     client.connection_made(pipe)
     assert pipe.written.startswith(frames.PREFACE)
-    (kind, _, _, payload), window = pipe.taken()
-    said = dict(frames.read_settings(payload))
+    (kind, _, _, payload), window = pipe.take_frames()
+    advertised = dict(frames.read_settings(payload))
     assert kind == FrameType.SETTINGS
-    assert said == {
+    assert advertised == {
         Setting.HEADER_TABLE_SIZE: 0,
         Setting.ENABLE_PUSH: 0,
         Setting.INITIAL_WINDOW_SIZE: frames.WINDOW_MAX,
@@ -46,32 +46,34 @@ async def test_the_client_preface_advertises_its_settings_and_the_direct_extensi
 
 
 async def test_a_server_advertises_max_concurrent_streams() -> None:
-    server, pipe = serving.ServerLink({}, {}), Pipe()
+    server, pipe = serving.ServerLink({}, {}), FakeTransport()
     server.connection_made(pipe)
-    assert dict(frames.read_settings(pipe.taken()[0][3]))[Setting.MAX_CONCURRENT_STREAMS] == 4096
+    assert (
+        dict(frames.read_settings(pipe.take_frames()[0][3]))[Setting.MAX_CONCURRENT_STREAMS] == 4096
+    )
 
 
 async def test_settings_and_pings_are_acknowledged() -> None:
-    server, pipe = served(Service())
+    server, pipe = server_link(Service())
     server.data_received(SETTINGS + frames.frame(FrameType.PING, 0, 0, b"8 bytes!"))
-    assert pipe.taken() == [
+    assert pipe.take_frames() == [
         (FrameType.SETTINGS, frames.ACK, 0, b""),
         (FrameType.PING, frames.ACK, 0, b"8 bytes!"),
     ]
     server.data_received(frames.frame(FrameType.PING, frames.ACK, 0, bytes(8)))
     server.data_received(frames.frame(FrameType.SETTINGS, frames.ACK, 0))
-    assert pipe.taken() == []
+    assert pipe.take_frames() == []
 
 
 async def test_frames_of_unknown_types_are_ignored() -> None:
-    server, pipe = served(Service())
+    server, pipe = server_link(Service())
     server.data_received(SETTINGS + frames.frame(2, 0, 1, bytes(5)) + frames.frame(200, 7, 9, b"x"))
     assert pipe.kinds() == [FrameType.SETTINGS]
 
 
 async def test_a_client_may_use_the_dynamic_header_table_until_it_sets_the_size_to_zero() -> None:
     service = Service()
-    server, pipe = served(service)
+    server, pipe = server_link(service)
     encoder = Encoder()
     request = [*GRPC, (":path", path("Echo")), ("long", "x" * 100)]
 
@@ -94,7 +96,7 @@ async def test_a_client_may_use_the_dynamic_header_table_until_it_sets_the_size_
     assert pipe.written.count(with_prefix(b"x")) == 4
     encoder.header_table_size = 4096
     await ask(9)
-    assert code_of(pipe) is ErrorCode.COMPRESSION_ERROR
+    assert goaway_code(pipe) is ErrorCode.COMPRESSION_ERROR
 
 
 # --- protocol violations
@@ -224,9 +226,9 @@ BROKEN: dict[str, tuple[bytes, ErrorCode]] = {
 @pytest.mark.parametrize("name", list(BROKEN))
 async def test_a_protocol_violation_ends_the_connection_with_its_error_code(name: str) -> None:
     data, code = BROKEN[name]
-    server, pipe = served(Service())
+    server, pipe = server_link(Service())
     server.data_received(SETTINGS + data)
-    assert code_of(pipe) is code
+    assert goaway_code(pipe) is code
     assert server.is_closed
     await server.stop(None)
 
@@ -235,14 +237,14 @@ async def test_a_protocol_violation_ends_the_connection_with_its_error_code(name
     "first", [frames.window_update(0, 1), call_frames(1, "Echo"), frames.frame(9, 4, 1)]
 )
 async def test_the_first_frame_must_be_settings(first: bytes) -> None:
-    server, pipe = served(Service())
+    server, pipe = server_link(Service())
     server.data_received(first)
-    assert code_of(pipe) is ErrorCode.PROTOCOL_ERROR
+    assert goaway_code(pipe) is ErrorCode.PROTOCOL_ERROR
 
 
 async def test_a_frame_as_large_as_the_limit_is_accepted() -> None:
     service = Service()
-    server, pipe = served(service)
+    server, pipe = server_link(service)
     message = bytes(frames.FRAME_BYTES_MAX - 5)
     server.data_received(SETTINGS + call_frames(1, "Size", b"1"))
     server.data_received(headers_frame(3, "Count") + data_frame(3, with_prefix(message)))
@@ -252,16 +254,16 @@ async def test_a_frame_as_large_as_the_limit_is_accepted() -> None:
 
 
 async def test_frames_for_ended_calls_are_ignored() -> None:
-    server, pipe = served(Service())
+    server, pipe = server_link(Service())
     server.data_received(SETTINGS + call_frames(1, "Nothing") + call_frames(3, "Nothing"))
-    pipe.taken()
+    pipe.take_frames()
     server.data_received(
         frames.reset_stream(1, ErrorCode.CANCEL)
         + frames.window_update(1, 10)
         + data_frame(1, b"late")
         + headers_frame(1, "Echo", is_last=True)
     )
-    assert pipe.taken() == []
+    assert pipe.take_frames() == []
     assert not server.is_closed
 
 
@@ -282,7 +284,7 @@ FLOODS = {
 @pytest.mark.parametrize("name", list(FLOODS))
 async def test_a_flood_ends_the_connection(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(link, "_CONTROL_FRAMES_MAX", 100)
-    server, pipe = served(Service())
+    server, pipe = server_link(Service())
     server.data_received(SETTINGS + headers_frame(1, "Count"))
     number = 3
     count = 0
@@ -294,21 +296,21 @@ async def test_a_flood_ends_the_connection(name: str, monkeypatch: pytest.Monkey
             number += 2
         server.data_received(frame)
     assert count in (100, 101), "the settings count, too"
-    assert code_of(pipe) is ErrorCode.ENHANCE_YOUR_CALM
+    assert goaway_code(pipe) is ErrorCode.ENHANCE_YOUR_CALM
     await server.stop(None)
 
 
 async def test_a_continuation_flood_ends_the_connection(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(link, "_CONTROL_FRAMES_MAX", 100)
-    server, pipe = served(Service())
+    server, pipe = server_link(Service())
     server.data_received(SETTINGS + frames.frame(FrameType.HEADERS, 0, 1, b""))
     server.data_received(frames.frame(FrameType.CONTINUATION, 0, 1, b"") * 100)
-    assert code_of(pipe) is ErrorCode.ENHANCE_YOUR_CALM
+    assert goaway_code(pipe) is ErrorCode.ENHANCE_YOUR_CALM
 
 
 async def test_pings_between_data_frames_are_not_a_flood(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(link, "_CONTROL_FRAMES_MAX", 4)
-    server, _pipe = served(Service())
+    server, _pipe = server_link(Service())
     server.data_received(SETTINGS + headers_frame(1, "Count"))
     ping = frames.frame(FrameType.PING, 0, 0, bytes(8))
     for _ in range(20):
@@ -329,7 +331,7 @@ async def test_a_window_update_and_a_ping_per_streamed_response_are_not_a_flood(
                 self.go.clear()
 
     monkeypatch.setattr(link, "_CONTROL_FRAMES_MAX", 4)
-    server, _pipe = served(teller := Teller())
+    server, _pipe = server_link(teller := Teller())
     server.data_received(SETTINGS + call_frames(1, "Endless"))
     confirmed = frames.window_update(0, 10) + frames.frame(FrameType.PING, 0, 0, bytes(8))
     for number in range(20):
@@ -345,14 +347,14 @@ async def test_a_rapid_reset_flood_starts_a_bounded_number_of_handlers(
 ) -> None:
     monkeypatch.setattr(serving, "_STREAMS_MAX", 10)
     service = Service()
-    server, pipe = served(service)
+    server, pipe = server_link(service)
     flood = b"".join(
         call_frames(number, "Wait") + frames.reset_stream(number, ErrorCode.CANCEL)
         for number in range(1, 2001, 2)
     )
     server.data_received(SETTINGS + flood)
     assert len(server.tasks) == 10
-    refused = of_kind(pipe.taken(), FrameType.RST_STREAM)
+    refused = of_kind(pipe.take_frames(), FrameType.RST_STREAM)
     assert len(refused) == 990
     assert {frames.read_uint32(payload) for *_, payload in refused} == {ErrorCode.REFUSED_STREAM}
     await until(lambda: not server.tasks)
@@ -364,9 +366,9 @@ async def test_calls_beyond_max_concurrent_streams_are_refused(
 ) -> None:
     monkeypatch.setattr(serving, "_STREAMS_MAX", 3)
     service = Service()
-    server, pipe = served(service)
+    server, pipe = server_link(service)
     server.data_received(SETTINGS + b"".join(call_frames(n, "Wait") for n in range(1, 9, 2)))
-    assert of_kind(pipe.taken(), FrameType.RST_STREAM)[0][2] == 7
+    assert of_kind(pipe.take_frames(), FrameType.RST_STREAM)[0][2] == 7
     service.go.set()
     await until(lambda: not server.streams)
     server.data_received(call_frames(9, "Wait"))
@@ -378,7 +380,7 @@ async def test_the_memory_for_incomplete_requests_is_bounded(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(link, "_WAITING_BYTES_MAX", 10_000)
-    server, pipe = served(Service())
+    server, pipe = server_link(Service())
     server.data_received(SETTINGS)
     half = b"\0\0\0\x10\x00" + bytes(2995)
     for number in (1, 3, 5):
@@ -395,18 +397,18 @@ async def test_the_memory_for_incomplete_requests_is_bounded(
     assert server.waiting_bytes == 2 * 4096, "complete, but their calls have not ended"
     assert not server.is_closed
     server.data_received(headers_frame(9, "Echo") + data_frame(9, half))
-    assert code_of(pipe) is ErrorCode.ENHANCE_YOUR_CALM
+    assert goaway_code(pipe) is ErrorCode.ENHANCE_YOUR_CALM
     await server.stop(None)
 
 
 async def test_a_refused_message_leaks_no_waiting_bytes() -> None:
-    server, pipe = served(Service())
+    server, pipe = server_link(Service())
     server.data_received(SETTINGS)
     for number in range(1, 9, 2):
         server.data_received(headers_frame(number, "Count") + data_frame(number, b"\0\xff"))
         server.data_received(data_frame(number, b"\xff\xff\xff" + bytes(1000)))
     assert server.waiting_bytes == 0
     assert not server.streams
-    statuses = [payload for *_, payload in of_kind(pipe.taken(), FrameType.HEADERS)]
+    statuses = [payload for *_, payload in of_kind(pipe.take_frames(), FrameType.HEADERS)]
     assert len(statuses) == 4
     await server.stop(None)

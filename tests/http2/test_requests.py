@@ -17,15 +17,15 @@ from tests.http2.support import (
     GRPC,
     SETTINGS,
     Service,
-    answer,
     block_frames,
     call_frames,
-    calling,
-    code_of,
+    client_link,
     data_frame,
+    goaway_code,
     of_kind,
     path,
-    served,
+    response_frames,
+    server_link,
     until,
     with_prefix,
 )
@@ -38,7 +38,7 @@ class Caller:
 
     def __init__(self) -> None:
         self.service = Service()
-        self.link, self.pipe = served(self.service)
+        self.link, self.pipe = server_link(self.service)
         self.link.data_received(SETTINGS + call_frames(1, "Wait"))
         self.encoder = Encoder()
         self._number = 1
@@ -60,7 +60,7 @@ class Caller:
         )
         await until(lambda: self._number not in self.link.streams)
         assert 1 in self.link.streams, "the other call has ended"
-        found = of_kind(self.pipe.taken(), FrameType.HEADERS)
+        found = of_kind(self.pipe.take_frames(), FrameType.HEADERS)
         return dict(pair for *_, payload in found for pair in Decoder().decode(payload))
 
 
@@ -71,8 +71,12 @@ async def caller() -> AsyncIterator[Caller]:
     await caller.link.stop(None)
 
 
-def end_of(said: dict[str, str]) -> tuple[int, Code, str | None]:
-    return int(said[":status"]), Code(int(said["grpc-status"])), said.get("kvstore-outcome")
+def status_of(response: dict[str, str]) -> tuple[int, Code, str | None]:
+    return (
+        int(response[":status"]),
+        Code(int(response["grpc-status"])),
+        response.get("kvstore-outcome"),
+    )
 
 
 OK = (200, Code.OK, None)
@@ -91,7 +95,7 @@ OK = (200, Code.OK, None)
     ids=lambda header: repr(header)[:50],
 )
 async def test_unusual_headers_are_accepted(caller: Caller, header: Header) -> None:
-    assert end_of(await caller.call([header])) == OK
+    assert status_of(await caller.call([header])) == OK
 
 
 @pytest.mark.parametrize(
@@ -109,31 +113,31 @@ async def test_unusual_headers_are_accepted(caller: Caller, header: Header) -> N
 async def test_a_refused_request_reaches_no_handler(
     caller: Caller, header: Header, status: int, code: Code
 ) -> None:
-    said = await caller.call([("grpc-timeout", "9S"), header])
-    assert end_of(said) == (status, code, "definite")
+    response = await caller.call([("grpc-timeout", "9S"), header])
+    assert status_of(response) == (status, code, "definite")
     assert caller.service.left_s is None
 
 
 @pytest.mark.parametrize("size", [17 << 10, 60 << 10])
 async def test_large_headers_fail_their_call_and_keep_the_table(caller: Caller, size: int) -> None:
-    assert end_of(await caller.call()) == OK
-    said = await caller.call([("x-long", "x" * size), ("x-new", "entry")])
-    assert end_of(said) == (431, Code.RESOURCE_EXHAUSTED, "definite")
-    assert end_of(await caller.call([("x-new", "entry")])) == OK
+    assert status_of(await caller.call()) == OK
+    response = await caller.call([("x-long", "x" * size), ("x-new", "entry")])
+    assert status_of(response) == (431, Code.RESOURCE_EXHAUSTED, "definite")
+    assert status_of(await caller.call([("x-new", "entry")])) == OK
 
 
 async def test_huge_headers_are_not_kept(caller: Caller) -> None:
     caller.encoder.header_table_size = 0
-    said = await caller.call([("x-long", "x" * (4 << 20))])
-    assert end_of(said) == (431, Code.RESOURCE_EXHAUSTED, "definite")
-    assert end_of(await caller.call()) == OK
+    response = await caller.call([("x-long", "x" * (4 << 20))])
+    assert status_of(response) == (431, Code.RESOURCE_EXHAUSTED, "definite")
+    assert status_of(await caller.call()) == OK
 
 
 async def test_a_table_that_huge_headers_may_have_changed_is_not_used(caller: Caller) -> None:
     await caller.call([("x-user", "ada")])
     await caller.call([("x-long", "x" * (1 << 20))])
     caller.link.data_received(frames.headers(99, b"\xbe"))  # the newest entry
-    assert code_of(caller.pipe) is ErrorCode.COMPRESSION_ERROR
+    assert goaway_code(caller.pipe) is ErrorCode.COMPRESSION_ERROR
 
 
 def test_large_blocks_are_not_cached() -> None:
@@ -142,10 +146,10 @@ def test_large_blocks_are_not_cached() -> None:
 
 
 async def test_large_headers_of_a_response_fail_one_call() -> None:
-    link, _pipe = calling()
+    link, _pipe = client_link()
     first, second = (link.unary(path("Echo"), b"", None, bytes) for _ in range(2))
     link.data_received(block_frames(1, blocks.encode([("set-cookie", "x" * 100_000)])))
-    link.data_received(answer(3, b"fine"))
+    link.data_received(response_frames(3, b"fine"))
     with pytest.raises(CallFailed, match="headers are too large"):
         await first
     assert await second == b"fine"
@@ -166,31 +170,31 @@ async def test_large_headers_of_a_response_fail_one_call() -> None:
 async def test_valid_compressed_messages_are_accepted_and_invalid_ones_refused(
     caller: Caller, encoding: str, flag: int, message: bytes, end: object
 ) -> None:
-    assert end_of(await caller.call([("grpc-encoding", encoding)], message, flag)) == end
+    assert status_of(await caller.call([("grpc-encoding", encoding)], message, flag)) == end
 
 
 async def test_a_refused_compression_names_the_accepted_ones(caller: Caller) -> None:
-    said = await caller.call([("grpc-encoding", "snappy")], flag=1)
-    assert end_of(said) == (200, Code.UNIMPLEMENTED, "definite")
-    assert said["grpc-accept-encoding"] == "identity,gzip,deflate"
+    response = await caller.call([("grpc-encoding", "snappy")], flag=1)
+    assert status_of(response) == (200, Code.UNIMPLEMENTED, "definite")
+    assert response["grpc-accept-encoding"] == "identity,gzip,deflate"
 
 
 async def test_an_unexpected_exception_in_a_handler_has_an_unknown_outcome(caller: Caller) -> None:
-    assert end_of(await caller.call(method="Break")) == (200, Code.UNKNOWN, "unknown")
+    assert status_of(await caller.call(method="Break")) == (200, Code.UNKNOWN, "unknown")
 
 
 async def test_a_stopping_node_fails_running_calls_as_unavailable(caller: Caller) -> None:
     await until(lambda: caller.service.running)
     await caller.link.stop(None)
-    ((*_, block),) = of_kind(caller.pipe.taken(), FrameType.HEADERS)
-    assert end_of(dict(Decoder().decode(block))) == (200, Code.UNAVAILABLE, "unknown")
+    ((*_, block),) = of_kind(caller.pipe.take_frames(), FrameType.HEADERS)
+    assert status_of(dict(Decoder().decode(block))) == (200, Code.UNAVAILABLE, "unknown")
 
 
 async def test_a_stopping_node_sends_no_trailers_after_a_partial_message() -> None:
-    link, pipe = served(Service())
+    link, pipe = server_link(Service())
     link.data_received(SETTINGS + call_frames(1, "Endless"))
     await until(lambda: link.streams[1].unsent)
-    pipe.taken()
+    pipe.take_frames()
     await link.stop(None)
     assert pipe.kinds() == [FrameType.GOAWAY]
     assert pipe.is_shut

@@ -24,7 +24,7 @@ from tests.http2.support import (
     direct_server,
     headers_frame,
     path,
-    served,
+    server_link,
     until,
     with_prefix,
 )
@@ -217,7 +217,7 @@ async def test_an_abort_in_the_middle_of_a_stream_ends_it_and_nothing_else(
 
 
 async def test_a_message_callback_gets_messages_as_they_arrive(service: Service) -> None:
-    link, pipe = served(service)
+    link, pipe = server_link(service)
     link.data_received(SETTINGS + headers_frame(1, "Take") + data_frame(1, with_prefix(b"a")))
     await until(lambda: service.read == [b"a"])
     link.data_received(data_frame(1, with_prefix(b"b") + with_prefix(b"c")))

@@ -11,13 +11,13 @@ from tests.http2.support import (
     SETTINGS,
     Service,
     call_frames,
-    calling,
+    client_link,
     data_frame,
     headers_frame,
     holds,
     of_kind,
     path,
-    served,
+    server_link,
     small_window,
     until,
     with_prefix,
@@ -25,15 +25,15 @@ from tests.http2.support import (
 
 
 async def test_blocked_data_is_sent_in_order_with_end_stream_on_the_last_frame() -> None:
-    client, pipe = calling()
+    client, pipe = client_link()
     small_window(client, 10)
-    pipe.taken()
+    pipe.take_frames()
     request = bytes(range(97))
     client.unary(path("Echo"), request, None, bytes)
-    out = of_kind(pipe.taken(), FrameType.DATA)
+    out = of_kind(pipe.take_frames(), FrameType.DATA)
     while not client.is_closed and client.outflow.is_full:
         client.data_received(frames.window_update(1, 7))
-        out += of_kind(pipe.taken(), FrameType.DATA)
+        out += of_kind(pipe.take_frames(), FrameType.DATA)
     assert b"".join(payload for *_, payload in out) == with_prefix(request)
     assert [len(payload) for *_, payload in out] == [10, *[7] * 13, 1]
     assert [flags for _, flags, _, _ in out] == [0] * 14 + [frames.END_STREAM]
@@ -41,57 +41,60 @@ async def test_blocked_data_is_sent_in_order_with_end_stream_on_the_last_frame()
 
 
 async def test_a_frame_does_not_exceed_the_peers_max_frame_size() -> None:
-    client, pipe = calling()
+    client, pipe = client_link()
     small_window(client, 1 << 20)
     client.data_received(frames.window_update(0, 1 << 20))
-    pipe.taken()
+    pipe.take_frames()
     client.unary(path("Echo"), bytes(100_000), None, bytes)
-    sizes = [len(payload) for *_, payload in of_kind(pipe.taken(), FrameType.DATA)]
+    sizes = [len(payload) for *_, payload in of_kind(pipe.take_frames(), FrameType.DATA)]
     assert sizes == [16_384] * 6 + [100_005 - 6 * 16_384]
     client.data_received(frames.settings([(Setting.MAX_FRAME_SIZE, 50_000)]))
-    pipe.taken()
+    pipe.take_frames()
     client.unary(path("Echo"), bytes(99_995), None, bytes)
-    assert [len(each[3]) for each in of_kind(pipe.taken(), FrameType.DATA)] == [50_000, 50_000]
+    assert [len(each[3]) for each in of_kind(pipe.take_frames(), FrameType.DATA)] == [
+        50_000,
+        50_000,
+    ]
     client.disconnect("done")
 
 
 async def test_the_window_of_the_connection_bounds_all_streams_together() -> None:
-    client, pipe = calling()
+    client, pipe = client_link()
     small_window(client, 1 << 20)
-    pipe.taken()
+    pipe.take_frames()
     for _ in range(3):
         client.unary(path("Echo"), bytes(30_000), None, bytes)
-    sent = sum(len(each[3]) for each in of_kind(pipe.taken(), FrameType.DATA))
+    sent = sum(len(each[3]) for each in of_kind(pipe.take_frames(), FrameType.DATA))
     assert sent == frames.WINDOW_DEFAULT
     client.data_received(frames.window_update(0, 30_000))
-    sent += sum(len(each[3]) for each in of_kind(pipe.taken(), FrameType.DATA))
+    sent += sum(len(each[3]) for each in of_kind(pipe.take_frames(), FrameType.DATA))
     assert sent == 3 * 30_005 if client.outflow.is_full is False else frames.WINDOW_DEFAULT + 30_000
     client.disconnect("done")
 
 
 async def test_a_window_that_settings_make_negative_blocks_sending() -> None:
-    client, pipe = calling()
+    client, pipe = client_link()
     small_window(client, 100)
     client.unary(path("Echo"), bytes(145), None, bytes)
     small_window(client, 20)  # 100 bytes are in flight: 80 too many
-    pipe.taken()
+    pipe.take_frames()
     client.data_received(frames.window_update(1, 80))
-    assert of_kind(pipe.taken(), FrameType.DATA) == []
+    assert of_kind(pipe.take_frames(), FrameType.DATA) == []
     client.data_received(frames.window_update(1, 20))
-    assert [len(each[3]) for each in of_kind(pipe.taken(), FrameType.DATA)] == [20]
+    assert [len(each[3]) for each in of_kind(pipe.take_frames(), FrameType.DATA)] == [20]
     small_window(client, 1000)
-    assert [len(each[3]) for each in of_kind(pipe.taken(), FrameType.DATA)] == [30]
+    assert [len(each[3]) for each in of_kind(pipe.take_frames(), FrameType.DATA)] == [30]
     client.disconnect("done")
 
 
 async def test_trailers_follow_a_response_that_was_blocked_by_flow_control() -> None:
-    server, pipe = served(Service())
+    server, pipe = server_link(Service())
     server.data_received(frames.settings([(Setting.INITIAL_WINDOW_SIZE, 1000)]))
     server.data_received(call_frames(1, "Size", b"4000"))
     await until(lambda: server.outflow.is_full)
     while server.outflow.is_full:
         server.data_received(frames.window_update(1, 900))
-    out = [each for each in pipe.taken() if each[2] == 1]
+    out = [each for each in pipe.take_frames() if each[2] == 1]
     assert [kind for kind, *_ in out] == [FrameType.HEADERS, *[FrameType.DATA] * 5, 1]
     assert [flags & frames.END_STREAM for _, flags, *_ in out] == [0] * 6 + [1]
     assert b"".join(each[3] for each in out[1:-1]) == with_prefix(bytes(4000))
@@ -102,14 +105,14 @@ async def test_windows_are_refilled_before_they_are_exhausted(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(link, "_WINDOW_REFILL", 1000)
-    server, pipe = served(Service())
+    server, pipe = server_link(Service())
     server.data_received(SETTINGS + headers_frame(1, "Count"))
-    pipe.taken()
+    pipe.take_frames()
     padded = frames.frame(FrameType.DATA, frames.PADDED, 1, b"\x04" + with_prefix(b"") + bytes(4))
     for _ in range(1000):
         server.data_received(padded)
     opened = {0: 0, 1: 0}
-    for _, _, number, payload in of_kind(pipe.taken(), FrameType.WINDOW_UPDATE):
+    for _, _, number, payload in of_kind(pipe.take_frames(), FrameType.WINDOW_UPDATE):
         opened[number] += frames.read_uint32(payload)
     assert opened == {0: 10_000, 1: 10_000}
     await server.stop(None)
@@ -119,17 +122,17 @@ async def test_data_for_an_ended_call_counts_against_the_connection_window(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(link, "_WINDOW_REFILL", 1000)
-    server, pipe = served(Service())
+    server, pipe = server_link(Service())
     server.data_received(SETTINGS + call_frames(1, "Nothing"))
-    pipe.taken()
+    pipe.take_frames()
     server.data_received(data_frame(1, bytes(1000)))
-    (update,) = pipe.taken()
+    (update,) = pipe.take_frames()
     assert update[2] == 0
     assert frames.read_uint32(update[3]) >= 1000
 
 
 async def test_on_writable_is_called_when_a_blocked_call_ends() -> None:
-    client, _pipe = calling()
+    client, _pipe = client_link()
     small_window(client, 10)
     told: list[bool] = []
     future = client.unary(path("Echo"), bytes(100), None, bytes)
@@ -148,7 +151,7 @@ async def test_reading_pauses_while_a_handler_does_not_read_and_resumes_when_it_
 ) -> None:
     monkeypatch.setattr(server_end, "_INBOX_BYTES_MAX", 1000)
     service = Service()
-    server, pipe = served(service)
+    server, pipe = server_link(service)
     server.data_received(SETTINGS + headers_frame(1, "Slow"))
     message = data_frame(1, with_prefix(bytes(400)))
     server.data_received(message * 2)
@@ -166,7 +169,7 @@ async def test_a_call_that_ends_with_unread_messages_resumes_reading(
     end: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(server_end, "_INBOX_BYTES_MAX", 1000)
-    server, pipe = served(Service())
+    server, pipe = server_link(Service())
     aborts = end == "it aborts"
     server.data_received(SETTINGS + headers_frame(1, "Leave" if aborts else "Slow"))
     server.data_received(data_frame(1, with_prefix(b"x" * 900)) * 4)
@@ -183,7 +186,7 @@ async def test_a_large_unary_request_does_not_pause_reading(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(server_end, "_INBOX_BYTES_MAX", 1000)
-    server, pipe = served(Service())
+    server, pipe = server_link(Service())
     server.data_received(SETTINGS + headers_frame(1, "Echo"))
     server.data_received(data_frame(1, with_prefix(bytes(5000))))
     assert pipe.is_read
@@ -193,7 +196,7 @@ async def test_a_large_unary_request_does_not_pause_reading(
 
 
 async def test_reading_pauses_while_the_client_does_not_read_its_responses() -> None:
-    server, pipe = served(Service())
+    server, pipe = server_link(Service())
     server.pause_writing()
     assert holds(server.outflow.is_full)
     assert not holds(pipe.is_read)

@@ -11,7 +11,7 @@ from kvstore.net.http2.frames import ErrorCode, FrameType
 from kvstore.net.http2.handler import Handler, PendingResponse
 from kvstore.net.http2.headers import decode
 from kvstore.net.status import CallFailed, Code
-from tests.http2.support import SETTINGS, call_frames, path, served, until, with_prefix
+from tests.http2.support import SETTINGS, call_frames, path, server_link, until, with_prefix
 from tests.support.turns import settled
 
 
@@ -44,15 +44,15 @@ class Service(PendingResponse):
 
 def called(request=b"request"):
     service = Service()
-    server, pipe = served(service)
+    server, pipe = server_link(service)
     server.data_received(SETTINGS)
-    pipe.taken()
+    pipe.take_frames()
     server.data_received(call_frames(1, "Call", request))
     return service, server, pipe
 
 
 def status(pipe):
-    return Code(int(decode(pipe.taken()[-1][3])["grpc-status"]))
+    return Code(int(decode(pipe.take_frames()[-1][3])["grpc-status"]))
 
 
 async def test_the_response_follows_the_future_without_a_task():

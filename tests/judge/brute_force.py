@@ -12,7 +12,7 @@ _IMPOSSIBLE = b"not a value"
 def is_linearizable(operations: Sequence[Operation]) -> bool:
     """Whether the successful operations, plus any of unknown outcome, have a valid order."""
     left = [each for each in operations if each.outcome is not OpOutcome.FAIL]
-    return _can_go_on(left, None)
+    return _can_linearize(left, None)
 
 
 def is_valid_order(order: Sequence[Operation]) -> bool:
@@ -28,7 +28,7 @@ def is_valid_order(order: Sequence[Operation]) -> bool:
     return True
 
 
-def _can_go_on(left: list[Operation], value: bytes | None) -> bool:
+def _can_linearize(left: list[Operation], value: bytes | None) -> bool:
     if all(each.outcome is OpOutcome.UNKNOWN for each in left):
         return True
     for operation in left:
@@ -36,7 +36,7 @@ def _can_go_on(left: list[Operation], value: bytes | None) -> bool:
         if any(_precedes(other, operation) for other in others):
             continue
         after = _after(operation, value)
-        if after is not _IMPOSSIBLE and _can_go_on(others, after):
+        if after is not _IMPOSSIBLE and _can_linearize(others, after):
             return True
     return False
 

@@ -19,7 +19,7 @@ REGISTER = (OpKind.GET, OpKind.GET, OpKind.PUT, OpKind.PUT, OpKind.DELETE, OpKin
 
 
 @dataclass(frozen=True)
-class Shape:
+class RegisterHistoryConfig:
     """The parameters of a generated history."""
 
     operations: int = 2000
@@ -34,20 +34,20 @@ class Shape:
     pause_ns_max: int = 200
 
 
-def good_history(random: Random, shape: Shape) -> History:
+def good_history(random: Random, shape: RegisterHistoryConfig) -> History:
     """Returns a history of atomic registers with random delays, sorted by invocation time."""
     registers: dict[bytes, bytes | None] = {}
     history = History()
     for effect_ns, client, invoked_ns, returned_ns in _schedule(random, shape):
         key = b"k%d" % random.randrange(shape.keys)
-        operation = _ask(random, shape, registers, key, effect_ns)
+        operation = _draw_operation(random, shape, registers, key, effect_ns)
         operation = replace(operation, client=client, invoked_ns=invoked_ns)
         history.add(_take_effect(random, shape, registers, operation, returned_ns))
     history.operations.sort(key=lambda each: each.invoked_ns)
     return history
 
 
-def _schedule(random: Random, shape: Shape) -> list[tuple[int, int, int, int]]:
+def _schedule(random: Random, shape: RegisterHistoryConfig) -> list[tuple[int, int, int, int]]:
     """(effect, client, invoked, returned) of each operation, in the order of their effects."""
     free_at = [random.randrange(shape.duration_ns_max) for _ in range(shape.clients)]
     times = []
@@ -61,9 +61,9 @@ def _schedule(random: Random, shape: Shape) -> list[tuple[int, int, int, int]]:
     return sorted(times)
 
 
-def _ask(
+def _draw_operation(
     random: Random,
-    shape: Shape,
+    shape: RegisterHistoryConfig,
     registers: dict[bytes, bytes | None],
     key: bytes,
     effect_ns: int,
@@ -83,33 +83,33 @@ def _ask(
 
 def _take_effect(
     random: Random,
-    shape: Shape,
+    shape: RegisterHistoryConfig,
     registers: dict[bytes, bytes | None],
-    asked: Operation,
+    operation: Operation,
     returned_ns: int,
 ) -> Operation:
-    fate = random.random()
-    if fate < shape.failed:
-        return replace(asked, outcome=OpOutcome.FAIL, returned_ns=returned_ns)
-    is_unknown = fate < shape.failed + shape.unknown
-    before = registers.get(asked.key)
-    applies = asked.op in (OpKind.PUT, OpKind.DELETE) or (
-        asked.op is OpKind.CAS and asked.expected == before
+    roll = random.random()
+    if roll < shape.failed:
+        return replace(operation, outcome=OpOutcome.FAIL, returned_ns=returned_ns)
+    is_unknown = roll < shape.failed + shape.unknown
+    before = registers.get(operation.key)
+    applies = operation.op in (OpKind.PUT, OpKind.DELETE) or (
+        operation.op is OpKind.CAS and operation.expected == before
     )
     if applies and not (is_unknown and random.random() < 0.5):
-        registers[asked.key] = asked.input
+        registers[operation.key] = operation.input
     if is_unknown:
-        return asked
+        return operation
     applied: bool | None = None
-    if asked.op is OpKind.CAS:
+    if operation.op is OpKind.CAS:
         applied = applies
-    elif asked.op is OpKind.DELETE:
+    elif operation.op is OpKind.DELETE:
         applied = random.choice([None, before is not None])
     return replace(
-        asked,
+        operation,
         outcome=OpOutcome.OK,
         returned_ns=returned_ns,
-        output=before if asked.op is OpKind.GET else None,
+        output=before if operation.op is OpKind.GET else None,
         applied=applied,
     )
 
@@ -214,7 +214,7 @@ PLANTS: dict[str, Plant] = {
 }
 
 
-def bad_history(random: Random, shape: Shape, plant: Plant) -> History:
+def bad_history(random: Random, shape: RegisterHistoryConfig, plant: Plant) -> History:
     """A good history with one violation planted in it; `shape` has unique values."""
     history = good_history(random, shape)
     for _ in range(100):

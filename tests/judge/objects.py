@@ -15,7 +15,7 @@ from kvstore.proof.judge.operation import SEPARATOR, Operation, OpKind, OpOutcom
 
 
 @dataclass(frozen=True)
-class ObjectShape:
+class ObjectHistoryConfig:
     """The parameters of a generated history."""
 
     operations: int = 2000
@@ -30,7 +30,7 @@ Times = tuple[int, int, int, int]
 """Effect, client, invoked, returned."""
 
 
-def _schedule(random: Random, shape: ObjectShape) -> list[Times]:
+def _schedule(random: Random, shape: ObjectHistoryConfig) -> list[Times]:
     free_at = [random.randrange(1000) for _ in range(shape.clients)]
     times = []
     for _ in range(shape.operations):
@@ -43,19 +43,19 @@ def _schedule(random: Random, shape: ObjectShape) -> list[Times]:
     return sorted(times)
 
 
-def _ends(
-    random: Random, shape: ObjectShape, returned_ns: int
+def _draw_outcome(
+    random: Random, shape: ObjectHistoryConfig, returned_ns: int
 ) -> tuple[OpOutcome, int | None, bool]:
     """Draws the outcome of a write, its return time, and whether it takes effect."""
-    fate = random.random()
-    if fate < shape.failed:
+    roll = random.random()
+    if roll < shape.failed:
         return OpOutcome.FAIL, returned_ns, False
-    if fate < shape.failed + shape.unknown:
+    if roll < shape.failed + shape.unknown:
         return OpOutcome.UNKNOWN, None, random.random() < 0.5
     return OpOutcome.OK, returned_ns, True
 
 
-def good_counters(random: Random, shape: ObjectShape) -> History:
+def good_counters(random: Random, shape: ObjectHistoryConfig) -> History:
     """Returns a valid history of counters that only increase."""
     held: dict[bytes, int] = {}
     history = History()
@@ -69,7 +69,7 @@ def good_counters(random: Random, shape: ObjectShape) -> History:
                 )
             )
             continue
-        ending, end_ns, happens = _ends(random, shape, returned_ns)
+        ending, end_ns, happens = _draw_outcome(random, shape, returned_ns)
         amount = random.randrange(1, 9)
         if happens:
             held[key] = held.get(key, 0) + amount
@@ -81,7 +81,7 @@ def good_counters(random: Random, shape: ObjectShape) -> History:
     return history
 
 
-def good_lists(random: Random, shape: ObjectShape) -> History:
+def good_lists(random: Random, shape: ObjectHistoryConfig) -> History:
     """Returns a valid history of append-only lists."""
     held: dict[bytes, list[bytes]] = {}
     history = History()
@@ -97,7 +97,7 @@ def good_lists(random: Random, shape: ObjectShape) -> History:
                 )
             )
             continue
-        ending, end_ns, happens = _ends(random, shape, returned_ns)
+        ending, end_ns, happens = _draw_outcome(random, shape, returned_ns)
         element = b"%d" % number
         if happens:
             held.setdefault(key, []).append(element)
@@ -107,7 +107,7 @@ def good_lists(random: Random, shape: ObjectShape) -> History:
     return history
 
 
-def good_sets(random: Random, shape: ObjectShape) -> History:
+def good_sets(random: Random, shape: ObjectHistoryConfig) -> History:
     """Returns a valid history of sets with adds and removes."""
     held: dict[bytes, set[bytes]] = {}
     history = History()
@@ -116,8 +116,8 @@ def good_sets(random: Random, shape: ObjectShape) -> History:
     ):
         key = b"s%d" % random.randrange(shape.keys)
         members = held.setdefault(key, set())
-        fate = random.random()
-        if fate < shape.reads:
+        roll = random.random()
+        if roll < shape.reads:
             outputs = tuple(sorted(members))
             history.add(
                 Operation(
@@ -126,8 +126,8 @@ def good_sets(random: Random, shape: ObjectShape) -> History:
                 )
             )
             continue
-        ending, end_ns, happens = _ends(random, shape, returned_ns)
-        is_removal = fate > 0.85 and bool(members)
+        ending, end_ns, happens = _draw_outcome(random, shape, returned_ns)
+        is_removal = roll > 0.85 and bool(members)
         element = random.choice(sorted(members)) if is_removal else b"%d" % number
         if happens and is_removal:
             members.discard(element)
@@ -218,7 +218,7 @@ def double_an_element(random: Random, history: History) -> None:
     read.outputs = (*(read.outputs or ()), random.choice(read.outputs or ()))
 
 
-Good = Callable[[Random, ObjectShape], History]
+Good = Callable[[Random, ObjectHistoryConfig], History]
 
 OBJECTS: dict[str, tuple[Good, dict[str, Plant]]] = {
     "counters": (

@@ -20,7 +20,7 @@ PUT, DELETE, EXPIRY = ChangeKind.PUT, ChangeKind.DELETE, ChangeKind.EXPIRY
 
 
 @dataclass(frozen=True)
-class StreamShape:
+class StreamHistoryConfig:
     """The parameters of a generated history."""
 
     writes: int = 300
@@ -37,11 +37,11 @@ class StreamShape:
 class Store:
     """Partitions, and what clients saw of them."""
 
-    def __init__(self, random: Random, shape: StreamShape) -> None:
+    def __init__(self, random: Random, shape: StreamHistoryConfig) -> None:
         self.random, self.shape = random, shape
         self.history = History()
         self.logs: list[list[RecordedChange]] = [[] for _ in range(shape.partitions)]
-        self.held: dict[bytes, RecordedChange] = {}
+        self.current: dict[bytes, RecordedChange] = {}
         self.now_ns = 10
 
     def write(self) -> None:
@@ -50,50 +50,60 @@ class Store:
         partition = random.randrange(self.shape.partitions)
         kind, place = random.choice("rrcm"), random.randrange(self.shape.keys)
         key = PREFIX + b"%d%s%d" % (partition, kind.encode(), place)
-        held = self.held.get(key)
+        held = self.current.get(key)
         if kind == "m" and held is not None:
-            self._happen(partition, EXPIRY, key, None)
+            self._append_change(partition, EXPIRY, key, None)
             return
         self.now_ns += 10
         begins_ns, ends_ns = self.now_ns - random.randrange(8), self.now_ns + random.randrange(8)
         client = random.randrange(self.shape.clients)
-        asked = Operation(client, OpKind.TRANSFER, key, begins_ns, OpOutcome.OK, ends_ns)
+        operation = Operation(client, OpKind.TRANSFER, key, begins_ns, OpOutcome.OK, ends_ns)
         if kind == "c":
             by = random.randint(1, 3)
             total = by + (0 if held is None else int(held.value or b"0"))
-            asked.op, asked.input, asked.output = OpKind.INCREMENT, b"%d" % by, b"%d" % total
-            change = (PUT, asked.output)
+            operation.op, operation.input, operation.output = (
+                OpKind.INCREMENT,
+                b"%d" % by,
+                b"%d" % total,
+            )
+            change = (PUT, operation.output)
         elif kind == "r" and held is not None and random.random() < 0.4:
-            asked.op, asked.applied = OpKind.DELETE, True
+            operation.op, operation.applied = OpKind.DELETE, True
             change = (DELETE, None)
         else:
-            asked.op, asked.input = OpKind.PUT, b"%d.%d" % (client, self.now_ns)
-            change = (PUT, asked.input)
+            operation.op, operation.input = OpKind.PUT, b"%d.%d" % (client, self.now_ns)
+            change = (PUT, operation.input)
         if kind == "m":  # it may expire at any time from now on
             self.history.add(Operation(0, OpKind.DELETE, key, begins_ns, OpOutcome.UNKNOWN))
         is_unknown = random.random() < self.shape.unknown
         if not is_unknown or random.random() < 0.5:
-            revision = self._happen(partition, *change[:1], key, change[1])
-            if asked.op is OpKind.PUT:
-                asked.partition, asked.receipt = partition, RecordedReceipt(revision)
+            revision = self._append_change(partition, *change[:1], key, change[1])
+            if operation.op is OpKind.PUT:
+                operation.partition, operation.receipt = partition, RecordedReceipt(revision)
         if is_unknown:
-            asked = replace(
-                *(asked,), outcome=OpOutcome.UNKNOWN, returned_ns=None, output=None, applied=None
+            operation = replace(
+                *(operation,),
+                outcome=OpOutcome.UNKNOWN,
+                returned_ns=None,
+                output=None,
+                applied=None,
             )
-            asked.partition = asked.receipt = None
-        self.history.add(asked)
+            operation.partition = operation.receipt = None
+        self.history.add(operation)
 
-    def _happen(self, partition: int, kind: ChangeKind, key: bytes, value: bytes | None) -> int:
+    def _append_change(
+        self, partition: int, kind: ChangeKind, key: bytes, value: bytes | None
+    ) -> int:
         log = self.logs[partition]
         change = RecordedChange(partition, len(log) + 1, kind, key, value)
         log.append(change)
         if kind is PUT:
-            self.held[key] = change
+            self.current[key] = change
         else:
-            self.held.pop(key, None)
+            self.current.pop(key, None)
         return change.revision
 
-    def look(self) -> None:
+    def read_revisions(self) -> None:
         """Reads a key of each partition, which records the partition's current revision."""
         for partition, log in enumerate(self.logs):
             self.now_ns += 10
@@ -115,7 +125,7 @@ class Store:
         self.now_ns += 10
         through, given = self.position(), []
         if after is None:
-            given = [replace(each, is_snapshot=True) for each in self.held.values()]
+            given = [replace(each, is_snapshot=True) for each in self.current.values()]
         else:
             given = [each for p, log in enumerate(self.logs) for each in log[after[p] :]]
         stream = RecordedStream(after or {}, through, tuple(given))
@@ -124,7 +134,7 @@ class Store:
         return through
 
 
-def good_streams(random: Random, shape: StreamShape) -> History:
+def good_streams(random: Random, shape: StreamHistoryConfig) -> History:
     """Returns a valid history of writers and watchers. Some watchers begin with a snapshot."""
     store = Store(random, shape)
     at: dict[int, dict[int, int] | None] = {
@@ -135,10 +145,10 @@ def good_streams(random: Random, shape: StreamShape) -> History:
     for _ in range(turns):
         for _ in range(shape.writes // turns):
             store.write()
-        store.look()
+        store.read_revisions()
         client = random.choice(list(at))
         at[client] = store.watch(client, at[client])
-    store.look()
+    store.read_revisions()
     for client, after in at.items():
         store.watch(client, after)
     return store.history
@@ -163,7 +173,7 @@ def _part(
     return random.choice(choices)
 
 
-def _give(part: Operation, changes: list[RecordedChange]) -> None:
+def _set_changes(part: Operation, changes: list[RecordedChange]) -> None:
     assert part.stream is not None
     part.stream = replace(part.stream, changes=tuple(changes))
 
@@ -178,7 +188,7 @@ def miss_a(kind: ChangeKind) -> Plant:
 
     def plant(random: Random, history: History) -> None:
         part, change = _part(random, history, kind)
-        _give(part, [each for each in _changes(part) if each != change])
+        _set_changes(part, [each for each in _changes(part) if each != change])
 
     return plant
 
@@ -189,7 +199,7 @@ def lose_a_delete(random: Random, history: History) -> None:
     while not _is_acknowledged(history, gone):
         gone = _part(random, history, DELETE)[1]
     for part in [each for each in history.operations if each.stream]:
-        _give(part, [each for each in _changes(part) if each != gone])
+        _set_changes(part, [each for each in _changes(part) if each != gone])
 
 
 def _is_acknowledged(history: History, gone: RecordedChange) -> bool:
@@ -198,13 +208,13 @@ def _is_acknowledged(history: History, gone: RecordedChange) -> bool:
     return all(each.is_ok for each in deletes)
 
 
-def give_twice(random: Random, history: History) -> None:
+def deliver_twice(random: Random, history: History) -> None:
     """A stream delivers a change twice."""
     part, change = _part(random, history)
-    _give(part, [*_changes(part), change])
+    _set_changes(part, [*_changes(part), change])
 
 
-def give_out_of_order(random: Random, history: History) -> None:
+def deliver_out_of_order(random: Random, history: History) -> None:
     """A stream delivers the changes of a partition in reverse order."""
     part, change = _part(random, history)
     of_partition = [each for each in _changes(part) if each.partition == change.partition]
@@ -212,7 +222,7 @@ def give_out_of_order(random: Random, history: History) -> None:
         part, change = _part(random, history)
         of_partition = [each for each in _changes(part) if each.partition == change.partition]
     others = [each for each in _changes(part) if each.partition != change.partition]
-    _give(part, [*others, *reversed(of_partition)])
+    _set_changes(part, [*others, *reversed(of_partition)])
 
 
 def begin_at_the_first_position(random: Random, history: History) -> None:
@@ -221,7 +231,7 @@ def begin_at_the_first_position(random: Random, history: History) -> None:
     client = random.choice([each.client for each in parts if _changes(each)])
     of_client = [each for each in parts if each.client == client]
     every = [change for part in of_client for change in _changes(part)]
-    _give(of_client[-1], every)
+    _set_changes(of_client[-1], every)
 
 
 def make_up(random: Random, history: History) -> None:
@@ -229,7 +239,7 @@ def make_up(random: Random, history: History) -> None:
     _part_of, change = _part(random, history)
     made_up = replace(change, value=b"nobody")
     for each in [each for each in history.operations if each.stream]:
-        _give(each, [made_up if one == change else one for one in _changes(each)])
+        _set_changes(each, [made_up if one == change else one for one in _changes(each)])
     for each in history.operations:
         if each.key == change.key and each.input == change.value:
             each.receipt = None
@@ -269,13 +279,13 @@ def lack_a_key(random: Random, history: History) -> None:
         if change.is_snapshot and change.key.startswith((PREFIX + b"0c", PREFIX + b"1c"))
     ]
     part, gone = random.choice(shown)
-    _give(part, [each for each in _changes(part) if each.key != gone.key])
+    _set_changes(part, [each for each in _changes(part) if each.key != gone.key])
 
 
-def tell_something_else(random: Random, history: History) -> None:
+def deliver_conflicting_value(random: Random, history: History) -> None:
     """Two streams deliver different values at one revision."""
     part, change = _part(random, history)
-    _give(part, [replace(e, value=b"else") if e == change else e for e in _changes(part)])
+    _set_changes(part, [replace(e, value=b"else") if e == change else e for e in _changes(part)])
 
 
 def replace_an_older_record(random: Random, history: History) -> None:
@@ -291,7 +301,7 @@ def replace_an_older_record(random: Random, history: History) -> None:
     first, last = of_key[0], of_key[-1]
     previous = (first.revision, first.value or b"")
     for part in [each for each in history.operations if each.stream]:
-        _give(
+        _set_changes(
             part,
             [replace(e, previous=previous) if e == last else e for e in _changes(part)],
         )
@@ -302,13 +312,13 @@ PLANTS: dict[str, Plant] = {
     "missed delete": miss_a(DELETE),
     "missed expiry": miss_a(EXPIRY),
     "lost delete": lose_a_delete,
-    "given twice": give_twice,
-    "out of order": give_out_of_order,
+    "given twice": deliver_twice,
+    "out of order": deliver_out_of_order,
     "first position": begin_at_the_first_position,
     "made up": make_up,
     "written twice": write_twice,
     "progress ahead": run_ahead,
     "snapshot lacks a key": lack_a_key,
-    "two truths": tell_something_else,
+    "two truths": deliver_conflicting_value,
     "older previous record": replace_an_older_record,
 }

@@ -12,7 +12,7 @@ from kvstore.errors import ConfigurationError
 from kvstore.proof.judge.history import History
 from kvstore.proof.judge.operation import Operation, OpKind, OpOutcome, RecordedReceipt, TxnStep
 from kvstore.proof.judge.stream import ChangeKind, RecordedChange, RecordedStream
-from tests.judge.histories import Shape, good_history
+from tests.judge.histories import RegisterHistoryConfig, good_history
 
 LINE: dict[str, object] = {
     "client": 3,
@@ -53,7 +53,7 @@ def test_a_line_may_give_the_node_partition_and_receipt() -> None:
 
 
 def test_a_history_round_trips_through_a_file(tmp_path: Path) -> None:
-    history = good_history(Random(1), Shape(operations=200, unknown=0.1))
+    history = good_history(Random(1), RegisterHistoryConfig(operations=200, unknown=0.1))
     history.add(Operation(1, OpKind.PUT, b"\xff", 1, OpOutcome.OK, 2, input=b"\x00\xfe"))
     history.add(Operation(1, OpKind.MEMBERS, b"s", 1, OpOutcome.OK, 2, outputs=(b"a", b"\xff")))
     history.add(

@@ -12,8 +12,8 @@ from kvstore.proof.judge.history import History
 from kvstore.proof.judge.judge import SearchLimits, judge
 from kvstore.proof.judge.judgement import Guarantee, Judgement, Verdict
 from kvstore.proof.judge.operation import Operation, OpKind, OpOutcome, RecordedReceipt
-from tests.judge.histories import PLANTS, Shape, bad_history, good_history
-from tests.judge.objects import OBJECTS, ObjectShape
+from tests.judge.histories import PLANTS, RegisterHistoryConfig, bad_history, good_history
+from tests.judge.objects import OBJECTS, ObjectHistoryConfig
 
 
 def done(kind: OpKind, key: bytes, begin: int, end: int, **more: object) -> Operation:
@@ -117,27 +117,27 @@ def test_everything_is_undecided_without_a_time_budget() -> None:
 
 
 def test_judging_one_large_object_stops_when_time_runs_out() -> None:
-    asked = [0]
+    calls = [0]
 
     def is_over() -> bool:
-        asked[0] += 1
-        return asked[0] > 2
+        calls[0] += 1
+        return calls[0] > 2
 
     reads = [done(OpKind.MEMBERS, b"s", at, at, outputs=()) for at in range(10_000)]
     scans = [done(OpKind.SCAN, b"s", at, at, outputs=()) for at in range(10_000)]
     for operations in (reads, scans):
-        asked[0] = 0
+        calls[0] = 0
         judgement = judge(History(operations), SearchLimits(should_stop=is_over))
         assert judgement.verdict is Verdict.UNDECIDED
         assert "no time left" in judgement.undecided[0].reason
 
 
 def test_a_violation_already_found_stands_when_time_runs_out() -> None:
-    asked = [0]
+    calls = [0]
 
     def is_over() -> bool:
-        asked[0] += 1
-        return asked[0] > 3
+        calls[0] += 1
+        return calls[0] > 3
 
     bad = [
         done(OpKind.PUT, b"a", 0, 1, input=b"1"),
@@ -152,9 +152,9 @@ def test_a_violation_already_found_stands_when_time_runs_out() -> None:
 
 def test_a_search_that_is_too_large_is_undecided() -> None:
     rows = [("a", "b"), ("b", "c"), ("c", "a")] * 6
-    asked = [done(OpKind.PUT, b"k", 0, 1, input=b"a")]
+    calls = [done(OpKind.PUT, b"k", 0, 1, input=b"a")]
     for expected, value in rows:
-        asked.append(
+        calls.append(
             done(
                 *(OpKind.CAS, b"k", 0, 99),
                 expected=expected.encode(),
@@ -162,8 +162,8 @@ def test_a_search_that_is_too_large_is_undecided() -> None:
                 applied=True,
             )
         )
-    asked.append(done(OpKind.CAS, b"k", 0, 99, expected=b"a", input=b"c", applied=True))
-    judgement = judge(History(asked), SearchLimits(positions_max=5))
+    calls.append(done(OpKind.CAS, b"k", 0, 99, expected=b"a", input=b"c", applied=True))
+    judgement = judge(History(calls), SearchLimits(positions_max=5))
     assert judgement.verdict is Verdict.UNDECIDED
     assert "positions" in judgement.undecided[0].reason
 
@@ -227,7 +227,9 @@ def test_only_the_smallest_violating_registers_get_a_counterexample() -> None:
 def test_planted_violations_of_registers_are_found_and_shown(plant: str) -> None:
     for seed in range(3):
         random = Random(seed)
-        shape = Shape(keys=random.choice([1, 5, 20]), clients=random.choice([5, 20]))
+        shape = RegisterHistoryConfig(
+            keys=random.choice([1, 5, 20]), clients=random.choice([5, 20])
+        )
         judgement = judge(bad_history(random, shape, PLANTS[plant]))
         assert judgement.verdict is Verdict.VIOLATION
         assert judgement.counterexample is not None
@@ -235,7 +237,7 @@ def test_planted_violations_of_registers_are_found_and_shown(plant: str) -> None
 
 
 def test_unrelated_deletes_and_cas_do_not_enlarge_a_counterexample() -> None:
-    shape = Shape(
+    shape = RegisterHistoryConfig(
         operations=400,
         clients=3,
         kinds=(OpKind.GET, OpKind.PUT, OpKind.DELETE, OpKind.CAS, OpKind.CAS),
@@ -255,7 +257,7 @@ def test_planted_violations_of_other_objects_are_found(kind: str, plant: str) ->
     make, plants = OBJECTS[kind]
     for seed in range(6):
         random = Random(seed)
-        history = make(random, ObjectShape(operations=600, keys=random.choice([1, 5])))
+        history = make(random, ObjectHistoryConfig(operations=600, keys=random.choice([1, 5])))
         plants[plant](random, history)
         judgement = judge(history)
         assert verdicts(judgement) == {Guarantee(kind): Verdict.VIOLATION}
@@ -266,7 +268,7 @@ def test_valid_counters_lists_and_sets_cause_no_false_positives(kind: str) -> No
     make, _plants = OBJECTS[kind]
     for seed in range(8):
         random = Random(seed)
-        shape = ObjectShape(
+        shape = ObjectHistoryConfig(
             operations=600,
             keys=random.choice([1, 5]),
             clients=random.choice([3, 20]),
@@ -278,7 +280,9 @@ def test_valid_counters_lists_and_sets_cause_no_false_positives(kind: str) -> No
 
 def test_judging_a_large_history_reports_progress() -> None:
     told: list[tuple[int, int]] = []
-    history = good_history(Random(1), Shape(operations=20_000, keys=200, clients=32))
+    history = good_history(
+        Random(1), RegisterHistoryConfig(operations=20_000, keys=200, clients=32)
+    )
     judgement = judge(history, progress=lambda operations, keys: told.append((operations, keys)))
     assert judgement.verdict is Verdict.FINE
     assert told[0] == (0, 0)

@@ -48,7 +48,7 @@ OUTDATED = {
 """Histories whose second operation reads what no linearizable read could."""
 
 
-def kept(judgement: Judgement) -> dict[Guarantee, tuple[Verdict, int]]:
+def verdicts_and_counts(judgement: Judgement) -> dict[Guarantee, tuple[Verdict, int]]:
     return {each.guarantee: (each.verdict, each.operations) for each in judgement.guarantees}
 
 
@@ -62,18 +62,21 @@ def test_a_read_of_a_weaker_level_is_not_judged_as_linearizable(
     weak = replace(read, **at(7, level))  # type: ignore[arg-type]
     judgement = judge(History([write, weak, *rest]), bank_total=10)
     judged = 1 + len(rest)
-    assert kept(judgement)[promise] == (Verdict.FINE, judged)
+    assert verdicts_and_counts(judgement)[promise] == (Verdict.FINE, judged)
 
 
 def test_a_read_with_a_linearizable_receipt_is_judged_as_linearizable() -> None:
     write, read = OUTDATED[Guarantee.REGISTERS]
     told = replace(read, **at(7, "linearizable"))  # type: ignore[arg-type]
-    assert kept(judge(History([write, told])))[Guarantee.REGISTERS] == (Verdict.VIOLATION, 2)
+    assert verdicts_and_counts(judge(History([write, told])))[Guarantee.REGISTERS] == (
+        Verdict.VIOLATION,
+        2,
+    )
 
 
 def test_a_key_with_only_weak_reads_passes() -> None:
     read = done(OpKind.GET, 0, 1, output=b"1", **at(7, "session"))
-    assert kept(judge(History([read]))) == {
+    assert verdicts_and_counts(judge(History([read]))) == {
         Guarantee.REGISTERS: (Verdict.FINE, 0),
         Guarantee.SESSIONS: (Verdict.FINE, 1),
     }
@@ -89,7 +92,7 @@ RECORDED = """\
 
 def test_a_session_read_served_before_the_replica_caught_up_is_a_violation() -> None:
     judgement = judge(History.parse(RECORDED.replace("REVISION", "48").splitlines(), "h"))
-    assert kept(judgement)[Guarantee.REGISTERS][0] is Verdict.FINE
+    assert verdicts_and_counts(judgement)[Guarantee.REGISTERS][0] is Verdict.FINE
     assert judgement.verdict is Verdict.VIOLATION
     (finding,) = judgement.findings
     assert finding.guarantee == "read your writes"

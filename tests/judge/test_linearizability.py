@@ -23,7 +23,7 @@ from kvstore.proof.judge.registers.decide import (
 from kvstore.proof.judge.registers.register import make_steps
 from kvstore.proof.judge.registers.search import LinearizationSearch, RegisterVerdict
 from tests.judge.brute_force import is_linearizable, is_valid_order
-from tests.judge.histories import PLANTS, Shape, bad_history, good_history
+from tests.judge.histories import PLANTS, RegisterHistoryConfig, bad_history, good_history
 
 KEY = b"k"
 NO_LIMIT = SearchLimits(positions_max=1 << 40)
@@ -216,7 +216,7 @@ def test_a_counterexample_is_a_violation_by_itself_and_ends_at_the_first_bad_res
 
 
 def test_a_counterexample_has_only_a_few_operations() -> None:
-    history = bad_history(Random(1), Shape(keys=5), PLANTS["stale read"])
+    history = bad_history(Random(1), RegisterHistoryConfig(keys=5), PLANTS["stale read"])
     (finding,) = judge(history).findings
     assert 1 < len(finding.operations) <= 4
 
@@ -243,7 +243,7 @@ def test_a_counterexample_is_formatted_as_a_table() -> None:
 @pytest.mark.parametrize("plant", PLANTS)
 def test_planted_violations_are_found(plant: str, seed: int) -> None:
     random = Random(seed)
-    shape = Shape(keys=random.choice([1, 5, 20]), clients=random.choice([5, 20]))
+    shape = RegisterHistoryConfig(keys=random.choice([1, 5, 20]), clients=random.choice([5, 20]))
     history = bad_history(random, shape, PLANTS[plant])
     assert judge(history).verdict is Verdict.VIOLATION
 
@@ -252,7 +252,7 @@ def test_planted_violations_are_found(plant: str, seed: int) -> None:
 @pytest.mark.parametrize("seed", range(10))
 def test_an_atomic_register_causes_no_false_positives(seed: int, unique_values: bool) -> None:
     random = Random(seed)
-    shape = Shape(
+    shape = RegisterHistoryConfig(
         keys=random.choice([1, 5, 20]),
         clients=random.choice([5, 10]),
         unique_values=unique_values,
@@ -264,7 +264,7 @@ def test_an_atomic_register_causes_no_false_positives(seed: int, unique_values: 
 @pytest.mark.parametrize("seed", range(20))
 def test_the_zone_check_and_the_search_agree_where_zones_decide(seed: int) -> None:
     random = Random(seed)
-    shape = Shape(operations=300, clients=8, kinds=(OpKind.GET, OpKind.PUT))
+    shape = RegisterHistoryConfig(operations=300, clients=8, kinds=(OpKind.GET, OpKind.PUT))
     plant = random.choice([plant for name, plant in PLANTS.items() if "delete" not in name])
     for history in (good_history(random, shape), bad_history(random, shape, plant)):
         steps = make_steps(history.operations)
@@ -274,7 +274,9 @@ def test_the_zone_check_and_the_search_agree_where_zones_decide(seed: int) -> No
 
 
 def test_many_writes_of_unknown_outcome_do_not_blow_up_the_search() -> None:
-    shape = Shape(unknown=0.5, kinds=(OpKind.GET, OpKind.PUT, OpKind.PUT, OpKind.DELETE))
+    shape = RegisterHistoryConfig(
+        unknown=0.5, kinds=(OpKind.GET, OpKind.PUT, OpKind.PUT, OpKind.DELETE)
+    )
     judgement = judge(good_history(Random(3), shape), SearchLimits(positions_max=20_000))
     assert judgement.verdict is Verdict.FINE
 

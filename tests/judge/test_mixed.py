@@ -39,7 +39,7 @@ def get(key: bytes, value: bytes | None) -> KeyAccess:
     return KeyAccess(Action.GET, key, value)
 
 
-class Story:
+class HistoryBuilder:
     """Builds a history call by call, with times in seconds."""
 
     def __init__(self) -> None:
@@ -98,14 +98,14 @@ class Story:
 
 
 @pytest.fixture
-def story() -> Story:
+def story() -> HistoryBuilder:
     """Key A has the value 01 from second 1 on."""
-    story = Story()
+    story = HistoryBuilder()
     story.write(0, 1, A, b"01")
     return story
 
 
-def test_all_kinds_of_writes_on_one_key_are_explained(story: Story) -> None:
+def test_all_kinds_of_writes_on_one_key_are_explained(story: HistoryBuilder) -> None:
     story.call(2, 3, KeyAccess(Action.INCREMENT, A, b"5", result=6))
     story.change(A, b"6")
     story.call(4, None, KeyAccess(Action.APPEND, A, b"+7"))
@@ -120,22 +120,22 @@ def test_all_kinds_of_writes_on_one_key_are_explained(story: Story) -> None:
     assert story.finding() == ""
 
 
-def test_an_acknowledged_write_without_a_change_is_found(story: Story) -> None:
+def test_an_acknowledged_write_without_a_change_is_found(story: HistoryBuilder) -> None:
     story.call(2, 3, put(A, b"02"))
     assert 'no state of "a"' in story.finding()
 
 
-def test_a_change_that_no_call_explains_is_found(story: Story) -> None:
+def test_a_change_that_no_call_explains_is_found(story: HistoryBuilder) -> None:
     story.change(A, b"02")
     assert "no call is left to explain" in story.finding()
 
 
-def test_a_failed_call_that_changed_a_key_is_found(story: Story) -> None:
+def test_a_failed_call_that_changed_a_key_is_found(story: HistoryBuilder) -> None:
     story.write(2, 3, A, b"02", fails=True)
     assert "was told that it changed nothing" in story.finding()
 
 
-def test_a_call_that_took_effect_twice_is_found(story: Story) -> None:
+def test_a_call_that_took_effect_twice_is_found(story: HistoryBuilder) -> None:
     story.call(2, 3, KeyAccess(Action.INCREMENT, A, b"5"))
     story.change(A, b"6")
     story.change(A, b"11")
@@ -150,19 +150,21 @@ def test_a_call_that_took_effect_twice_is_found(story: Story) -> None:
         KeyAccess(Action.INCREMENT, A, b"1", result=3),
     ],
 )
-def test_conditions_and_results_must_fit_the_state_before(story: Story, access: KeyAccess) -> None:
+def test_conditions_and_results_must_fit_the_state_before(
+    story: HistoryBuilder, access: KeyAccess
+) -> None:
     story.call(2, 3, access)
     story.change(A, b"02" if access.action is Action.PUT else b"2")
     assert "do not explain" in story.finding()
 
 
-def test_a_refusal_although_the_condition_held_is_found(story: Story) -> None:
+def test_a_refusal_although_the_condition_held_is_found(story: HistoryBuilder) -> None:
     story.call(2, 3, put(A, b"02", if_value=b"01"), refusal=RefusalReason.CONDITION)
     assert 'no state of "a"' in story.finding()
 
 
 @pytest.mark.parametrize(("changes", "found"), [(1, "no change of its own"), (2, ""), (3, "left")])
-def test_each_delete_has_one_change(story: Story, changes: int, found: str) -> None:
+def test_each_delete_has_one_change(story: HistoryBuilder, changes: int, found: str) -> None:
     for _ in range(2):
         story.call(2, 9, KeyAccess(Action.DELETE, A, result=1))
     for number in range(changes):
@@ -173,13 +175,13 @@ def test_each_delete_has_one_change(story: Story, changes: int, found: str) -> N
     assert bool(finding) == bool(found)
 
 
-def test_the_order_of_changes_in_a_partition_must_respect_real_time(story: Story) -> None:
+def test_the_order_of_changes_in_a_partition_must_respect_real_time(story: HistoryBuilder) -> None:
     story.write(4, 5, A, b"02")
     story.write(2, 3, B, b"03")
     assert "ended too early" in story.finding()
 
 
-def test_a_part_of_a_transaction_may_be_applied_after_a_later_write(story: Story) -> None:
+def test_a_part_of_a_transaction_may_be_applied_after_a_later_write(story: HistoryBuilder) -> None:
     story.call(2, 3, put(A, b"02"), put(FAR, b"03"))
     story.write(4, 5, B, b"04")
     story.change(A, b"02", "t")
@@ -187,14 +189,14 @@ def test_a_part_of_a_transaction_may_be_applied_after_a_later_write(story: Story
     assert story.finding() == ""
 
 
-def test_a_transaction_takes_effect_in_all_partitions(story: Story) -> None:
+def test_a_transaction_takes_effect_in_all_partitions(story: HistoryBuilder) -> None:
     story.call(2, None, put(A, b"02"), put(FAR, b"03"))
     story.change(A, b"02", "t")
     story.call(4, 5, get(A, b"02"))
     assert 'no state of "far"' in story.finding()
 
 
-def test_write_skew_is_found(story: Story) -> None:
+def test_write_skew_is_found(story: HistoryBuilder) -> None:
     story.call(2, 3, get(A, b"01"), put(FAR, b"02"))
     story.call(2, 3, get(FAR, None), put(A, b"03"))
     story.change(FAR, b"02", "t")
@@ -206,7 +208,7 @@ def test_write_skew_is_found(story: Story) -> None:
     ("scope", "is_fine"), [(AtomicScope.KEY, True), (AtomicScope.PARTITION, False)]
 )
 def test_a_consistent_scan_shows_no_effect_before_its_cause(
-    story: Story, scope: AtomicScope, is_fine: bool
+    story: HistoryBuilder, scope: AtomicScope, is_fine: bool
 ) -> None:
     story.call(3, 4, put(A, b"02"), put(FAR, b"03"))
     story.write(5, 6, B, b"04")
@@ -220,7 +222,7 @@ def test_a_consistent_scan_shows_no_effect_before_its_cause(
     ("scope", "is_fine"), [(AtomicScope.PARTITION, True), (AtomicScope.CALL, False)]
 )
 def test_only_a_point_in_time_read_must_see_whole_transactions(
-    story: Story, scope: AtomicScope, is_fine: bool
+    story: HistoryBuilder, scope: AtomicScope, is_fine: bool
 ) -> None:
     story.call(3, 4, put(A, b"02"), put(FAR, b"03"))
     story.change(A, b"02", "t")
@@ -241,14 +243,14 @@ def test_only_a_point_in_time_read_must_see_whole_transactions(
     ],
 )
 def test_the_consistency_level_decides_whether_an_old_value_is_valid(
-    story: Story, fields: dict[str, Any], is_fine: bool
+    story: HistoryBuilder, fields: dict[str, Any], is_fine: bool
 ) -> None:
     story.write(2, 3, A, b"02")
     story.call(10, 11, get(A, b"01"), **fields)
     assert (story.finding() == "") == is_fine
 
 
-def test_a_session_does_not_go_back(story: Story) -> None:
+def test_a_session_does_not_go_back(story: HistoryBuilder) -> None:
     story.write(2, 3, B, b"02")
     story.call(4, 5, get(B, b"02"), client=2)
     story.call(6, 7, get(A, None), client=2, is_session_read=True)
@@ -260,7 +262,7 @@ def test_a_session_does_not_go_back(story: Story) -> None:
 )
 @pytest.mark.parametrize("is_in_stream", [False, True])
 def test_a_key_expires_only_after_its_ttl(
-    story: Story, ttl_s: float | None, read_at: int, is_fine: bool, is_in_stream: bool
+    story: HistoryBuilder, ttl_s: float | None, read_at: int, is_fine: bool, is_in_stream: bool
 ) -> None:
     story.call(2, 3, put(A, b"02", ttl_s=ttl_s))
     story.change(A, b"02")
@@ -270,7 +272,7 @@ def test_a_key_expires_only_after_its_ttl(
     assert (story.finding() == "") == is_fine
 
 
-def test_an_expired_key_does_not_come_back(story: Story) -> None:
+def test_an_expired_key_does_not_come_back(story: HistoryBuilder) -> None:
     story.call(2, 3, put(A, b"02", ttl_s=1.0))
     story.change(A, b"02")
     story.call(5, 6, get(A, None))
@@ -279,7 +281,9 @@ def test_an_expired_key_does_not_come_back(story: Story) -> None:
 
 
 @pytest.mark.parametrize(("key", "is_fine"), [(A, False), (FAR, True)])
-def test_acquiring_a_lock_fences_its_own_partition(story: Story, key: bytes, is_fine: bool) -> None:
+def test_acquiring_a_lock_fences_its_own_partition(
+    story: HistoryBuilder, key: bytes, is_fine: bool
+) -> None:
     story.call(2, 3, fence=Fence(b"lock", 9), lock_partition=0)
     story.write(4, 5, key, b"02", fence=Fence(b"lock", 8))
     assert (story.finding() == "") == is_fine
@@ -287,7 +291,7 @@ def test_acquiring_a_lock_fences_its_own_partition(story: Story, key: bytes, is_
 
 @pytest.mark.parametrize(("feature_level", "is_fine"), [(1, True), (2, False)])
 def test_a_transaction_fences_its_partitions_from_level_2_on(
-    story: Story, feature_level: int, is_fine: bool
+    story: HistoryBuilder, feature_level: int, is_fine: bool
 ) -> None:
     later = Fence(b"lock", 9)
     story.call(2, 3, put(A, b"02"), put(FAR, b"03"), fence=later, feature_level=feature_level)
@@ -308,7 +312,7 @@ def test_a_transaction_fences_its_partitions_from_level_2_on(
     ],
 )
 def test_a_watch_delivers_each_change_once_and_in_order(
-    story: Story, after: int, given: list[int], found: str
+    story: HistoryBuilder, after: int, given: list[int], found: str
 ) -> None:
     story.write(3, 4, A, b"02")
     story.write(5, 6, A, b"03")
@@ -319,7 +323,7 @@ def test_a_watch_delivers_each_change_once_and_in_order(
     assert bool(finding) == bool(found)
 
 
-def test_a_watch_gives_the_right_previous_record(story: Story) -> None:
+def test_a_watch_gives_the_right_previous_record(story: HistoryBuilder) -> None:
     story.write(3, 4, A, b"02")
     wrong = replace(story.changes[1], previous=(1, b"00"))
     story.call(2, 7, KeyAccess(Action.WATCH, A), stream=RecordedStream({0: 1}, {0: 2}, (wrong,)))
@@ -328,7 +332,7 @@ def test_a_watch_gives_the_right_previous_record(story: Story) -> None:
 
 @pytest.mark.parametrize(("end", "found"), [(3, ""), (5, "took 3.00 s"), (None, "did not succeed")])
 def test_a_call_with_a_time_limit_must_succeed_in_time(
-    story: Story, end: int | None, found: str
+    story: HistoryBuilder, end: int | None, found: str
 ) -> None:
     story.call(2, end, get(A, b"01"), limit_s=1.0)
     finding = story.finding()
@@ -336,13 +340,13 @@ def test_a_call_with_a_time_limit_must_succeed_in_time(
     assert bool(finding) == bool(found)
 
 
-def test_calls_after_the_reference_stream_are_undecided(story: Story) -> None:
+def test_calls_after_the_reference_stream_are_undecided(story: HistoryBuilder) -> None:
     story.call(END + 2, END + 3, put(A, b"02"))
     assert judge(story.history()).verdict is Verdict.UNDECIDED
 
 
 def test_feature_pairs_are_counted_for_concurrent_calls_on_one_key() -> None:
-    story = Story()
+    story = HistoryBuilder()
     story.call(0, 2, get(A, None), features=(Feature.GET,))
     story.call(1, 4, get(A, None), features=(Feature.SCAN,))
     story.call(1, 4, get(B, None), features=(Feature.BACKUP,))
@@ -354,7 +358,7 @@ def test_feature_pairs_are_counted_for_concurrent_calls_on_one_key() -> None:
     }
 
 
-def test_a_call_with_an_unknown_field_is_refused(story: Story) -> None:
+def test_a_call_with_an_unknown_field_is_refused(story: HistoryBuilder) -> None:
     line = next(story.history().lines()).replace('"accesses"', '"accessories"')
     with pytest.raises(ConfigurationError, match=r"line 1: .* is no call; its fields are features"):
         History.parse([line], "story")

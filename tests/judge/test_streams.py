@@ -11,7 +11,7 @@ from kvstore.proof.judge.judge import judge
 from kvstore.proof.judge.judgement import Guarantee, Judgement, Verdict
 from kvstore.proof.judge.operation import Operation, OpKind, OpOutcome, RecordedReceipt
 from kvstore.proof.judge.stream import ChangeKind, RecordedChange, RecordedStream
-from tests.judge.streamed import PLANTS, Plant, StreamShape, good_streams
+from tests.judge.streamed import PLANTS, Plant, StreamHistoryConfig, good_streams
 
 
 def of_streams(judgement: Judgement) -> Verdict:
@@ -22,7 +22,9 @@ def of_streams(judgement: Judgement) -> Verdict:
 @pytest.mark.parametrize("seed", range(20))
 def test_good_streams_pass(seed: int) -> None:
     random = Random(seed)
-    shape = StreamShape(unknown=random.choice((0, 0.1, 0.5)), partitions=random.choice((1, 3)))
+    shape = StreamHistoryConfig(
+        unknown=random.choice((0, 0.1, 0.5)), partitions=random.choice((1, 3))
+    )
     judgement = judge(good_streams(random, shape))
     assert judgement.violations == 0, judgement.findings[0].text()
     assert of_streams(judgement) is Verdict.FINE
@@ -32,7 +34,7 @@ def test_good_streams_pass(seed: int) -> None:
 @pytest.mark.parametrize("plant", PLANTS.values(), ids=PLANTS)
 def test_planted_bugs_are_found(plant: Plant, seed: int) -> None:
     random = Random(seed)
-    history = good_streams(random, StreamShape())
+    history = good_streams(random, StreamHistoryConfig())
     plant(random, history)
     judgement = judge(history)
     assert of_streams(judgement) is Verdict.VIOLATION

@@ -13,8 +13,8 @@ from kvstore.proof.judge.judgement import Guarantee, Verdict
 from kvstore.proof.judge.operation import Operation, OpKind, OpOutcome
 from kvstore.proof.judge.serializability.transactions import judge_transactions
 from tests.judge.transactional import (
-    Load,
-    has_order,
+    TxnHistoryConfig,
+    is_strictly_serializable,
     judged,
     name_of,
     serial_history,
@@ -104,9 +104,9 @@ def test_an_anomaly_is_reported_by_name_and_a_similar_valid_history_passes(
 ) -> None:
     (finding,) = judged(*bad)
     assert name_of(finding) == name
-    assert not has_order([transaction(row) for row in bad])
+    assert not is_strictly_serializable([transaction(row) for row in bad])
     assert judged(*good) == []
-    assert has_order([transaction(row) for row in good])
+    assert is_strictly_serializable([transaction(row) for row in good])
 
 
 def test_a_cycle_is_explained_transaction_by_transaction() -> None:
@@ -153,7 +153,7 @@ def test_a_value_that_was_written_twice_cannot_be_judged() -> None:
 @pytest.mark.parametrize("seed", range(40))
 def test_a_serial_execution_passes_however_transactions_overlap(seed: int) -> None:
     random = Random(seed)
-    load = Load(
+    load = TxnHistoryConfig(
         keys=random.choice((1, 4, 20)),
         overlap=random.choice((1, 4, 20)),
         unknown=random.choice((0.0, 0.2)),
@@ -165,7 +165,7 @@ def test_swapped_reads_are_nearly_always_found() -> None:
     found = 0
     for seed in range(100):
         random = Random(seed)
-        history = serial_history(random, Load(transactions=100))
+        history = serial_history(random, TxnHistoryConfig(transactions=100))
         assert swap_reads(random, history)
         found += bool(judge_transactions(history))
     assert found >= 97
@@ -173,7 +173,7 @@ def test_swapped_reads_are_nearly_always_found() -> None:
 
 def few_with_swapped_reads(random: Random, lists: float) -> list[Operation]:
     overlap = random.choice((1, 4))
-    load = Load(random.randint(2, 5), keys=2, steps_max=3, overlap=overlap, lists=lists)
+    load = TxnHistoryConfig(random.randint(2, 5), keys=2, steps_max=3, overlap=overlap, lists=lists)
     history = serial_history(random, load)
     swap_reads(random, history)
     return history
@@ -184,7 +184,7 @@ def test_the_verdict_on_list_transactions_agrees_with_brute_force() -> None:
     for seed in range(500):
         history = few_with_swapped_reads(Random(seed), lists=1.0)
         is_accused = bool(judge_transactions(history))
-        assert is_accused != has_order(history), seed
+        assert is_accused != is_strictly_serializable(history), seed
         accused += is_accused
     assert 100 < accused < 400
 
@@ -194,7 +194,7 @@ def test_register_transactions_have_few_missed_cycles_and_no_false_positives() -
     accused = missed = 0
     for seed in range(500):
         history = few_with_swapped_reads(Random(seed), lists=0.3)
-        is_accused, is_fine = bool(judge_transactions(history)), has_order(history)
+        is_accused, is_fine = bool(judge_transactions(history)), is_strictly_serializable(history)
         assert not (is_accused and is_fine), seed
         accused += is_accused
         missed += not is_accused and not is_fine

@@ -46,7 +46,7 @@ def name_of(finding: Finding) -> str:
 
 
 @dataclass(frozen=True)
-class Load:
+class TxnHistoryConfig:
     """The parameters of a generated history."""
 
     transactions: int = 200
@@ -65,17 +65,17 @@ class Load:
 State = dict[bytes, bytes]
 
 
-def serial_history(random: Random, load: Load) -> list[Operation]:
+def serial_history(random: Random, load: TxnHistoryConfig) -> list[Operation]:
     """Runs transactions serially, each at some moment between its invocation and its return."""
     state: State = {}
     history = []
     for number in range(load.transactions):
         moment = 10 * number + 10 * load.overlap
         begin, end = (random.randrange(1, 10 * load.overlap) for _ in range(2))
-        fate = random.random()
+        roll = random.random()
         ending = OpOutcome.OK
-        if fate < load.unknown + load.failed:
-            ending = OpOutcome.UNKNOWN if fate < load.unknown else OpOutcome.FAIL
+        if roll < load.unknown + load.failed:
+            ending = OpOutcome.UNKNOWN if roll < load.unknown else OpOutcome.FAIL
         after = dict(state)
         steps = [_draw(random, load, after, number, place) for place in range(_steps(random, load))]
         if ending is OpOutcome.OK or (ending is OpOutcome.UNKNOWN and random.random() < 0.5):
@@ -88,11 +88,11 @@ def serial_history(random: Random, load: Load) -> list[Operation]:
     return history
 
 
-def _steps(random: Random, load: Load) -> int:
+def _steps(random: Random, load: TxnHistoryConfig) -> int:
     return random.randint(1, load.steps_max)
 
 
-def _draw(random: Random, load: Load, state: State, number: int, place: int) -> TxnStep:
+def _draw(random: Random, load: TxnHistoryConfig, state: State, number: int, place: int) -> TxnStep:
     is_list = random.random() < load.lists
     key = b"%c%d" % (b"l" if is_list else b"r", random.randrange(load.keys))
     if random.random() < load.reads:
@@ -127,7 +127,7 @@ def _replace(history: list[Operation], number: int, place: int, value: bytes | N
     history[number] = replace(history[number], steps=steps)
 
 
-def has_order(history: Sequence[Operation]) -> bool:
+def is_strictly_serializable(history: Sequence[Operation]) -> bool:
     """Whether some order of these few transactions explains every read and respects real time.
 
     A transaction of unknown outcome may take any position, or be left out.

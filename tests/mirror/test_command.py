@@ -14,7 +14,7 @@ from random import Random
 import pytest
 
 from kvstore import Client, KVStoreError, LocalCluster
-from tests.conftest import Command, one_sentence
+from tests.conftest import Command, error_line
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
 
@@ -49,21 +49,21 @@ def test_both_clusters_end_up_equal_after_kills_on_both_sides_and_of_the_mirror(
         LocalCluster(partitions=8) as target,
         Client(source.endpoints, timeout_s=30) as kv,
     ):
-        patient = ("--endpoints", source.endpoints, "--to", target.endpoints, "--timeout", "60")
+        options = ("--endpoints", source.endpoints, "--to", target.endpoints, "--timeout", "60")
         change_keys(kv, random)
-        with mirroring(*patient):
+        with mirroring(*options):
             for cluster in (source, target):
                 change_keys(kv, random)
                 cluster.kill("n1")
                 change_keys(kv, random)
         change_keys(kv, random)
-        with mirroring(*patient):
+        with mirroring(*options):
             for cluster in (source, target):
                 cluster.start("n1")
                 change_keys(kv, random)
                 cluster.kill("n2")
                 change_keys(kv, random)
-            verified = command("mirror", "--verify", "--wait", "120", *patient)
+            verified = command("mirror", "--verify", "--wait", "120", *options)
         assert verified.out == b"both clusters are equal: %d keys\n" % kv.count()
 
 
@@ -87,9 +87,9 @@ def test_each_side_has_its_own_credentials(command: Command, tmp_path: Path) -> 
         original.put("app/a", "1")
 
         without_token = command("mirror", *both, *logins[:-2])
-        assert one_sentence(without_token).startswith("target: ")
+        assert error_line(without_token).startswith("target: ")
         assert "requires authentication" in without_token.err
-        assert one_sentence(command("mirror", *both, *logins)).startswith("source: ")
+        assert error_line(command("mirror", *both, *logins)).startswith("source: ")
         mirror = (*both, *logins, "--prefix", "app/")
         differing = command("mirror", "--verify", "--wait", "0", *mirror)
         assert (differing.code, differing.out.splitlines()[0]) == (1, b"app/a: only in the source")
@@ -112,4 +112,4 @@ def test_wrong_usage_is_exit_code_2(
 ) -> None:
     finished = command("mirror", "--endpoints", "127.0.0.1:1", *arguments)
     assert finished.code == 2
-    assert one_sentence(finished).startswith(sentence)
+    assert error_line(finished).startswith(sentence)

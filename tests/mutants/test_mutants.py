@@ -74,11 +74,11 @@ def test_the_tool_names_the_test_that_kills_a_mutant_or_fails(
     cache = tmp_path / "finders.json"
     cache.write_text(json.dumps({"token-by-its-id": f"{one_file[0]}::test_renamed_since"}))
     assert asyncio.run(find_all(tried, jobs=2, cache=cache)) == 1
-    said = capsys.readouterr().out
-    assert f": {json.loads(cache.read_text())['token-by-its-id']}\n" in said
-    assert ": tests/security/test_access.py::" in said
-    assert "NOT FOUND: A new map has the epoch of the old one" in said
-    assert said.endswith("1 of 2 found\n  not: epoch-stays\n")
+    output = capsys.readouterr().out
+    assert f": {json.loads(cache.read_text())['token-by-its-id']}\n" in output
+    assert ": tests/security/test_access.py::" in output
+    assert "NOT FOUND: A new map has the epoch of the old one" in output
+    assert output.endswith("1 of 2 found\n  not: epoch-stays\n")
 
 
 def test_a_given_command_imports_the_mutated_product(sources: dict) -> None:

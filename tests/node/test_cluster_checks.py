@@ -68,7 +68,7 @@ def test_more_replicas_than_nodes_cause_a_warning() -> None:
     assert sentence == "replicas is 4, but a partition cannot have more replicas than nodes: 3"
 
 
-class _Way:
+class _FakeChannel:
     """A fake channel to whichever node is at an address."""
 
     def __init__(self, answer: Callable[[], pb.StatusResponse], level: int = 0) -> None:
@@ -106,15 +106,15 @@ class Start:
     map_level: int = 0
     others_level: int = 0
     nodes: int = 3
-    asked: list[str] = field(default_factory=list)
+    probed: list[str] = field(default_factory=list)
     """The addresses at which the node looked for itself."""
 
     async def has_moved(self, at_the_old_one: Callable[[], pb.StatusResponse]) -> bool:
-        way = _Way(at_the_old_one, self.others_level)
+        channel = _FakeChannel(at_the_old_one, self.others_level)
 
         def open_channel(to: str) -> Channel:
-            self.asked.append(to)
-            return cast("Channel", way)
+            self.probed.append(to)
+            return cast("Channel", channel)
 
         changed = settings(initial_nodes=NODES.replace("10.0.0.2:7400", self.address))
         cluster_map = replace(map_of(self.nodes, replication_factor=1), level=self.map_level)
@@ -123,7 +123,7 @@ class Start:
                 changed, N2, cluster_map, self.level, "10.0.0.2:7400", lambda: 1.0, open_channel
             )
         finally:
-            assert not (self.asked and way.is_open)
+            assert not (self.probed and channel.is_open)
 
 
 @pytest.mark.parametrize(
@@ -140,7 +140,7 @@ async def test_a_node_probes_its_own_address_for_a_running_clone(
 ) -> None:
     def open_channel(to: str) -> Channel:
         assert to == "10.0.0.2:7400"
-        return cast("Channel", _Way(found))
+        return cast("Channel", _FakeChannel(found))
 
     refused = pytest.raises(ConfigurationError, match="another process uses a copy of the data")
     with contextlib.nullcontext() if is_alone else refused:
@@ -150,7 +150,7 @@ async def test_a_node_probes_its_own_address_for_a_running_clone(
 async def test_an_alias_of_the_nodes_address_is_not_a_move() -> None:
     start = Start("b.example:7400")
     assert not await start.has_moved(answers(2))
-    assert start.asked == ["10.0.0.2:7400"]
+    assert start.probed == ["10.0.0.2:7400"]
 
 
 async def test_a_node_may_move_although_a_full_disk_kept_it_from_recording_the_level() -> None:
@@ -165,7 +165,7 @@ async def test_a_node_retries_a_failed_probe_of_its_own_address() -> None:
 
     start = Start("b.example:7400")
     assert not await start.has_moved(slow)
-    assert start.asked == ["10.0.0.2:7400"] * 2
+    assert start.probed == ["10.0.0.2:7400"] * 2
 
 
 @pytest.mark.parametrize("found", [silence, answers(3)])
@@ -182,7 +182,7 @@ async def test_a_node_that_missed_the_end_of_an_upgrade_may_move() -> None:
 async def test_a_clusters_only_node_may_move_without_a_probe() -> None:
     start = Start(nodes=1, level=0)
     assert await start.has_moved(silence)
-    assert start.asked == []
+    assert start.probed == []
 
 
 @pytest.mark.parametrize("level", [0, LEVEL])

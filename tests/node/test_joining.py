@@ -41,13 +41,13 @@ MAP = map_pb2.ClusterMap(
 )
 
 
-class Newcomer:
+class JoinScenario:
     """A node that is started with --join, and the cluster that it asks."""
 
     def __init__(self, **other: Any) -> None:
         self.settings = load_settings(OWN | other)
         self.files = MemoryFileSystem()
-        self.asked: list[Any] = []
+        self.requests: list[Any] = []
         self.refusal = ""
         self.cluster_id = "the cluster"
 
@@ -55,12 +55,12 @@ class Newcomer:
         """Starts the node, and returns the membership that it finds."""
         directory = DataDirectory.open("/data", NodeId("n4"), self.files, 1, Random(1))
         prepare(directory)
-        seams = SimpleNamespace(
+        dependencies = SimpleNamespace(
             level=LEVEL, open_channel=lambda _address: cast("Channel", self), random=Random(1)
         )
         try:
             return await find_local_member(
-                self.settings, directory, cast("NodeDependencies", seams)
+                self.settings, directory, cast("NodeDependencies", dependencies)
             )
         finally:
             directory.close()
@@ -71,7 +71,7 @@ class Newcomer:
     async def call(self, method: Any, request: Any, _timeout_s: float) -> Any:
         if method is GET_MAP:
             return pb.GetMapResponse(map=map_pb2.ClusterMap(cluster_id=self.cluster_id))
-        self.asked.append(request)
+        self.requests.append(request)
         if self.refusal:
             raise CallFailed(Code.FAILED_PRECONDITION, self.refusal)
         return pb.JoinResponse(replica_id=4, map=MAP)
@@ -81,19 +81,19 @@ class Newcomer:
 
 
 async def test_a_joining_node_keeps_its_assigned_replica_id_after_a_restart() -> None:
-    node = Newcomer(zone="cellar", weight=2)
+    node = JoinScenario(zone="cellar", weight=2)
     assert await node.start() == LocalMember(ReplicaId(4), frozenset(), MEMBERS, has_data=False)
-    (request,) = node.asked
+    (request,) = node.requests
     assert request.life
     assert (request.node_id, request.address, request.zone, request.weight, request.level) == (
         ("n4", "d:1", "cellar", 2, LEVEL)
     )
     assert await node.start() == LocalMember(ReplicaId(4), frozenset(), MEMBERS, has_data=True)
-    assert len(node.asked) == 1
+    assert len(node.requests) == 1
 
 
 async def test_a_refused_join_is_a_configuration_error() -> None:
-    node = Newcomer()
+    node = JoinScenario()
     node.refusal = "another node is called n4"
     with pytest.raises(
         ConfigurationError,
@@ -103,7 +103,7 @@ async def test_a_refused_join_is_a_configuration_error() -> None:
 
 
 async def test_a_data_directory_of_another_cluster_is_refused() -> None:
-    node = Newcomer()
+    node = JoinScenario()
     await node.start()
     node.cluster_id = "another"
     with pytest.raises(
@@ -114,12 +114,12 @@ async def test_a_data_directory_of_another_cluster_is_refused() -> None:
 
 async def test_a_founder_cannot_start_with_join() -> None:
     with pytest.raises(ConfigurationError, match="belongs to one of the cluster's initial nodes"):
-        await Newcomer().start(lambda data: data.record_identity("the cluster", ReplicaId(1)))
+        await JoinScenario().start(lambda data: data.record_identity("the cluster", ReplicaId(1)))
 
 
 async def test_a_node_cannot_join_through_its_own_address() -> None:
     with pytest.raises(ConfigurationError, match="join names only d:1, this node's own address"):
-        await Newcomer(join="d:1").start()
+        await JoinScenario(join="d:1").start()
 
 
 @pytest.mark.parametrize(

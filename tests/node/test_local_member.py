@@ -28,7 +28,7 @@ from kvstore.node.settings.settings import NodeSettings
 from kvstore.node.settings.settings_sources import load_settings
 from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
 from tests.partition.maps import map_of
-from tests.service.admin.test_rejoin import PLACE, Answer, Nodes, fails
+from tests.service.admin.test_rejoin import GRANTED, Nodes, Responder, fails
 
 N2 = NodeId("n2")
 PATH = "/data/n2"
@@ -40,8 +40,8 @@ MEMBERS = {ReplicaId(1): "a:1", ReplicaId(4): "b:1"}
 DEADLINE_S = 10.0
 
 
-def place(_request: pb.RejoinRequest) -> pb.RejoinResponse:
-    return PLACE
+def accept_rejoin(_request: pb.RejoinRequest) -> pb.RejoinResponse:
+    return GRANTED
 
 
 def ids(*numbers: int) -> frozenset[ReplicaId]:
@@ -66,26 +66,28 @@ class Start:
         self.others = Nodes()
         self._random = Random(2)  # shared, so that incarnations differ
 
-    def answers(self, answer: Answer) -> None:
+    def respond_with(self, answer: Responder) -> None:
         """Makes every address respond with `answer`, including the node's own."""
-        self.others.answers = {address: [answer] for address in ("a:1", "b:1", "c:1")}
+        self.others.responders = {address: [answer] for address in ("a:1", "b:1", "c:1")}
 
     def open(self) -> DataDirectory:
         return DataDirectory.open(PATH, N2, self.files, 1, self._random)
 
-    async def stands(self, directory: DataDirectory) -> LocalMember:
+    async def find_member(self, directory: DataDirectory) -> LocalMember:
         """Runs `find_local_member` with only the dependencies that it may use."""
-        seams = SimpleNamespace(level=LEVEL, open_channel=self.others.open, random=Random(1))
-        return await find_local_member(self.settings, directory, cast("NodeDependencies", seams))
+        dependencies = SimpleNamespace(level=LEVEL, open_channel=self.others.open, random=Random(1))
+        return await find_local_member(
+            self.settings, directory, cast("NodeDependencies", dependencies)
+        )
 
     async def local_member(self) -> LocalMember:
         directory = self.open()
         try:
-            return await self.stands(directory)
+            return await self.find_member(directory)
         finally:
             directory.close()
 
-    def took_part_as(self, replica: int, *, damage: str | None = None) -> None:
+    def record_identity(self, replica: int, *, damage: str | None = None) -> None:
         directory = self.open()
         directory.record_identity("the cluster", ReplicaId(replica))
         if damage is not None:
@@ -104,20 +106,20 @@ async def test_a_first_start_assigns_replica_ids_in_the_natural_order_of_names()
         addresses={ReplicaId(1): "a:1", ReplicaId(2): "b:1", ReplicaId(3): "c:1"},
         has_data=False,
     )
-    assert start.others.asked == []
+    assert start.others.requests == []
 
 
 async def test_a_node_with_a_recorded_identity_is_expected_to_have_data() -> None:
     start = Start()
-    start.took_part_as(2)
+    start.record_identity(2)
     local_member = await start.local_member()
     assert (local_member.me, local_member.has_data) == (2, True)
-    assert start.others.asked == []
+    assert start.others.requests == []
 
 
 async def test_a_directory_whose_replica_id_contradicts_the_settings_is_refused() -> None:
     start = Start()
-    start.took_part_as(3)
+    start.record_identity(3)
     with pytest.raises(ConfigurationError) as failure:
         await start.local_member()
     assert str(failure.value) == (
@@ -140,10 +142,10 @@ async def test_a_joined_node_uses_its_recorded_replica_id_and_members() -> None:
 
 async def test_rejoin_is_ignored_if_the_node_has_data() -> None:
     start = Start(rejoin=True)
-    start.took_part_as(2)
+    start.record_identity(2)
     local_member = await start.local_member()
     assert (local_member.me, local_member.has_data) == (2, True)
-    assert start.others.asked == []
+    assert start.others.requests == []
 
 
 def test_only_a_founder_starts_with_the_founders_as_voters() -> None:
@@ -158,13 +160,13 @@ def test_only_a_founder_starts_with_the_founders_as_voters() -> None:
 
 async def test_a_wiped_node_rejoins_with_the_replica_id_that_the_cluster_assigns() -> None:
     start = Start(rejoin=True)
-    start.answers(place)
+    start.respond_with(accept_rejoin)
     directory = start.open()
     incarnation = directory.incarnation
-    local_member = await start.stands(directory)
+    local_member = await start.find_member(directory)
     assert local_member == LocalMember(ReplicaId(4), ids(1, 2, 3), MEMBERS, has_data=False)
     assert directory.incarnation == incarnation, "it keeps the incarnation that it requested"
-    ((asked, request),) = start.others.asked
+    ((asked, request),) = start.others.requests
     assert asked != start.settings.advertised_address, "it does not ask itself"
     assert request == pb.RejoinRequest(
         node_id=N2, replica_id=0, life=0, new_life=incarnation, level=LEVEL
@@ -173,8 +175,8 @@ async def test_a_wiped_node_rejoins_with_the_replica_id_that_the_cluster_assigns
 
 async def test_a_new_replica_id_is_durable_before_it_is_used() -> None:
     start = Start(rejoin=True)
-    start.answers(place)
-    await start.stands(start.open())
+    start.respond_with(accept_rejoin)
+    await start.find_member(start.open())
     start.files.crash()
     directory = start.open()
     assert (directory.cluster_id, directory.replica_id) == ("the cluster", 4)
@@ -186,15 +188,15 @@ async def test_a_new_replica_id_is_durable_before_it_is_used() -> None:
 
 async def test_a_damaged_node_sets_its_data_aside_and_begins_a_new_incarnation() -> None:
     start = Start()
-    start.took_part_as(2, damage=DAMAGE)
+    start.record_identity(2, damage=DAMAGE)
     start.files.make_folder(f"{PATH}/log")
-    start.answers(place)
+    start.respond_with(accept_rejoin)
     directory = start.open()
     incarnation, damage = directory.incarnation, directory.damage
     assert damage is not None
-    local_member = await start.stands(directory)
+    local_member = await start.find_member(directory)
     assert local_member == LocalMember(ReplicaId(4), ids(1, 2, 3), MEMBERS, has_data=False)
-    ((_, request),) = start.others.asked
+    ((_, request),) = start.others.requests
     assert request == pb.RejoinRequest(
         node_id=N2,
         replica_id=2,
@@ -216,7 +218,7 @@ async def test_a_damaged_founder_asks_the_nodes_that_joined_it() -> None:
     directory.mark_damaged(DAMAGE)
     directory.close()
     start.files.crash()
-    start.others.answers = {"10.0.0.3:7400": [place]}
+    start.others.responders = {"10.0.0.3:7400": [accept_rejoin]}
     assert (await start.local_member()).me == 4
 
 
@@ -235,17 +237,17 @@ def test_only_peers_that_the_settings_do_not_name_are_recorded(
 async def test_damage_takes_precedence_over_a_replica_id_that_contradicts_the_settings() -> None:
     """The rejoin request names the node's former replica id."""
     start = Start(rejoin=True)
-    start.took_part_as(3, damage=DAMAGE)
-    start.answers(place)
+    start.record_identity(3, damage=DAMAGE)
+    start.respond_with(accept_rejoin)
     assert (await start.local_member()).me == 4
-    ((_, request),) = start.others.asked
+    ((_, request),) = start.others.requests
     assert request.replica_id == 3
 
 
 async def test_an_interrupted_start_requests_the_same_incarnation_again() -> None:
     """Otherwise the cluster would assign two replica ids to one node."""
     start = Start()
-    start.took_part_as(2, damage=DAMAGE)
+    start.record_identity(2, damage=DAMAGE)
     asked = asyncio.Event()
     nobody_leads = fails(Code.UNAVAILABLE, "no leader")
 
@@ -253,7 +255,7 @@ async def test_an_interrupted_start_requests_the_same_incarnation_again() -> Non
         asked.set()
         return nobody_leads(request)
 
-    start.answers(answer)
+    start.respond_with(answer)
     for _ in range(2):
         asked.clear()
         broken_off = asyncio.create_task(start.local_member())
@@ -261,31 +263,31 @@ async def test_an_interrupted_start_requests_the_same_incarnation_again() -> Non
         broken_off.cancel()
         with pytest.raises(asyncio.CancelledError):
             await broken_off
-    start.answers(place)
+    start.respond_with(accept_rejoin)
     await start.local_member()
-    incarnations = {(request.life, request.new_life) for _, request in start.others.asked}
-    assert len(start.others.asked) >= 3
+    incarnations = {(request.life, request.new_life) for _, request in start.others.requests}
+    assert len(start.others.requests) >= 3
     assert len(incarnations) == 1
 
 
 @pytest.mark.parametrize("nodes", ["n1=a,n2=b", "n2=b"])
 async def test_a_refused_rejoin_changes_nothing_and_suggests_kvstore_inspect(nodes: str) -> None:
     start = Start(nodes=nodes)
-    start.took_part_as(2 if "n1" in nodes else 1, damage=DAMAGE)
+    start.record_identity(2 if "n1" in nodes else 1, damage=DAMAGE)
     start.files.make_folder(f"{PATH}/log")
-    start.answers(fails(Code.FAILED_PRECONDITION, "what is here may be the last copy"))
+    start.respond_with(fails(Code.FAILED_PRECONDITION, "what is here may be the last copy"))
     directory = start.open()
     damage, incarnation = directory.damage, directory.incarnation
     with pytest.raises(ConfigurationError) as failure:
-        await start.stands(directory)
-    said = str(failure.value)
-    assert said.startswith(f"node n2 cannot use the data in {PATH} ({DAMAGE}), and ")
-    assert "may be the last copy" in said
-    assert said.endswith(f"Look closer with `kvstore inspect {PATH}`")
+        await start.find_member(directory)
+    message = str(failure.value)
+    assert message.startswith(f"node n2 cannot use the data in {PATH} ({DAMAGE}), and ")
+    assert "may be the last copy" in message
+    assert message.endswith(f"Look closer with `kvstore inspect {PATH}`")
     assert (directory.damage, directory.incarnation) == (damage, incarnation)
     assert start.files.exists(f"{PATH}/log")
     assert start.others.is_open == 0
-    assert bool(start.others.asked) == ("n1" in nodes), "it never asks itself"
+    assert bool(start.others.requests) == ("n1" in nodes), "it never asks itself"
 
 
 # The error when the cluster has recorded another incarnation
@@ -310,7 +312,7 @@ def test_the_error_for_an_ended_incarnation_explains_how_to_rejoin(
 ) -> None:
     start = Start()
     if took_part:
-        start.took_part_as(2)
+        start.record_identity(2)
     over = incarnation_ended_error(
         "replica 2 is registered with another incarnation", start.open(), Path(PATH)
     )

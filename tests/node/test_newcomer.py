@@ -29,7 +29,7 @@ def settings() -> NodeSettings:
     )
 
 
-class _Way:
+class _FakeChannel:
     """A fake channel to a node whose cluster has the nodes `known`. With None, calls fail."""
 
     def __init__(self, known: list[str] | None) -> None:
@@ -49,7 +49,7 @@ async def check(**known: list[str] | None) -> None:
     """Runs the check. `known` gives the nodes in the maps of the hosts a, b and c."""
 
     def open_channel(address: str) -> Channel:
-        return cast("Channel", _Way(known.get(address.removesuffix(":1"))))
+        return cast("Channel", _FakeChannel(known.get(address.removesuffix(":1"))))
 
     await check_no_other_cluster(settings(), open_channel)
 

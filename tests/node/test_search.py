@@ -19,14 +19,14 @@ ONE, TWO, THREE, FOUR = map(ReplicaId, (1, 2, 3, 4))
 PERIOD_TICKS = 24
 
 
-class Lost:
+class SearchingNode:
     """A fake node n1 of three, at feature level 1, that has outdated addresses for its peers."""
 
-    def __init__(self, answers: dict[str, map_pb2.ClusterMap], *, leads: bool = False) -> None:
+    def __init__(self, maps: dict[str, map_pb2.ClusterMap], *, leads: bool = False) -> None:
         """If the node `leads` the meta group, it also knows a fourth node, which is not a voter."""
-        self.heard = {ONE}
-        self.asked: list[str] = []
-        self._answers = answers
+        self.alive = {ONE}
+        self.queried: list[str] = []
+        self._maps = maps
         self._ticks = 0
         addresses = {ONE: "a:1", TWO: "b:1", THREE: "c:1"} | ({FOUR: "d:1"} if leads else {})
         self.book = AddressBook(ONE, addresses, {})
@@ -40,7 +40,7 @@ class Lost:
             replicas={META_GROUP: SimpleNamespace(is_leader=leads)},
             meta=SimpleNamespace(map=cluster_map),
             config=SimpleNamespace(election_ticks_max=PERIOD_TICKS),
-            contacts=SimpleNamespace(is_alive=self.heard.__contains__),
+            contacts=SimpleNamespace(is_alive=self.alive.__contains__),
         )
         self._address_search = AddressSearch(
             cast("Any", self._host), cast("Any", self), ["named:1"], cast("Any", self._open)
@@ -61,10 +61,10 @@ class Lost:
 
     def _open(self, address: str) -> Any:
         async def call(*_asked: object) -> admin_pb2.GetMapResponse:
-            self.asked.append(address)
-            if address not in self._answers:
+            self.queried.append(address)
+            if address not in self._maps:
                 raise CallFailed(Code.UNAVAILABLE, "refused")
-            return admin_pb2.GetMapResponse(map=self._answers[address])
+            return admin_pb2.GetMapResponse(map=self._maps[address])
 
         async def close() -> None:
             pass
@@ -87,39 +87,39 @@ def a_map(cluster_id: str, **addresses: str) -> map_pb2.ClusterMap:
 
 
 async def test_one_reachable_address_is_enough_to_find_all_peers() -> None:
-    node = Lost({"named:1": a_map("c", n1="a:1", n2="new:2", n3="new:3")})
+    node = SearchingNode({"named:1": a_map("c", n1="a:1", n2="new:2", n3="new:3")})
     await node.tick()
-    assert sorted(node.asked) == ["b:1", "c:1", "named:1"]
+    assert sorted(node.queried) == ["b:1", "c:1", "named:1"]
     assert node.book.candidates() == {TWO: ("new:2", "b:1"), THREE: ("new:3", "c:1")}
 
 
 async def test_addresses_from_another_cluster_are_ignored() -> None:
-    node = Lost({"b:1": a_map("another", n2="new:2")})
+    node = SearchingNode({"b:1": a_map("another", n2="new:2")})
     await node.tick()
     assert node.book.candidates()[TWO] == ("b:1",)
 
 
 async def test_a_node_in_contact_with_a_majority_does_not_search() -> None:
-    node = Lost({})
-    node.heard.add(TWO)
+    node = SearchingNode({})
+    node.alive.add(TWO)
     await node.tick(4 * PERIOD_TICKS)
-    assert node.asked == []
+    assert node.queried == []
 
 
 async def test_the_leader_asks_the_others_where_a_silent_node_is() -> None:
     """The silent node may not know the leader yet, and has reported its new address only to n2."""
-    node = Lost({"b:1": a_map("c", n4="new:4"), "c:1": a_map("c", n4="d:1")}, leads=True)
-    node.heard |= {TWO, THREE}
+    node = SearchingNode({"b:1": a_map("c", n4="new:4"), "c:1": a_map("c", n4="d:1")}, leads=True)
+    node.alive |= {TWO, THREE}
     await node.tick(4 * PERIOD_TICKS)
-    assert sorted(node.asked) == ["b:1", "c:1"]
+    assert sorted(node.queried) == ["b:1", "c:1"]
     assert node.book.candidates()[FOUR] == ("new:4", "d:1")
-    node.heard.add(FOUR)
+    node.alive.add(FOUR)
     await node.tick(4 * PERIOD_TICKS)
-    assert len(node.asked) == 2
+    assert len(node.queried) == 2
 
 
 async def test_a_node_that_finds_no_peer_logs_the_addresses_that_it_tried() -> None:
-    node = Lost({})
+    node = SearchingNode({})
     with capture_logs() as logs:
         for _ in range(10):
             await node.tick()

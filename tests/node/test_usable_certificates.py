@@ -19,7 +19,7 @@ from kvstore.node.certificate_watch import CertificateMonitor
 from kvstore.security import tls
 from kvstore.security.tls import Tls, TlsCredentials
 from kvstore.security.tls_contexts import NODE_URI_PREFIX
-from tests.service.door import Door
+from tests.service.local_server import LocalServer
 
 
 class Issued(NamedTuple):
@@ -115,7 +115,7 @@ async def test_an_intermediate_ca_is_trusted_and_its_siblings_are_not(tmp_path: 
     signer, sibling = issue("signing CA", ROOT), issue("sibling CA", ROOT)
     files = write(tmp_path, [signer], issue("n1", signer))
     other = write(tmp_path / "other", [signer], issue("n2", sibling), sibling, ROOT)
-    async with Door(tls=CertificateMonitor(files, "1.3", "n1").credentials) as door:
+    async with LocalServer(tls=CertificateMonitor(files, "1.3", "n1").credentials) as door:
         for caller, is_accepted in ((files, True), (other, False)):
             dialer = door.dialer(TlsCredentials(caller))
             assert await dialer.connected(20) is is_accepted
@@ -126,7 +126,7 @@ async def test_a_caller_whose_certificate_lacks_client_auth_gets_a_clear_error(
     tmp_path: Path,
 ) -> None:
     caller = write(tmp_path / "caller", [ROOT], issue("n2", ROOT, usages=["SERVER_AUTH"]))
-    async with Door(tls=TlsCredentials(write(tmp_path, [ROOT], issue("n1", ROOT)))) as door:
+    async with LocalServer(tls=TlsCredentials(write(tmp_path, [ROOT], issue("n1", ROOT)))) as door:
         dialer = door.dialer(TlsCredentials(caller))
         assert not await dialer.connected(20)
         assert "lacks clientAuth" in dialer.problem

@@ -62,7 +62,7 @@ class ElasticCluster:
         """How long each failed node has been silent."""
         self.free_bytes: dict[ReplicaId, int] = {}
         """The free space of the nodes that have little. All others have plenty."""
-        self.said: dict[ReplicaId, tuple[str | None, int | None]] = {}
+        self.node_settings: dict[ReplicaId, tuple[str | None, int | None]] = {}
         """The zone and the weight in each node's settings."""
         self.partition_bytes = MIB
         self.received: Counter[ReplicaId] = Counter()
@@ -132,7 +132,7 @@ class ElasticCluster:
             node.replica: NodeReport(
                 self.silent_s[node.replica],
                 self.free_bytes.get(node.replica, 1 << 50),
-                *self.said.get(node.replica, (None, None)),
+                *self.node_settings.get(node.replica, (None, None)),
             )
             for node in self.map.nodes
         }
@@ -140,7 +140,7 @@ class ElasticCluster:
     def group_reports(self) -> dict[GroupId, GroupReport]:
         reports = {}
         for group in self.groups:
-            leader = self.connect_to_leader(group)
+            leader = self.leader_of(group)
             if leader is not None:
                 members = self.groups[group]
                 ready = {
@@ -156,7 +156,7 @@ class ElasticCluster:
     def is_down(self, member: MemberId) -> bool:
         return replica_of(member) in self.silent_s
 
-    def connect_to_leader(self, group: GroupId) -> MemberId | None:
+    def leader_of(self, group: GroupId) -> MemberId | None:
         """Returns the group's leader, or None without a quorum. That is the first live member in
         the map's order, except that a moving partition keeps its leader."""
         voters = self.groups[group].voters
@@ -199,7 +199,7 @@ class ElasticCluster:
             self.follow(group)
         return planned
 
-    def rest(self, steps_max: int = 5000) -> Plan:
+    def converge(self, steps_max: int = 5000) -> Plan:
         """Steps until nothing more is planned and no group changes, and returns the last plan."""
         for _ in range(steps_max):
             before = (self.map, dict(self.groups), set(self.complete))
@@ -211,7 +211,7 @@ class ElasticCluster:
 
     def follow(self, group: GroupId) -> None:
         """Makes one membership change in the group, or completes the transfers that it awaits."""
-        leader, members = self.connect_to_leader(group), self.groups[group]
+        leader, members = self.leader_of(group), self.groups[group]
         if leader is None:
             return
         everybody = members.voters | members.learners
@@ -244,7 +244,7 @@ class ElasticCluster:
             for info in self.map.partitions
             if info.coming
             and (group := group_of(info.partition), info.coming) not in self.complete
-            and (leader := self.connect_to_leader(group)) is not None
+            and (leader := self.leader_of(group)) is not None
         ]
 
     def check_transfers(self, before: list[tuple[ReplicaId, ReplicaId]]) -> None:
@@ -269,7 +269,7 @@ def loads(cluster: ElasticCluster) -> dict[ReplicaId, int]:
 
 def settled(cluster: ElasticCluster) -> ElasticCluster:
     """Lets the cluster converge, and resets its records of commands and transfers."""
-    cluster.rest()
+    cluster.converge()
     cluster.commands.clear()
     cluster.received.clear()
     return cluster

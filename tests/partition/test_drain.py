@@ -17,7 +17,7 @@ def test_a_drained_node_ends_with_nothing_and_can_be_removed() -> None:
     cluster = settled(elastic(5, 20))
     assert cluster.check_drain(TWO) == ""
     cluster.drain(TWO)
-    assert cluster.rest().waiting == {}
+    assert cluster.converge().waiting == {}
     assert loads(cluster) == {1: 15, 2: 0, 3: 15, 4: 15, 5: 15}
     assert TWO not in cluster.map.voters
     cluster.change(RemoveNode(NodeId("n2"), TWO))
@@ -28,7 +28,7 @@ def test_a_node_that_joins_during_a_drain_takes_over_the_drained_share() -> None
     cluster = settled(elastic(4, 16))
     newcomer = cluster.join("newcomer")
     cluster.drain(TWO)
-    cluster.rest()
+    cluster.converge()
     assert loads(cluster) == {1: 12, 2: 0, 3: 12, 4: 12, newcomer: 12}
     assert len(cluster.moves) <= 12 + 3
 
@@ -38,7 +38,7 @@ def test_six_nodes_shrink_to_three() -> None:
     for number in (4, 5, 6):
         assert cluster.check_drain(ReplicaId(number)) == ""
         cluster.drain(ReplicaId(number))
-    cluster.rest()
+    cluster.converge()
     assert loads(cluster) == {1: 16, 2: 16, 3: 16, 4: 0, 5: 0, 6: 0}
     assert cluster.map.voters == (1, 2, 3)
 
@@ -46,7 +46,7 @@ def test_six_nodes_shrink_to_three() -> None:
 def test_a_drain_moves_partitions_that_have_only_one_replica() -> None:
     cluster = settled(elastic(2, 4, 1))
     cluster.drain(TWO)
-    cluster.rest()
+    cluster.converge()
     assert loads(cluster) == {1: 4, 2: 0}
 
 
@@ -58,7 +58,7 @@ def test_draining_two_dead_nodes_moves_only_the_partitions_that_have_a_quorum() 
     assert leaderless_partition(cluster.map, TWO, cluster.group_reports()) == lost[0]
     cluster.drain(TWO)
     cluster.drain(THREE)
-    assert "has no leader" in cluster.rest().waiting[TWO]
+    assert "has no leader" in cluster.converge().waiting[TWO]
     assert list(cluster.map.partitions_of(TWO)) == lost
 
 
@@ -105,8 +105,8 @@ def test_a_drain_needs_space_for_the_partitions_of_all_draining_nodes() -> None:
 def test_an_unknown_node_is_not_drained() -> None:
     cluster = elastic(3)
     nodes, groups = cluster.node_reports(), cluster.group_reports()
-    said = check_drain(cluster.map, NodeId("n9"), nodes, groups, SETTINGS)
-    assert said == "the cluster has no node n9"
+    message = check_drain(cluster.map, NodeId("n9"), nodes, groups, SETTINGS)
+    assert message == "the cluster has no node n9"
 
 
 def test_a_node_that_has_not_reported_its_free_space_does_not_block_a_drain() -> None:

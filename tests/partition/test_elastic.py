@@ -31,7 +31,7 @@ def test_the_cluster_converges_balanced_and_fully_replicated_after_any_events(
     for event, number in history:
         happen(cluster, event, number)
     cluster.heal()
-    cluster.rest()
+    cluster.converge()
     active = [node for node in cluster.map.nodes if not node.is_draining]
     held = loads(cluster)
     assert sum(held.values()) == sum(held[node.replica] for node in active)
@@ -41,7 +41,7 @@ def test_the_cluster_converges_balanced_and_fully_replicated_after_any_events(
             held[node.replica] for node in active
         )
     moves = len(cluster.moves)
-    cluster.rest()
+    cluster.converge()
     assert len(cluster.moves) == moves
 
 

@@ -79,8 +79,8 @@ def test_only_tracked_peers_are_known() -> None:
     contacts.record_contact(B)
     assert contacts.count_reachable([A, B], within_ticks=9) == 0
     assert contacts.tick() == [A]
-    for stranger in (B, ME):
-        assert contacts.silent_ticks(stranger) == UNKNOWN_SILENCE_TICKS
+    for untracked in (B, ME):
+        assert contacts.silent_ticks(untracked) == UNKNOWN_SILENCE_TICKS
 
 
 def test_set_tracked_keeps_the_state_of_peers_that_remain() -> None:

@@ -10,7 +10,7 @@ from structlog.testing import capture_logs
 from kvstore import PermissionDenied
 from kvstore.client.admin.access import UserManager
 from kvstore.security.access import Role
-from tests.support.guarded import guarded
+from tests.support.guarded import auth_cluster
 
 pytestmark = pytest.mark.process
 
@@ -18,9 +18,9 @@ pytestmark = pytest.mark.process
 async def test_access_changes_are_logged_and_admin_calls_are_denied_to_other_users(
     tmp_path: Path,
 ) -> None:
-    async with guarded(tmp_path) as cluster:
+    async with auth_cluster(tmp_path) as cluster:
         with capture_logs() as logs:
-            await cluster.make("bob", Role("app", (b"app/",), (b"app/",)))
+            await cluster.create_user("bob", Role("app", (b"app/",), (b"app/",)))
         changes = [each for each in logs if each["event"] == "access changed"]
         assert ("bob", "app") in [
             (each.get("grant.user"), each.get("grant.role")) for each in changes

@@ -97,7 +97,9 @@ def test_a_secure_cluster_violates_no_guarantee_while_tokens_and_permissions_cha
 
 
 @contextmanager
-def broken(report: Path) -> Iterator[tuple[subprocess.Popen[bytes], list[ProcessIdentity]]]:
+def chaos_run_with_fault(
+    report: Path,
+) -> Iterator[tuple[subprocess.Popen[bytes], list[ProcessIdentity]]]:
     """Starts a long chaos run, waits for its first pause, and yields it and the nodes'
     processes."""
     words = ["chaos", "--seed", "1", "--duration", "600", "--faults", "pause", "--rate", "50"]
@@ -123,7 +125,7 @@ def broken(report: Path) -> Iterator[tuple[subprocess.Popen[bytes], list[Process
 
 def test_ctrl_c_heals_faults_stops_the_nodes_and_still_writes_a_report(tmp_path: Path) -> None:
     report = tmp_path / "report"
-    with broken(report) as (run, nodes):
+    with chaos_run_with_fault(report) as (run, nodes):
         run.send_signal(signal.SIGINT)
         assert run.wait(WAIT_S) == 130
         assert [state_of(node) for node in nodes] == [ProcessState.DOWN] * 3
@@ -137,17 +139,17 @@ def test_ctrl_c_heals_faults_stops_the_nodes_and_still_writes_a_report(tmp_path:
 
 def test_a_second_ctrl_c_exits_at_once_and_leaves_no_node_running(tmp_path: Path) -> None:
     report = tmp_path / "report"
-    with broken(report) as (run, nodes):
+    with chaos_run_with_fault(report) as (run, nodes):
         run.send_signal(signal.SIGINT)
         # Wait until the first signal is delivered, because pending signals are merged.
-        until(lambda: _is_taken(run, signal.SIGINT))
+        until(lambda: _is_delivered(run, signal.SIGINT))
         run.send_signal(signal.SIGINT)
         assert run.wait(WAIT_S) == 130
         until(lambda: all(state_of(node) is ProcessState.DOWN for node in nodes))
     assert not (report / "report.html").exists()
 
 
-def _is_taken(process: subprocess.Popen[bytes], number: signal.Signals) -> bool:
+def _is_delivered(process: subprocess.Popen[bytes], number: signal.Signals) -> bool:
     """Returns whether the signal is no longer pending for the process."""
     status = Path(f"/proc/{process.pid}/status").read_text()
     waiting = next(line for line in status.splitlines() if line.startswith("ShdPnd:"))

@@ -31,14 +31,14 @@ def one_node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]
         yield cluster
 
 
-async def call(cluster: LocalCluster, method: str, request: Any, answer: Any) -> Any:
+async def call(cluster: LocalCluster, method: str, request: Any, response_type: Any) -> Any:
     async with grpc.aio.insecure_channel(
         cluster.endpoints, options=[("grpc.max_send_message_length", 64 << 20)]
     ) as channel:
         method_call = channel.unary_unary(
             method,
             request_serializer=type(request).SerializeToString,
-            response_deserializer=answer.FromString,
+            response_deserializer=response_type.FromString,
         )
         return await method_call(request, timeout=10)
 

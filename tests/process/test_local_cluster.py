@@ -20,7 +20,7 @@ from kvstore.local import LocalCluster, ProcessState
 from kvstore.local.plan import free_ports
 from kvstore.local.processes import state_of
 from kvstore.local.state import read_state, write_state
-from tests.conftest import Command, is_healthy, one_sentence, status_when
+from tests.conftest import Command, error_line, is_healthy, wait_for_status
 
 pytestmark = pytest.mark.process
 
@@ -77,13 +77,13 @@ def test_a_single_node_cluster_survives_kill_start_down_and_up(
         "address": endpoints,
         "pid": None,
     }
-    assert "n1 is down" in one_sentence(command("local", "kill", "n1", *at))
+    assert "n1 is down" in error_line(command("local", "kill", "n1", *at))
 
     assert command("local", "start", "n1", *at).code == 0
     assert command(*there, "get", "key").out == b"value"
-    assert "n1 runs already" in one_sentence(command("local", "start", "n1", *at))
+    assert "n1 runs already" in error_line(command("local", "start", "n1", *at))
     assert command("local", "pause", "n1", *at).code == 0
-    assert "n1 is paused, not down: resume it" in one_sentence(command("local", "start", "n1", *at))
+    assert "n1 is paused, not down: resume it" in error_line(command("local", "start", "n1", *at))
     assert command("local", "resume", "n1", *at).code == 0
     assert b"serving" in command("local", "logs", "n1", *at).out
 
@@ -100,7 +100,7 @@ def test_the_error_for_an_unknown_node_lists_the_known_nodes(
     command: Command, cluster: LocalCluster, name: str
 ) -> None:
     finished = command("local", name, "n9", "--data-dir", str(cluster.data_dir))
-    assert one_sentence(finished) == "there is no node n9 in this cluster; it has n1, n2, n3"
+    assert error_line(finished) == "there is no node n9 in this cluster; it has n1, n2, n3"
     assert finished.code == 2
 
 
@@ -110,7 +110,7 @@ def test_commands_report_a_folder_without_a_cluster(
 ) -> None:
     node = ("n1",) if name in ("kill", "logs") else ()
     finished = command("local", name, *node, "--data-dir", str(folder))
-    assert f"there is no local cluster in {folder}" in one_sentence(finished)
+    assert f"there is no local cluster in {folder}" in error_line(finished)
     assert finished.code == 2
 
 
@@ -118,7 +118,7 @@ def test_a_folder_with_unrelated_files_is_refused(command: Command, folder: Path
     folder.mkdir()
     (folder / "thesis.txt").touch()
     finished = command("local", "up", "--data-dir", str(folder))
-    assert "is not empty and holds no local cluster" in one_sentence(finished)
+    assert "is not empty and holds no local cluster" in error_line(finished)
     assert finished.code == 2
     assert [path.name for path in folder.iterdir()] == ["thesis.txt"]
 
@@ -127,7 +127,7 @@ def test_a_busy_port_is_reported_and_nothing_is_started(command: Command, folder
     (port,) = free_ports("127.0.0.1", 1)
     with socket.create_server(("127.0.0.1", port)):
         finished = command("local", "up", "--data-dir", str(folder), "--base-port", str(port))
-    assert f"port {port}, where n1 would listen, is in use" in one_sentence(finished)
+    assert f"port {port}, where n1 would listen, is in use" in error_line(finished)
     assert finished.code == 2
     assert not (folder / "cluster.json").exists()
 
@@ -145,7 +145,7 @@ def test_invalid_cluster_options_are_refused_and_create_no_cluster(
     command: Command, folder: Path, options: tuple[str, ...], sentence: str
 ) -> None:
     finished = command("local", "up", "--data-dir", str(folder), *options)
-    assert sentence in one_sentence(finished)
+    assert sentence in error_line(finished)
     assert finished.code == 2
     assert not (folder / "cluster.json").exists()
 
@@ -163,7 +163,7 @@ def test_local_up_refuses_to_change_the_options_of_an_existing_cluster(
     command: Command, cluster: LocalCluster, options: tuple[str, ...], kept: str
 ) -> None:
     finished = command("local", "up", "--data-dir", str(cluster.data_dir), *options)
-    assert kept in one_sentence(finished)
+    assert kept in error_line(finished)
     assert finished.code == 2
     assert all(report.serving for report in cluster.status())
 
@@ -178,7 +178,7 @@ def test_an_unreadable_cluster_state_file_is_reported(
     folder.mkdir()
     (folder / "cluster.json").write_text(text)
     finished = command("local", "status", "--data-dir", str(folder))
-    assert sentence in one_sentence(finished)
+    assert sentence in error_line(finished)
     (folder / "cluster.json").unlink()
 
 
@@ -196,9 +196,9 @@ def test_a_node_that_exits_at_startup_reports_why(command: Command, folder: Path
         Unavailable, match=r"n1 is down \(exit code \d+\): .*data.*\nits log ends with:\n"
     ):
         cluster.up()
-    said = one_sentence(command("local", "up", "--data-dir", str(folder)))
-    assert said.startswith("n1 is down (exit code ")
-    assert "log ends" not in said
+    message = error_line(command("local", "up", "--data-dir", str(folder)))
+    assert message.startswith("n1 is down (exit code ")
+    assert "log ends" not in message
 
 
 def test_a_temporary_cluster_passes_settings_to_its_nodes_and_cleans_up() -> None:
@@ -243,7 +243,7 @@ def test_a_stopped_node_catches_up_when_it_is_restarted(
         groups = status["partitions"]
         return is_healthy(status) and all(group["lag"].get("n2", 0) == 0 for group in groups)
 
-    status_when(at_cluster, has_all)
+    wait_for_status(at_cluster, has_all)
 
 
 def test_an_idle_node_uses_less_than_120_mib(cluster: LocalCluster) -> None:

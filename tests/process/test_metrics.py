@@ -32,7 +32,7 @@ class Monitor:
         self.cluster = cluster
         self.ports = ports
 
-    def ask(self, node: str, path: str, method: str = "GET") -> tuple[int, str]:
+    def request(self, node: str, path: str, method: str = "GET") -> tuple[int, str]:
         connection = HTTPConnection("127.0.0.1", self.ports[node], timeout=10)
         try:
             connection.request(method, path)
@@ -41,16 +41,16 @@ class Monitor:
         finally:
             connection.close()
 
-    def figures(self, node: str) -> dict[str, float]:
+    def metrics(self, node: str) -> dict[str, float]:
         """Returns a node's metric values, by name and labels."""
-        status, text = self.ask(node, "/metrics")
+        status, text = self.request(node, "/metrics")
         assert status == 200
         lines = [line.rpartition(" ") for line in text.splitlines() if line[0] != "#"]
         return {name: float(figure) for name, _space, figure in lines}
 
     def total(self, name: str) -> float:
         """The sum over all nodes."""
-        return sum(self.figures(node)[name] for node in NODES)
+        return sum(self.metrics(node)[name] for node in NODES)
 
 
 def until(condition: Callable[[], bool]) -> None:
@@ -71,17 +71,17 @@ def monitor(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Monitor]:
 
 
 def test_every_metric_is_exported_in_the_prometheus_text_format(monitor: Monitor) -> None:
-    _status, text = monitor.ask("n1", "/metrics")
+    _status, text = monitor.request("n1", "/metrics")
     lines = text.splitlines()
     for line in lines:
         assert line.startswith("# ") or _LINE.fullmatch(line), line
-    told = [line.split()[2] for line in lines if line.startswith("# TYPE")]
-    assert told == [family.name for each in FAMILIES.values() for family in each]
+    exported = [line.split()[2] for line in lines if line.startswith("# TYPE")]
+    assert exported == [family.name for each in FAMILIES.values() for family in each]
 
 
 @pytest.mark.skipif(not shutil.which("promtool"), reason="needs Debian's prometheus")
 def test_promtool_accepts_the_metrics(monitor: Monitor) -> None:
-    _status, text = monitor.ask("n1", "/metrics")
+    _status, text = monitor.request("n1", "/metrics")
     checked = subprocess.run(
         ["promtool", "check", "metrics"], input=text, capture_output=True, text=True, check=False
     )
@@ -99,21 +99,21 @@ def test_each_operation_is_counted_once_across_the_nodes(monitor: Monitor) -> No
 
 
 def test_a_serving_node_is_alive_and_ready(monitor: Monitor) -> None:
-    assert monitor.ask("n1", "/healthz") == (200, "alive\n")
-    assert monitor.ask("n1", "/readyz?verbose") == (200, "ready\n")
-    assert monitor.ask("n1", "/readyz", "HEAD") == (200, "")
-    assert monitor.ask("n1", "/")[0] == 404
-    assert monitor.ask("n1", "/metrics", "POST")[0] == 405
+    assert monitor.request("n1", "/healthz") == (200, "alive\n")
+    assert monitor.request("n1", "/readyz?verbose") == (200, "ready\n")
+    assert monitor.request("n1", "/readyz", "HEAD") == (200, "")
+    assert monitor.request("n1", "/")[0] == 404
+    assert monitor.request("n1", "/metrics", "POST")[0] == 405
 
 
 def test_a_node_without_a_majority_is_alive_and_not_ready(monitor: Monitor) -> None:
     for node in ("n2", "n3"):
         monitor.cluster.kill(node)
     try:
-        until(lambda: monitor.ask("n1", "/readyz")[0] == 503)
-        until(lambda: monitor.figures("n1")["kvstore_silent_nodes"] == 2)
-        until(lambda: monitor.figures("n1")["kvstore_partitions_leaderless"] > 0)
-        assert monitor.ask("n1", "/healthz")[0] == 200
+        until(lambda: monitor.request("n1", "/readyz")[0] == 503)
+        until(lambda: monitor.metrics("n1")["kvstore_silent_nodes"] == 2)
+        until(lambda: monitor.metrics("n1")["kvstore_partitions_leaderless"] > 0)
+        assert monitor.request("n1", "/healthz")[0] == 200
     finally:
         for node in ("n2", "n3"):
             monitor.cluster.start(node)

@@ -33,7 +33,7 @@ print(asyncio.run(read(sys.argv[1])).decode())
 """
 
 
-def run_at(system: str, *arguments: str) -> subprocess.CompletedProcess[str]:
+def run_on(system: str, *arguments: str) -> subprocess.CompletedProcess[str]:
     """Runs Python with `arguments`, without what the system of that name lacks."""
     folder = {"windows": windows, "macos": macos}[system].__path__[0]
     return subprocess.run(
@@ -47,9 +47,9 @@ def run_at(system: str, *arguments: str) -> subprocess.CompletedProcess[str]:
     )
 
 
-def kvstore_at(system: str, *arguments: str) -> str:
+def kvstore_on(system: str, *arguments: str) -> str:
     """Runs a command on the simulated system, asserts that it succeeds, and returns its output."""
-    finished = run_at(system, "-m", "kvstore", *arguments)
+    finished = run_on(system, "-m", "kvstore", *arguments)
     assert finished.returncode == 0, finished.stderr
     return finished.stdout
 
@@ -78,7 +78,7 @@ def test_native_dependencies_are_required_only_on_platforms_with_wheels(
 
 
 def test_both_clients_work_on_windows(cluster: LocalCluster) -> None:
-    finished = run_at("windows", "-c", USE_BOTH_CLIENTS, cluster.endpoints)
+    finished = run_on("windows", "-c", USE_BOTH_CLIENTS, cluster.endpoints)
     assert (finished.stdout, finished.stderr) == ("win32\n", "")
 
 
@@ -86,11 +86,11 @@ def test_commands_that_talk_to_a_cluster_work_on_windows(
     cluster: LocalCluster, tmp_path: Path
 ) -> None:
     there = ("--timeout", "20", "--endpoints", cluster.endpoints)
-    kvstore_at("windows", *there, "put", "other/key", "value")
-    assert kvstore_at("windows", *there, "get", "other/key") == "value"
+    kvstore_on("windows", *there, "put", "other/key", "value")
+    assert kvstore_on("windows", *there, "get", "other/key") == "value"
     backup = str(tmp_path / "saved")
     for words in (("scan",), ("status",), ("explain", "other/key"), ("backup", backup)):
-        kvstore_at("windows", *there, *words)
+        kvstore_on("windows", *there, *words)
 
 
 @pytest.mark.parametrize(
@@ -107,7 +107,7 @@ def test_commands_that_talk_to_a_cluster_work_on_windows(
 def test_commands_that_run_nodes_fail_with_a_clear_error_on_windows(
     arguments: tuple[str, ...],
 ) -> None:
-    finished = run_at("windows", "-m", "kvstore", *arguments)
+    finished = run_on("windows", "-m", "kvstore", *arguments)
     assert finished.returncode == 2
     assert finished.stderr.startswith("kvstore: nodes do not run on Windows: ")
     assert len(finished.stderr.splitlines()) == 1
@@ -116,16 +116,16 @@ def test_commands_that_run_nodes_fail_with_a_clear_error_on_windows(
 def test_a_local_cluster_works_without_linux_only_features(tmp_path: Path) -> None:
     at = ("--data-dir", str(tmp_path / "cluster"))
     up = ("local", "up", "--nodes", "3", "--partitions", "2", "--base-port", "0")
-    there = ("--timeout", "20", "--endpoints", kvstore_at("macos", *up, *at).strip())
+    there = ("--timeout", "20", "--endpoints", kvstore_on("macos", *up, *at).strip())
     try:
-        kvstore_at("macos", *there, "put", "key", "value")
-        kvstore_at("macos", "local", "kill", "n2", *at)
-        assert "n2 down" in kvstore_at("macos", "local", "status", *at)
-        assert kvstore_at("macos", *there, "get", "key") == "value"
-        kvstore_at("macos", "local", "start", "n2", *at)
-        kvstore_at("macos", "local", "pause", "n1", *at)
-        assert "n1 paused" in kvstore_at("macos", "local", "status", *at)
-        kvstore_at("macos", "local", "resume", "n1", *at)
+        kvstore_on("macos", *there, "put", "key", "value")
+        kvstore_on("macos", "local", "kill", "n2", *at)
+        assert "n2 down" in kvstore_on("macos", "local", "status", *at)
+        assert kvstore_on("macos", *there, "get", "key") == "value"
+        kvstore_on("macos", "local", "start", "n2", *at)
+        kvstore_on("macos", "local", "pause", "n1", *at)
+        assert "n1 paused" in kvstore_on("macos", "local", "status", *at)
+        kvstore_on("macos", "local", "resume", "n1", *at)
     finally:
-        kvstore_at("macos", "local", "down", "--delete-data", *at)
+        kvstore_on("macos", "local", "down", "--delete-data", *at)
     assert not (tmp_path / "cluster").exists()

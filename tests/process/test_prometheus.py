@@ -66,12 +66,12 @@ class Server:
         self.targets = targets
         self._address = address
 
-    def ask(self, path: str, **query: str) -> Any:
+    def call_api(self, path: str, **query: str) -> Any:
         """Returns the data of an API response, or None while Prometheus is still starting."""
         try:
             url = f"http://{self._address}/api/v1/{path}?{urlencode(query)}"
-            with urlopen(url, timeout=10) as answer:
-                return json.load(answer)["data"]
+            with urlopen(url, timeout=10) as response:
+                return json.load(response)["data"]
         except URLError as problem:
             if isinstance(problem, HTTPError) and problem.code != 503:
                 raise AssertionError(problem.read().decode()) from problem
@@ -80,7 +80,7 @@ class Server:
     def firing(self) -> set[tuple[str, str]]:
         """The alerts that fire, and for which node."""
         nodes = {address: node for node, address in self.targets.items()}
-        alerts = (self.ask("alerts") or {"alerts": ()})["alerts"]
+        alerts = (self.call_api("alerts") or {"alerts": ()})["alerts"]
         labels = [alert["labels"] for alert in alerts if alert["state"] == "firing"]
         return {(each["alertname"], nodes[each["instance"]]) for each in labels}
 
@@ -121,7 +121,7 @@ def queries() -> Iterator[tuple[str, str]]:
 
 @pytest.mark.parametrize(("title", "query"), list(queries()))
 def test_each_dashboard_query_returns_data(server: Server, title: str, query: str) -> None:
-    until(lambda: bool((server.ask("query", query=query) or {}).get("result")), title)
+    until(lambda: bool((server.call_api("query", query=query) or {}).get("result")), title)
 
 
 def test_alerts_fire_for_a_full_disk_and_a_killed_node(server: Server) -> None:

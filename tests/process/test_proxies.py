@@ -25,7 +25,7 @@ from kvstore.cli.fast.short_settings import seed_nodes_of
 from kvstore.generated.kvstore.v1 import kv_pb2, kv_pb2_grpc
 from kvstore.local.plan import free_ports
 from kvstore.security import certificates
-from tests.conftest import Command, is_healthy, status_when
+from tests.conftest import Command, is_healthy, wait_for_status
 from tests.http2.support import OPTIONS
 from tests.support.nginx import NGINX, STREAM_MODULE, nginx
 
@@ -96,7 +96,7 @@ class Nodes:
 
 
 @dataclass(frozen=True)
-class Way:
+class Route:
     """How callers reach the nodes."""
 
     endpoints: list[str]
@@ -124,18 +124,18 @@ def nodes(
     with ExitStack() as stack:
         for node in NODES:
             stack.callback(stack.enter_context(nodes.start(node)).kill)
-        way = Way(list(nodes.listen.values()), nodes.ca)
+        way = Route(list(nodes.listen.values()), nodes.ca)
         with Client(way.endpoints, tls=way.tls, timeout_s=TIMEOUT_S) as kv:
             kv.put_many({key: key for key in KEYS})
         yield nodes
 
 
 @pytest.fixture(params=["direct", "documented", "round robin", "per node"])
-def way(request: pytest.FixtureRequest, nodes: Nodes, tmp_path: Path) -> Iterator[Way]:
+def way(request: pytest.FixtureRequest, nodes: Nodes, tmp_path: Path) -> Iterator[Route]:
     """A route to the nodes. On teardown, checks that each caller sent its endpoint's host name."""
     proxy = "passthrough" if request.param == "per node" and nodes.ca else request.param
     if proxy == "direct":
-        yield Way(list(nodes.listen.values()), nodes.ca)
+        yield Route(list(nodes.listen.values()), nodes.ca)
         return
     if NGINX is None or (proxy == "passthrough" and not STREAM_MODULE.exists()):
         pytest.skip("needs Debian's nginx and libnginx-mod-stream")
@@ -143,14 +143,14 @@ def way(request: pytest.FixtureRequest, nodes: Nodes, tmp_path: Path) -> Iterato
     names = tmp_path / "names.log"
     with nginx(tmp_path, **nodes.blocks(proxy, names)):
         port = nodes.advertised["n1"] if is_per_node else nodes.front
-        yield Way([f"localhost:{port}"], nodes.ca, is_per_node)
+        yield Route([f"localhost:{port}"], nodes.ca, is_per_node)
         while not names.read_text():  # nginx logs a TCP connection when it has ended
             time.sleep(0.01)
     host, sni = "-" if proxy == "passthrough" else "localhost", "localhost" if nodes.ca else "-"
     assert set(names.read_text().splitlines()) == {f"{host} {sni}"}
 
 
-async def test_the_async_client_works_over_each_route(way: Way) -> None:
+async def test_the_async_client_works_over_each_route(way: Route) -> None:
     large = bytes(range(256)) * 4096
     async with AsyncClient(way.endpoints, tls=way.tls, timeout_s=TIMEOUT_S) as kv:
         await kv.put("large", large)
@@ -161,7 +161,7 @@ async def test_the_async_client_works_over_each_route(way: Way) -> None:
             assert (await anext(watch)).value == b"new"
 
 
-def test_the_blocking_client_works_over_each_route(way: Way) -> None:
+def test_the_blocking_client_works_over_each_route(way: Route) -> None:
     with Client(way.endpoints, tls=way.tls, timeout_s=TIMEOUT_S) as kv:
         kv.delete("counter")
         assert [kv.increment("counter") for _ in range(60)] == list(range(1, 61))
@@ -170,7 +170,7 @@ def test_the_blocking_client_works_over_each_route(way: Way) -> None:
 
 
 def test_cli_commands_work_over_each_route(
-    way: Way, command: Command, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+    way: Route, command: Command, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.setenv("KVSTORE_TIMEOUT", str(TIMEOUT_S))
     for name, value in way.options.items():
@@ -178,28 +178,28 @@ def test_cli_commands_work_over_each_route(
     # In its own process, a command tries the fast path first.
     subprocess.run([sys.executable, "-m", "kvstore", "put", "short", tmp_path], check=True)
     assert command("get", "short").out.decode().strip() == str(tmp_path)
-    status_when(command, is_healthy)
+    wait_for_status(command, is_healthy)
     backup = str(tmp_path / "backup")
     assert command("backup", backup).code == 0
     assert command("restore", "--check", backup).code == 0
 
 
 def test_short_calls_work_without_the_full_client(
-    way: Way, monkeypatch: pytest.MonkeyPatch
+    way: Route, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(short_call, "TIMEOUT_S", TIMEOUT_S)
     monkeypatch.setattr(short_call, "_MAP_TIMEOUT_S", TIMEOUT_S)
-    door = seed_nodes_of(way.options)
+    seeds = seed_nodes_of(way.options)
     key = KEYS[0].encode()
-    while not short_call.is_serving(door):
+    while not short_call.is_serving(seeds):
         time.sleep(0.1)
     while way.has_leaders:
         with suppress(short_call.NeedsFullClient):  # until the preferred leader leads
-            assert short_call.get(door, [key])[key][0] == key
+            assert short_call.get(seeds, [key])[key][0] == key
             break
 
 
-def test_grpcio_works_over_each_route(way: Way) -> None:
+def test_grpcio_works_over_each_route(way: Route) -> None:
     if way.ca:
         trust = grpc.ssl_channel_credentials(way.ca.read_bytes())
         channel = grpc.secure_channel(way.endpoints[0], trust, OPTIONS)

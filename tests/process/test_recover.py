@@ -16,7 +16,7 @@ from kvstore import AsyncClient, Client, LocalCluster
 from kvstore.client.admin.access import UserManager
 from kvstore.local.processes import ProcessState
 from kvstore.security.access import Role
-from tests.conftest import Command, Finished, one_sentence, status_when
+from tests.conftest import Command, Finished, error_line, wait_for_status
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
 
@@ -37,7 +37,7 @@ def lose(cluster: LocalCluster, command: Command, *names: str) -> None:
         lags = [each["lag"] for each in (status["meta"], *status["partitions"])]
         return bool(status["healthy"]) and not any(any(lag.values()) for lag in lags)
 
-    status_when(command, has_no_lag)
+    wait_for_status(command, has_no_lag)
     for name in names:
         cluster.kill(name)
 
@@ -59,7 +59,7 @@ def test_recover_restores_a_cluster_that_lost_two_of_five_nodes(
         kv.put_many(ORDERS)
         pair = sorted(kv.status().partitions[0].replicas)[:2]
         lost = ",".join(pair)
-        assert "is not lost" in one_sentence(command("recover", "--lost", lost, "--yes"))
+        assert "is not lost" in error_line(command("recover", "--lost", lost, "--yes"))
         lose(cluster, command, *pair)
 
         assert command("recover", "--lost", lost).code == 2, "without a terminal, it needs --yes"
@@ -74,7 +74,7 @@ def test_recover_restores_a_cluster_that_lost_two_of_five_nodes(
         assert b"may lose their latest writes" in done.out
         assert dict(kv.scan()) == ORDERS, "the same client keeps working"
         assert b"recovered already" in command("recover", "--lost", lost, "--yes").out
-        status_when(command, has_all_replicas)
+        wait_for_status(command, has_all_replicas)
         assert command("scrub").code in (0, 3), "replicas are equal, or one was slow"
 
         cluster.start(pair[0], wait=False)
@@ -112,20 +112,20 @@ def test_only_an_admin_recovers_a_secure_cluster_whose_survivor_has_crashed(
         tokens = asyncio.run(make_users())
         monkeypatch.setenv("KVSTORE_TOKEN", tokens["root"])
         lose(cluster, command, "n2", "n3")
-        status_when(command, lambda status: status["lacks_majority"])
+        wait_for_status(command, lambda status: status["lacks_majority"])
         assert b"kvstore recover" in command("status").out
         cluster.kill("n1")  # it will have its users only in its log
         cluster.start("n1")
 
         refused = run_as("app", "recover", "--lost", "n2,n3", "--yes")
-        assert (refused.code, "for an admin" in one_sentence(refused)) == (5, True)
+        assert (refused.code, "for an admin" in error_line(refused)) == (5, True)
         done = run_as("root", "recover", "--lost", "n2,n3", "--yes", "--keep-tokens")
 
         assert done.code == 0, done.err
         assert run_as("app", "get", "order/7").out == b"paid"
-        status_when(command, lambda status: status["healthy"])
+        wait_for_status(command, lambda status: status["healthy"])
         assert run_as("root", "status", "--check").code == 1, "each partition has a single copy"
         done = run_as("root", "recover", "--rolled-back", "--yes")
         assert b"all login tokens but yours are revoked" in done.out
         assert run_as("root", "get", "order/7").out == b"paid"
-        assert "revoked" in one_sentence(run_as("app", "get", "order/7"))
+        assert "revoked" in error_line(run_as("app", "get", "order/7"))

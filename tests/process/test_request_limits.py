@@ -83,7 +83,7 @@ BATCH: Final = "/kvstore.v1.KV/Batch"
 TRANSACTION: Final = "/kvstore.v1.KV/Transaction"
 BUGS: Final = {grpc.StatusCode.UNKNOWN, grpc.StatusCode.INTERNAL}
 KEY: Final = b"{t}key"
-HOME: Final = PartitionId(partition_of_hash(key_hash(KEY), PARTITIONS))
+PARTITION: Final = PartitionId(partition_of_hash(key_hash(KEY), PARTITIONS))
 FieldPath = tuple[FieldDescriptor, ...]
 
 
@@ -205,7 +205,7 @@ class Nodes:
 
 def batch_of(sections: Sequence[tuple[int, bytes]]) -> bytes:
     kinds, bodies = zip(*sections, strict=True)
-    request = pb.BatchRequest(partition_ids=[HOME] * len(kinds), kinds=kinds, bodies=bodies)
+    request = pb.BatchRequest(partition_ids=[PARTITION] * len(kinds), kinds=kinds, bodies=bodies)
     return request.SerializeToString()
 
 
@@ -213,11 +213,13 @@ def batch_of(sections: Sequence[tuple[int, bytes]]) -> bytes:
 def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Nodes]:
     with watched_loop(tmp_path_factory.mktemp("limits"), election_ms=3000) as watched:
         cluster = watched.cluster
-        watched.run(cluster.make("root", Role("all", read=(b"",), write=(b"",), is_admin=True)))
-        watched.run(cluster.make("nobody"))
+        watched.run(
+            cluster.create_user("root", Role("all", read=(b"",), write=(b"",), is_admin=True))
+        )
+        watched.run(cluster.create_user("nobody"))
         watched.run(cluster.until_served())
         files = [(cluster.certs / name).read_bytes() for name in ("ca.pem", "n1.key", "n1.pem")]
-        address = cluster.addresses[cluster.connect_to_leader(HOME)]
+        address = cluster.addresses[cluster.leader_of(PARTITION)]
         options = [("grpc.max_receive_message_length", -1)]
         with (
             grpc.secure_channel(address, grpc.ssl_channel_credentials(files[0]), options) as plain,
@@ -429,7 +431,7 @@ def test_one_user_cannot_exhaust_the_view_quota_of_another(nodes: Nodes) -> None
         bodies = [(pb.SECTION_KIND_SCAN, encode_scan(scan)) for scan in scans]
         return list(nodes.batch(bodies, user).statuses)
 
-    nodes.watched.run(nodes.watched.cluster.make("greedy", Role("reads", read=(b"v",))))
+    nodes.watched.run(nodes.watched.cluster.create_user("greedy", Role("reads", read=(b"v",))))
     statuses = open_views("greedy", 1, VIEWS_MAX + 1)
     assert statuses == [pb.SECTION_STATUS_OK] * VIEWS_MAX + [pb.SECTION_STATUS_OVERLOADED]
     assert open_views("root", 1000, 1) == [pb.SECTION_STATUS_OK]

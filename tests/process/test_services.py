@@ -19,17 +19,17 @@ pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
 KEYS = [b"plain/%03d" % number for number in range(50)]
 
 
-class Plain:
+class GatewayCaller:
     """Makes gateway calls to one node, as a client in any language would."""
 
     def __init__(self, channel: grpc.aio.Channel) -> None:
         self._channel = channel
 
-    async def __call__(self, method: str, request: Any, answer: Any) -> Any:
+    async def __call__(self, method: str, request: Any, response_type: Any) -> Any:
         call = self._channel.unary_unary(
             method,
             request_serializer=type(request).SerializeToString,
-            response_deserializer=answer.FromString,
+            response_deserializer=response_type.FromString,
         )
         return await call(request, timeout=10)
 
@@ -52,13 +52,15 @@ class Plain:
 
 
 @pytest.fixture(params=["n1", "n2", "n3"])
-async def plain(cluster: LocalCluster, request: pytest.FixtureRequest) -> AsyncIterator[Plain]:
+async def plain(
+    cluster: LocalCluster, request: pytest.FixtureRequest
+) -> AsyncIterator[GatewayCaller]:
     """Each node in turn: any of them serves every key."""
     async with grpc.aio.insecure_channel(cluster.addresses[request.param]) as channel:
-        yield Plain(channel)
+        yield GatewayCaller(channel)
 
 
-async def test_any_node_puts_gets_and_deletes_any_key(plain: Plain) -> None:
+async def test_any_node_puts_gets_and_deletes_any_key(plain: GatewayCaller) -> None:
     for key in KEYS[:16]:
         first = (await plain.put(key, b"one")).revision
         second = (await plain.put(key, b"two")).revision
@@ -73,7 +75,7 @@ async def test_any_node_puts_gets_and_deletes_any_key(plain: Plain) -> None:
         assert not (await plain.get(key)).HasField("record")
 
 
-async def test_the_pages_of_a_scan_return_all_keys_in_order(plain: Plain) -> None:
+async def test_the_pages_of_a_scan_return_all_keys_in_order(plain: GatewayCaller) -> None:
     for key in KEYS:
         await plain.put(key, b"value of " + key)
     found: list[tuple[bytes, bytes]] = []
@@ -90,7 +92,7 @@ async def test_the_pages_of_a_scan_return_all_keys_in_order(plain: Plain) -> Non
 
 @pytest.mark.parametrize("reverse", [False, True])
 async def test_paging_by_cursor_returns_all_keys_in_either_direction(
-    plain: Plain, reverse: bool
+    plain: GatewayCaller, reverse: bool
 ) -> None:
     for key in KEYS[:20]:
         await plain.put(key, b"v")
@@ -105,7 +107,7 @@ async def test_paging_by_cursor_returns_all_keys_in_either_direction(
 
 
 async def test_the_pages_of_a_consistent_scan_keep_their_revisions_during_writes(
-    plain: Plain,
+    plain: GatewayCaller,
 ) -> None:
     for key in KEYS[:20]:
         await plain.put(key, b"old")
@@ -127,7 +129,7 @@ async def test_the_pages_of_a_consistent_scan_keep_their_revisions_during_writes
     assert refused.value.code() is grpc.StatusCode.ABORTED
 
 
-async def test_get_many_and_scan_use_the_requested_consistency_level(plain: Plain) -> None:
+async def test_get_many_and_scan_use_the_requested_consistency_level(plain: GatewayCaller) -> None:
     written = [await plain.put(key, b"v") for key in KEYS]
     seen: dict[int, int] = {}
     for each in written:
@@ -151,7 +153,7 @@ async def test_get_many_and_scan_use_the_requested_consistency_level(plain: Plai
             assert all(each.index >= seen.get(each.partition_id, 0) for each in receipts)
 
 
-async def test_count_returns_the_number_of_keys_in_a_prefix_or_range(plain: Plain) -> None:
+async def test_count_returns_the_number_of_keys_in_a_prefix_or_range(plain: GatewayCaller) -> None:
     for key in KEYS:
         await plain.put(key, b"v")
     for wanted, count in (
@@ -162,7 +164,7 @@ async def test_count_returns_the_number_of_keys_in_a_prefix_or_range(plain: Plai
         assert answer.count == count
 
 
-async def test_a_scan_of_keys_only_leaves_the_values_out(plain: Plain) -> None:
+async def test_a_scan_of_keys_only_leaves_the_values_out(plain: GatewayCaller) -> None:
     await plain.put(KEYS[0], b"value")
     page = await plain.scan(start=KEYS[0], end=KEYS[0] + b"\0", keys_only=True)
     assert [(record.key, record.value) for record in page.records] == [(KEYS[0], b"")]
@@ -177,14 +179,14 @@ async def test_a_scan_of_keys_only_leaves_the_values_out(plain: Plain) -> None:
     ],
 )
 async def test_an_invalid_key_or_cursor_is_refused_with_invalid_argument(
-    plain: Plain, call: Callable[[Plain], Any]
+    plain: GatewayCaller, call: Callable[[GatewayCaller], Any]
 ) -> None:
     with pytest.raises(grpc.aio.AioRpcError) as refused:
         await call(plain)
     assert refused.value.code() is grpc.StatusCode.INVALID_ARGUMENT
 
 
-async def test_a_batch_for_another_cluster_is_refused(plain: Plain) -> None:
+async def test_a_batch_for_another_cluster_is_refused(plain: GatewayCaller) -> None:
     request = kv_pb2.BatchRequest(cluster_id="another")
     with pytest.raises(grpc.aio.AioRpcError) as refused:
         await plain("/kvstore.v1.KV/Batch", request, kv_pb2.BatchResponse)
@@ -192,7 +194,7 @@ async def test_a_batch_for_another_cluster_is_refused(plain: Plain) -> None:
     assert "not another" in (refused.value.details() or "")
 
 
-async def test_a_client_with_an_older_map_is_given_the_newer_one(plain: Plain) -> None:
+async def test_a_client_with_an_older_map_is_given_the_newer_one(plain: GatewayCaller) -> None:
     request = kv_pb2.BatchRequest(map_epoch=0)
     response = await plain("/kvstore.v1.KV/Batch", request, kv_pb2.BatchResponse)
     assert response.map.epoch >= 1
@@ -201,7 +203,7 @@ async def test_a_client_with_an_older_map_is_given_the_newer_one(plain: Plain) -
     assert not (await plain("/kvstore.v1.KV/Batch", again, kv_pb2.BatchResponse)).HasField("map")
 
 
-async def test_the_health_check_of_a_healthy_node_reports_serving(plain: Plain) -> None:
+async def test_the_health_check_of_a_healthy_node_reports_serving(plain: GatewayCaller) -> None:
     answer = await plain(
         "/grpc.health.v1.Health/Check",
         health_pb2.HealthCheckRequest(),
@@ -223,7 +225,7 @@ async def test_reflection_lists_the_services(cluster: LocalCluster) -> None:
             assert {"kvstore.v1.KV", "kvstore.v1.Admin", "grpc.health.v1.Health"} <= names
 
 
-async def test_status_reports_every_replica(plain: Plain) -> None:
+async def test_status_reports_every_replica(plain: GatewayCaller) -> None:
     status = await plain(
         "/kvstore.v1.Admin/Status", admin_pb2.StatusRequest(), admin_pb2.StatusResponse
     )
@@ -247,7 +249,7 @@ async def test_a_watch_resumes_from_its_cursor_at_any_node(cluster: LocalCluster
             )(request, timeout=30)
             if number == 0:
                 assert not (await call.read()).changes
-            await Plain(channel).put(b"by-cursor/%d" % number, b"value")
+            await GatewayCaller(channel).put(b"by-cursor/%d" % number, b"value")
             while not (answer := await call.read()).changes:
                 pass
             (change,) = answer.changes
@@ -256,7 +258,7 @@ async def test_a_watch_resumes_from_its_cursor_at_any_node(cluster: LocalCluster
             call.cancel()
 
 
-async def test_a_transaction_puts_keys_of_several_partitions(plain: Plain) -> None:
+async def test_a_transaction_puts_keys_of_several_partitions(plain: GatewayCaller) -> None:
     keys = [b"plain-transaction/%d" % number for number in range(12)]
     then = [kv_pb2.Operation(put=kv_pb2.PutRequest(key=key, value=b"v")) for key in keys]
     request = kv_pb2.TransactionRequest(then=then)

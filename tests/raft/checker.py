@@ -55,7 +55,7 @@ class Checker:
         return next((c for at, c in reversed(self.configurations[1:]) if at <= index), None)
 
     @property
-    def in_use(self) -> list[Configuration]:
+    def active_configurations(self) -> list[Configuration]:
         """The last committed configuration, and all that were appended at later indexes."""
         last = len(self.committed)
         return [self.configurations[-1][1], *[each for at, each in self._appended if at > last]]
@@ -70,7 +70,7 @@ class Checker:
             self._check_snapshot(member, bundle.snapshot)
             if not any(entry.kind is EntryKind.MEMBERSHIP for entry in bundle.entries):
                 assert raft.configuration == bundle.snapshot.configuration, "not its configuration"
-            member.note_snapshot(bundle)
+            member.record_snapshot(bundle)
         if bundle.role is Role.LEADER:
             self._check_leader(member, bundle)
         elif bundle.role is not Role.FOLLOWER:
@@ -140,10 +140,10 @@ class Checker:
         self._check_elected(member, bundle.term)
         held: dict[int, Term] = {entry.index: entry.term for entry in bundle.entries}
         log = member.storage
-        for place, (term, _data, commit_term) in enumerate(self.committed, 1):
-            if commit_term < bundle.term and place >= log.first_index() - 1:
-                has = held.get(place) or log.term(Index(place))
-                assert has == term, f"the leader of {bundle.term} lacks committed {place}"
+        for position, (term, _data, commit_term) in enumerate(self.committed, 1):
+            if commit_term < bundle.term and position >= log.first_index() - 1:
+                has = held.get(position) or log.term(Index(position))
+                assert has == term, f"the leader of {bundle.term} lacks committed {position}"
 
     def _check_change(self, member: Member, bundle: Ready) -> None:
         """Checks that a leader changes the membership only after an entry of its term and the
@@ -193,7 +193,7 @@ class Checker:
         for entry in member.storage.entries(Index(first), Index(raft.commit + 1), 1 << 60):
             holders = [
                 other.replica
-                for other in (*cluster.members.values(), *cluster.graves.values())
+                for other in (*cluster.members.values(), *cluster.destroyed.values())
                 if other.disk.holds(entry.index, entry.term)
             ]
             assert any(
@@ -267,7 +267,7 @@ class Checker:
         """Records that a new read must see every entry that is committed by now."""
         self._reads[context] = len(self.committed)
 
-    def on_requests_sent(self, member: Member, context: int) -> None:
+    def on_read_submitted(self, member: Member, context: int) -> None:
         """Counts the read as a lease read if it was served as soon as it was submitted."""
         if member.in_force.all_voters != {member.replica} and context not in self._reads:
             self.reads_by_lease += 1

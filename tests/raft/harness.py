@@ -21,9 +21,9 @@ from kvstore.cluster.raft.messages import Entry, EntryKind, Message, SnapshotReq
 from kvstore.cluster.raft.ready import HardState, Ready, Role
 from kvstore.cluster.raft.snapshot import SnapshotMeta
 from tests.raft.checker import Checker
+from tests.raft.election_monitor import DISK_TICKS_MAX, ElectionMonitor
 from tests.raft.member import Member
 from tests.raft.memory_log import MemoryLogStorage
-from tests.raft.reigns import DISK_TICKS_MAX, Reigns
 
 TICK = 10
 """Units of virtual time per tick; a unit is a millisecond."""
@@ -73,11 +73,11 @@ class Cluster:
         ids = [ReplicaId(i) for i in range(1, size + 1)]
         group = Configuration(frozenset(ids))
         self.checker = Checker(group, self.config.promotion_lag_max)
-        self.reigns = Reigns(3 * self.config.election_ticks_max)
+        self.election_monitor = ElectionMonitor(3 * self.config.election_ticks_max)
         lease = self.config.lease
         self._drift_ppm = 0 if lease is None else lease.drift_ppm
-        self.members = {replica: self._made(replica, group) for replica in ids}
-        self.graves: dict[ReplicaId, Member] = {}
+        self.members = {replica: self._new_member(replica, group) for replica in ids}
+        self.destroyed: dict[ReplicaId, Member] = {}
         """The destroyed members, whose earlier acknowledgements still count."""
         self._next_replica = size + 1
         for replica in ids:
@@ -85,7 +85,7 @@ class Cluster:
 
     # Starts and crashes
 
-    def _made(self, replica: ReplicaId, base: Configuration) -> Member:
+    def _new_member(self, replica: ReplicaId, base: Configuration) -> Member:
         drift = self.random.choice((-1, 1)) * self._drift_ppm
         return Member(replica, base, drift_ppm=drift)
 
@@ -94,7 +94,7 @@ class Cluster:
         disk = member.disk
         # A hard state that only advanced the commit index may not have been synced.
         state = self.random.choice((disk.hard_state, disk.synced_hard_state))
-        member.revive(state)
+        member.reset_from_disk(state)
         member.raft = Raft(
             replica=replica,
             config=self.config,
@@ -110,13 +110,13 @@ class Cluster:
         """Starts a new replica with an unused id and an empty configuration."""
         replica = ReplicaId(self._next_replica)
         self._next_replica += 1
-        self.members[replica] = self._made(replica, Configuration())
+        self.members[replica] = self._new_member(replica, Configuration())
         self.start(replica)
         return replica
 
     def destroy(self, replica: ReplicaId) -> None:
         """Removes the replica and all its data permanently."""
-        member = self.graves[replica] = self.members.pop(replica)
+        member = self.destroyed[replica] = self.members.pop(replica)
         member.raft = None
         member.incarnation += 1
 
@@ -188,7 +188,7 @@ class Cluster:
                         member.raft.tick(member.clock_us(self.now))
                         self._pump(member)
             self._run_until(self.now + TICK)
-            self.reigns.see_cluster(self)
+            self.election_monitor.observe_cluster(self)
 
     def _run_until(self, end: int) -> None:
         events = self._events
@@ -290,7 +290,7 @@ class Cluster:
             if sender.incarnation != incarnation or raft is None:
                 raft = None  # the stream may have ended just before the sender did
             elif self.random.random() < 0.3 and not raft.status().is_installing:
-                arrived = replace(request, snapshot=self._state_of(sender, raft))
+                arrived = replace(request, snapshot=self._current_snapshot(sender, raft))
             lost = self.random.random() < self.faults.snapshot_loss or self.drop(arrived)
             failed = lost or not self._deliver(arrived)
             if failed and raft is not None and self.random.random() < 0.7:
@@ -301,7 +301,7 @@ class Cluster:
             due = self.now + self.random.randint(1, self.faults.snapshot_delay_max)
             self._at(due, arrive, sender)
 
-    def _state_of(self, member: Member, raft: Raft) -> SnapshotMeta:
+    def _current_snapshot(self, member: Member, raft: Raft) -> SnapshotMeta:
         """Returns a snapshot of the applied state, which may be newer than the requested one."""
         index = raft.applied
         configuration = self.checker.configuration_at(index) or self.checker.configurations[0][1]
@@ -353,7 +353,7 @@ class Cluster:
         raise AssertionError(f"not reached in {ticks_max} ticks")
 
     def wake(self, replica: int, silent_ticks: int = 0) -> None:
-        self.reigns.disturb()
+        self.election_monitor.disturb()
         self.raft(replica).wake(silent_ticks)
         self._pump(self.members[ReplicaId(replica)])
 
@@ -375,11 +375,11 @@ class Cluster:
             return
         self.checker.on_read(self._contexts)
         if self._contexts % 2:
-            self._ask_peers(member)
+            self._confirm_read_round(member)
         self._pump(member)
-        self.checker.on_requests_sent(member, self._contexts)
+        self.checker.on_read_submitted(member, self._contexts)
 
-    def _ask_peers(self, member: Member) -> None:
+    def _confirm_read_round(self, member: Member) -> None:
         """Confirms a read round by direct requests instead of heartbeats, as a host does."""
         raft = member.raft
         assert raft is not None
@@ -395,15 +395,17 @@ class Cluster:
 
         def ask(peer: Member, commit: Index) -> None:
             if peer.raft is not None and peer.raft.confirm_leader(member.replica, term, commit):
-                self._pass(peer, member, partial(take, peer.replica))
+                self._call_over_network(peer, member, partial(take, peer.replica))
                 self._pump(peer)
 
         for replica in raft.peers:
             peer = self.members.get(replica)
             if peer is not None:
-                self._pass(member, peer, partial(ask, peer, raft.commit_index_for(replica)))
+                self._call_over_network(
+                    member, peer, partial(ask, peer, raft.commit_index_for(replica))
+                )
 
-    def _pass(self, sender: Member, to: Member, action: Callable[[], object]) -> None:
+    def _call_over_network(self, sender: Member, to: Member, action: Callable[[], object]) -> None:
         """Runs `action` at `to`, subject to the same faults as a message from `sender`."""
         faults = self.faults
         link = (sender.replica, to.replica)
@@ -430,7 +432,7 @@ class Cluster:
             self._at(self.now + units, ask)
 
     def transfer(self, replica: int, to: int) -> None:
-        self.reigns.disturb()
+        self.election_monitor.disturb()
         self.raft(replica).transfer_leadership(ReplicaId(to))
         self._pump(self.members[ReplicaId(replica)])
 

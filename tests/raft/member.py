@@ -81,7 +81,7 @@ class Member:
         """Converts `now`, in milliseconds of true time, to the member's drifting clock."""
         return now * (1_000_000 + self._drift_ppm) // 1000
 
-    def revive(self, hard_state: HardState) -> None:
+    def reset_from_disk(self, hard_state: HardState) -> None:
         """Resets the volatile state from the disk, as a restart does."""
         disk = self.disk
         disk.hard_state = disk.synced_hard_state = hard_state
@@ -113,7 +113,7 @@ class Member:
             return last.term
         return self.storage.term(Index(entry.index - 1))
 
-    def note_snapshot(self, bundle: Ready) -> None:
+    def record_snapshot(self, bundle: Ready) -> None:
         """Records that the next entries must follow the last entry of the bundle's snapshot."""
         if bundle.snapshot is not None:
             index, term = bundle.snapshot.index, bundle.snapshot.term

@@ -229,7 +229,7 @@ class Solo:
             sender, ME, self.raft.term, False, Index(index), Index(hint[0]), Term(hint[1])
         )
 
-    def beats(self, sender: ReplicaId = TWO, read_round: int = 0) -> HeartbeatResponse:
+    def heartbeat_reply(self, sender: ReplicaId = TWO, read_round: int = 0) -> HeartbeatResponse:
         """Builds a heartbeat response with the lease promise that this replica would give."""
         lease = self.config.lease
         protection_us = 0 if lease is None else lease.protection_us(self.config.election_ticks_min)

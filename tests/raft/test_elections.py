@@ -378,12 +378,12 @@ def test_a_leader_that_hears_no_majority_steps_down() -> None:
     solo.lead()
     for _ in range(30):
         solo.tick()
-        solo.step(solo.beats(TWO), solo.beats(THREE))
+        solo.step(solo.heartbeat_reply(TWO), solo.heartbeat_reply(THREE))
     assert (solo.raft.role, solo.raft.leader) == (Role.LEADER, ME)
     ticks = 0
     while solo.raft.role is Role.LEADER:
         solo.tick()
-        solo.step(solo.beats(TWO))
+        solo.step(solo.heartbeat_reply(TWO))
         ticks += 1
     config = solo.config
     assert config.election_ticks_min <= ticks <= config.election_ticks_min + config.heartbeat_ticks
@@ -404,7 +404,7 @@ def test_responses_of_non_members_do_not_count_for_check_quorum() -> None:
     solo.lead()
     for _ in range(20):
         solo.tick()
-        solo.step(solo.beats(ReplicaId(9)), solo.accepts(1, ReplicaId(9)))
+        solo.step(solo.heartbeat_reply(ReplicaId(9)), solo.accepts(1, ReplicaId(9)))
     assert solo.raft.role is not Role.LEADER
 
 
@@ -432,7 +432,7 @@ def test_other_messages_of_an_older_term_are_dropped() -> None:
 
 def test_a_follower_drops_responses_meant_for_a_leader_or_candidate() -> None:
     solo = Solo(term=7)
-    assert solo.step(solo.beats(TWO), solo.accepts(3), solo.grant(TWO)) == []
+    assert solo.step(solo.heartbeat_reply(TWO), solo.accepts(3), solo.grant(TWO)) == []
 
 
 # Whole groups

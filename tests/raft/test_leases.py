@@ -41,7 +41,7 @@ def leader(size: int = 3, *, learners: tuple[int, ...] = ()) -> Solo:
     return solo
 
 
-def beat(solo: Solo) -> int:
+def next_heartbeat_round(solo: Solo) -> int:
     """Ticks until the next heartbeats are sent, and returns their read round."""
     (heartbeat, *_) = only(HeartbeatRequest, solo.tick(2))
     return heartbeat.read_round
@@ -50,9 +50,9 @@ def beat(solo: Solo) -> int:
 def leased(size: int = 3, **kwargs: tuple[int, ...]) -> Solo:
     """Returns a leader whose lease has just started."""
     solo = leader(size, **kwargs)
-    number = beat(solo)
+    number = next_heartbeat_round(solo)
     for peer in (TWO, THREE):
-        solo.step(solo.beats(peer, number))
+        solo.step(solo.heartbeat_reply(peer, number))
     return solo
 
 
@@ -96,10 +96,10 @@ def test_a_leader_with_a_lease_serves_a_read_at_once_at_the_commit_index() -> No
 def test_a_lease_begins_when_its_heartbeats_were_handed_out() -> None:
     """Not when the responses arrived: a voter's promise may have started right after the send."""
     solo = leader()
-    number = beat(solo)
+    number = next_heartbeat_round(solo)
     begun = solo.now_us
     solo.now_us = begun + LEASE_US - 1
-    solo.step(solo.beats(TWO, number))
+    solo.step(solo.heartbeat_reply(TWO, number))
     assert reads_at_once(solo)
     solo.now_us = begun + LEASE_US
     assert not reads_at_once(solo)
@@ -107,23 +107,23 @@ def test_a_lease_begins_when_its_heartbeats_were_handed_out() -> None:
 
 def test_a_lease_needs_responses_of_a_majority_to_the_same_round() -> None:
     solo = leader(5)
-    number = beat(solo)
-    solo.step(solo.beats(TWO, number))
+    number = next_heartbeat_round(solo)
+    solo.step(solo.heartbeat_reply(TWO, number))
     assert not reads_at_once(solo)
-    solo.step(solo.beats(TWO, number))
-    solo.step(solo.beats(THREE, number - 1))
+    solo.step(solo.heartbeat_reply(TWO, number))
+    solo.step(solo.heartbeat_reply(THREE, number - 1))
     assert not reads_at_once(solo)
-    solo.step(solo.beats(THREE, number))
+    solo.step(solo.heartbeat_reply(THREE, number))
     assert reads_at_once(solo)
 
 
 def test_a_late_response_renews_the_lease_only_from_the_start_of_its_round() -> None:
     solo = leader()
-    first = beat(solo)
+    first = next_heartbeat_round(solo)
     begun = solo.now_us
-    beat(solo)
+    next_heartbeat_round(solo)
     solo.now_us = begun + LEASE_US - 1
-    solo.step(solo.beats(TWO, first))
+    solo.step(solo.heartbeat_reply(TWO, first))
     assert reads_at_once(solo)
     solo.now_us += 1
     assert not reads_at_once(solo)
@@ -131,15 +131,20 @@ def test_a_late_response_renews_the_lease_only_from_the_start_of_its_round() -> 
 
 def test_responses_without_a_read_round_do_not_renew_the_lease() -> None:
     solo = leader()
-    beat(solo)
-    solo.step(solo.beats(TWO), solo.beats(THREE), solo.accepts(2), solo.accepts(2, THREE))
+    next_heartbeat_round(solo)
+    solo.step(
+        solo.heartbeat_reply(TWO),
+        solo.heartbeat_reply(THREE),
+        solo.accepts(2),
+        solo.accepts(2, THREE),
+    )
     assert not reads_at_once(solo)
 
 
 def test_every_heartbeat_renews_the_lease() -> None:
     solo = leased()
     for _ in range(20):
-        solo.step(solo.beats(TWO, beat(solo)))
+        solo.step(solo.heartbeat_reply(TWO, next_heartbeat_round(solo)))
         assert reads_at_once(solo)
 
 
@@ -148,7 +153,7 @@ def test_a_read_without_a_lease_is_confirmed_by_a_round() -> None:
     since = len(solo.bundles)
     solo.raft.read_index(1, solo.now_us)
     (heartbeat, *_) = only(HeartbeatRequest, solo.settle())
-    solo.step(solo.beats(TWO, heartbeat.read_round))
+    solo.step(solo.heartbeat_reply(TWO, heartbeat.read_round))
     states = [read for bundle in solo.bundles[since:] for read in bundle.read_states]
     assert states == [ReadState(1, solo.raft.commit)]
     assert reads_at_once(solo), "and its round renews the lease"
@@ -166,7 +171,7 @@ def test_there_is_no_lease_before_the_first_commit_of_the_term() -> None:
     """Only then does a leader know what its predecessors committed."""
     solo = Solo(terms=[1, 1], commit=1, applied=1, config=CONFIG)
     solo.lead()
-    solo.step(solo.beats(TWO, beat(solo)))
+    solo.step(solo.heartbeat_reply(TWO, next_heartbeat_round(solo)))
     assert not reads_at_once(solo)
     solo.step(solo.accepts(3))
     assert reads_at_once(solo)
@@ -176,8 +181,8 @@ def test_there_is_no_lease_during_a_leadership_transfer() -> None:
     solo = leased()
     solo.raft.transfer_leadership(THREE)  # THREE lacks an entry: no TimeoutNow is sent yet
     assert not reads_at_once(solo)
-    number = beat(solo)
-    solo.step(solo.beats(TWO, number))
+    number = next_heartbeat_round(solo)
+    solo.step(solo.heartbeat_reply(TWO, number))
     assert not reads_at_once(solo)
 
 
@@ -185,8 +190,8 @@ def test_the_lease_returns_if_a_transfer_is_aborted_before_timeout_now_is_sent()
     solo = leased()
     solo.raft.transfer_leadership(THREE)
     while solo.raft.status().transfer_to is not None:
-        solo.step(solo.beats(TWO, beat(solo)))
-    solo.step(solo.beats(TWO, beat(solo)))
+        solo.step(solo.heartbeat_reply(TWO, next_heartbeat_round(solo)))
+    solo.step(solo.heartbeat_reply(TWO, next_heartbeat_round(solo)))
     assert reads_at_once(solo)
 
 
@@ -198,9 +203,12 @@ def test_there_is_no_lease_for_the_rest_of_the_term_after_timeout_now() -> None:
     solo.settle()
     assert only(TimeoutNow, solo.step(solo.accepts(2)))
     while solo.raft.status().transfer_to is not None:
-        solo.step(solo.beats(THREE, beat(solo)))
+        solo.step(solo.heartbeat_reply(THREE, next_heartbeat_round(solo)))
     for _ in range(3):
-        solo.step(solo.beats(TWO, beat(solo)), solo.beats(THREE, solo.raft.commit))
+        solo.step(
+            solo.heartbeat_reply(TWO, next_heartbeat_round(solo)),
+            solo.heartbeat_reply(THREE, solo.raft.commit),
+        )
         assert not reads_at_once(solo)
 
 
@@ -217,7 +225,9 @@ def test_lease_reads_keep_a_group_from_quiescing() -> None:
     solo.step(solo.accepts(2), solo.accepts(2, THREE))
     for _ in range(5):
         assert reads_at_once(solo)
-        solo.step(solo.beats(TWO, beat(solo)), solo.beats(THREE))
+        solo.step(
+            solo.heartbeat_reply(TWO, next_heartbeat_round(solo)), solo.heartbeat_reply(THREE)
+        )
         assert not solo.raft.is_quiet
     solo.tick(2)
     assert solo.raft.status().is_quiet
@@ -226,15 +236,15 @@ def test_lease_reads_keep_a_group_from_quiescing() -> None:
 def test_a_change_of_the_configuration_ends_the_lease() -> None:
     """The new voters have promised nothing yet."""
     solo = leased(learners=(4,))
-    number = beat(solo)
+    number = next_heartbeat_round(solo)
     solo.step(solo.accepts(2), solo.accepts(1, FOUR))
     solo.raft.propose_membership(change((1, 2, 4), ()))
-    solo.step(solo.beats(TWO, number), solo.beats(FOUR, number))
+    solo.step(solo.heartbeat_reply(TWO, number), solo.heartbeat_reply(FOUR, number))
     assert not reads_at_once(solo)
-    number = beat(solo)
-    solo.step(solo.beats(TWO, number))
+    number = next_heartbeat_round(solo)
+    solo.step(solo.heartbeat_reply(TWO, number))
     assert not reads_at_once(solo) or solo.raft.configuration == members((1, 2, 4), (1, 2, 3))
-    solo.step(solo.beats(FOUR, number))
+    solo.step(solo.heartbeat_reply(FOUR, number))
     assert reads_at_once(solo)
 
 
@@ -276,7 +286,7 @@ def test_lease_reads_count_against_the_limit_on_waiting_reads() -> None:
     solo.lead(caught_up=(TWO, THREE))
     solo.raft.propose(b"x")
     solo.settle()
-    solo.step(solo.beats(TWO, beat(solo)))
+    solo.step(solo.heartbeat_reply(TWO, next_heartbeat_round(solo)))
     solo.raft.read_index(1, solo.now_us)
     solo.raft.read_index(2, solo.now_us)
     with pytest.raises(TooManyReads):
@@ -319,11 +329,11 @@ def follower(term: int = 4) -> Solo:
     return solo
 
 
-def wants_vote(solo: Solo, term: int, *, pre_vote: bool, handover: bool = False) -> bool:
+def grants_vote(solo: Solo, term: int, *, pre_vote: bool, handover: bool = False) -> bool:
     """Requests a vote or pre-vote for THREE and returns whether `solo` grants it."""
     request = solo.vote_request(THREE, term=term, last=(9, 9), pre_vote=pre_vote, handover=handover)
-    answers = only(VoteResponse, solo.step(request))
-    return any(answer.granted for answer in answers)
+    responses = only(VoteResponse, solo.step(request))
+    return any(response.granted for response in responses)
 
 
 @pytest.mark.parametrize("pre_vote", [True, False])
@@ -333,7 +343,7 @@ def test_a_lease_promise_survives_a_term_change(pre_vote: bool) -> None:
     solo.step(VoteResponse(THREE, ME, Term(5), False))
     assert (solo.raft.term, solo.raft.leader) == (5, None)
     for term in (5, 6):
-        assert not wants_vote(solo, term, pre_vote=pre_vote)
+        assert not grants_vote(solo, term, pre_vote=pre_vote)
     assert solo.raft.vote is None
 
 
@@ -343,9 +353,9 @@ def test_a_lease_promise_expires_by_the_clock() -> None:
     begun = solo.now_us + 1  # counted from the next tick
     solo.raft.tick(begun)
     solo.raft.tick(begun + PROTECTION_US - 1)
-    assert not wants_vote(solo, 5, pre_vote=False)
+    assert not grants_vote(solo, 5, pre_vote=False)
     solo.raft.tick(begun + PROTECTION_US)
-    assert wants_vote(solo, 5, pre_vote=False)
+    assert grants_vote(solo, 5, pre_vote=False)
 
 
 def test_a_burst_of_ticks_does_not_expire_a_lease_promise() -> None:
@@ -354,7 +364,7 @@ def test_a_burst_of_ticks_does_not_expire_a_lease_promise() -> None:
         solo.raft.tick(solo.now_us + 1)
     assert solo.raft.role is Role.FOLLOWER
     assert only(VoteRequest, solo.settle()) == []
-    assert not wants_vote(solo, 5, pre_vote=True)
+    assert not grants_vote(solo, 5, pre_vote=True)
 
 
 def test_an_expedited_election_waits_until_the_lease_promise_expires() -> None:
@@ -367,7 +377,7 @@ def test_an_expedited_election_waits_until_the_lease_promise_expires() -> None:
 @pytest.mark.parametrize("handover", [True, False])
 def test_only_a_leadership_transfer_overrides_a_lease_promise(handover: bool) -> None:
     solo = follower()
-    assert wants_vote(solo, 5, pre_vote=False, handover=handover) is handover
+    assert grants_vote(solo, 5, pre_vote=False, handover=handover) is handover
 
 
 def test_a_lease_promise_does_not_block_a_vote_for_the_leader_itself() -> None:
@@ -386,13 +396,13 @@ def test_timeout_now_starts_a_campaign_despite_a_lease_promise() -> None:
 def test_a_restarted_replica_grants_no_vote_for_one_promise_period(pre_vote: bool) -> None:
     """Before the restart, it may have given a promise that a leader relies on (6.4.1)."""
     solo = Solo(terms=[1], term=4, config=CONFIG)
-    assert not wants_vote(solo, 5, pre_vote=pre_vote)
+    assert not grants_vote(solo, 5, pre_vote=pre_vote)
     solo.raft.tick(1)
     solo.raft.tick(PROTECTION_US)
-    assert not wants_vote(solo, 5, pre_vote=pre_vote)
+    assert not grants_vote(solo, 5, pre_vote=pre_vote)
     assert only(VoteRequest, solo.settle()) == []
     solo.raft.tick(PROTECTION_US + 1)
-    assert wants_vote(solo, 5, pre_vote=pre_vote)
+    assert grants_vote(solo, 5, pre_vote=pre_vote)
 
 
 def test_a_restarted_replica_does_not_campaign_for_one_promise_period_even_if_woken() -> None:
@@ -413,7 +423,7 @@ def test_a_restarted_single_voter_also_waits_for_one_promise_period() -> None:
 
 def test_a_new_replica_does_not_wait_for_a_promise_period() -> None:
     solo = Solo(config=CONFIG)
-    assert wants_vote(solo, 1, pre_vote=False)
+    assert grants_vote(solo, 1, pre_vote=False)
     solo = Solo(group=configuration(1), config=CONFIG)
     solo.tick()
     assert solo.raft.role is Role.LEADER
@@ -480,9 +490,9 @@ def test_two_of_three_restart_and_elect_nobody_while_the_third_has_a_lease() -> 
 @pytest.mark.parametrize("protection_us", [0, 119_999])
 def test_voters_whose_promise_is_too_short_give_no_lease(protection_us: int) -> None:
     solo = leader(3)
-    number = beat(solo)
+    number = next_heartbeat_round(solo)
     for peer in (TWO, THREE):
-        answer = solo.beats(peer, number)
-        answer.protection_us = protection_us
-        solo.step(answer)
+        response = solo.heartbeat_reply(peer, number)
+        response.protection_us = protection_us
+        solo.step(response)
     assert not reads_at_once(solo)

@@ -100,10 +100,10 @@ def test_a_learner_counts_neither_for_read_index_nor_for_check_quorum() -> None:
     solo = leader(THREE_AND_A_LEARNER)
     solo.raft.read_index(1)
     solo.settle()
-    solo.step(solo.beats(FOUR, 1))
+    solo.step(solo.heartbeat_reply(FOUR, 1))
     assert all(not bundle.read_states for bundle in solo.bundles)
     for _ in range(solo.config.election_ticks_min + solo.config.heartbeat_ticks):
-        solo.step(solo.beats(FOUR))
+        solo.step(solo.heartbeat_reply(FOUR))
         solo.tick()
     assert solo.role() is Role.FOLLOWER
 
@@ -169,11 +169,11 @@ def test_a_learner_that_has_not_responded_recently_is_not_promoted() -> None:
     """It may never have been started: every commit would wait for one more of the others."""
     solo = leader(THREE_AND_A_LEARNER)
     for _ in range(solo.config.election_ticks_min):
-        solo.step(solo.beats(TWO))
+        solo.step(solo.heartbeat_reply(TWO))
         solo.tick()
     with pytest.raises(LearnerNotReady, match="learner 4 has not responded lately"):
         solo.raft.propose_membership(change((1, 2, 3, 4)))
-    solo.step(solo.beats(TWO), solo.beats(FOUR))
+    solo.step(solo.heartbeat_reply(TWO), solo.heartbeat_reply(FOUR))
     solo.raft.propose_membership(change((1, 2, 3, 4)))
 
 
@@ -189,7 +189,7 @@ def test_a_change_to_voters_without_a_reachable_majority_is_refused() -> None:
     solo = leader()
     solo.tick(solo.config.heartbeat_ticks)
     solo.raft.wake()  # no peer has responded since the group was quiet
-    solo.step(solo.beats(TWO))
+    solo.step(solo.heartbeat_reply(TWO))
     for voters in ((3,), (1, 3), (2, 3)):
         with pytest.raises(VotersUnreachable, match=f"no majority of .{voters[0]}"):
             solo.raft.propose_membership(change(voters))
@@ -209,7 +209,7 @@ def test_a_promotion_wakes_a_quiet_group_and_succeeds_once_the_learner_responds(
         solo.raft.propose_membership(change((1, 2, 3, 4)))
     assert not solo.raft.is_quiet
     solo.tick()
-    solo.step(solo.beats(TWO), solo.beats(FOUR))
+    solo.step(solo.heartbeat_reply(TWO), solo.heartbeat_reply(FOUR))
     solo.raft.propose_membership(change((1, 2, 3, 4)))
 
 
@@ -228,7 +228,7 @@ def test_a_group_that_refused_a_change_stays_awake_long_enough_for_a_retry(
     def answered_ticks(count: int) -> None:
         for _ in range(count):
             solo.tick()
-            solo.step(*(solo.beats(peer) for peer in (TWO, THREE, FOUR)))
+            solo.step(*(solo.heartbeat_reply(peer) for peer in (TWO, THREE, FOUR)))
 
     with pytest.raises(error):
         solo.raft.propose_membership(change(voters))
@@ -344,9 +344,9 @@ def test_reads_under_joint_consensus_need_both_majorities() -> None:
     since = len(solo.bundles)
     solo.raft.read_index(1)
     solo.settle()
-    solo.step(solo.beats(FOUR, 1), solo.beats(FIVE, 1))
+    solo.step(solo.heartbeat_reply(FOUR, 1), solo.heartbeat_reply(FIVE, 1))
     assert all(not bundle.read_states for bundle in solo.bundles[since:])
-    solo.step(solo.beats(TWO, 1))
+    solo.step(solo.heartbeat_reply(TWO, 1))
     states = [read for bundle in solo.bundles[since:] for read in bundle.read_states]
     assert states == [ReadState(1, Index(1))]
 
@@ -358,7 +358,7 @@ def test_check_quorum_under_joint_consensus_needs_both_majorities(
     solo = promoting()
     for _ in range(solo.config.election_ticks_min + solo.config.heartbeat_ticks):
         for peer in heard:
-            solo.step(solo.beats(peer))
+            solo.step(solo.heartbeat_reply(peer))
         solo.tick()
     assert solo.role() is Role.FOLLOWER
 
@@ -402,7 +402,7 @@ def test_joint_consensus_is_left_after_an_aborted_transfer() -> None:
     solo.step(solo.accepts(2, TWO), solo.accepts(2, FOUR))
     assert (solo.raft.commit, solo.raft.configuration.is_joint) == (2, True)
     for _ in range(solo.config.election_ticks_min):
-        solo.step(solo.beats(TWO), solo.beats(FOUR))
+        solo.step(solo.heartbeat_reply(TWO), solo.heartbeat_reply(FOUR))
         solo.tick()
     assert solo.raft.configuration == members((1, 4, 5))
 
@@ -546,7 +546,7 @@ def test_an_acknowledgement_of_a_removed_replica_does_not_count() -> None:
     solo.step(solo.accepts(2, TWO), solo.accepts(2, FOUR))
     index = solo.raft.propose(b"x")
     solo.settle()
-    solo.step(solo.accepts(index, TWO), solo.accepts(index, THREE), solo.beats(TWO))
+    solo.step(solo.accepts(index, TWO), solo.accepts(index, THREE), solo.heartbeat_reply(TWO))
     assert solo.raft.commit == 2
 
 
@@ -607,7 +607,7 @@ def test_pending_reads_are_confirmed_by_the_remaining_voters_after_a_removal(
     solo.raft.read_index(1)
     solo.settle()
     if 2 in voters:
-        solo.step(solo.beats(TWO, 1))
+        solo.step(solo.heartbeat_reply(TWO, 1))
     solo.raft.propose_membership(change(voters))
     solo.settle()
     since = len(solo.bundles)

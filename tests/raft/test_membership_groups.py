@@ -156,14 +156,14 @@ def test_a_replica_being_removed_campaigns_when_no_other_can_win() -> None:
     cluster.run_until(lambda: cluster.led_by(3), ticks_max=20)
     cluster.run(4)
     removing = cluster.raft(3).last_index + 2
-    told: list[int] = []
+    recipients: list[int] = []
 
     def drop(message: Message) -> bool:
         is_leaving = isinstance(message, AppendRequest) and any(
             entry.index == removing for entry in message.entries
         )
         if is_leaving:
-            told.append(message.to)
+            recipients.append(message.to)
         return is_leaving
 
     cluster.drop = drop
@@ -171,7 +171,7 @@ def test_a_replica_being_removed_campaigns_when_no_other_can_win() -> None:
     cluster.run(1)
     removing = cluster.raft(3).last_index + 2
     assert cluster.change(3, (1, 4, 5))
-    cluster.run_until(lambda: bool(told), ticks_max=20)
+    cluster.run_until(lambda: bool(recipients), ticks_max=20)
     assert cluster.raft(3).configuration == members((1, 4, 5))
     cluster.run(1)
     cluster.crash(THREE)

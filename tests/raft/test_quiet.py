@@ -59,8 +59,8 @@ def unheard(solo: Solo) -> None:
     solo.raft.read_index(1)
     for _ in range(20):
         solo.tick()
-        solo.step(solo.beats(TWO))
-    solo.step(solo.beats(TWO, 1))
+        solo.step(solo.heartbeat_reply(TWO))
+    solo.step(solo.heartbeat_reply(TWO, 1))
 
 
 def unapplied(solo: Solo) -> None:
@@ -85,7 +85,7 @@ def reading(solo: Solo) -> None:
 def read_not_handed_out(solo: Solo) -> None:
     solo.raft.read_index(1)
     solo.settle()
-    solo.raft.step(solo.beats(TWO, 1))
+    solo.raft.step(solo.heartbeat_reply(TWO, 1))
 
 
 def transferring(solo: Solo) -> None:
@@ -150,10 +150,10 @@ def test_a_woken_leader_quiesces_again_only_when_all_followers_have_responded() 
     solo = quiet_leader()
     solo.raft.wake()
     solo.tick(4)
-    solo.step(solo.beats(TWO))
+    solo.step(solo.heartbeat_reply(TWO))
     solo.tick(4)
     assert not solo.raft.is_quiet
-    solo.step(solo.beats(THREE))
+    solo.step(solo.heartbeat_reply(THREE))
     solo.tick(2)
     assert solo.raft.is_quiet
 
@@ -161,7 +161,7 @@ def test_a_woken_leader_quiesces_again_only_when_all_followers_have_responded() 
 @pytest.mark.parametrize("read_round", [0, 3])
 def test_a_heartbeat_response_does_not_wake_a_quiet_leader(read_round: int) -> None:
     solo = quiet_leader()
-    assert solo.step(solo.beats(TWO, read_round)) == []
+    assert solo.step(solo.heartbeat_reply(TWO, read_round)) == []
     assert solo.raft.is_quiet
 
 
@@ -241,19 +241,19 @@ def test_a_repeated_last_heartbeat_leaves_a_follower_quiet() -> None:
 def test_a_quiet_follower_rejects_pre_votes_however_long_it_was_quiet() -> None:
     solo = quiet_follower()
     solo.tick(1000)
-    (answer,) = only(VoteResponse, solo.step(solo.vote_request(THREE, term=2, pre_vote=True)))
-    assert not answer.granted
+    (response,) = only(VoteResponse, solo.step(solo.vote_request(THREE, term=2, pre_vote=True)))
+    assert not response.granted
 
 
 def test_a_follower_woken_by_leader_silence_grants_pre_votes_and_campaigns() -> None:
     config = quiet_follower().config
     solo = quiet_follower()
     solo.raft.wake(config.election_ticks_min)
-    (answer,) = only(
+    (response,) = only(
         VoteResponse,
         solo.step(solo.vote_request(THREE, term=2, last=(2, 1), pre_vote=True)),
     )
-    assert answer.granted
+    assert response.granted
     other = quiet_follower()
     other.settle()
     other.raft.wake(config.election_ticks_max)

@@ -31,13 +31,13 @@ def test_a_read_is_served_once_a_majority_confirmed_its_round() -> None:
     solo.raft.read_index(7)
     beats = only(HeartbeatRequest, solo.settle())
     assert [(m.to, m.read_round) for m in beats] == [(2, 1), (3, 1), (4, 1), (5, 1)]
-    solo.step(solo.beats(TWO, 1))
+    solo.step(solo.heartbeat_reply(TWO, 1))
     assert served(solo, since) == []
-    solo.step(solo.beats(TWO, 1))
+    solo.step(solo.heartbeat_reply(TWO, 1))
     assert served(solo, since) == [], "one follower is not two"
-    solo.step(solo.beats(THREE, 1))
+    solo.step(solo.heartbeat_reply(THREE, 1))
     assert served(solo, since) == [ReadState(7, solo.raft.commit)]
-    solo.step(solo.beats(THREE, 1))
+    solo.step(solo.heartbeat_reply(THREE, 1))
     assert len(served(solo, since)) == 1
 
 
@@ -47,7 +47,7 @@ def test_all_reads_that_wait_share_one_round() -> None:
     for context in range(100):
         solo.raft.read_index(context)
     assert len(only(HeartbeatRequest, solo.settle())) == 2
-    solo.step(solo.beats(TWO, 1))
+    solo.step(solo.heartbeat_reply(TWO, 1))
     assert [read.context for read in served(solo, since)] == list(range(100))
 
 
@@ -59,11 +59,11 @@ def test_no_read_is_served_before_the_first_commit_of_the_term() -> None:
     solo.raft.read_index(1)
     assert not solo.raft.has_ready
     solo.tick(2)
-    solo.step(solo.beats(TWO, 0), solo.beats(THREE, 0))
+    solo.step(solo.heartbeat_reply(TWO, 0), solo.heartbeat_reply(THREE, 0))
     assert served(solo, since) == []
     beats = only(HeartbeatRequest, solo.step(solo.accepts(3)))
     assert [m.read_round for m in beats] == [1, 1]
-    solo.step(solo.beats(TWO, 1))
+    solo.step(solo.heartbeat_reply(TWO, 1))
     assert served(solo, since) == [ReadState(1, solo.raft.commit)]
     assert solo.raft.commit == 3
 
@@ -76,11 +76,11 @@ def test_a_late_response_confirms_only_rounds_up_to_its_own() -> None:
     solo.settle()
     solo.raft.read_index(2)
     solo.settle()
-    solo.step(solo.beats(TWO, 1))
+    solo.step(solo.heartbeat_reply(TWO, 1))
     assert [read.context for read in served(solo, since)] == [1]
-    solo.step(solo.beats(TWO, 0), solo.beats(THREE, 1))
+    solo.step(solo.heartbeat_reply(TWO, 0), solo.heartbeat_reply(THREE, 1))
     assert [read.context for read in served(solo, since)] == [1]
-    solo.step(solo.beats(THREE, 2))
+    solo.step(solo.heartbeat_reply(THREE, 2))
     assert [read.context for read in served(solo, since)] == [1, 2]
 
 
@@ -90,7 +90,7 @@ def test_a_later_round_confirms_all_before_it() -> None:
     for context in (1, 2, 3):
         solo.raft.read_index(context)
         solo.settle()
-    solo.step(solo.beats(TWO, 3))
+    solo.step(solo.heartbeat_reply(TWO, 3))
     assert [read.context for read in served(solo, since)] == [1, 2, 3]
 
 
@@ -102,9 +102,9 @@ def test_a_reused_context_is_a_separate_read() -> None:
     solo.settle()
     solo.raft.read_index(7)
     solo.settle()
-    solo.step(solo.beats(TWO, 1))
+    solo.step(solo.heartbeat_reply(TWO, 1))
     assert len(served(solo, since)) == 1
-    solo.step(solo.beats(THREE, 2))
+    solo.step(solo.heartbeat_reply(THREE, 2))
     assert len(served(solo, since)) == 2
 
 
@@ -118,7 +118,7 @@ def test_a_read_sees_what_was_committed_when_its_round_began() -> None:
     solo.step(solo.accepts(index))
     solo.raft.read_index(2)
     solo.settle()
-    solo.step(solo.beats(TWO, 2))
+    solo.step(solo.heartbeat_reply(TWO, 2))
     assert [(read.context, read.index) for read in served(solo, since)] == [(1, 1), (2, index)]
 
 
@@ -128,7 +128,7 @@ def test_heartbeats_repeat_a_round_that_was_not_confirmed() -> None:
     solo.settle()
     beats = only(HeartbeatRequest, solo.tick(2))
     assert [m.read_round for m in beats] == [1, 1]
-    solo.step(solo.beats(TWO, 1))
+    solo.step(solo.heartbeat_reply(TWO, 1))
     beats = only(HeartbeatRequest, solo.tick(2))
     assert [m.read_round for m in beats] == [0, 0]
 
@@ -149,14 +149,14 @@ def test_heartbeats_repeat_an_unconfirmed_round_even_while_appends_flow() -> Non
 
 def test_a_follower_echoes_the_read_round_of_a_heartbeat() -> None:
     solo = Solo(term=4)
-    (answer,) = only(HeartbeatResponse, solo.step(solo.heartbeat(term=4, read_round=9)))
-    assert answer.read_round == 9
+    (response,) = only(HeartbeatResponse, solo.step(solo.heartbeat(term=4, read_round=9)))
+    assert response.read_round == 9
 
 
 def test_a_leader_of_an_older_term_is_not_confirmed() -> None:
     solo = Solo(term=4)
-    (answer,) = only(HeartbeatResponse, solo.step(solo.heartbeat(term=3, read_round=9)))
-    assert (answer.term, answer.read_round) == (4, 0)
+    (response,) = only(HeartbeatResponse, solo.step(solo.heartbeat(term=3, read_round=9)))
+    assert (response.term, response.read_round) == (4, 0)
 
 
 def test_only_a_leader_accepts_reads() -> None:
@@ -173,7 +173,7 @@ def test_reads_beyond_the_bound_are_refused() -> None:
         solo.raft.read_index(3)
     assert isinstance(caught.value, ProposalRefused)
     assert solo.raft.status().reads_waiting == 3
-    solo.step(solo.beats(TWO, 2))
+    solo.step(solo.heartbeat_reply(TWO, 2))
     assert solo.raft.status().reads_waiting == 1
     solo.raft.read_index(4)
 
@@ -184,16 +184,16 @@ def test_reads_are_dropped_when_leadership_is_lost() -> None:
     solo.raft.read_index(1)
     solo.raft.read_index(2)
     solo.settle()
-    solo.raft.step(solo.beats(TWO, 1))  # confirmed, but not yet handed out
+    solo.raft.step(solo.heartbeat_reply(TWO, 1))  # confirmed, but not yet handed out
     solo.step(solo.heartbeat(term=9))
-    solo.step(solo.beats(THREE, 1))
+    solo.step(solo.heartbeat_reply(THREE, 1))
     assert served(solo, since) == []
     assert solo.raft.status().reads_waiting == 0
 
 
 def test_a_response_of_an_older_term_confirms_no_read() -> None:
     solo = leader()
-    late = solo.beats(TWO, 5)
+    late = solo.heartbeat_reply(TWO, 5)
     solo.step(solo.heartbeat(term=2, sender=THREE))
     solo.tick_until(Role.PRE_CANDIDATE)
     solo.step(solo.grant(TWO, pre_vote=True))
@@ -204,7 +204,7 @@ def test_a_response_of_an_older_term_confirms_no_read() -> None:
     solo.settle()
     solo.step(late)
     assert served(solo, since) == []
-    solo.step(solo.beats(TWO, 1))
+    solo.step(solo.heartbeat_reply(TWO, 1))
     assert len(served(solo, since)) == 1
 
 
@@ -290,7 +290,7 @@ def test_the_next_heartbeat_retries_a_round_that_the_host_did_not_confirm() -> N
     read_round = solo.raft.begin_read_round()
     beats = only(HeartbeatRequest, solo.tick(solo.config.heartbeat_ticks))
     assert [(m.to, m.read_round) for m in beats] == [(2, read_round), (3, read_round)]
-    solo.step(solo.beats(THREE, read_round))
+    solo.step(solo.heartbeat_reply(THREE, read_round))
     assert served(solo, since) == [ReadState(7, solo.raft.commit)]
 
 
@@ -302,7 +302,7 @@ def test_the_host_cannot_begin_a_read_round_before_the_first_commit_of_the_term(
     assert solo.raft.begin_read_round() == 0
     beats = only(HeartbeatRequest, solo.step(solo.accepts(3)))
     assert [m.read_round for m in beats] == [1, 1]
-    solo.step(solo.beats(TWO, 1))
+    solo.step(solo.heartbeat_reply(TWO, 1))
     assert served(solo, since) == [ReadState(1, solo.raft.commit)]
 
 

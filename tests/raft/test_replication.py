@@ -51,9 +51,9 @@ def test_an_append_is_accepted_only_if_the_previous_entry_matches(
     prev: tuple[int, int], terms: list[int], accepted: int | None, log: list[int]
 ) -> None:
     solo = follower([1, 1, 2], term=3)
-    (answer,) = only(AppendResponse, solo.step(solo.append(term=3, prev=prev, terms=terms)))
-    assert answer.accepted is (accepted is not None)
-    assert answer.index == (prev[0] if accepted is None else accepted)
+    (response,) = only(AppendResponse, solo.step(solo.append(term=3, prev=prev, terms=terms)))
+    assert response.accepted is (accepted is not None)
+    assert response.index == (prev[0] if accepted is None else accepted)
     assert log_terms(solo) == log
 
 
@@ -78,9 +78,9 @@ def test_a_rejection_hints_at_the_last_entry_that_could_match(
     log: list[int], prev: tuple[int, int], hint: tuple[int, int]
 ) -> None:
     solo = follower(log, term=5)
-    (answer,) = only(AppendResponse, solo.step(solo.append(term=5, prev=prev)))
-    assert (answer.accepted, answer.index) == (False, prev[0])
-    assert (answer.hint_index, answer.hint_term) == hint
+    (response,) = only(AppendResponse, solo.step(solo.append(term=5, prev=prev)))
+    assert (response.accepted, response.index) == (False, prev[0])
+    assert (response.hint_index, response.hint_term) == hint
 
 
 def test_an_append_that_conflicts_with_committed_entries_is_an_invariant_violation() -> None:
@@ -158,7 +158,7 @@ def test_only_one_probe_is_in_flight_until_a_heartbeat_response() -> None:
     solo.lead()
     solo.raft.propose(b"x")
     assert only(AppendRequest, solo.settle(), THREE) == []
-    (again,) = only(AppendRequest, solo.step(solo.beats(THREE)), THREE)
+    (again,) = only(AppendRequest, solo.step(solo.heartbeat_reply(THREE)), THREE)
     assert indexes(again.entries) == [1, 2]
 
 
@@ -235,7 +235,7 @@ def test_the_window_does_not_leak() -> None:
         match = solo.raft.status().peers[0].match
         if round_number % 3 == 0:
             solo.step(solo.rejects(last, (match, 1)), solo.accepts(match))
-        solo.step(solo.accepts(match), solo.beats(TWO), solo.accepts(match - 1))
+        solo.step(solo.accepts(match), solo.heartbeat_reply(TWO), solo.accepts(match - 1))
         for _ in range(10):
             solo.step(solo.accepts(min(last, solo.raft.status().peers[0].match + 2)))
         solo.step(solo.accepts(last), solo.accepts(last, THREE))
@@ -249,7 +249,7 @@ def test_a_heartbeat_detects_lost_appends_even_with_a_full_window() -> None:
     for _ in range(5):
         solo.raft.propose(bytes(20))
         solo.settle()
-    (check,) = only(AppendRequest, solo.step(solo.beats(TWO)), TWO)
+    (check,) = only(AppendRequest, solo.step(solo.heartbeat_reply(TWO)), TWO)
     assert (check.prev_index, check.entries) == (4, ())
     sent = only(AppendRequest, solo.step(solo.rejects(4, (1, 1))), TWO)
     assert [indexes(m.entries) for m in sent] == [[2, 3]], "a probe, from where logs diverge"
@@ -258,7 +258,7 @@ def test_a_heartbeat_detects_lost_appends_even_with_a_full_window() -> None:
 def test_a_caught_up_follower_is_sent_nothing() -> None:
     solo = Solo()
     solo.lead(caught_up=(TWO, THREE))
-    assert solo.step(solo.beats(TWO), solo.accepts(1), solo.accepts(0)) == []
+    assert solo.step(solo.heartbeat_reply(TWO), solo.accepts(1), solo.accepts(0)) == []
 
 
 @pytest.mark.parametrize(

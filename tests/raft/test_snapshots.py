@@ -131,7 +131,7 @@ def test_replication_resumes_after_a_snapshot_that_is_newer_than_requested() -> 
 
 def test_a_lost_snapshot_acknowledgement_is_detected_after_the_next_heartbeat() -> None:
     solo = sent_snapshot()
-    (probe,) = only(AppendRequest, solo.step(solo.beats(THREE)), THREE)
+    (probe,) = only(AppendRequest, solo.step(solo.heartbeat_reply(THREE)), THREE)
     assert (probe.prev_index, probe.prev_term, probe.entries) == (5, 2, ())
     solo.step(solo.rejects(5, (0, 0), THREE))  # not yet arrived
     assert state_of_three(solo) == (SNAPSHOT, 5)
@@ -145,7 +145,7 @@ def test_a_failed_snapshot_is_resent_once_the_follower_responds() -> None:
     solo.raft.report_snapshot_failed(request)
     assert solo.settle() == [], "not at once: it would fail again and again"
     assert state_of_three(solo) == (ProgressState.PROBE, None)
-    sent = solo.step(solo.beats(THREE))
+    sent = solo.step(solo.heartbeat_reply(THREE))
     assert only(SnapshotRequest, sent, THREE) == [request]
 
 
@@ -164,22 +164,22 @@ def test_an_unacknowledged_snapshot_times_out_and_is_resent() -> None:
     solo = sent_snapshot(RaftConfig(snapshot_ticks_max=40))
     for _ in range(40):
         assert state_of_three(solo) == (SNAPSHOT, 5)
-        solo.step(solo.beats(TWO), solo.beats(THREE))
+        solo.step(solo.heartbeat_reply(TWO), solo.heartbeat_reply(THREE))
         solo.tick()
     assert state_of_three(solo) == (ProgressState.PROBE, None)
-    assert len(only(SnapshotRequest, solo.step(solo.beats(THREE)), THREE)) == 1
+    assert len(only(SnapshotRequest, solo.step(solo.heartbeat_reply(THREE)), THREE)) == 1
 
 
 def test_no_snapshot_is_sent_to_a_follower_that_has_not_responded_recently() -> None:
     solo = compacted_leader()
     solo.step(solo.rejects(4, (3, 1), THREE))  # may have index 3, and so needs 4, still in the log
     for _ in range(solo.config.election_ticks_min):
-        solo.step(solo.beats(TWO))
+        solo.step(solo.heartbeat_reply(TWO))
         solo.tick()
     solo.storage.compact(Index(5))
     solo.raft.propose(b"x")
     assert only(SnapshotRequest, solo.settle()) == []
-    assert len(only(SnapshotRequest, solo.step(solo.beats(THREE)), THREE)) == 1
+    assert len(only(SnapshotRequest, solo.step(solo.heartbeat_reply(THREE)), THREE)) == 1
 
 
 def test_a_replicating_follower_that_is_overtaken_by_compaction_gets_a_snapshot() -> None:
@@ -203,7 +203,7 @@ def test_a_snapshot_overtaken_by_compaction_is_followed_by_another() -> None:
     solo.settle()
     solo.step(solo.accepts(last))
     solo.storage.compact(last)
-    assert only(AppendRequest, solo.step(solo.beats(THREE)), THREE) == []
+    assert only(AppendRequest, solo.step(solo.heartbeat_reply(THREE)), THREE) == []
     sent = solo.step(solo.accepts(5, THREE))
     solo.raft.propose(b"y")
     sent += solo.settle()
@@ -452,10 +452,10 @@ def test_after_a_snapshot_an_append_is_accepted_only_if_it_is_contiguous(
 ) -> None:
     solo = Solo(term=4)
     solo.step(snapshot(10, 3, term=4))
-    (answer,) = only(AppendResponse, solo.step(solo.append(term=4, prev=prev, terms=[4])))
-    assert answer.accepted is accepted
+    (response,) = only(AppendResponse, solo.step(solo.append(term=4, prev=prev, terms=[4])))
+    assert response.accepted is accepted
     if hint is not None:
-        assert (answer.hint_index, answer.hint_term) == hint
+        assert (response.hint_index, response.hint_term) == hint
         assert solo.raft.last_index == 10
 
 
@@ -526,8 +526,8 @@ def test_a_crash_before_the_install_leaves_the_old_log_and_one_after_it_the_new(
     )
     after = crashed(one, two)
     assert (after.raft.last_index, after.raft.applied, after.raft.commit) == (11, 10, 10)
-    (answer,) = only(AppendResponse, after.step(snapshot(10, 3, term=4)))
-    assert (answer.accepted, answer.index) == (True, 10)
+    (response,) = only(AppendResponse, after.step(snapshot(10, 3, term=4)))
+    assert (response.accepted, response.index) == (True, 10)
     assert all(bundle.snapshot is None for bundle in after.bundles)
 
 

@@ -59,7 +59,7 @@ def test_a_transfer_is_aborted_after_an_election_timeout() -> None:
         with pytest.raises(TransferInProgress):
             solo.raft.propose(b"x")
         solo.tick()
-        solo.step(solo.beats(TWO))
+        solo.step(solo.heartbeat_reply(TWO))
     assert solo.raft.status().transfer_to is None
     solo.raft.propose(b"x")
 

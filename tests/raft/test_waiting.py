@@ -49,8 +49,8 @@ def test_a_snapshot_waits_until_its_receiver_responds_again() -> None:
         solo.step(solo.accepts(last, TWO))
     for _ in range(solo.config.election_ticks_min):
         solo.tick()
-        solo.step(solo.beats(TWO))
+        solo.step(solo.heartbeat_reply(TWO))
     solo.storage.compact(solo.raft.applied)
     solo.raft.propose(b"one more")
     assert only(SnapshotRequest, solo.settle()) == []
-    assert len(only(SnapshotRequest, solo.step(solo.beats(THREE)), THREE)) == 1
+    assert len(only(SnapshotRequest, solo.step(solo.heartbeat_reply(THREE)), THREE)) == 1

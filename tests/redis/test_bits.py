@@ -22,8 +22,8 @@ async def test_a_huge_bit_offset_is_refused_before_memory_is_allocated(redis: Co
 
 async def test_bitop_pads_shorter_strings(redis: Commands) -> None:
     await redis("MSET", "a", b"\x0f\xff", "b", b"\x3c")
-    answers = await redis.multi("BITOP AND c a b", "GET c", "BITOP NOT c b", "GET c")
-    assert answers == [2, b"\x0c\x00", 1, b"\xc3"]
+    responses = await redis.multi("BITOP AND c a b", "GET c", "BITOP NOT c b", "GET c")
+    assert responses == [2, b"\x0c\x00", 1, b"\xc3"]
 
 
 async def test_bit_fields_wrap_saturate_or_fail(redis: Commands) -> None:

@@ -59,8 +59,8 @@ async def test_a_scan_filters_by_pattern_and_type(filled: Commands) -> None:
 
 async def test_a_transaction_lists_its_own_writes(redis: Commands) -> None:
     await redis("MSET a 1 b 1")
-    answers = await redis.multi("DEL a", "SET c 1", "KEYS *", "DBSIZE", "FLUSHDB", "RANDOMKEY")
-    assert answers[2:] == [[b"b", b"c"], 2, "OK", None]
+    responses = await redis.multi("DEL a", "SET c 1", "KEYS *", "DBSIZE", "FLUSHDB", "RANDOMKEY")
+    assert responses[2:] == [[b"b", b"c"], 2, "OK", None]
 
 
 async def test_random_keys_come_from_all_over_the_database(redis: Commands) -> None:

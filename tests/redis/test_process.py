@@ -20,13 +20,13 @@ import pytest
 from kvstore import LocalCluster
 from kvstore.local.plan import HOST, free_ports
 from kvstore.local.redis_gateway import stop_gateway
-from tests.conftest import Command, one_sentence
+from tests.conftest import Command, error_line
 from tests.support.certs import Certs
 
 pytestmark = pytest.mark.process
 
 
-class Line:
+class InlineConnection:
     """A connection that sends inline commands, and reads the first line of each reply."""
 
     def __init__(self, file: Any) -> None:
@@ -42,14 +42,14 @@ class Line:
 
 
 @contextmanager
-def connected(port: int, ca: Path | None = None) -> Iterator[Line]:
+def connected(port: int, ca: Path | None = None) -> Iterator[InlineConnection]:
     connection = socket.create_connection((HOST, port), timeout=120)
     if ca is not None:
         context = ssl.create_default_context(cafile=ca)
         context.check_hostname = False
         connection = context.wrap_socket(connection)
     with connection, connection.makefile("rwb") as file:
-        yield Line(file)
+        yield InlineConnection(file)
 
 
 @contextmanager
@@ -130,12 +130,12 @@ def test_listening_on_a_public_address_requires_authentication(at_cluster: Comma
     )
     assert ended.returncode == 2
     assert b"--allow-anonymous" in ended.stderr
-    assert "--prefix must have" in one_sentence(at_cluster("redis", "--prefix="))
+    assert "--prefix must have" in error_line(at_cluster("redis", "--prefix="))
 
 
 @pytest.mark.parametrize("flag", ["--listen=6380", "--metrics-listen=9121", "--connections-max=0"])
 def test_an_invalid_flag_is_refused(command: Command, flag: str) -> None:
-    assert flag.partition("=")[0] in one_sentence(command("redis", flag))
+    assert flag.partition("=")[0] in error_line(command("redis", flag))
 
 
 def test_the_help_shows_each_default_once(command: Command) -> None:

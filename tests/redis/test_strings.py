@@ -47,8 +47,8 @@ async def test_a_key_that_is_deleted_and_created_in_one_transaction_has_no_ttl(
 
 async def test_expire_obeys_its_conditions(redis: Commands) -> None:
     await redis("SET key 1")
-    asked = ["100 XX", "100 GT", "100 NX", "200 LT", "200 GT", "50 XX LT"]
-    assert [await redis(f"EXPIRE key {each}") for each in asked] == [0, 0, 1, 0, 1, 1]
+    arguments = ["100 XX", "100 GT", "100 NX", "200 LT", "200 GT", "50 XX LT"]
+    assert [await redis(f"EXPIRE key {each}") for each in arguments] == [0, 0, 1, 0, 1, 1]
     assert await redis("PTTL key") == 50_000
     assert await redis("EXPIRE key -1") == 1
     assert await redis("TTL key") == -2

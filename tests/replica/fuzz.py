@@ -43,10 +43,10 @@ ME, LEADER = ReplicaId(1), ReplicaId(2)
 GROUPS = [GroupId(number) for number in range(4)]
 CONFIGURATION = Configuration(frozenset([ME, LEADER, ReplicaId(3)]))
 CHUNK_BYTES_MAX = 300
-INTRODUCTION = PeerHandshake("c", 1, 2, "n2:7001")
+HANDSHAKE = PeerHandshake("c", 1, 2, "n2:7001")
 
 
-class State:
+class FuzzSnapshot:
     """A random snapshot that a leader may send, split into chunks."""
 
     def __init__(self, group: GroupId, random: Random) -> None:
@@ -96,7 +96,9 @@ class Fuzzer:
     def __init__(self, seed: int) -> None:
         self._random = Random(seed)
         self.outcomes: Counter[str] = Counter()
-        self._states = {group: [State(group, self._random) for _ in range(8)] for group in GROUPS}
+        self._states = {
+            group: [FuzzSnapshot(group, self._random) for _ in range(8)] for group in GROUPS
+        }
         self._streams = {group: (0, self._states[group][0], 0) for group in GROUPS}
         self._engine = MemoryEngine()
         self._replicas = {
@@ -134,7 +136,7 @@ class Fuzzer:
                 self._decode(self._damaged_round())
             else:
                 group = self._random.choice(GROUPS)
-                self._hand_over(group, self._next_chunk(group))
+                self._deliver(group, self._next_chunk(group))
             if number % 64 == 0:
                 self._receiver.tick()
 
@@ -147,9 +149,9 @@ class Fuzzer:
         self.outcomes["rounds"] += 1
         for group, message in messages:
             if isinstance(message, SnapshotChunk):
-                self._hand_over(group, message)
+                self._deliver(group, message)
 
-    def _hand_over(self, group: GroupId, chunk: SnapshotChunk) -> None:
+    def _deliver(self, group: GroupId, chunk: SnapshotChunk) -> None:
         self._receiver.on_chunk(group, chunk)
         assert len(self._receiver.streams) <= STREAMS_MAX
         assert self._receiver.buffered_bytes <= RECORD_BYTES_MAX + CHUNK_BYTES_MAX
@@ -158,9 +160,9 @@ class Fuzzer:
             return
         for state in self._states[group]:
             with suppress(InvariantViolation):
-                self._check_whole(group, self._receiver.take(group, state.meta))
+                self._check_complete(group, self._receiver.take(group, state.meta))
 
-    def _check_whole(self, group: GroupId, generation: int) -> None:
+    def _check_complete(self, group: GroupId, generation: int) -> None:
         self.outcomes["whole states"] += 1
         prefix, end = replica_prefix(group, generation), replica_end(group, generation)
         page = self._engine.scan(prefix, end, limit=1 << 20, bytes_max=1 << 30)
@@ -221,7 +223,7 @@ class Fuzzer:
         messages: list[GroupMessage] = [(group, self._next_chunk(group)) for _ in range(2)]
         for _, message in messages:
             cast("Any", message).checksum &= (1 << 32) - 1
-        return self._damaged(encode_round(LEADER, ME, INTRODUCTION, messages).SerializeToString())
+        return self._damaged(encode_round(LEADER, ME, HANDSHAKE, messages).SerializeToString())
 
     def _damaged(self, data: bytes) -> bytes:
         random = self._random

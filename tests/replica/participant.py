@@ -18,7 +18,7 @@ from kvstore.codec.steps import (
 )
 from kvstore.codec.transaction import Operations, Transaction
 from kvstore.replica.requests import Status
-from tests.replica.world import LONG_TICKS, RAFT, Answers, World
+from tests.replica.world import LONG_TICKS, RAFT, RecordedReply, World
 from tests.storage.apply.test_changes import operations
 
 GROUP = group_of(PartitionId(0))
@@ -50,50 +50,50 @@ class Participant(World):
         self.until(self.serves)
         self.tick(RAFT.election_ticks_max)
         for each in range(level):
-            self.members[self.connect_to_leader(META_GROUP)].host.propose_meta(RaiseLevel(each + 1))
+            self.members[self.leader_of(META_GROUP)].host.propose_meta(RaiseLevel(each + 1))
         self.until(lambda: all(each.host.meta.map.level == level for each in self.nodes))
-        self.leader = self.connect_to_leader(GROUP)
+        self.leader = self.leader_of(GROUP)
         self.follower = next(each for each in self.members if each != self.leader)
         self.host = self.members[self.leader].host
         self.replica = self.host.replicas[GROUP]
-        self.asked = {}
+        self.status_requests = {}
         """The intents whose status the leader has requested, by transaction name."""
-        self.host.intent_reads.check_status = lambda _replica, intent: self.asked.update(
+        self.host.intent_reads.check_status = lambda _replica, intent: self.status_requests.update(
             {intent.step.id.strip(): intent}
         )
 
     def send(self, *steps):
-        answers = self.write(GROUP, command_of(*steps), self.leader)
+        reply = self.write(GROUP, command_of(*steps), self.leader)
         self.run()
-        return answers
+        return reply
 
     def do(self, *steps):
         """Applies a command and returns the extras of its results."""
-        answers = self.send(*steps)
-        assert answers.status is Status.OK
-        return decode_results(answers.answer.result).extras or [None] * len(steps)
+        reply = self.send(*steps)
+        assert reply.status is Status.OK
+        return decode_results(reply.response.result).extras or [None] * len(steps)
 
     def step(self, step):
         return decode_step_result(self.do(step)[0])
 
-    def is_held(self, write):
+    def is_blocked(self, write):
         """Whether `write` is rejected because an intent locks its key."""
         (extra,) = self.do(write)
         return extra is not None and decode_change_result(extra).status is ChangeStatus.HELD
 
     def read(self, make, at=None):
         """Sends the read that `make` builds: linearizable, or to the replica `at`."""
-        answers = Answers()
+        reply = RecordedReply()
         if at is None:
-            self.host.read(GROUP, make(answers), LONG_TICKS)
+            self.host.read(GROUP, make(reply), LONG_TICKS)
         else:
-            self.members[at].host.read_anywhere(GROUP, make(answers), LONG_TICKS)
+            self.members[at].host.read_anywhere(GROUP, make(reply), LONG_TICKS)
         self.run()
-        return answers
+        return reply
 
-    def primary_answers(self, name, *, committed):
+    def report_txn_status(self, name, *, committed):
         """Acts as the leader does when the primary partition reports the status of `name`."""
-        intent = self.asked.pop(name)
+        intent = self.status_requests.pop(name)
         done_at = Index(0)
         if committed:
             done_at = self.host.propose(self.replica, command_of(resolve(name, intent.index)))

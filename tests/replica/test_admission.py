@@ -18,7 +18,7 @@ from kvstore.replica.admission import (
 )
 from kvstore.replica.replica import Replica
 from kvstore.replica.requests import ReadRequest, SectionResult, Status, WriteRequest
-from tests.replica.world import Answers
+from tests.replica.world import RecordedReply
 
 ME, PEER = ReplicaId(1), ReplicaId(2)
 ONE, OTHER, THIRD = "[::1]:1", "[::1]:2", "[::1]:3"
@@ -30,54 +30,54 @@ def admission(requests_max: int = 4, bytes_max: int = 100) -> Admission:
 
 
 def test_a_batch_over_a_limit_is_rejected_with_a_message_that_names_the_limit() -> None:
-    door = admission()
-    assert door.admit(ONE, 4, 10) is None
-    assert door.admit(OTHER, 1, 10) == "4 requests are under way; the limit is 4"
-    door.release(ONE, 4, 10)
-    assert door.admit(ONE, 1, 90) is None
-    assert door.admit(OTHER, 1, 11) == "90 bytes are under way; the limit is 100"
+    controller = admission()
+    assert controller.admit(ONE, 4, 10) is None
+    assert controller.admit(OTHER, 1, 10) == "4 requests are under way; the limit is 4"
+    controller.release(ONE, 4, 10)
+    assert controller.admit(ONE, 1, 90) is None
+    assert controller.admit(OTHER, 1, 11) == "90 bytes are under way; the limit is 100"
 
 
 def test_a_greedy_connection_gets_half_of_the_capacity_and_others_get_the_rest() -> None:
-    door = admission(requests_max=12, bytes_max=1200)
-    assert [door.admit(ONE, 1, 1) is None for _ in range(7)] == [True] * 6 + [False]
-    assert [door.admit(OTHER, 1, 1) is None for _ in range(4)] == [True] * 3 + [False]
-    assert door.admit(THIRD, 3, 1) is None
+    controller = admission(requests_max=12, bytes_max=1200)
+    assert [controller.admit(ONE, 1, 1) is None for _ in range(7)] == [True] * 6 + [False]
+    assert [controller.admit(OTHER, 1, 1) is None for _ in range(4)] == [True] * 3 + [False]
+    assert controller.admit(THIRD, 3, 1) is None
 
 
 def test_greedy_connections_get_equal_shares_and_leave_one_share_free() -> None:
-    door = admission(requests_max=12)
+    controller = admission(requests_max=12)
     peers = (ONE, OTHER, THIRD)
     taken = dict.fromkeys(peers, 0)
     for _ in range(12):
         for peer in peers:
-            taken[peer] += door.admit(peer, 1, 1) is None
+            taken[peer] += controller.admit(peer, 1, 1) is None
     assert taken == dict.fromkeys(peers, 3)
 
 
 def test_the_rejection_of_a_greedy_connection_reports_its_share() -> None:
-    door = admission(requests_max=4)
-    assert door.admit(ONE, 2, 10) is None
-    assert door.admit(ONE, 1, 10) == (
+    controller = admission(requests_max=4)
+    assert controller.admit(ONE, 2, 10) is None
+    assert controller.admit(ONE, 1, 10) == (
         "2 requests, 10 bytes, of this connection are under way, and with this batch it would have "
         "more than is left for others, of 4 requests and 100 bytes in all"
     )
-    assert door.admit(OTHER, 2, 10) is None
+    assert controller.admit(OTHER, 2, 10) is None
 
 
 def test_the_byte_limit_is_shared_between_connections_like_the_request_limit() -> None:
-    door = admission(requests_max=100, bytes_max=100)
-    assert door.admit(ONE, 1, 50) is None
-    assert door.admit(ONE, 1, 1) is not None
-    assert door.admit(OTHER, 1, 50) is None
+    controller = admission(requests_max=100, bytes_max=100)
+    assert controller.admit(ONE, 1, 50) is None
+    assert controller.admit(ONE, 1, 1) is not None
+    assert controller.admit(OTHER, 1, 50) is None
 
 
 def test_a_connection_without_requests_in_flight_is_not_tracked() -> None:
-    door = admission()
+    controller = admission()
     for number in range(100):
-        assert door.admit(f"[::1]:{number}", 1, 1) is None
-        door.release(f"[::1]:{number}", 1, 1)
-    assert not door._usage
+        assert controller.admit(f"[::1]:{number}", 1, 1) is None
+        controller.release(f"[::1]:{number}", 1, 1)
+    assert not controller._usage
 
 
 @pytest.mark.parametrize(
@@ -93,24 +93,26 @@ def test_a_connection_without_requests_in_flight_is_not_tracked() -> None:
 def test_a_partition_may_have_no_more_requests_in_flight_than_remain_for_others(
     under_way: int, all_under_way: int, is_greedy: bool
 ) -> None:
-    door = admission(requests_max=1000)
-    assert door.admit(ONE, all_under_way, 0) is None
-    assert door.exceeds_share(cast("Replica", SimpleNamespace(requests=under_way))) == is_greedy
+    controller = admission(requests_max=1000)
+    assert controller.admit(ONE, all_under_way, 0) is None
+    assert (
+        controller.exceeds_share(cast("Replica", SimpleNamespace(requests=under_way))) == is_greedy
+    )
 
 
 def test_released_requests_free_their_capacity() -> None:
-    door = admission()
+    controller = admission()
     for _ in range(100):
-        assert door.admit(ONE, 4, 100) is None
-        door.release(ONE, 4, 100)
+        assert controller.admit(ONE, 4, 100) is None
+        controller.release(ONE, 4, 100)
 
 
 def test_a_batch_larger_than_the_limits_is_admitted_alone() -> None:
-    door = admission()
-    assert door.admit(ONE, 10, 1000) is None
-    assert door.admit(ONE, 1, 1) is not None
-    door.release(ONE, 10, 1000)
-    assert door.admit(ONE, 1, 1) is None
+    controller = admission()
+    assert controller.admit(ONE, 10, 1000) is None
+    assert controller.admit(ONE, 1, 1) is not None
+    controller.release(ONE, 10, 1000)
+    assert controller.admit(ONE, 1, 1) is None
 
 
 @pytest.mark.parametrize(
@@ -120,52 +122,52 @@ def test_a_batch_larger_than_the_limits_is_admitted_alone() -> None:
 def test_the_retry_hint_is_the_time_to_drain_half_of_the_requests_in_flight(
     leave_in_a_tick: int, under_way: int, ticks: int
 ) -> None:
-    door = admission(requests_max=10_000)
+    controller = admission(requests_max=10_000)
     for _ in range(100):
-        assert door.admit(ONE, leave_in_a_tick, 0) is None
-        door.release(ONE, leave_in_a_tick, 0)
-        door.tick()
-    assert door.admit(ONE, under_way, 0) is None
-    assert door.drains_in_ticks() == ticks
+        assert controller.admit(ONE, leave_in_a_tick, 0) is None
+        controller.release(ONE, leave_in_a_tick, 0)
+        controller.tick()
+    assert controller.admit(ONE, under_way, 0) is None
+    assert controller.drains_in_ticks() == ticks
 
 
 def test_a_request_times_out_at_its_deadline_and_not_before() -> None:
-    door = admission()
-    answers = Answers()
-    door.expire_in(ReadRequest(answers, 0, [b"key"]), 3)
-    door.tick()
-    door.tick()
-    assert answers.status is None
-    door.tick()
-    assert answers.status is Status.UNAVAILABLE
+    controller = admission()
+    reply = RecordedReply()
+    controller.expire_in(ReadRequest(reply, 0, [b"key"]), 3)
+    controller.tick()
+    controller.tick()
+    assert reply.status is None
+    controller.tick()
+    assert reply.status is Status.UNAVAILABLE
 
 
 def test_a_write_that_times_out_is_unavailable_unless_it_was_already_proposed() -> None:
-    door = admission()
-    waiting, proposed = Answers(), Answers()
-    door.expire_in(WriteRequest(waiting, 0, b"command"), 1)
+    controller = admission()
+    waiting, proposed = RecordedReply(), RecordedReply()
+    controller.expire_in(WriteRequest(waiting, 0, b"command"), 1)
     request = WriteRequest(proposed, 0, b"command")
     request.is_proposed = True
-    door.expire_in(request, 1)
-    door.tick()
+    controller.expire_in(request, 1)
+    controller.tick()
     assert waiting.status is Status.UNAVAILABLE
     assert proposed.status is Status.UNKNOWN
 
 
 def test_a_settled_request_gets_no_second_response_and_drops_its_payload() -> None:
-    door = admission()
-    answers = Answers()
-    request = WriteRequest(answers, 0, b"command")
-    door.expire_in(request, 1)
+    controller = admission()
+    reply = RecordedReply()
+    request = WriteRequest(reply, 0, b"command")
+    controller.expire_in(request, 1)
     request.settle(SectionResult(Status.OK, b"result"))
     assert request.command == b""
-    door.tick()
-    assert answers.status is Status.OK
+    controller.tick()
+    assert reply.status is Status.OK
 
 
 def test_an_abandoned_request_gets_no_response() -> None:
-    answers = Answers()
-    request = WriteRequest(answers, 0, b"command")
+    reply = RecordedReply()
+    request = WriteRequest(reply, 0, b"command")
     request.abandon()
     request.settle(SectionResult(Status.OK))
-    assert answers.answer is None
+    assert reply.response is None

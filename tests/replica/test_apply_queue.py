@@ -25,7 +25,7 @@ from kvstore.storage.apply.meta_machine import MetaStateMachine
 PARTITION = GroupId(1)
 
 
-class Engine:
+class QueueHarness:
     """An apply queue on a fake engine that records each apply, and rejects it while full."""
 
     def __init__(self) -> None:
@@ -53,14 +53,14 @@ class Engine:
         )
 
     def apply_round(self, work: RoundWork) -> list[list[bytes]]:
-        self._note(PARTITION, work[0][1])
+        self._record(PARTITION, work[0][1])
         return [[b"" for _ in entries] for _state, entries in work]
 
     def apply_meta(self, entries: Sequence[Entry]) -> bool:
-        self._note(META_GROUP, entries)
+        self._record(META_GROUP, entries)
         return False
 
-    def _note(self, group: GroupId, entries: Sequence[Entry]) -> None:
+    def _record(self, group: GroupId, entries: Sequence[Entry]) -> None:
         if self.is_full:
             raise ResourceExhausted("full")
         self.done.append(f"{group} applies {[entry.index for entry in entries]}")
@@ -80,7 +80,7 @@ MARK = encode_mark(at_full_speed=True)
 def test_entries_after_a_scrub_mark_are_applied_only_after_the_mark_is_reported(
     group: GroupId,
 ) -> None:
-    engine = Engine()
+    engine = QueueHarness()
     engine.replicas[PARTITION].is_awaited = True
     engine.queue.add(group, bundle(4, b"a", MARK, b"b", b"c"))
     engine.queue.run()
@@ -94,7 +94,7 @@ def test_entries_after_a_scrub_mark_are_applied_only_after_the_mark_is_reported(
 
 @pytest.mark.parametrize("group", [META_GROUP, PARTITION])
 def test_entries_that_a_full_engine_rejected_are_retried_in_order_on_a_tick(group: GroupId) -> None:
-    engine = Engine()
+    engine = QueueHarness()
     engine.is_full = True
     engine.replicas[PARTITION].is_awaited = True
     engine.queue.add(group, bundle(1, b"a"))
@@ -120,7 +120,7 @@ def applies(*indexes: int) -> list[str]:
 
 
 def test_entries_that_nobody_awaits_are_deferred_and_applied_together() -> None:
-    engine = Engine()
+    engine = QueueHarness()
     for index in (1, 2, 3):
         engine.queue.add(PARTITION, bundle(index, b"a"))
         engine.queue.run()
@@ -132,7 +132,7 @@ def test_entries_that_nobody_awaits_are_deferred_and_applied_together() -> None:
 
 
 def test_the_oldest_deferred_entries_are_applied_at_the_byte_limit() -> None:
-    engine = Engine()
+    engine = QueueHarness()
     for index in range(1, TOO_MANY):
         engine.queue.add(PARTITION, bundle(index, LARGE))
         engine.queue.run()
@@ -146,7 +146,7 @@ def test_the_oldest_deferred_entries_are_applied_at_the_byte_limit() -> None:
 
 @pytest.mark.parametrize("ends", ["without a write", "another write"])
 def test_deferred_entries_may_exceed_the_byte_limit_for_one_log_write(ends: str) -> None:
-    engine = Engine()
+    engine = QueueHarness()
     engine.queue.add(PARTITION, bundle(1, *[LARGE] * TOO_MANY))
     engine.queue.run(write_in_flight=7)
     engine.queue.run(write_in_flight=7)
@@ -160,7 +160,7 @@ def test_deferred_entries_may_exceed_the_byte_limit_for_one_log_write(ends: str)
 
 
 def test_bundles_do_not_grow_without_bound_while_the_engine_is_full() -> None:
-    engine = Engine()
+    engine = QueueHarness()
     engine.is_full = True
     engine.replicas[PARTITION].is_awaited = True
     for index in (1, 2, 3):
@@ -172,7 +172,7 @@ def test_bundles_do_not_grow_without_bound_while_the_engine_is_full() -> None:
 
 
 def test_dropped_entries_do_not_count_toward_the_byte_limit() -> None:
-    engine = Engine()
+    engine = QueueHarness()
     engine.queue.add(PARTITION, bundle(1, *[LARGE] * TOO_MANY))
     engine.queue.drop(PARTITION)
     engine.queue.add(PARTITION, bundle(90, b"a"))
@@ -182,7 +182,7 @@ def test_dropped_entries_do_not_count_toward_the_byte_limit() -> None:
 
 @pytest.mark.parametrize("group", [META_GROUP, PARTITION])
 def test_awaited_entries_are_applied_even_while_a_log_write_is_in_flight(group: GroupId) -> None:
-    engine = Engine()
+    engine = QueueHarness()
     engine.replicas[PARTITION].is_awaited = True
     engine.queue.add(group, bundle(1, b"a"))
     engine.queue.run(write_in_flight=7)
@@ -190,7 +190,7 @@ def test_awaited_entries_are_applied_even_while_a_log_write_is_in_flight(group: 
 
 
 def test_catch_up_applies_the_deferred_entries_of_a_partition() -> None:
-    engine = Engine()
+    engine = QueueHarness()
     engine.queue.add(PARTITION, bundle(1, b"a"))
     engine.queue.catch_up(PARTITION)
     assert engine.done == applies(1)
@@ -199,7 +199,7 @@ def test_catch_up_applies_the_deferred_entries_of_a_partition() -> None:
 
 
 def test_catch_up_does_not_retry_entries_that_the_engine_rejected() -> None:
-    engine = Engine()
+    engine = QueueHarness()
     engine.is_full = True
     engine.replicas[PARTITION].is_awaited = True
     engine.queue.add(PARTITION, bundle(1, b"a"))

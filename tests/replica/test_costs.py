@@ -21,12 +21,12 @@ from kvstore.commitlog.commit_log import LogPosition, LogRecord
 from kvstore.net.wire.peer import PeerHandshake, encode_round
 from kvstore.replica.log.log_pipeline import AppendLog
 from kvstore.replica.requests import ReadRequest, Status
-from tests.replica.world import LONG_TICKS, Answers, World
+from tests.replica.world import LONG_TICKS, RecordedReply, World
 
 BATCHES = 50
 VALUE = b"v" * 256
 TOLERANCE = 0.1
-SAID = PeerHandshake("cluster", 1, 2, "127.0.0.1:7001")
+HANDSHAKE = PeerHandshake("cluster", 1, 2, "127.0.0.1:7001")
 
 
 class CountingLog:
@@ -53,7 +53,7 @@ class Costs:
     calls: float
 
 
-def measure(batch: Callable[[World, int], Answers], partitions: int) -> Costs:
+def measure(batch: Callable[[World, int], RecordedReply], partitions: int) -> Costs:
     """Returns the average cost of sequential batches, after a warm-up that is not counted."""
     world = World(partitions=partitions, seed=5, segment_bytes=1 << 22)
     world.until(world.serves)
@@ -66,7 +66,7 @@ def measure(batch: Callable[[World, int], Answers], partitions: int) -> Costs:
 
     def count_bytes(sender: ReplicaId, to: ReplicaId, messages: tuple[object, ...]) -> None:
         nonlocal sent
-        sent += encode_round(sender, to, SAID, messages).ByteSize()  # type: ignore[arg-type]
+        sent += encode_round(sender, to, HANDSHAKE, messages).ByteSize()  # type: ignore[arg-type]
         deliver(sender, to, messages)  # type: ignore[arg-type]
 
     def totals() -> list[int]:
@@ -81,9 +81,9 @@ def measure(batch: Callable[[World, int], Answers], partitions: int) -> Costs:
 
     def run(numbers: range) -> None:
         for number in numbers:
-            answers = batch(world, number)
+            reply = batch(world, number)
             world.run()
-            assert answers.status is Status.OK
+            assert reply.status is Status.OK
 
     run(range(BATCHES))
     world.deliver = count_bytes  # type: ignore[method-assign]
@@ -112,14 +112,14 @@ def count_calls(work: Callable[[], None]) -> int:
     return calls
 
 
-def puts(count: int) -> Callable[[World, int], Answers]:
+def puts(count: int) -> Callable[[World, int], RecordedReply]:
     """Returns a function that sends a batch of `count` puts to one partition."""
 
-    def batch(world: World, number: int) -> Answers:
+    def batch(world: World, number: int) -> RecordedReply:
         partition = world.partition_of(b"key")
         keys = [b"{key}%d" % (each % 200) for each in range(number * count, (number + 1) * count)]
         kinds = bytes([OperationKind.PUT]) * count
-        leader = world.connect_to_leader(group_of(partition))
+        leader = world.leader_of(group_of(partition))
         assert leader is not None
         command = encode_command(kinds, keys, [VALUE] * count)
         return world.write(group_of(partition), command, leader)
@@ -127,13 +127,15 @@ def puts(count: int) -> Callable[[World, int], Answers]:
     return batch
 
 
-def kept(batch: Callable[[World, int], Answers]) -> Callable[[World, int], Answers]:
+def with_history(
+    batch: Callable[[World, int], RecordedReply],
+) -> Callable[[World, int], RecordedReply]:
     """Wraps `batch` so that the partition keeps its history for watchers."""
 
-    def first_ordered(world: World, number: int) -> Answers:
+    def first_ordered(world: World, number: int) -> RecordedReply:
         if number == 0:
             group = group_of(world.partition_of(b"key"))
-            leader = world.connect_to_leader(group)
+            leader = world.leader_of(group)
             assert leader is not None
             order = encode_retention(RetentionCommand(is_enabled=True))
             world.write(group, encode_command(HISTORY_KINDS, [b""], [order]), leader)
@@ -142,26 +144,26 @@ def kept(batch: Callable[[World, int], Answers]) -> Callable[[World, int], Answe
     return first_ordered
 
 
-def gets(count: int) -> Callable[[World, int], Answers]:
-    def batch(world: World, number: int) -> Answers:
+def gets(count: int) -> Callable[[World, int], RecordedReply]:
+    def batch(world: World, number: int) -> RecordedReply:
         group = group_of(world.partition_of(b"key"))
-        leader = world.connect_to_leader(group)
+        leader = world.leader_of(group)
         assert leader is not None
-        answers = Answers()
-        request = ReadRequest(answers, 0, [b"{key}%d" % each for each in range(count)])
+        reply = RecordedReply()
+        request = ReadRequest(reply, 0, [b"{key}%d" % each for each in range(count)])
         world.members[leader].host.read(group, request, LONG_TICKS)
-        return answers
+        return reply
 
     return batch
 
 
-def gets_of_all(world: World, _number: int) -> Answers:
+def gets_of_all(world: World, _number: int) -> RecordedReply:
     """Sends one get to the leader of each partition."""
-    last = Answers()
+    last = RecordedReply()
     for member in world.nodes:
         for group, replica in member.host.replicas.items():
             if replica.is_leader and group != META_GROUP:
-                last = Answers()
+                last = RecordedReply()
                 member.host.read(group, ReadRequest(last, 0, [b"key"]), LONG_TICKS)
     return last
 
@@ -169,7 +171,11 @@ def gets_of_all(world: World, _number: int) -> Answers:
 EXPECTED = {
     "a put alone": (puts(1), 4, Costs(5, 4, 3, 1095, 932, 728)),
     "64 puts of one partition": (puts(64), 4, Costs(5.36, 4, 3, 52_590, 35_270, 1352)),
-    "64 puts, kept for watchers": (kept(puts(64)), 4, Costs(5.36, 4, 3, 52_590, 35_270, 1368)),
+    "64 puts, kept for watchers": (
+        with_history(puts(64)),
+        4,
+        Costs(5.36, 4, 3, 52_590, 35_270, 1368),
+    ),
     "a get alone": (gets(1), 4, Costs(1, 2.04, 0, 0, 122, 189)),
     "64 gets of one partition": (gets(64), 4, Costs(1, 2.04, 0, 0, 122, 189)),
     "a get of each of 64 partitions": (gets_of_all, 64, Costs(3, 6.12, 0, 0, 865, 7690)),

@@ -27,7 +27,7 @@ def world() -> World:
 
 
 def leader(world: World) -> ReplicaId:
-    found = world.connect_to_leader(group_of(world.partition_of(KEY)))
+    found = world.leader_of(group_of(world.partition_of(KEY)))
     assert found is not None
     return found
 
@@ -38,7 +38,7 @@ def put(world: World, keys: list[bytes], ttl_ms: int) -> None:
     kinds = bytes([OperationKind.CHANGE]) * len(keys)
     command = encode_command(kinds, keys, [change] * len(keys), timed=True)
     group = group_of(world.partition_of(keys[0]))
-    at = world.connect_to_leader(group)
+    at = world.leader_of(group)
     assert at is not None
     written = world.write(group, command, at)
     world.run()
@@ -85,7 +85,7 @@ def test_a_key_expires_after_a_failover_and_not_early(world: World) -> None:
     put(world, [KEY], 3 * CLOCK_BEHIND_MS_MAX)
     world.tick(behind + 10)
     world.crash(leader(world))
-    world.until(lambda: world.connect_to_leader(group_of(world.partition_of(KEY))) is not None)
+    world.until(lambda: world.leader_of(group_of(world.partition_of(KEY))) is not None)
     world.tick(2 * behind - 15)
     assert read(world) == b"value", "time without a leader does not count"
     world.tick(20)
@@ -111,7 +111,7 @@ def test_a_restart_of_all_nodes_pauses_the_clock_and_loses_no_ttl(world: World) 
     world.put(b"other", b"")
     for me in list(world.members):
         member = world.crash(me)
-        world.ahead_s[me] = 7 - world.true_s  # after a reboot, the clock has a new origin
+        world.clock_offsets_s[me] = 7 - world.true_s  # after a reboot, the clock has a new origin
         world.start(me, member.files, member.engine)
     world.until(world.serves)
     assert read(world) == b"value"
@@ -121,7 +121,7 @@ def test_a_restart_of_all_nodes_pauses_the_clock_and_loses_no_ttl(world: World) 
 
 def test_a_clock_jump_expires_keys_early_by_no_more_than_the_jump(world: World) -> None:
     put(world, [KEY], 100 * TICK_MS)
-    world.ahead_s[leader(world)] += 40 * TICK_S
+    world.clock_offsets_s[leader(world)] += 40 * TICK_S
     world.tick(58)
     assert read(world) == b"value"
     world.tick(3)
@@ -132,11 +132,11 @@ def test_an_expired_key_does_not_return_under_a_leader_whose_clock_is_behind(
     world: World,
 ) -> None:
     put(world, [KEY], 20 * TICK_MS)
-    world.ahead_s[leader(world)] += 1000 * TICK_S
+    world.clock_offsets_s[leader(world)] += 1000 * TICK_S
     world.tick(1)
     assert read(world) is None
     world.crash(leader(world))
-    world.until(lambda: world.connect_to_leader(group_of(world.partition_of(KEY))) is not None)
+    world.until(lambda: world.leader_of(group_of(world.partition_of(KEY))) is not None)
     assert read(world) is None
     before = min(state.clock_ms for state in states(world))
     put(world, [KEY], 20 * TICK_MS)
@@ -147,7 +147,7 @@ def test_a_deposed_leader_expires_no_keys(world: World) -> None:
     put(world, [KEY], 20 * TICK_MS)
     old = leader(world)
     world.isolate(old)
-    world.ahead_s[old] += 1000 * TICK_S
+    world.clock_offsets_s[old] += 1000 * TICK_S
     world.until(lambda: leader(world) != old)
     assert read(world) == b"value"
     world.heal()
@@ -195,7 +195,7 @@ def test_partitions_take_turns_at_mass_expiry() -> None:
 
 def keys_left(world: World, partition: PartitionId) -> int:
     group = group_of(partition)
-    at = world.connect_to_leader(group)
+    at = world.leader_of(group)
     assert at is not None
     state = world.members[at].host.replicas[group].state
     assert state is not None

@@ -29,10 +29,10 @@ def test_no_turn_applies_more_resolves_than_the_weight_limit(monkeypatch, level)
     monkeypatch.setattr(applier, "ROUND_WORK_BYTES", 4 * KEY_COST_BYTES)
     world = Participant(level)
     state, rounds = world.replica.state, {}
-    answers = world.write(GROUP, command_of(*prepared(world)), world.leader)
+    reply = world.write(GROUP, command_of(*prepared(world)), world.leader)
     while step(world):
         rounds.setdefault(state.revision, world.host.rounds)
-    assert (answers.status, list(rounds)) == (Status.OK, [0, 4, 8, 12])
+    assert (reply.status, list(rounds)) == (Status.OK, [0, 4, 8, 12])
     assert are_apart(list(rounds.values())[1:])
     world.tick(20)
     assert {member.host.replicas[GROUP].state.revision for member in world.nodes} == {12}
@@ -40,5 +40,5 @@ def test_no_turn_applies_more_resolves_than_the_weight_limit(monkeypatch, level)
 
 def test_light_resolves_stay_in_their_command():
     world = Participant()
-    answers = world.send(*prepared(world))
-    assert list(decode_results(answers.answer.result).revisions) == [2, 4, 6, 8, 10, 12]
+    reply = world.send(*prepared(world))
+    assert list(decode_results(reply.response.result).revisions) == [2, 4, 6, 8, 10, 12]

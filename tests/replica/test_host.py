@@ -35,7 +35,7 @@ def group_of_key(world: World, key: bytes = KEY) -> GroupId:
 
 
 def leader(world: World, key: bytes = KEY) -> ReplicaId:
-    found = world.connect_to_leader(group_of_key(world, key))
+    found = world.leader_of(group_of_key(world, key))
     assert found is not None
     return found
 
@@ -64,7 +64,7 @@ def test_leadership_settles_on_the_preferred_leaders(world: World) -> None:
 
     def balanced() -> bool:
         return all(
-            world.connect_to_leader(group_of(info.partition)) == info.preferred_leader
+            world.leader_of(group_of(info.partition)) == info.preferred_leader
             for info in cluster_map.partitions
         )
 
@@ -130,9 +130,9 @@ def test_writes_to_several_groups_travel_in_one_message_per_peer() -> None:
         deliver(sender, to, messages)
 
     world.deliver = watch  # type: ignore[method-assign]
-    answers = [world.put(key, b"value") for key in led]
+    replies = [world.put(key, b"value") for key in led]
     world.run()
-    assert all(answer.status is Status.OK for answer in answers)
+    assert all(answer.status is Status.OK for answer in replies)
     assert len(rounds) == 2  # one for each of the two peers
 
 
@@ -166,9 +166,9 @@ def test_a_read_needs_a_majority(world: World) -> None:
 
 def test_a_follower_rejects_a_write_and_names_the_leader(world: World) -> None:
     refused = world.put(KEY, b"value", at=follower(world))
-    assert refused.answer is not None
+    assert refused.response is not None
     assert refused.status is Status.NOT_LEADER
-    assert refused.answer.leader == leader(world)
+    assert refused.response.leader == leader(world)
 
 
 def test_a_replica_without_a_leader_responds_unavailable(world: World) -> None:
@@ -176,9 +176,9 @@ def test_a_replica_without_a_leader_responds_unavailable(world: World) -> None:
     world.isolate(me)
     world.tick(2 * RAFT.election_ticks_max)
     refused = world.put(KEY, b"value", at=me)
-    assert refused.answer is not None
+    assert refused.response is not None
     assert refused.status is Status.UNAVAILABLE
-    assert "1 of 3 replicas answer" in refused.answer.detail
+    assert "1 of 3 replicas answer" in refused.response.detail
 
 
 def test_a_write_without_a_majority_in_reach_is_never_proposed(world: World) -> None:
@@ -217,7 +217,7 @@ def test_a_deposed_leader_s_write_fails_definitely_once_its_entry_is_overwritten
     world.isolate(me)
     written = world.put(KEY, b"lost", at=me)
     world.run()
-    world.until(lambda: world.connect_to_leader(group_of_key(world)) not in (None, me))
+    world.until(lambda: world.leader_of(group_of_key(world)) not in (None, me))
     world.heal()
     world.until(lambda: written.status is not None)
     assert written.status is Status.NOT_LEADER
@@ -239,7 +239,7 @@ def test_acknowledged_writes_survive_the_crash_of_all_nodes(world: World) -> Non
         b"%d" % number: world.put(b"%d" % number, b"value %d" % number) for number in range(40)
     }
     world.run()
-    assert all(answers.status is Status.OK for answers in written.values())
+    assert all(reply.status is Status.OK for reply in written.values())
     crashed = {me: world.crash(me) for me in list(world.members)}
     world.soon.clear()
     for me, member in crashed.items():
@@ -313,7 +313,7 @@ def test_a_quiet_group_gets_a_new_leader_when_its_leader_dies(world: World) -> N
     me = leader(world)
     world.crash(me)
     world.until(
-        lambda: world.connect_to_leader(group_of_key(world)) is not None,
+        lambda: world.leader_of(group_of_key(world)) is not None,
         ticks=2 * RAFT.election_ticks_max,
     )
     written = world.put(KEY, b"value")
@@ -340,17 +340,17 @@ def test_leadership_follows_the_preferred_leaders_and_stays_there(world: World) 
     groups = [group_of(info.partition) for info in world.first_map().partitions]
 
     def prefer(wanted: dict[PartitionId, ReplicaId]) -> None:
-        meta_leader = world.connect_to_leader(META_GROUP)
+        meta_leader = world.leader_of(META_GROUP)
         assert meta_leader is not None
         world.members[meta_leader].host.propose_meta(SetPreferredLeaders(wanted))
 
     def leads(me: ReplicaId) -> int:
-        return sum(world.connect_to_leader(group) == me for group in groups)
+        return sum(world.leader_of(group) == me for group in groups)
 
     prefer(concentrate_leaders(world.first_map(), TWO))
     world.until(lambda: leads(TWO) == len(groups), ticks=4 * RAFT.election_ticks_max)
     crashed = world.crash(TWO)
-    world.until(lambda: None not in map(world.connect_to_leader, groups))
+    world.until(lambda: None not in map(world.leader_of, groups))
     world.start(TWO, crashed.files, crashed.engine)
     world.until(lambda: leads(TWO) == len(groups))
     for _ in range(LONG_TICKS):
@@ -397,11 +397,11 @@ def test_a_failing_disk_stops_the_node_and_not_the_cluster(world: World, operati
     assert isinstance(world.members[me].problem, CommitLogFailed)
     assert written.status is not Status.UNAVAILABLE
     world.crash(me)
-    world.until(lambda: world.connect_to_leader(group_of_key(world)) is not None)
+    world.until(lambda: world.leader_of(group_of_key(world)) is not None)
     again = world.put(KEY, b"again")
     world.run()
     assert again.status is Status.OK
 
 
 def test_the_meta_group_is_led_by_one_of_the_nodes(world: World) -> None:
-    assert world.connect_to_leader(META_GROUP) in world.members_ids
+    assert world.leader_of(META_GROUP) in world.members_ids

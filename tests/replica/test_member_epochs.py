@@ -34,7 +34,7 @@ from kvstore.codec.peer.host_messages import (
 from kvstore.proof.simulation.checkers import all_checkers
 from kvstore.replica.requests import Status
 from kvstore.system.environment import PeerMessage
-from tests.replica.world import LONG_TICKS, Wire, World, value_of
+from tests.replica.world import LONG_TICKS, NetworkTap, World, value_of
 
 ONE, TWO, THREE = ReplicaId(1), ReplicaId(2), ReplicaId(3)
 GROUP = GroupId(1)
@@ -46,7 +46,7 @@ KEY = b"key"
 def world() -> World:
     """A cluster of three nodes, two of which joined by replica moves. The first one leads."""
     world = World(partitions=1, member_epochs=MEMBER_EPOCHS, checkers=all_checkers())
-    world.until(lambda: world.serves() and world.connect_to_leader(GROUP) == ONE)
+    world.until(lambda: world.serves() and world.leader_of(GROUP) == ONE)
     world.tick(LONG_TICKS)
     return world
 
@@ -56,14 +56,14 @@ def member(me: ReplicaId) -> MemberId:
 
 
 def test_members_that_joined_by_moves_serve_like_any_others(world: World) -> None:
-    wire = Wire(world)
+    wire = NetworkTap(world)
     written = world.put(KEY, b"value")
     world.until(lambda: written.status is Status.OK)
     linearizable, stale = world.get(KEY), world.stale_get(KEY, THREE, 0.001)
     world.until(lambda: None not in (linearizable.status, stale.status))
     assert value_of(linearizable) == b"value"
     assert stale.status is Status.OK
-    assert wire.heard_of(LeadershipResponse)
+    assert wire.messages_of(LeadershipResponse)
     leader = world.members[ONE].host
     leader.scrubber.rounds.request(GROUP)
     world.until(lambda: leader.scrubber.rounds.result(GROUP) is not None)
@@ -75,16 +75,16 @@ def test_members_that_joined_by_moves_serve_like_any_others(world: World) -> Non
 
 def test_a_member_that_joined_by_a_move_can_lead(world: World) -> None:
     world.members[ONE].host.transfer_leadership(GROUP, THREE)
-    world.until(lambda: world.connect_to_leader(GROUP) == THREE)
+    world.until(lambda: world.leader_of(GROUP) == THREE)
     world.until(world.serves)
     refused = world.get(KEY, at=TWO)
-    assert refused.answer is not None
-    assert refused.answer.leader == THREE, "clients know nodes, not member epochs"
+    assert refused.response is not None
+    assert refused.response.leader == THREE, "clients know nodes, not member epochs"
     written = world.put(KEY, b"value")
     world.until(lambda: written.status is Status.OK)
 
 
-Say = Callable[[MemberId, MemberId, Term], PeerMessage]
+MessageFactory = Callable[[MemberId, MemberId, Term], PeerMessage]
 
 
 def _snapshot(world: World) -> SnapshotMeta:
@@ -93,7 +93,7 @@ def _snapshot(world: World) -> SnapshotMeta:
 
 
 LATER, SAME = 1, 0
-TO_A_FOLLOWER: dict[str, tuple[int, Callable[[World], Say]]] = {
+TO_A_FOLLOWER: dict[str, tuple[int, Callable[[World], MessageFactory]]] = {
     "vote request": (
         LATER,
         lambda _: lambda me, to, term: VoteRequest(me, to, term, Index(1 << 40), term),
@@ -139,7 +139,7 @@ TO_A_FOLLOWER: dict[str, tuple[int, Callable[[World], Say]]] = {
 def test_a_follower_ignores_messages_for_an_earlier_member_epoch(
     world: World, kind: str, member_epoch: int
 ) -> None:
-    wire = Wire(world)
+    wire = NetworkTap(world)
     replica = world.members[TWO].host.replicas[GROUP]
     before = replica.core.basic_status()
     later, make = TO_A_FOLLOWER[kind]
@@ -149,7 +149,7 @@ def test_a_follower_ignores_messages_for_an_earlier_member_epoch(
     world.members[TWO].host.receive(ONE, [(GROUP, message)])
     world.run()
     assert replica.core.basic_status() == before
-    assert wire.heard == []
+    assert wire.messages == []
     assert world.members[TWO].host.receiver.streams == {}
     assert world.problems() == []
 
@@ -212,7 +212,7 @@ def test_a_vote_from_an_earlier_member_epoch_elects_nobody(world: World) -> None
             ]
             host.receive(TWO, [(GROUP, vote) for vote in votes])
         world.tick()
-    assert world.connect_to_leader(GROUP) is None
+    assert world.leader_of(GROUP) is None
 
 
 def test_a_scrub_hash_or_read_index_request_from_an_earlier_member_epoch_has_no_effect(
@@ -222,18 +222,18 @@ def test_a_scrub_hash_or_read_index_request_from_an_earlier_member_epoch_has_no_
     core = host.replicas[GROUP].core
     host.scrubber.rounds.request(GROUP)
     earlier = member_of(TWO, 0)
-    wire = Wire(world)
-    wire.lose = lambda message: isinstance(message, ScrubHash)
-    world.until(lambda: bool(wire.heard_of(ScrubHash)))
-    mark = wire.heard_of(ScrubHash)[0]
+    wire = NetworkTap(world)
+    wire.should_drop = lambda message: isinstance(message, ScrubHash)
+    world.until(lambda: bool(wire.messages_of(ScrubHash)))
+    mark = wire.messages_of(ScrubHash)[0]
     damaged = ScrubHash(earlier, member(ONE), mark.term, mark.index, 1)
     asked = ReadIndexRequest(earlier, member(ONE), 7)
     unwanted = SnapshotAck(earlier, member(ONE), 1, 0, refused=True)
     host.receive(TWO, [(GROUP, damaged), (GROUP, asked), (GROUP, unwanted)])
-    wire.lose = lambda _message: False
+    wire.should_drop = lambda _message: False
     world.until(lambda: host.scrubber.rounds.result(GROUP) is not None)
     result = host.scrubber.rounds.result(GROUP)
     assert result is not None
     assert result.verdict.outcome is Outcome.AGREED
-    assert [each.index for each in wire.heard_of(ReadIndexResponse)] == [None]
+    assert [each.index for each in wire.messages_of(ReadIndexResponse)] == [None]
     assert core.term == host.replicas[GROUP].core.term

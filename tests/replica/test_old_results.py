@@ -42,12 +42,12 @@ class Cluster(World):
         return replace(super().first_map(), level=self.level)
 
     def result_of(self, command: bytes) -> bytes:
-        leader = self.connect_to_leader(GROUP)
+        leader = self.leader_of(GROUP)
         assert leader is not None
         written = self.write(GROUP, command, leader)
         self.run()
-        assert written.answer is not None
-        return written.answer.result
+        assert written.response is not None
+        return written.response.result
 
     def idle(self) -> None:
         self.true_s += old_results.IDLE_S

@@ -10,7 +10,7 @@ from kvstore.replica.log.log_store import LogStore
 from kvstore.replica.replica import Replica
 from kvstore.replica.requests import ReadRequest, Status, WriteRequest
 from tests.raft.solo import THREE, TWO, Solo
-from tests.replica.world import RAFT, Answers, World
+from tests.replica.world import RAFT, RecordedReply, World
 
 KEY = b"key"
 
@@ -19,7 +19,7 @@ def test_a_pending_write_becomes_unknown_an_election_timeout_after_leadership_is
     world = World()
     world.until(world.serves)
     group = group_of(world.partition_of(KEY))
-    me = world.connect_to_leader(group)
+    me = world.leader_of(group)
     assert me is not None
     world.isolate(me)
     written = world.put(KEY, b"open", at=me)
@@ -41,12 +41,12 @@ class Leader:
         self.solo.lead()
         self.replica.on_ready(self.solo.bundles[-1])
 
-    def write(self) -> Answers:
-        answers = Answers()
-        self.replica.waiting_writes.append(WriteRequest(answers, 0, b"command"))
+    def write(self) -> RecordedReply:
+        reply = RecordedReply()
+        self.replica.waiting_writes.append(WriteRequest(reply, 0, b"command"))
         self.replica.propose_waiting(lambda _, command: command)
         self.step()
-        return answers
+        return reply
 
     def step(self, *messages: Message) -> None:
         self.solo.step(*messages)
@@ -76,7 +76,7 @@ KEY = b"key"
 def test_concurrent_reads_from_two_rounds_both_succeed() -> None:
     world = World()
     world.until(world.serves)
-    leader = world.connect_to_leader(group_of(world.partition_of(KEY)))
+    leader = world.leader_of(group_of(world.partition_of(KEY)))
     assert leader is not None
     first = world.get(KEY)
     world.soon.popleft()()
@@ -86,7 +86,7 @@ def test_concurrent_reads_from_two_rounds_both_succeed() -> None:
     assert (first.status, second.status) == (Status.OK, Status.OK)
 
 
-class Alone:
+class SingleReplica:
     """The only replica of its group. The test fetches each `Ready` by hand."""
 
     def __init__(self) -> None:
@@ -101,11 +101,11 @@ class Alone:
 
 
 def test_a_confirmed_read_waits_until_its_read_index_is_applied() -> None:
-    alone = Alone()
+    alone = SingleReplica()
     raft, replica = alone.solo.raft, alone.replica
     written = raft.propose(b"x")
     raft.on_persisted(alone.take().number)
-    request = ReadRequest(Answers(), 0, [KEY])
+    request = ReadRequest(RecordedReply(), 0, [KEY])
     replica.waiting_reads.append(request)
     replica.request_read_index(context=1, now_us=None)
     ready = alone.take()

@@ -13,7 +13,7 @@ from kvstore.codec.range_check import KEYS_END, RangeCheck
 from kvstore.codec.steps import StepStatus, decode_step_result
 from kvstore.replica.reservations import RESERVED_S
 from tests.replica.participant import GROUP, Participant, command_of, prepare, resolve
-from tests.replica.world import TICK_MS, TICK_S, Wire, value_of
+from tests.replica.world import TICK_MS, TICK_S, NetworkTap, value_of
 from tests.storage.apply.test_changes import K, change, get, increment, put, transaction
 
 DONE, HELD = StepStatus.DONE, StepStatus.HELD
@@ -29,11 +29,11 @@ def world():
 @pytest.mark.parametrize("write", [put(K, b"2"), increment(K, 1)], ids=["put", "increment"])
 def test_prepares_yield_until_a_blocked_write_has_had_its_turn(world, first, later, write):
     world.step(prepare(b"first", first))
-    assert world.is_held(write)
+    assert world.is_blocked(write)
     world.step(resolve(b"first"))
     yielded = world.step(prepare(b"later", later))
     assert (yielded.status, yielded.rest) == (HELD, K)
-    assert not world.is_held(write)
+    assert not world.is_blocked(write)
     assert world.step(prepare(b"later", later)).status is DONE
 
 
@@ -71,7 +71,7 @@ def test_transactions_that_write_into_their_range_do_not_yield_to_each_other(wor
 
 def test_other_steps_of_a_command_are_applied_when_a_prepare_yields(world):
     world.step(prepare(b"first", get(K)))
-    assert world.is_held(put(K, b"1"))
+    assert world.is_blocked(put(K, b"1"))
     extras = world.do(
         prepare(b"later", get(K)), resolve(b"first"), prepare(b"other", get(b"b")), put(b"c", b"1")
     )
@@ -84,7 +84,7 @@ def test_other_steps_of_a_command_are_applied_when_a_prepare_yields(world):
 
 def test_a_write_that_is_not_retried_loses_its_reservation(world):
     world.step(prepare(b"first", get(K)))
-    assert world.is_held(put(K, b"1"))
+    assert world.is_blocked(put(K, b"1"))
     world.tick(math.ceil(RESERVED_S / TICK_S) + 1)
     assert world.step(prepare(b"later", get(K))).status is DONE
 
@@ -116,19 +116,19 @@ def test_a_former_lock_holder_cannot_starve_the_current_one(world):
         return change(key, Action.PUT, b"v", fence=Fence(b"lock", token))
 
     world.step(prepare(b"first", fenced(b"a", 1)))
-    assert world.is_held(fenced(K, 2))
+    assert world.is_blocked(fenced(K, 2))
     yielded = world.step(prepare(b"later", fenced(b"b", 1)))
     assert (yielded.status, yielded.rest) == (HELD, b"lock")
     world.step(resolve(b"first"))
-    assert not world.is_held(fenced(K, 2))
+    assert not world.is_blocked(fenced(K, 2))
 
 
 def test_reservations_do_not_rewrite_commands_while_older_nodes_may_run():
     world = Participant(ELASTIC)
     world.step(prepare(b"first", get(K)))
-    assert world.is_held(put(K, b"1"))
+    assert world.is_blocked(put(K, b"1"))
     assert world.step(prepare(b"later", get(K))).status is DONE
-    wire = Wire(world)
+    wire = NetworkTap(world)
     world.do(put(b"other", b"1"))
-    sent = {entry.data for each in wire.heard_of(AppendRequest) for entry in each.entries}
+    sent = {entry.data for each in wire.messages_of(AppendRequest) for entry in each.entries}
     assert sent == {command_of(put(b"other", b"1"))}

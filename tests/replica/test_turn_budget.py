@@ -26,10 +26,10 @@ def world(request: pytest.FixtureRequest) -> World:
     """One node leads all partitions."""
     world = World(size=request.param, segment_bytes=1 << 24)
     world.until(world.serves)
-    world.balancers_rest = True
+    world.balancers_paused = True
     for key in keys_of(world):
         group = group_of(world.partition_of(key))
-        leader = world.connect_to_leader(group)
+        leader = world.leader_of(group)
         if leader is not None and leader != LEADER:
             world.members[leader].host.transfer_leadership(group, LEADER)
     world.tick(2 * DELAY_TICKS)

@@ -18,21 +18,21 @@ PUT = OperationKind.PUT
 Ranges = tuple[tuple[bytes, bytes | None], ...]
 
 
-class Watched(World):
+class WatchWorld(World):
     """A world of one partition, which keeps its history."""
 
     def __init__(self, size: int = 3, **settings: Any) -> None:
         super().__init__(size=size, partitions=1, **settings)
         self.group = group_of(self.partition_of(KEY))
         self.until(self.serves)
-        self.order(RetentionCommand(is_enabled=True))
+        self.set_retention(RetentionCommand(is_enabled=True))
         self.until(lambda: all(map(self.keeps_history, self.members)))
 
     def keeps_history(self, me: ReplicaId) -> bool:
         state = self.members[me].host.replicas[self.group].state
         return state is not None and state.history.since is not None
 
-    def order(self, order: RetentionCommand) -> None:
+    def set_retention(self, order: RetentionCommand) -> None:
         """Writes a retention command, as the leader does when it manages the history."""
         self.do(bytes((OperationKind.HISTORY,)), [b""], [encode_retention(order)])
 
@@ -40,9 +40,9 @@ class Watched(World):
         """Writes one log entry, and retries until it is acknowledged, since leadership may move."""
         command = encode_command(kinds, keys, values)
         for _ in range(20):
-            answers = self.write(self.group, command, self.leader)
-            self.until(lambda answers=answers: answers.answer is not None)  # type: ignore[misc]
-            if answers.status is Status.OK:
+            reply = self.write(self.group, command, self.leader)
+            self.until(lambda reply=reply: reply.response is not None)  # type: ignore[misc]
+            if reply.status is Status.OK:
                 return
             self.tick()
         raise AssertionError("no write is taken")
@@ -53,7 +53,7 @@ class Watched(World):
 
     @property
     def leader(self) -> ReplicaId:
-        found = self.connect_to_leader(self.group)
+        found = self.leader_of(self.group)
         assert found is not None
         return found
 
@@ -66,24 +66,24 @@ class Watched(World):
         assert state is not None
         return state.revision
 
-    def ask(
+    def poll(
         self,
         after: int | None = None,
         *ranges: tuple[bytes, bytes | None],
         at: ReplicaId | None = None,
         wait_ticks: int = LONG_TICKS,
         keys_only: bool = False,
-    ) -> Call:
+    ) -> RecordedPoll:
         """Starts a long poll for the events after the revision `after`, by default from now on."""
-        return Call(self, after, ranges, at or self.leader, wait_ticks, keys_only=keys_only)
+        return RecordedPoll(self, after, ranges, at or self.leader, wait_ticks, keys_only=keys_only)
 
 
-class Call:
+class RecordedPoll:
     """A long poll for events that records its response."""
 
     def __init__(
         self,
-        world: Watched,
+        world: WatchWorld,
         after: int | None,
         ranges: Ranges,
         at: ReplicaId,
@@ -91,27 +91,27 @@ class Call:
         *,
         keys_only: bool,
     ) -> None:
-        self.answers = 0
+        self.responses = 0
         self.feeds = world.members[at].host.feeds
         position = {world.group: world.revision(at) if after is None else after}
         self.call = EventsCall(position, WatchedRanges(ranges), self._done, keys_only=keys_only)
         self.feeds.poll(self.call, wait_ticks)
 
     def _done(self) -> None:
-        self.answers += 1
+        self.responses += 1
 
     @property
-    def is_answered(self) -> bool:
-        assert self.answers <= 1, "the call got two responses"
-        return self.answers == 1
+    def has_response(self) -> bool:
+        assert self.responses <= 1, "the call got two responses"
+        return self.responses == 1
 
     @property
-    def found(self) -> EventsResult:
-        assert self.is_answered
+    def result(self) -> EventsResult:
+        assert self.has_response
         (found,) = self.call.response
         return found
 
     @property
     def keys(self) -> list[bytes]:
         """The keys of all events in the response."""
-        return [key for data in self.found.events for key in decode_events(data).keys]
+        return [key for data in self.result.events for key in decode_events(data).keys]

@@ -74,26 +74,26 @@ TICK_S = TICK_MS / 1000
 LONG_TICKS = 200
 
 
-class Answers:
+class RecordedReply:
     """Records the response to one request."""
 
     def __init__(self) -> None:
-        self.answer: SectionResult | None = None
+        self.response: SectionResult | None = None
 
     def settle(self, slot: int, result: SectionResult) -> None:
-        assert self.answer is None, "the request got two responses"
-        self.answer = result
+        assert self.response is None, "the request got two responses"
+        self.response = result
 
     @property
     def status(self) -> Status | None:
-        return None if self.answer is None else self.answer.status
+        return None if self.response is None else self.response.status
 
 
-class HeldWorker:
+class PausableWorker:
     """A worker that runs its jobs in a later turn, or holds them until the test releases them."""
 
     def __init__(self, world: World, on_persisted: Callable[[], None]) -> None:
-        self._environment = world
+        self._world = world
         self._on_persisted = on_persisted
         self.held: deque[Callable[[], None]] = deque()
         self.is_holding = False
@@ -110,7 +110,7 @@ class HeldWorker:
 
         self.held.append(run)
         if not self.is_holding:
-            self._environment.soon.append(self.release)
+            self._world.soon.append(self.release)
 
     def release(self) -> None:
         while self.held:
@@ -164,7 +164,7 @@ class Member:
         self.files = files
         self.engine = engine
         self.problem: BaseException | None = None
-        self._environment = world
+        self._world = world
         self.replica_id = me
         self.recovered = recovered = RecoveredLogs()
         files.make_folder("log")
@@ -174,8 +174,8 @@ class Member:
             CommitLogOptions(segment_bytes=world.segment_bytes, sticky_kinds=STICKY_KINDS),
             recovered.visit,
         )
-        self.worker = HeldWorker(world, self._on_persisted)
-        self.flush_worker = HeldWorker(world, lambda: None)
+        self.worker = PausableWorker(world, self._on_persisted)
+        self.flush_worker = PausableWorker(world, lambda: None)
         self.replica_factory = ReplicaFactory(
             config=RAFT,
             engine=engine,
@@ -244,14 +244,14 @@ class Member:
     def _call_soon(self, round_: Callable[[], None]) -> None:
         def run() -> None:
             round_()
-            if self._environment.members.get(self.replica_id) is self:
-                for checker in self._environment.checkers:
+            if self._world.members.get(self.replica_id) is self:
+                for checker in self._world.checkers:
                     checker.on_round(self)
 
-        self._environment.soon.append(run)
+        self._world.soon.append(run)
 
     def _on_persisted(self) -> None:
-        for checker in self._environment.checkers:
+        for checker in self._world.checkers:
             checker.on_persisted(self)
 
     def _on_map(self) -> None:
@@ -282,7 +282,7 @@ class World:
     member_epochs: Mapping[ReplicaId, int] = field(default_factory=dict)
     """The member epochs of nodes that joined all partitions by a move. If there are any, the
     cluster is at feature level 1. The first node is the preferred leader."""
-    balancers_rest: bool = False
+    balancers_paused: bool = False
     """Whether the leader balancers are paused, so that leadership stays where it is."""
     soon: deque[Callable[[], None]] = field(default_factory=deque)
     cut: set[tuple[ReplicaId, ReplicaId]] = field(default_factory=set)
@@ -290,7 +290,7 @@ class World:
     def __post_init__(self) -> None:
         self.random = Random(self.seed)
         self.members_ids = [ReplicaId(number) for number in range(1, self.size + 1)]
-        self.ahead_s = {me: 1000.0 * me for me in self.members_ids}
+        self.clock_offsets_s = {me: 1000.0 * me for me in self.members_ids}
         """The offset of each machine's clock from the true time."""
         self.members: dict[ReplicaId, Member] = {}
         self.true_s = 0.0
@@ -341,14 +341,14 @@ class World:
 
     def clock_of(self, me: ReplicaId) -> Callable[[], float]:
         """Returns a node's own clock, which runs at the true rate from a different origin."""
-        return lambda: self.now_s() + self.ahead_s[me]
+        return lambda: self.now_s() + self.clock_offsets_s[me]
 
     def tick_without_running(self) -> None:
         self.true_s += TICK_S
         for member in list(self.members.values()):
             member.host.tick()
             member.replica_manager.tick()
-            if not self.balancers_rest:
+            if not self.balancers_paused:
                 member.leader_balancer.tick()
             member.compactor.tick()
             member.disk_guard.tick()
@@ -398,7 +398,7 @@ class World:
         """The running nodes, which checkers treat as the cluster."""
         return list(self.members.values())
 
-    def connect_to_leader(self, group: GroupId) -> ReplicaId | None:
+    def leader_of(self, group: GroupId) -> ReplicaId | None:
         """The leader of the highest term."""
         found: ReplicaId | None = None
         term = -1
@@ -420,70 +420,70 @@ class World:
     def partition_of(self, key: bytes) -> PartitionId:
         return partition_of_hash(key_hash(key), self.partitions)
 
-    def put(self, key: bytes, value: bytes, at: ReplicaId | None = None) -> Answers:
+    def put(self, key: bytes, value: bytes, at: ReplicaId | None = None) -> RecordedReply:
         group = group_of(self.partition_of(key))
-        me = at if at is not None else self.connect_to_leader(group)
+        me = at if at is not None else self.leader_of(group)
         assert me is not None, "no leader"
         command = encode_command(bytes((OperationKind.PUT,)), [key], [value])
         return self.write(group, command, me)
 
-    def write(self, group: GroupId, command: bytes, at: ReplicaId) -> Answers:
-        answers = Answers()
-        self.members[at].host.write(group, WriteRequest(answers, 0, command), LONG_TICKS)
-        return answers
+    def write(self, group: GroupId, command: bytes, at: ReplicaId) -> RecordedReply:
+        reply = RecordedReply()
+        self.members[at].host.write(group, WriteRequest(reply, 0, command), LONG_TICKS)
+        return reply
 
-    def get(self, key: bytes, at: ReplicaId | None = None) -> Answers:
+    def get(self, key: bytes, at: ReplicaId | None = None) -> RecordedReply:
         group = group_of(self.partition_of(key))
-        me = at if at is not None else self.connect_to_leader(group)
+        me = at if at is not None else self.leader_of(group)
         assert me is not None, "no leader"
-        answers = Answers()
-        self.members[me].host.read(group, ReadRequest(answers, 0, [key]), LONG_TICKS)
-        return answers
+        reply = RecordedReply()
+        self.members[me].host.read(group, ReadRequest(reply, 0, [key]), LONG_TICKS)
+        return reply
 
-    def session_get(self, key: bytes, at: ReplicaId, min_index: int = 0) -> Answers:
-        answers = Answers()
-        read = SessionRead(answers, 0, [key], Index(min_index))
+    def session_get(self, key: bytes, at: ReplicaId, min_index: int = 0) -> RecordedReply:
+        reply = RecordedReply()
+        read = SessionRead(reply, 0, [key], Index(min_index))
         group = group_of(self.partition_of(key))
         self.members[at].host.read_anywhere(group, read, LONG_TICKS)
-        return answers
+        return reply
 
-    def stale_get(self, key: bytes, at: ReplicaId, max_staleness_s: float) -> Answers:
-        answers = Answers()
-        read = StaleRead(answers, 0, [key], max_staleness_s)
+    def stale_get(self, key: bytes, at: ReplicaId, max_staleness_s: float) -> RecordedReply:
+        reply = RecordedReply()
+        read = StaleRead(reply, 0, [key], max_staleness_s)
         group = group_of(self.partition_of(key))
         self.members[at].host.read_anywhere(group, read, LONG_TICKS)
-        return answers
+        return reply
 
 
-class Wire:
+class NetworkTap:
     """Records all messages between the nodes of a world, and drops those that the test selects."""
 
     def __init__(self, world: World) -> None:
-        self.heard: list[PeerMessage] = []
-        self.lose: Callable[[PeerMessage], bool] = lambda _message: False
+        self.messages: list[PeerMessage] = []
+        self.should_drop: Callable[[PeerMessage], bool] = lambda _message: False
         self._deliver = world.deliver
         world.deliver = self.deliver  # type: ignore[method-assign]  # a tap on the wire
 
     def deliver(self, sender: ReplicaId, to: ReplicaId, messages: tuple[GroupMessage, ...]) -> None:
-        self.heard.extend(message for _, message in messages)
-        self._deliver(sender, to, tuple(each for each in messages if not self.lose(each[1])))
+        self.messages.extend(message for _, message in messages)
+        self._deliver(sender, to, tuple(each for each in messages if not self.should_drop(each[1])))
 
-    def heard_of(self, kind: type[M]) -> list[M]:
-        return [message for message in self.heard if isinstance(message, kind)]
+    def messages_of(self, kind: type[M]) -> list[M]:
+        return [message for message in self.messages if isinstance(message, kind)]
 
 
-def stale_value_of(answers: Answers) -> tuple[float, bytes | None]:
+def stale_value_of(reply: RecordedReply) -> tuple[float, bytes | None]:
     """The age that a stale read states, in seconds, and the value that it found."""
-    assert answers.answer is not None
-    assert answers.answer.status is Status.OK
-    age_ms, encoded = split_bound(answers.answer.result)
+    assert reply.response is not None
+    assert reply.response.status is Status.OK
+    age_ms, encoded = split_bound(reply.response.result)
     records, _end = decode_optional_list(encoded)
     return age_ms / 1000, None if records[0] is None else record_value(records[0])
 
 
-def value_of(answers: Answers) -> bytes | None:
+def value_of(reply: RecordedReply) -> bytes | None:
     """The value that a read found."""
-    assert answers.answer is not None
-    assert answers.answer.status is Status.OK
-    records, _end = decode_optional_list(answers.answer.result)
+    assert reply.response is not None
+    assert reply.response.status is Status.OK
+    records, _end = decode_optional_list(reply.response.result)
     return None if records[0] is None else record_value(records[0])

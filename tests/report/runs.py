@@ -19,7 +19,7 @@ NODES = ("n1", "n2", "n3")
 
 
 @dataclass
-class MadeUpRun:
+class SyntheticRun:
     """The contents of a synthetic run, to be written to a directory."""
 
     seconds: int = 60
@@ -90,7 +90,7 @@ class MadeUpRun:
                 )
         return number
 
-    def say(self, event: str, second: float, **more: object) -> None:
+    def add_event(self, event: str, second: float, **more: object) -> None:
         """Adds an event other than a fault."""
         self.events.append({"at_ns": at(second), "event": event, **more})
 
@@ -100,21 +100,21 @@ def at(second: float) -> int:
     return BEGIN + int(second * S)
 
 
-def stormy_run(
+def run_with_faults(
     seed: int = 1, *, seconds: int = 60, clients: int = 8, pause_ms: float = 20
-) -> MadeUpRun:
+) -> SyntheticRun:
     """Returns a run with valid register and counter histories, faults, and their events."""
     random = Random(seed)
-    run = MadeUpRun(seconds, clients)
-    outages = _storm(random, run)
+    run = SyntheticRun(seconds, clients)
+    outages = _add_faults(random, run)
     _load(random, run, outages, pause_ms)
     return run
 
 
-def _storm(random: Random, run: MadeUpRun) -> list[tuple[float, float]]:
+def _add_faults(random: Random, run: SyntheticRun) -> list[tuple[float, float]]:
     outages = []
     leaders = {"n1": 5, "n2": 6, "n3": 5}
-    run.say("leaders", 0, leaders=dict(leaders))
+    run.add_event("leaders", 0, leaders=dict(leaders))
     second = 4.0
     while second + 8 < run.seconds:
         kind = random.choice(["kill", "pause", "partition", "slow-disk"])
@@ -130,22 +130,22 @@ def _storm(random: Random, run: MadeUpRun) -> list[tuple[float, float]]:
         outages.append((second, second + outage_s))
         if kind in ("kill", "pause"):
             state = "down" if kind == "kill" else "paused"
-            run.say("node", second, node=node, state=state)
-            run.say("node", second + length_s, node=node, state="running")
+            run.add_event("node", second, node=node, state=state)
+            run.add_event("node", second + length_s, node=node, state="running")
         moved = leaders[node]
         others = [other for other in NODES if other != node]
         for _ in range(moved):
             leaders[random.choice(others)] += 1
         leaders[node] = 0
-        run.say("leaders", second + outage_s, leaders=dict(leaders), changes=moved)
-        run.say("error", int(second), kind="Unavailable", count=random.randrange(5, 90))
-        run.say("error", int(second), kind="DeadlineExceeded", count=random.randrange(1, 9))
+        run.add_event("leaders", second + outage_s, leaders=dict(leaders), changes=moved)
+        run.add_event("error", int(second), kind="Unavailable", count=random.randrange(5, 90))
+        run.add_event("error", int(second), kind="DeadlineExceeded", count=random.randrange(1, 9))
         second += length_s + random.uniform(2, 6)
     return outages
 
 
 def _load(
-    random: Random, run: MadeUpRun, outages: Sequence[tuple[float, float]], pause_ms: float
+    random: Random, run: SyntheticRun, outages: Sequence[tuple[float, float]], pause_ms: float
 ) -> None:
     free_at = [at(0) + random.randrange(20 * MS) for _ in range(run.clients)]
     registers: dict[bytes, bytes | None] = {}
@@ -178,8 +178,8 @@ def _operation(
     counters: dict[bytes, int],
 ) -> Operation:
     key = b"register/%d" % random.randrange(20)
-    fate = random.random()
-    if fate < 0.1:
+    roll = random.random()
+    if roll < 0.1:
         name = b"counter/%d" % random.randrange(3)
         if random.random() < 0.5:
             counters[name] = counters.get(name, 0) + 1
@@ -190,19 +190,19 @@ def _operation(
         return Operation(
             client, OpKind.GET, name, invoked_ns, OpOutcome.OK, returned_ns, output=output
         )
-    if fate < 0.6:
+    if roll < 0.6:
         return Operation(
             *(client, OpKind.GET, key, invoked_ns, OpOutcome.OK, returned_ns),
             output=registers.get(key),
         )
     value = b"%d-%d" % (client, invoked_ns)
-    if fate > 0.995:
+    if roll > 0.995:
         return Operation(client, OpKind.PUT, key, invoked_ns, OpOutcome.UNKNOWN, input=value)
     registers[key] = value
     return Operation(client, OpKind.PUT, key, invoked_ns, OpOutcome.OK, returned_ns, input=value)
 
 
-def lose_a_write(run: MadeUpRun) -> Operation:
+def lose_a_write(run: SyntheticRun) -> Operation:
     """Makes the last read of one register return an old value, and returns that read."""
     of_key = [e for e in run.history.operations if e.key == b"register/3" and e.is_ok]
     first = next(each for each in of_key if each.op is OpKind.PUT)

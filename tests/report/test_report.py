@@ -18,19 +18,19 @@ from kvstore.proof.judge.operation import Operation, OpKind, OpOutcome
 from kvstore.proof.report.charts import FAULTS_DRAWN_MAX
 from kvstore.proof.report.report import write_report
 from tests.report.pages import Page, read_page
-from tests.report.runs import BEGIN, MadeUpRun, at, lose_a_write, stormy_run
+from tests.report.runs import BEGIN, SyntheticRun, at, lose_a_write, run_with_faults
 
 
 @pytest.fixture(scope="module")
 def good(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    directory = stormy_run(seconds=40, clients=4).write(tmp_path_factory.mktemp("good"))
+    directory = run_with_faults(seconds=40, clients=4).write(tmp_path_factory.mktemp("good"))
     assert write_report(directory).verdict is Verdict.FINE
     return directory
 
 
 @pytest.fixture(scope="module")
 def bad(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    run = stormy_run(2, seconds=20, clients=4)
+    run = run_with_faults(2, seconds=20, clients=4)
     lose_a_write(run)
     directory = run.write(tmp_path_factory.mktemp("bad"))
     assert write_report(directory).verdict is Verdict.VIOLATION
@@ -73,16 +73,16 @@ def test_each_fault_is_drawn_with_its_start_time(bad: Path) -> None:
         for line in (bad / "events.jsonl").read_text().splitlines()
         if (event := json.loads(line))["event"] == "fault-begins"
     ]
-    told = titles(page, "fault")
-    assert len(told) == len(begins) > 1
+    reported = titles(page, "fault")
+    assert len(reported) == len(begins) > 1
     for event in begins:
         second = (event["at_ns"] - BEGIN) / 1e9
         words = f"{event['fault']} of {event['targets'][0]}, {second:.1f} s to "
-        assert any(title.startswith(words) for title in told)
+        assert any(title.startswith(words) for title in reported)
 
 
 def test_fault_bars_are_positioned_by_time(tmp_path: Path) -> None:
-    run = MadeUpRun(seconds=100)
+    run = SyntheticRun(seconds=100)
     run.fault("kill", 25, 50)
     run.fault("kill", 75, None)
     write_report(run.write(tmp_path))
@@ -128,7 +128,7 @@ def test_a_good_run_has_no_counterexample(good: Path) -> None:
 
 
 def test_recovery_time_is_reported_in_election_timeouts(tmp_path: Path) -> None:
-    run = MadeUpRun(seconds=60)
+    run = SyntheticRun(seconds=60)
     run.fault("kill", 1, 5, after_begin_ms=750, after_end_ms=50)
     run.fault("kill", 10, 15, ["n1", "n2"], after_begin_ms=1500, detail="both")
     run.fault("pause", 20, None)
@@ -146,10 +146,10 @@ def test_recovery_time_is_reported_in_election_timeouts(tmp_path: Path) -> None:
 
 
 def test_errors_are_counted_by_kind(tmp_path: Path) -> None:
-    run = MadeUpRun()
-    run.say("error", 1, kind="Unavailable", count=3)
-    run.say("error", 2, kind="Unavailable", count=4)
-    run.say("error", 2, kind="OutcomeUnknown", count=1)
+    run = SyntheticRun()
+    run.add_event("error", 1, kind="Unavailable", count=3)
+    run.add_event("error", 2, kind="Unavailable", count=4)
+    run.add_event("error", 2, kind="OutcomeUnknown", count=1)
     write_report(run.write(tmp_path))
     rows = read_page(tmp_path).rows_of["errors"]
     assert [row[:2] for row in rows] == [["Unavailable", "7"], ["OutcomeUnknown", "1"]]
@@ -158,7 +158,7 @@ def test_errors_are_counted_by_kind(tmp_path: Path) -> None:
 
 def test_the_report_gives_the_seed_and_command_to_reproduce_the_run(tmp_path: Path) -> None:
     command = ["kvstore", "chaos", "--seed", "17", "--note", "it's <b>"]
-    write_report(MadeUpRun(info={"command": command}).write(tmp_path))
+    write_report(SyntheticRun(info={"command": command}).write(tmp_path))
     page = read_page(tmp_path)
     assert page.text_of["command"] == "kvstore chaos --seed 17 --note 'it'\"'\"'s <b>'"
     assert ["seed", "17"] in page.rows_of["repeat"]
@@ -166,8 +166,8 @@ def test_the_report_gives_the_seed_and_command_to_reproduce_the_run(tmp_path: Pa
 
 def test_each_guarantee_is_listed_with_its_verdict(bad: Path) -> None:
     rows = read_page(bad).rows_of["promises"]
-    told = {row[0].split(":")[0]: row[1] for row in rows[1:]}
-    assert told == {"registers": "violation", "counters": "fine"}
+    reported = {row[0].split(":")[0]: row[1] for row in rows[1:]}
+    assert reported == {"registers": "violation", "counters": "fine"}
 
 
 def test_verdict_json_has_the_same_results_as_the_page(good: Path, bad: Path) -> None:
@@ -184,13 +184,13 @@ def test_verdict_json_has_the_same_results_as_the_page(good: Path, bad: Path) ->
 
 
 def test_a_run_that_was_interrupted_says_so(tmp_path: Path, good: Path) -> None:
-    write_report(MadeUpRun(info={"interrupted": True, "duration_s": 600.0}).write(tmp_path))
+    write_report(SyntheticRun(info={"interrupted": True, "duration_s": 600.0}).write(tmp_path))
     assert "interrupted; 10 min were asked for" in read_page(tmp_path).source
     assert "interrupted;" not in read_page(good).source
 
 
 def test_a_run_without_operations_is_undecided(tmp_path: Path) -> None:
-    directory = MadeUpRun(seconds=0).write(tmp_path)
+    directory = SyntheticRun(seconds=0).write(tmp_path)
     (directory / "events.jsonl").unlink()
     assert write_report(directory).verdict is Verdict.UNDECIDED
     page = read_page(directory)
@@ -211,7 +211,7 @@ def test_the_total_of_the_banks_comes_from_the_run(tmp_path: Path) -> None:
     read = Operation(
         1, OpKind.BALANCES, b"bank/0", at(1), OpOutcome.OK, at(2), outputs=(b"4", b"5")
     )
-    run = MadeUpRun(history=History([read]), info={"bank_total": 10})
+    run = SyntheticRun(history=History([read]), info={"bank_total": 10})
     assert write_report(run.write(tmp_path)).verdict is Verdict.VIOLATION
     assert "add up to 9, not to 10" in read_page(tmp_path).text_of["counterexample"]
     assert write_report(tmp_path, bank_total=9).verdict is Verdict.FINE
@@ -219,16 +219,16 @@ def test_the_total_of_the_banks_comes_from_the_run(tmp_path: Path) -> None:
 
 def test_untrusted_text_is_escaped(tmp_path: Path) -> None:
     nasty = "<img src=x onerror=alert(1)>\"'&\x00\ud800"
-    run = MadeUpRun(
+    run = SyntheticRun(
         info={
             **{"command": [nasty], "version": nasty, "target": nasty, "workloads": [nasty]},
             **{"faults": [nasty], "nodes": [nasty]},
         }
     )
     run.fault(nasty, 1, 2, [nasty], after_begin_ms=1, detail=nasty)
-    run.say("leaders", 1, leaders={nasty: 3})
-    run.say("node", 1, node=nasty, state="down")
-    run.say("error", 1, kind=nasty, count=1)
+    run.add_event("leaders", 1, leaders={nasty: 3})
+    run.add_event("node", 1, node=nasty, state="down")
+    run.add_event("error", 1, kind=nasty, count=1)
     key = nasty[:-1].encode()
     run.history.add(Operation(1, OpKind.PUT, key, at(1), OpOutcome.OK, at(2), input=key))
     run.history.add(Operation(2, OpKind.GET, key, at(3), OpOutcome.OK, at(4)))
@@ -246,15 +246,15 @@ def test_untrusted_text_is_escaped(tmp_path: Path) -> None:
 
 def test_the_size_of_a_report_is_bounded_for_any_run(tmp_path: Path) -> None:
     random = Random(1)
-    run = MadeUpRun(seconds=3 * 3600, info={"command": ["x" * 100_000]})
+    run = SyntheticRun(seconds=3 * 3600, info={"command": ["x" * 100_000]})
     nodes = [f"node-{number}-{'x' * 200}" for number in range(200)]
     for number in range(1500):
         second = 7.0 * number
         kind = f"{random.randrange(300)} {'y' * 500}"
         run.fault(kind, second, second + 1, nodes[:50], after_begin_ms=5, detail="z" * 5000)
-        run.say("node", second, node=random.choice(nodes), state="down")
-        run.say("leaders", second, leaders={node: random.randrange(9) for node in nodes[:20]})
-        run.say("error", second, kind=f"{random.randrange(500)} {'e' * 500}", count=1)
+        run.add_event("node", second, node=random.choice(nodes), state="down")
+        run.add_event("leaders", second, leaders={node: random.randrange(9) for node in nodes[:20]})
+        run.add_event("error", second, kind=f"{random.randrange(500)} {'e' * 500}", count=1)
     for number in range(3000):
         key = b"bank/%d" % (number % 1000) + b"k" * 1000
         outputs = (b"1" * 1000, b"%d" % number)
@@ -289,7 +289,7 @@ def test_a_history_that_cannot_be_read_leaves_the_old_report(bad: Path, tmp_path
     assert (tmp_path / "report.html").read_text() == before
 
 
-def killed(run: MadeUpRun, directory: Path, cut: int) -> Path:
+def killed(run: SyntheticRun, directory: Path, cut: int) -> Path:
     """Writes `run` as if it had been killed.
 
     run.json is the one from its start, and the other files lack their last `cut` bytes.
@@ -305,7 +305,7 @@ def killed(run: MadeUpRun, directory: Path, cut: int) -> Path:
 def test_a_killed_run_is_judged_by_its_complete_lines_and_the_report_says_so(
     tmp_path: Path,
 ) -> None:
-    run = stormy_run(seconds=20, clients=4)
+    run = run_with_faults(seconds=20, clients=4)
     judgement = write_report(killed(run, tmp_path, cut=12))
     assert judgement.verdict is Verdict.FINE
     assert judgement.operations == len(run.history.operations) - 1
@@ -318,7 +318,7 @@ def test_a_killed_run_is_judged_by_its_complete_lines_and_the_report_says_so(
 def test_a_run_killed_between_two_lines_also_counts_as_truncated(
     tmp_path: Path,
 ) -> None:
-    run = stormy_run(seconds=20, clients=4)
+    run = run_with_faults(seconds=20, clients=4)
     late = max(each.returned_ns or 0 for each in run.history.operations) + 1
     key = b"register/late"
     run.history.add(
@@ -330,7 +330,7 @@ def test_a_run_killed_between_two_lines_also_counts_as_truncated(
 
 
 def test_a_torn_event_line_before_the_last_is_an_error(tmp_path: Path) -> None:
-    killed(stormy_run(seconds=20, clients=4), tmp_path, cut=0)
+    killed(run_with_faults(seconds=20, clients=4), tmp_path, cut=0)
     events = tmp_path / "events.jsonl"
     events.write_text('{"at_ns":\n' + events.read_text())
     with pytest.raises(ConfigurationError, match=r"events\.jsonl, line 1"):

@@ -19,13 +19,13 @@ from kvstore.proof.report.run import (
     read_events,
     read_run,
 )
-from tests.report.runs import BEGIN, NODES, MadeUpRun, at
+from tests.report.runs import BEGIN, NODES, SyntheticRun, at
 
 BEGINS = {"at_ns": 5, "event": "fault-begins", "fault": "kill", "targets": ["n1"], "id": 1}
 
 
 def test_the_fields_of_a_run_are_read(tmp_path: Path) -> None:
-    run = read_run(MadeUpRun(seconds=30).write(tmp_path))
+    run = read_run(SyntheticRun(seconds=30).write(tmp_path))
     assert run.command[:2] == ("kvstore", "chaos")
     assert (run.seed, run.nodes, run.interrupted) == (17, NODES, False)
     assert (run.length_s, run.second_of(at(3))) == (30.0, 3.0)
@@ -33,7 +33,7 @@ def test_the_fields_of_a_run_are_read(tmp_path: Path) -> None:
 
 
 def test_the_bank_total_is_read_and_unknown_fields_are_ignored(tmp_path: Path) -> None:
-    made_up = MadeUpRun(info={"bank_total": 100, "colour": "blue"})
+    made_up = SyntheticRun(info={"bank_total": 100, "colour": "blue"})
     assert read_run(made_up.write(tmp_path)).bank_total == 100
 
 
@@ -56,14 +56,14 @@ def test_the_bank_total_is_read_and_unknown_fields_are_ignored(tmp_path: Path) -
 def test_an_invalid_field_of_a_run_is_named_in_the_error(
     tmp_path: Path, change: dict[str, object], sentence: str
 ) -> None:
-    MadeUpRun(info=change).write(tmp_path)
+    SyntheticRun(info=change).write(tmp_path)
     with pytest.raises(ConfigurationError, match=f"run.json: {re.escape(sentence)}"):
         read_run(tmp_path)
 
 
-@pytest.mark.parametrize("name", MadeUpRun().run_json())
+@pytest.mark.parametrize("name", SyntheticRun().run_json())
 def test_a_field_that_is_missing_is_named(tmp_path: Path, name: str) -> None:
-    record = MadeUpRun().run_json()
+    record = SyntheticRun().run_json()
     del record[name]
     (tmp_path / "run.json").write_text(json.dumps(record))
     with pytest.raises(ConfigurationError, match=f"field {name} is missing"):
@@ -159,7 +159,7 @@ def test_an_invalid_field_of_an_event_is_named_in_the_error(
 
 
 def test_a_violation_event_makes_the_verdict_a_violation(tmp_path: Path) -> None:
-    directory = MadeUpRun(seconds=5).write(tmp_path)
+    directory = SyntheticRun(seconds=5).write(tmp_path)
     told = {"at_ns": at(1), "event": "violation", "promise": "locks end", "detail": "why"}
     with (directory / "events.jsonl").open("a") as file:
         file.write(json.dumps(told) + "\n")

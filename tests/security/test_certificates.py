@@ -14,8 +14,8 @@ import pytest
 
 from kvstore.errors import ConfigurationError
 from kvstore.security.certificates import create_certificates, read_certificates, read_node_name
-from tests.conftest import Command, one_sentence
-from tests.service.door import Door
+from tests.conftest import Command, error_line
+from tests.service.local_server import LocalServer
 from tests.support.certs import Certs
 
 
@@ -43,7 +43,7 @@ def test_openssl_accepts_the_certificates_in_strict_mode(certs: Certs) -> None:
 async def test_python_accepts_the_certificates_with_strict_verification(certs: Certs) -> None:
     context = ssl.create_default_context(cafile=str(certs.folder / "ca.pem"))
     context.verify_flags |= ssl.VERIFY_X509_STRICT | ssl.VERIFY_X509_PARTIAL_CHAIN
-    async with Door(tls=certs.of("n1")) as door:
+    async with LocalServer(tls=certs.of("n1")) as door:
         for host in ("127.0.0.1", "localhost", "n1"):
             _reader, writer = await asyncio.open_connection(
                 "127.0.0.1", door.port, ssl=context, server_hostname=host
@@ -99,7 +99,7 @@ def test_invalid_names_create_no_files(
 ) -> None:
     finished = command("certs", "create", str(tmp_path / "certs"), *words)
     assert finished.code == 2
-    assert said in one_sentence(finished)
+    assert said in error_line(finished)
     assert not (tmp_path / "certs").exists()
 
 

@@ -26,11 +26,11 @@ from kvstore.security.tls import Tls, TlsCredentials
 from kvstore.service.peer.peer_service import ROUNDS
 from kvstore.service.rpc import handshakes, listener
 from tests.http2.support import OPTIONS, path, until
-from tests.service.door import Door, ends, link_of, visit
+from tests.service.local_server import LocalServer, link_of, open_raw_connection, read_until_closed
 from tests.support.certs import Certs
 
 
-class Port(Door):
+class IdentityServer(LocalServer):
     """A node's server that also records the identity of each caller."""
 
     def __init__(self, tls: TlsCredentials | None) -> None:
@@ -43,7 +43,7 @@ class Port(Door):
         return request
 
 
-async def met(port: Port, tls: TlsCredentials | None) -> Caller:
+async def direct_identity(port: IdentityServer, tls: TlsCredentials | None) -> Caller:
     """Calls with kvstore's own client, and returns the caller's identity as the node sees it."""
     dialer = port.dialer(tls)
     try:
@@ -54,7 +54,7 @@ async def met(port: Port, tls: TlsCredentials | None) -> Caller:
         await dialer.close()
 
 
-async def problem_of(port: Port, tls: TlsCredentials | None) -> str:
+async def direct_error(port: IdentityServer, tls: TlsCredentials | None) -> str:
     """Returns why kvstore's own client fails to connect with these credentials."""
     dialer = port.dialer(tls)
     try:
@@ -64,7 +64,7 @@ async def problem_of(port: Port, tls: TlsCredentials | None) -> str:
         await dialer.close()
 
 
-def foreign(port: Port, files: Tls | None) -> grpc.aio.Channel:
+def grpcio_channel(port: IdentityServer, files: Tls | None) -> grpc.aio.Channel:
     """Returns a grpcio channel to `port`."""
     if files is None:
         return grpc.aio.insecure_channel(port.address, options=OPTIONS)
@@ -75,14 +75,14 @@ def foreign(port: Port, files: Tls | None) -> grpc.aio.Channel:
     return grpc.aio.secure_channel(port.address, credentials, options=OPTIONS)
 
 
-async def asked(port: Port, files: Tls | None) -> Caller:
-    async with foreign(port, files) as channel:
+async def grpcio_identity(port: IdentityServer, files: Tls | None) -> Caller:
+    async with grpcio_channel(port, files) as channel:
         assert await channel.unary_unary(path("Who"))(b"me", timeout=20) == b"me"
     return port.callers.pop()
 
 
-async def refusal_of(port: Port, files: Tls | None) -> str:
-    async with foreign(port, files) as channel:
+async def grpcio_error(port: IdentityServer, files: Tls | None) -> str:
+    async with grpcio_channel(port, files) as channel:
         with pytest.raises(grpc.aio.AioRpcError) as caught:
             await channel.unary_unary(path("Who"))(b"me", timeout=20)
     assert caught.value.code() is grpc.StatusCode.UNAVAILABLE
@@ -90,15 +90,15 @@ async def refusal_of(port: Port, files: Tls | None) -> str:
 
 
 @pytest.fixture
-async def secure(certs: Certs) -> AsyncIterator[Port]:
+async def secure(certs: Certs) -> AsyncIterator[IdentityServer]:
     """The server of n1, which requires TLS."""
-    async with Port(certs.of("n1")) as port:
+    async with IdentityServer(certs.of("n1")) as port:
         yield port
 
 
 @pytest.fixture
-async def plain() -> AsyncIterator[Port]:
-    async with Port(None) as port:
+async def plain() -> AsyncIterator[IdentityServer]:
+    async with IdentityServer(None) as port:
         yield port
 
 
@@ -106,53 +106,58 @@ async def plain() -> AsyncIterator[Port]:
     ("name", "user", "node"), [(None, None, None), ("ada", "ada", None), ("n2", None, "n2")]
 )
 async def test_a_caller_is_identified_by_its_certificate(
-    secure: Port, certs: Certs, name: str | None, user: str | None, node: str | None
+    secure: IdentityServer, certs: Certs, name: str | None, user: str | None, node: str | None
 ) -> None:
-    for caller in (await met(secure, certs.of(name)), await asked(secure, certs.files(name))):
+    for caller in (
+        await direct_identity(secure, certs.of(name)),
+        await grpcio_identity(secure, certs.files(name)),
+    ):
         assert (caller.user, caller.node, caller.is_encrypted) == (user, node, True)
         assert caller.peer.startswith("[127.0.0.1]:")
 
 
-async def test_a_caller_without_tls_is_told_which_flag_to_pass(secure: Port) -> None:
+async def test_a_caller_without_tls_is_told_which_flag_to_pass(secure: IdentityServer) -> None:
     advice = "this node takes encrypted connections only: give --tls-ca"
-    assert advice in await problem_of(secure, None)
-    assert await refusal_of(secure, None)
+    assert advice in await direct_error(secure, None)
+    assert await grpcio_error(secure, None)
     assert not secure.callers
 
 
-async def test_a_caller_with_tls_is_told_that_the_node_has_none(plain: Port, certs: Certs) -> None:
+async def test_a_caller_with_tls_is_told_that_the_node_has_none(
+    plain: IdentityServer, certs: Certs
+) -> None:
     advice = "the node does not speak TLS: start it with --tls-cert, --tls-key and --tls-ca, or"
-    assert advice in await problem_of(plain, certs.of())
-    assert await refusal_of(plain, certs.files())
+    assert advice in await direct_error(plain, certs.of())
+    assert await grpcio_error(plain, certs.files())
 
 
-async def test_a_node_of_another_ca_is_rejected(secure: Port, strangers: Certs) -> None:
-    said = await problem_of(secure, strangers.of())
+async def test_a_node_of_another_ca_is_rejected(secure: IdentityServer, strangers: Certs) -> None:
+    said = await direct_error(secure, strangers.of())
     assert "the certificate of the node was not signed by a CA in the file of --tls-ca" in said
-    assert await refusal_of(secure, strangers.files())
+    assert await grpcio_error(secure, strangers.files())
 
 
 async def test_a_user_of_another_ca_is_rejected(
-    secure: Port, certs: Certs, strangers: Certs
+    secure: IdentityServer, certs: Certs, strangers: Certs
 ) -> None:
     mixed = Tls(certs.files().ca, *(strangers.folder / f"ada.{each}" for each in ("pem", "key")))
-    said = await problem_of(secure, TlsCredentials(mixed))
+    said = await direct_error(secure, TlsCredentials(mixed))
     assert "the node does not accept the certificate given here: another CA has signed it" in said
-    assert await refusal_of(secure, mixed)
+    assert await grpcio_error(secure, mixed)
 
 
 async def test_an_expired_certificate_is_reported_as_expired(tmp_path: Path) -> None:
     own = Certs(tmp_path)
     own.make_expired(nodes=["n1"], users=["ada"])
-    async with Port(own.of("n1")) as port:
-        assert "the certificate of the node has expired: renew it" in await problem_of(
+    async with IdentityServer(own.of("n1")) as port:
+        assert "the certificate of the node has expired: renew it" in await direct_error(
             port, own.of()
         )
-        assert await refusal_of(port, own.files())
-    async with Port(own.of("n2")) as port:
-        said = await problem_of(port, own.of("ada"))
+        assert await grpcio_error(port, own.files())
+    async with IdentityServer(own.of("n2")) as port:
+        said = await direct_error(port, own.of("ada"))
         assert "the certificate given here has expired, says the node: renew it" in said
-        assert await refusal_of(port, own.files("ada"))
+        assert await grpcio_error(port, own.files("ada"))
 
 
 async def test_a_server_of_the_same_ca_that_is_not_a_node_is_rejected(
@@ -160,24 +165,26 @@ async def test_a_server_of_the_same_ca_that_is_not_a_node_is_rejected(
 ) -> None:
     monkeypatch.setattr(certificates, "NODE_URI_PREFIX", "https://example.org/")
     certs.make(nodes=["web"])
-    async with Port(certs.of("web")) as port:
-        said = await problem_of(port, certs.of())
+    async with IdentityServer(certs.of("web")) as port:
+        said = await direct_error(port, certs.of())
         assert "the certificate there is not a node's: it lacks a name of the form" in said
-        assert (await asked(port, certs.files("ada"))).user == "ada"  # grpcio checks host names
+        assert (
+            await grpcio_identity(port, certs.files("ada"))
+        ).user == "ada"  # grpcio checks host names
 
 
 async def test_a_user_certificate_cannot_impersonate_a_node(certs: Certs) -> None:
-    async with Port(certs.of("ada")) as port:
-        said = await problem_of(port, certs.of())
+    async with IdentityServer(certs.of("ada")) as port:
+        said = await direct_error(port, certs.of())
         assert "the certificate there is not a node's: it lacks a name of the form" in said
-        assert await refusal_of(port, certs.files())
+        assert await grpcio_error(port, certs.files())
 
 
 @pytest.mark.parametrize(("name", "may"), [(None, False), ("ada", False), ("n2", True)])
 async def test_only_nodes_take_part_in_consensus(
-    secure: Port, certs: Certs, name: str | None, may: bool
+    secure: IdentityServer, certs: Certs, name: str | None, may: bool
 ) -> None:
-    async with foreign(secure, certs.files(name)) as channel:
+    async with grpcio_channel(secure, certs.files(name)) as channel:
         call = channel.unary_unary(ROUNDS.path)(b"a vote", timeout=20)
         if may:
             assert await call == b"a vote"
@@ -188,15 +195,15 @@ async def test_only_nodes_take_part_in_consensus(
 
 
 async def test_optional_tls_accepts_plaintext_and_encrypted_connections(certs: Certs) -> None:
-    async with Port(certs.of("n1", is_optional=True)) as port:
-        assert (await met(port, None)).is_encrypted is False
-        assert (await met(port, certs.of("n2"))).node == "n2"
-        assert (await asked(port, None)).is_encrypted is False
-        assert (await asked(port, certs.files("ada"))).user == "ada"
+    async with IdentityServer(certs.of("n1", is_optional=True)) as port:
+        assert (await direct_identity(port, None)).is_encrypted is False
+        assert (await direct_identity(port, certs.of("n2"))).node == "n2"
+        assert (await grpcio_identity(port, None)).is_encrypted is False
+        assert (await grpcio_identity(port, certs.files("ada"))).user == "ada"
 
 
 async def test_optional_tls_warns_of_plaintext_connections(certs: Certs) -> None:
-    async with Port(certs.of("n1", is_optional=True)) as port:
+    async with IdentityServer(certs.of("n1", is_optional=True)) as port:
         plain, encrypted = port.dialer(), port.dialer(certs.of("ada"))
         await link_of(plain)
         await link_of(encrypted)
@@ -208,22 +215,22 @@ async def test_optional_tls_warns_of_plaintext_connections(certs: Certs) -> None
 
 
 async def test_rejected_callers_are_logged_once(
-    secure: Port, certs: Certs, strangers: Certs
+    secure: IdentityServer, certs: Certs, strangers: Certs
 ) -> None:
     mixed = Tls(certs.files().ca, *(strangers.folder / f"ada.{each}" for each in ("pem", "key")))
     with capture_logs() as logs:
         for tls in (TlsCredentials(mixed), None, None):
-            await problem_of(secure, tls)
+            await direct_error(secure, tls)
     assert [each["event"] for each in logs] == ["a caller is rejected"]
     assert "the certificate of the caller was not signed by a CA in" in logs[0]["reason"]
 
 
 async def test_a_caller_with_optional_tls_uses_plaintext_only_if_the_node_has_no_tls(
-    plain: Port, secure: Port, certs: Certs, strangers: Certs
+    plain: IdentityServer, secure: IdentityServer, certs: Certs, strangers: Certs
 ) -> None:
-    assert (await met(plain, certs.of("n2", is_optional=True))).is_encrypted is False
-    assert (await met(secure, certs.of("n2", is_optional=True))).node == "n2"
-    assert "was not signed by a CA" in await problem_of(secure, strangers.of(is_optional=True))
+    assert (await direct_identity(plain, certs.of("n2", is_optional=True))).is_encrypted is False
+    assert (await direct_identity(secure, certs.of("n2", is_optional=True))).node == "n2"
+    assert "was not signed by a CA" in await direct_error(secure, strangers.of(is_optional=True))
 
 
 @contextmanager
@@ -233,8 +240,10 @@ def speaking(certs: Certs, version: ssl.TLSVersion) -> Iterator[ssl.SSLContext]:
     yield context
 
 
-async def test_tls_1_2_is_opt_in_and_older_versions_are_refused(secure: Port, certs: Certs) -> None:
-    async def speak(port: Port, version: ssl.TLSVersion) -> str | None:
+async def test_tls_1_2_is_opt_in_and_older_versions_are_refused(
+    secure: IdentityServer, certs: Certs
+) -> None:
+    async def speak(port: IdentityServer, version: ssl.TLSVersion) -> str | None:
         with speaking(certs, version) as context:
             _reader, writer = await asyncio.open_connection("127.0.0.1", port.port, ssl=context)
             found = writer.get_extra_info("ssl_object").version()
@@ -244,13 +253,13 @@ async def test_tls_1_2_is_opt_in_and_older_versions_are_refused(secure: Port, ce
     assert await speak(secure, ssl.TLSVersion.TLSv1_3) == "TLSv1.3"
     with pytest.raises(ssl.SSLError, match=r"(?i)alert protocol version"):
         await speak(secure, ssl.TLSVersion.TLSv1_2)
-    async with Port(TlsCredentials(certs.files("n1"), "1.2")) as port:
+    async with IdentityServer(TlsCredentials(certs.files("n1"), "1.2")) as port:
         assert await speak(port, ssl.TLSVersion.TLSv1_2) == "TLSv1.2"
         with pytest.raises(ssl.SSLError), pytest.warns(DeprecationWarning, match="TLSv1_1"):
             await speak(port, ssl.TLSVersion.TLSv1_1)
 
 
-async def test_large_messages_arrive_whole(secure: Port, certs: Certs) -> None:
+async def test_large_messages_arrive_whole(secure: IdentityServer, certs: Certs) -> None:
     dialer = secure.dialer(certs.of())
     link = await link_of(dialer)
     messages = [os.urandom(size) for size in (0, 1, 16_383, 16_384, 16_385, 3 << 20, 9 << 20)]
@@ -260,7 +269,7 @@ async def test_large_messages_arrive_whole(secure: Port, certs: Certs) -> None:
 
 
 async def test_a_response_stream_over_tls_is_not_sent_far_ahead_of_its_reader(
-    secure: Port, certs: Certs
+    secure: IdentityServer, certs: Certs
 ) -> None:
     dialer = secure.dialer(certs.of())
     link = await link_of(dialer)
@@ -272,14 +281,16 @@ async def test_a_response_stream_over_tls_is_not_sent_far_ahead_of_its_reader(
     await dialer.close()
 
 
-async def test_garbage_ends_a_connection_and_nothing_else(secure: Port, certs: Certs) -> None:
+async def test_garbage_ends_a_connection_and_nothing_else(
+    secure: IdentityServer, certs: Certs
+) -> None:
     for said in (b"\x16", b"\x16\x03\x01\xff\xff" + os.urandom(4000), b"GET / HTTP/1.1\r\n\r\n"):
-        reader, writer = await visit(secure)
+        reader, writer = await open_raw_connection(secure)
         writer.write(said)
         writer.write_eof()
-        await ends(reader)
+        await read_until_closed(reader)
         writer.close()
-    assert (await met(secure, certs.of("ada"))).user == "ada"
+    assert (await direct_identity(secure, certs.of("ada"))).user == "ada"
 
 
 async def test_a_busy_node_distinguishes_peers_from_clients_before_their_handshakes(
@@ -296,17 +307,17 @@ async def test_a_busy_node_distinguishes_peers_from_clients_before_their_handsha
         link.disconnect("the test is over")
 
 
-async def test_a_stalled_tls_handshake_times_out(secure: Port, certs: Certs) -> None:
+async def test_a_stalled_tls_handshake_times_out(secure: IdentityServer, certs: Certs) -> None:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(serving, "_HANDSHAKE_TIMEOUT_S", 0.05)
         patch.setattr(listener, "_TIMEOUT_S", 0.05)
         for said in (b"", b"\x16", b"\x16\x03\x01\x02\x00\x01"):
-            reader, writer = await visit(secure)
+            reader, writer = await open_raw_connection(secure)
             writer.write(said)
-            await ends(reader)
+            await read_until_closed(reader)
             writer.close()
     await until(lambda: not secure.server.links)
-    assert (await met(secure, certs.of())).is_encrypted
+    assert (await direct_identity(secure, certs.of())).is_encrypted
 
 
 async def test_the_ca_can_be_rotated_step_by_step(tmp_path: Path) -> None:
@@ -318,32 +329,32 @@ async def test_the_ca_can_be_rotated_step_by_step(tmp_path: Path) -> None:
     for name in ("ca.pem", *names):
         (leaked.folder / name).write_bytes(old.read(name))
     node, user = old.of("n1"), old.of("ada")
-    async with Port(node) as port:
+    async with IdentityServer(node) as port:
         (old.folder / "ca.pem").write_bytes(both)
-        assert (await met(port, user)).user == "ada"
-        assert (await met(port, leaked.of("ada"))).user == "ada"
+        assert (await direct_identity(port, user)).user == "ada"
+        assert (await direct_identity(port, leaked.of("ada"))).user == "ada"
         for name in names:
             (old.folder / name).write_bytes(new.read(name))
             if name.endswith(".pem"):
-                assert (await met(port, user)).user == "ada"
+                assert (await direct_identity(port, user)).user == "ada"
         (old.folder / "ca.pem").write_bytes(new_ca)
-        assert (await met(port, user)).user == "ada"
-        assert "was not signed by a CA" in await problem_of(port, leaked.of("ada"))
+        assert (await direct_identity(port, user)).user == "ada"
+        assert "was not signed by a CA" in await direct_error(port, leaked.of("ada"))
 
 
 async def test_changed_certificate_files_apply_from_the_next_connection(tmp_path: Path) -> None:
     own = Certs(tmp_path)
     credentials, caller = own.of("n1"), own.of("ada")
-    async with Port(credentials) as port:
+    async with IdentityServer(credentials) as port:
         staying = port.dialer(caller)
         link = await link_of(staying)
         own.make_expired(nodes=["n1"])
-        assert "the certificate of the node has expired" in await problem_of(port, caller)
+        assert "the certificate of the node has expired" in await direct_error(port, caller)
         (tmp_path / "n1.pem").write_text("no certificate")
-        assert "the certificate of the node has expired" in await problem_of(port, caller)
+        assert "the certificate of the node has expired" in await direct_error(port, caller)
         assert "n1.pem" in credentials.problem
         own.make(nodes=["n1"])
-        assert (await met(port, caller)).user == "ada"
+        assert (await direct_identity(port, caller)).user == "ada"
         assert credentials.problem == ""
         assert await link.unary(path("Echo"), b"as before", 20, bytes) == b"as before"
         await staying.close()
@@ -353,10 +364,10 @@ async def test_a_client_reloads_its_certificate_files_too(tmp_path: Path) -> Non
     own = Certs(tmp_path)
     own.make_expired(users=["ada"])
     caller = own.of("ada")
-    async with Port(own.of("n1")) as port:
-        assert "has expired" in await problem_of(port, caller)
+    async with IdentityServer(own.of("n1")) as port:
+        assert "has expired" in await direct_error(port, caller)
         own.make(users=["ada"])
-        assert (await met(port, caller)).user == "ada"
+        assert (await direct_identity(port, caller)).user == "ada"
 
 
 @pytest.mark.parametrize(
@@ -395,14 +406,14 @@ def test_no_repr_shows_the_private_key(certs: Certs) -> None:
 
 async def test_a_silent_connection_does_not_delay_shutdown(certs: Certs) -> None:
     async with asyncio.timeout(4):
-        async with Port(certs.of("n1")) as port:
-            _reader, writer = await visit(port)
+        async with IdentityServer(certs.of("n1")) as port:
+            _reader, writer = await open_raw_connection(port)
             await asyncio.sleep(0.05)
         writer.close()
 
 
 async def test_a_python_that_cannot_name_x25519_offers_another_single_group(
-    secure: Port, certs: Certs, monkeypatch: pytest.MonkeyPatch
+    secure: IdentityServer, certs: Certs, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Debian 12's Python is one. Offering all groups makes a handshake three times as slow."""
     choose, chosen = ssl.SSLContext.set_ecdh_curve, []
@@ -414,5 +425,5 @@ async def test_a_python_that_cannot_name_x25519_offers_another_single_group(
         chosen.append(name)
 
     monkeypatch.setattr(ssl.SSLContext, "set_ecdh_curve", choose_by_old_names)
-    assert (await met(secure, TlsCredentials(certs.files("ada")))).user == "ada"
+    assert (await direct_identity(secure, TlsCredentials(certs.files("ada")))).user == "ada"
     assert set(chosen) == {"prime256v1"}

@@ -8,7 +8,7 @@ from asyncio.subprocess import PIPE, STDOUT
 
 import pytest
 
-from tests.service.door import Door
+from tests.service.local_server import LocalServer
 from tests.support.certs import Certs
 
 NODE_CALL = """
@@ -27,7 +27,7 @@ call.end(Buffer.alloc(5))
 """
 
 
-async def said_by(*words: object) -> str:
+async def output_of(*words: object) -> str:
     """Runs a program without input and returns its output. Skips the test if it is missing."""
     if shutil.which(str(words[0])) is None:
         pytest.skip(f"there is no {words[0]} here")
@@ -39,29 +39,31 @@ async def said_by(*words: object) -> str:
 
 
 async def test_openssl_connects(certs: Certs) -> None:
-    async with Door(tls=certs.of("n1")) as door:
+    async with LocalServer(tls=certs.of("n1")) as door:
         for version, is_taken in (("-tls1_3", True), ("-tls1_2", False)):
-            said = await said_by(
+            output = await output_of(
                 *("openssl", "s_client", "-connect", door.address, "-alpn", "h2", version),
                 *("-CAfile", certs.folder / "ca.pem", "-verify_return_error"),
                 *("-verify_hostname", "localhost"),
             )
-            assert "Verify return code: 0 (ok)" in said
-            assert ("ALPN protocol: h2" in said) is is_taken, said
+            assert "Verify return code: 0 (ok)" in output
+            assert ("ALPN protocol: h2" in output) is is_taken, output
 
 
 async def test_a_program_in_javascript_makes_a_call(certs: Certs) -> None:
-    async with Door(tls=certs.of("n1")) as door:
+    async with LocalServer(tls=certs.of("n1")) as door:
         files = certs.files("ada")
-        said = await said_by("node", "-e", NODE_CALL, door.address, files.ca, files.cert, files.key)
-    assert said == "grpc-status 0\n"
+        output = await output_of(
+            "node", "-e", NODE_CALL, door.address, files.ca, files.cert, files.key
+        )
+    assert output == "grpc-status 0\n"
 
 
 async def test_a_program_in_go_makes_a_call(certs: Certs) -> None:
-    async with Door(tls=certs.of("n1")) as door:
+    async with LocalServer(tls=certs.of("n1")) as door:
         files = certs.files("ada")
-        said = await said_by(
+        output = await output_of(
             *("grpcurl", "-cacert", files.ca, "-cert", files.cert, "-key", files.key),
             *(door.address, "grpc.health.v1.Health/Check"),
         )
-    assert '"status"' in said
+    assert '"status"' in output

@@ -69,9 +69,9 @@ class MetaLeader:
         raise AssertionError(f"nobody is to be asked at {address}")
 
 
-async def asked(answer: Any, request: Any) -> Any:
+async def call_handler(method: Any, request: Any) -> Any:
     """Calls the handler `method` with `request`. Returns its response, or the error as text."""
     try:
-        return await with_error_status(answer)(request, object())
+        return await with_error_status(method)(request, object())
     except CallFailed as end:
         return str(end)

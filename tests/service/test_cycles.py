@@ -21,7 +21,7 @@ from kvstore.service.kv.gateway_watch import WatchCalls
 from kvstore.service.rpc.handlers import KV, service_methods
 from tests.client.fake_cluster import running
 from tests.http2.support import until
-from tests.service.door import Door, link_of
+from tests.service.local_server import LocalServer, link_of
 from tests.support.certs import Certs
 
 KINDS = (ServerLink, ServedCall, WatchRun, FeedSubscription, FeedSubscriber)
@@ -50,7 +50,7 @@ async def test_a_watcher_that_leaves_is_freed_without_a_collection(
     async with (
         running() as cluster,
         AsyncClient(cluster.endpoints, random=Random(1)) as kv,
-        Door(more=[service_methods(KV, WatchCalls(lambda: kv))], tls=tls) as door,
+        LocalServer(more=[service_methods(KV, WatchCalls(lambda: kv))], tls=tls) as door,
     ):
         dialer = door.dialer(tls)
         link = await link_of(dialer)

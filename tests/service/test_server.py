@@ -22,7 +22,7 @@ from kvstore.net.status import CallFailed
 from kvstore.service import server
 from kvstore.service.rpc.listener import bind
 from tests.http2.support import SETTINGS, frames_of, path, until
-from tests.service.door import Door, ends, link_of, visit
+from tests.service.local_server import LocalServer, link_of, open_raw_connection, read_until_closed
 
 SERVING = health_pb2.HealthCheckResponse.SERVING
 NOT_SERVING = health_pb2.HealthCheckResponse.NOT_SERVING
@@ -31,8 +31,8 @@ OPENING = frames.PREFACE + SETTINGS
 
 
 @pytest.fixture
-async def door() -> AsyncIterator[Door]:
-    async with Door() as opened:
+async def door() -> AsyncIterator[LocalServer]:
+    async with LocalServer() as opened:
         yield opened
 
 
@@ -44,7 +44,7 @@ def health_of(channel: grpc.aio.Channel) -> Any:
 
 
 @pytest.mark.parametrize("service", SERVICES)
-async def test_health_is_reported_for_every_service(door: Door, service: str) -> None:
+async def test_health_is_reported_for_every_service(door: LocalServer, service: str) -> None:
     ask = health_pb2.HealthCheckRequest(service=service)
     async with door.channel() as channel:
         assert (await health_of(channel).Check(ask, timeout=60)).status == NOT_SERVING
@@ -52,7 +52,7 @@ async def test_health_is_reported_for_every_service(door: Door, service: str) ->
         assert (await health_of(channel).Check(ask, timeout=60)).status == SERVING
 
 
-async def test_health_of_an_unknown_service_is_not_found(door: Door) -> None:
+async def test_health_of_an_unknown_service_is_not_found(door: LocalServer) -> None:
     ask = health_pb2.HealthCheckRequest(service="kvstore.v1.Nothing")
     async with door.channel() as channel:
         with pytest.raises(grpc.aio.AioRpcError, match="there is no service") as caught:
@@ -63,7 +63,7 @@ async def test_health_of_an_unknown_service_is_not_found(door: Door) -> None:
         watching.cancel()
 
 
-async def test_a_health_watcher_gets_updates_after_another_has_cancelled(door: Door) -> None:
+async def test_a_health_watcher_gets_updates_after_another_has_cancelled(door: LocalServer) -> None:
     async with door.channel() as channel:
         ask = health_pb2.HealthCheckRequest()
         leaving, staying = (health_of(channel).Watch(ask, timeout=60) for _ in range(2))
@@ -75,7 +75,7 @@ async def test_a_health_watcher_gets_updates_after_another_has_cancelled(door: D
         staying.cancel()
 
 
-async def test_reflection_lists_the_services_and_uses_no_threads(door: Door) -> None:
+async def test_reflection_lists_the_services_and_uses_no_threads(door: LocalServer) -> None:
     ask = reflection_pb2.ServerReflectionRequest(list_services="")
     before = set(threading.enumerate())
     async with door.channel() as channel:
@@ -83,37 +83,37 @@ async def test_reflection_lists_the_services_and_uses_no_threads(door: Door) -> 
         for _ in range(40):  # more than a pool of threads would have
             call: Any = reflection_pb2_grpc.ServerReflectionStub(channel).ServerReflectionInfo()
             await call.write(ask)
-            told = (await call.read()).list_services_response.service
-            assert {each for each in SERVICES if each} <= {each.name for each in told}
+            listed = (await call.read()).list_services_response.service
+            assert {each for each in SERVICES if each} <= {each.name for each in listed}
             calls.append(call)
         for call in calls:
             call.cancel()
     assert not [each for each in set(threading.enumerate()) - before if "Executor" in each.name]
 
 
-async def test_reflection_ends_with_its_request_stream(door: Door) -> None:
+async def test_reflection_ends_with_its_request_stream(door: LocalServer) -> None:
     ask = reflection_pb2.ServerReflectionRequest(file_containing_symbol="kvstore.v1.KV")
     async with door.channel() as channel:
         stub = reflection_pb2_grpc.ServerReflectionStub(channel)
-        answers = [each async for each in stub.ServerReflectionInfo(iter([ask, ask]), timeout=60)]
-    assert [each.HasField("file_descriptor_response") for each in answers] == [True, True]
+        responses = [each async for each in stub.ServerReflectionInfo(iter([ask, ask]), timeout=60)]
+    assert [each.HasField("file_descriptor_response") for each in responses] == [True, True]
 
 
 # --- keep-alives and timeouts
 
 
-async def test_frequent_pings_do_not_cause_a_goaway(door: Door) -> None:
-    reader, writer = await visit(door)
+async def test_frequent_pings_do_not_cause_a_goaway(door: LocalServer) -> None:
+    reader, writer = await open_raw_connection(door)
     writer.write(OPENING)
-    heard = b""
+    received = b""
     for number in range(8):
         payload = bytes([number] * 8)
         writer.write(frames.frame(FrameType.PING, 0, 0, payload))
         async with asyncio.timeout(30):
-            while frames.frame(FrameType.PING, frames.ACK, 0, payload) not in heard:
-                heard += await reader.readexactly(1)
+            while frames.frame(FrameType.PING, frames.ACK, 0, payload) not in received:
+                received += await reader.readexactly(1)
         await asyncio.sleep(0.06)
-    assert FrameType.GOAWAY not in [kind for kind, *_ in frames_of(heard)]
+    assert FrameType.GOAWAY not in [kind for kind, *_ in frames_of(received)]
     writer.close()
 
 
@@ -121,27 +121,27 @@ async def test_a_client_that_ignores_pings_is_disconnected(monkeypatch: pytest.M
     assert server._IDLE_S + server._PING_TIMEOUT_S == 80
     monkeypatch.setattr(server, "_IDLE_S", 0.1)
     monkeypatch.setattr(server, "_PING_TIMEOUT_S", 0.1)
-    async with Door() as door:
-        reader, writer = await visit(door)
+    async with LocalServer() as door:
+        reader, writer = await open_raw_connection(door)
         writer.write(OPENING)  # and never reply to a ping
-        assert FrameType.PING in [kind for kind, *_ in frames_of(await ends(reader))]
+        assert FrameType.PING in [kind for kind, *_ in frames_of(await read_until_closed(reader))]
         writer.close()
 
 
 async def test_an_incomplete_http2_handshake_times_out(
-    door: Door, monkeypatch: pytest.MonkeyPatch
+    door: LocalServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(serving, "_HANDSHAKE_TIMEOUT_S", 0.05)
     for said in (b"", OPENING[:10], OPENING[:-1]):
-        reader, writer = await visit(door)
+        reader, writer = await open_raw_connection(door)
         writer.write(said)
-        assert b"nothing was received" in await ends(reader)
+        assert b"nothing was received" in await read_until_closed(reader)
         writer.close()
     await until(lambda: not door.server.links)
 
 
 async def test_the_handshake_timeout_does_not_apply_after_the_settings(
-    door: Door, monkeypatch: pytest.MonkeyPatch
+    door: LocalServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(serving, "_HANDSHAKE_TIMEOUT_S", 0.05)
     dialer = door.dialer()
@@ -154,16 +154,16 @@ async def test_the_handshake_timeout_does_not_apply_after_the_settings(
 # --- slow, malformed and aborted connections
 
 
-async def test_the_preface_may_arrive_byte_by_byte(door: Door) -> None:
-    reader, writer = await visit(door)
+async def test_the_preface_may_arrive_byte_by_byte(door: LocalServer) -> None:
+    reader, writer = await open_raw_connection(door)
     for at in range(len(OPENING)):
         writer.write(OPENING[at : at + 1])
         await writer.drain()
         await asyncio.sleep(0.001)
-    heard = b""
+    received = b""
     async with asyncio.timeout(30):
-        while frames.frame(FrameType.SETTINGS, frames.ACK, 0) not in heard:
-            heard += await reader.readexactly(1)
+        while frames.frame(FrameType.SETTINGS, frames.ACK, 0) not in received:
+            received += await reader.readexactly(1)
     writer.close()
     await until(lambda: not door.server.links)
 
@@ -194,19 +194,19 @@ async def test_the_preface_may_arrive_byte_by_byte(door: Door) -> None:
     ],
 )
 async def test_an_unknown_protocol_ends_the_connection_with_a_goaway(
-    door: Door, said: bytes
+    door: LocalServer, said: bytes
 ) -> None:
-    reader, writer = await visit(door)
+    reader, writer = await open_raw_connection(door)
     writer.write(said)
-    kinds = [kind for kind, *_ in frames_of(await ends(reader))]
+    kinds = [kind for kind, *_ in frames_of(await read_until_closed(reader))]
     assert kinds[-1] == FrameType.GOAWAY
     writer.close()
     await until(lambda: not door.server.links)
 
 
-async def test_connections_that_are_aborted_at_once_leak_nothing(door: Door) -> None:
+async def test_connections_that_are_aborted_at_once_leak_nothing(door: LocalServer) -> None:
     for _ in range(20):
-        _reader, writer = await visit(door)
+        _reader, writer = await open_raw_connection(door)
         writer.write(OPENING)
         await writer.drain()
         writer.transport.abort()
@@ -221,7 +221,7 @@ async def test_large_requests_of_a_greedy_client_are_refused_and_another_is_serv
     kind: str,
 ) -> None:
     large = bytes(1 << 20)
-    async with Door(requests_bytes=8 << 20) as door, door.channel() as channel:
+    async with LocalServer(requests_bytes=8 << 20) as door, door.channel() as channel:
         greedy, modest = door.dialer(), door.dialer()
         link = await link_of(greedy)
 
@@ -252,20 +252,20 @@ async def test_large_requests_of_a_greedy_client_are_refused_and_another_is_serv
 
 
 async def test_stopping_lets_calls_finish_and_ends_all_connections() -> None:
-    door = Door()
+    door = LocalServer()
     async with door, door.channel() as channel:
         dialer = door.dialer()
         link = await link_of(dialer)
         direct = link.unary(path("Wait"), b"direct", 60, bytes)
         foreign = asyncio.ensure_future(channel.unary_unary(path("Wait"))(b"foreign", timeout=60))
         await until(lambda: door.service.running == 2)
-        reader, silent = await visit(door)
+        reader, silent = await open_raw_connection(door)
         await until(lambda: len(door.server.links) == 3)
         stopping = asyncio.create_task(door.server.stop(60))
         await until(lambda: not link.is_open)
-        assert b"the node is stopping" in await ends(reader)
+        assert b"the node is stopping" in await read_until_closed(reader)
         with pytest.raises(OSError, match=r"."):
-            await visit(door)
+            await open_raw_connection(door)
         door.service.go.set()
         assert await direct == b"direct"
         assert await foreign == b"foreign"
@@ -276,7 +276,7 @@ async def test_stopping_lets_calls_finish_and_ends_all_connections() -> None:
 
 
 async def test_the_port_is_released_when_the_server_stops() -> None:
-    door = Door()
+    door = LocalServer()
     async with door:
         pass
     bind(door.address).close()
@@ -317,7 +317,7 @@ def has_ipv6() -> bool:
 @pytest.mark.skipif(not has_ipv6(), reason="no IPv6 here")
 @pytest.mark.parametrize("host", ["[::1]", "[::]"])
 async def test_addresses_of_ipv6_are_served(host: str) -> None:
-    async with Door(host) as door:
+    async with LocalServer(host) as door:
         reached = ["[::1]", "127.0.0.1"] if host == "[::]" else ["[::1]"]
         for each in reached:
             door.address = f"{each}:{door.port}"
@@ -335,7 +335,7 @@ def test_accepted_sockets_have_tcp_nodelay() -> None:
             assert accepted.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY)
 
 
-async def test_reflection_v1_is_served(door: Door) -> None:
+async def test_reflection_v1_is_served(door: LocalServer) -> None:
     ask = reflection_pb2.ServerReflectionRequest(list_services="").SerializeToString()
     async with door.channel() as channel:
         call = channel.stream_stream("/grpc.reflection.v1.ServerReflection/ServerReflectionInfo")

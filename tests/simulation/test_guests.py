@@ -48,11 +48,11 @@ def locks_outlive_a_pause(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(Lock, "is_lost", property(lambda lock: lock._lost_reason is not None))
 
 
-def pinned_scans_go_on_in_what_there_is_now(patch: pytest.MonkeyPatch) -> None:
+def pinned_scans_resume_on_current_data(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(AsyncScan, "pin", lambda scan: scan.cursor)
 
 
-def forged_tokens_are_believed(patch: pytest.MonkeyPatch) -> None:
+def forged_tokens_are_accepted(patch: pytest.MonkeyPatch) -> None:
     async def believe(
         dispatcher: Dispatcher, claims: Mapping[PartitionId, int], _deadline_s: float
     ) -> None:
@@ -62,7 +62,7 @@ def forged_tokens_are_believed(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(tokens, "confirm_indexes", believe)
 
 
-def sessions_do_not_say_what_they_have_seen(patch: pytest.MonkeyPatch) -> None:
+def session_reads_omit_their_floor(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(SessionReads, "body", lambda section: encode_level_read(0, section.keys))
 
 
@@ -73,9 +73,9 @@ def sessions_do_not_say_what_they_have_seen(patch: pytest.MonkeyPatch) -> None:
         (transactions_are_done_twice, "calm", 5, "what clients saw"),
         (fences_are_never_too_old, "calm", 24, "what clients saw"),
         (locks_outlive_a_pause, "calm", 24, "locks end"),
-        (pinned_scans_go_on_in_what_there_is_now, "calm", 30, "what clients saw"),
-        (forged_tokens_are_believed, "calm", 3, "tokens are taken"),
-        (sessions_do_not_say_what_they_have_seen, "network", 2, "levels of reads"),
+        (pinned_scans_resume_on_current_data, "calm", 30, "what clients saw"),
+        (forged_tokens_are_accepted, "calm", 3, "tokens are taken"),
+        (session_reads_omit_their_floor, "network", 2, "levels of reads"),
     ],
 )
 def test_a_bug_planted_in_the_client_library_is_found(

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from benchmarks.support.simulated import VOTERS, Cost, IdleCluster, idle_cluster
+from benchmarks.support.simulated import VOTERS, IdleCluster, IdleCost, idle_cluster
 from kvstore.cluster.ids import META_GROUP, PartitionId, group_of
 from kvstore.cluster.levels import ELASTIC, LEVEL
 from kvstore.cluster.partition.map import ClusterMap
@@ -75,7 +75,7 @@ def scene() -> Iterator[Scene]:
         yield Scene(idle)
 
 
-def lowest_cost(nodes: int) -> Cost:
+def lowest_cost(nodes: int) -> IdleCost:
     with idle_cluster(nodes, partitions=1) as idle:
         costs = list(idle.costs(1.2).values())
     assert sum(cost.peers == nodes - 1 for cost in costs) == VOTERS

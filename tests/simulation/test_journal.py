@@ -26,7 +26,7 @@ def touch(begins_s: float, value: bytes, ttl_s: float = 10) -> TtlWrite:
     return _done(OpKind.CAS, begins_s, input=value, expected=value, applied=True), ttl_s
 
 
-def touch_without_answer(begins_s: float, value: bytes, ttl_s: float) -> TtlWrite:
+def touch_of_unknown_outcome(begins_s: float, value: bytes, ttl_s: float) -> TtlWrite:
     begins_ns = int(begins_s * S)
     return Operation(1, OpKind.CAS, KEY, begins_ns, OpOutcome.UNKNOWN, None, value, value), ttl_s
 
@@ -40,7 +40,7 @@ def _done(kind: OpKind, begins_s: float, **fields: object) -> Operation:
     return Operation(1, kind, KEY, begins_ns, OpOutcome.OK, begins_ns + S, **fields)  # type: ignore[arg-type]
 
 
-def is_right(
+def is_valid(
     *found: TtlWrite | Operation, fastest: float = 1.0, jumps: Sequence[tuple[int, float]] = ()
 ) -> bool:
     ttls = [each for each in found if isinstance(each, tuple)]
@@ -50,33 +50,33 @@ def is_right(
 
 
 def test_a_key_may_expire_after_its_ttl_and_not_before() -> None:
-    assert is_right(put(0, b"a"), get(5, b"a"), get(11, None))
-    assert is_right(put(0, b"a"), get(20, b"a"), get(22, None))
-    assert not is_right(put(0, b"a"), get(7, None))
+    assert is_valid(put(0, b"a"), get(5, b"a"), get(11, None))
+    assert is_valid(put(0, b"a"), get(20, b"a"), get(22, None))
+    assert not is_valid(put(0, b"a"), get(7, None))
 
 
 def test_only_a_new_write_brings_an_expired_key_back() -> None:
-    assert is_right(put(0, b"a"), get(11, None), put(13, b"b"), get(15, b"b"))
-    assert not is_right(put(0, b"a"), get(11, None), get(13, b"a"))
+    assert is_valid(put(0, b"a"), get(11, None), put(13, b"b"), get(15, b"b"))
+    assert not is_valid(put(0, b"a"), get(11, None), get(13, b"a"))
 
 
 def test_a_fast_clock_or_a_clock_jump_allows_a_correspondingly_early_expiry() -> None:
-    assert is_right(put(0, b"a"), get(8, None), fastest=1.25)
-    assert not is_right(put(0, b"a"), get(6, None), fastest=1.25)
-    assert is_right(put(0, b"a"), get(7, None), jumps=[(5 * S, 3.0)])
-    assert not is_right(put(0, b"a"), get(3, None), jumps=[(5 * S, 30.0)])
-    assert not is_right(put(6, b"a"), get(10, None), jumps=[(5 * S, 30.0)])
+    assert is_valid(put(0, b"a"), get(8, None), fastest=1.25)
+    assert not is_valid(put(0, b"a"), get(6, None), fastest=1.25)
+    assert is_valid(put(0, b"a"), get(7, None), jumps=[(5 * S, 3.0)])
+    assert not is_valid(put(0, b"a"), get(3, None), jumps=[(5 * S, 30.0)])
+    assert not is_valid(put(6, b"a"), get(10, None), jumps=[(5 * S, 30.0)])
 
 
 def test_the_latest_ttl_of_a_key_decides_when_it_may_expire() -> None:
-    assert not is_right(put(0, b"a"), touch(5, b"a"), get(12, None))
-    assert is_right(put(0, b"a"), touch(5, b"a"), get(15, None))
-    assert is_right(put(0, b"a"), touch(5, b"a", 1), get(7, None))
+    assert not is_valid(put(0, b"a"), touch(5, b"a"), get(12, None))
+    assert is_valid(put(0, b"a"), touch(5, b"a"), get(15, None))
+    assert is_valid(put(0, b"a"), touch(5, b"a", 1), get(7, None))
 
 
 def test_a_touch_of_unknown_outcome_may_shorten_a_ttl_but_not_extend_it() -> None:
-    assert is_right(put(0, b"a"), touch_without_answer(2, b"a", 1), get(4, None))
-    assert is_right(put(0, b"a"), touch_without_answer(2, b"a", 99), get(11, None))
+    assert is_valid(put(0, b"a"), touch_of_unknown_outcome(2, b"a", 1), get(4, None))
+    assert is_valid(put(0, b"a"), touch_of_unknown_outcome(2, b"a", 99), get(11, None))
 
 
 def receipt(index: int, level: Consistency, age_s: float | None = None) -> Receipt:

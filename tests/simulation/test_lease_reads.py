@@ -19,13 +19,13 @@ from tests.simulation.test_smooth_moves import a_cluster
 KEY = "key"
 
 
-class Counter(SimulatedMachine):
+class CountingWriter(SimulatedMachine):
     """Writes increasing numbers to a key, and records when each was acknowledged."""
 
     def __init__(self, cluster: SimulatedCluster) -> None:
         super().__init__(cluster.kernel, "writer")
         self._cluster = cluster
-        self.known: list[tuple[float, int]] = []
+        self.acknowledged: list[tuple[float, int]] = []
 
     def start(self) -> None:
         self.new_process().spawn(self._write())
@@ -36,14 +36,14 @@ class Counter(SimulatedMachine):
         while True:
             number += 1
             await client.put(KEY, str(number), timeout_s=60)
-            self.known.append((self._cluster.now_s, number))
+            self.acknowledged.append((self._cluster.now_s, number))
             await asyncio.sleep(0.005)
 
 
 class Reader(SimulatedMachine):
     """Reads the key, and counts the reads that miss a write acknowledged before they began."""
 
-    def __init__(self, writer: Counter) -> None:
+    def __init__(self, writer: CountingWriter) -> None:
         super().__init__(writer.kernel, "reader")
         self._writer = writer
         self.reads = 0
@@ -56,7 +56,7 @@ class Reader(SimulatedMachine):
         cluster = self._writer._cluster
         client = self.open_client(cluster, self.kernel.random("reader"), all_endpoints=True)
         while True:
-            known = self._writer.known[-1][1] if self._writer.known else 0
+            known = self._writer.acknowledged[-1][1] if self._writer.acknowledged else 0
             found = int(await client.get(KEY, timeout_s=60) or 0)
             self.reads += 1
             self.stale += found < known
@@ -75,7 +75,7 @@ def started(seed: int, rates: dict[str, float]) -> SimulatedCluster:
 def stale_reads(cluster: SimulatedCluster) -> int:
     """Returns how many reads are stale while the leader is cut off from all but the reader."""
     kernel = cluster.kernel
-    writer = Counter(cluster)
+    writer = CountingWriter(cluster)
     reader = Reader(writer)
     for client in (writer, reader):
         client.start()

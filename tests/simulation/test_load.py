@@ -14,24 +14,24 @@ from kvstore.proof.simulation.runtime.trace import RunTrace
 SEEDS = 300
 
 
-def shapes(profile: FaultProfile) -> list[RunConfig]:
+def draw_configs(profile: FaultProfile) -> list[RunConfig]:
     kernels = [Kernel(seed, RunTrace()) for seed in range(SEEDS)]
     return [draw_config(each.random("shape"), each.random("busy"), profile) for each in kernels]
 
 
-def operations_per_s(shape: RunConfig) -> float:
-    return shape.load.clients * shape.load.workers / shape.load.think_s_mean
+def operations_per_s(config: RunConfig) -> float:
+    return config.load.clients * config.load.workers / config.load.think_s_mean
 
 
 def test_busy_clients_send_60_to_250_requests_a_second_to_one_or_two_partitions() -> None:
-    for shape in shapes(PROFILES["busy"]):
-        assert 60 <= operations_per_s(shape) <= 250
-        assert shape.any_settings.partitions <= 2
+    for config in draw_configs(PROFILES["busy"]):
+        assert 60 <= operations_per_s(config) <= 250
+        assert config.any_settings.partitions <= 2
 
 
 def test_only_the_busy_profile_and_some_seeds_of_everything_have_busy_clients() -> None:
     share = {
-        name: sum(operations_per_s(shape) >= 60 for shape in shapes(profile)) / SEEDS
+        name: sum(operations_per_s(config) >= 60 for config in draw_configs(profile)) / SEEDS
         for name, profile in PROFILES.items()
     }
     assert share.pop("busy") == 1.0

@@ -37,17 +37,17 @@ SEEDS_MAX = 60
 Fits = Callable[[RunConfig], bool]
 
 
-def is_small(shape: RunConfig) -> bool:
+def is_small(config: RunConfig) -> bool:
     """One node is cheapest, and is enough for partitions to interfere with each other."""
-    return shape.nodes == 1 and shape.any_settings.partitions > 2
+    return config.nodes == 1 and config.any_settings.partitions > 2
 
 
-def has_three_nodes(shape: RunConfig) -> bool:
-    return shape.nodes == 3
+def has_three_nodes(config: RunConfig) -> bool:
+    return config.nodes == 3
 
 
-def is_lopsided(shape: RunConfig) -> bool:
-    return len(shape.distances_s) > 1 and shape.nodes == 3 and shape.any_settings.partitions > 2
+def is_lopsided(config: RunConfig) -> bool:
+    return len(config.distances_s) > 1 and config.nodes == 3 and config.any_settings.partitions > 2
 
 
 def reports(profile: FaultProfile, fits: Fits = is_small) -> Iterator[SeedReport]:
@@ -101,8 +101,8 @@ def test_an_upgrade_goes_through_all_feature_levels(monkeypatch: pytest.MonkeyPa
     seen: set[int] = set()
     follow = QuorumTracker.record_map
 
-    def noted(soundness: QuorumTracker, cluster_map: Any) -> None:
-        follow(soundness, cluster_map)
+    def noted(tracker: QuorumTracker, cluster_map: Any) -> None:
+        follow(tracker, cluster_map)
         seen.add(cluster_map.level)
 
     monkeypatch.setattr(QuorumTracker, "record_map", noted)

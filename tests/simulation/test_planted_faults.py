@@ -64,13 +64,13 @@ def test_acknowledging_a_write_whose_log_entry_was_overwritten_is_found(
         if proposed is not None:
             proposed[1].settle(SectionResult(Status.OK, result))
 
-    answer_of_a_deposed_leader()
+    check_write_to_deposed_leader()
     monkeypatch.setattr(Replica, "settle_applied", settle_applied)
     with pytest.raises(Violation, match="no replica has applied that"):
-        answer_of_a_deposed_leader()
+        check_write_to_deposed_leader()
 
 
-def answer_of_a_deposed_leader() -> None:
+def check_write_to_deposed_leader() -> None:
     """Checks the response to a write that a deposed leader accepted.
 
     The leader is isolated, and a write of the new leader overwrites its log entry. The response
@@ -80,17 +80,17 @@ def answer_of_a_deposed_leader() -> None:
     world = World(partitions=1, checkers=checkers)
     world.until(world.serves)
     group = group_of(world.partition_of(b"key"))
-    old = world.connect_to_leader(group)
+    old = world.leader_of(group)
     assert old is not None
     world.isolate(old)
     lost = world.put(b"key", b"lost", at=old)
-    world.until(lambda: world.connect_to_leader(group) not in (None, old))
+    world.until(lambda: world.leader_of(group) not in (None, old))
     world.put(b"key", b"instead")
     world.tick()
     world.heal()
-    world.until(lambda: lost.answer is not None)
-    assert lost.answer is not None
-    if lost.answer.status is Status.OK:
+    world.until(lambda: lost.response is not None)
+    assert lost.response is not None
+    if lost.response.status is Status.OK:
         for checker in checkers:
             checker.on_done(b"key", b"lost")
 
@@ -119,10 +119,10 @@ def test_an_unhandled_error_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.fixture
 def damaged_follower(monkeypatch: pytest.MonkeyPatch) -> None:
     """Silently corrupts a value on a follower after all faults have healed."""
-    incarnations = SimulationRun._check_liveness
+    check_liveness = SimulationRun._check_liveness
 
     def then_damaged(run: SimulationRun, healthy: list[str]) -> None:
-        incarnations(run, healthy)
+        check_liveness(run, healthy)
         for name in healthy:
             node = run.cluster.machines[name]
             for group, replica in node.host.replicas.items():

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvstore.proof.simulation.campaign import Task
-from tests.simulation.test_seeds import clean
+from tests.simulation.test_seeds import run_without_failure
 
 SEEDS = [
     *((name, seed) for name in ("network", "disk", "crashes") for seed in range(2)),
@@ -19,12 +19,12 @@ SEEDS = [
 
 @pytest.mark.parametrize(("profile", "seed"), SEEDS)
 def test_a_seed_of_each_profile_violates_no_invariant(profile: str, seed: int) -> None:
-    report = clean(Task(seed, profile))
+    report = run_without_failure(Task(seed, profile))
     assert report.operations["ok"] > 0
 
 
 def test_a_run_without_faults_rejects_no_operation_after_startup() -> None:
-    report = clean(Task(3, "calm"))
+    report = run_without_failure(Task(3, "calm"))
     assert report.faults == {}
     # A timeout counts as unknown. Only the first calls may fail, before leaders are elected.
     assert report.operations.get("fail", 0) <= 3

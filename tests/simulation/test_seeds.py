@@ -11,7 +11,7 @@ from kvstore.proof.simulation.runtime.trace import SeedReport
 SEEDS = [("everything", 0), ("everything", 1), ("elastic", 1)]
 
 
-def clean(task: Task) -> SeedReport:
+def run_without_failure(task: Task) -> SeedReport:
     report = run_task(task)
     assert report.failure is None, f"{report.failure.invariant}: {report.failure.detail}"
     return report
@@ -19,5 +19,5 @@ def clean(task: Task) -> SeedReport:
 
 @pytest.mark.parametrize(("profile", "seed"), SEEDS)
 def test_a_quick_seed_violates_no_invariant(profile: str, seed: int) -> None:
-    report = clean(Task(seed, profile))
+    report = run_without_failure(Task(seed, profile))
     assert report.operations["ok"] > 0

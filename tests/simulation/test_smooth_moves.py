@@ -90,7 +90,9 @@ class Writer(SimulatedMachine):
             await asyncio.sleep(0.03)
 
 
-def run_until_it_holds(cluster: SimulatedCluster, node: SimulatedNode, partitions: int) -> None:
+def run_until_node_has_partitions(
+    cluster: SimulatedCluster, node: SimulatedNode, partitions: int
+) -> None:
     def has_settled() -> bool:
         cluster_map = cluster.map
         return (
@@ -116,8 +118,8 @@ def test_writes_do_not_stall_while_a_node_joins_and_is_drained(seed: int) -> Non
     kernel.run_until(7 * NS_PER_S)
     new = cluster.add_node()
     new.start()
-    run_until_it_holds(cluster, new, PARTITIONS * 3 // 4)
+    run_until_node_has_partitions(cluster, new, PARTITIONS * 3 // 4)
     cluster.operator.drain(new)
-    run_until_it_holds(cluster, new, 0)
+    run_until_node_has_partitions(cluster, new, 0)
     assert len(writer.duration_s) > 500
     assert max(writer.duration_s) < WRITE_S_MAX

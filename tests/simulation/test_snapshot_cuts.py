@@ -8,14 +8,14 @@ import pytest
 
 from kvstore.proof.simulation.campaign import Task
 from kvstore.proof.simulation.faults.snapshot_cuts import INTERRUPTION_KINDS
-from tests.simulation.test_seeds import clean
+from tests.simulation.test_seeds import run_without_failure
 
 
 @pytest.mark.chaos
 def test_a_snapshot_transfer_resumes_after_each_kind_of_interruption() -> None:
     counts: Counter[str] = Counter()
     for seed in range(30):
-        counts.update(clean(Task(seed, "transfers")).faults)
+        counts.update(run_without_failure(Task(seed, "transfers")).faults)
         if all(counts[f"resumed after {kind}"] for kind in INTERRUPTION_KINDS):
             return
     pytest.fail(f"some kind of cut never met a resumption: {counts}")

@@ -16,13 +16,13 @@ from kvstore.service.rpc.handlers import Context
 Plant = Callable[[pytest.MonkeyPatch], None]
 
 
-def a_connection_keeps_the_rights_of_its_beginning(patch: pytest.MonkeyPatch) -> None:
+def a_connection_keeps_its_initial_permissions(patch: pytest.MonkeyPatch) -> None:
     """etcd#7789 and others: the permissions at a connection's first call apply to later calls."""
     look_up = AuthInterceptor._caller_context_of
 
-    def caller_context_of(keeper: AuthInterceptor, context: Context) -> CallerContext:
+    def caller_context_of(interceptor: AuthInterceptor, context: Context) -> CallerContext:
         shown = context.headers.get(TOKEN_HEADER), context.headers.get(USER_HEADER)
-        return context.caller_cache.get(shown) or look_up(keeper, context)
+        return context.caller_cache.get(shown) or look_up(interceptor, context)
 
     patch.setattr(AuthInterceptor, "_caller_context_of", caller_context_of)
 
@@ -43,7 +43,7 @@ def a_revoked_token_still_counts(patch: pytest.MonkeyPatch) -> None:
 @pytest.mark.parametrize(
     ("plant", "seed", "told"),
     [
-        (a_connection_keeps_the_rights_of_its_beginning, 14, "was shut out, and"),
+        (a_connection_keeps_its_initial_permissions, 14, "was shut out, and"),
         (a_revoked_token_still_counts, 14, "was shut out, and"),
     ],
 )

@@ -30,7 +30,7 @@ def a_cursor_stays_where_its_watch_began(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(WatchRun, "position", property(first_place))
 
 
-def who_was_away_for_too_long_is_not_told(patch: pytest.MonkeyPatch) -> None:
+def compacted_history_is_skipped_silently(patch: pytest.MonkeyPatch) -> None:
     """etcd#18089, etcd#19179"""
     read = History.read
 
@@ -59,7 +59,7 @@ def progress_is_ahead_of_what_is_applied(patch: pytest.MonkeyPatch) -> None:
     ("plant", "seed"),
     [
         (a_cursor_stays_where_its_watch_began, 9),
-        (who_was_away_for_too_long_is_not_told, 23),
+        (compacted_history_is_skipped_silently, 23),
         (progress_is_ahead_of_what_is_applied, 19),
     ],
 )
@@ -71,6 +71,6 @@ def test_a_bug_planted_in_watches_is_found(
     failures = (run_task(Task(each, "calm")).failure for each in range(seed, seed + 20))
     found = next((failure for failure in failures if failure is not None), None)
     assert found is not None
-    told = (found.invariant, found.detail)
-    never_ends = told[0] == "liveness" and "watch watch/" in told[1]
-    assert never_ends or (told[0] == "what clients saw" and told[1].startswith("stream: "))
+    reported = (found.invariant, found.detail)
+    never_ends = reported[0] == "liveness" and "watch watch/" in reported[1]
+    assert never_ends or (reported[0] == "what clients saw" and reported[1].startswith("stream: "))

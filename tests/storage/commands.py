@@ -77,7 +77,7 @@ def log_entries(pairs: Sequence[tuple[int, bytes]], term: int = 1) -> list[Entry
 def apply_commands(
     engine: Engine,
     work: Sequence[tuple[PartitionState, Sequence[tuple[int, bytes]]]],
-    heads: HeaderCache | None = None,
+    headers: HeaderCache | None = None,
 ) -> list[list[bytes]]:
     """Applies one round of (index, command) pairs, all of one term."""
-    return apply_round(engine, [(state, log_entries(pairs)) for state, pairs in work], heads)
+    return apply_round(engine, [(state, log_entries(pairs)) for state, pairs in work], headers)

@@ -139,7 +139,7 @@ class Partition:
             if key in self.records and self.records[key].expiry_ms:
                 self._expire(key, self.records[key].expiry_ms)
 
-    def is_in_the_way(self, operation):
+    def is_blocked(self, operation):
         """Whether a client that is unaware of intents has to retry `operation`."""
         keys = keys_in(operation) if isinstance(operation, Part) else {operation.key}
         fences = fences_in(operation) if self.rules else []

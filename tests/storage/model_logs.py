@@ -35,13 +35,13 @@ FEATURES = ["conditions", "counters", "TTLs", "fences", "transactions", "commits
 FEATURES += ["restores", "ranges"]
 
 
-class Draws:
+class OperationGenerator:
     """Draws operations with some `features`. Most numbers in them fit the state of `partition`."""
 
     def __init__(self, random, features, partition):
         self._random, self._features, self._partition = random, features, partition
 
-    def _load_from_cache(self, feature, chance=1.0):
+    def _uses(self, feature, chance=1.0):
         return feature in self._features and self._random.random() < chance
 
     def _revision(self, key):
@@ -54,22 +54,22 @@ class Draws:
         choice = self._random.choice
         key = key or choice(KEYS)
         operands = {Action.PUT: choice(VALUES), Action.DELETE: b""}
-        if self._load_from_cache("counters"):
+        if self._uses("counters"):
             operands[Action.INCREMENT] = increment_operand(choice([-3, 1]), 0)
             operands[Action.APPEND] = append_operand(6, b"12")
-        if self._load_from_cache("TTLs"):
+        if self._uses("TTLs"):
             operands[Action.TOUCH] = b""
         action = choice([Action.PUT, *operands])
         change = Mutation(action, operands[action])
-        if self._load_from_cache("conditions", 0.4):
+        if self._uses("conditions", 0.4):
             conditions = [("if_revision", self._revision(key))] * 3
             conditions += [("if_absent", True), ("if_value", b"1"), ("returns_previous", True)]
             setattr(change, *choice(conditions))
-        if action is not Action.DELETE and self._load_from_cache("TTLs", 0.5):
+        if action is not Action.DELETE and self._uses("TTLs", 0.5):
             change.ttl_ms = choice([1, 10, 30])
         if self._partition.rules and action not in (Action.DELETE, Action.TOUCH):
-            change.keeps_ttl = self._load_from_cache("TTLs", 0.3)
-        if self._load_from_cache("fences", 0.7):
+            change.keeps_ttl = self._uses("TTLs", 0.3)
+        if self._uses("fences", 0.7):
             seen = self._partition.fences.get(LOCKS[0], 1)
             change.fence = Fence(choice(LOCKS), max(1, seen + choice([-1, 0, 0, 1, 1, 2])))
         return model.Write(key, change)
@@ -78,7 +78,7 @@ class Draws:
         random = self._random
         keys = random.sample(KEYS, random.choice([1, 1, 2]))
         comparisons = []
-        if self._load_from_cache("comparisons", 0.5):
+        if self._uses("comparisons", 0.5):
             key = random.choice(KEYS)
             operand = number_operand(self._revision(key))
             comparisons = [
@@ -88,7 +88,7 @@ class Draws:
             self.write(key) if random.random() < 0.8 else model.Get(key)
             for key in random.choices(keys, k=random.randint(1, 3))
         ]
-        has_ranges = self._partition.rules and self._load_from_cache("ranges", 0.6)
+        has_ranges = self._partition.rules and self._uses("ranges", 0.6)
         ranges = tuple(self._range() for _ in range(random.randint(1, 2) if has_ranges else 0))
         return model.Part(comparisons, then, ranges=ranges)
 
@@ -129,7 +129,7 @@ class Draws:
 
     def of_any_client(self):
         """An operation that release 0.1.0 has, too."""
-        if self._load_from_cache("transactions", 0.4):
+        if self._uses("transactions", 0.4):
             return self.part()._replace(otherwise=tuple(self.part().then))
         return self.write()
 
@@ -138,14 +138,14 @@ class Draws:
         index = self._partition.txn_statuses.get(name, (None, 1))[1]
         makers = [self.of_any_client] * 3
         makers += [lambda: model.Prepare(name, self.part())] * 4 + [lambda: self._resolve(name)] * 3
-        if self._load_from_cache("TTLs"):
+        if self._uses("TTLs"):
             makers.append(self._expire)
-        if self._load_from_cache("commits"):
+        if self._uses("commits"):
             makers += [lambda: self._commit(name), lambda: model.Abort(name)]
             makers.append(lambda: model.Forget(name, index))
-        if self._partition.rules and self._load_from_cache("commits", 0.2):
+        if self._partition.rules and self._uses("commits", 0.2):
             makers.append(lambda: model.Yield(KEYS[0]))
-        if self._partition.rules and self._load_from_cache("restores", 0.5):
+        if self._partition.rules and self._uses("restores", 0.5):
             makers.append(self._floors)
         return self._random.choice(makers)()
 

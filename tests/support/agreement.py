@@ -13,31 +13,31 @@ from kvstore.net.status import CallFailed
 
 _LAG_MAX = 200
 """How many log entries a follower may lag behind under load."""
-_ANSWER_TIMEOUT_S = 2.0
+_STATUS_TIMEOUT_S = 2.0
 
 
 async def _status(address: str) -> admin_pb2.StatusResponse | None:
     channel = DirectChannel(address)
     try:
-        return await channel.call(STATUS, admin_pb2.StatusRequest(), _ANSWER_TIMEOUT_S)
+        return await channel.call(STATUS, admin_pb2.StatusRequest(), _STATUS_TIMEOUT_S)
     except CallFailed:
         return None
     finally:
         await channel.close()
 
 
-async def _what_is_missing(addresses: Mapping[str, str]) -> str:
-    answers = await asyncio.gather(*map(_status, addresses.values()))
-    silent = [node for node, answer in zip(addresses, answers, strict=True) if answer is None]
+async def _describe_problem(addresses: Mapping[str, str]) -> str:
+    responses = await asyncio.gather(*map(_status, addresses.values()))
+    silent = [node for node, response in zip(addresses, responses, strict=True) if response is None]
     if silent:
         return f"{silent} do not answer"
-    heard = [answer for answer in answers if answer is not None]
-    now = {answer.replica_id for answer in heard}
-    groups = {replica.group_id for answer in heard for replica in answer.replicas}
+    statuses = [response for response in responses if response is not None]
+    now = {response.replica_id for response in statuses}
+    groups = {replica.group_id for response in statuses for replica in response.replicas}
     led = {
         replica.group_id: replica
-        for answer in heard
-        for replica in sorted(answer.replicas, key=lambda each: each.term)
+        for response in statuses
+        for replica in sorted(response.replicas, key=lambda each: each.term)
         if replica.role == "leader"
     }
     for group in sorted(groups):
@@ -52,12 +52,12 @@ async def _what_is_missing(addresses: Mapping[str, str]) -> str:
     return ""
 
 
-async def all_vote(addresses: Mapping[str, str], within_s: float = 60.0) -> None:
+async def wait_until_all_vote(addresses: Mapping[str, str], within_s: float = 60.0) -> None:
     """Waits until every node is a voter of every group, under its current replica id."""
     missing = ""
     try:
         async with asyncio.timeout(within_s):
-            while missing := await _what_is_missing(addresses):
+            while missing := await _describe_problem(addresses):
                 await asyncio.sleep(0.1)
     except TimeoutError:
         raise AssertionError(f"not whole again after {within_s} s: {missing}") from None
@@ -68,7 +68,7 @@ async def scrubbed(client: AsyncClient, timeout_s: float = 10.0) -> tuple[GroupS
     return await client.scrub(timeout_s=timeout_s)
 
 
-async def all_agree(
+async def wait_until_all_agree(
     client: AsyncClient, addresses: Mapping[str, str], within_s: float = 90.0
 ) -> None:
     """Waits until all nodes are voters and a scrub finds the replicas of every group equal.
@@ -79,7 +79,7 @@ async def all_agree(
     try:
         async with asyncio.timeout(within_s):
             while True:
-                await all_vote(addresses)
+                await wait_until_all_vote(addresses)
                 try:
                     found = groups = await scrubbed(client)
                 except KVStoreError as problem:

@@ -29,7 +29,7 @@ PAUSE_S = 0.01
 CACHE_BYTES = 1 << 20
 
 
-class Seen(NamedTuple):
+class Observation(NamedTuple):
     """A value that a client read or wrote."""
 
     began_s: float
@@ -41,7 +41,7 @@ class Seen(NamedTuple):
 
 
 @dataclass
-class Key:
+class KeyHistory:
     """The write history of a key."""
 
     partition: int
@@ -61,10 +61,10 @@ class CachedReads:
         self._endpoints = endpoints
         self._left = reads
         self._at_once = at_once
-        self._seen: list[list[Seen]] = [[] for _ in range(clients)]
+        self._seen: list[list[Observation]] = [[] for _ in range(clients)]
         self.hits = 0
         self.keys = {
-            name: Key(partition_of_hash(key_hash(name), partitions))
+            name: KeyHistory(partition_of_hash(key_hash(name), partitions))
             for client in range(clients)
             for name in _names(client)
         }
@@ -92,14 +92,14 @@ class CachedReads:
                         level = "linearizable"
                     key, began_s = random.choice(names), monotonic()
                     value = await client.get(key, consistency=level)
-                    seen.append(Seen(began_s, key, int(value or 0), level))
+                    seen.append(Observation(began_s, key, int(value or 0), level))
                 self._left -= self._at_once
                 await asyncio.sleep(PAUSE_S)
             status = client.near_cache_status()
             assert status is not None
             self.hits += status.hits
 
-    async def _write(self, client: AsyncClient, name: bytes, seen: list[Seen]) -> None:
+    async def _write(self, client: AsyncClient, name: bytes, seen: list[Observation]) -> None:
         key = self.keys[name]
         number = len(key.revisions)
         try:
@@ -111,7 +111,7 @@ class CachedReads:
             revision = record.mod_revision
         key.revisions.append(revision)
         key.fresh_as_of_s.append(monotonic())
-        seen.append(Seen(0.0, name, number, ""))
+        seen.append(Observation(0.0, name, number, ""))
 
     # --- the judge
 
@@ -124,7 +124,7 @@ class CachedReads:
                 floor = floors.get(key.partition, 0)
                 if seen.number == len(key.revisions):
                     continue  # its writer does not know yet that it was written
-                if seen.level and seen.number < self._weight_min(key, seen, floor):
+                if seen.level and seen.number < self._oldest_allowed(key, seen, floor):
                     yield f"client {client} had seen revision {floor}: {seen}"
                 floors[key.partition] = max(floor, key.revisions[seen.number])
 
@@ -138,7 +138,7 @@ class CachedReads:
         """The total over all clients."""
         return sum(len(key.revisions) - 1 for key in self.keys.values())
 
-    def _weight_min(self, key: Key, seen: Seen, floor: int) -> int:
+    def _oldest_allowed(self, key: KeyHistory, seen: Observation, floor: int) -> int:
         """Returns the number of the oldest value that the read may return."""
         if seen.level == "session":
             return bisect_right(key.revisions, floor) - 1

@@ -22,7 +22,7 @@ _OK = kv_pb2.SECTION_STATUS_OK
 
 
 @dataclass
-class Cuts:
+class ResponseDropper:
     """Drops responses to applied writes, so that the client has to retry them."""
 
     share: float
@@ -33,27 +33,27 @@ class Cuts:
     commands: int = 0
     """How many applied commands those calls held. Each forces a retry of a completed write."""
 
-    def channel(self, address: str) -> CutChannel:
+    def channel(self, address: str) -> DroppingChannel:
         """Opens a channel that drops responses. Pass this method as a client's `open_channel`."""
-        return CutChannel(address, self)
+        return DroppingChannel(address, self)
 
 
-class CutChannel(DirectChannel):
+class DroppingChannel(DirectChannel):
     """A channel that sometimes loses its connection after the node has applied a write."""
 
-    def __init__(self, address: str, cuts: Cuts) -> None:
+    def __init__(self, address: str, dropper: ResponseDropper) -> None:
         super().__init__(address)
-        self._snapshot_faults = cuts
+        self._dropper = dropper
 
     async def call(self, method: Method[Any, Any], request: Any, timeout_s: float) -> Any:
         response = await super().call(method, request, timeout_s)
-        cuts = self._snapshot_faults
+        dropper = self._dropper
         parts = zip(request.kinds, response.statuses, strict=True) if method is BATCH else ()
         applied = sum(kind == _WRITE and status == _OK for kind, status in parts)
-        if not applied or cuts.random.random() >= cuts.share:
+        if not applied or dropper.random.random() >= dropper.share:
             return response
-        cuts.calls += 1
-        cuts.commands += applied
+        dropper.calls += 1
+        dropper.commands += applied
         raise CallFailed(Code.UNAVAILABLE, "the answer was cut off")
 
 
@@ -69,7 +69,7 @@ class Counter:
 
 
 @dataclass
-class Counting:
+class IncrementWorkload:
     """Increments `counters` keys, with `callers` tasks for each, until `finish` is called."""
 
     client: AsyncClient
@@ -101,7 +101,7 @@ class Counting:
         for counter in self._counters * self.callers:
             self._tasks.append(asyncio.create_task(self._count(counter)))
 
-    async def acknowledges_more(self, count: int, within_s: float = 60.0) -> None:
+    async def wait_for_acks(self, count: int, within_s: float = 60.0) -> None:
         """Waits until `count` more increments are acknowledged."""
         target = self.acknowledged + count
         async with asyncio.timeout(within_s):
@@ -130,7 +130,7 @@ class Counting:
         while not self.stop.is_set():
             await asyncio.sleep(self.pause_s)
             try:
-                came_to = await self.client.increment(counter.key, timeout_s=self.timeout_s)
+                total = await self.client.increment(counter.key, timeout_s=self.timeout_s)
             except KVStoreError as problem:
                 if problem.outcome is Outcome.UNKNOWN:
                     counter.unknown += 1
@@ -139,4 +139,4 @@ class Counting:
                     await asyncio.sleep(0.05)
                 continue
             counter.acknowledged += 1
-            counter.sums.append(came_to)
+            counter.sums.append(total)

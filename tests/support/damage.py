@@ -15,7 +15,7 @@ _FLIPS: Final = 64
 
 
 @unique
-class Kind(StrEnum):
+class DamageKind(StrEnum):
     """A way to damage a file."""
 
     FLIP = "bit flipped"
@@ -26,7 +26,7 @@ class Kind(StrEnum):
 
 
 @unique
-class Place(StrEnum):
+class DamageTarget(StrEnum):
     """The file of a data directory, or the part of a file, that is damaged."""
 
     OLD_SEGMENT = "older log segment"
@@ -43,32 +43,32 @@ class Place(StrEnum):
     OTHER = "other files"
 
 
-def places(data: Path) -> dict[Place, list[Path]]:
+def files_by_target(data: Path) -> dict[DamageTarget, list[Path]]:
     """Returns the files of a data directory that can be damaged, except those set aside."""
     segments = sorted((data / "log").glob("*.segment"))
     engine = sorted((data / "engine").iterdir()) if (data / "engine").exists() else []
-    found: dict[Place, list[Path]] = {place: [] for place in Place}
-    found[Place.OLD_SEGMENT] = segments[:-1]
-    found[Place.LAST_SEGMENT] = found[Place.LOG_END] = segments[-1:]
+    found: dict[DamageTarget, list[Path]] = {place: [] for place in DamageTarget}
+    found[DamageTarget.OLD_SEGMENT] = segments[:-1]
+    found[DamageTarget.LAST_SEGMENT] = found[DamageTarget.LOG_END] = segments[-1:]
     for path in sorted((data / "log").iterdir()):
         if path not in segments:
             is_spare = path.suffix == ".spare"
-            found[Place.SPARE_SEGMENT if is_spare else Place.LOG_MARK].append(path)
+            found[DamageTarget.SPARE_SEGMENT if is_spare else DamageTarget.LOG_MARK].append(path)
     for path in engine:
-        found[_engine_place(path.name)].append(path)
+        found[_engine_target(path.name)].append(path)
     for path in sorted(data.iterdir()):
         if path.is_file():
-            place = Place.IDENTITY if path.name == "IDENTITY" else Place.OTHER
+            place = DamageTarget.IDENTITY if path.name == "IDENTITY" else DamageTarget.OTHER
             found[place].append(path)
     return {place: paths for place, paths in found.items() if paths}
 
 
-def _engine_place(name: str) -> Place:
+def _engine_target(name: str) -> DamageTarget:
     if name.endswith(".sst"):
-        return Place.TABLE
+        return DamageTarget.TABLE
     if name.startswith("MANIFEST"):
-        return Place.MANIFEST
-    return Place.CURRENT if name == "CURRENT" else Place.ENGINE_OTHER
+        return DamageTarget.MANIFEST
+    return DamageTarget.CURRENT if name == "CURRENT" else DamageTarget.ENGINE_OTHER
 
 
 def last_batch(data: Path) -> tuple[int, int, int]:
@@ -91,9 +91,11 @@ def last_batch(data: Path) -> tuple[int, int, int]:
     return last.last_batch or 0, begins, last.used
 
 
-def damage(path: Path, kind: Kind, random: Random, within: tuple[int, int] | None = None) -> str:
+def damage(
+    path: Path, kind: DamageKind, random: Random, within: tuple[int, int] | None = None
+) -> str:
     """Corrupts or deletes a file, and returns a description. `within` limits the offsets."""
-    if kind is Kind.DELETED:
+    if kind is DamageKind.DELETED:
         path.unlink()
         return f"{path.name} deleted"
     with path.open("r+b", buffering=0) as file:
@@ -101,16 +103,16 @@ def damage(path: Path, kind: Kind, random: Random, within: tuple[int, int] | Non
         low, high = within or (0, size)
         if size == 0 or low >= high:
             return f"{path.name} is empty"
-        if kind is Kind.TRUNCATED:
+        if kind is DamageKind.TRUNCATED:
             length = random.randrange(low, high)
             file.truncate(length)
             return f"{path.name} cut to {length} of {size} bytes"
-        if kind is Kind.ZEROED_PAGE:
+        if kind is DamageKind.ZEROED_PAGE:
             start = random.randrange(low, high) // PAGE_BYTES * PAGE_BYTES
             file.seek(start)
             file.write(bytes(min(PAGE_BYTES, size - start)))
             return f"{path.name}: page at {start} zeroed"
-        count = 1 if kind is Kind.FLIP else _FLIPS
+        count = 1 if kind is DamageKind.FLIP else _FLIPS
         offsets = [random.randrange(low, high) for _ in range(count)]
         for offset in offsets:
             file.seek(offset)

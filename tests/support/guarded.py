@@ -28,7 +28,7 @@ NAMES: Final = ("n1", "n2", "n3")
 PARTITIONS: Final = 4
 
 
-class Guarded:
+class AuthCluster:
     """In-process nodes with TLS and authentication.
 
     Certificates exist for the nodes and for the users "ada" and "eve".
@@ -74,8 +74,8 @@ class Guarded:
         )
         loop = asyncio.get_running_loop()
         tls = None if settings.tls_files is None else TlsCredentials(settings.tls_files)
-        seams = replace(real_dependencies(loop, SystemClock(), {}, tls), level=level)
-        self.nodes[name] = await Node.start(settings, seams)
+        dependencies = replace(real_dependencies(loop, SystemClock(), {}, tls), level=level)
+        self.nodes[name] = await Node.start(settings, dependencies)
 
     async def stop(self, name: str) -> None:
         await self.nodes.pop(name).stop()
@@ -93,7 +93,7 @@ class Guarded:
             given["token"] = self.tokens[user]
         return AsyncClient(self.endpoints, **given)
 
-    async def make(self, user: str, *roles: Role) -> None:
+    async def create_user(self, user: str, *roles: Role) -> None:
         """Creates a user with these roles and a token, authenticating with a node's certificate."""
         async with self.client(certificate="n1", timeout_s=120) as client:
             users = UserManager(client)
@@ -113,16 +113,18 @@ class Guarded:
             ):
                 await asyncio.sleep(0.02)
 
-    def connect_to_leader(self, partition: PartitionId) -> str:
+    def leader_of(self, partition: PartitionId) -> str:
         """Returns the name of the node that leads `partition`."""
         group = group_of(partition)
         return next(n for n, node in self.nodes.items() if node.host.replicas[group].is_leader)
 
 
 @asynccontextmanager
-async def guarded(folder: Path, auth: str = "on", election_ms: int = 600) -> AsyncIterator[Guarded]:
+async def auth_cluster(
+    folder: Path, auth: str = "on", election_ms: int = 600
+) -> AsyncIterator[AuthCluster]:
     """Runs three nodes on the test's event loop. A test that stalls it must raise `election_ms`."""
-    cluster = Guarded(folder)
+    cluster = AuthCluster(folder)
     cluster.election_ms = election_ms
     try:
         for name in NAMES:

@@ -8,7 +8,7 @@ from contextlib import ExitStack, contextmanager
 
 
 @contextmanager
-def hole(host: str, port: int) -> Iterator[None]:
+def black_hole(host: str, port: int) -> Iterator[None]:
     """Listens at the address with a full backlog and never accepts, so new connections hang."""
     with ExitStack() as stack:
         stack.enter_context(socket.create_server((host, port), backlog=0))

@@ -17,30 +17,30 @@ MESSAGE_BYTES_MAX = 1 << 17
 
 def main() -> None:
     """Forks a node for each request. Returns when the socket closes, or in a node when it exits."""
-    load()
+    preload_modules()
     requests = socket.socket(fileno=os.dup(0))
-    signal.signal(signal.SIGCHLD, bury)
+    signal.signal(signal.SIGCHLD, reap_children)
     while request := requests.recv(MESSAGE_BYTES_MAX):
         if os.fork():
             continue
         signal.signal(signal.SIGCHLD, signal.SIG_DFL)
         with requests:
             words, environment, log = json.loads(request)
-            become(environment, log)
+            set_up_node_process(environment, log)
             requests.send(json.dumps(identity()).encode())
         sys.argv[1:] = words
         runpy.run_module("kvstore", run_name="__main__", alter_sys=True)
         return
 
 
-def bury(*_signal: object) -> None:
+def reap_children(*_signal: object) -> None:
     """Reaps the nodes that have exited."""
     with suppress(ChildProcessError):
         while os.waitpid(-1, os.WNOHANG)[0]:
             pass
 
 
-def load() -> None:
+def preload_modules() -> None:
     """Imports the same modules as `kvstore serve`, which excludes `rich`."""
     sys.modules["rich"] = None  # type: ignore[assignment]
     import kvstore.cli.process.serve
@@ -52,7 +52,7 @@ def load() -> None:
     gc.freeze()
 
 
-def become(environment: Mapping[str, str], log: str) -> None:
+def set_up_node_process(environment: Mapping[str, str], log: str) -> None:
     """Gives this process the session, environment and standard streams of a local node."""
     os.setsid()
     os.environ.clear()

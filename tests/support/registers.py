@@ -77,10 +77,10 @@ class Workload:
     async def finish(self) -> None:
         """Stops the workload, and re-raises the error of a failed task."""
         self.stop.set()
-        self.go_on()
+        self.resume()
         await asyncio.gather(*self._tasks)
 
-    def check_going(self) -> None:
+    def raise_if_failed(self) -> None:
         """Re-raises the error of a task that has failed, such as a `Violation`."""
         for task in self._tasks:
             if task.done():
@@ -90,20 +90,20 @@ class Workload:
         """Pauses the writers, and waits until no write is in flight. Reads continue."""
         self._may_write.clear()
         while self._writing:
-            self.check_going()
+            self.raise_if_failed()
             await asyncio.sleep(0.01)
 
-    def go_on(self) -> None:
+    def resume(self) -> None:
         """Resumes the writers after `pause`."""
         self._may_write.set()
 
-    async def acknowledges_more(self, count: int, within_s: float = 30.0) -> None:
+    async def wait_for_acks(self, count: int, within_s: float = 30.0) -> None:
         """Waits until `count` more writes are acknowledged. Raises at once on a violation."""
         target = self.tally.acknowledged + count
         try:
             async with asyncio.timeout(within_s):
                 while self.tally.acknowledged < target:
-                    self.check_going()
+                    self.raise_if_failed()
                     await asyncio.sleep(0.02)
         except TimeoutError:
             last = self.tally.last_error

@@ -40,27 +40,27 @@ class SessionWorkload:
     """The highest revision seen, by partition."""
     numbers: Counter[str] = field(default_factory=Counter)
     """The highest number seen, by key."""
-    _require_process: list[asyncio.Task[None]] = field(default_factory=list)
+    _running: list[asyncio.Task[None]] = field(default_factory=list)
 
     def start(self) -> None:
-        self._require_process = [
+        self._running = [
             asyncio.create_task(self._run(number, Random(self.seed * 100_003 + number)))
             for number in range(self.tasks)
         ]
 
-    async def reads_more(self, count: int, within_s: float = 60.0) -> None:
+    async def wait_for_reads(self, count: int, within_s: float = 60.0) -> None:
         """Waits until `count` more reads are served. Re-raises the error of a failed task."""
         wanted = self.reads + count
         async with asyncio.timeout(within_s):
             while self.reads < wanted:
-                for task in self._require_process:
+                for task in self._running:
                     if task.done():
                         task.result()
                 await asyncio.sleep(0.01)
 
     async def finish(self) -> None:
         self.stop.set()
-        await asyncio.gather(*self._require_process)
+        await asyncio.gather(*self._running)
 
     def _key(self, number: int) -> str:
         return f"{self.prefix}{number}"

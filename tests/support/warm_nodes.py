@@ -27,41 +27,43 @@ from tests.support import origin_of_nodes as origin
 _KVSTORE = [sys.executable, "-P", "-m", "kvstore"]
 
 
-class _Origin:
+class _ForkServer:
     """Manages the fork server, which is started when the first node is spawned."""
 
     def __init__(self) -> None:
-        self._one_asks = threading.Lock()
+        self._lock = threading.Lock()
         self._process: subprocess.Popen[bytes] | None = None
-        self._requests, self._its_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-        self._variables = _of_python(os.environ)
+        self._requests, self._server_socket = socket.socketpair(
+            socket.AF_UNIX, socket.SOCK_SEQPACKET
+        )
+        self._variables = _python_variables(os.environ)
 
     def spawn(
         self, argv: Sequence[str], environment: Mapping[str, str], log: Path
     ) -> ProcessIdentity:
         """Replaces `kvstore.local.processes.spawn`, and forks the node if it can."""
-        if argv[: len(_KVSTORE)] != _KVSTORE or _of_python(environment) != self._variables:
+        if argv[: len(_KVSTORE)] != _KVSTORE or _python_variables(environment) != self._variables:
             return spawn(argv, environment, log)
         words = argv[len(_KVSTORE) :]
-        with self._one_asks:
+        with self._lock:
             if self._process is None:
                 command = [sys.executable, "-P", origin.__file__]
                 self._process = subprocess.Popen(
-                    command, stdin=self._its_end, start_new_session=True
+                    command, stdin=self._server_socket, start_new_session=True
                 )
-                self._its_end.close()
+                self._server_socket.close()
             self._requests.send(json.dumps([words, dict(environment), str(log)]).encode())
             return ProcessIdentity(*json.loads(self._requests.recv(origin.MESSAGE_BYTES_MAX)))
 
     def close(self) -> None:
         """Stops the fork server. The nodes keep running."""
         self._requests.close()
-        self._its_end.close()
+        self._server_socket.close()
         if self._process is not None:
             self._process.wait()
 
 
-def _of_python(environment: Mapping[str, str]) -> dict[str, str]:
+def _python_variables(environment: Mapping[str, str]) -> dict[str, str]:
     """Returns the variables that Python reads only at startup."""
     return {name: value for name, value in environment.items() if name.startswith("PYTHON")}
 
@@ -69,7 +71,7 @@ def _of_python(environment: Mapping[str, str]) -> dict[str, str]:
 @contextmanager
 def warm_nodes() -> Iterator[None]:
     """Within the block, local clusters of this process fork their nodes from the fork server."""
-    source = _Origin()
+    source = _ForkServer()
     try:
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(launch, "spawn", source.spawn)

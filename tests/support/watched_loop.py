@@ -11,7 +11,7 @@ from contextlib import AsyncExitStack, contextmanager
 from pathlib import Path
 from typing import Any, TypeVar
 
-from tests.support.guarded import Guarded, guarded
+from tests.support.guarded import AuthCluster, auth_cluster
 
 T = TypeVar("T")
 
@@ -19,7 +19,7 @@ T = TypeVar("T")
 class WatchedLoop:
     """Stalls are measured in processor time, so that a busy machine does not lengthen them."""
 
-    cluster: Guarded
+    cluster: AuthCluster
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
@@ -48,7 +48,9 @@ def watched_loop(folder: Path, election_ms: int) -> Iterator[WatchedLoop]:
     watched, stack = WatchedLoop(loop), AsyncExitStack()
     gc.freeze()  # or the loop would stall for collections among all objects of pytest
     try:
-        watched.cluster = watched.run(stack.enter_async_context(guarded(folder, "on", election_ms)))
+        watched.cluster = watched.run(
+            stack.enter_async_context(auth_cluster(folder, "on", election_ms))
+        )
         loop.call_soon_threadsafe(watched.watch)
         yield watched
     finally:

@@ -41,7 +41,7 @@ from kvstore.net.wire.peer import PeerHandshake, decode_handshake, decode_round,
 from kvstore.system.environment import GroupMessage, PeerMessage
 
 ME, PEER = ReplicaId(1), ReplicaId(2)
-SAID = PeerHandshake("cluster", (1 << 64) - 1, 7, "10.0.0.1:7001")
+HANDSHAKE = PeerHandshake("cluster", (1 << 64) - 1, 7, "10.0.0.1:7001")
 INDEX = st.integers(0, (1 << 63) - 8).map(Index)
 HASH = st.none() | st.integers(0, (1 << 64) - 1)
 TERM = st.integers(0, (1 << 64) - 1).map(Term)
@@ -163,17 +163,17 @@ def _is_rare(message: GroupMessage) -> bool:
 def test_a_round_survives_encoding_with_the_common_messages_first(
     messages: list[GroupMessage],
 ) -> None:
-    sent = encode_round(ME, PEER, SAID, messages).SerializeToString()
+    sent = encode_round(ME, PEER, HANDSHAKE, messages).SerializeToString()
     received = peer_pb2.Round.FromString(sent)
     assert decode_round(received) == sorted(messages, key=_is_rare)
-    assert decode_handshake(received) == SAID
+    assert decode_handshake(received) == HANDSHAKE
 
 
 @pytest.mark.parametrize("kind", [LeadershipRequest, LeadershipResponse])
 def test_a_partial_row_in_a_leadership_request_or_response_is_refused(
     kind: type[LeadershipRequest | LeadershipResponse],
 ) -> None:
-    received = encode_round(ME, PEER, SAID, [(META_GROUP, kind(ME, PEER, [1, 2, 3, 4, 5]))])
+    received = encode_round(ME, PEER, HANDSHAKE, [(META_GROUP, kind(ME, PEER, [1, 2, 3, 4, 5]))])
     with pytest.raises(CodecError, match="4 numbers each, not 5 in all"):
         decode_round(received)
 
@@ -206,7 +206,7 @@ BEAT = HeartbeatRequest(ME, PEER, Term(3), Index(4), 9, True)
     ],
 )
 def test_columns_of_mismatched_lengths_are_refused(column: str, sentence: str) -> None:
-    received = encode_round(ME, PEER, SAID, [(GroupId(1), APPEND), (GroupId(2), BEAT)])
+    received = encode_round(ME, PEER, HANDSHAKE, [(GroupId(1), APPEND), (GroupId(2), BEAT)])
     values = getattr(received.common, column)
     values.append(values[-1])
     with pytest.raises(CodecError, match=sentence):
@@ -214,7 +214,7 @@ def test_columns_of_mismatched_lengths_are_refused(column: str, sentence: str) -
 
 
 def test_missing_and_surplus_entries_are_refused() -> None:
-    received = encode_round(ME, PEER, SAID, [(GroupId(1), APPEND)])
+    received = encode_round(ME, PEER, HANDSHAKE, [(GroupId(1), APPEND)])
     received.common.numbers[6] = 2
     with pytest.raises(CodecError, match="an append has 2 entries; 1 are left"):
         decode_round(received)
@@ -225,14 +225,14 @@ def test_missing_and_surplus_entries_are_refused() -> None:
 
 @pytest.mark.parametrize("column", ["entry_terms", "entry_kinds"])
 def test_terms_and_kinds_without_an_entry_are_refused(column: str) -> None:
-    received = encode_round(ME, PEER, SAID, [(GroupId(2), BEAT)])
+    received = encode_round(ME, PEER, HANDSHAKE, [(GroupId(2), BEAT)])
     getattr(received.common, column).append(1)
     with pytest.raises(CodecError, match="0 entries have"):
         decode_round(received)
 
 
 def test_an_entry_of_an_unknown_kind_is_refused() -> None:
-    received = encode_round(ME, PEER, SAID, [(GroupId(1), APPEND)])
+    received = encode_round(ME, PEER, HANDSHAKE, [(GroupId(1), APPEND)])
     received.common.entry_kinds[0] = 77
     with pytest.raises(CodecError, match="entry kind 77 is not known here"):
         decode_round(received)
@@ -246,8 +246,8 @@ def test_messages_without_member_epochs_are_encoded_as_in_f8b6424() -> None:
         (GroupId(2), VoteRequest(ME, PEER, Term(3), Index(4), Term(2))),
         (META_GROUP, LeadershipRequest(ME, PEER, [1, 3, 9, 5])),
     ]
-    said = PeerHandshake("cluster", 5, 7, "10.0.0.1:7001")
-    assert encode_round(ME, PEER, said, messages).SerializeToString().hex() == (
+    handshake = PeerHandshake("cluster", 5, 7, "10.0.0.1:7001")
+    assert encode_round(ME, PEER, handshake, messages).SerializeToString().hex() == (
         "080110021a07636c7573746572220a08021001180320042802220910129a0104010309052a21090500000000"
         "0000001107000000000000001a0d31302e302e302e313a3730303132190a0e03010305020401050203040901"
         "001201031a0100220165"
@@ -256,7 +256,7 @@ def test_messages_without_member_epochs_are_encoded_as_in_f8b6424() -> None:
 
 def test_traced_entries_use_a_field_that_nodes_of_f8b6424_ignore() -> None:
     traced = TracedEntry(ME, PEER, Index(7), Term(3), bytes(range(24)))
-    sent = encode_round(ME, PEER, SAID, [(GroupId(1), traced), (GroupId(1), BEAT)])
+    sent = encode_round(ME, PEER, HANDSHAKE, [(GroupId(1), traced), (GroupId(1), BEAT)])
     assert not sent.messages, "older nodes refuse unknown message kinds"
     received = peer_pb2.Round.FromString(sent.SerializeToString())
     assert decode_round(received) == [(GroupId(1), BEAT), (GroupId(1), traced)]
@@ -267,7 +267,7 @@ MOVED = AppendResponse(member_of(ME, 7), PEER, Term(3), True, Index(5))
 
 @pytest.mark.parametrize("member_epochs", [[0, 1], [1, 7, 0], [0, 7, 0, 1]])
 def test_member_epochs_that_belong_to_no_message_are_refused(member_epochs: list[int]) -> None:
-    received = encode_round(ME, PEER, SAID, [(GroupId(1), MOVED)])
+    received = encode_round(ME, PEER, HANDSHAKE, [(GroupId(1), MOVED)])
     del received.common.stays[:]
     received.common.stays.extend(member_epochs)
     with pytest.raises(CodecError, match="do not fit 1 messages"):
@@ -276,7 +276,7 @@ def test_member_epochs_that_belong_to_no_message_are_refused(member_epochs: list
 
 def test_a_message_with_only_one_member_epoch_is_refused() -> None:
     vote = VoteResponse(member_of(ME, 7), PEER, Term(3), granted=True)
-    received = encode_round(ME, PEER, SAID, [(GroupId(1), vote)])
+    received = encode_round(ME, PEER, HANDSHAKE, [(GroupId(1), vote)])
     del received.messages[0].stays[1:]
     with pytest.raises(CodecError, match="not two"):
         decode_round(received)

@@ -20,7 +20,7 @@ T = TypeVar("T")
 Change = Callable[[bytes | None], bytes]
 
 
-class Mistake(Enum):
+class StoreBug(Enum):
     """The bug that is planted in the store."""
 
     NOTHING = "nothing"
@@ -50,7 +50,7 @@ class ListJournal(OperationJournal):
 class MemoryClient:
     """The part of AsyncClient that workloads use. Clients with the same `store` share data."""
 
-    def __init__(self, store: dict[bytes, list[bytes]], random: Random, mistake: Mistake) -> None:
+    def __init__(self, store: dict[bytes, list[bytes]], random: Random, mistake: StoreBug) -> None:
         """`store` has all values of each key, oldest first."""
         self.store = store
         self.random = random
@@ -65,12 +65,12 @@ class MemoryClient:
             try:
                 result = await function(txn)
             except Exception:
-                if txn.is_first():
+                if txn.is_conflict_free():
                     raise
                 continue  # Inconsistent reads may have caused the error.
             await self.pause()
-            is_first = txn.is_first()
-            if is_first or self.mistake is Mistake.OVERTAKEN_APPLIED:
+            is_first = txn.is_conflict_free()
+            if is_first or self.mistake is StoreBug.OVERTAKEN_APPLIED:
                 await txn.apply()
             if is_first:
                 await self.pause()
@@ -133,7 +133,7 @@ class MemoryTransaction:
         if key not in self._found:
             values = self._client.store.get(key, [])
             is_old = (
-                self._client.mistake is Mistake.OLD_READS and self._client.random.random() < 0.1
+                self._client.mistake is StoreBug.OLD_READS and self._client.random.random() < 0.1
             )
             found = values[:-1] if is_old else values
             self._found[key] = (len(values), found[-1] if found else None)
@@ -155,24 +155,24 @@ class MemoryTransaction:
         """Buffers an increment until the commit."""
         self._changes.append((key, lambda before: b"%d" % (int(before or 0) + by)))
 
-    def is_first(self) -> bool:
+    def is_conflict_free(self) -> bool:
         """Whether no other transaction has changed a key that this one read."""
         mistake = self._client.mistake
-        if mistake is Mistake.READS_UNCHECKED:
+        if mistake is StoreBug.READS_UNCHECKED:
             return True
         written = {key for key, _change in self._changes}
         return all(
             len(self._client.store.get(key, ())) == count
             for key, (count, _value) in self._found.items()
-            if mistake is not Mistake.ONLY_WRITES_CHECKED or key in written
+            if mistake is not StoreBug.ONLY_WRITES_CHECKED or key in written
         )
 
     async def apply(self) -> None:
         """Applies the buffered changes."""
         client = self._client
-        if client.mistake is Mistake.WRITES_LOST and client.random.random() < 0.05:
+        if client.mistake is StoreBug.WRITES_LOST and client.random.random() < 0.05:
             return
         for key, change in self._changes:
             client.change(key, change)
-            if client.mistake is Mistake.HALVES:
+            if client.mistake is StoreBug.HALVES:
                 await client.pause()

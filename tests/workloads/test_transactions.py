@@ -20,13 +20,13 @@ from kvstore.proof.workloads.session import WorkloadSession
 from kvstore.proof.workloads.transfers import TransferWorkload
 from kvstore.proof.workloads.workload import Workload
 from tests.support.virtual_time import run
-from tests.workloads.memory import ListJournal, MemoryClient, Mistake
+from tests.workloads.memory import ListJournal, MemoryClient, StoreBug
 
 _CLIENTS = 6
 _STEPS = 50
 
 
-async def _load(workload: Workload, seed: int, mistake: Mistake) -> History:
+async def _load(workload: Workload, seed: int, mistake: StoreBug) -> History:
     """Returns the history of concurrent clients, followed by a final read of every key."""
     journal, random = ListJournal(), Random(seed)
     client: Any = MemoryClient({}, random, mistake)
@@ -48,23 +48,23 @@ async def _load(workload: Workload, seed: int, mistake: Mistake) -> History:
 @pytest.mark.parametrize("seed", range(5))
 @pytest.mark.parametrize("kind", [ListWorkload, TransferWorkload])
 def test_a_correct_store_passes(kind: type[Workload], seed: int) -> None:
-    history = run(_load(kind(b""), seed, Mistake.NOTHING))
+    history = run(_load(kind(b""), seed, StoreBug.NOTHING))
     judgement = judge(history, bank_total=0)
     assert judgement.verdict is Verdict.FINE, judgement.findings[0].text()
     assert {each.outcome for each in history.operations} == set(OpOutcome)
 
 
-@pytest.mark.parametrize("mistake", [each for each in Mistake if each is not Mistake.NOTHING])
-def test_the_list_workload_detects_every_planted_bug(mistake: Mistake) -> None:
+@pytest.mark.parametrize("mistake", [each for each in StoreBug if each is not StoreBug.NOTHING])
+def test_the_list_workload_detects_every_planted_bug(mistake: StoreBug) -> None:
     judgement = judge(run(_load(ListWorkload(b""), 1, mistake)))
     assert judgement.verdict is Verdict.VIOLATION
 
 
 @pytest.mark.parametrize(
     "mistake",
-    [Mistake.READS_UNCHECKED, Mistake.HALVES, Mistake.OVERTAKEN_APPLIED, Mistake.WRITES_LOST],
+    [StoreBug.READS_UNCHECKED, StoreBug.HALVES, StoreBug.OVERTAKEN_APPLIED, StoreBug.WRITES_LOST],
 )
-def test_the_transfer_workload_detects_money_that_is_created_or_lost(mistake: Mistake) -> None:
+def test_the_transfer_workload_detects_money_that_is_created_or_lost(mistake: StoreBug) -> None:
     try:
         history = run(_load(TransferWorkload(b""), 1, mistake))
     except Violation:
@@ -73,7 +73,7 @@ def test_the_transfer_workload_detects_money_that_is_created_or_lost(mistake: Mi
 
 
 def test_each_conflicting_attempt_is_recorded_as_failed() -> None:
-    history = run(_load(ListWorkload(b""), 1, Mistake.NOTHING))
+    history = run(_load(ListWorkload(b""), 1, StoreBug.NOTHING))
     transactions = [each for each in history.operations if each.op is OpKind.TXN]
     failed = [each for each in transactions if each.outcome is OpOutcome.FAIL]
     assert len(failed) > 20

@@ -77,16 +77,16 @@ async def find_all(mutants: Sequence[Mutant], jobs: int, cache: Path) -> int:
         async with free:
             started_s = time.monotonic()
             try:
-                said = finders[mutant.name] = await finder_of(mutant, cached.get(mutant.name))
+                outcome = finders[mutant.name] = await finder_of(mutant, cached.get(mutant.name))
                 _store_finders(cache, cached | finders)
             except PlantingError as problem:
                 missed.append(mutant.name)
-                said = f"NOT FOUND: {problem}"
-            return f"{mutant.name} ({time.monotonic() - started_s:.0f} s): {said}"
+                outcome = f"NOT FOUND: {problem}"
+            return f"{mutant.name} ({time.monotonic() - started_s:.0f} s): {outcome}"
 
     for count, line in enumerate(asyncio.as_completed([find(each) for each in mutants]), 1):
         print(f"[{count}/{len(mutants)}] {await line}", flush=True)
-    for test in await failing_without_mistake(sorted(set(finders.values()))):
+    for test in await failing_without_mutant(sorted(set(finders.values()))):
         print(f"NOT FOUND: {test} fails without any mutant")
         missed += [name for name, finder in finders.items() if finder == test]
     print(f"{len(mutants) - len(missed)} of {len(mutants)} found", *missed, sep="\n  not: ")
@@ -118,7 +118,7 @@ async def finder_of(mutant: Mutant, likely: str | None) -> str:
     return test
 
 
-async def failing_without_mistake(tests: list[str]) -> list[str]:
+async def failing_without_mutant(tests: list[str]) -> list[str]:
     """Runs `tests` on the unchanged sources, in as few processes as possible. Returns failures."""
     failing = []
     while (test := await first_failure(ROOT, tests)) is not None:

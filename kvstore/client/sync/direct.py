@@ -1,7 +1,7 @@
 """Connections on which the threads of a `Client` block directly, without the event loop.
 
 Only one thread at a time may use the connections. They handle only the common case; every other
-case raises NotDone or InDoubt, and is left to the dispatcher. An exception such as
+case raises NotExecuted or InDoubt, and is left to the dispatcher. An exception such as
 KeyboardInterrupt may come at any moment, and a connection that it interrupts is not used again.
 """
 
@@ -120,7 +120,7 @@ class DirectSockets:
     ) -> bytes:
         """Sends a batch to the partition's leader, blocks, and returns the encoded result.
 
-        Raises NotDone if the batch was not executed, and InDoubt if it may have been.
+        Raises NotExecuted if the batch was not executed, and InDoubt if it may have been.
         """
         node = _leader_of(dispatcher.routing, partition)
         if node is None:
@@ -172,7 +172,7 @@ class DirectSockets:
     def _connection_to(self, dispatcher: Dispatcher, node: NodeInfo) -> BlockingConnection:
         """Returns a connection to `node` at the address that the event loop uses.
 
-        Raises NotDone.
+        Raises NotExecuted.
         """
         peer_address = dispatcher.connections.peer_address_of(node.address)
         if peer_address is None:

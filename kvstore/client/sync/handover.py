@@ -31,7 +31,7 @@ THREAD_WAIT_S: Final = 0.002
 interrupted thread fails to do. The time counts from the last wake-up of a thread.
 """
 THREAD_WAITS_MAX: Final = 10
-"""While threads keep waking each other, new calls wait at most this many times LOOK_S."""
+"""While threads keep waking each other, new calls wait at most this many times THREAD_WAIT_S."""
 RECHECK_S: Final = 0.25
 
 
@@ -76,7 +76,7 @@ class CallHandover:
         self._woken_s = 0.0
         """When the last thread was woken."""
         self._are_threads_prompt = False
-        """Whether the most recently woken threads called again within LOOK_S."""
+        """Whether the most recently woken threads called again within THREAD_WAIT_S."""
         self._postponed: list[Callable[[], object]] = []
         """Functions to run after the next calls of the woken threads."""
         self._timer: TimerHandle | None = None

@@ -5,8 +5,8 @@ its keys, and so do later transactions that begin with one of these keys. Otherw
 would keep aborting each other, and some would starve.
 
 The queues are only an optimization; correctness does not depend on them, and other clients do not
-take part. A transaction stops waiting if its queue has not moved for TIMEOUT_S, because the head of
-the queue may itself be waiting for a nested transaction that is queued behind it.
+take part. A transaction stops waiting if its queue has not moved for STALL_TIMEOUT_S, because the
+head of the queue may itself be waiting for a nested transaction that is queued behind it.
 """
 
 from __future__ import annotations

@@ -15,8 +15,8 @@ SUGGESTED_MS_MAX: Final = 60_000
 TIMEOUT_MARGIN_S: Final = 1.0
 """A poll times out at least this long after its requested wait has passed."""
 _MARGIN_SHARE: Final = 1 / 8
-"""The fraction of the suggested wait that is added to LATE_S. Otherwise all polls to a node that
-falls behind would time out and be resent."""
+"""The fraction of the suggested wait that is added to TIMEOUT_MARGIN_S. Otherwise all polls to a
+node that falls behind would time out and be resent."""
 _SHORTEST_SHARE: Final = 3 / 4
 """Waits vary between this fraction of the suggested wait and all of it, so that clients do not poll
 in lockstep."""

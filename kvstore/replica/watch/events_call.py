@@ -102,7 +102,7 @@ class EventsCall:
         self.results: dict[GroupId, EventsResult] = {}
         """The results collected so far."""
         self.bytes = 0
-        """The size of all events in `found`."""
+        """The size of all events in `results`."""
         self.response: list[EventsResult] = []
         """The result for each partition, in the order of `after`; empty until settled."""
         self._done = done

@@ -318,8 +318,8 @@ class PartitionFeeds(HostPart):
         self._respond_to_batch()
 
     def _respond_to_batch(self) -> None:
-        """Answers up to ANSWERS_AT_ONCE long polls, and leaves the rest to later turns of the event
-        loop, so that a popular key cannot block the node."""
+        """Answers up to RESPONSES_PER_TURN long polls, and leaves the rest to later turns of the
+        event loop, so that a popular key cannot block the node."""
         self._respond(list(islice(self._ready, RESPONSES_PER_TURN)))
         if self._ready and not self._is_responding:
             self._is_responding = True

@@ -51,8 +51,8 @@ SECTIONS_MAX: Final = 4096
 """The most sections of one call: several for every partition that a cluster may have."""
 RESULTS_BYTES_MAX: Final = MESSAGE_BYTES_MAX - (4 << 20)
 """The most bytes of results in one response. No single section exceeds this: a read returns at most
-one maximum-size record or ANSWER_BYTES_MAX, and a write WORK_BYTES_MAX plus a number per operation.
-The rest of the message is for the cluster map and each section's metadata."""
+one maximum-size record or RESPONSE_BYTES_MAX, and a write WORK_BYTES_MAX plus a number per
+operation. The rest of the message is for the cluster map and each section's metadata."""
 
 _ANY_REPLICA_SCAN_KINDS: Final = frozenset(
     (pb.SECTION_KIND_SCAN_SESSION, pb.SECTION_KIND_SCAN_STALE)

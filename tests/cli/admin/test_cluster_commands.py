@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from kvstore.local import LocalCluster
-from tests.conftest import Command, Finished, is_healthy, one_sentence, status_when
+from tests.conftest import Command, Finished, error_line, is_healthy, wait_for_status
 
 pytestmark = pytest.mark.process
 
@@ -39,7 +39,7 @@ def test_a_missing_key_is_exit_code_1_and_no_output(at_cluster: Command) -> None
     for name in ("get", "delete"):
         finished = at_cluster(name, "bytes/missing")
         assert finished.code == 1
-        assert one_sentence(finished) == "there is no key bytes/missing"
+        assert error_line(finished) == "there is no key bytes/missing"
 
 
 def test_delete_removes_a_key(at_cluster: Command) -> None:
@@ -78,7 +78,7 @@ def test_get_accepts_a_consistency_level_and_prints_a_receipt(at_cluster: Comman
     ):
         refused = at_cluster("get", "bytes/level", *arguments)
         assert refused.code == 5
-        assert sentence in one_sentence(refused)
+        assert sentence in error_line(refused)
 
 
 def test_json_has_the_same_shape_for_every_key(at_cluster: Command) -> None:
@@ -135,14 +135,14 @@ def test_tables_escape_control_codes_and_ignore_markup(at_cluster: Command) -> N
 def test_a_value_beyond_the_limit_is_refused(at_cluster: Command, tmp_path: Path) -> None:
     finished = at_cluster("put", "limits/value", "x" * ((1 << 20) + 1))
     assert finished.code == 5
-    assert one_sentence(finished) == "value has 1048577 bytes; the limit is 1048576"
+    assert error_line(finished) == "value has 1048577 bytes; the limit is 1048576"
     assert at_cluster("get", "x" * 5000).code == 5
 
 
 def test_locate_names_partition_leader_and_replicas(
     at_cluster: Command, cluster: LocalCluster
 ) -> None:
-    status_when(at_cluster, is_healthy)
+    wait_for_status(at_cluster, is_healthy)
     (place,) = objects(at_cluster("--output", "json", "locate", "locate/key"))
     assert place.keys() == {"key", "partition", "leader", "replicas"}
     assert place["key"] == "locate/key"
@@ -158,7 +158,7 @@ def test_locate_names_partition_leader_and_replicas(
 
 
 def test_status_shows_nodes_partitions_leaders_and_lag(at_cluster: Command) -> None:
-    status = status_when(at_cluster, is_healthy)
+    status = wait_for_status(at_cluster, is_healthy)
     assert [node["node"] for node in status["nodes"]] == ["n1", "n2", "n3"]
     assert all(node["reachable"] for node in status["nodes"])
     assert [group["partition"] for group in status["partitions"]] == list(range(16))
@@ -255,7 +255,7 @@ def test_leaders_are_gathered_on_a_node_and_spread_again(at_cluster: Command) ->
     assert gathered["nodes"]["n2"] == {"leads": 16, "preferred": 16}
     refused = at_cluster("leaders", "gather", "n9")
     assert refused.code == 5
-    assert "node is 'n9'; the cluster has n1, n2, n3" in one_sentence(refused)
+    assert "node is 'n9'; the cluster has n1, n2, n3" in error_line(refused)
     spread = at_cluster("leaders", "spread").out.decode().splitlines()
     assert sorted(line.split()[2] for line in spread) == ["leads=5", "leads=5", "leads=6"]
 
@@ -290,7 +290,7 @@ def test_bench_reports_consistent_figures_for_each_workload(
 
 
 def test_keys_survive_the_death_of_their_leader(at_cluster: Command, cluster: LocalCluster) -> None:
-    status_when(at_cluster, is_healthy)
+    wait_for_status(at_cluster, is_healthy)
     at_cluster("put", "death/key", "before")
     (place,) = objects(at_cluster("--output", "json", "locate", "death/key"))
     leader = place["leader"]
@@ -304,7 +304,7 @@ def test_keys_survive_the_death_of_their_leader(at_cluster: Command, cluster: Lo
             down = [node["node"] for node in status["nodes"] if not node["reachable"]]
             return down == [leader]
 
-        assert status_when(at_cluster, misses_the_leader)["healthy"] is False
+        assert wait_for_status(at_cluster, misses_the_leader)["healthy"] is False
         assert f"note: node {leader} did not answer: " in at_cluster("status").out.decode()
     finally:
         assert at_cluster("local", "start", leader, *at).code == 0
@@ -329,7 +329,7 @@ def test_scrub_compares_all_partitions_or_those_that_are_named(at_cluster: Comma
             *("scrub", "--partition", "3", "--partition", "5", "--output", "table")
         ).out.decode()
     )
-    status = status_when(at_cluster, is_healthy)
+    status = wait_for_status(at_cluster, is_healthy)
     assert all(node["scrubs"] >= 17 for node in status["nodes"])
     assert all(node["scrub_mismatches"] == 0 for node in status["nodes"])
 
@@ -337,4 +337,4 @@ def test_scrub_compares_all_partitions_or_those_that_are_named(at_cluster: Comma
 def test_scrub_of_an_unknown_partition_is_refused(at_cluster: Command) -> None:
     finished = at_cluster("scrub", "--partition", "16")
     assert finished.code == 5
-    assert one_sentence(finished) == "partition is 16; it must be 0 to 15"
+    assert error_line(finished) == "partition is 16; it must be 0 to 15"

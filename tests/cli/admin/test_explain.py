@@ -14,9 +14,9 @@ from kvstore.client.explanation import explain_key
 from kvstore.cluster.ids import GroupId, NodeId, ReplicaId
 from kvstore.codec.tokens import encode_session_token
 from kvstore.local import LocalCluster
-from tests.client.background import Background, in_background
+from tests.client.background import BackgroundCluster, in_background
 from tests.client.fake_cluster import CLUSTER_ID
-from tests.conftest import Command, Finished, one_sentence
+from tests.conftest import Command, Finished, error_line
 
 NAMES = ("n1", "n2", "n3")
 
@@ -27,11 +27,15 @@ def status(leader: str | None = "n1", down: str = "", **applied: int) -> Cluster
         NodeStatus(NodeId(name), ReplicaId(number), f"{name}:1", "gone" if name in down else None)
         for number, name in enumerate(NAMES, 1)
     )
-    said = {NodeId(n): applied.get(n, 9) for n in NAMES if n not in down}
+    applied_indexes = {NodeId(n): applied.get(n, 9) for n in NAMES if n not in down}
     members = tuple(map(NodeId, NAMES))
     led = None if leader is None else NodeId(leader)
-    lag = None if leader is None else {n: 9 - said.get(n, 4) for n in members if n != leader}
-    group = GroupStatus(GroupId(1), members, led, 3, 9, 9, lag, said)
+    lag = (
+        None
+        if leader is None
+        else {n: 9 - applied_indexes.get(n, 4) for n in members if n != leader}
+    )
+    group = GroupStatus(GroupId(1), members, led, 3, 9, 9, lag, applied_indexes)
     return ClusterStatus("c", 1, nodes, group, (group,))
 
 
@@ -97,29 +101,31 @@ def test_the_partition_of_a_key_is_that_of_its_hash_tag(key: bytes, tag: bytes |
 
 
 @pytest.fixture
-def fake() -> Iterator[Background]:
+def fake() -> Iterator[BackgroundCluster]:
     with in_background() as background:
         yield background
 
 
 @pytest.fixture
-def at_fake(command: Command, fake: Background, monkeypatch: pytest.MonkeyPatch) -> Command:
+def at_fake(command: Command, fake: BackgroundCluster, monkeypatch: pytest.MonkeyPatch) -> Command:
     monkeypatch.setenv("KVSTORE_ENDPOINTS", ",".join(fake.cluster.endpoints))
     return command
 
 
-def the_object(finished: Finished) -> Any:
+def parse_json(finished: Finished) -> Any:
     assert (finished.code, finished.err) == (0, "")
     return json.loads(finished.out)
 
 
-def test_explain_shows_the_state_that_the_nodes_report(at_fake: Command, fake: Background) -> None:
+def test_explain_shows_the_state_that_the_nodes_report(
+    at_fake: Command, fake: BackgroundCluster
+) -> None:
     (key, *_) = fake.cluster.keys_of(0, 1)
     fake.on_loop(lambda: setattr(fake.cluster.nodes[3], "unapplied", 1))
     at_fake("put", key.decode(), "1")
     revision = fake.cluster.partitions[0].revision
     token = encode_session_token(CLUSTER_ID, {0: revision})
-    found = the_object(at_fake("explain", key.decode(), "--output", "json", "--token", token))
+    found = parse_json(at_fake("explain", key.decode(), "--output", "json", "--token", token))
     assert found["key"] == key.decode()
     assert (found["partition"], found["partitions"], found["tag"]) == (0, 4, None)
     assert found["range"] == {"first": "0x" + "0" * 16, "last": "0x3" + "f" * 15}
@@ -136,7 +142,9 @@ def test_explain_shows_the_state_that_the_nodes_report(at_fake: Command, fake: B
     assert found["reads"]["stale"]["ready"] is True
 
 
-def test_simple_and_table_output_show_the_same_facts(at_fake: Command, fake: Background) -> None:
+def test_simple_and_table_output_show_the_same_facts(
+    at_fake: Command, fake: BackgroundCluster
+) -> None:
     lines = at_fake("explain", "user/{42}/name").out.decode().splitlines()
     assert lines[0].startswith("key user/{42}/name: tag 42, hash 0x")
     assert [line.split()[:2] for line in lines[2:]] == [
@@ -156,13 +164,13 @@ def test_invalid_arguments_are_refused(at_fake: Command) -> None:
         (("",), "key has 0 bytes", 5),
     ):
         refused = at_fake("explain", *arguments)
-        assert sentence in one_sentence(refused)
+        assert sentence in error_line(refused)
         assert refused.code == code
 
 
 def test_an_unreachable_cluster_is_exit_code_3(command: Command) -> None:
     finished = command("--endpoints", "127.0.0.1:1", "--timeout", "0.2", "explain", "k")
-    one_sentence(finished)
+    error_line(finished)
     assert finished.code == 3
 
 
@@ -171,8 +179,8 @@ def test_explain_agrees_with_the_receipt_of_a_read_from_real_nodes(
     at_cluster: Command, cluster: LocalCluster
 ) -> None:
     at_cluster("put", "explain/key", "1")
-    receipt = the_object_of_receipt(at_cluster)
-    found = the_object(
+    receipt = get_receipt(at_cluster)
+    found = parse_json(
         at_cluster("explain", "explain/key", "--output", "json", "--token", receipt["token"])
     )
     assert found["partition"] == receipt["partition"]
@@ -190,6 +198,6 @@ def test_explain_agrees_with_the_receipt_of_a_read_from_real_nodes(
     assert leader["address"] == cluster.addresses[leader["node"]]
 
 
-def the_object_of_receipt(at_cluster: Command) -> Any:
+def get_receipt(at_cluster: Command) -> Any:
     finished = at_cluster("get", "explain/key", "--receipt", "--output", "json")
     return json.loads(finished.out)["receipt"]

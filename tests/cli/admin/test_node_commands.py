@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from kvstore.local import LocalCluster
-from tests.conftest import Command, one_sentence
+from tests.conftest import Command, error_line
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
 
@@ -25,11 +25,11 @@ def four_nodes() -> Iterator[LocalCluster]:
 def kvstore(command: Command, four_nodes: LocalCluster, monkeypatch: pytest.MonkeyPatch) -> Command:
     monkeypatch.setenv("KVSTORE_ENDPOINTS", four_nodes.endpoints)
     monkeypatch.setenv("KVSTORE_TIMEOUT", "20")
-    settled(command)
+    wait_until_settled(command)
     return command
 
 
-def settled(kvstore: Command) -> bytes:
+def wait_until_settled(kvstore: Command) -> bytes:
     """Waits until rebalancing has settled, and returns the output of `rebalance status`."""
     deadline_s = time.monotonic() + 60
     while (finished := kvstore("rebalance", "status")).code != 0:
@@ -57,14 +57,14 @@ def test_a_node_can_be_drained_after_a_dry_run_and_undrained(kvstore: Command) -
 
 
 def test_an_invalid_drain_or_removal_is_refused_with_advice(kvstore: Command) -> None:
-    for arguments, said in (
+    for arguments, message in (
         (("drain", "n44"), "there is no node n44 in this cluster; it has n1, n2, n3, n4"),
         (("remove", "n2"), "still holds 3 partitions: kvstore node drain n2 --wait empties it"),
         (("remove", "n2", "--dead"), "node n2 is not dead: it answers"),
     ):
         refused = kvstore("node", *arguments)
         assert refused.code == 5
-        assert said in one_sentence(refused)
+        assert message in error_line(refused)
     assert kvstore("node", "drian", "n4").code == 2
 
 
@@ -86,7 +86,7 @@ def test_nodes_reports_an_unresponsive_node_without_hanging(
 
 
 def test_rebalancing_is_paused_and_resumed(kvstore: Command) -> None:
-    assert one_sentence(kvstore("rebalance", "pause")) == "rebalancing is paused"
-    assert settled(kvstore) == b"settled; rebalancing is paused\n"
-    assert one_sentence(kvstore("rebalance", "resume")) == "rebalancing has resumed"
-    assert settled(kvstore) == b"settled\n"
+    assert error_line(kvstore("rebalance", "pause")) == "rebalancing is paused"
+    assert wait_until_settled(kvstore) == b"settled; rebalancing is paused\n"
+    assert error_line(kvstore("rebalance", "resume")) == "rebalancing has resumed"
+    assert wait_until_settled(kvstore) == b"settled\n"

@@ -19,10 +19,10 @@ from tests.conftest import Command, Finished
 from tests.dashboard.clusters import cluster_of
 
 Status = Callable[..., Finished]
-WELL = cluster_of()
+HEALTHY = cluster_of()
 OVERLOADED = replace(
     cluster_of(down="n2 n3"),
-    meta=replace(WELL.meta, leader=None),
+    meta=replace(HEALTHY.meta, leader=None),
     shape=None,
     slow_nodes=(NodeId("n2"),),
 )
@@ -78,7 +78,7 @@ def test_scripts_get_a_line_for_each_node_and_partition(status: Status) -> None:
         (cluster_of(down="n2"), "n2 is down"),
         (cluster_of(down="n2 n3"), "no partition can be used"),
         (cluster_of(leaderless=1), "1 partition chooses a new leader"),
-        (replace(WELL, meta=replace(WELL.meta, leader=None)), "the meta group has no leader"),
+        (replace(HEALTHY, meta=replace(HEALTHY.meta, leader=None)), "the meta group has no leader"),
         (cluster_of(about={"n3": {"short_of_space": True}}), "The disk of n3 is full"),
         (cluster_of(about={"n3": {"warnings": ("a certificate expires",)}}), "n3: a certificate"),
         (cluster_of(about={"n1": {"rebuilds": 1}}), "n1 has replaced damaged data"),
@@ -99,7 +99,7 @@ def test_check_fails_and_says_what_is_wrong(
 
 @pytest.mark.parametrize(
     "found",
-    [WELL, short_of_nodes(3, is_recovered=True), short_of_nodes(1, is_recovered=False)],
+    [HEALTHY, short_of_nodes(3, is_recovered=True), short_of_nodes(1, is_recovered=False)],
     ids=["well", "refilled after a recovery", "founded by one node"],
 )
 def test_check_passes_silently_for_a_healthy_cluster(status: Status, found: ClusterStatus) -> None:
@@ -108,7 +108,7 @@ def test_check_passes_silently_for_a_healthy_cluster(status: Status, found: Clus
 
 
 def test_nodes_waits_for_a_slow_leader(command: Command, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(AsyncClient, "status", AsyncMock(side_effect=[OVERLOADED, WELL]))
+    monkeypatch.setattr(AsyncClient, "status", AsyncMock(side_effect=[OVERLOADED, HEALTHY]))
     finished = command("nodes", "--timeout", "60")
     assert (finished.code, finished.err) == (0, "")
 

@@ -11,7 +11,7 @@ import pytest
 
 from kvstore.local import LocalCluster
 from kvstore.security.login import new_token
-from tests.conftest import Command, one_sentence
+from tests.conftest import Command, error_line
 
 pytestmark = pytest.mark.process
 
@@ -45,9 +45,9 @@ def test_users_and_roles_are_created_listed_and_removed(at_cluster: Command) -> 
 
 
 def test_an_unknown_user_or_invalid_name_is_a_one_line_error(at_cluster: Command) -> None:
-    assert "there is no user 'nobody'" in one_sentence(at_cluster("user", "token", "nobody"))
-    assert "a name has 1 to 64" in one_sentence(at_cluster("user", "add", "a b"))
-    assert "a name has 1 to 64" in one_sentence(at_cluster("role", "set", "a/b"))
+    assert "there is no user 'nobody'" in error_line(at_cluster("user", "token", "nobody"))
+    assert "a name has 1 to 64" in error_line(at_cluster("user", "add", "a b"))
+    assert "a name has 1 to 64" in error_line(at_cluster("role", "set", "a/b"))
 
 
 def test_a_mistyped_revocation_fails_and_a_whole_token_is_revoked(at_cluster: Command) -> None:
@@ -65,7 +65,7 @@ def test_a_mistyped_revocation_fails_and_a_whole_token_is_revoked(at_cluster: Co
     ):
         refused = at_cluster(*words)
         assert refused.code == 5
-        assert one_sentence(refused).startswith("nothing was re")
+        assert error_line(refused).startswith("nothing was re")
         assert token[-43:-1] not in refused.err
     assert token_id.encode() in at_cluster("user", "list").out
     revoked = at_cluster("user", "token", "cli-bob", "--revoke", token)
@@ -79,21 +79,21 @@ def test_an_empty_token_file_or_a_token_given_as_a_file_name_is_explained(
 ) -> None:
     token, empty = new_token(), tmp_path / "empty.token"
     empty.touch()
-    assert "is empty" in one_sentence(at_cluster("get", "a", "--token-file", str(empty)))
-    said = one_sentence(at_cluster("get", "a", "--token-file", token))
-    assert "this is a token, not the name of a file" in said
-    assert token[-43:] not in said
+    assert "is empty" in error_line(at_cluster("get", "a", "--token-file", str(empty)))
+    message = error_line(at_cluster("get", "a", "--token-file", token))
+    assert "this is a token, not the name of a file" in message
+    assert token[-43:] not in message
 
 
 def test_a_malformed_token_is_not_echoed(
     at_cluster: Command, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("KVSTORE_TOKEN", "hunter2")
-    said = one_sentence(at_cluster("get", "a"))
-    assert "the token is malformed" in said
-    assert "hunter2" not in said
+    message = error_line(at_cluster("get", "a"))
+    assert "the token is malformed" in message
+    assert "hunter2" not in message
     monkeypatch.delenv("KVSTORE_TOKEN")
-    assert "cannot be read" in one_sentence(at_cluster("get", "a", "--token-file", "/nowhere"))
+    assert "cannot be read" in error_line(at_cluster("get", "a", "--token-file", "/nowhere"))
 
 
 @pytest.mark.skipif(not Path("/dev/full").exists(), reason="there is no device that is always full")

@@ -99,10 +99,10 @@ def test_a_write_whose_response_is_lost_is_applied_once(
     call = BlockingConnection.call
 
     def lossy(self: Any, opening: bytes, message: bytes, timeout_s: float) -> bytes:
-        answer = call(self, opening, message, timeout_s)
+        response = call(self, opening, message, timeout_s)
         if short_call._BATCH.encode() in opening:
             raise TimeoutError("lost")
-        return answer
+        return response
 
     monkeypatch.setattr(BlockingConnection, "call", lossy)
     key = f"at-once/lost/{len(options)}"
@@ -125,13 +125,13 @@ def test_input_too_large_for_the_fast_path_is_stored_completely(
 @process
 def test_the_fast_path_reads_many_values_from_several_partitions(cluster: LocalCluster) -> None:
     host, _, port = cluster.endpoints.partition(",")[0].rpartition(":")
-    door = SeedNodes([(host, int(port))])
+    seeds = SeedNodes([(host, int(port))])
     stored = {}
     for number in range(40):
         key, value = b"at-once/%d" % number, bytes(1500 * number)
-        revision, _ = short_call.write(door, key, short_wire.SingleWrite(short_wire.PUT, value))
+        revision, _ = short_call.write(seeds, key, short_wire.SingleWrite(short_wire.PUT, value))
         stored[key] = (value, 1, revision, revision, 0)
-    assert short_call.get(door, [*stored, b"at-once/absent"]) == stored
+    assert short_call.get(seeds, [*stored, b"at-once/absent"]) == stored
 
 
 @process

@@ -54,8 +54,8 @@ def test_a_short_command_flushes_its_output_before_it_exits(cluster: LocalCluste
         b"short-end\tno end of line\n",
         b"kvstore: there is no key short-none\n",
     )
-    code, printed, said = kvstore("put", "short-end", "2", "--if-absent")
-    assert (code, printed, said.count(b"\n")) == (6, b"", 1)
+    code, printed, stderr = kvstore("put", "short-end", "2", "--if-absent")
+    assert (code, printed, stderr.count(b"\n")) == (6, b"", 1)
 
 
 def test_other_commands_run_atexit_handlers() -> None:

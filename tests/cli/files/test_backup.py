@@ -22,7 +22,7 @@ from kvstore.cli.files.importer import Importer
 from kvstore.cli.files.transfer import TtlReader
 from kvstore.errors import Unavailable
 from tests.backup.files import write_file
-from tests.conftest import Command, Finished, one_sentence
+from tests.conftest import Command, Finished, error_line
 from tests.support.open_files import open_files
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
@@ -111,8 +111,8 @@ def test_a_backup_survives_a_killed_leader_and_restores_all_data(
     data = {b"k%04d" % number: os.urandom(60_000) for number in range(800)}
     with LocalCluster(nodes=3, partitions=2) as cluster:
         asyncio.run(back_up_and_kill(cluster, path, data, per_partition))
-    said = capsysbinary.readouterr().err
-    assert warning in said
+    stderr = capsysbinary.readouterr().err
+    assert warning in stderr
     assert command("restore", "--check", str(path)).code == 0
     restored = only_object(
         command("restore", str(path), "--verify", "--output", "json", *at(empty))
@@ -149,13 +149,13 @@ def test_a_backup_reports_its_contents(
 def test_an_export_of_a_snapshot_has_no_later_write_and_keeps_ttls(
     command: Command, empty: LocalCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    living = TtlReader.value_and_ttl
+    value_and_ttl = TtlReader.value_and_ttl
     with Client(empty.endpoints, timeout_s=20) as kv:
         kv.put_many(dict.fromkeys("abc", "before"), ttl=1000)
 
         async def write_meanwhile(reader: TtlReader, *row: Any) -> Any:
             await asyncio.to_thread(kv.put_many, dict.fromkeys("abcd", "after"))
-            return await living(reader, *row)
+            return await value_and_ttl(reader, *row)
 
         monkeypatch.setattr(TtlReader, "value_and_ttl", write_meanwhile)
         exported = command("export", "-", "--snapshot", *at(empty))
@@ -224,10 +224,10 @@ def test_a_restore_refuses_a_cluster_that_is_not_empty(
         kv.put("mine", "1")
     finished = command("restore", str(some_backup), *at(empty))
     assert finished.code == 5
-    assert one_sentence(finished).startswith("the cluster is not empty: it has key mine;")
+    assert error_line(finished).startswith("the cluster is not empty: it has key mine;")
     finished = command("restore", str(some_backup), "--resume", *at(empty))
     assert finished.code == 5
-    assert "the cluster has 1 keys, and 0 of them are in" in one_sentence(finished)
+    assert "the cluster has 1 keys, and 0 of them are in" in error_line(finished)
     assert data_of(empty) == {b"mine": b"1"}
 
 
@@ -261,11 +261,11 @@ def test_a_corrupt_backup_restores_nothing(
     some_backup.write_bytes(bad)
     finished = command("restore", str(some_backup), *at(empty))
     assert finished.code == 2
-    assert "it is damaged: use another copy or another backup" in one_sentence(finished)
+    assert "it is damaged: use another copy or another backup" in error_line(finished)
     assert data_of(empty) == {}
     checked = command("restore", "--check", str(some_backup))
     assert checked.code == 1
-    assert "it is damaged" in one_sentence(checked)
+    assert "it is damaged" in error_line(checked)
 
 
 def test_an_oversized_value_is_reported_before_anything_is_restored(
@@ -280,7 +280,7 @@ def test_an_oversized_value_is_reported_before_anything_is_restored(
     finished = command("restore", str(path), *at(empty))
     assert finished.code == 5
     limits = f"has {VALUE_BYTES_MAX + 1} bytes; the cluster's limit is {VALUE_BYTES_MAX}"
-    assert f"the value of key backup/large {limits}" in one_sentence(finished)
+    assert f"the value of key backup/large {limits}" in error_line(finished)
     assert data_of(empty) == {}
 
 
@@ -304,7 +304,7 @@ def test_wrong_usage_is_exit_code_2(
     monkeypatch.chdir(Path(__file__).parents[3])
     finished = command(*arguments)
     assert finished.code == 2
-    assert sentence in one_sentence(finished)
+    assert sentence in error_line(finished)
 
 
 def test_a_backup_of_an_unreachable_cluster_leaves_no_file(

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from kvstore.client import AsyncClient
 
 
-class Store:
+class FakeClient:
     """A fake client that records puts after a short delay. It rejects the value b"bad", and loses
     the response for b"lost" `losses` times."""
 
@@ -37,14 +37,14 @@ class Store:
             raise BatchFailed("one was lost", failed=failed)
 
 
-def run(store: Store, rows: Iterable[Row]) -> Importer:
+def run(store: FakeClient, rows: Iterable[Row]) -> Importer:
     importer = Importer(iter(rows), lambda _done: None, "a")
     asyncio.run(importer.run(cast("AsyncClient", store)))
     return importer
 
 
 def test_rows_of_the_same_key_are_coalesced_and_the_last_wins() -> None:
-    store = Store()
+    store = FakeClient()
     rows = [Row(b"a", b"%d" % number) for number in range(5000)]
     assert run(store, [*rows, Row(b"b", b"1", 5000)]).done == 5001
     assert [each for each in store.puts if each[0] == b"a"][-1] == (b"a", b"4999", None)
@@ -53,7 +53,7 @@ def test_rows_of_the_same_key_are_coalesced_and_the_last_wins() -> None:
 
 
 def test_an_error_names_the_line_and_all_earlier_rows_are_written() -> None:
-    store = Store()
+    store = FakeClient()
     rows = [Row(b"%d" % number, b"1", 0, number) for number in range(1, 100)]
     with pytest.raises(InvalidArgument, match=r"^a, line 100, key b: it is bad$"):
         run(store, [*rows, Row(b"b", b"bad", 0, 100), Row(b"c", b"bad", 0, 101)])
@@ -62,15 +62,15 @@ def test_an_error_names_the_line_and_all_earlier_rows_are_written() -> None:
 
 def test_a_put_without_a_response_is_retried_a_limited_number_of_times() -> None:
     rows = [Row(b"a", b"1"), Row(b"b", b"lost", 0, 2)]
-    store = Store(losses=2)
+    store = FakeClient(losses=2)
     assert run(store, rows).done == 2
     assert [key for key, _value, _ttl in store.puts].count(b"b") == 3
     with pytest.raises(OutcomeUnknown, match="line 2, key b: no answer"):
-        run(Store(losses=100), rows)
+        run(FakeClient(losses=100), rows)
 
 
 def test_a_row_is_written_without_waiting_for_the_next_one() -> None:
-    store = Store()
+    store = FakeClient()
 
     def rows() -> Iterator[Row]:
         yield Row(b"a", b"1")
@@ -88,5 +88,5 @@ def test_an_error_is_raised_without_waiting_for_more_input() -> None:
         assert is_over.wait(30)
 
     with pytest.raises(InvalidArgument, match="line 1, key a: it is bad"):
-        run(Store(), rows())
+        run(FakeClient(), rows())
     is_over.set()

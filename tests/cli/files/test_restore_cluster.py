@@ -19,13 +19,13 @@ from kvstore.security.access import Access, Role, User
 from kvstore.service.admin.revision_service import FLOOR_MAX
 from tests.backup.files import write_file
 from tests.conftest import Command, Finished
-from tests.support.guarded import NAMES, Guarded
+from tests.support.guarded import NAMES, AuthCluster
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
 
 
 @dataclass
-class Secure:
+class SecureCluster:
     """A cluster that requires users, and the command line."""
 
     cluster: LocalCluster
@@ -63,9 +63,9 @@ class Secure:
 
 
 @pytest.fixture
-def secure(command: Command, tmp_path: Path) -> Iterator[Secure]:
+def secure(command: Command, tmp_path: Path) -> Iterator[SecureCluster]:
     with LocalCluster(nodes=1, partitions=3, secure=True) as cluster:
-        yield Secure(cluster, command, tmp_path)
+        yield SecureCluster(cluster, command, tmp_path)
 
 
 def restore(command: Command, cluster: LocalCluster, *words: object) -> None:
@@ -147,13 +147,13 @@ def test_only_absent_keys_of_the_named_partitions_are_added_to_a_cluster_in_use(
         assert "must be a list of partitions" in command("restore", *at, "2-1").err
         assert "excludes the other" in command("restore", *at, "0", "--verify").err
         with kv.lock("lock", ttl=3600) as lock:
-            said = command("restore", *at, str(lost)).out.decode()
+            output = command("restore", *at, str(lost)).out.decode()
             kv.put("0", "newer", if_value="new", fence=lock.fence)
-        assert f"restored {len(expected) - 1} missing records, and kept 1 " in said
+        assert f"restored {len(expected) - 1} missing records, and kept 1 " in output
         assert dict(kv.scan()) == {**expected, b"0": b"newer"}
 
 
-def test_an_admin_restores_users_and_the_cluster_keeps_its_own(secure: Secure) -> None:
+def test_an_admin_restores_users_and_the_cluster_keeps_its_own(secure: SecureCluster) -> None:
     path = secure.folder / "a.backup"
     secure.done("put", "app/a", "1")
     app, old_web = secure.user("app", "--read", "app/"), secure.user("web", "--read", "app/")
@@ -161,7 +161,7 @@ def test_an_admin_restores_users_and_the_cluster_keeps_its_own(secure: Secure) -
     assert app[-43:].encode() not in path.read_bytes()
 
     with LocalCluster(nodes=1, partitions=2, secure=True) as cluster:
-        new = Secure(cluster, secure.command, secure.folder)
+        new = SecureCluster(cluster, secure.command, secure.folder)
         own_web = new.user("web", "--read", "web/")
         restored = new.done("restore", path)
         assert b"added 1 user and 1 role" in restored.out
@@ -173,7 +173,7 @@ def test_an_admin_restores_users_and_the_cluster_keeps_its_own(secure: Secure) -
         assert "token is unknown" in new.run("get", "app/a", token=old_web).err
 
 
-def test_keys_need_no_admin_and_skipped_users_are_reported(secure: Secure) -> None:
+def test_keys_need_no_admin_and_skipped_users_are_reported(secure: SecureCluster) -> None:
     without, whole = secure.folder / "without", secure.folder / "whole"
     token = secure.user("ops", "--read", "", "--write", "app/")
     secure.done("put", "app/a", "1")
@@ -185,15 +185,17 @@ def test_keys_need_no_admin_and_skipped_users_are_reported(secure: Secure) -> No
     secure.done("backup", whole)
 
     secure.done("delete", "app/a")
-    said = secure.done("restore", whole, token=token).err
-    assert "users and roles were not restored: an admin can" in said
-    assert "accepts old fences" in said
-    assert "start again" not in said
+    output = secure.done("restore", whole, token=token).err
+    assert "users and roles were not restored: an admin can" in output
+    assert "accepts old fences" in output
+    assert "start again" not in output
     secure.done("delete", "app/a")
     assert "the backup has no users and roles" in secure.done("restore", without).err
 
 
-def test_a_node_certificate_restores_the_users_who_then_restore_the_keys(secure: Secure) -> None:
+def test_a_node_certificate_restores_the_users_who_then_restore_the_keys(
+    secure: SecureCluster,
+) -> None:
     path = secure.folder / "a.backup"
     token = secure.user("ada", "--read", "", "--write", "", "--admin")
     secure.done("put", "a", "1")
@@ -207,7 +209,9 @@ def test_a_node_certificate_restores_the_users_who_then_restore_the_keys(secure:
     assert secure.done("get", "a", token=token).out == b"1"
 
 
-def test_a_user_can_neither_exhaust_revisions_nor_disturb_watches_and_locks(secure: Secure) -> None:
+def test_a_user_can_neither_exhaust_revisions_nor_disturb_watches_and_locks(
+    secure: SecureCluster,
+) -> None:
     token = secure.user("ops", "--read", "", "--write", "ops/")
 
     async def attempt() -> None:
@@ -231,7 +235,7 @@ def test_a_user_can_neither_exhaust_revisions_nor_disturb_watches_and_locks(secu
     asyncio.run(attempt())
 
 
-def test_a_restored_user_cannot_take_over_the_token_of_another_user(secure: Secure) -> None:
+def test_a_restored_user_cannot_take_over_the_token_of_another_user(secure: SecureCluster) -> None:
     token = secure.user("app", "--read", "app/")
 
     async def restore_twin() -> Access:
@@ -250,7 +254,7 @@ def test_a_restored_user_cannot_take_over_the_token_of_another_user(secure: Secu
 async def test_before_the_upgrade_is_finished_both_commands_work_and_warn(
     command: Command, tmp_path: Path
 ) -> None:
-    cluster, path = Guarded(tmp_path), str(tmp_path / "a.backup")
+    cluster, path = AuthCluster(tmp_path), str(tmp_path / "a.backup")
     cluster.election_ms = 2000
     at = ("--endpoints", cluster.endpoints, "--timeout", "30", "--tls-ca", str(cluster.tls().ca))
     try:

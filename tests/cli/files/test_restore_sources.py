@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.backup.files import write_file
-from tests.conftest import Command, one_sentence
+from tests.conftest import Command, error_line
 
 DATA = {b"key%d" % number: b"value" * 100 for number in range(50)}
 
@@ -37,7 +37,7 @@ def test_a_compressed_backup_is_read(
     assert finished.out.startswith(f"{path} is intact: 50 records".encode())
     path.write_bytes(pack(whole)[:-20])
     finished = command("restore", "--check", str(path))
-    assert one_sentence(finished).startswith(f"{path}: the compressed data is damaged")
+    assert error_line(finished).startswith(f"{path}: the compressed data is damaged")
     assert finished.code == 1
     assert os.listdir(tmp_path / "copies") == []
 
@@ -58,6 +58,6 @@ def test_invalid_data_is_refused_before_the_rest_is_decompressed(
     path = tmp_path / "endless.gz"
     zeros = gzip.compress(bytes(1 << 20))
     path.write_bytes(gzip.compress(whole[:valid_bytes]) + zeros * 64 + zeros[:-9])
-    sentence = one_sentence(command("restore", "--check", str(path)))
+    sentence = error_line(command("restore", "--check", str(path)))
     assert sentence.startswith(str(path))
     assert "compressed" not in sentence

@@ -17,7 +17,7 @@ from kvstore.cli.files.row_reader import read_rows
 from kvstore.cli.files.row_writer import row_writer
 from kvstore.errors import ConfigurationError
 from tests.cli import fuzz
-from tests.cli.files.test_row_layouts import read, refusal, there_and_back
+from tests.cli.files.test_row_layouts import read, refusal, round_trip
 from tests.support.fuzzing import run
 
 
@@ -66,7 +66,7 @@ def test_an_endless_row_is_refused_early(
 
 def test_a_value_may_have_more_delimiters_than_a_row_has_cells(tmp_path: Path) -> None:
     rows = {b"a": b',"' * COLUMNS_MAX + b"\n" + b"," * COLUMNS_MAX, b"b": b","}
-    assert there_and_back(tmp_path / "a.csv", rows, FileLayout()) == rows
+    assert round_trip(tmp_path / "a.csv", rows, FileLayout()) == rows
 
 
 def test_a_dump_of_etcd_is_read_as_a_stream(tmp_path: Path) -> None:

@@ -226,13 +226,13 @@ TRICKY = (
 )
 
 
-def there_and_back(path: Path, rows: dict[bytes, bytes], layout: FileLayout) -> dict[bytes, bytes]:
-    expirer = [number % 2 if layout.header else 0 for number in range(len(rows))]
+def round_trip(path: Path, rows: dict[bytes, bytes], layout: FileLayout) -> dict[bytes, bytes]:
+    ttls_ms = [number % 2 if layout.header else 0 for number in range(len(rows))]
     with row_writer(path, layout) as writer:
-        for row, ttl_ms in zip(rows.items(), expirer, strict=True):
+        for row, ttl_ms in zip(rows.items(), ttls_ms, strict=True):
             writer.write(*row, ttl_ms)
     found = rows_of(path, layout)
-    assert [row.ttl_ms for row in found] == expirer
+    assert [row.ttl_ms for row in found] == ttls_ms
     return {row.key: row.value for row in found}
 
 
@@ -252,7 +252,7 @@ def test_export_and_import_round_trip(
     tmp_path: Path, kind: FileFormat, layout: dict[str, Any], rows: dict[bytes, bytes]
 ) -> None:
     rows |= {each: each for each in TRICKY}
-    assert there_and_back(tmp_path / "a", rows, FileLayout(format=kind, **layout)) == rows
+    assert round_trip(tmp_path / "a", rows, FileLayout(format=kind, **layout)) == rows
 
 
 @pytest.mark.parametrize("name", ["a.csv", "a.tsv.gz"])
@@ -261,8 +261,8 @@ def test_export_and_import_round_trip_without_a_header(
     tmp_path: Path, name: str, first: bytes
 ) -> None:
     path, rows = tmp_path / name, {first: b"", b"b": b"2"}
-    assert there_and_back(path, rows, FileLayout(header=False)) == rows
-    assert there_and_back(path, rows, FileLayout(header=False, delimiter="b")) == rows
+    assert round_trip(path, rows, FileLayout(header=False)) == rows
+    assert round_trip(path, rows, FileLayout(header=False, delimiter="b")) == rows
     with row_writer(path, FileLayout(header=False, key="3", value="1")) as writer:
         writer.write(first, b"value")
     found = rows_of(path, FileLayout(header=False, key="3", value="1"))
@@ -275,7 +275,7 @@ def test_an_export_splits_keys_and_json_values_into_fields(
 ) -> None:
     rows = {b"city/{CH}/\xff/1": b"a", b"city/{FR}/2": b"b"}
     layout = FileLayout(format=kind, key="city/{{{country}}}/{id}", value="name")
-    assert there_and_back(tmp_path / "a", rows, layout) == rows
+    assert round_trip(tmp_path / "a", rows, layout) == rows
     rows = {b"u/1": b'{"id": "1", "name": "Zo\xc3\xab"}', b"u/2": b'{"id": "2", "name": ""}'}
     path, layout = tmp_path / "b", FileLayout(format=kind, key="u/{id}")
     with row_writer(path, layout) as writer:

@@ -13,23 +13,23 @@ from kvstore.cli.files import row_reader
 from kvstore.cli.files.row_layout import DumpFormat, FileLayout
 from kvstore.cli.files.row_writer import row_writer
 from kvstore.errors import ConfigurationError
-from tests.cli.files.test_row_layouts import read, refusal, rows_of, there_and_back
-from tests.conftest import Command, one_sentence
+from tests.cli.files.test_row_layouts import read, refusal, round_trip, rows_of
+from tests.conftest import Command, error_line
 
 
-def packed(data: bytes) -> str:
+def base64_of(data: bytes) -> str:
     return b64encode(data).decode()
 
 
 REVISIONS = {"create_revision": 2, "mod_revision": 2, "version": 1}
 KVS = [
-    {"key": packed(b"db/host"), **REVISIONS, "value": packed(b"alpha")},
-    {"key": packed(b"\xff"), **REVISIONS},
+    {"key": base64_of(b"db/host"), **REVISIONS, "value": base64_of(b"alpha")},
+    {"key": base64_of(b"\xff"), **REVISIONS},
 ]
 ETCD = {"header": {"cluster_id": 14841639068965178418, "revision": 9}, "kvs": KVS, "count": 12345}
 CONSUL = [
     {"key": "db/", "flags": 0, "value": ""},
-    {"key": "db/host", "flags": 0, "value": packed(b"\xffalpha")},
+    {"key": "db/host", "flags": 0, "value": base64_of(b"\xffalpha")},
 ]
 
 
@@ -99,7 +99,7 @@ def test_a_dump_is_not_decoded_without_the_format_option_which_is_suggested(
 ) -> None:
     path = tmp_path / "dump.json"
     path.write_text(json.dumps(dump))
-    assert f"--format {name}" in one_sentence(command("import", str(path), "--dry-run"))
+    assert f"--format {name}" in error_line(command("import", str(path), "--dry-run"))
     finished = command("import", str(path), "--dry-run", "--value", "value")
     assert finished.err.count(f"--format {name}") == 1
     assert b"alpha" not in finished.out
@@ -158,7 +158,7 @@ def test_a_file_of_another_kind_is_refused_with_the_right_option(
 @pytest.mark.parametrize(
     ("dump", "entry"),
     [
-        (DumpFormat.ETCD, {"key": packed(b"a"), **REVISIONS, "value": None, "lease": 0}),
+        (DumpFormat.ETCD, {"key": base64_of(b"a"), **REVISIONS, "value": None, "lease": 0}),
         (DumpFormat.CONSUL, {"key": "a", "flags": 0, "value": None, "partition": "default"}),
         (
             DumpFormat.CONSUL,
@@ -208,7 +208,7 @@ def test_quoted_cells_of_tsv_may_have_several_lines(tmp_path: Path) -> None:
 @pytest.mark.parametrize("header", [True, False])
 def test_exported_tsv_is_never_ambiguous(tmp_path: Path, header: bool) -> None:
     rows = {b"1": b"a\n2\tb", b"2": b"a\t\n2\tb", b"3": b"a\t\n\n2\tb\t"}
-    assert there_and_back(tmp_path / "a.tsv", rows, FileLayout(header=header)) == rows
+    assert round_trip(tmp_path / "a.tsv", rows, FileLayout(header=header)) == rows
 
 
 # --- numbers
@@ -254,7 +254,7 @@ def test_an_export_for_spreadsheets_has_no_formulas_and_loses_nothing(
 ) -> None:
     rows = {f"{cell}k".encode(): cell.encode() for cell in FORMULAS + OTHERS}
     path = tmp_path / "a.csv"
-    assert there_and_back(path, rows, FileLayout(spreadsheet=True)) == rows
+    assert round_trip(path, rows, FileLayout(spreadsheet=True)) == rows
     assert capsys.readouterr().err == ""
     values = [value for _key, value, _ttl in cells_of(path)[1:]]
     assert values[: len(FORMULAS) + 4] == [f"'{cell}" for cell in FORMULAS] + OTHERS[:4]
@@ -281,4 +281,4 @@ def test_a_plain_export_keeps_formulas_and_warns(kvstore: Command, tmp_path: Pat
     assert "formula" not in finished.err
     assert cells_of(path)[2] == ["note", "'=1+1", ""]
     refused = kvstore("export", str(tmp_path / "a.json"), "--spreadsheet")
-    assert one_sentence(refused) == "--spreadsheet is for CSV and TSV, not for JSON"
+    assert error_line(refused) == "--spreadsheet is for CSV and TSV, not for JSON"

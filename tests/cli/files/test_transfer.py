@@ -74,8 +74,8 @@ async def test_nodes_of_an_earlier_release_give_a_file_without_ttls(
         ttls = TtlReader(kv, 1)
         for _ in range(2):
             assert await ttls.value_and_ttl(b"left/a", record) == (b"1", 0)
-    said = "kvstore: the file has no TTLs of partition 0: upgrade the nodes\n"
-    assert capsys.readouterr().err == said
+    warning = "kvstore: the file has no TTLs of partition 0: upgrade the nodes\n"
+    assert capsys.readouterr().err == warning
 
 
 def test_an_export_succeeds_while_keys_expire(at_cluster: Command, cluster: LocalCluster) -> None:

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from kvstore.codec.record import decode_record
-from tests.client.background import Background
-from tests.conftest import Command, one_sentence
+from tests.client.background import BackgroundCluster
+from tests.conftest import Command, error_line
 
 
 def stdout(kvstore: Command, *arguments: str) -> bytes:
@@ -23,7 +23,7 @@ def as_json(kvstore: Command, *arguments: str) -> Any:
     return json.loads(stdout(kvstore, "--output", "json", *arguments))
 
 
-def expiry_ms(background: Background, key: bytes) -> int:
+def expiry_ms(background: BackgroundCluster, key: bytes) -> int:
     cluster = background.cluster
     return decode_record(cluster.partitions[cluster.partition_of(key)].data[key]).expiry_ms
 
@@ -35,7 +35,7 @@ def test_ttl_prints_the_remaining_time(kvstore: Command) -> None:
     assert stdout(kvstore, "ttl", "immortal") == b"never\n"
     assert as_json(kvstore, "ttl", "mortal") == {"key": "mortal", "ttl_s": 120.0}
     absent = kvstore("ttl", "absent")
-    assert (absent.code, one_sentence(absent)) == (1, "there is no key absent")
+    assert (absent.code, error_line(absent)) == (1, "there is no key absent")
 
 
 def test_a_failed_condition_is_exit_code_6(kvstore: Command) -> None:
@@ -49,21 +49,21 @@ def test_a_failed_condition_is_exit_code_6(kvstore: Command) -> None:
     ):
         finished = kvstore(*arguments)
         assert finished.code == 6
-        assert f"has revision {revision}" in one_sentence(finished)
+        assert f"has revision {revision}" in error_line(finished)
     assert stdout(kvstore, "get", "k") == b"1"
     second = stdout(kvstore, "put", "k", "2", "--if-revision", revision, "--if-value", "1")
     assert int(second) > int(revision)
     assert stdout(kvstore, "delete", "k", "--if-value", "2") == b""
     gone = kvstore("delete", "k", "--if-value", "2")
-    assert (gone.code, "does not exist" in one_sentence(gone)) == (6, True)
+    assert (gone.code, "does not exist" in error_line(gone)) == (6, True)
 
 
 def test_the_previous_value_is_printed_on_request(kvstore: Command) -> None:
     assert stdout(kvstore, "put", "k", "one", "--previous") == b""
     assert stdout(kvstore, "put", "k", "two", "--previous") == b"one"
-    said = as_json(kvstore, "put", "k", "three", "--previous")
-    assert said["previous"]["value"] == "two"
-    assert said["revision"] == said["previous"]["mod_revision"] + 1
+    result = as_json(kvstore, "put", "k", "three", "--previous")
+    assert result["previous"]["value"] == "two"
+    assert result["revision"] == result["previous"]["mod_revision"] + 1
     table = kvstore("--output", "table", "put", "k", "four", "--previous").out.decode()
     assert "three" in table
     assert stdout(kvstore, "delete", "k", "--previous") == b"four"
@@ -75,7 +75,7 @@ def test_the_previous_value_is_printed_on_request(kvstore: Command) -> None:
     assert as_json(kvstore, "put", "k", "1", "--if-absent").keys() == {"key", "revision"}
 
 
-def test_ttls_have_units(kvstore: Command, background: Background) -> None:
+def test_ttls_have_units(kvstore: Command, background: BackgroundCluster) -> None:
     stdout(kvstore, "put", "k", "1", "--ttl", "2h")
     assert expiry_ms(background, b"k") == 1_000_000 + 7_200_000
     stdout(kvstore, "touch", "k", "--ttl", "1.5")
@@ -90,7 +90,7 @@ def test_ttls_have_units(kvstore: Command, background: Background) -> None:
 
 def test_a_touch_of_a_missing_key_is_exit_code_1(kvstore: Command) -> None:
     finished = kvstore("touch", "absent", "--ttl", "5")
-    assert (finished.code, one_sentence(finished)) == (1, "there is no key absent")
+    assert (finished.code, error_line(finished)) == (1, "there is no key absent")
     assert "no" in kvstore("--output", "table", "touch", "absent", "--no-ttl").out.decode()
 
 
@@ -107,7 +107,7 @@ def test_increments_print_the_sum(kvstore: Command) -> None:
     ):
         finished = kvstore(*arguments)
         assert finished.code == 5
-        assert words in one_sentence(finished)
+        assert words in error_line(finished)
 
 
 def test_appends_print_the_length(kvstore: Command, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -145,9 +145,9 @@ def test_several_keys_are_printed_in_the_requested_order(kvstore: Command) -> No
     ],
 )
 def test_exceeding_a_limit_is_exit_code_5_and_sends_nothing(
-    kvstore: Command, background: Background, arguments: tuple[str, ...], words: str
+    kvstore: Command, background: BackgroundCluster, arguments: tuple[str, ...], words: str
 ) -> None:
     finished = kvstore(*arguments)
     assert finished.code == 5
-    assert words in one_sentence(finished)
+    assert words in error_line(finished)
     assert background.cluster.calls == 0

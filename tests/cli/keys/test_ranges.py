@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from tests.conftest import Command, one_sentence
+from tests.conftest import Command, error_line
 
 pytestmark = pytest.mark.process
 
@@ -66,7 +66,7 @@ def test_a_scan_resumes_from_a_printed_cursor(
 def test_a_damaged_cursor_is_refused(at_cluster: Command) -> None:
     finished = at_cluster("scan", "--cursor", "AQEAA")
     assert finished.code == 5
-    assert "the cursor cannot be used" in one_sentence(finished)
+    assert "the cursor cannot be used" in error_line(finished)
 
 
 def test_keys_are_counted(at_cluster: Command, filled: str) -> None:

@@ -8,7 +8,7 @@ import pytest
 
 from kvstore import AsyncClient, BatchFailed, OutcomeUnknown, PermissionDenied, Unavailable
 from kvstore.errors import KVStoreError
-from tests.conftest import Command, one_sentence
+from tests.conftest import Command, error_line
 
 
 @pytest.fixture(autouse=True)
@@ -43,7 +43,7 @@ def test_delete_accepts_several_keys_and_counts_each_once(kvstore: Command) -> N
 def test_a_missing_key_does_not_keep_the_others_from_being_deleted(kvstore: Command) -> None:
     finished = kvstore("delete", "none", "a")
     assert finished.code == 1
-    assert one_sentence(finished) == "deleted 1 of 2 keys; the rest did not exist"
+    assert error_line(finished) == "deleted 1 of 2 keys; the rest did not exist"
     assert kvstore("exists", "a", "empty").out == b"no\nyes\n"
 
 
@@ -60,7 +60,7 @@ def test_conditions_and_transactions_refuse_several_keys(
 ) -> None:
     finished = kvstore(*arguments)
     assert finished.code == 2
-    assert "one key" in one_sentence(finished)
+    assert "one key" in error_line(finished)
     assert kvstore("exists", "a", "empty").code == 0
 
 
@@ -93,4 +93,4 @@ def test_a_delete_that_fails_in_part_exits_with_the_code_of_its_cause(
     monkeypatch.setattr(AsyncClient, "delete_many", delete_many)
     finished = kvstore("delete", "a", "b", "c")
     assert finished.code == code
-    assert one_sentence(finished) == f"1 of 3 keys are gone; deleting {cause}"
+    assert error_line(finished) == f"1 of 3 keys are gone; deleting {cause}"

@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 from kvstore.cli.shell import completions
-from tests.client.background import Background
-from tests.conftest import Command, one_sentence
+from tests.client.background import BackgroundCluster
+from tests.conftest import Command, error_line
 
 TAKE = (
     *("--if", "absent {7}/lock", "--then", "put {7}/lock 'it is me' --ttl 30s"),
@@ -20,7 +20,7 @@ TAKE = (
 
 
 def test_the_condition_selects_the_then_or_else_branch(
-    kvstore: Command, background: Background
+    kvstore: Command, background: BackgroundCluster
 ) -> None:
     first = kvstore("txn", *TAKE)
     assert (first.code, first.err) == (0, "")
@@ -44,9 +44,9 @@ def test_every_operation_prints_its_result(kvstore: Command) -> None:
     assert lines[2:9] == ["-2", "3", "-20", "yes", "no", "yes", ""]
     assert lines[10:] == ["no"]
     assert kvstore("get", "{a}").out == b"--x"
-    said = json.loads(kvstore("txn", *arguments, "--output", "json").out)
-    assert said["succeeded"] is True
-    results: list[dict[str, Any]] = said["results"]
+    output = json.loads(kvstore("txn", *arguments, "--output", "json").out)
+    assert output["succeeded"] is True
+    results: list[dict[str, Any]] = output["results"]
     assert [each["operation"] for each in results] == [each.split()[0] for each in operations]
     assert {each["key"] for each in results} == {"{a}", "{a}/none"}
     assert results[1]["number"] == -2
@@ -75,7 +75,9 @@ def test_all_conditions_must_hold(kvstore: Command) -> None:
     assert kvstore("get", "{a}").out == b"b"
 
 
-def test_a_refused_operation_undoes_the_others(kvstore: Command, background: Background) -> None:
+def test_a_refused_operation_undoes_the_others(
+    kvstore: Command, background: BackgroundCluster
+) -> None:
     kvstore("put", "{a}", "text")
     finished = kvstore("txn", "--then", "put {a}/b 1", "--then", "increment {a}")
     assert finished.code == 5
@@ -120,13 +122,13 @@ def test_a_refused_operation_undoes_the_others(kvstore: Command, background: Bac
 )
 def test_an_invalid_transaction_is_a_one_line_error_and_nothing_is_sent(
     kvstore: Command,
-    background: Background,
+    background: BackgroundCluster,
     arguments: tuple[str, ...],
     words: str,
     code: int,
 ) -> None:
     finished = kvstore("txn", *arguments)
-    assert words in one_sentence(finished)
+    assert words in error_line(finished)
     assert (finished.code, finished.out) == (code, b"")
     assert background.cluster.calls == 0
 

@@ -12,8 +12,8 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from tests.client.background import Background
-from tests.conftest import Command, one_sentence
+from tests.client.background import BackgroundCluster
+from tests.conftest import Command, error_line
 
 KVSTORE = (sys.executable, "-m", "kvstore")
 Watch = Callable[..., "subprocess.Popen[str]"]
@@ -41,14 +41,14 @@ def next_line(watching: subprocess.Popen[str]) -> str:
     return watching.stdout.readline().rstrip("\n")
 
 
-def next_command(err: str) -> list[str]:
+def resume_arguments(err: str) -> list[str]:
     """Returns the arguments of the resume command that the watch printed."""
-    said = one_sentence_of(err)
-    assert said.startswith("to resume: kvstore watch --cursor ")
-    return shlex.split(said.removeprefix("to resume: kvstore watch "))
+    message = message_of(err)
+    assert message.startswith("to resume: kvstore watch --cursor ")
+    return shlex.split(message.removeprefix("to resume: kvstore watch "))
 
 
-def one_sentence_of(err: str) -> str:
+def message_of(err: str) -> str:
     assert err.startswith("kvstore: ")
     assert err.count("\n") == 1
     return err.removeprefix("kvstore: ").strip()
@@ -79,7 +79,7 @@ def test_ctrl_c_stops_a_watch_and_prints_how_to_resume(watch: Watch, kvstore: Co
     assert (watching.returncode, out) == (130, "")
     kvstore("put", "a", "2")
     kvstore("delete", "a")
-    finished = kvstore("watch", *next_command(err), "--limit", "2")
+    finished = kvstore("watch", *resume_arguments(err), "--limit", "2")
     assert (finished.code, finished.out) == (0, b"put\ta\ndelete\ta\n")
 
 
@@ -91,7 +91,7 @@ def test_a_repeated_sigterm_stops_a_watch_cleanly(watch: Watch, kvstore: Command
     watching.send_signal(signal.SIGTERM)
     _, err = watching.communicate(timeout=30)
     assert watching.returncode == 0
-    assert next_command(err)
+    assert resume_arguments(err)
 
 
 def test_an_idle_watch_notices_a_closed_pipe(watch: Watch, kvstore: Command) -> None:
@@ -102,12 +102,12 @@ def test_an_idle_watch_notices_a_closed_pipe(watch: Watch, kvstore: Command) -> 
     assert watching.stderr is not None
     watching.stdout.close()
     assert watching.wait(30) == 141
-    assert next_command(watching.stderr.read())
+    assert resume_arguments(watching.stderr.read())
 
 
 def test_json_names_the_fields_as_other_commands_do(kvstore: Command) -> None:
     kvstore("put", "{t}a", "1")
-    cursor = next_command(kvstore("watch", "--snapshot", "--limit", "1").err)
+    cursor = resume_arguments(kvstore("watch", "--snapshot", "--limit", "1").err)
     kvstore("txn", "--then", "put {t}a 2", "--then", "delete {t}a")
     kvstore("put", "{t}b", os.fsdecode(b"\xff"))
     line = ("watch", *cursor, "--limit", "3", "--output", "json", "--previous")
@@ -123,7 +123,7 @@ def test_json_names_the_fields_as_other_commands_do(kvstore: Command) -> None:
 
 def test_previous_values_get_their_own_column(kvstore: Command) -> None:
     kvstore("put", "a", "1")
-    cursor = next_command(kvstore("watch", "--snapshot", "--limit", "1").err)
+    cursor = resume_arguments(kvstore("watch", "--snapshot", "--limit", "1").err)
     kvstore("put", "a", "2")
     kvstore("delete", "a")
     line = ("watch", *cursor, "--limit", "2", "--previous")
@@ -133,16 +133,16 @@ def test_previous_values_get_their_own_column(kvstore: Command) -> None:
 
 
 def test_a_cursor_into_trimmed_history_is_reported(
-    kvstore: Command, background: Background
+    kvstore: Command, background: BackgroundCluster
 ) -> None:
-    cursor = next_command(kvstore("watch", "--limit", "0").err)
+    cursor = resume_arguments(kvstore("watch", "--limit", "0").err)
     kvstore("put", "a", "1")
     kvstore("put", "a", "2")
     cluster = background.cluster
     cluster.partitions[cluster.partition_of(b"a")].since = 2
     finished = kvstore("watch", *cursor)
     assert finished.code == 3
-    assert one_sentence(finished).endswith("Begin again with kvstore watch --snapshot")
+    assert error_line(finished).endswith("Begin again with kvstore watch --snapshot")
 
 
 def test_a_glob_pattern_as_prefix_gets_a_hint(kvstore: Command) -> None:
@@ -165,4 +165,4 @@ def test_invalid_watch_arguments_are_refused(
 ) -> None:
     finished = kvstore("watch", *arguments)
     assert finished.code == code
-    assert problem in one_sentence(finished)
+    assert problem in error_line(finished)

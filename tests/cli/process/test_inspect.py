@@ -46,7 +46,7 @@ from kvstore.storage.engine.read_only import ReadOnlyFileSystem
 from kvstore.storage.engine.rocks_engine import RocksEngine
 from kvstore.storage.state.position import encode_position
 from kvstore.system.real import SystemFileSystem
-from tests.conftest import Command, one_sentence
+from tests.conftest import Command, error_line
 
 PARTITION = GroupId(4)
 """The group of partition 3."""
@@ -314,7 +314,7 @@ def test_a_group_without_entries_is_exit_code_1(inspect: Inspect) -> None:
 def test_a_directory_in_use_is_refused_in_one_sentence(command: Command, data: Path) -> None:
     directory = DataDirectory.open(str(data), NodeId("n1"), SystemFileSystem(), 4711, Random(1))
     finished = command("inspect", str(data))
-    assert one_sentence(finished) == f"a node runs on {data} (process 4711): stop it first"
+    assert error_line(finished) == f"a node runs on {data} (process 4711): stop it first"
     assert finished.code == 2
     directory.close()
     assert command("inspect", str(data)).code == 0
@@ -331,19 +331,19 @@ def test_a_path_that_is_not_a_data_directory_is_refused(
 ) -> None:
     (tmp_path / "file").write_text("text")
     finished = command("inspect", str(tmp_path / name))
-    assert "is not a node's data directory" in one_sentence(finished)
+    assert "is not a node's data directory" in error_line(finished)
     assert finished.code == 2
     assert sorted(os.listdir(tmp_path)) == ["file"]
 
 
 def test_the_parent_of_a_data_directory_gets_a_hint(command: Command, data: Path) -> None:
-    assert one_sentence(command("inspect", str(data.parent))).endswith(f": name {data}")
+    assert error_line(command("inspect", str(data.parent))).endswith(f": name {data}")
 
 
 @pytest.mark.parametrize("group", ["", "x", "-1", "1.5", "²"])
 def test_an_invalid_group_is_refused(command: Command, data: Path, group: str) -> None:
     finished = command("inspect", str(data), f"--entries={group}")
-    assert "it must be a partition's number or meta" in one_sentence(finished)
+    assert "it must be a partition's number or meta" in error_line(finished)
     assert finished.code == 2
 
 
@@ -356,7 +356,7 @@ def test_a_newer_format_is_refused(command: Command, data: Path) -> None:
     identity["crc32c"] = f"{google_crc32c.value(canonical.encode()):08x}"
     (data / "IDENTITY").write_text(json.dumps(identity))
     finished = command("inspect", str(data))
-    assert "has format 5, and this release knows only 4" in one_sentence(finished)
+    assert "has format 5, and this release knows only 4" in error_line(finished)
     assert finished.code == 2
 
 

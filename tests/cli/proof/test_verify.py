@@ -17,9 +17,9 @@ from kvstore.proof.judge.history import History
 from kvstore.proof.judge.operation import Operation, OpKind, OpOutcome
 from kvstore.proof.judge.registers.decide import SearchLimits, check_linearizable
 from kvstore.proof.judge.registers.search import SearchResult
-from tests.conftest import Command, one_sentence
+from tests.conftest import Command, error_line
 from tests.judge.test_linearizability import BAD, GOOD, operations
-from tests.report.runs import lose_a_write, stormy_run
+from tests.report.runs import lose_a_write, run_with_faults
 
 
 def file_of(tmp_path: Path, history: History) -> str:
@@ -71,7 +71,7 @@ def test_a_torn_line_before_the_last_is_refused_by_its_number(command: Command, 
     Path(good).write_text("".join([lines[0], lines[1][:30] + "\n", *lines[2:]]))
     finished = command("verify", good)
     assert finished.code == ExitCode.USAGE
-    assert "line 2: not JSON" in one_sentence(finished)
+    assert "line 2: not JSON" in error_line(finished)
 
 
 def test_a_violation_shows_the_operations_that_cannot_be_ordered(
@@ -101,16 +101,16 @@ def test_a_violation_can_be_printed_as_a_table(command: Command, bad: str) -> No
 
 def test_json_output_has_the_verdict_and_all_findings(command: Command, bad: str) -> None:
     finished = command("verify", bad, "--output", "json")
-    told = json.loads(finished.out)
+    result = json.loads(finished.out)
     assert finished.code == ExitCode.NO
-    assert told["verdict"] == "violation"
-    assert told["promises"] == [
+    assert result["verdict"] == "violation"
+    assert result["promises"] == [
         {
             **{"promise": "registers", "verdict": "violation", "objects": 1, "operations": 4},
             **{"violations": 1, "undecided": 0},
         }
     ]
-    (finding,) = told["findings"]
+    (finding,) = result["findings"]
     assert (finding["promise"], finding["key"], finding["until_ns"]) == ("register", "k", 5)
     lines = [json.dumps(operation) for operation in finding["operations"]]
     assert [each.client for each in History.parse(lines, "h").operations] == [0, 1, 2]
@@ -164,8 +164,8 @@ def test_a_history_may_be_in_any_unicode_encoding(
 
 def test_a_binary_history_is_refused_with_advice(command: Command, tmp_path: Path) -> None:
     (tmp_path / "history").write_bytes(b"\x82\x83\x84\x85\n")
-    said = one_sentence(command("verify", str(tmp_path / "history")))
-    assert said.endswith("line 1: not UTF-8; save the file as UTF-8")
+    message = error_line(command("verify", str(tmp_path / "history")))
+    assert message.endswith("line 1: not UTF-8; save the file as UTF-8")
 
 
 @pytest.mark.parametrize("pack", [gzip.compress, lzma.compress])
@@ -176,29 +176,29 @@ def test_a_history_may_be_compressed(
     packed.write_bytes(pack(Path(good).read_bytes()))
     assert command("verify", str(packed)).out == command("verify", good).out
     packed.write_bytes(packed.read_bytes()[:-20])
-    assert "its compressed data is damaged" in one_sentence(command("verify", str(packed)))
+    assert "its compressed data is damaged" in error_line(command("verify", str(packed)))
 
 
 def test_an_unreadable_history_is_a_one_line_error(
     command: Command, good: str, tmp_path: Path
 ) -> None:
     missing = command("verify", str(tmp_path / "none"))
-    assert (missing.code, "No such file" in one_sentence(missing)) == (ExitCode.USAGE, True)
+    assert (missing.code, "No such file" in error_line(missing)) == (ExitCode.USAGE, True)
     path = Path(good)
     path.write_bytes(path.read_bytes() + b"{]\n")
     broken = command("verify", good)
     assert broken.code == ExitCode.USAGE
-    assert "history.jsonl, line 5: not JSON" in one_sentence(broken)
+    assert "history.jsonl, line 5: not JSON" in error_line(broken)
     folder = command("verify", str(tmp_path))
     assert folder.code == ExitCode.USAGE
-    assert "holds no run.json" in one_sentence(folder)
+    assert "holds no run.json" in error_line(folder)
 
 
 @pytest.mark.parametrize("seconds", ["0", "-1", "nan", "1e9"])
 def test_an_invalid_timeout_is_refused(command: Command, good: str, seconds: str) -> None:
     finished = command("verify", good, "--timeout", seconds)
     assert finished.code == ExitCode.USAGE
-    assert "timeout is" in one_sentence(finished)
+    assert "timeout is" in error_line(finished)
 
 
 def test_a_search_that_times_out_is_undecided(command: Command, tmp_path: Path) -> None:
@@ -241,7 +241,7 @@ def test_many_findings_are_counted_and_some_are_shown(command: Command, tmp_path
 
 
 def test_the_directory_of_a_chaos_run_gets_its_report(command: Command, tmp_path: Path) -> None:
-    run = stormy_run(seconds=12, clients=3)
+    run = run_with_faults(seconds=12, clients=3)
     good = run.write(tmp_path / "good")
     finished = command("verify", str(good))
     assert (finished.code, finished.out.startswith(b"fine")) == (ExitCode.DONE, True)

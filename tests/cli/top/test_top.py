@@ -13,8 +13,8 @@ import pytest
 
 from kvstore import AsyncClient, LocalCluster
 from tests.cli.live_terminal import PROMPT, LiveTerminal, shell
-from tests.client.background import Background
-from tests.conftest import Command, one_sentence
+from tests.client.background import BackgroundCluster
+from tests.conftest import Command, error_line
 
 KVSTORE = (sys.executable, "-m", "kvstore")
 TOP = f"{sys.executable} -m kvstore top --interval 200ms"
@@ -22,13 +22,13 @@ ALL_UP = "All is well"
 
 
 @pytest.fixture
-def terminal(background: Background) -> Iterator[LiveTerminal]:
+def terminal(background: BackgroundCluster) -> Iterator[LiveTerminal]:
     """A shell in which kvstore connects to a fake cluster."""
     with shell({"KVSTORE_ENDPOINTS": ",".join(background.cluster.endpoints)}) as terminal:
         yield terminal
 
 
-def on_loop(background: Background, work: Coroutine[Any, Any, None]) -> None:
+def on_loop(background: BackgroundCluster, work: Coroutine[Any, Any, None]) -> None:
     asyncio.run_coroutine_threadsafe(work, background.loop).result(30)
 
 
@@ -66,7 +66,7 @@ def test_only_lines_that_changed_are_sent_again(terminal: LiveTerminal) -> None:
 
 
 def test_top_shows_nodes_going_down_and_coming_back(
-    terminal: LiveTerminal, background: Background
+    terminal: LiveTerminal, background: BackgroundCluster
 ) -> None:
     terminal.type(f"{TOP}\r")
     terminal.shows(ALL_UP)
@@ -111,20 +111,20 @@ def test_keystrokes_come_from_the_terminal_even_if_standard_input_is_closed(
 def test_an_unreachable_cluster_is_a_one_line_error(command: Command) -> None:
     finished = command("top", "--endpoints", "127.0.0.1:1", "--timeout", "1")
     assert finished.code == 3
-    assert "127.0.0.1:1" in one_sentence(finished)
+    assert "127.0.0.1:1" in error_line(finished)
 
 
 def test_a_pipe_gets_one_record_after_each_interval(kvstore: Command) -> None:
     line = (*KVSTORE, "top", "--interval", "100ms", "--output", "json")
     with subprocess.Popen(line, stdout=subprocess.PIPE, text=True) as process:
         assert process.stdout is not None
-        looks = [json.loads(process.stdout.readline()) for _ in range(3)]
+        frames = [json.loads(process.stdout.readline()) for _ in range(3)]
         process.stdout.close()
         assert process.wait(30) == 141
-    assert looks[0]["at"] < looks[1]["at"] < looks[2]["at"]
-    assert [node["state"] for node in looks[0]["nodes"]] == ["up"] * 3
-    assert looks[0]["state"] == ALL_UP
-    assert looks[0]["reads"] is None  # like 0.1.0, the fake nodes report no metrics
+    assert frames[0]["at"] < frames[1]["at"] < frames[2]["at"]
+    assert [node["state"] for node in frames[0]["nodes"]] == ["up"] * 3
+    assert frames[0]["state"] == ALL_UP
+    assert frames[0]["reads"] is None  # like 0.1.0, the fake nodes report no metrics
 
 
 async def put_often(cluster: LocalCluster, key: bytes) -> None:
@@ -138,10 +138,10 @@ def test_top_shows_the_metrics_and_hot_keys_of_real_nodes(
 ) -> None:
     key = b"top/\x1b[2J"
     asyncio.run(put_often(cluster, key))  # hotter than the keys of other tests
-    look = json.loads(at_cluster("top", "--once", "--by", "writes", "--output", "json").out)
-    assert key.decode() in [each["key"] for each in look["hot_keys"]]
-    assert [node["node"] for node in look["nodes"]] == ["n1", "n2", "n3"]
-    for node in look["nodes"]:
+    frame = json.loads(at_cluster("top", "--once", "--by", "writes", "--output", "json").out)
+    assert key.decode() in [each["key"] for each in frame["hot_keys"]]
+    assert [node["node"] for node in frame["nodes"]] == ["n1", "n2", "n3"]
+    for node in frame["nodes"]:
         assert node["cpu"] > 0
         assert node["memory_bytes"] > 1 << 20
         assert node["connections"] > 0

@@ -24,7 +24,7 @@ def hot(key: bytes) -> HotKey:
     return HotKey(key, PartitionId(7), 812.4, 0.613)
 
 
-def look(
+def top_frame(
     nodes: int = 3, partitions: int = 16, keys: tuple[bytes, ...] = (b"user/1",), down: str = ""
 ) -> TopFrame:
     names = [f"n{number}" for number in range(1, nodes + 1)]
@@ -49,8 +49,8 @@ def look(
     )
 
 
-def text_of(look: TopFrame, width: int, height: int) -> str:
-    return "\n".join(line.text.rstrip() for line in render_frame(look, width, height, "q quit"))
+def text_of(frame: TopFrame, width: int, height: int) -> str:
+    return "\n".join(line.text.rstrip() for line in render_frame(frame, width, height, "q quit"))
 
 
 @pytest.mark.parametrize("height", [1, 2, 10, 24, 60, 200])
@@ -60,13 +60,13 @@ def test_a_frame_fills_every_terminal_exactly(
     width: int, height: int, nodes: int, partitions: int
 ) -> None:
     keys = (b"plain", "漢字".encode() * 300, b"\xff" * 4096, "e\u0301".encode() * 50)
-    lines = render_frame(look(nodes, partitions, keys), width, height, "q quit")
+    lines = render_frame(top_frame(nodes, partitions, keys), width, height, "q quit")
     assert len(lines) == height
     assert {cell_len(line.text) for line in lines} == {width}
 
 
 def test_80_columns_are_enough_for_all_figures_of_a_node() -> None:
-    titles, first = text_of(look(), 80, 24).splitlines()[4:6]
+    titles, first = text_of(top_frame(), 80, 24).splitlines()[4:6]
     assert " ".join(titles.split()) == (
         "node state reads/s p99 ms writes/s p99 ms cpu memory free lag leads"
     )
@@ -86,21 +86,21 @@ def test_80_columns_are_enough_for_all_figures_of_a_node() -> None:
     ids=["escape", "c1", "controls", "invisible", "no-text", "text"],
 )
 def test_unprintable_characters_in_keys_are_escaped(key: bytes, shown: str) -> None:
-    lines = render_frame(look(keys=(key,)), 80, 24)
+    lines = render_frame(top_frame(keys=(key,)), 80, 24)
     assert all(line.text.isprintable() for line in lines)
-    assert shown in text_of(look(keys=(key,)), 80, 24)
+    assert shown in text_of(top_frame(keys=(key,)), 80, 24)
 
 
 def test_unhealthy_nodes_are_listed_first_among_many() -> None:
-    lines = render_frame(look(nodes=64, down="n50"), 80, 24, "q quit")
+    lines = render_frame(top_frame(nodes=64, down="n50"), 80, 24, "q quit")
     rows = [line for line in lines if line.text.startswith("n")]
     assert rows[1].text.split()[:2] == ["n50", "down"]
     assert rows[1].style is Style.BAD
-    assert "58 more nodes" in text_of(look(nodes=64, down="n50"), 80, 24)
+    assert "58 more nodes" in text_of(top_frame(nodes=64, down="n50"), 80, 24)
 
 
 def test_a_failed_poll_shows_no_stale_figures() -> None:
-    unanswered = replace(look(), problem="refused", reads=None, refused_per_s=None)
+    unanswered = replace(top_frame(), problem="refused", reads=None, refused_per_s=None)
     text = text_of(unanswered, 80, 24)
     assert "reads -" in text
     assert "partition" not in text

@@ -81,7 +81,7 @@ def changed(change: Callable[[Chunks], object]) -> Backup:
     return answer
 
 
-def let_all(cluster: FakeCluster, answer: Backup) -> None:
+def set_backup_handler(cluster: FakeCluster, answer: Backup) -> None:
     for node in cluster.nodes.values():
         node.on_backup = answer
 
@@ -138,7 +138,7 @@ async def test_a_damaged_chunk_stream_restarts_the_backup_of_the_partition(
     cluster: FakeCluster, kv: AsyncClient, change: Callable[[Chunks], object]
 ) -> None:
     data = await filled(cluster, kv)
-    let_all(cluster, once(changed(change)))
+    set_backup_handler(cluster, once(changed(change)))
     events = await events_of(kv)
     assert kinds(events).count(PartitionRestart) == 1
     assert kinds(events).count(SectionStart) == 2
@@ -150,7 +150,7 @@ async def test_a_first_chunk_without_a_position_is_retried_without_a_restart_eve
     cluster: FakeCluster, kv: AsyncClient
 ) -> None:
     data = await filled(cluster, kv)
-    let_all(cluster, once(changed(lambda chunks: chunks[0].ClearField("position"))))
+    set_backup_handler(cluster, once(changed(lambda chunks: chunks[0].ClearField("position"))))
     events = await events_of(kv)
     assert kinds(events).count(PartitionRestart) == 0
     assert data_of(events) == data
@@ -169,7 +169,7 @@ async def test_the_backup_restarts_at_the_new_leader_when_the_leader_dies(
         partition.revision += 1
         await asyncio.shield(asyncio.ensure_future(node.stop()))
 
-    let_all(cluster, once(die))
+    set_backup_handler(cluster, once(die))
     events = await events_of(kv)
     data.pop(min(data))
     assert data_of(events) == data
@@ -184,7 +184,7 @@ async def test_the_backup_finds_the_leader_without_a_restart_event(
     cluster: FakeCluster, kv: AsyncClient
 ) -> None:
     data = await filled(cluster, kv)
-    cluster.tell_leaders = False
+    cluster.map_has_leaders = False
     cluster.lead_all(3)
     events = await events_of(kv)
     assert kinds(events).count(PartitionRestart) == 0
@@ -205,7 +205,7 @@ async def test_a_stalled_backup_stream_is_cancelled_and_restarted(
         finally:
             left.set()
 
-    let_all(cluster, once(hang))
+    set_backup_handler(cluster, once(hang))
     events = await events_of(kv, timeout_s=1.0)
     assert data_of(events) == data
     (broken,) = [event for event in events if isinstance(event, PartitionRestart)]
@@ -217,7 +217,7 @@ async def test_the_backup_fails_after_too_many_restarts_of_a_partition(
     cluster: FakeCluster, kv: AsyncClient
 ) -> None:
     await filled(cluster, kv)
-    let_all(cluster, changed(lambda chunks: chunks.pop()))
+    set_backup_handler(cluster, changed(lambda chunks: chunks.pop()))
     with pytest.raises(Unavailable, match=f"partition 0 broke off {RESTARTS_MAX + 1} times"):
         await events_of(kv)
     assert sum(len(node.backups) for node in cluster.nodes.values()) >= RESTARTS_MAX + 1
@@ -232,10 +232,10 @@ async def test_a_node_with_too_many_backups_is_waited_for_until_the_deadline(
         outcome = (("kvstore-outcome", "definite"),)
         await context.abort(grpc.StatusCode.RESOURCE_EXHAUSTED, "2 backups", outcome)
 
-    let_all(cluster, once(full))
+    set_backup_handler(cluster, once(full))
     assert data_of(await events_of(kv)) == data
     assert cluster.nodes[1].backups == [0, 0]
-    let_all(cluster, full)
+    set_backup_handler(cluster, full)
     with pytest.raises(ResourceExhausted, match="2 backups"):
         await events_of(kv, timeout_s=2)
 
@@ -256,7 +256,7 @@ async def test_the_error_names_a_node_that_does_not_implement_backups(
     async def unknown(_node: FakeNode, _partition: FakePartition, context: Context) -> None:
         await context.abort(grpc.StatusCode.UNIMPLEMENTED, "Method not found!")
 
-    let_all(cluster, unknown)
+    set_backup_handler(cluster, unknown)
     with pytest.raises(Unavailable, match=r"n1 \(.*UNIMPLEMENTED"):
         await events_of(kv)
 
@@ -279,7 +279,7 @@ async def test_closing_the_backup_early_cancels_its_rpc(
         finally:
             ended.append(node.name)
 
-    let_all(cluster, endless)
+    set_backup_handler(cluster, endless)
     async with contextlib.aclosing(kv.backup(0)) as events:
         async for event in events:
             assert isinstance(event, SectionStart)

@@ -44,7 +44,7 @@ class Nodes:
     """Fake nodes that report their hot keys. Those beyond the given responses are down."""
 
     def __init__(self, *answers: dict[bytes, float]) -> None:
-        self._answers = list(answers)
+        self._responses = list(answers)
         self.calls = 0
 
     def to(self, _address: str) -> Nodes:
@@ -52,14 +52,14 @@ class Nodes:
 
     async def call(self, *_asked: object) -> pb.HotKeysResponse:
         self.calls += 1
-        if not self._answers:
+        if not self._responses:
             raise CallFailed(Code.UNAVAILABLE, "down")
-        answer = self._answers.pop(0)
+        answer = self._responses.pop(0)
         keys = [pb.HotKey(key=key, per_s=per_s) for key, per_s in answer.items()]
         return pb.HotKeysResponse(keys=keys, total_per_s=2 * sum(answer.values()))
 
 
-class Denying(Nodes):
+class DenyingNodes(Nodes):
     """Fake nodes that deny the user permission."""
 
     async def call(self, *_asked: object) -> pb.HotKeysResponse:
@@ -101,11 +101,11 @@ async def test_a_partition_with_four_times_its_share_is_a_hot_spot() -> None:
 
 
 async def test_a_user_without_permission_sees_the_hot_partition_but_not_its_keys() -> None:
-    (spot,) = await find_hot_spots(cast("Any", Denying()), MAP, groups({3: 150}), 1.0)
+    (spot,) = await find_hot_spots(cast("Any", DenyingNodes()), MAP, groups({3: 150}), 1.0)
     assert (spot.partition, spot.keys) == (3, ())
     assert "may not" in spot.advice
     with pytest.raises(PermissionDenied):
-        await fetch_hot_keys(cast("Any", Denying()), MAP, "reads", 1, 1.0)
+        await fetch_hot_keys(cast("Any", DenyingNodes()), MAP, "reads", 1, 1.0)
 
 
 @pytest.mark.parametrize("rates", [{}, {3: 30}, dict.fromkeys(range(PARTITIONS), 0) | {3: 50}])

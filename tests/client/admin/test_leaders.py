@@ -26,10 +26,10 @@ from tests.partition.maps import map_of
 from tests.support.virtual_time import run
 
 TIMEOUT_S = 10.0
-Answer = Callable[[pb.PreferLeadersRequest], pb.PreferLeadersResponse]
+PreferLeadersResponder = Callable[[pb.PreferLeadersRequest], pb.PreferLeadersResponse]
 
 
-def failing(code: Code, details: str, outcome: str = "definite") -> Answer:
+def failing(code: Code, details: str, outcome: str = "definite") -> PreferLeadersResponder:
     def answer(_request: pb.PreferLeadersRequest) -> pb.PreferLeadersResponse:
         raise CallFailed(code, details, {"kvstore-outcome": outcome})
 
@@ -40,12 +40,12 @@ class Nodes:
     """Three fake nodes; n1 leads the meta group at first. They use up the scripted responses, and
     then respond correctly."""
 
-    def __init__(self, *answers: Answer, follow_after_s: float = 1.0) -> None:
+    def __init__(self, *answers: PreferLeadersResponder, follow_after_s: float = 1.0) -> None:
         self.map: ClusterMap = map_of(3, 6)
         self.leaders = [info.preferred_leader for info in self.map.partitions]
         self.meta_leader: ReplicaId | None = ReplicaId(1)
-        self.answers = deque(answers)
-        self.asked: list[str] = []
+        self.responders = deque(answers)
+        self.called_nodes: list[str] = []
         self._follow_after_s = follow_after_s
 
     def to(self, address: str) -> Any:
@@ -64,8 +64,8 @@ class Nodes:
         async def prefer(
             request: pb.PreferLeadersRequest, _timeout_s: float
         ) -> pb.PreferLeadersResponse:
-            self.asked.append(node.node_id)
-            answer = self.answers.popleft() if self.answers else self._honest
+            self.called_nodes.append(node.node_id)
+            answer = self.responders.popleft() if self.responders else self._honest
             return answer(request)
 
         answers: dict[Any, Any] = {STATUS: status, PREFER_LEADERS: prefer}
@@ -98,7 +98,7 @@ class Nodes:
 def test_gathering_leaders_calls_the_meta_leader_and_waits_for_the_transfers() -> None:
     nodes = Nodes()
     placement = nodes.gather()
-    assert nodes.asked == ["n1"]
+    assert nodes.called_nodes == ["n1"]
     assert placement.preferred == placement.leaders == ("n2",) * 6
     assert placement.unsettled == ()
 
@@ -118,9 +118,9 @@ def test_a_transient_rejection_is_retried_at_the_new_meta_leader() -> None:
         nodes.meta_leader = ReplicaId(3)
         return failing(Code.UNAVAILABLE, "does not lead")(_request)
 
-    nodes.answers.append(hand_over)
+    nodes.responders.append(hand_over)
     assert nodes.gather().unsettled == ()
-    assert nodes.asked == ["n1", "n3"]
+    assert nodes.called_nodes == ["n1", "n3"]
 
 
 @pytest.mark.parametrize(
@@ -150,7 +150,7 @@ def test_a_transient_rejection_is_retried_at_the_new_meta_leader() -> None:
     ],
 )
 def test_a_failed_leader_placement_reports_whether_it_may_have_taken_effect(
-    answer: Answer, error: type[KVStoreError], sentence: str
+    answer: PreferLeadersResponder, error: type[KVStoreError], sentence: str
 ) -> None:
     with pytest.raises(error, match=sentence):
         Nodes(*[answer] * 1000).gather()
@@ -161,4 +161,4 @@ def test_without_a_leader_of_the_meta_group_nothing_is_changed() -> None:
     nodes.meta_leader = None
     with pytest.raises(Unavailable, match="no node leads the meta group; nothing was changed"):
         nodes.gather()
-    assert nodes.asked == []
+    assert nodes.called_nodes == []

@@ -23,15 +23,15 @@ from tests.partition.maps import map_of
 from tests.support.virtual_time import run
 
 TIMEOUT_S = 5.0
-ANSWER_S = 0.01
-Answer = Callable[[], pb.ReshapeResponse]
+RESPONSE_S = 0.01
+ReshapeResponder = Callable[[], pb.ReshapeResponse]
 
 
 SLOW_S = 0.6 * TIMEOUT_S
 """Longer than the share of the timeout that each of three nodes gets."""
 
 
-def failing(code: Code, details: str, outcome: str = "definite") -> Answer:
+def failing(code: Code, details: str, outcome: str = "definite") -> ReshapeResponder:
     def answer() -> pb.ReshapeResponse:
         raise CallFailed(code, details, {"kvstore-outcome": outcome})
 
@@ -44,10 +44,10 @@ hanging = failing(Code.DEADLINE_EXCEEDED, "no answer", "unknown")
 class Nodes:
     """Three fake nodes that give the scripted responses in turn, and repeat the last forever."""
 
-    def __init__(self, *answers: Answer, answer_s: float = ANSWER_S) -> None:
-        self.answer_s = answer_s
-        self.answers = deque(answers)
-        self.asked: list[pb.ReshapeRequest] = []
+    def __init__(self, *answers: ReshapeResponder, response_s: float = RESPONSE_S) -> None:
+        self.response_s = response_s
+        self.responders = deque(answers)
+        self.requests: list[pb.ReshapeRequest] = []
 
     def to(self, _address: str) -> Any:
         async def call(
@@ -55,12 +55,12 @@ class Nodes:
         ) -> pb.ReshapeResponse:
             asked = pb.ReshapeRequest()
             asked.CopyFrom(request)
-            self.asked.append(asked)
-            answer = self.answers.popleft() if len(self.answers) > 1 else self.answers[0]
-            if answer is hanging or timeout_s < self.answer_s:
+            self.requests.append(asked)
+            answer = self.responders.popleft() if len(self.responders) > 1 else self.responders[0]
+            if answer is hanging or timeout_s < self.response_s:
                 await asyncio.sleep(timeout_s)
                 return hanging()
-            await asyncio.sleep(self.answer_s)
+            await asyncio.sleep(self.response_s)
             return answer()
 
         return SimpleNamespace(call=call)
@@ -79,7 +79,7 @@ async def newest_map() -> ClusterMap:
     return map_of(3)
 
 
-def done(*, is_done: bool = True) -> Answer:
+def done(*, is_done: bool = True) -> ReshapeResponder:
     return lambda: pb.ReshapeResponse(is_done=is_done)
 
 
@@ -88,16 +88,16 @@ def test_a_node_that_hangs_leaves_time_for_the_others() -> None:
 
 
 def test_the_first_response_counts_even_if_all_nodes_are_slow() -> None:
-    nodes = Nodes(done(), answer_s=SLOW_S)
+    nodes = Nodes(done(), response_s=SLOW_S)
     assert nodes.remove() is True
-    assert len(nodes.asked) == 2, "the response came before the third node's turn"
+    assert len(nodes.requests) == 2, "the response came before the third node's turn"
 
 
 def test_a_reshape_request_carries_its_map_epoch_and_is_retried_with_a_newer_one() -> None:
     """Otherwise a late request might undo a later change. Partition moves change the map too."""
     nodes = Nodes(lambda: pb.ReshapeResponse(newest_epoch=7), done())
     assert nodes.remove() is True
-    assert [asked.seen_epoch for asked in nodes.asked] == [map_of(3).epoch, 7]
+    assert [asked.seen_epoch for asked in nodes.requests] == [map_of(3).epoch, 7]
 
 
 def test_a_reshape_request_goes_to_the_next_node_if_one_is_unavailable() -> None:
@@ -106,14 +106,14 @@ def test_a_reshape_request_goes_to_the_next_node_if_one_is_unavailable() -> None
     expected = pb.ReshapeRequest(
         change=pb.CHANGE_REMOVE, node_id="n2", replica_id=2, seen_epoch=map_of(3).epoch
     )
-    assert nodes.asked == [expected, expected]
+    assert nodes.requests == [expected, expected]
 
 
 def test_an_unknown_kind_of_change_is_rejected_before_any_request() -> None:
     nodes = Nodes(done())
     with pytest.raises(InvalidArgument, match="change is 'shrink'; it must be one of"):
         nodes.remove("shrink")
-    assert nodes.asked == []
+    assert nodes.requests == []
 
 
 def test_the_error_names_a_node_of_an_older_release_if_no_other_node_responds() -> None:
@@ -128,7 +128,7 @@ def test_a_rejected_reshape_request_is_not_retried(code: Code) -> None:
     nodes = Nodes(failing(code, "too few nodes"))
     with pytest.raises(InvalidArgument, match=r"^too few nodes$"):
         nodes.remove()
-    assert len(nodes.asked) == 1
+    assert len(nodes.requests) == 1
 
 
 @pytest.mark.parametrize(

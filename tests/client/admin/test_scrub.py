@@ -23,12 +23,12 @@ class Leader:
     """Three fake nodes, of which the first leads the group. Each request to begin a scrub compares
     the replicas at the next index, and yields the next of `outcomes`."""
 
-    def __init__(self, *outcomes: pb.ScrubOutcome, lost_answers: int = 0) -> None:
+    def __init__(self, *outcomes: pb.ScrubOutcome, lost_responses: int = 0) -> None:
         self.map: ClusterMap = map_of(3, 1)
         self.last_index = 29
         self.result = pb.ScrubResult(index=20, outcome=AGREED)
         self._outcomes = list(outcomes)
-        self._lost_answers = lost_answers
+        self._lost_responses = lost_responses
 
     def to(self, address: str) -> Any:
         node = next(node for node in self.map.nodes if node.address == address)
@@ -55,8 +55,8 @@ class Leader:
             if request.begin:
                 self.last_index += 1
                 self.result = pb.ScrubResult(index=self.last_index, outcome=self._outcomes.pop(0))
-                if self._lost_answers:
-                    self._lost_answers -= 1
+                if self._lost_responses:
+                    self._lost_responses -= 1
                     raise CallFailed(Code.DEADLINE_EXCEEDED, "late")
             return pb.ScrubResponse(groups=[answer])
 
@@ -88,5 +88,5 @@ def test_the_result_of_an_earlier_scrub_is_not_mistaken_for_the_requested_one() 
 
 def test_the_requested_scrub_counts_although_the_leaders_response_was_lost() -> None:
     """A second scrub would compare data that was repaired meanwhile, and find no divergence."""
-    found = Leader(DIVERGED, AGREED, lost_answers=1).scrub()
+    found = Leader(DIVERGED, AGREED, lost_responses=1).scrub()
     assert (found.verdict, found.index) == (ScrubVerdict.DIVERGED, 30)

@@ -16,7 +16,7 @@ from kvstore.client.consistency import Level
 from kvstore.client.watch.feed import WAIT_MS
 from kvstore.errors import ClientClosed, InvalidArgument
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
-from tests.client.background import Background
+from tests.client.background import BackgroundCluster
 from tests.client.fake_cluster import Context, FakeCluster, FakeNode, cut_off, honest_events, until
 
 SESSION = Consistency.SESSION
@@ -260,7 +260,9 @@ async def test_prefixed_and_codec_clients_share_the_cache_of_their_parent(
     assert hits(near) == before + 1
 
 
-async def held_up(node: FakeNode, request: pb.EventsRequest, _: Context) -> pb.EventsResponse:
+async def hanging_events(
+    node: FakeNode, request: pb.EventsRequest, _: Context
+) -> pb.EventsResponse:
     """An Events handler that hangs and reports no changes."""
     await node.release.wait()
     return pb.EventsResponse()
@@ -273,18 +275,18 @@ async def test_a_newer_read_of_a_partition_bypasses_entries_while_the_stream_lag
     one, other = cluster.keys_of(1, 2)
     await cached(near, other)
     await cached(near, one, level)
-    leader = cluster.connect_to_leader(one)
+    leader = cluster.leader_of(one)
     last = await kv.put(other, "value") + 1
 
     async def silent_behind_last(
         node: FakeNode, request: pb.EventsRequest, context: Context
     ) -> pb.EventsResponse:
-        answer = held_up if last in request.after_revisions else honest_events
+        answer = hanging_events if last in request.after_revisions else honest_events
         return await answer(node, request, context)
 
     leader.on_events = silent_behind_last
     assert await kv.put(other, "the last change that the stream tells") == last
-    await until(lambda: last in leader.questions[-1].after_revisions)
+    await until(lambda: last in leader.events_requests[-1].after_revisions)
     await kv.put(one, "new")
     clock.ahead_s += 1.1
     await near.read(other)
@@ -296,7 +298,7 @@ async def test_the_stream_catches_up_quickly_after_writes_to_uncached_keys(
 ) -> None:
     one, other = cluster.keys_of(1, 2)
     await cached(near, one)
-    questions = cluster.connect_to_leader(one).questions
+    questions = cluster.leader_of(one).events_requests
     assert {each.ranges[0].start for each in questions} == {one}
     index = await near.put(other, "x") + 1
     async with asyncio.timeout(WAIT_MS / 1000 / 2):
@@ -310,8 +312,8 @@ async def test_the_cache_serves_nothing_while_the_stream_is_interrupted(
 ) -> None:
     await cached(near, "key")
     for node in cluster.nodes.values():
-        node.on_events = held_up
-    await cut_off(near, cluster.connect_to_leader(b"key"))
+        node.on_events = hanging_events
+    await cut_off(near, cluster.leader_of(b"key"))
     await until(lambda: not is_live(near, cluster.partition_of(b"key")))
     assert not await is_hit(near, "key")
 
@@ -383,7 +385,7 @@ async def test_the_cache_stays_within_its_size_limit(cluster: FakeCluster, clock
     assert 0 < status.keys < 70
 
 
-def test_the_sync_client_reads_from_the_near_cache(background: Background) -> None:
+def test_the_sync_client_reads_from_the_near_cache(background: BackgroundCluster) -> None:
     with Client(background.cluster.endpoints, near_cache_bytes=1 << 20) as kv:
         status = kv.near_cache_status
         for number in range(100):

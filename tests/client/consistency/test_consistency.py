@@ -46,7 +46,7 @@ async def test_linearizable_reads_go_to_the_leader_alone_and_open_no_other_lane(
     for _ in range(6):
         assert await kv.get("key") == b"value"
         assert await kv.get("key", consistency="linearizable") == b"value"
-    leader = cluster.connect_to_leader(b"key")
+    leader = cluster.leader_of(b"key")
     assert nodes_asked(cluster, READ) == [leader.replica]
     assert {lane.node.replica for lane in dispatcher_of(kv).lanes} == {leader.replica}
 
@@ -83,9 +83,7 @@ async def test_a_lagging_replica_is_skipped_for_a_while(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     await kv.put("key", "value")
-    behind = next(
-        node for node in cluster.nodes.values() if node is not cluster.connect_to_leader(b"key")
-    )
+    behind = next(node for node in cluster.nodes.values() if node is not cluster.leader_of(b"key"))
     behind.is_behind = True
     for _ in range(12):
         assert await kv.get("key", consistency="session") == b"value"
@@ -102,7 +100,7 @@ async def test_the_leader_serves_the_read_if_all_followers_lag(
     for _ in range(6):
         answer = await kv.read("key", consistency=level)
         assert answer.value == b"value"
-        assert answer.receipt.node == cluster.connect_to_leader(b"key").name
+        assert answer.receipt.node == cluster.leader_of(b"key").name
 
 
 @pytest.mark.parametrize("level", LEVELS)
@@ -110,9 +108,7 @@ async def test_session_and_stale_reads_fail_over_from_a_stopped_follower(
     kv: AsyncClient, cluster: FakeCluster, level: Consistency | Stale
 ) -> None:
     await kv.put("key", "value")
-    gone = next(
-        node for node in cluster.nodes.values() if node is not cluster.connect_to_leader(b"key")
-    )
+    gone = next(node for node in cluster.nodes.values() if node is not cluster.leader_of(b"key"))
     assert await kv.get("key", consistency=level) == b"value"
     await gone.stop()
     for _ in range(12):
@@ -123,9 +119,7 @@ async def test_a_node_that_hangs_is_skipped_after_one_call(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     await kv.put("key", "value")
-    hung = next(
-        node for node in cluster.nodes.values() if node is not cluster.connect_to_leader(b"key")
-    )
+    hung = next(node for node in cluster.nodes.values() if node is not cluster.leader_of(b"key"))
     hung.always = fake.hang
     for _ in range(12):
         assert await kv.get("key", consistency="session") == b"value"
@@ -136,7 +130,7 @@ async def test_followers_serve_session_reads_while_the_leader_is_down(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     await kv.put("key", "value")
-    await cluster.connect_to_leader(b"key").stop()
+    await cluster.leader_of(b"key").stop()
     for _ in range(12):
         assert await kv.get("key", consistency="session") == b"value"
 

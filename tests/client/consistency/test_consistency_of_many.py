@@ -11,7 +11,7 @@ from kvstore.codec.read_level import split_bound
 from kvstore.errors import InvalidArgument, Unavailable
 from kvstore.generated.kvstore.v1 import kv_pb2
 from tests.client import fake_cluster as fake
-from tests.client.background import Background
+from tests.client.background import BackgroundCluster
 from tests.client.fake_cluster import READ_LEVELS, SCAN_LEVELS, FakeCluster
 
 KEYS = [f"key-{number:02}" for number in range(40)]
@@ -37,7 +37,9 @@ async def scanned(kv: AsyncClient, level: Any) -> int:
 READS = (many, scanned)
 
 
-def asked(cluster: FakeCluster, kinds: tuple[int, ...]) -> dict[int, list[tuple[int, int]]]:
+def bounds_by_node(
+    cluster: FakeCluster, kinds: tuple[int, ...]
+) -> dict[int, list[tuple[int, int]]]:
     """Returns the partition and the bound of each section of these kinds, by node."""
     return {
         node.replica: [
@@ -59,7 +61,7 @@ async def test_session_and_stale_multi_key_reads_are_spread_over_all_replicas(
 ) -> None:
     for _ in range(6):
         assert await read(filled, level) == 40
-    shares = [len(each) for each in asked(cluster, (*READ_LEVELS, *SCAN_LEVELS)).values()]
+    shares = [len(each) for each in bounds_by_node(cluster, (*READ_LEVELS, *SCAN_LEVELS)).values()]
     assert max(shares) < 2 * min(shares)
 
 
@@ -98,7 +100,7 @@ async def test_a_multi_key_session_read_sends_the_floor_of_each_partition(
     filled: AsyncClient, cluster: FakeCluster, read: Any
 ) -> None:
     await read(filled, "session")
-    seen = {each for found in asked(cluster, SESSIONS).values() for each in found}
+    seen = {each for found in bounds_by_node(cluster, SESSIONS).values() for each in found}
     assert seen == {(n, each.revision + 1) for n, each in enumerate(cluster.partitions)}
 
 
@@ -112,7 +114,7 @@ async def test_a_session_scan_never_goes_back_from_one_page_to_the_next(
         partition.revision += 100
     assert len([entry async for entry in scan]) == 39
     bounds: dict[int, list[int]] = {}
-    for found in asked(cluster, SESSIONS).values():
+    for found in bounds_by_node(cluster, SESSIONS).values():
         for number, bound in found:
             bounds.setdefault(number, []).append(bound)
     for number, each in enumerate(cluster.partitions):
@@ -124,7 +126,7 @@ async def test_seen_sets_the_minimum_index_of_each_partition(
     filled: AsyncClient, cluster: FakeCluster, read: Any
 ) -> None:
     await read(filled, Seen({1: 3, 2: 1}))
-    seen = {each for found in asked(cluster, SESSIONS).values() for each in found}
+    seen = {each for found in bounds_by_node(cluster, SESSIONS).values() for each in found}
     assert seen == {(0, 0), (1, 3), (2, 1), (3, 0)}
 
 
@@ -141,7 +143,7 @@ async def test_linearizable_multi_key_reads_go_only_to_leaders(
     filled: AsyncClient, cluster: FakeCluster, read: Any
 ) -> None:
     assert await read(filled, "linearizable") == 40
-    assert not any(asked(cluster, (*READ_LEVELS, *SCAN_LEVELS)).values())
+    assert not any(bounds_by_node(cluster, (*READ_LEVELS, *SCAN_LEVELS)).values())
 
 
 async def test_a_consistent_scan_rejects_weaker_consistency_levels(
@@ -174,7 +176,9 @@ async def test_an_invalid_consistency_level_is_rejected_before_anything_is_sent(
     assert cluster.calls == 0
 
 
-def test_the_sync_client_supports_all_levels_for_multi_key_reads(background: Background) -> None:
+def test_the_sync_client_supports_all_levels_for_multi_key_reads(
+    background: BackgroundCluster,
+) -> None:
     with Client(background.cluster.endpoints) as kv:
         kv.put_many(dict.fromkeys(KEYS, "value"))
         for level in (*LEVELS, Seen({}), Consistency.LINEARIZABLE):

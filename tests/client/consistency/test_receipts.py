@@ -11,7 +11,7 @@ from kvstore.client import AsyncClient, Client, Consistency, Get, Put, Receipt, 
 from kvstore.errors import ConditionFailed, InvalidArgument
 from kvstore.generated.kvstore.v1 import kv_pb2
 from tests.client import fake_cluster as fake
-from tests.client.background import Background
+from tests.client.background import BackgroundCluster
 from tests.client.fake_cluster import FakeCluster, dispatcher_of
 
 WRITES: dict[str, tuple[tuple[Any, ...], dict[str, Any]]] = {
@@ -28,7 +28,7 @@ WRITES: dict[str, tuple[tuple[Any, ...], dict[str, Any]]] = {
 }
 
 
-def of_state(cluster: FakeCluster, key: bytes) -> Receipt:
+def current_receipt(cluster: FakeCluster, key: bytes) -> Receipt:
     """Returns the receipt that a linearizable operation on `key` would get now."""
     number = cluster.partition_of(key)
     partition = cluster.partitions[number]
@@ -43,16 +43,18 @@ async def test_every_kind_of_write_returns_a_receipt(
     arguments, options = WRITES[name]
     receipts: list[Receipt] = []
     await getattr(kv, name.split(maxsplit=1)[0])(*arguments, **options, receipts=receipts)
-    assert receipts == [of_state(cluster, b"key")]
+    assert receipts == [current_receipt(cluster, b"key")]
 
 
 @pytest.mark.parametrize("name", WRITES)
-def test_the_sync_client_returns_the_same_receipts(background: Background, name: str) -> None:
+def test_the_sync_client_returns_the_same_receipts(
+    background: BackgroundCluster, name: str
+) -> None:
     arguments, options = WRITES[name]
     receipts: list[Receipt] = []
     with Client(background.cluster.endpoints) as kv:
         getattr(kv, name.split(maxsplit=1)[0])(*arguments, **options, receipts=receipts)
-    assert receipts == [of_state(background.cluster, b"key")]
+    assert receipts == [current_receipt(background.cluster, b"key")]
 
 
 async def test_a_write_whose_condition_fails_returns_a_receipt_too(
@@ -61,7 +63,7 @@ async def test_a_write_whose_condition_fails_returns_a_receipt_too(
     receipts: list[Receipt] = []
     with pytest.raises(ConditionFailed):
         await kv.put("key", "1", if_revision=5, receipts=receipts)
-    assert receipts == [of_state(cluster, b"key")]
+    assert receipts == [current_receipt(cluster, b"key")]
 
 
 async def test_batched_writes_add_their_receipt_once_to_each_list(
@@ -71,7 +73,7 @@ async def test_batched_writes_add_their_receipt_once_to_each_list(
     asked: list[list[Receipt]] = [[], []]
     writes = [kv.put("key", str(i), receipts=asked[i % 2] if i < 4 else None) for i in range(9)]
     await asyncio.gather(*writes)
-    assert asked == [[of_state(cluster, b"key")]] * 2, "a list is given the receipt once"
+    assert asked == [[current_receipt(cluster, b"key")]] * 2, "a list is given the receipt once"
 
 
 async def test_a_retried_write_returns_only_the_receipt_of_the_final_response(
@@ -79,9 +81,9 @@ async def test_a_retried_write_returns_only_the_receipt_of_the_final_response(
 ) -> None:
     await kv.put("key", "0")
     receipts: list[Receipt] = []
-    cluster.connect_to_leader(b"key").faults += [fake.unanswered, fake.unanswered]
+    cluster.leader_of(b"key").faults += [fake.apply_then_abort, fake.apply_then_abort]
     await kv.put("key", "1", receipts=receipts)
-    assert receipts == [of_state(cluster, b"key")]
+    assert receipts == [current_receipt(cluster, b"key")]
 
 
 async def test_a_write_rejected_as_invalid_returns_no_receipt(

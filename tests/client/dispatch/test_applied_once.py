@@ -15,10 +15,10 @@ from hypothesis import strategies as st
 from kvstore.client import AsyncClient
 from kvstore.codec.command import decode_command
 from kvstore.errors import KVStoreError, Outcome
-from tests.client.memory_world import Fate, World
+from tests.client.memory_world import CallFault, World
 
 
-class Appending:
+class AppendLedger:
     """Appends a unique word per caller to a few keys, and records the outcome of each append."""
 
     def __init__(self, world: World) -> None:
@@ -28,13 +28,11 @@ class Appending:
         self.not_done: set[bytes] = set()
         self.unknown: set[bytes] = set()
 
-    async def append(
-        self, kv: AsyncClient, number: int, effective_timeout_s: float, cancels: bool
-    ) -> None:
+    async def append(self, kv: AsyncClient, number: int, limit_s: float, cancels: bool) -> None:
         word = b"<%d>" % number
         try:
-            async with asyncio.timeout(effective_timeout_s if cancels else None):
-                timeout_s = 60 if cancels else effective_timeout_s
+            async with asyncio.timeout(limit_s if cancels else None):
+                timeout_s = 60 if cancels else limit_s
                 self.done[word] = await kv.append(self.key(number), word, timeout_s=timeout_s)
         except KVStoreError as error:
             group = self.unknown if error.outcome is Outcome.UNKNOWN else self.not_done
@@ -66,22 +64,22 @@ callers = st.tuples(
 )
 
 
-@example([Fate.REFUSED, Fate.TWICE, Fate.INVALID], [(0.0, 0.5, False)], 0)
+@example([CallFault.REFUSED, CallFault.TWICE, CallFault.INVALID], [(0.0, 0.5, False)], 0)
 @given(
-    st.lists(st.sampled_from(Fate), max_size=40),
+    st.lists(st.sampled_from(CallFault), max_size=40),
     st.lists(callers, max_size=25),
     st.integers(0, 9),
 )
 def test_each_acknowledged_write_is_applied_once_and_each_unknown_one_at_most_once(
-    fates: list[Fate], wanted: list[tuple[float, float, bool]], seed: int
+    fates: list[CallFault], wanted: list[tuple[float, float, bool]], seed: int
 ) -> None:
     world = World(iter(fates), seed)
-    appending = Appending(world)
+    appending = AppendLedger(world)
 
     async def caller(kv: AsyncClient, number: int) -> None:
-        when_s, effective_timeout_s, cancels = wanted[number]
+        when_s, limit_s, cancels = wanted[number]
         await asyncio.sleep(when_s)
-        await appending.append(kv, number, effective_timeout_s, cancels)
+        await appending.append(kv, number, limit_s, cancels)
 
     async def main() -> None:
         async with world.client() as kv:
@@ -108,39 +106,39 @@ def check_request_ids(world: World) -> None:
 @pytest.mark.parametrize(
     ("nodes", "forced", "fates"),
     [
-        (1, 3_000, (Fate.LOST, Fate.ANSWERED)),
+        (1, 3_000, (CallFault.LOST, CallFault.ANSWERED)),
         (
             3,
             2_000,
             (
-                Fate.LOST,
-                Fate.UNKNOWN,
-                Fate.LATE,
-                Fate.TWICE,
-                Fate.REFUSED,
-                Fate.MOVED,
+                CallFault.LOST,
+                CallFault.UNKNOWN,
+                CallFault.LATE,
+                CallFault.TWICE,
+                CallFault.REFUSED,
+                CallFault.MOVED,
             ),
         ),
     ],
     ids=["lost", "mixed"],
 )
 def test_thousands_of_forced_retries_count_nothing_twice(
-    nodes: int, forced: int, fates: Iterable[Fate]
+    nodes: int, forced: int, fates: Iterable[CallFault]
 ) -> None:
     world = World(cycle(fates), seed=1, nodes=nodes)
-    answers: dict[bytes, list[int]] = {b"key-%d" % number: [] for number in range(8)}
+    results: dict[bytes, list[int]] = {b"key-%d" % number: [] for number in range(8)}
 
     async def count(kv: AsyncClient, key: bytes) -> None:
         while world.forced < forced:
-            answers[key].append(await kv.increment(key, timeout_s=60))
+            results[key].append(await kv.increment(key, timeout_s=60))
 
     async def main() -> None:
         async with world.client() as kv:
-            await asyncio.gather(*(count(kv, key) for key in answers))
+            await asyncio.gather(*(count(kv, key) for key in results))
 
     world.run(main)
     assert world.forced >= forced
-    for key, numbers in answers.items():
+    for key, numbers in results.items():
         assert numbers == list(range(1, len(numbers) + 1))
         assert world.cluster.data[key] == b"%d" % len(numbers)
     request_ids = [
@@ -157,7 +155,9 @@ def test_thousands_of_forced_retries_count_nothing_twice(
 
 def test_the_state_machine_keeps_few_results_for_a_client_that_writes_a_lot() -> None:
     random = Random(3)
-    fates = iter(random.choices([Fate.ANSWERED, Fate.LOST, Fate.REFUSED], [8, 1, 1], k=4000))
+    fates = iter(
+        random.choices([CallFault.ANSWERED, CallFault.LOST, CallFault.REFUSED], [8, 1, 1], k=4000)
+    )
     world = World(fates)
     most = 0
 

@@ -11,7 +11,7 @@ import pytest
 from kvstore.client import AsyncClient
 from kvstore.errors import OutcomeUnknown
 from tests.client import fake_cluster as fake
-from tests.client.background import Background
+from tests.client.background import BackgroundCluster
 from tests.support.solo_time import block
 
 TIMEOUT_S = 0.1
@@ -38,7 +38,7 @@ async def keep_busy(call: Coroutine[Any, Any, object], turns: int) -> object:
 @pytest.mark.parametrize("turns", [1, 20], ids=["not sent", "answered"])
 @pytest.mark.parametrize("name", CALLS)
 async def test_an_operation_delayed_only_by_a_blocked_event_loop_succeeds(
-    background: Background, name: str, turns: int
+    background: BackgroundCluster, name: str, turns: int
 ) -> None:
     call, result = CALLS[name]
     async with AsyncClient(background.cluster.endpoints, timeout_s=TIMEOUT_S) as kv:
@@ -47,7 +47,7 @@ async def test_an_operation_delayed_only_by_a_blocked_event_loop_succeeds(
 
 
 async def test_the_first_operation_succeeds_despite_a_blocked_event_loop(
-    background: Background,
+    background: BackgroundCluster,
 ) -> None:
     async with AsyncClient(background.cluster.endpoints, timeout_s=TIMEOUT_S) as kv:
         assert await keep_busy(kv.increment("new"), 5) == 1
@@ -55,7 +55,7 @@ async def test_the_first_operation_succeeds_despite_a_blocked_event_loop(
 
 @pytest.mark.parametrize("consistent", [False, True])
 async def test_a_scan_continues_after_its_reader_has_blocked_the_event_loop(
-    background: Background, *, consistent: bool
+    background: BackgroundCluster, *, consistent: bool
 ) -> None:
     background.cluster.page_keys_max = 5
     async with AsyncClient(background.cluster.endpoints, timeout_s=TIMEOUT_S) as kv:
@@ -70,7 +70,7 @@ async def test_a_scan_continues_after_its_reader_has_blocked_the_event_loop(
 
 
 async def test_a_write_to_a_hung_node_times_out_soon_after_the_event_loop_unblocks(
-    background: Background,
+    background: BackgroundCluster,
 ) -> None:
     node = background.cluster.lead_all(1)
     async with AsyncClient(node.address, timeout_s=TIMEOUT_S) as kv:

@@ -23,7 +23,7 @@ from kvstore.errors import (
 )
 from tests.client import fake_cluster as fake
 from tests.client.fake_cluster import CLUSTER_ID, FakeCluster, dispatcher_of, until
-from tests.client.memory_world import Fate, World
+from tests.client.memory_world import CallFault, World
 
 KEY = b"key"
 
@@ -59,27 +59,27 @@ def put(timeout_s: float = 5.0) -> Callable[[AsyncClient], Awaitable[object]]:
 @pytest.mark.parametrize(
     "fates",
     [
-        [Fate.REFUSED],
-        [Fate.UNKNOWN],
-        [Fate.NOT_RECEIVED],
-        [Fate.LOST],
-        [Fate.LATE],
-        [Fate.TWICE],
-        [Fate.SLOW],
-        [Fate.HANGS],
-        [Fate.MOVED],
-        [Fate.FULL],
-        [Fate.FORGOTTEN],
-        [Fate.LOST, Fate.MOVED],
-        [Fate.LOST, Fate.REFUSED, Fate.LOST],
-        [Fate.LOST, Fate.FULL],
-        [Fate.REFUSED, Fate.FORGOTTEN],
-        [Fate.NOT_RECEIVED, Fate.LATE, Fate.TWICE],
+        [CallFault.REFUSED],
+        [CallFault.UNKNOWN],
+        [CallFault.NOT_RECEIVED],
+        [CallFault.LOST],
+        [CallFault.LATE],
+        [CallFault.TWICE],
+        [CallFault.SLOW],
+        [CallFault.HANGS],
+        [CallFault.MOVED],
+        [CallFault.FULL],
+        [CallFault.FORGOTTEN],
+        [CallFault.LOST, CallFault.MOVED],
+        [CallFault.LOST, CallFault.REFUSED, CallFault.LOST],
+        [CallFault.LOST, CallFault.FULL],
+        [CallFault.REFUSED, CallFault.FORGOTTEN],
+        [CallFault.NOT_RECEIVED, CallFault.LATE, CallFault.TWICE],
     ],
     ids=str,
 )
 def test_transient_failures_are_hidden_and_the_write_is_applied_once(
-    fates: list[Fate],
+    fates: list[CallFault],
 ) -> None:
     world = World(iter(fates))
     assert attempt(world, put())[0] is None
@@ -89,19 +89,19 @@ def test_transient_failures_are_hidden_and_the_write_is_applied_once(
 @pytest.mark.parametrize(
     ("first", "then", "error"),
     [
-        ([], [Fate.REFUSED], Unavailable),
-        ([], [Fate.FULL], Unavailable),
-        ([], [Fate.LOST], OutcomeUnknown),
-        ([], [Fate.UNKNOWN], OutcomeUnknown),
-        ([], [Fate.HANGS], OutcomeUnknown),
-        ([Fate.LOST], [Fate.REFUSED], OutcomeUnknown),
-        ([Fate.NOT_RECEIVED], [Fate.REFUSED], OutcomeUnknown),
-        ([Fate.LOST], [Fate.FULL], OutcomeUnknown),
-        ([Fate.REFUSED], [Fate.NOT_RECEIVED, Fate.REFUSED], OutcomeUnknown),
+        ([], [CallFault.REFUSED], Unavailable),
+        ([], [CallFault.FULL], Unavailable),
+        ([], [CallFault.LOST], OutcomeUnknown),
+        ([], [CallFault.UNKNOWN], OutcomeUnknown),
+        ([], [CallFault.HANGS], OutcomeUnknown),
+        ([CallFault.LOST], [CallFault.REFUSED], OutcomeUnknown),
+        ([CallFault.NOT_RECEIVED], [CallFault.REFUSED], OutcomeUnknown),
+        ([CallFault.LOST], [CallFault.FULL], OutcomeUnknown),
+        ([CallFault.REFUSED], [CallFault.NOT_RECEIVED, CallFault.REFUSED], OutcomeUnknown),
     ],
 )
 def test_a_failure_lasting_until_the_deadline_is_definite_unless_an_attempt_is_in_doubt(
-    first: list[Fate], then: list[Fate], error: type[KVStoreError]
+    first: list[CallFault], then: list[CallFault], error: type[KVStoreError]
 ) -> None:
     world = World(chain(first, cycle(then)))
     problem, took_s = attempt(world, put(5.0))
@@ -113,16 +113,16 @@ def test_a_failure_lasting_until_the_deadline_is_definite_unless_an_attempt_is_i
 @pytest.mark.parametrize(
     ("fates", "error", "words"),
     [
-        ([Fate.INVALID], InvalidArgument, "as told"),
-        ([Fate.REFUSED, Fate.INVALID], InvalidArgument, "as told"),
-        ([Fate.LOST, Fate.INVALID], OutcomeUnknown, "connection lost.*as told"),
-        ([Fate.NOT_RECEIVED, Fate.INVALID], OutcomeUnknown, "may have been applied"),
-        ([Fate.LOST, Fate.REFUSED, Fate.INVALID], OutcomeUnknown, "connection lost"),
-        ([Fate.GIVEN_UP], OutcomeUnknown, "abandoned the write"),
-        ([Fate.LOST_AND_FORGOTTEN], SessionExpired, "session of this client in partition"),
-        ([Fate.LOST, Fate.FORGOTTEN], SessionExpired, "connection lost"),
+        ([CallFault.INVALID], InvalidArgument, "as told"),
+        ([CallFault.REFUSED, CallFault.INVALID], InvalidArgument, "as told"),
+        ([CallFault.LOST, CallFault.INVALID], OutcomeUnknown, "connection lost.*as told"),
+        ([CallFault.NOT_RECEIVED, CallFault.INVALID], OutcomeUnknown, "may have been applied"),
+        ([CallFault.LOST, CallFault.REFUSED, CallFault.INVALID], OutcomeUnknown, "connection lost"),
+        ([CallFault.GIVEN_UP], OutcomeUnknown, "abandoned the write"),
+        ([CallFault.LOST_AND_FORGOTTEN], SessionExpired, "session of this client in partition"),
+        ([CallFault.LOST, CallFault.FORGOTTEN], SessionExpired, "connection lost"),
         (
-            [Fate.HANGS, Fate.REFUSED, Fate.FORGOTTEN],
+            [CallFault.HANGS, CallFault.REFUSED, CallFault.FORGOTTEN],
             SessionExpired,
             "may have been applied",
         ),
@@ -130,7 +130,7 @@ def test_a_failure_lasting_until_the_deadline_is_definite_unless_an_attempt_is_i
     ids=str,
 )
 def test_a_permanent_failure_ends_a_write_before_its_deadline(
-    fates: list[Fate], error: type[KVStoreError], words: str
+    fates: list[CallFault], error: type[KVStoreError], words: str
 ) -> None:
     world = World(iter(fates), nodes=1)
     problem, took_s = attempt(world, put(60.0))
@@ -147,13 +147,13 @@ def test_a_permanent_failure_ends_a_write_before_its_deadline(
 
 
 def test_a_node_that_hangs_costs_two_seconds() -> None:
-    problem, took_s = attempt(World(iter([Fate.HANGS])), put(5.0))
+    problem, took_s = attempt(World(iter([CallFault.HANGS])), put(5.0))
     assert problem is None
     assert lane.WRITE_TIMEOUT_S <= took_s < lane.WRITE_TIMEOUT_S + 0.2
 
 
 def test_a_new_leader_costs_a_second_although_the_old_one_hangs() -> None:
-    world = World(iter([Fate.HANGS]))
+    world = World(iter([CallFault.HANGS]))
     partition = world.cluster.partitions[world.cluster.partition_of(KEY)]
 
     async def write(kv: AsyncClient) -> None:
@@ -167,7 +167,7 @@ def test_a_new_leader_costs_a_second_although_the_old_one_hangs() -> None:
 
 
 def test_the_timeout_of_each_attempt_doubles_up_to_the_deadline() -> None:
-    world = World(repeat(Fate.HANGS), nodes=1)
+    world = World(repeat(CallFault.HANGS), nodes=1)
     attempt(world, put(20.0))
     assert world.timeouts_s[:3] == [pytest.approx(2 * 2**number, rel=0.01) for number in range(3)]
     assert world.timeouts_s[3] == pytest.approx(20 - 2 - 4 - 8, abs=0.2)
@@ -185,7 +185,7 @@ def test_a_large_write_gets_a_longer_attempt_timeout() -> None:
 
 def test_writes_to_a_partition_continue_while_an_earlier_write_hangs() -> None:
     """Only the response to the first section is delayed."""
-    world = World(iter([Fate.HANGS]))
+    world = World(iter([CallFault.HANGS]))
 
     async def write(kv: AsyncClient) -> None:
         first = asyncio.ensure_future(kv.put("{t}first", "", timeout_s=60))
@@ -204,7 +204,7 @@ def test_writes_to_a_partition_continue_while_an_earlier_write_hangs() -> None:
 
 
 def test_a_write_in_doubt_is_not_retried_after_its_caller_cancels() -> None:
-    world = World(iter([Fate.UNKNOWN] * 3))
+    world = World(iter([CallFault.UNKNOWN] * 3))
 
     async def write(kv: AsyncClient) -> None:
         with pytest.raises(TimeoutError):
@@ -212,7 +212,7 @@ def test_a_write_in_doubt_is_not_retried_after_its_caller_cancels() -> None:
                 await kv.put(KEY, "gone", timeout_s=60)
         await asyncio.sleep(10)
         assert len(world.sent) == 1
-        world.fates = iter([])
+        world.faults = iter([])
         await kv.put(KEY, "new", timeout_s=60)
 
     assert attempt(world, write)[0] is None
@@ -222,7 +222,7 @@ def test_a_write_in_doubt_is_not_retried_after_its_caller_cancels() -> None:
 
 
 def test_an_expired_session_is_replaced_by_one_that_carries_its_opening_index() -> None:
-    world = World(iter([Fate.ANSWERED, Fate.FORGOTTEN]))
+    world = World(iter([CallFault.ANSWERED, CallFault.FORGOTTEN]))
     partition = world.cluster.partitions[world.cluster.partition_of(KEY)]
 
     async def write(kv: AsyncClient) -> None:
@@ -241,7 +241,7 @@ def test_an_expired_session_is_replaced_by_one_that_carries_its_opening_index() 
 def test_a_write_that_two_leaders_rejected_does_not_raise_session_expired(seed: int) -> None:
     """The old leader hangs until it has lost leadership. The new one has expired sessions, so it
     rejects the new session as unknown. The seed decides which of them responds first."""
-    world = World(iter([Fate.ANSWERED, Fate.SLOW, Fate.SLOW]), seed)
+    world = World(iter([CallFault.ANSWERED, CallFault.SLOW, CallFault.SLOW]), seed)
     partition = world.cluster.partitions[world.cluster.partition_of(KEY)]
 
     async def write(kv: AsyncClient) -> None:
@@ -273,7 +273,7 @@ def test_a_client_uses_system_randomness_by_default() -> None:
 
 
 def test_a_forged_token_cannot_cause_a_write_to_be_applied_twice() -> None:
-    world = World(iter([Fate.LOST_AND_FORGOTTEN]))
+    world = World(iter([CallFault.LOST_AND_FORGOTTEN]))
     partition = world.cluster.partition_of(KEY)
 
     async def write(kv: AsyncClient) -> None:
@@ -315,7 +315,7 @@ async def test_close_says_that_a_write_in_doubt_may_have_been_applied(
     cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("kvstore.client.dispatch.dispatcher.backoff_s", lambda *_: 3600.0)
-    cluster.tell_leaders = False
+    cluster.map_has_leaders = False
     kv = AsyncClient(cluster.lead_all(1).address)
     cluster.nodes[1].faults.append(fake.every_section(6, "leader changed"))
     writing = asyncio.create_task(kv.put("key", "value"))

@@ -8,7 +8,7 @@ from kvstore import AsyncClient, Client
 from kvstore.client.dispatch import last_results
 from kvstore.client.sync.blocking_calls import WARM_UP_CALLS
 from kvstore.codec.results import LARGE_BYTES
-from tests.client.background import Background
+from tests.client.background import BackgroundCluster
 from tests.client.fake_cluster import FakeCluster, hang
 
 LARGE = b"v" * LARGE_BYTES
@@ -36,7 +36,7 @@ async def test_closing_releases_the_result_and_changes_no_key(
 
 @pytest.mark.parametrize("calls_before", [0, 2 * WARM_UP_CALLS], ids=["event loop", "own socket"])
 def test_closing_the_sync_client_releases_the_result_too(
-    background: Background, calls_before: int
+    background: BackgroundCluster, calls_before: int
 ) -> None:
     with Client(background.cluster.endpoints) as kv:
         for _ in range(calls_before + 1):
@@ -63,6 +63,6 @@ async def test_closing_completes_although_the_leader_does_not_respond(
     monkeypatch.setattr(last_results, "RELEASE_TIMEOUT_S", 0.05)
     await kv.put("job", LARGE)
     await kv.delete("job", return_previous=True)
-    cluster.connect_to_leader(b"job").always = hang
+    cluster.leader_of(b"job").always = hang
     await kv.aclose()
     assert keeps_value(cluster)

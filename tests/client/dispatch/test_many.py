@@ -89,7 +89,7 @@ async def test_put_many_writes_the_other_partitions_if_one_fails(
     failing.always = fake.every_section(kv_pb2.SECTION_STATUS_UNAVAILABLE, "no majority")
     with pytest.raises(BatchFailed, match="no majority") as caught:
         await kv.put_many(dict.fromkeys(KEYS, "value"), timeout_s=0.5)
-    failed = {key for key in KEYS if cluster.connect_to_leader(key) is failing}
+    failed = {key for key in KEYS if cluster.leader_of(key) is failing}
     assert set(caught.value.failed) == failed
     assert set(caught.value.done) == set(KEYS) - failed
     assert set(cluster.data) == set(KEYS) - failed
@@ -101,7 +101,7 @@ async def test_a_key_that_may_have_been_written_makes_the_outcome_unknown(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     await kv.put("connected", "")
-    cluster.connect_to_leader(b"a").always = fake.abort(grpc.StatusCode.DEADLINE_EXCEEDED)
+    cluster.leader_of(b"a").always = fake.abort(grpc.StatusCode.DEADLINE_EXCEEDED)
     with pytest.raises(BatchFailed, match=r"0 were not and 1 may have been") as caught:
         await kv.put_many({"a": "1"}, timeout_s=0.5)
     assert type(caught.value.failed[b"a"]) is OutcomeUnknown
@@ -143,21 +143,19 @@ async def test_a_cancelled_put_many_abandons_its_in_flight_sections(
     call.cancel()
     with pytest.raises(asyncio.CancelledError):
         await call
-    under_way = [section for lane in kv._core.dispatcher.lanes for _, section in lane.in_flight]
-    assert under_way
-    assert all(section.is_abandoned for section in under_way)
+    in_flight = [section for lane in kv._core.dispatcher.lanes for _, section in lane.in_flight]
+    assert in_flight
+    assert all(section.is_abandoned for section in in_flight)
 
 
 async def test_a_cancelled_call_logs_nothing_about_keys_that_had_failed(
     kv: AsyncClient, cluster: FakeCluster, caplog: pytest.LogCaptureFixture
 ) -> None:
     await kv.put("connected", "")
-    slow = cluster.connect_to_leader(KEYS[0])
-    refused = next(key for key in KEYS if cluster.connect_to_leader(key) is not slow)
+    slow = cluster.leader_of(KEYS[0])
+    refused = next(key for key in KEYS if cluster.leader_of(key) is not slow)
     slow.always = fake.hang
-    cluster.connect_to_leader(refused).always = fake.every_section(
-        kv_pb2.SECTION_STATUS_INVALID, "no"
-    )
+    cluster.leader_of(refused).always = fake.every_section(kv_pb2.SECTION_STATUS_INVALID, "no")
     call = asyncio.ensure_future(kv.put_many({KEYS[0]: "1", refused: "2"}))
     with pytest.raises(InvalidArgument):
         await asyncio.ensure_future(kv.put(refused, "in the same section"))

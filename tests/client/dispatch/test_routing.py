@@ -44,7 +44,7 @@ async def test_a_silent_endpoint_does_not_hold_up_the_others(cluster: FakeCluste
 
 async def test_without_a_map_the_error_names_each_endpoint_and_why(cluster: FakeCluster) -> None:
     port, sock = fake.free_port()
-    cluster.tell_partitions = False
+    cluster.map_has_partitions = False
     endpoints = [f"127.0.0.1:{port}", cluster.nodes[1].address]
     async with AsyncClient(endpoints) as kv:
         with pytest.raises(Unavailable) as caught:
@@ -55,11 +55,11 @@ async def test_without_a_map_the_error_names_each_endpoint_and_why(cluster: Fake
 
 
 async def test_a_cluster_that_is_starting_is_waited_for(cluster: FakeCluster) -> None:
-    cluster.tell_partitions = False
+    cluster.map_has_partitions = False
     async with AsyncClient(cluster.endpoints) as kv:
         writing = asyncio.create_task(kv.put("key", "value"))
         await until(lambda: sum(node.map_calls for node in cluster.nodes.values()) >= 4)
-        cluster.tell_partitions = True
+        cluster.map_has_partitions = True
         await writing
 
 
@@ -76,7 +76,7 @@ async def test_a_redirect_is_followed_at_once_and_remembered(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     await kv.put("key", "1")
-    old = cluster.connect_to_leader(b"key")
+    old = cluster.leader_of(b"key")
     new = cluster.nodes[old.replica % 3 + 1]
     cluster.partitions[cluster.partition_of(b"key")].leader = new.replica
     old.calls.clear()
@@ -90,7 +90,7 @@ async def test_a_redirect_is_followed_at_once_and_remembered(
 async def test_without_hints_the_leader_is_found_among_the_replicas(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
-    cluster.tell_leaders = False
+    cluster.map_has_leaders = False
     for node in cluster.nodes.values():
         node.always = hintless()
     await asyncio.gather(*(kv.put(f"key-{i}", "") for i in range(20)))
@@ -161,7 +161,7 @@ async def test_a_hint_to_a_leader_that_is_down_is_ignored(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     await kv.put("key", "value")
-    node = cluster.connect_to_leader(b"key")
+    node = cluster.leader_of(b"key")
     await fake.cut_off(kv, node)
     with pytest.raises(Unavailable):
         await kv.get("key", timeout_s=0.2)
@@ -174,7 +174,7 @@ async def test_nothing_is_sent_to_a_suspected_node_although_its_connection_is_op
     suspected: set[str] = set()
     async with AsyncClient(cluster.endpoints, suspects=suspected.__contains__) as kv:
         await kv.put("key", "before")
-        node = cluster.connect_to_leader(b"key")
+        node = cluster.leader_of(b"key")
         suspected.add(node.address)
         node.calls.clear()
         for operation in (kv.put("key", "x", timeout_s=0.3), kv.get("key", timeout_s=0.3)):
@@ -232,7 +232,7 @@ async def test_a_newer_map_in_a_response_replaces_the_cached_one(
     cluster.epoch = 5
     await kv.put("key", "value")
     await kv.put("key", "value")
-    requests = cluster.connect_to_leader(b"key").calls
+    requests = cluster.leader_of(b"key").calls
     assert [request.map_epoch for request in requests] == [1, 1, 5]
     assert {request.cluster_id for request in requests} == {fake.CLUSTER_ID}
 
@@ -241,9 +241,9 @@ async def test_a_node_that_moved_is_found_at_its_new_address(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     await kv.put("key", "1")
-    node = cluster.connect_to_leader(b"key")
+    node = cluster.leader_of(b"key")
     await fake.cut_off(kv, node)
-    node.port, node._held = fake.free_port()
+    node.port, node._port_reservation = fake.free_port()
     cluster.epoch += 1
     await node.start()
     await kv.put("key", "2")
@@ -285,7 +285,7 @@ async def test_locate_names_partition_leader_and_replicas(
     location = await kv.locate("key")
     assert location.key == b"key"
     assert location.partition == cluster.partition_of(b"key")
-    assert location.leader == cluster.connect_to_leader(b"key").name
+    assert location.leader == cluster.leader_of(b"key").name
     assert location.replicas == ("n1", "n2", "n3")
 
 

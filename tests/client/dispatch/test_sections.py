@@ -13,7 +13,7 @@ from kvstore.client import AsyncClient
 from kvstore.codec.limits import Limits
 from kvstore.codec.record import Record
 from kvstore.errors import InvalidArgument, Outcome
-from tests.client.background import Background
+from tests.client.background import BackgroundCluster
 from tests.client.fake_cluster import FakeCluster, dispatcher_of, running, until
 
 
@@ -215,7 +215,7 @@ def test_a_client_belongs_to_one_event_loop() -> None:
 
 
 def test_a_client_follows_its_event_loop_to_another_thread_and_rejects_other_loops(
-    background: Background,
+    background: BackgroundCluster,
 ) -> None:
     def assert_other_loops_are_refused() -> None:
         with pytest.raises(RuntimeError, match="another event loop"):

@@ -20,10 +20,10 @@ ALL = (1 << 20, 1000)
 class Lane:
     """A fake lane that counts how often a queue is added to it."""
 
-    enlisted = 0
+    queues_added = 0
 
     def add_queue(self, queue: PartitionQueue[WriteSection]) -> None:
-        self.enlisted += 1
+        self.queues_added += 1
 
     def remove_queue(self, queue: PartitionQueue[WriteSection]) -> None:
         pass
@@ -33,7 +33,7 @@ class Writes:
     """A write queue with the outbox that accounts for its bytes."""
 
     def __init__(self) -> None:
-        self.known = 0
+        self.known_index = 0
         self.box = Outbox(
             WriteSection,
             1,
@@ -41,7 +41,7 @@ class Writes:
                 p,
                 box,
                 random=Random(1),
-                known_index=lambda _: self.known,
+                known_index=lambda _: self.known_index,
                 knows_intents=lambda: False,
             ),
         )
@@ -78,7 +78,7 @@ class Writes:
         assert self.queue.on_attempt_failed(section, "no answer")
         self.queue.requeue(section)
 
-    def answer(self, section: WriteSection) -> None:
+    def acknowledge(self, section: WriteSection) -> None:
         for future in section.futures:
             if not future.done():
                 future.set_result(1)
@@ -104,9 +104,9 @@ async def test_sequences_rise_from_1_and_the_lowest_is_the_first_that_is_open(
 ) -> None:
     first, second, third = (writes.send(b"") for _ in range(3))
     assert [request_id_of(each).sequence for each in (first, second, third)] == [1, 2, 3]
-    writes.answer(second)
+    writes.acknowledge(second)
     assert request_id_of(writes.send(b"")).lowest == 1
-    writes.answer(first)
+    writes.acknowledge(first)
     fifth = request_id_of(writes.send(b""))
     assert (fifth.sequence, fifth.lowest) == (5, 3)
 
@@ -114,9 +114,9 @@ async def test_sequences_rise_from_1_and_the_lowest_is_the_first_that_is_open(
 async def test_a_session_opens_after_the_index_known_when_its_first_section_is_sent(
     writes: Writes,
 ) -> None:
-    writes.known = 7
+    writes.known_index = 7
     first = writes.send(b"")
-    writes.known = 9
+    writes.known_index = 9
     assert [request_id_of(each).opened_after for each in (first, writes.send(b""))] == [7, 7]
 
 
@@ -223,7 +223,7 @@ async def test_a_write_that_timed_out_definitely_is_removed_from_the_retried_sec
     assert request_id_of(again).sequence == 3  # a new one, used by no section before
     assert request_id_of(again).lowest == 2
     assert writes.box.cost_bytes == 0
-    writes.answer(between)
+    writes.acknowledge(between)
 
 
 async def test_a_write_that_times_out_in_doubt_is_unknown_and_its_section_is_retried_unchanged(
@@ -301,7 +301,7 @@ async def test_a_requeued_in_flight_write_is_in_doubt_until_both_attempts_are_re
 async def test_the_first_response_settles_both_attempts(writes: Writes) -> None:
     section = writes.send(b"1")
     writes.queue.requeue_in_flight(section, "the old leader had it")
-    writes.answer(section)
+    writes.acknowledge(section)
     assert not writes.queue.has_pending
     assert writes.box.cost_bytes == 0
     assert writes.queue.dequeue(*ALL) is None
@@ -311,7 +311,7 @@ async def test_a_failure_after_another_attempt_has_succeeded_is_ignored(writes: 
     section = writes.send(b"1")
     writes.queue.requeue_in_flight(section, "the old leader had it")
     writes.take()
-    writes.answer(section)
+    writes.acknowledge(section)
     assert not writes.queue.on_attempt_failed(section, "connection lost")
     assert not writes.queue.has_pending
 
@@ -326,22 +326,22 @@ async def test_the_oldest_section_is_resent_when_it_blocks_the_sequence_window(
     writes.queue.join(lane)
     oldest = writes.send(b"0")
     for number in range(1, OPEN_SEQUENCES_MAX):
-        writes.answer(writes.send(b"%d" % number))
+        writes.acknowledge(writes.send(b"%d" % number))
     writes.add(b"next")
     assert writes.take() is oldest
     assert oldest.doubt is not None
     assert writes.queue.dequeue(*ALL) is None  # both attempts are in flight
     assert writes.queue.has_pending
-    assert lane.enlisted == 0
-    writes.answer(oldest)
-    assert lane.enlisted == 1
+    assert lane.queues_added == 0
+    writes.acknowledge(oldest)
+    assert lane.queues_added == 1
     assert request_id_of(writes.take()).sequence == OPEN_SEQUENCES_MAX + 1
 
 
 async def test_a_full_window_causes_no_resend_unless_a_write_is_waiting(writes: Writes) -> None:
     writes.send(b"0")
     for number in range(1, OPEN_SEQUENCES_MAX):
-        writes.answer(writes.send(b"%d" % number))
+        writes.acknowledge(writes.send(b"%d" % number))
     assert writes.queue.dequeue(*ALL) is None
     writes.add(b"gone").cancel()
     assert writes.queue.dequeue(*ALL) is None
@@ -352,13 +352,13 @@ async def test_the_window_opens_when_the_oldest_section_is_abandoned(writes: Wri
     writes.queue.join(lane)
     oldest = writes.send(b"0")
     for number in range(1, OPEN_SEQUENCES_MAX):
-        writes.answer(writes.send(b"%d" % number))
+        writes.acknowledge(writes.send(b"%d" % number))
     writes.add(b"next")
     assert writes.take() is oldest
     assert writes.queue.dequeue(*ALL) is None
     oldest.futures[0].cancel()
     writes.queue.expire(0)
-    assert lane.enlisted > 0
+    assert lane.queues_added > 0
     assert request_id_of(writes.take()).sequence == OPEN_SEQUENCES_MAX + 1
 
 
@@ -386,7 +386,7 @@ async def test_a_new_session_takes_over_the_sections_that_were_definitely_not_ap
 ) -> None:
     sections = [writes.send(b"%d" % number) for number in range(4)]
     old = request_id_of(sections[0]).client
-    refused, lost, under_way, unknown = sections
+    refused, lost, in_flight, unknown = sections
     lost_body = lost.body()
     writes.lose(lost)
     writes.refuse(refused)
@@ -401,9 +401,9 @@ async def test_a_new_session_takes_over_the_sections_that_were_definitely_not_ap
     assert writes.take() is unknown
     assert request_id_of(unknown) == RequestId(writes.queue.session.client, 2, 1, 77)
     # A section that was in flight meanwhile is requeued with a request id of the old session.
-    writes.refuse(under_way)
-    assert writes.take() is under_way
-    assert request_id_of(under_way) == RequestId(writes.queue.session.client, 3, 1, 77)
+    writes.refuse(in_flight)
+    assert writes.take() is in_flight
+    assert request_id_of(in_flight) == RequestId(writes.queue.session.client, 3, 1, 77)
 
 
 async def test_an_expired_session_is_renewed_only_once(writes: Writes) -> None:

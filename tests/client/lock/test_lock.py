@@ -224,7 +224,7 @@ async def test_a_paused_holder_sees_the_loss_at_its_next_check(
 
 async def test_a_renewal_that_fails_is_tried_again(kv: AsyncClient, cluster: FakeCluster) -> None:
     async with kv.lock("nightly", ttl=1.5) as lock:
-        node = cluster.connect_to_leader(NAME)
+        node = cluster.leader_of(NAME)
         before = len(node.calls)
         node.faults.append(fake.abort(grpc.StatusCode.DEADLINE_EXCEEDED))
         await until(lambda: len(node.calls) >= before + 2)
@@ -264,7 +264,7 @@ async def test_an_acquire_cancelled_while_its_put_is_in_flight_leaves_no_lock(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     await kv.put("connected", "")
-    node = cluster.connect_to_leader(NAME)
+    node = cluster.leader_of(NAME)
     node.faults.append(fake.hang)
     before = len(node.calls)
     task = asyncio.ensure_future(kv.lock("nightly").acquire())
@@ -281,7 +281,7 @@ async def test_an_acquire_succeeds_if_its_put_of_unknown_outcome_was_applied(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     await kv.put("connected", "")
-    node = cluster.connect_to_leader(NAME)
+    node = cluster.leader_of(NAME)
 
     async def applied_and_unknown(*arguments: object) -> object:
         response = node.honest(node.calls[-1])
@@ -299,7 +299,7 @@ async def test_an_acquire_that_times_out_undoes_a_put_that_may_have_been_applied
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     await kv.put("connected", "")
-    node = cluster.connect_to_leader(NAME)
+    node = cluster.leader_of(NAME)
 
     async def applied_too_late(*arguments: object) -> object:
         response = node.honest(node.calls[-1])

@@ -35,15 +35,15 @@ async def clients(cluster: FakeCluster) -> AsyncIterator[list[AsyncClient]]:
         ]
 
 
-def places(cluster: FakeCluster) -> list[bytes]:
+def queue_entries(cluster: FakeCluster) -> list[bytes]:
     return sorted(key for key in cluster.data if b"/queue/" in key and not key.endswith(b"/"))
 
 
 async def queued(cluster: FakeCluster, lock: Lock) -> asyncio.Task[None]:
     """Starts acquiring `lock`, and returns the task once it has joined the queue."""
-    before = len(places(cluster))
+    before = len(queue_entries(cluster))
     waiting = asyncio.create_task(lock.acquire())
-    await until(lambda: len(places(cluster)) > before)
+    await until(lambda: len(queue_entries(cluster)) > before)
     return waiting
 
 
@@ -80,7 +80,7 @@ async def test_contending_clients_get_the_lock_in_turn(
 
     async with kv.lock(NAME):
         tasks = [asyncio.create_task(take_turns(number)) for number in range(5)]
-        await until(lambda: len(places(cluster)) == 5)
+        await until(lambda: len(queue_entries(cluster)) == 5)
     await asyncio.gather(*tasks)
     for first in range(0, 90, 5):
         assert len(set(turns[first : first + 5])) >= 4, turns
@@ -95,7 +95,7 @@ async def test_a_queue_entry_is_removed_when_its_waiter_times_out_or_is_cancelle
         waiting = await queued(cluster, clients[1].lock(NAME, timeout_s=60))
         waiting.cancel()
         await asyncio.wait((waiting,))
-        assert places(cluster) == []
+        assert queue_entries(cluster) == []
 
 
 async def test_a_waiter_that_died_holds_up_the_others_for_one_ttl(
@@ -104,15 +104,15 @@ async def test_a_waiter_that_died_holds_up_the_others_for_one_ttl(
     async with kv.lock(NAME):
         dead = await queued(cluster, clients[0].lock(NAME, ttl=10, timeout_s=60))
         living = await queued(cluster, clients[1].lock(NAME, ttl=10, timeout_s=60))
-        place = places(cluster)[0]
-        home = cluster.partitions[cluster.partition_of(place)]
-        kept = home.data[place]
+        entry_key = queue_entries(cluster)[0]
+        partition = cluster.partitions[cluster.partition_of(entry_key)]
+        kept = partition.data[entry_key]
         dead.cancel()
         await asyncio.wait((dead,))
-        home.data[place] = kept
+        partition.data[entry_key] = kept
     assert not living.done()
-    home.clock_ms += 10_000
-    home.expire()
+    partition.clock_ms += 10_000
+    partition.expire()
     await asyncio.wait_for(living, 10)
 
 
@@ -122,11 +122,11 @@ async def test_a_handover_skips_a_waiter_that_has_left(
     queue = LockQueue(kv, b"", NAME.encode())
     holder, gone, next_one = [bytes([number]) * 16 for number in (1, 2, 3)]
     await kv.put(NAME, holder, ttl=10)
-    place = queue.new_entry_key(gone)
-    await kv.transaction(then=queue.renewal_writes(place, 10))
+    entry_key = queue.new_entry_key(gone)
+    await kv.transaction(then=queue.renewal_writes(entry_key, 10))
     known = await queue.head()
     await kv.transaction(then=queue.renewal_writes(queue.new_entry_key(next_one), 10))
-    await kv.delete(place)
+    await kv.delete(entry_key)
     await queue.hand_over(holder, known)
     assert await kv.get(NAME) == next_one
 
@@ -186,9 +186,9 @@ async def test_a_leftover_marker_of_an_empty_queue_does_not_block_the_lock(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     queue = LockQueue(kv, b"", NAME.encode())
-    place = queue.new_entry_key(bytes(16))
-    await kv.transaction(then=queue.renewal_writes(place, 60))
-    await kv.delete(place)
+    entry_key = queue.new_entry_key(bytes(16))
+    await kv.transaction(then=queue.renewal_writes(entry_key, 60))
+    await kv.delete(entry_key)
     async with kv.lock(NAME):
         pass
     assert cluster.data == {}
@@ -223,15 +223,15 @@ async def test_a_client_has_a_bounded_number_of_queue_entries_and_its_callers_ke
         nonlocal most
         async with client.lock(NAME, timeout_s=60):
             turns.append(client)
-            most = max(most, len(places(cluster)))
+            most = max(most, len(queue_entries(cluster)))
 
     async with kv.lock(NAME):
         tasks = [asyncio.create_task(take_turn(busy)) for _ in range(40)]
-        await until(lambda: len(places(cluster)) == 16)
+        await until(lambda: len(queue_entries(cluster)) == 16)
         with pytest.raises(LockTimeout):
             await busy.lock(NAME, timeout_s=0.2).acquire()
         tasks.append(asyncio.create_task(take_turn(late)))
-        await until(lambda: len(places(cluster)) == 17)
+        await until(lambda: len(queue_entries(cluster)) == 17)
     await asyncio.gather(*tasks)
     assert turns == [busy] * 40 + [late]
     assert most <= 17
@@ -247,9 +247,9 @@ async def test_waiters_in_a_long_queue_poll_less_often(
     pauses_s: list[float] = []
     wait = HandoverWatch.wait
 
-    async def noted(news: HandoverWatch, timeout_s: float) -> HandoverNotice | None:
+    async def noted(watch: HandoverWatch, timeout_s: float) -> HandoverNotice | None:
         pauses_s.append(timeout_s)
-        return await wait(news, timeout_s)
+        return await wait(watch, timeout_s)
 
     monkeypatch.setattr(HandoverWatch, "wait", noted)
     async with kv.lock(NAME):
@@ -299,14 +299,14 @@ async def test_one_handover_in_four_frees_the_lock_for_clients_of_release_0_1_0(
     kv: AsyncClient,
 ) -> None:
     queue, freed = LockQueue(kv, b"", NAME.encode()), []
-    place = queue.new_entry_key(bytes(16))
+    entry_key = queue.new_entry_key(bytes(16))
     for first in range(8):
         owner = bytes([first]) * 16
         await kv.put(NAME, owner, ttl=10)
-        await kv.transaction(then=queue.renewal_writes(place, 10))
+        await kv.transaction(then=queue.renewal_writes(entry_key, 10))
         await queue.hand_over(owner, None)
         freed.append(await kv.get(NAME) is None)
-        assert await kv.get(place) == (b"10000 free" if freed[-1] else None)
+        assert await kv.get(entry_key) == (b"10000 free" if freed[-1] else None)
     assert freed == [True, False, False, False] * 2
 
 
@@ -326,9 +326,9 @@ async def test_queue_entries_share_the_partition_and_prefix_of_the_lock(
 ) -> None:
     queue = LockQueue(kv, prefix.encode(), name.encode())
     assert queue.is_supported
-    place = prefix.encode() + queue.new_entry_key(bytes(16))
-    assert routing_key(place) == routing_key(queue.key)
-    assert place.startswith(queue.key + b"/queue/")
+    entry_key = prefix.encode() + queue.new_entry_key(bytes(16))
+    assert routing_key(entry_key) == routing_key(queue.key)
+    assert entry_key.startswith(queue.key + b"/queue/")
 
 
 @pytest.mark.parametrize("name", ["a}b", "{}nightly", "a{b", "n" * 2100])

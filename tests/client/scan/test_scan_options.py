@@ -120,9 +120,9 @@ async def test_a_cursor_of_another_cluster_is_refused(kv: AsyncClient, filled: E
     await anext(scan)
     async with fake.running() as other:
         other.cluster_id = "elsewhere"
-        async with AsyncClient(other.endpoints) as stranger:
+        async with AsyncClient(other.endpoints) as foreign_client:
             with pytest.raises(InvalidArgument, match="is for cluster fake-cluster, not elsewhere"):
-                await anext(stranger.scan_keys(cursor=scan.cursor))
+                await anext(foreign_client.scan_keys(cursor=scan.cursor))
     await scan.aclose()
 
 
@@ -246,7 +246,7 @@ async def test_a_retried_open_request_reuses_the_view_that_it_opened(
     kv: AsyncClient, cluster: FakeCluster, filled: Entries
 ) -> None:
     node = cluster.nodes[1]
-    node.faults.append(fake.unanswered)
+    node.faults.append(fake.apply_then_abort)
     scan = kv.scan_keys(consistent=True)
     assert await anext(scan) == min(filled)
     opened = [s.view for s in cluster.partitions[0].scans if s.view_action is ViewAction.OPEN]
@@ -395,11 +395,11 @@ async def test_count_returns_the_number_of_keys_in_the_range(
 
 
 async def test_count_reports_its_progress_after_each_page(kv: AsyncClient, filled: Entries) -> None:
-    told: list[int] = []
-    assert await kv.count(progress=told.append) == len(filled)
-    assert len(told) > 1
-    assert told == sorted(told)
-    assert told[-1] == len(filled)
+    reported: list[int] = []
+    assert await kv.count(progress=reported.append) == len(filled)
+    assert len(reported) > 1
+    assert reported == sorted(reported)
+    assert reported[-1] == len(filled)
 
 
 async def test_count_requests_only_counting_pages(
@@ -428,11 +428,11 @@ def small_pages(monkeypatch: pytest.MonkeyPatch) -> None:
 async def test_a_range_is_deleted_in_pages_and_nothing_else_is(
     kv: AsyncClient, cluster: FakeCluster, filled: Entries, small_pages: None
 ) -> None:
-    told: list[int] = []
-    assert await kv.delete_range(prefix="1/", progress=told.append) == 100
-    assert told == [30, 60, 90, 100]
+    reported: list[int] = []
+    assert await kv.delete_range(prefix="1/", progress=reported.append) == 100
+    assert reported == [30, 60, 90, 100]
     assert cluster.data == {key: v for key, v in filled.items() if not key.startswith(b"1/")}
-    assert await kv.delete_range(prefix="1/", progress=told.append) == 0
+    assert await kv.delete_range(prefix="1/", progress=reported.append) == 0
     assert await kv.delete_range(start="2/", end="2/150") == 50
     assert await kv.delete_range(start=b"") == 150
     assert cluster.data == {}
@@ -446,7 +446,7 @@ async def test_delete_range_requires_a_range(kv: AsyncClient, cluster: FakeClust
 async def test_delete_range_retries_and_counts_deletes_whose_response_was_lost(
     kv: AsyncClient, cluster: FakeCluster, filled: Entries
 ) -> None:
-    cluster.nodes[1].on_write = fake.unanswered
+    cluster.nodes[1].on_write = fake.apply_then_abort
     assert await kv.delete_range(prefix="1/") == 100
     assert not cluster.nodes[1].has_fault, "the fault was triggered"
     assert not [key for key in cluster.data if key.startswith(b"1/")]
@@ -463,16 +463,16 @@ async def test_delete_range_raises_outcome_unknown_if_a_delete_stays_in_doubt(
 async def test_delete_range_reports_the_progress_made_before_a_failure(
     kv: AsyncClient, cluster: FakeCluster, filled: Entries, small_pages: None
 ) -> None:
-    told: list[int] = []
+    reported: list[int] = []
 
     def note(deleted: int) -> None:
-        told.append(deleted)
+        reported.append(deleted)
         refusal = fake.every_section(kv_pb2.SECTION_STATUS_UNAVAILABLE, "no majority")
         cluster.nodes[2].always = fake.writes_only(refusal)
 
     with pytest.raises(Unavailable, match="no majority"):
         await kv.delete_range(prefix="1/", timeout_s=0.5, progress=note)
-    assert told == [30]
+    assert reported == [30]
     gone = set(filled) - set(cluster.data)
     assert set(sorted(key for key in filled if key.startswith(b"1/"))[:30]) <= gone
 

@@ -17,15 +17,15 @@ from kvstore.client.sync.blocking_calls import WARM_UP_CALLS
 from kvstore.errors import ClientClosed, KVStoreError, OutcomeUnknown
 from kvstore.generated.kvstore.v1 import kv_pb2
 from kvstore.net.http2.blocking import BlockingConnection
-from tests.client.background import Background
+from tests.client.background import BackgroundCluster
 
-Ask = Callable[[], bytes]
-Fault = Callable[[Ask], bytes]
+SendCall = Callable[[], bytes]
+Fault = Callable[[SendCall], bytes]
 """Receives a function that makes the call, and returns a response in its place."""
 
 
 @pytest.fixture
-def kv(background: Background, patient: None) -> Iterator[Client]:
+def kv(background: BackgroundCluster, patient: None) -> Iterator[Client]:
     """A client that has used all partitions, so that its next call is a blocking one."""
     with Client(background.cluster.endpoints) as kv:
         for number in range(max(WARM_UP_CALLS, 32)):
@@ -48,7 +48,7 @@ def wire(monkeypatch: pytest.MonkeyPatch) -> Wire:
 
     def counted(connection: BlockingConnection, *arguments: Any) -> bytes:
         wire.calls += 1
-        fault = next(wire.faults, lambda ask: ask())
+        fault = next(wire.faults, lambda invoke: invoke())
         return fault(lambda: call(connection, *arguments))
 
     monkeypatch.setattr(BlockingConnection, "call", counted)
@@ -56,17 +56,17 @@ def wire(monkeypatch: pytest.MonkeyPatch) -> Wire:
     return wire
 
 
-def lost(_ask: Ask) -> bytes:
+def lost(_ask: SendCall) -> bytes:
     raise ConnectionError("it did not arrive")
 
 
-def unanswered(ask: Ask) -> bytes:
-    ask()
+def unanswered(invoke: SendCall) -> bytes:
+    invoke()
     raise TimeoutError("no answer")
 
 
-def interrupted(ask: Ask) -> bytes:
-    ask()
+def interrupted(invoke: SendCall) -> bytes:
+    invoke()
     raise KeyboardInterrupt
 
 
@@ -97,14 +97,14 @@ def test_blocking_calls_return_the_same_results_as_calls_through_the_event_loop(
     kv: Client, wire: Wire, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def said() -> list[str]:
-        told = []
-        for ask in ONE_KEY:
+        results = []
+        for invoke in ONE_KEY:
             try:
-                told.append(str(ask(kv)))
+                results.append(str(invoke(kv)))
             except KVStoreError as problem:
-                told.append(repr(problem))
+                results.append(repr(problem))
         kv.delete_range(start="")
-        return told
+        return results
 
     alone = said()
     assert wire.calls >= len(ONE_KEY) - 6, "all but other levels, invalid keys and large values"
@@ -114,15 +114,15 @@ def test_blocking_calls_return_the_same_results_as_calls_through_the_event_loop(
     assert wire.calls == calls
 
 
-def without_numbers(told: list[str]) -> list[str]:
+def without_numbers(results: list[str]) -> list[str]:
     """Keeps only the letters, because revisions differ between the runs."""
-    return ["".join(filter(str.isalpha, each)) for each in told]
+    return ["".join(filter(str.isalpha, each)) for each in results]
 
 
 def test_a_write_takes_effect_once_although_requests_and_responses_are_lost(
     kv: Client, wire: Wire
 ) -> None:
-    wire.faults = itertools.cycle([lost, unanswered, lambda ask: ask(), unanswered])
+    wire.faults = itertools.cycle([lost, unanswered, lambda invoke: invoke(), unanswered])
     assert [kv.increment("n") for _ in range(40)] == list(range(1, 41))
     assert kv.get("n") == b"40"
     assert wire.calls >= 40
@@ -148,7 +148,7 @@ def test_the_next_call_does_not_get_the_response_of_a_call_interrupted_by_ctrl_c
 
 
 def test_a_write_that_the_node_rejects_is_not_in_doubt(
-    background: Background, kv: Client, wire: Wire
+    background: BackgroundCluster, kv: Client, wire: Wire
 ) -> None:
     async def full(_node: Any, request: kv_pb2.BatchRequest, _context: Any) -> Any:
         count = len(request.bodies)
@@ -184,10 +184,10 @@ def test_concurrent_threads_batch_their_calls_instead_of_blocking(kv: Client, wi
 def test_closing_the_client_ends_a_call_in_another_thread(kv: Client, wire: Wire) -> None:
     begun = threading.Event()
 
-    def silent(ask: Ask) -> bytes:
+    def silent(invoke: SendCall) -> bytes:
         begun.set()
         closer.join(10)
-        return ask()
+        return invoke()
 
     closer = threading.Thread(target=lambda: (begun.wait(10), kv.close()))
     wire.faults = iter([silent])

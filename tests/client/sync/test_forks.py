@@ -8,7 +8,7 @@ import textwrap
 
 import pytest
 
-from tests.client.background import Background
+from tests.client.background import BackgroundCluster
 
 PROGRAM = """
 import asyncio, multiprocessing, os, socket, sys, threading, time
@@ -31,7 +31,7 @@ WARNINGS = ("-W", "default", "-W", "ignore:This process:DeprecationWarning")
 """From 3.12 on, Python warns of every fork in a process that has threads."""
 
 
-def run(background: Background, program: str) -> None:
+def run(background: BackgroundCluster, program: str) -> None:
     """Runs PROGRAM followed by `program`, and checks that it exits with 0 and an empty stderr."""
     code = PROGRAM + textwrap.dedent(program)
     done = subprocess.run(
@@ -44,7 +44,9 @@ def run(background: Background, program: str) -> None:
     assert (done.stderr, done.returncode) == ("", 0)
 
 
-def test_a_client_keeps_working_in_parent_child_and_grandchild(background: Background) -> None:
+def test_a_client_keeps_working_in_parent_child_and_grandchild(
+    background: BackgroundCluster,
+) -> None:
     run(
         background,
         """
@@ -60,7 +62,7 @@ def test_a_client_keeps_working_in_parent_child_and_grandchild(background: Backg
     )
 
 
-def test_a_child_has_a_near_cache_of_its_own(background: Background) -> None:
+def test_a_child_has_a_near_cache_of_its_own(background: BackgroundCluster) -> None:
     run(
         background,
         """
@@ -88,7 +90,7 @@ def test_a_child_has_a_near_cache_of_its_own(background: Background) -> None:
 
 
 def test_forked_children_write_under_their_own_client_ids(
-    background: Background,
+    background: BackgroundCluster,
 ) -> None:
     run(
         background,
@@ -104,7 +106,7 @@ def test_forked_children_write_under_their_own_client_ids(
 
 
 def test_a_fork_while_threads_use_the_client_does_not_deadlock_the_child(
-    background: Background,
+    background: BackgroundCluster,
 ) -> None:
     run(
         background,
@@ -125,7 +127,7 @@ def test_a_fork_while_threads_use_the_client_does_not_deadlock_the_child(
     )
 
 
-def test_an_idle_child_exits_at_once(background: Background) -> None:
+def test_an_idle_child_exits_at_once(background: BackgroundCluster) -> None:
     run(
         background,
         """
@@ -139,7 +141,7 @@ def test_an_idle_child_exits_at_once(background: Background) -> None:
     )
 
 
-def test_a_child_has_none_of_its_parents_connections(background: Background) -> None:
+def test_a_child_has_none_of_its_parents_connections(background: BackgroundCluster) -> None:
     run(
         background,
         """
@@ -164,7 +166,7 @@ def test_a_child_has_none_of_its_parents_connections(background: Background) -> 
 
 
 def test_a_forked_child_neither_holds_nor_releases_the_lock_of_its_parent(
-    background: Background,
+    background: BackgroundCluster,
 ) -> None:
     run(
         background,
@@ -187,7 +189,7 @@ def test_a_forked_child_neither_holds_nor_releases_the_lock_of_its_parent(
 
 
 def test_a_child_cannot_use_the_scan_of_its_parent_but_can_resume_from_its_cursor(
-    background: Background,
+    background: BackgroundCluster,
 ) -> None:
     run(
         background,
@@ -211,7 +213,7 @@ def test_a_child_cannot_use_the_scan_of_its_parent_but_can_resume_from_its_curso
     )
 
 
-def test_an_async_client_raises_at_once_in_a_forked_child(background: Background) -> None:
+def test_an_async_client_raises_at_once_in_a_forked_child(background: BackgroundCluster) -> None:
     run(
         background,
         """
@@ -252,7 +254,7 @@ def test_an_async_client_raises_at_once_in_a_forked_child(background: Background
     sys.version_info >= (3, 14), reason="there, such a child of any asyncio program never ends"
 )
 def test_an_async_client_survives_a_child_that_shuts_down_the_inherited_event_loop(
-    background: Background,
+    background: BackgroundCluster,
 ) -> None:
     run(
         background,

@@ -17,7 +17,7 @@ from kvstore.client.sync import handover
 from kvstore.client.sync.background import SKIPPED_POLLS_MAX, BackgroundLoop
 from kvstore.client.sync.handover import CallHandover
 
-LOOK_S = 0.1
+THREAD_WAIT_S = 0.1
 """Longer than usual, so that a busy machine does not make a prompt thread look slow."""
 
 
@@ -27,16 +27,16 @@ class Loop:
     def __init__(self) -> None:
         self.loop = asyncio.new_event_loop()
         self.handover = CallHandover(self.loop)
-        self.asked: SimpleQueue[asyncio.Future[int]] = SimpleQueue()
+        self.pending: SimpleQueue[asyncio.Future[int]] = SimpleQueue()
         self._thread = threading.Thread(target=self.loop.run_forever)
         self._thread.start()
 
-    def ask(self) -> int:
+    def call(self) -> int:
         """Makes a call as a client's thread does, and returns its result."""
         result: int = self.handover.run(self._begin)
         return result
 
-    def answer(self, futures: list[asyncio.Future[int]]) -> None:
+    def complete(self, futures: list[asyncio.Future[int]]) -> None:
         """Completes all `futures` in one iteration of the event loop."""
 
         def answer() -> None:
@@ -52,13 +52,13 @@ class Loop:
 
     def _begin(self) -> asyncio.Future[int]:
         future: asyncio.Future[int] = self.loop.create_future()
-        self.asked.put(future)
+        self.pending.put(future)
         return future
 
 
 @pytest.fixture
 def loop(monkeypatch: pytest.MonkeyPatch) -> Iterator[Loop]:
-    monkeypatch.setattr(handover, "THREAD_WAIT_S", LOOK_S)
+    monkeypatch.setattr(handover, "THREAD_WAIT_S", THREAD_WAIT_S)
     opened = Loop()
     yield opened
     opened.close()
@@ -67,8 +67,8 @@ def loop(monkeypatch: pytest.MonkeyPatch) -> Iterator[Loop]:
 def test_each_thread_gets_its_own_result(loop: Loop) -> None:
     with ThreadPoolExecutor(20) as threads:
         for _ in range(50):
-            answers = [threads.submit(loop.ask) for _ in range(20)]
-            loop.answer([loop.asked.get(timeout=9) for _ in range(20)])
+            answers = [threads.submit(loop.call) for _ in range(20)]
+            loop.complete([loop.pending.get(timeout=9) for _ in range(20)])
             assert sorted(each.result(9) for each in answers) == list(range(20))
 
 
@@ -78,13 +78,13 @@ def test_an_after_callers_callback_runs_after_the_next_call_of_a_prompt_thread(l
 
     def answer(future: asyncio.Future[int]) -> None:
         future.set_result(0)
-        loop.loop.call_soon(loop.handover.after_callers, lambda: behind.put(loop.asked.qsize()))
+        loop.loop.call_soon(loop.handover.after_callers, lambda: behind.put(loop.pending.qsize()))
 
     with ThreadPoolExecutor(1) as thread:
-        calling = thread.submit(lambda: [loop.ask() for _ in range(200)])
+        calling = thread.submit(lambda: [loop.call() for _ in range(200)])
         found = []
         for number in range(200):
-            loop.loop.call_soon_threadsafe(answer, loop.asked.get(timeout=9))
+            loop.loop.call_soon_threadsafe(answer, loop.pending.get(timeout=9))
             if number < 199:
                 found.append(behind.get(timeout=9))
         assert len(calling.result(9)) == 200
@@ -101,18 +101,18 @@ def test_an_after_callers_callback_does_not_wait_for_a_slow_thread(loop: Loop) -
 
     with ThreadPoolExecutor(1) as thread:
         for _ in range(3):  # it calls again at once
-            asked = thread.submit(loop.ask)
-            loop.answer([loop.asked.get(timeout=9)])
+            asked = thread.submit(loop.call)
+            loop.complete([loop.pending.get(timeout=9)])
             asked.result(9)
         firsts = []
         for _ in range(5):
-            asked = thread.submit(loop.ask)
-            loop.answer([loop.asked.get(timeout=9)])
+            asked = thread.submit(loop.call)
+            loop.complete([loop.pending.get(timeout=9)])
             asked.result(9)
             loop.loop.call_soon_threadsafe(come_behind)
             first, _second = events.get(timeout=9), events.get(timeout=9)
             firsts.append(first)
-            time.sleep(2 * LOOK_S)
+            time.sleep(2 * THREAD_WAIT_S)
     # Only the first call may be postponed: from then on the thread is known to be slow.
     assert firsts[1:] == ["called"] * 4
 

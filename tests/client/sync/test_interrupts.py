@@ -19,7 +19,7 @@ from kvstore.client.sync import background as background_module
 from kvstore.client.sync import handover
 from kvstore.client.sync.blocking_calls import WARM_UP_CALLS
 from tests.client import fake_cluster as fake
-from tests.client.background import Background
+from tests.client.background import BackgroundCluster
 from tests.client.fake_cluster import FakeCluster, until
 
 pytestmark = [
@@ -57,7 +57,7 @@ def after_each_interruption(call: Callable[[], object]) -> Iterator[int]:
     yield from steps
 
 
-def within_a_while(call: Callable[[], Any]) -> Any:
+def call_with_timeout(call: Callable[[], Any]) -> Any:
     """Returns the result of `call`, or fails after 20 s, so that a lost wake-up cannot hang."""
     results: list[Any] = []
     thread = threading.Thread(target=lambda: results.append(call()), daemon=True)
@@ -68,7 +68,7 @@ def within_a_while(call: Callable[[], Any]) -> Any:
 
 
 @pytest.fixture
-def kv(background: Background) -> Iterator[Client]:
+def kv(background: BackgroundCluster) -> Iterator[Client]:
     with Client(background.cluster.endpoints, timeout_s=15) as kv:
         for _ in range(WARM_UP_CALLS):
             kv.put_many(dict.fromkeys(KEYS, "1"))
@@ -76,7 +76,7 @@ def kv(background: Background) -> Iterator[Client]:
         yield kv
 
 
-def has_turn(kv: Client) -> bool:
+def can_claim_sockets(kv: Client) -> bool:
     """Whether this thread could use the client's own sockets."""
     assert kv._calls is not None
     is_free = kv._calls._sockets.lock.acquire(blocking=False)
@@ -100,22 +100,24 @@ def test_the_next_call_succeeds_after_an_interrupt_at_any_step(
 ) -> None:
     monkeypatch.setattr(handover, "RECHECK_S", 60.0)
     for _ in after_each_interruption(partial(call, kv)):
-        assert len(within_a_while(partial(kv.get_many, KEYS))) == len(KEYS)
-        assert within_a_while(partial(has_turn, kv))
+        assert len(call_with_timeout(partial(kv.get_many, KEYS))) == len(KEYS)
+        assert call_with_timeout(partial(can_claim_sockets, kv))
 
 
-def test_the_next_call_succeeds_after_the_first_call_is_interrupted(background: Background) -> None:
+def test_the_next_call_succeeds_after_the_first_call_is_interrupted(
+    background: BackgroundCluster,
+) -> None:
     for step in range(0, 400, 7):
         with Client(background.cluster.endpoints) as kv:
             with suppress(RuntimeError):  # what Thread.start may make of the interrupt
                 interrupted_at(step, partial(kv.get, "key"))
-            assert within_a_while(partial(kv.get, "key")) is None
+            assert call_with_timeout(partial(kv.get, "key")) is None
 
 
 def test_the_next_call_succeeds_after_a_second_interrupt_loses_the_wake_up(kv: Client) -> None:
     assert kv._background.handover is not None
     kv._background.handover._is_loop_notified = True
-    assert len(within_a_while(lambda: kv.get_many(KEYS))) == len(KEYS)
+    assert len(call_with_timeout(lambda: kv.get_many(KEYS))) == len(KEYS)
 
 
 def test_a_thread_gets_its_result_if_the_one_that_should_wake_it_is_interrupted(
@@ -180,7 +182,7 @@ def test_an_interrupted_wait_for_changes_loses_none(kv: Client) -> None:
     with kv.watch("watched") as changes:
         for step in after_each_interruption(partial(changes.take, wait_s=0.001)):
             kv.put("watched", str(step))
-            assert within_a_while(lambda: next(changes).value) == b"%d" % step
+            assert call_with_timeout(lambda: next(changes).value) == b"%d" % step
 
 
 @pytest.mark.parametrize(
@@ -201,5 +203,5 @@ def test_an_interrupted_handover_of_changes_loses_none(kv: Client, call: Any) ->
             assert changes.cursor == cursor
         taken = given[0] if isinstance(given[0], list) else given
         while len(taken) < len(revisions):
-            taken.append(within_a_while(partial(next, changes)))
+            taken.append(call_with_timeout(partial(next, changes)))
         assert [each.revision for each in taken] == revisions

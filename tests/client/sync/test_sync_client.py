@@ -28,10 +28,10 @@ from kvstore.errors import (
     Unavailable,
 )
 from tests.client import fake_cluster as fake
-from tests.client.background import Background
+from tests.client.background import BackgroundCluster
 
 
-def test_the_sync_client_supports_the_basic_operations(background: Background) -> None:
+def test_the_sync_client_supports_the_basic_operations(background: BackgroundCluster) -> None:
     with Client(background.cluster.endpoints) as kv:
         assert kv.put("key", "value") == 1
         assert kv.get("key") == b"value"
@@ -47,7 +47,9 @@ def test_the_sync_client_supports_the_basic_operations(background: Background) -
         assert kv.get("key") is None
 
 
-def test_multi_key_operations_accept_a_scan_of_the_same_client(background: Background) -> None:
+def test_multi_key_operations_accept_a_scan_of_the_same_client(
+    background: BackgroundCluster,
+) -> None:
     with Client(background.cluster.endpoints) as kv:
         kv.put_many({"a": "1", "b": "2"})
         assert kv.get_many(kv.scan_keys()) == {b"a": b"1", b"b": b"2"}
@@ -57,7 +59,7 @@ def test_multi_key_operations_accept_a_scan_of_the_same_client(background: Backg
         assert kv.delete_many(kv.scan_keys()) == 1
 
 
-def test_many_threads_share_one_client(background: Background) -> None:
+def test_many_threads_share_one_client(background: BackgroundCluster) -> None:
     with Client(background.cluster.endpoints) as kv, ThreadPoolExecutor(16) as threads:
         keys = [f"key-{number:03}" for number in range(400)]
         revisions = list(threads.map(lambda key: kv.put(key, key), keys))
@@ -68,7 +70,7 @@ def test_many_threads_share_one_client(background: Background) -> None:
 
 
 def test_too_many_open_files_raise_unavailable_and_the_client_recovers(
-    background: Background, monkeypatch: pytest.MonkeyPatch
+    background: BackgroundCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def none_left() -> None:
         raise OSError(errno.EMFILE, os.strerror(errno.EMFILE))
@@ -81,7 +83,7 @@ def test_too_many_open_files_raise_unavailable_and_the_client_recovers(
         assert kv.put("key", "value") == 1
 
 
-def test_the_client_still_works_after_a_scan_is_left_early(background: Background) -> None:
+def test_the_client_still_works_after_a_scan_is_left_early(background: BackgroundCluster) -> None:
     with Client(background.cluster.endpoints) as kv:
         kv.put("a", "1")
         kv.put("b", "2")
@@ -106,7 +108,7 @@ def test_errors_are_those_of_the_async_client() -> None:
 
 
 def test_a_scan_cursor_resumes_after_the_last_key_returned_not_the_last_fetched(
-    background: Background,
+    background: BackgroundCluster,
 ) -> None:
     with Client(background.cluster.endpoints) as kv:
         keys = [b"%04d" % number for number in range(SCAN_STEP + 50)]
@@ -124,21 +126,21 @@ def test_a_scan_cursor_resumes_after_the_last_key_returned_not_the_last_fetched(
         assert list(kv.scan_keys(cursor=scan.cursor, limit=2)) == keys[3:5]
 
 
-def test_the_sync_client_counts_and_deletes_a_range(background: Background) -> None:
+def test_the_sync_client_counts_and_deletes_a_range(background: BackgroundCluster) -> None:
     with Client(background.cluster.endpoints) as kv:
         for number in range(20):
             kv.put(f"{number % 2}/{number:02}", "v")
-        told: list[int] = []
+        reported: list[int] = []
         assert kv.count(prefix="1/") == 10
-        assert kv.delete_range(prefix="1/", progress=told.append) == 10
-        assert (told, kv.count(prefix="1/"), kv.count()) == ([10], 0, 10)
+        assert kv.delete_range(prefix="1/", progress=reported.append) == 10
+        assert (reported, kv.count(prefix="1/"), kv.count()) == ([10], 0, 10)
 
 
-def test_close_ends_calls_of_other_threads(background: Background) -> None:
+def test_close_ends_calls_of_other_threads(background: BackgroundCluster) -> None:
     cluster = background.cluster
     kv = Client(cluster.endpoints)
     kv.put("key", "1")
-    node = cluster.connect_to_leader(b"key")
+    node = cluster.leader_of(b"key")
     node.always = fake.hang
     sent = len(node.calls)
     with ThreadPoolExecutor(1) as threads:
@@ -158,7 +160,7 @@ def test_close_ends_calls_of_other_threads(background: Background) -> None:
 
 
 def test_a_client_that_is_collected_in_its_own_thread_ends_at_once(
-    background: Background, monkeypatch: pytest.MonkeyPatch
+    background: BackgroundCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(
         "kvstore.client.sync.background._CLOSE_TIMEOUT_S", 120
@@ -174,7 +176,7 @@ def test_a_client_that_is_collected_in_its_own_thread_ends_at_once(
 
 
 def test_scans_locks_watches_and_transactions_keep_their_client_alive(
-    background: Background,
+    background: BackgroundCluster,
 ) -> None:
     connect = partial(Client, background.cluster.endpoints)
     scan, watch = connect().prefixed("k").scan(), connect().watch("key")
@@ -207,7 +209,9 @@ def test_close_of_an_unused_client_starts_nothing() -> None:
     assert threading.active_count() == before
 
 
-def test_a_program_that_forgets_to_close_the_client_exits_cleanly(background: Background) -> None:
+def test_a_program_that_forgets_to_close_the_client_exits_cleanly(
+    background: BackgroundCluster,
+) -> None:
     program = (
         "import sys; from kvstore import Client\n"
         "kv = Client(sys.argv[1])\n"
@@ -236,7 +240,7 @@ def test_public_names_are_loaded_when_they_are_used() -> None:
 
 
 def test_the_sync_client_supports_conditional_writes_batches_and_transactions(
-    background: Background,
+    background: BackgroundCluster,
 ) -> None:
     with Client(background.cluster.endpoints) as kv:
         revision = kv.put("{t}key", "1", ttl=60, if_absent=True)
@@ -259,7 +263,7 @@ def test_the_sync_client_supports_conditional_writes_batches_and_transactions(
         assert removed.deleted
 
 
-def test_one_thread_at_a_time_holds_a_lock(background: Background) -> None:
+def test_one_thread_at_a_time_holds_a_lock(background: BackgroundCluster) -> None:
     inside: list[int] = []
 
     with Client(background.cluster.endpoints) as kv, ThreadPoolExecutor(4) as threads:
@@ -281,7 +285,9 @@ def test_one_thread_at_a_time_holds_a_lock(background: Background) -> None:
         assert kv.get("nightly") is None
 
 
-def test_a_lock_is_kept_alive_while_its_thread_does_something_else(background: Background) -> None:
+def test_a_lock_is_kept_alive_while_its_thread_does_something_else(
+    background: BackgroundCluster,
+) -> None:
     with Client(background.cluster.endpoints) as kv, kv.lock("nightly", ttl=4.5) as lock:
         before = kv.get_record("nightly")
         while kv.get_record("nightly") == before:

@@ -75,13 +75,13 @@ class NetworkChannel:
         self._network = network
         self._address = address
         self._node: FakeNode | None = None
-        self._snapshot_faults = 0
+        self._cuts = 0
 
     def is_ready(self) -> bool:
-        if self._node is not None and self._snapshot_faults == self._network.cuts:
+        if self._node is not None and self._cuts == self._network.cuts:
             return self._address in self._network.per_call or self._node not in self._network.down
         self._node = self._network.connect(self._address)
-        self._snapshot_faults = self._network.cuts
+        self._cuts = self._network.cuts
         return False
 
     def is_down(self) -> bool:
@@ -112,22 +112,22 @@ class NetworkChannel:
         return await getattr(node, method.name)(request, cast("Context", None))
 
 
-def unserved() -> FakeCluster:
+def in_memory_cluster() -> FakeCluster:
     """Returns a fake cluster that listens on no ports and is only called in memory."""
     cluster = FakeCluster(3)
     for node in cluster.nodes.values():
-        node._held.close()
+        node._port_reservation.close()
     return cluster
 
 
 @pytest.fixture
 def network() -> Network:
-    return Network(unserved())
+    return Network(in_memory_cluster())
 
 
 @pytest.fixture
 def other() -> FakeCluster:
-    cluster = unserved()
+    cluster = in_memory_cluster()
     cluster.cluster_id = "another"
     return cluster
 
@@ -328,8 +328,8 @@ def test_another_cluster_at_the_loopback_addresses_of_the_map_gets_no_calls(
 ) -> None:
     """Like a tunnel to a machine with a local cluster, from a machine that has one too."""
     network.publish()
-    for node, stranger in zip(network.nodes, other.nodes.values(), strict=True):
-        network.behind[node.address] = [stranger]
+    for node, foreign_node in zip(network.nodes, other.nodes.values(), strict=True):
+        network.behind[node.address] = [foreign_node]
 
     async def main() -> None:
         async with client(network) as kv:
@@ -376,13 +376,13 @@ def test_a_fallback_route_ends_when_its_node_has_moved(network: Network) -> None
         connection = connections.to(first.address)
         assert await connection.connected(5)
         assert connection.is_ready()
-        places = (second.address, first.address, third.address)
+        addresses = (second.address, first.address, third.address)
         nodes = tuple(
             replace(node, address=address)
-            for node, address in zip(cluster_map.nodes, places, strict=True)
+            for node, address in zip(cluster_map.nodes, addresses, strict=True)
         )
         network.behind[first.address] = [second]
-        connections.fallback_routes.update_map(places, replace(cluster_map, nodes=nodes))
+        connections.fallback_routes.update_map(addresses, replace(cluster_map, nodes=nodes))
         assert await connection.connected(5)
         assert connection.is_ready()
         answer = await connection.call(STATUS, admin_pb2.StatusRequest(), 5)

@@ -19,10 +19,10 @@ class Firewall:
     """Forwards connections until it is told to forget them. New connections work again."""
 
     def __init__(self) -> None:
-        self.doors: dict[str, str] = {}
+        self.listen_addresses: dict[str, str] = {}
         """The firewall's listening address for each node address."""
         self._known: set[asyncio.StreamWriter] = set()
-        self._all_groups: list[asyncio.StreamWriter] = []
+        self._writers: list[asyncio.StreamWriter] = []
 
     def forget(self) -> None:
         self._known.clear()
@@ -31,11 +31,11 @@ class Firewall:
         async def meet(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             there, to = await asyncio.open_connection(*address.split(":"))
             self._known |= {writer, to}
-            self._all_groups += [writer, to]
+            self._writers += [writer, to]
             await asyncio.gather(self._pass(reader, to), self._pass(there, writer))
 
         server = await stack.enter_async_context(await asyncio.start_server(meet, "127.0.0.1", 0))
-        self.doors[address] = f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
+        self.listen_addresses[address] = f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
 
     async def _pass(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:
@@ -48,7 +48,7 @@ class Firewall:
             writer.close()
 
     async def close(self) -> None:
-        for writer in self._all_groups:
+        for writer in self._writers:
             writer.close()
 
 
@@ -70,7 +70,7 @@ async def test_a_call_succeeds_in_time_after_a_firewall_silently_drops_the_conne
     kv = AsyncClient(
         cluster.endpoints,
         random=Random(1),
-        open_channel=lambda address: DirectChannel(firewall.doors[address]),
+        open_channel=lambda address: DirectChannel(firewall.listen_addresses[address]),
     )
     async with kv:
         for partition in range(len(cluster.partitions)):

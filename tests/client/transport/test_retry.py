@@ -47,7 +47,7 @@ async def scan(kv: AsyncClient, timeout_s: float = 30) -> object:
     return [entry async for entry in kv.scan(timeout_s=timeout_s)]
 
 
-class GivesUp(Random):
+class ShortThenEndlessBackoff(Random):
     """Makes backoffs short at first and then longer than any deadline, so that no attempt is in
     flight when a deadline passes. That would leave the outcome of a write unknown."""
 
@@ -60,8 +60,8 @@ class GivesUp(Random):
 
 @pytest.fixture
 async def impatient(cluster: FakeCluster) -> AsyncIterator[AsyncClient]:
-    cluster.tell_leaders = False  # a leader hint would end the backoff
-    async with AsyncClient(cluster.endpoints, random=GivesUp()) as client:
+    cluster.map_has_leaders = False  # a leader hint would end the backoff
+    async with AsyncClient(cluster.endpoints, random=ShortThenEndlessBackoff()) as client:
         yield client
 
 
@@ -231,7 +231,7 @@ async def test_one_section_of_a_call_fails_without_the_others(cluster: FakeClust
 async def test_an_operation_is_retried_after_a_malformed_response(
     kv: AsyncClient, cluster: FakeCluster, broken: str
 ) -> None:
-    node = cluster.connect_to_leader(b"key")
+    node = cluster.leader_of(b"key")
 
     async def nonsense(*_: object) -> kv_pb2.BatchResponse:
         if broken == "sections":
@@ -278,8 +278,8 @@ async def test_a_write_in_a_failed_call_is_definite_only_where_the_node_says_so(
 ) -> None:
     for node in cluster.nodes.values():
         node.always = fake.abort(code, outcome)
-    said = "as told" if outcome == DEFINITE else code.name
-    with pytest.raises(error, match=said) as caught:
+    message = "as told" if outcome == DEFINITE else code.name
+    with pytest.raises(error, match=message) as caught:
         await put(impatient, timeout_s=0.4)
     assert type(caught.value) is error
     assert caught.value.outcome is (
@@ -337,7 +337,7 @@ async def test_a_write_whose_connection_is_lost_goes_to_the_next_leader_and_is_a
     kv: AsyncClient, cluster: FakeCluster, applied: bool
 ) -> None:
     partition = cluster.partitions[cluster.partition_of(b"key")]
-    node = cluster.connect_to_leader(b"key")
+    node = cluster.leader_of(b"key")
     node.faults.append(fake.drop(applied=applied))
     writing = asyncio.ensure_future(kv.put("key", "value"))
     await until(lambda: node.server is None)
@@ -351,7 +351,7 @@ async def test_a_write_whose_connection_is_lost_goes_to_the_next_leader_and_is_a
 async def test_a_write_whose_connection_is_lost_for_good_is_unknown(
     kv: AsyncClient, cluster: FakeCluster, applied: bool
 ) -> None:
-    cluster.connect_to_leader(b"key").faults.append(fake.drop(applied=applied))
+    cluster.leader_of(b"key").faults.append(fake.drop(applied=applied))
     with pytest.raises(OutcomeUnknown, match=r"UNAVAILABLE.*may have been applied"):
         # Long enough that the connection is lost before the call itself times out.
         await kv.put("key", "value", timeout_s=2)
@@ -363,7 +363,7 @@ async def test_a_read_whose_connection_is_lost_goes_to_the_next_leader(
 ) -> None:
     await kv.put("key", "value")
     partition = cluster.partitions[cluster.partition_of(b"key")]
-    node = cluster.connect_to_leader(b"key")
+    node = cluster.leader_of(b"key")
     node.faults.append(fake.drop(applied=False))
     reading = asyncio.ensure_future(kv.get("key"))
     await until(lambda: node.server is None)
@@ -378,7 +378,7 @@ async def test_a_write_to_a_dead_leader_goes_to_the_next_one(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
     await kv.put("key", "old")
-    node = cluster.connect_to_leader(b"key")
+    node = cluster.leader_of(b"key")
     await fake.cut_off(kv, node)
     writing = asyncio.ensure_future(kv.put("key", "new"))
     asked = sum(n.map_calls for n in cluster.nodes.values())
@@ -404,7 +404,7 @@ async def test_a_write_that_could_not_be_sent_to_any_node_fails_definitely(
 
 async def test_a_node_that_comes_back_is_used_again(kv: AsyncClient, cluster: FakeCluster) -> None:
     await kv.put("key", "old")
-    node = cluster.connect_to_leader(b"key")
+    node = cluster.leader_of(b"key")
     await fake.cut_off(kv, node)
     writing = asyncio.ensure_future(kv.put("key", "new"))
     asked = sum(n.map_calls for n in cluster.nodes.values())

@@ -22,11 +22,11 @@ def soon() -> float:
 
 
 async def test_transactions_get_their_turn_in_fifo_order() -> None:
-    lines: KeyQueues = {}
+    queues: KeyQueues = {}
     order: list[int] = []
 
     async def work(number: int) -> None:
-        turn = KeyQueueTurn(lines)
+        turn = KeyQueueTurn(queues)
         await turn.wait_for_turn({b"a", b"%d" % number}, later())
         order.append(number)
         await settled()
@@ -34,12 +34,12 @@ async def test_transactions_get_their_turn_in_fifo_order() -> None:
 
     await asyncio.gather(*(work(number) for number in range(6)))
     assert order == [0, 1, 2, 3, 4, 5]
-    assert not lines
+    assert not queues
 
 
 async def test_a_cancelled_waiter_is_skipped() -> None:
-    lines: KeyQueues = {}
-    first, second, third = KeyQueueTurn(lines), KeyQueueTurn(lines), KeyQueueTurn(lines)
+    queues: KeyQueues = {}
+    first, second, third = KeyQueueTurn(queues), KeyQueueTurn(queues), KeyQueueTurn(queues)
     await first.wait_for_turn({b"a"}, later())
     waits = asyncio.create_task(second.wait_for_turn({b"a"}, later()))
     last = asyncio.create_task(third.wait_for_turn({b"a"}, later()))
@@ -51,16 +51,16 @@ async def test_a_cancelled_waiter_is_skipped() -> None:
     first.leave()
     await last
     third.leave()
-    assert not lines
+    assert not queues
 
 
 async def test_the_wait_for_a_turn_ends_at_the_deadline() -> None:
-    lines: KeyQueues = {}
-    first, second = KeyQueueTurn(lines), KeyQueueTurn(lines)
+    queues: KeyQueues = {}
+    first, second = KeyQueueTurn(queues), KeyQueueTurn(queues)
     await first.wait_for_turn({b"a"}, later())
     await second.wait_for_turn({b"a", b"b"}, soon())
     assert not second
-    assert lines.keys() == {b"a"}
+    assert queues.keys() == {b"a"}
 
 
 async def test_a_nested_transaction_on_the_same_key_does_not_deadlock(
@@ -68,16 +68,16 @@ async def test_a_nested_transaction_on_the_same_key_does_not_deadlock(
 ) -> None:
     monkeypatch.setattr(turns, "STALL_TIMEOUT_S", 0.01)
     await kv.put("{t}n", "1")
-    tries = 0
+    attempts = 0
 
     async def more(txn: AsyncTransaction[bytes]) -> None:
         txn.put("{t}n", str(int(await txn.get("{t}n") or 0) + 1))
 
     async def work(txn: AsyncTransaction[bytes]) -> None:
-        nonlocal tries
-        tries += 1
+        nonlocal attempts
+        attempts += 1
         number = int(await txn.get("{t}n") or 0)
-        if tries < 3:
+        if attempts < 3:
             await kv.run(more)
         txn.put("{t}n", str(10 * number))
 
@@ -90,13 +90,13 @@ async def test_transactions_that_contend_for_a_key_average_at_most_two_attempts(
     kv: AsyncClient,
 ) -> None:
     await kv.put("{t}n", "0")
-    tries = 0
+    attempts = 0
 
     async def count(txn: AsyncTransaction[bytes]) -> None:
-        nonlocal tries
-        tries += 1
+        nonlocal attempts
+        attempts += 1
         txn.put("{t}n", str(int(await txn.get("{t}n") or 0) + 1))
 
     await asyncio.gather(*(kv.run(count) for _ in range(20)))
     assert await kv.get("{t}n") == b"20"
-    assert tries <= 40
+    assert attempts <= 40

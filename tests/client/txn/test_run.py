@@ -19,7 +19,7 @@ from kvstore import (
 )
 from kvstore.client import AsyncClient
 from kvstore.client.txn import transaction
-from tests.client.background import Background
+from tests.client.background import BackgroundCluster
 from tests.client.fake_cluster import FakeCluster
 from tests.client.memory_world import World
 
@@ -44,18 +44,18 @@ async def test_a_transaction_reads_its_own_writes(kv: AsyncClient, cluster: Fake
 
 async def test_run_retries_the_function_after_a_conflict(kv: AsyncClient) -> None:
     await kv.put("{t}n", "1")
-    tries = 0
+    attempts = 0
 
     async def work(txn: Txn) -> None:
-        nonlocal tries
-        tries += 1
+        nonlocal attempts
+        attempts += 1
         number = int(await txn.get("{t}n") or 0)
-        if tries < 3:
+        if attempts < 3:
             await kv.increment("{t}n")
         txn.put("{t}n", str(10 * number))
 
     await kv.run(work)
-    assert tries == 3
+    assert attempts == 3
     assert await kv.get("{t}n") == b"30"
 
 
@@ -71,19 +71,19 @@ async def test_an_exception_in_the_function_aborts_the_transaction(kv: AsyncClie
 
 async def test_an_exception_caused_by_a_stale_read_leads_to_a_retry(kv: AsyncClient) -> None:
     await kv.put_many({"{t}a": "1", "{t}b": "1"})
-    tries = 0
+    attempts = 0
 
     async def work(txn: Txn) -> None:
-        nonlocal tries
-        tries += 1
+        nonlocal attempts
+        attempts += 1
         first = await txn.get("{t}a")
-        if tries == 1:
+        if attempts == 1:
             await kv.put_many({"{t}a": "2", "{t}b": "2"})
         if first != await txn.get("{t}b"):
             raise ValueError("the two always agree")
 
     await kv.run(work)
-    assert tries == 2
+    assert attempts == 2
 
 
 @pytest.mark.parametrize(
@@ -110,20 +110,20 @@ async def test_a_rejected_operation_aborts_the_transaction(
 async def test_a_commit_of_unknown_outcome_is_not_retried(
     kv: AsyncClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    tries = 0
+    attempts = 0
 
     async def lost(_txn: Txn, **_options: Any) -> None:
         raise OutcomeUnknown("no answer")
 
     async def work(txn: Txn) -> None:
-        nonlocal tries
-        tries += 1
+        nonlocal attempts
+        attempts += 1
         txn.put("{t}a", "1")
 
     monkeypatch.setattr(AsyncTransaction, "commit", lost)
     with pytest.raises(OutcomeUnknown):
         await kv.run(work)
-    assert tries == 1
+    assert attempts == 1
 
 
 def test_run_raises_transaction_conflict_when_its_timeout_expires() -> None:
@@ -179,20 +179,20 @@ async def test_a_transaction_rejects_operations_outside_its_block(kv: AsyncClien
 
 
 @pytest.fixture
-def client(background: Background) -> Iterator[Client]:
+def client(background: BackgroundCluster) -> Iterator[Client]:
     with Client(background.cluster.endpoints) as client:
         yield client
 
 
 def test_the_sync_client_supports_run_and_begin(client: Client) -> None:
     client.put("{t}alice", "100")
-    tries = 0
+    attempts = 0
 
     def move(txn: Any) -> int:
-        nonlocal tries
-        tries += 1
+        nonlocal attempts
+        attempts += 1
         alice = int(txn.get("{t}alice"))
-        if tries == 1:
+        if attempts == 1:
             client.put("{t}alice", "50")
         txn.put("{t}alice", str(alice - 5))
         txn.increment("{t}bob", 5)

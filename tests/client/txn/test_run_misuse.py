@@ -22,13 +22,13 @@ from kvstore import (
 from kvstore.client import AsyncClient
 from kvstore.generated.kvstore.v1 import kv_pb2
 from tests.client import fake_cluster as fake
-from tests.client.background import Background
+from tests.client.background import BackgroundCluster
 from tests.client.fake_cluster import FakeCluster, until
 from tests.client.memory_world import World
 
 
 @pytest.fixture
-def client(background: Background) -> Iterator[Client]:
+def client(background: BackgroundCluster) -> Iterator[Client]:
     with Client(background.cluster.endpoints) as client:
         yield client
 
@@ -91,7 +91,7 @@ async def test_a_block_whose_commit_has_failed_does_not_end_as_a_success(kv: Asy
 async def test_the_outcome_of_a_cancelled_commit_is_unknown(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
-    node = cluster.connect_to_leader(b"{t}n")
+    node = cluster.leader_of(b"{t}n")
     node.on_write = fake.hang
     txn = await kv.begin().__aenter__()
     txn.increment("{t}n")
@@ -191,7 +191,7 @@ async def forgets_to_await(txn: Any) -> Any:
     ],
 )
 def test_client_refuses_a_function_whose_body_would_not_run(
-    client: Client, background: Background, function: Any
+    client: Client, background: BackgroundCluster, function: Any
 ) -> None:
     with pytest.raises(InvalidArgument, match="has not run"):
         client.run(function)
@@ -229,7 +229,7 @@ async def test_the_functions_error_is_the_cause_if_its_reads_cannot_be_validated
 ) -> None:
     async def work(txn: Any) -> None:
         await txn.get("{t}a")
-        cluster.connect_to_leader(b"{t}a").always = fake.abort(fake.grpc.StatusCode.UNIMPLEMENTED)
+        cluster.leader_of(b"{t}a").always = fake.abort(fake.grpc.StatusCode.UNIMPLEMENTED)
         raise Declined
 
     with pytest.raises(Unavailable) as caught:

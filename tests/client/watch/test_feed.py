@@ -21,19 +21,17 @@ from tests.client.fake_cluster import FakeCluster, FakeNode, cut_off, until
 from tests.client.fake_events import RECORD_EVENTS, honest_events
 
 
-def questions(cluster: FakeCluster) -> list[pb.EventsRequest]:
-    return [each for node in cluster.nodes.values() for each in node.questions]
+def events_requests(cluster: FakeCluster) -> list[pb.EventsRequest]:
+    return [each for node in cluster.nodes.values() for each in node.events_requests]
 
 
-def parked(cluster: FakeCluster) -> list[pb.EventsRequest]:
+def long_polls(cluster: FakeCluster) -> list[pb.EventsRequest]:
     """Returns the long polls so far: the Events requests that wait for a first change."""
-    return [each for each in questions(cluster) if each.wait_ms]
+    return [each for each in events_requests(cluster) if each.wait_ms]
 
 
-def _is_after(question: pb.EventsRequest, partition: int, revision: int) -> bool:
-    return (partition, revision) in zip(
-        question.partition_ids, question.after_revisions, strict=True
-    )
+def _is_after(request: pb.EventsRequest, partition: int, revision: int) -> bool:
+    return (partition, revision) in zip(request.partition_ids, request.after_revisions, strict=True)
 
 
 def is_busy(kv: AsyncClient) -> bool:
@@ -54,15 +52,15 @@ async def test_many_watches_share_one_poll_per_node(kv: AsyncClient, cluster: Fa
         prefixes = [f"{number:03}/" for number in range(200)]
         watches = [kv.watch(prefix=prefix) for prefix in prefixes]
         await asyncio.gather(*(stack.enter_async_context(each) for each in watches))
-        await until(lambda: len(parked(cluster)) >= 3)
+        await until(lambda: len(long_polls(cluster)) >= 3)
         await asyncio.sleep(0.05)
         for node in cluster.nodes.values():
-            node.questions.clear()
+            node.events_requests.clear()
         await kv.put_many({f"{prefix}key": prefix for prefix in prefixes})
         for prefix, changes in zip(prefixes, watches, strict=True):
             assert await values(changes, 1) == [prefix.encode()]
-        assert len(questions(cluster)) < 30
-        assert all(len(each.ranges) <= 64 for each in questions(cluster))
+        assert len(events_requests(cluster)) < 30
+        assert all(len(each.ranges) <= 64 for each in events_requests(cluster))
     await until(lambda: not is_busy(kv))
 
 
@@ -70,7 +68,7 @@ async def test_nothing_is_missed_when_a_node_dies(kv: AsyncClient, cluster: Fake
     (key,) = cluster.keys_of(1, 1)
     async with kv.watch(key) as changes:
         await kv.put(key, "1")
-        await cut_off(kv, cluster.connect_to_leader(key))
+        await cut_off(kv, cluster.leader_of(key))
         cluster.partitions[1].leader = 3
         await kv.put(key, "2")
         assert await values(changes, 2) == [b"1", b"2"]
@@ -87,7 +85,7 @@ async def test_a_watch_fails_over_from_a_node_that_hangs(
         return pb.EventsResponse()
 
     async with kv.watch(key) as changes:
-        cluster.connect_to_leader(key).on_events = hang
+        cluster.leader_of(key).on_events = hang
         await kv.put(key, "v")
         assert await values(changes, 1) == [b"v"]
 
@@ -123,15 +121,15 @@ async def test_a_watch_that_catches_up_misses_nothing_while_a_poll_is_in_flight(
         cursor = early.cursor
     await kv.put(first, "0")
     async with kv.watch(first) as changes:
-        await until(lambda: len(parked(cluster)) >= 1)
-        cluster.connect_to_leader(other).on_events = hang
+        await until(lambda: len(long_polls(cluster)) >= 1)
+        cluster.leader_of(other).on_events = hang
         late = kv.watch(cursor=cursor)
         assert await values(late, 1) == [b"0"]
         for number in range(RECORD_EVENTS):
             await kv.put(second, b"%d" % number)
         await kv.put(first, "v")
         assert await values(changes, 1) == [b"v"]
-        cluster.connect_to_leader(other).release.set()
+        cluster.leader_of(other).release.set()
         assert await values(late, 4) == [b"0", b"1", b"2", b"v"]
         await late.aclose()
 
@@ -144,7 +142,7 @@ async def test_a_new_watch_misses_nothing_although_the_shared_poll_is_not_restar
     monkeypatch.setattr(long_poll, "GRACE_S_MAX", 5.0)
     first, second, third = cluster.keys_of(0, 3)
     async with kv.watch(first) as changes, kv.watch(second):
-        await until(lambda: any(len(each.ranges) == 2 for each in parked(cluster)))
+        await until(lambda: any(len(each.ranges) == 2 for each in long_polls(cluster)))
         async with kv.watch(third) as late:
             for number in range(RECORD_EVENTS):
                 await kv.put(third, b"%d" % number)
@@ -188,7 +186,7 @@ async def test_trimmed_history_does_not_affect_a_watch_that_starts_after_it(
     """The feed's last position in the partition is from before the writes to an unwatched key."""
     followed, other = cluster.keys_of(0, 2)
     async with kv.watch(followed):
-        await until(lambda: len(parked(cluster)) > 0)
+        await until(lambda: len(long_polls(cluster)) > 0)
         for _ in range(9):
             await kv.put(other, "v")
         cluster.partitions[0].since = 9
@@ -262,10 +260,10 @@ async def test_a_watch_begins_once_all_partitions_keep_changes_and_not_before(
     begins_late.since = None
     changes = kv.watch()
     begun = asyncio.create_task(changes.__aenter__())
-    await until(lambda: bool(questions(cluster)))
+    await until(lambda: bool(events_requests(cluster)))
     await kv.put(late, "not kept")
     await kv.put(early, "heard at once")
-    await until(lambda: any(_is_after(each, 0, 1) for each in parked(cluster)))
+    await until(lambda: any(_is_after(each, 0, 1) for each in long_polls(cluster)))
     begins_late.since = begins_late.revision
     while not begun.done():
         await kv.put(early, "v")

@@ -15,7 +15,7 @@ from kvstore.client.watch import initial_scan as snapshot
 from kvstore.codec.scan import Page
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from tests.client.fake_cluster import FakeCluster, FakeNode
-from tests.client.fake_events import honest_events, told
+from tests.client.fake_events import events_response, honest_events
 
 
 class Mirror(dict[bytes, bytes | None]):
@@ -185,7 +185,7 @@ async def test_a_snapshot_misses_no_write_if_history_starts_only_at_its_first_po
     await kv.put("a", "1")
 
     async def begin(node: FakeNode, request: pb.EventsRequest, context: Any) -> pb.EventsResponse:
-        answer = told(node, request)
+        answer = events_response(node, request)
         for number in request.partition_ids:
             partition = cluster.partitions[number]
             if partition.since is None:

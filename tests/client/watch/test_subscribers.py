@@ -32,19 +32,19 @@ class Reader:
     def __init__(self, first: bytes, positions: dict[int, int], takes: int) -> None:
         self.first = first
         self.positions = positions
-        self.given: dict[int, list[int]] = {partition: [] for partition in positions}
+        self.delivered: dict[int, list[int]] = {partition: [] for partition in positions}
         self.through = dict(positions)
         self.takes = takes
         """The reader reports that it is full once in this many deliveries."""
         self.deliveries = 0
-        self.who = FeedSubscriber(
+        self.subscriber = FeedSubscriber(
             [(first, first + b"\0")], positions, self.deliver, events_only=False
         )
 
-    def deliver(self, news: PartitionProgress) -> bool:
-        self.given[news.partition] += [each.revision for each in news.events]
-        assert news.through_revision >= self.through[news.partition]
-        self.through[news.partition] = news.through_revision
+    def deliver(self, progress: PartitionProgress) -> bool:
+        self.delivered[progress.partition] += [each.revision for each in progress.events]
+        assert progress.through_revision >= self.through[progress.partition]
+        self.through[progress.partition] = progress.through_revision
         self.deliveries += 1
         return self.deliveries % self.takes != 0
 
@@ -57,24 +57,24 @@ class SubscribersMachine(RuleBasedStateMachine):
         self.subscribers = FeedSubscribers(keys_only=False)
         self.keys: dict[int, list[bytes]] = {partition: [] for partition in PARTITIONS}
         self.readers: list[Reader] = []
-        self.asked: list[tuple[int, int, int, int, Sequence[KeyRange]]] = []
+        self.polls: list[tuple[int, int, int, int, Sequence[KeyRange]]] = []
         """The arguments of `respond` for each poll in flight."""
 
-    def answer(
+    def respond(
         self, partition: int, after: int, most: int, lag: int, ranges: Sequence[KeyRange]
     ) -> PartitionResponse:
         """Returns the response for `ranges` of a replica that lacks the last `lag` writes."""
         keys = self.keys[partition]
         known = len(keys) - min(lag, len(keys))
         through = max(after, min(known, after + most))
-        told = [
+        revisions = [
             revision
             for revision in range(1, through + 1)
             if are_within([(keys[revision - 1], keys[revision - 1] + b"\0")], ranges)
         ]
-        names = [keys[revision - 1] for revision in told]
-        kinds = bytes((OperationKind.PUT,)) * len(told)
-        record = encode_events(Events(told, kinds, names, [b""] * len(told)))
+        names = [keys[revision - 1] for revision in revisions]
+        kinds = bytes((OperationKind.PUT,)) * len(revisions)
+        record = encode_events(Events(revisions, kinds, names, [b""] * len(revisions)))
         is_all = through >= known
         return PartitionResponse(partition, after, [record], min(through, known), int(is_all))
 
@@ -89,52 +89,54 @@ class SubscribersMachine(RuleBasedStateMachine):
         self.readers.append(reader)
         for partition in PARTITIONS:
             if partition in self.subscribers.positions:
-                self.subscribers.join(reader.who, partition)
+                self.subscribers.join(reader.subscriber, partition)
 
     @rule(partition=st.sampled_from(PARTITIONS), most=st.integers(1, 5), lag=st.integers(0, 2))
     def ask_for_all(self, partition: int, most: int, lag: int) -> None:
         after = self.subscribers.positions.get(partition)
         if after is not None:
-            self.asked.append((partition, after, most, lag, self.subscribers.ranges))
+            self.polls.append((partition, after, most, lag, self.subscribers.ranges))
 
     @rule()
     def tell_all(self) -> None:
-        for question in self.asked:
-            self.subscribers.detach_uncovered(question[:1], question[-1])
-            self.subscribers.deliver_shared(self.answer(*question))
+        for poll in self.polls:
+            self.subscribers.detach_uncovered(poll[:1], poll[-1])
+            self.subscribers.deliver_shared(self.respond(*poll))
             self.subscribers.detach_full()
-        self.asked.clear()
+        self.polls.clear()
 
     @rule(most=st.integers(1, 5), lag=st.integers(0, 2))
     def read_past(self, most: int, lag: int) -> None:
         for reader in self.readers:
-            who = reader.who
-            who.is_full = False
-            for partition in sorted(who.behind):
-                answer = self.answer(partition, who.seen[partition], most, lag, who.polled_ranges)
-                self.subscribers.deliver_history(who, answer)
+            subscriber = reader.subscriber
+            subscriber.is_full = False
+            for partition in sorted(subscriber.behind):
+                answer = self.respond(
+                    partition, subscriber.seen[partition], most, lag, subscriber.polled_ranges
+                )
+                self.subscribers.deliver_history(subscriber, answer)
             self.subscribers.detach_full()
 
     @rule(which=st.integers(0, 9))
     def leave(self, which: int) -> None:
         if self.readers:
-            self.subscribers.leave(self.readers[which % len(self.readers)].who)
+            self.subscribers.leave(self.readers[which % len(self.readers)].subscriber)
 
     @invariant()
     def each_has_its_events_up_to_its_progress(self) -> None:
         for reader in getattr(self, "readers", ()):
-            progress = self.subscribers.progress(reader.who)
+            progress = self.subscribers.progress(reader.subscriber)
             for partition, since in reader.positions.items():
                 expected = [
                     revision
                     for revision, key in enumerate(self.keys[partition], 1)
                     if since < revision <= progress[partition] and key == reader.first
                 ]
-                assert reader.given[partition] == expected
+                assert reader.delivered[partition] == expected
 
 
-TestFollowers = SubscribersMachine.TestCase
-TestFollowers.settings = settings(max_examples=150, stateful_step_count=40)
+TestSubscribers = SubscribersMachine.TestCase
+TestSubscribers.settings = settings(max_examples=150, stateful_step_count=40)
 
 
 @given(st.booleans())
@@ -143,9 +145,11 @@ def test_events_of_a_transaction_carry_its_id_and_size(keys_only: bool) -> None:
     events = Events([1, 0, 2], bytes((1, 1, 2)), [b"a"] * 3, [b"v", b"", b""])
     events.transactions = [TransactionEvents(1, 2, 7, b"\x0f")]
     given: list[PartitionProgress] = []
-    reader.who.deliver = lambda news: bool(given.append(news)) or True
+    reader.subscriber.deliver = lambda progress: bool(given.append(progress)) or True
     subscribers = FeedSubscribers(keys_only=keys_only)
-    subscribers.deliver_history(reader.who, PartitionResponse(0, 0, [encode_events(events)], 2, 5))
+    subscribers.deliver_history(
+        reader.subscriber, PartitionResponse(0, 0, [encode_events(events)], 2, 5)
+    )
     first, second = given[0].events
     assert (first.value, first.transaction) == (None if keys_only else b"v", None)
     assert (second.value, second.transaction, second.transaction_writes) == (None, "0f", 7)
@@ -161,8 +165,8 @@ def test_narrowing_stops_polling_the_gaps_between_subscribed_ranges() -> None:
         FeedSubscriber([each], {0: 0}, lambda _news: True, events_only=True) for each in ranges[:98]
     ]
     readers.append(FeedSubscriber(ranges, {0: 0}, lambda _news: True, events_only=True))
-    for who in readers:
-        assert subscribers.join(who, 0)
+    for subscriber in readers:
+        assert subscribers.join(subscriber, 0)
     assert len(subscribers.ranges) == len(readers[-1].polled_ranges) == RANGES_MAX
     assert subscribers.narrow(readers)
     assert subscribers.ranges == readers[-1].polled_ranges == tuple(ranges)
@@ -173,9 +177,9 @@ def test_subscribers_join_and_leave_without_merging_the_ranges_of_all_others(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     subscribers = FeedSubscribers(keys_only=False)
-    readers = [Reader(b"%04d" % number, {0: 0}, 1).who for number in range(2100)]
-    for who in readers[:2000]:
-        subscribers.join(who, 0)
+    readers = [Reader(b"%04d" % number, {0: 0}, 1).subscriber for number in range(2100)]
+    for subscriber in readers[:2000]:
+        subscribers.join(subscriber, 0)
     assert subscribers.ranges
     unite = Mock(wraps=covering_ranges)
     monkeypatch.setattr("kvstore.client.watch.subscribers.covering_ranges", unite)

@@ -62,7 +62,7 @@ async def test_wait_for_notices_a_condition_that_holds_only_briefly(
             partition._remove(b"k")
         return answer
 
-    cluster.connect_to_leader(b"k").faults.append(look)
+    cluster.leader_of(b"k").faults.append(look)
     found = await kv.wait_for("k", until)
     assert (found and found.value) == (b"v" if until == "exists" else None)
 

@@ -11,11 +11,11 @@ import pytest
 
 from kvstore import ClientClosed, SyncWatch
 from kvstore.client import Client
-from tests.client.background import Background
+from tests.client.background import BackgroundCluster
 from tests.client.sync.test_forks import run
 
 
-def test_a_sync_watch_delivers_the_writes_of_other_threads(background: Background) -> None:
+def test_a_sync_watch_delivers_the_writes_of_other_threads(background: BackgroundCluster) -> None:
     with Client(background.cluster.endpoints) as kv, kv.watch(prefix="k") as changes:
         writer = threading.Thread(target=lambda: [kv.put(f"k{n:03}", "v") for n in range(300)])
         writer.start()
@@ -25,7 +25,7 @@ def test_a_sync_watch_delivers_the_writes_of_other_threads(background: Backgroun
 
 
 def test_the_cursor_of_a_sync_watch_resumes_after_the_last_delivered_change(
-    background: Background,
+    background: BackgroundCluster,
 ) -> None:
     first, second = background.cluster.keys_of(1, 2)
     with Client(background.cluster.endpoints) as kv:
@@ -39,7 +39,9 @@ def test_the_cursor_of_a_sync_watch_resumes_after_the_last_delivered_change(
         assert next(kv.watch(cursor=cursor)).key == second
 
 
-def test_the_sync_client_supports_snapshot_and_watch_and_wait_for(background: Background) -> None:
+def test_the_sync_client_supports_snapshot_and_watch_and_wait_for(
+    background: BackgroundCluster,
+) -> None:
     with Client(background.cluster.endpoints) as kv:
         kv.put("a", "1")
         with kv.snapshot_and_watch() as changes:
@@ -53,7 +55,7 @@ def test_the_sync_client_supports_snapshot_and_watch_and_wait_for(background: Ba
 
 @pytest.mark.parametrize("end", ["watch", "client"])
 def test_iteration_ends_when_another_thread_closes_the_watch_or_the_client(
-    background: Background, end: str
+    background: BackgroundCluster, end: str
 ) -> None:
     with Client(background.cluster.endpoints) as kv:
         changes = kv.watch("k").__enter__()
@@ -73,7 +75,7 @@ def test_iteration_ends_when_another_thread_closes_the_watch_or_the_client(
         assert ended == [[]] if end == "watch" else isinstance(ended[0], ClientClosed)
 
 
-def test_ctrl_c_ends_a_loop_that_waits_and_loses_nothing(background: Background) -> None:
+def test_ctrl_c_ends_a_loop_that_waits_and_loses_nothing(background: BackgroundCluster) -> None:
     run(
         background,
         """
@@ -93,7 +95,7 @@ def test_ctrl_c_ends_a_loop_that_waits_and_loses_nothing(background: Background)
 
 
 def test_a_child_cannot_use_the_watch_of_its_parent_but_can_resume_from_its_cursor(
-    background: Background,
+    background: BackgroundCluster,
 ) -> None:
     run(
         background,
@@ -119,7 +121,7 @@ def test_a_child_cannot_use_the_watch_of_its_parent_but_can_resume_from_its_curs
     )
 
 
-def test_an_async_watch_raises_in_a_forked_child(background: Background) -> None:
+def test_an_async_watch_raises_in_a_forked_child(background: BackgroundCluster) -> None:
     run(
         background,
         """

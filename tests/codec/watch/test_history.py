@@ -15,8 +15,8 @@ from kvstore.codec.watch.history import (
     encode_retention,
 )
 
-ORDER = RetentionCommand(is_enabled=True, trim_through=7, previous=True)
-ORDER_BYTES = bytes.fromhex("01 03 0700000000000000")
+RETENTION = RetentionCommand(is_enabled=True, trim_through=7, previous=True)
+RETENTION_BYTES = bytes.fromhex("01 03 0700000000000000")
 HEAD = HistoryHead((HistoryPoint(1, 2, 3), HistoryPoint(4, 5, 6)), previous=True)
 HEAD_BYTES = bytes.fromhex(
     "01 02 02000000"  # format, with previous records, two points
@@ -26,14 +26,14 @@ HEAD_BYTES = bytes.fromhex(
 
 
 def test_the_bytes_of_a_retention_command_and_a_history_head_are_as_documented() -> None:
-    assert encode_retention(ORDER) == ORDER_BYTES
-    assert decode_retention(ORDER_BYTES) == ORDER
+    assert encode_retention(RETENTION) == RETENTION_BYTES
+    assert decode_retention(RETENTION_BYTES) == RETENTION
     assert encode_head(HEAD) == HEAD_BYTES
     assert decode_head(HEAD_BYTES) == HEAD
 
 
 def test_truncations_trailing_bytes_and_unknown_formats_are_refused() -> None:
-    for decode, data in ((decode_retention, ORDER_BYTES), (decode_head, HEAD_BYTES)):
+    for decode, data in ((decode_retention, RETENTION_BYTES), (decode_head, HEAD_BYTES)):
         for end in range(len(data)):
             with pytest.raises(CodecError):
                 decode(data[:end])

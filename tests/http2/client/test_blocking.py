@@ -14,7 +14,7 @@ from kvstore.net.http2.blocking import BlockingConnection
 from kvstore.net.http2.frames import ErrorCode, Setting
 from kvstore.net.http2.headers import decode
 from kvstore.net.http2.names import authority, server_name
-from tests.http2.support import answer
+from tests.http2.support import response_frames
 
 Ends = tuple[BlockingConnection, socket.socket]
 
@@ -30,7 +30,7 @@ def ends() -> Iterator[Ends]:
 
 def test_the_last_call_before_a_goaway_gets_its_response(ends: Ends) -> None:
     connection, peer = ends
-    peer.sendall(frames.goaway(1, ErrorCode.NO_ERROR) + answer(1, b"done"))
+    peer.sendall(frames.goaway(1, ErrorCode.NO_ERROR) + response_frames(1, b"done"))
     assert connection.call(b"", b"", 30) == b"done"
     assert not connection.is_usable
 
@@ -44,7 +44,7 @@ def test_a_call_after_a_goaway_fails(ends: Ends) -> None:
 
 def test_a_request_stays_within_the_window_of_its_stream(ends: Ends) -> None:
     connection, peer = ends
-    peer.sendall(frames.settings([(Setting.INITIAL_WINDOW_SIZE, 100)]) + answer(1, b""))
+    peer.sendall(frames.settings([(Setting.INITIAL_WINDOW_SIZE, 100)]) + response_frames(1, b""))
     connection.call(b"", b"", 30)
     with pytest.raises(ConnectionError, match="no capacity"):
         connection.call(b"", bytes(96), 30)

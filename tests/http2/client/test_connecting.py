@@ -16,7 +16,7 @@ from kvstore.net.http2 import connecting
 from kvstore.net.http2.calls import ClientLink
 from kvstore.net.http2.connecting import connect
 from tests.http2.support import Service, direct_server, path, unused_port
-from tests.support.holes import hole
+from tests.support.holes import black_hole
 
 Names = dict[str, list[str]]
 
@@ -61,7 +61,7 @@ async def test_every_address_of_a_name_is_tried(names: Names) -> None:
     port = unused_port()
     names["store.test"] = ["127.0.0.2", "127.0.0.3", "127.0.0.1"]
     async with direct_server(Service(), port=port):
-        with hole("127.0.0.3", port):
+        with black_hole("127.0.0.3", port):
             link = await connect(f"store.test:{port}", 20)
             assert await link.unary(path("Echo"), b"here", 20, bytes) == b"here"
             link.disconnect("done")

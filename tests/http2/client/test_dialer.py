@@ -34,7 +34,7 @@ def dialer_to(
     backoff_s_min: float = 0.01,
     backoff_s_max: float = 0.02,
     idle_s: float = 20,
-    answer_s: float = 20,
+    ping_timeout_s: float = 20,
 ) -> Dialer:
     return Dialer(
         address,
@@ -42,7 +42,7 @@ def dialer_to(
         backoff_s_min=backoff_s_min,
         backoff_s_max=backoff_s_max,
         idle_s=idle_s,
-        ping_timeout_s=answer_s,
+        ping_timeout_s=ping_timeout_s,
     )
 
 
@@ -53,21 +53,21 @@ async def link_of(dialer: Dialer) -> ClientLink:
 
 
 @asynccontextmanager
-async def raw_server(said: bytes = b"") -> AsyncIterator[tuple[str, list[bytes]]]:
+async def raw_server(greeting: bytes = b"") -> AsyncIterator[tuple[str, list[bytes]]]:
     """Runs a server that sends `greeting` and nothing more.
 
     Yields its address and a list of the bytes received on each closed connection.
     """
-    heard: list[bytes] = []
+    received: list[bytes] = []
 
     async def meet(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        writer.write(said)
-        heard.append(await reader.read())
+        writer.write(greeting)
+        received.append(await reader.read())
         writer.close()
 
     server = await asyncio.start_server(meet, "127.0.0.1", 0)
     try:
-        yield f"127.0.0.1:{server.sockets[0].getsockname()[1]}", heard
+        yield f"127.0.0.1:{server.sockets[0].getsockname()[1]}", received
     finally:
         server.close()  # without waiting for its connections
 
@@ -122,13 +122,13 @@ async def test_an_invalid_address_is_a_failed_attempt(address: str) -> None:
 
 
 async def test_connecting_to_a_peer_that_accepts_but_sends_nothing_times_out() -> None:
-    async with raw_server() as (address, heard):
+    async with raw_server() as (address, received):
         dialer = dialer_to(address, connect_timeout_s=0.05, backoff_s_min=30, backoff_s_max=30)
         assert not await dialer.connected(20)
         assert dialer.problem == f"cannot connect to {address}: no answer within 0.05 s"
         assert dialer.is_down
-        await until(lambda: heard)
-        assert heard[0].startswith(frames.PREFACE)
+        await until(lambda: received)
+        assert received[0].startswith(frames.PREFACE)
         await dialer.close()
 
 
@@ -144,7 +144,7 @@ async def test_connecting_to_a_peer_that_accepts_but_sends_nothing_times_out() -
 async def test_connecting_to_a_peer_that_speaks_another_protocol_fails(
     said: bytes, why: str
 ) -> None:
-    async with raw_server(said) as (address, _heard):
+    async with raw_server(said) as (address, _received):
         dialer = dialer_to(address)
         assert not await dialer.connected(20)
         assert why in dialer.problem
@@ -152,7 +152,7 @@ async def test_connecting_to_a_peer_that_speaks_another_protocol_fails(
 
 
 async def test_waiting_for_a_connection_has_a_deadline_of_its_own() -> None:
-    async with raw_server() as (address, _heard):
+    async with raw_server() as (address, _received):
         dialer = dialer_to(address)
         assert not await dialer.connected(0.01)
         assert not dialer.is_down, "the attempt continues"
@@ -160,7 +160,7 @@ async def test_waiting_for_a_connection_has_a_deadline_of_its_own() -> None:
 
 
 async def test_closing_ends_an_attempt() -> None:
-    async with raw_server() as (address, _heard):
+    async with raw_server() as (address, _received):
         dialer = dialer_to(address)
         waiting = asyncio.create_task(dialer.connected(20))
         await asyncio.sleep(0)
@@ -172,15 +172,15 @@ async def test_closing_ends_an_attempt() -> None:
 
 
 async def test_closing_while_the_peer_is_awaited_closes_the_connection() -> None:
-    async with raw_server() as (address, heard):
+    async with raw_server() as (address, received):
         dialer = dialer_to(address)
         assert not await dialer.connected(0.01)
         await dialer.close()
-        await until(lambda: heard)
+        await until(lambda: received)
 
 
 async def test_a_half_open_connection_is_dropped_if_the_peer_responds_on_a_new_one() -> None:
-    async with raw_server(SETTINGS) as (address, _heard):
+    async with raw_server(SETTINGS) as (address, _received):
         dialer = dialer_to(address, idle_s=0.02)
         link = await link_of(dialer)
         with pytest.raises(CallFailed, match="answers on new connections only"):
@@ -190,14 +190,14 @@ async def test_a_half_open_connection_is_dropped_if_the_peer_responds_on_a_new_o
 
 
 async def test_a_peer_that_falls_silent_on_all_connections_is_noticed() -> None:
-    async with raw_server(SETTINGS) as (address, heard):
-        dialer = dialer_to(address, idle_s=0.02, answer_s=0.02)
+    async with raw_server(SETTINGS) as (address, received):
+        dialer = dialer_to(address, idle_s=0.02, ping_timeout_s=0.02)
         link = await link_of(dialer)
     with pytest.raises(CallFailed, match="did not answer within"):
         await asyncio.wait_for(link.unary(path("Wait"), b"", None, bytes), 20)
     assert dialer.link is None
     await dialer.close()
-    await until(lambda: heard)
+    await until(lambda: received)
 
 
 async def test_a_peer_that_was_only_busy_keeps_its_connection() -> None:

@@ -18,7 +18,7 @@ from kvstore.generated.kvstore.v1 import admin_pb2
 from kvstore.net.status import CallFailed, Code
 from kvstore.service.rpc.handlers import ADMIN, service_methods
 from kvstore.service.server import NodeServer
-from tests.http2.support import OPTIONS, generic, until, unused_port
+from tests.http2.support import OPTIONS, grpcio_handler, until, unused_port
 
 REQUEST = admin_pb2.StatusRequest()
 
@@ -58,7 +58,7 @@ async def address(admin: Admin, request: pytest.FixtureRequest) -> AsyncIterator
         await server.start([service_methods(ADMIN, admin)])
     else:
         server = grpc.aio.server(options=OPTIONS)
-        server.add_generic_rpc_handlers((generic(service_methods(ADMIN, admin)),))
+        server.add_generic_rpc_handlers((grpcio_handler(service_methods(ADMIN, admin)),))
         server.add_insecure_port(f"127.0.0.1:{port}")
         await server.start()
     yield f"127.0.0.1:{port}"

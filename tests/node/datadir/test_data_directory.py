@@ -53,7 +53,7 @@ def snapshot(files: MemoryFileSystem) -> dict[str, bytes]:
     }
 
 
-def refused(files: MemoryFileSystem, error: str, node_id: NodeId = N1) -> None:
+def assert_refused(files: MemoryFileSystem, error: str, node_id: NodeId = N1) -> None:
     """Asserts that opening fails with the one-line message `error`, and changes nothing."""
     before = snapshot(files)
     with pytest.raises(ConfigurationError, match=error) as failure:
@@ -264,13 +264,15 @@ def test_a_corrupt_damage_marker_is_refused() -> None:
     content = files.contents(f"{PATH}/DAMAGED")
     directory.close()
     files.replace(f"{PATH}/DAMAGED", content.replace(b"checksum", b"checkzum"))
-    refused(files, "DAMAGED, which says that this node's data are damaged, is itself .*: remove")
+    assert_refused(
+        files, "DAMAGED, which says that this node's data are damaged, is itself .*: remove"
+    )
 
 
 def test_a_directory_in_use_names_the_process_that_uses_it() -> None:
     files = MemoryFileSystem()
     directory = opened(files)
-    refused(files, f"in use by process {os.getpid()}: stop")
+    assert_refused(files, f"in use by process {os.getpid()}: stop")
     directory.close()
     directory.close()
     opened(files).close()
@@ -279,16 +281,16 @@ def test_a_directory_in_use_names_the_process_that_uses_it() -> None:
 def test_a_locked_directory_is_refused_even_before_its_owner_writes_its_pid() -> None:
     files = made()
     files.lock(f"{PATH}/LOCK", b"")
-    refused(files, r"in use by process \(unknown\)")
+    assert_refused(files, r"in use by process \(unknown\)")
 
 
 def test_a_directory_of_another_node_is_refused() -> None:
-    refused(made(), "belongs to node 'n1', not to node 'n2': give each", NodeId("n2"))
+    assert_refused(made(), "belongs to node 'n1', not to node 'n2': give each", NodeId("n2"))
 
 
 def test_a_directory_of_a_newer_format_is_refused() -> None:
     files = made(replace(NEW, level=LEVEL + 1))
-    refused(files, "has format 5, and this release knows only 4: start")
+    assert_refused(files, "has format 5, and this release knows only 4: start")
 
 
 def test_the_format_rises_with_the_clusters_level() -> None:
@@ -312,14 +314,14 @@ def test_the_format_rises_with_the_clusters_level() -> None:
 def test_a_malformed_identity_file_is_refused(content: bytes) -> None:
     files = made()
     files.replace(IDENTITY, content)
-    refused(files, "IDENTITY is damaged .*: restore it")
+    assert_refused(files, "IDENTITY is damaged .*: restore it")
 
 
 def test_an_identity_without_a_field_is_damaged() -> None:
     fields: dict[str, object] = {"format": 1, "node_id": "n1", "cluster_id": None}
     files = made()
     files.replace(IDENTITY, json.dumps({**fields, "crc32c": checksum(fields)}).encode())
-    refused(files, "damaged \\(it has no 'replica_id'\\)")
+    assert_refused(files, "damaged \\(it has no 'replica_id'\\)")
 
 
 def test_no_flipped_bit_changes_an_identity() -> None:
@@ -345,7 +347,9 @@ def test_a_folder_with_unrelated_files_is_refused() -> None:
     files = MemoryFileSystem()
     files.make_folder(PATH)
     files.put(f"{PATH}/thesis.tex", b"x")
-    refused(files, r"not a kvstore data directory and not empty \(it has 'thesis.tex'\): name")
+    assert_refused(
+        files, r"not a kvstore data directory and not empty \(it has 'thesis.tex'\): name"
+    )
 
 
 def lost(content: bytes | None) -> tuple[MemoryFileSystem, DataDirectory]:
@@ -414,9 +418,9 @@ def test_a_foreign_database_that_resembles_a_data_directory_is_refused() -> None
     directory.close()
     files.replace(IDENTITY, b"5a0d2f0e-9d8e")
     files.put(f"{PATH}/CURRENT", b"x")
-    refused(files, "IDENTITY is damaged .*: restore it")
+    assert_refused(files, "IDENTITY is damaged .*: restore it")
     files.remove(IDENTITY)
-    refused(files, "it has 'CURRENT'")
+    assert_refused(files, "it has 'CURRENT'")
 
 
 @pytest.mark.parametrize("name", ["lost+found", ".DS_Store"])
@@ -467,7 +471,7 @@ def test_marking_damage_on_a_full_disk_without_ballast_asks_for_space() -> None:
 def test_an_unreadable_identity_is_a_configuration_error() -> None:
     files = made()
     files.fail("read", errno.EACCES)
-    refused(files, "cannot be used .*IDENTITY: Permission denied.*: make it")
+    assert_refused(files, "cannot be used .*IDENTITY: Permission denied.*: make it")
 
 
 def test_an_identity_that_cannot_be_written_stays_as_it_was() -> None:

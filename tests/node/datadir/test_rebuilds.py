@@ -42,12 +42,12 @@ def test_at_rebuilds_max_a_damaged_node_refuses_to_start(times: int, most: int) 
     before = files.contents(f"{PATH}/IDENTITY")
     with pytest.raises(ConfigurationError) as refused:
         check_rebuilds(directory, most)
-    said = str(refused.value)
-    assert "node n1 refuses to start" in said
-    assert "(a bit has changed)" in said
-    assert f"rebuilt {times} times before, without 6 hours" in said
-    assert f"rebuilds-max is {most}" in said
-    assert "--rejoin and an empty data directory on another disk" in said
+    message = str(refused.value)
+    assert "node n1 refuses to start" in message
+    assert "(a bit has changed)" in message
+    assert f"rebuilt {times} times before, without 6 hours" in message
+    assert f"rebuilds-max is {most}" in message
+    assert "--rejoin and an empty data directory on another disk" in message
     assert files.contents(f"{PATH}/IDENTITY") == before
 
 

@@ -31,7 +31,7 @@ def test_a_joining_node_gets_its_share_and_nothing_moves_between_the_others(
 ) -> None:
     cluster = settled(elastic(nodes, partitions))
     newcomer = cluster.join("newcomer")
-    cluster.rest()
+    cluster.converge()
     share = 3 * partitions / (nodes + 1)
     assert set(cluster.received) <= {newcomer}
     assert share - 1 < loads(cluster)[newcomer] <= 1.1 * share
@@ -41,7 +41,7 @@ def test_a_joining_node_gets_its_share_and_nothing_moves_between_the_others(
 @pytest.mark.parametrize("nodes", range(1, 10))
 def test_in_a_cluster_that_is_balanced_nothing_moves(nodes: int) -> None:
     cluster = elastic(nodes)
-    cluster.rest()
+    cluster.converge()
     assert cluster.moves == []
 
 
@@ -53,7 +53,7 @@ def test_nothing_is_planned_at_feature_level_0() -> None:
 def test_a_node_with_a_higher_weight_gets_more_partitions() -> None:
     cluster = settled(elastic(4, 64))
     heavy = cluster.join("heavy", weight=2)
-    cluster.rest()
+    cluster.converge()
     assert loads(cluster)[heavy] == 2 * 3 * 64 // 6
     assert set(cluster.received) == {heavy}
 
@@ -61,7 +61,7 @@ def test_a_node_with_a_higher_weight_gets_more_partitions() -> None:
 def test_a_node_never_gets_more_than_one_replica_of_a_partition() -> None:
     cluster = settled(elastic(4, 16))
     heavy = cluster.join("heavy", weight=64)
-    cluster.rest()
+    cluster.converge()
     assert loads(cluster) == {1: 8, 2: 8, 3: 8, 4: 8, heavy: 16}
 
 
@@ -69,23 +69,23 @@ def test_while_balance_is_paused_a_joining_node_waits() -> None:
     cluster = settled(elastic(4, 16))
     newcomer = cluster.join("newcomer")
     cluster.change(PauseBalance(True))
-    assert "paused" in cluster.rest().waiting[WHOLE_CLUSTER]
+    assert "paused" in cluster.converge().waiting[WHOLE_CLUSTER]
     assert loads(cluster)[newcomer] == 0
     cluster.change(PauseBalance(False))
-    cluster.rest()
+    cluster.converge()
     assert loads(cluster)[newcomer] == 9
 
 
 def test_a_node_that_returns_gets_most_of_what_it_had() -> None:
     cluster = settled(elastic(8, 64))
     newcomer = cluster.join("newcomer")
-    cluster.rest()
+    cluster.converge()
     before = set(cluster.map.partitions_of(newcomer))
     cluster.drain(newcomer)
-    cluster.rest()
+    cluster.converge()
     cluster.remove(newcomer)
     newcomer = cluster.join("newcomer")
-    cluster.rest()
+    cluster.converge()
     assert len(before & set(cluster.map.partitions_of(newcomer))) > len(before) / 2
 
 
@@ -96,10 +96,10 @@ def test_a_single_node_cluster_adds_replicas_only_once_it_has_three_nodes() -> N
     """With two of three replicas, one that fails would stop the partition: so it waits."""
     cluster = settled(elastic(1))
     cluster.join("second")
-    assert "need 3 nodes; the cluster has 2" in cluster.rest().waiting[WHOLE_CLUSTER]
+    assert "need 3 nodes; the cluster has 2" in cluster.converge().waiting[WHOLE_CLUSTER]
     assert loads(cluster) == {1: 16, 2: 0}
     cluster.join("third")
-    assert cluster.rest().waiting == {}
+    assert cluster.converge().waiting == {}
     assert loads(cluster) == {1: 16, 2: 16, 3: 16}
 
 
@@ -115,7 +115,7 @@ def test_a_group_grows_by_one_member_at_a_time_which_starts_as_a_learner() -> No
     cluster.fail(coming)
     for _ in range(9):
         cluster.step()
-    assert cluster.connect_to_leader(cluster.first_group) == 1
+    assert cluster.leader_of(cluster.first_group) == 1
     assert set(cluster.map.partitions_of(second + third - coming)) == {0}
 
 
@@ -131,13 +131,13 @@ def test_nothing_moves_to_a_node_that_is_silent_unknown_or_out_of_space() -> Non
     del nodes[newcomer]
     assert not plan(cluster.map, nodes, groups, SETTINGS, hash64).commands
     cluster.fail(newcomer, silent_s=21)
-    cluster.rest()
+    cluster.converge()
     cluster.heal()
     cluster.free_bytes[newcomer] = SETTINGS.reserve_bytes + MIB - 1
-    assert "it has no space for partition" in cluster.rest().waiting[newcomer]
+    assert "it has no space for partition" in cluster.converge().waiting[newcomer]
     assert cluster.moves == []
     cluster.free_bytes[newcomer] += 1
-    cluster.rest()
+    cluster.converge()
     assert loads(cluster)[newcomer] == 9
 
 
@@ -161,7 +161,7 @@ def test_a_move_is_cancelled_when_its_target_is_silent_draining_or_full(trouble:
     else:
         cluster.free_bytes[target] = SETTINGS.reserve_bytes
     assert cluster.plan().commands[0] == CancelMove(PartitionId(0), before.coming)
-    cluster.rest()
+    cluster.converge()
     assert set(before.leaving) < set(cluster.map.partitions[0].members)
 
 
@@ -173,7 +173,7 @@ def test_a_move_cancelled_too_late_resumes_if_the_old_member_is_down() -> None:
         cluster.follow(cluster.first_group)
     cluster.change(CancelMove(info.partition, info.coming))
     cluster.fail(replica_of(info.leaving[0]), silent_s=21)
-    cluster.rest()
+    cluster.converge()
     assert not cluster.map.partitions[0].is_moving
     assert target in cluster.map.replicas_of(info.partition)
 
@@ -186,7 +186,7 @@ def test_a_group_does_not_shrink_to_members_without_a_live_majority() -> None:
     cluster.change(Move(PartitionId(0), going, ReplicaId(0)))
     cluster.fail(replica_of(dead), silent_s=1801)
     assert cluster.plan().commands[0] == CancelMove(PartitionId(0), MemberId(0))
-    cluster.rest()
+    cluster.converge()
     assert len(cluster.map.partitions[0].members) == 3
     assert dead not in cluster.map.partitions[0].members
 
@@ -204,7 +204,7 @@ def test_an_over_replicated_group_drops_a_dead_or_draining_member_first(
         cluster.fail(second, silent_s=1801)
     elif trouble == "draining":
         cluster.drain(second)
-    cluster.rest()
+    cluster.converge()
     assert len(cluster.map.partitions[0].members) == 3
     assert (second in cluster.map.partitions[0].replicas) == (trouble == "none")
 
@@ -258,7 +258,7 @@ def test_64_nodes_with_1024_partitions_balance_after_a_join() -> None:
     cluster = settled(elastic(64, 1024))
     newcomer = cluster.join("newcomer")
     assert quickest_s(cluster.plan) < 0.1
-    cluster.rest()
+    cluster.converge()
     assert loads(cluster)[newcomer] == 3 * 1024 // 65
     assert cluster.received == {newcomer: 3 * 1024 // 65}
     assert set(loads(cluster).values()) <= {47, 48}

@@ -95,11 +95,11 @@ def test_assignment_respects_sufficient_capacities_and_refuses_insufficient_ones
     count: int, partitions: int, data: st.DataObject
 ) -> None:
     nodes = plain_nodes(data.draw(st.integers(count, 6)))
-    rooms = data.draw(
+    limits = data.draw(
         st.lists(st.integers(0, partitions + 1), min_size=len(nodes), max_size=len(nodes))
     )
-    capacities = dict(zip(nodes, rooms, strict=True))
-    if sum(min(room, partitions) for room in rooms) < partitions * count:
+    capacities = dict(zip(nodes, limits, strict=True))
+    if sum(min(limit, partitions) for limit in limits) < partitions * count:
         with pytest.raises(ValueError, match="too small"):
             assign(starts(partitions), count, capacities, hash64)
         return

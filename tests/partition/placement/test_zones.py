@@ -29,11 +29,11 @@ def test_with_equally_large_zones_no_partition_has_two_members_in_one_zone(
     for number, zone in enumerate(joining):
         cluster.join(f"x{number}", zone)
         if not at_once:
-            cluster.rest()
-    cluster.rest()
+            cluster.converge()
+    cluster.converge()
     for number in (1, 2, 3):
         cluster.drain(ReplicaId(number))
-    cluster.rest()
+    cluster.converge()
     assert shared(cluster) == 0
     held = [load for load in loads(cluster).values() if load]
     assert max(held) - min(held) <= 1
@@ -42,10 +42,10 @@ def test_with_equally_large_zones_no_partition_has_two_members_in_one_zone(
 def test_partitions_are_spread_over_the_zones_of_the_founding_nodes() -> None:
     """The zones from their settings are recorded in the map before anything moves."""
     cluster = elastic(6, 32)
-    cluster.said = {ReplicaId(node): ("aabbcc"[node - 1], None) for node in range(1, 7)}
+    cluster.node_settings = {ReplicaId(node): ("aabbcc"[node - 1], None) for node in range(1, 7)}
     described = [DescribeNode(ReplicaId(node), "aabbcc"[node - 1], 1) for node in range(1, 7)]
     assert list(cluster.plan().commands) == described
-    cluster.rest()
+    cluster.converge()
     assert shared(cluster) == 0
     assert set(loads(cluster).values()) == {16}
 
@@ -57,18 +57,18 @@ def test_placement_converges_for_any_zones_of_the_founding_nodes(
 ) -> None:
     """No move is planned to a node that has the partition already: it would be refused forever."""
     cluster = elastic(len(zones), partitions)
-    cluster.said = {ReplicaId(node): (zone, None) for node, zone in enumerate(zones, 1)}
-    cluster.rest()
+    cluster.node_settings = {ReplicaId(node): (zone, None) for node, zone in enumerate(zones, 1)}
+    cluster.converge()
     assert max(loads(cluster).values()) - min(loads(cluster).values()) <= 1
 
 
 def test_a_node_that_is_started_with_another_weight_gets_another_share() -> None:
     cluster = settled(elastic(4, 20))
-    cluster.said = {ReplicaId(1): (None, 2)}
-    cluster.rest()
+    cluster.node_settings = {ReplicaId(1): (None, 2)}
+    cluster.converge()
     assert loads(cluster)[ReplicaId(1)] == 19
-    cluster.said = {ReplicaId(1): (None, 1)}
-    cluster.rest()
+    cluster.node_settings = {ReplicaId(1): (None, 1)}
+    cluster.converge()
     assert set(loads(cluster).values()) == {15}
 
 
@@ -76,5 +76,5 @@ def test_unequal_zones_do_not_unbalance_the_nodes() -> None:
     cluster = settled(elastic(3, 16))
     for number, zone in enumerate("aab"):
         cluster.join(f"x{number}", zone)
-    cluster.rest()
+    cluster.converge()
     assert set(loads(cluster).values()) == {8}

@@ -17,7 +17,7 @@ from kvstore import AsyncClient, KVStoreError, LocalCluster, OutcomeUnknown, Res
 from kvstore.client.admin.status import ClusterStatus, NodeStatus
 
 DISK_MIB = 64
-ROOMY_MIB = 512
+GROWN_DISK_MIB = 512
 SETTINGS = {
     "value_bytes_max": 256 << 10,
     "commit_log_segment_bytes": 8 << 20,
@@ -52,12 +52,12 @@ class SmallDisks:
         self._folders.append(folder)
         shutil.copytree(aside, folder, dirs_exist_ok=True)
 
-    def make_room(self) -> None:
+    def grow(self) -> None:
         for folder in self._folders:
-            size = f"remount,size={ROOMY_MIB}m"
+            size = f"remount,size={GROWN_DISK_MIB}m"
             subprocess.run(["mount", "-o", size, str(folder)], check=True)
 
-    def stuff(self) -> None:
+    def fill(self) -> None:
         """Uses up all remaining space, as another program might."""
         for folder in self._folders:
             found = os.statvfs(folder)
@@ -161,7 +161,7 @@ async def test_when_all_disks_are_full_writes_are_refused_and_reads_continue(
             assert len(writers.acknowledged) * VALUE_BYTES > 5 << 20
             await eventually(client, lambda s: all(n.short_of_space for n in s.nodes))
             await writers.verify()
-            disks.stuff()
+            disks.fill()
             for node in cluster.node_ids:
                 cluster.kill(node)
             await asyncio.to_thread(cluster.up)
@@ -170,7 +170,7 @@ async def test_when_all_disks_are_full_writes_are_refused_and_reads_continue(
             await eventually(client, lambda s: all(n.short_of_space for n in s.nodes))
             with pytest.raises(ResourceExhausted):
                 await client.put(b"more", bytes(VALUE_BYTES), timeout_s=TIMEOUT_S)
-            disks.make_room()
+            disks.grow()
             await writes_again(writers)
             await writers.verify()
             await eventually(client, lambda s: not any(n.short_of_space for n in s.nodes))
@@ -196,12 +196,12 @@ async def test_a_node_on_a_full_disk_gives_up_leadership_and_the_others_accept_w
             await asyncio.gather(writers.fill(lambda: full), look())
             await writes_again(writers)
             assert (await node_status(client, "n1")).leads == 0
-            disks.stuff()
+            disks.fill()
             cluster.kill("n1")
             await asyncio.to_thread(cluster.up)
             await writes_again(writers)
             await writers.verify()
-            disks.make_room()
+            disks.grow()
             await eventually(client, lambda s: not any(n.short_of_space for n in s.nodes))
             # The node catches up, and regains its share of leaderships.
             await eventually(client, lambda s: all(n.leads for n in s.nodes))

@@ -25,16 +25,16 @@ async def test_nodes_killed_under_load_one_by_one_and_all_at_once_lose_nothing(
         async with AsyncClient(cluster.endpoints) as client:
             load = Workload(client, REGISTERS, pause_s=PAUSE_S)
             load.start()
-            await load.acknowledges_more(REGISTERS)
+            await load.wait_for_acks(REGISTERS)
             for _ in range(2):
                 cluster.kill(await leading_node(client))
-                await load.acknowledges_more(4 * REGISTERS)
+                await load.wait_for_acks(4 * REGISTERS)
                 await asyncio.to_thread(cluster.up)
-                await load.acknowledges_more(REGISTERS)
+                await load.wait_for_acks(REGISTERS)
             for node in cluster.node_ids:
                 cluster.kill(node)
             await asyncio.to_thread(cluster.up)
-            await load.acknowledges_more(REGISTERS)
+            await load.wait_for_acks(REGISTERS)
             await load.finish()
             await load.verify()
             assert load.tally.reads > 0

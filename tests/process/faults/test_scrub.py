@@ -118,6 +118,6 @@ def test_a_scrub_identifies_a_diverged_node_which_then_rebuilds_itself(
             again = command(*at, "scrub", "--partition", "0", "--output", "json")
             (partition,) = json.loads(again.out)["partitions"]
             findings = {each["node"]: each["finding"] for each in partition["replicas"]}
-        said = "a scrub has found the state of partition 0 on replica 3 damaged"
-        assert said in cluster.logs("n3")
+        message = "a scrub has found the state of partition 0 on replica 3 damaged"
+        assert message in cluster.logs("n3")
         assert [each["replica"] for each in partition["replicas"] if each["node"] == "n3"] == [4]

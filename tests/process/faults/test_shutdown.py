@@ -30,11 +30,11 @@ async def test_a_graceful_shutdown_under_load_is_quick_and_fails_no_write(
             load = Workload(client, 32, pause_s=0.02)
             load.start()
             for node in cluster.node_ids:
-                await load.acknowledges_more(200)
+                await load.wait_for_acks(200)
                 started = time.monotonic()
                 await asyncio.to_thread(cluster.stop, node)
                 assert time.monotonic() - started < EXIT_S_MAX
-                await load.acknowledges_more(200)
+                await load.wait_for_acks(200)
                 await asyncio.to_thread(cluster.up)
             await load.finish()
             await load.verify()

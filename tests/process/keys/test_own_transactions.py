@@ -24,7 +24,7 @@ async def two_keys(kv: AsyncClient, prefix: str) -> tuple[str, str]:
 
 def slow_down(patch: pytest.MonkeyPatch, between: Callable[[], Awaitable[object]]) -> None:
     """Makes transactions await `between` after they prepare, and delays resolving their intents."""
-    decide, do_parts = TwoPhaseCommit._decide, TwoPhaseCommit._resolve_intents
+    decide, resolve_intents = TwoPhaseCommit._decide, TwoPhaseCommit._resolve_intents
 
     async def decide_later(*arguments: Any) -> None:
         await between()
@@ -32,7 +32,7 @@ def slow_down(patch: pytest.MonkeyPatch, between: Callable[[], Awaitable[object]
 
     async def late(*arguments: Any) -> None:
         await asyncio.sleep(0.05)
-        await do_parts(*arguments)
+        await resolve_intents(*arguments)
 
     patch.setattr(TwoPhaseCommit, "_decide", decide_later)
     patch.setattr(TwoPhaseCommit, "_resolve_intents", late)

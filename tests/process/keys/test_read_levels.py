@@ -28,12 +28,12 @@ async def test_session_reads_are_monotonic_while_a_leader_is_killed(tmp_path: Pa
         async with AsyncClient(cluster.endpoints, random=Random(1)) as client:
             load = SessionWorkload(client, TASKS, pause_s=0.01)
             load.start()
-            await load.reads_more(READS)
+            await load.wait_for_reads(READS)
             assert set(load.served_by) == set(cluster.node_ids), "all replicas serve"
             cluster.kill(await leading_node(client))
-            await load.reads_more(READS)
+            await load.wait_for_reads(READS)
             await asyncio.to_thread(cluster.up)
-            await load.reads_more(READS)
+            await load.wait_for_reads(READS)
             await load.finish()
             assert load.writes > 0
             assert load.failed == 0, load.last_error

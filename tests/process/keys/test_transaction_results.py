@@ -48,13 +48,13 @@ async def test_a_transaction_that_raises_after_inconsistent_reads_is_retried(
     """A job is always under one of two keys, but moves between the two reads."""
     here, there = tags
     await kv.put(there, "job")
-    tries = 0
+    attempts = 0
 
     async def find(txn: Any) -> None:
-        nonlocal tries
-        tries += 1
+        nonlocal attempts
+        attempts += 1
         first = await txn.get(here)
-        if tries == 1:
+        if attempts == 1:
             await kv.transaction(then=[Delete(there), Put(here, "job")], receipts=[])
         if first is None and await txn.get(there) is None:
             raise LookupError("there is no such job")
@@ -64,7 +64,7 @@ async def test_a_transaction_that_raises_after_inconsistent_reads_is_retried(
 
     monkeypatch.setattr(transaction, "find_changed_key", misses_it)
     await kv.run(find)
-    assert tries > 1
+    assert attempts > 1
 
 
 async def test_an_error_after_consistent_reads_of_absent_keys_is_raised(
@@ -83,7 +83,7 @@ async def test_an_error_after_consistent_reads_of_absent_keys_is_raised(
 async def test_a_get_after_a_put_returns_the_stored_revisions(
     kv: AsyncClient, tags: tuple[str, str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    prepared, home = tags
+    prepared, primary = tags
     old, new, untouched = (f"{prepared}{name}" for name in ("old", "new", "untouched"))
     await kv.put_many({old: "0", untouched: "0"})
     decide = TwoPhaseCommit._decide
@@ -93,7 +93,7 @@ async def test_a_get_after_a_put_returns_the_stored_revisions(
         await decide(*arguments)
 
     monkeypatch.setattr(TwoPhaseCommit, "_decide", after_another_write)
-    keys = [old, new, home, untouched]
+    keys = [old, new, primary, untouched]
     done = await kv.transaction(then=[*(Put(key, "1") for key in keys[:3]), *map(Get, keys)])
     assert done.results[3:] == [await kv.get_record(key) for key in keys]
 
@@ -102,8 +102,8 @@ async def test_a_get_after_a_put_returns_the_stored_revisions(
 async def test_revisions_are_found_when_a_node_resolves_the_intents_first(
     kv: AsyncClient, tags: tuple[str, str], monkeypatch: pytest.MonkeyPatch, is_new: bool
 ) -> None:
-    prepared, home = tags
-    decide, do_parts = TwoPhaseCommit._decide, TwoPhaseCommit._resolve_intents
+    prepared, primary = tags
+    decide, resolve_intents = TwoPhaseCommit._decide, TwoPhaseCommit._resolve_intents
 
     async def after_another_write(*arguments: Any) -> None:
         await kv.put(f"{prepared}other", "1")
@@ -111,13 +111,13 @@ async def test_revisions_are_found_when_a_node_resolves_the_intents_first(
 
     async def after_a_reader(*arguments: Any) -> None:
         await kv.get(prepared)  # makes the node resolve the intent
-        await do_parts(*arguments)
+        await resolve_intents(*arguments)
 
     if not is_new:
         await kv.put(prepared, "0")
         monkeypatch.setattr(TwoPhaseCommit, "_decide", after_another_write)
     monkeypatch.setattr(TwoPhaseCommit, "_resolve_intents", after_a_reader)
-    done = await kv.transaction(then=[Put(prepared, "1"), Put(home, "1"), Get(prepared)])
+    done = await kv.transaction(then=[Put(prepared, "1"), Put(primary, "1"), Get(prepared)])
     assert done.results[2] == await kv.get_record(prepared)
 
 
@@ -125,18 +125,18 @@ async def test_revisions_are_found_when_a_node_resolves_the_intents_first(
 async def test_a_revision_that_the_client_cannot_learn_is_zero(
     kv: AsyncClient, tags: tuple[str, str], monkeypatch: pytest.MonkeyPatch, later: str
 ) -> None:
-    prepared, home = tags
-    do_parts = TwoPhaseCommit._resolve_intents
+    prepared, primary = tags
+    resolve_intents = TwoPhaseCommit._resolve_intents
 
     async def after_a_reader(*arguments: Any) -> None:
         await kv.get(prepared)  # makes the node resolve the intent
         if later == "recreate":
             await kv.delete(prepared)
         await (kv.touch(prepared, 60) if later == "touch" else kv.put(prepared, "1"))
-        await do_parts(*arguments)
+        await resolve_intents(*arguments)
 
     monkeypatch.setattr(TwoPhaseCommit, "_resolve_intents", after_a_reader)
-    done = await kv.transaction(then=[Put(prepared, "1"), Put(home, "1"), Get(prepared)])
+    done = await kv.transaction(then=[Put(prepared, "1"), Put(primary, "1"), Get(prepared)])
     assert done.results[2] == Record(b"1", version=1, create_revision=0, mod_revision=0)
 
 
@@ -163,7 +163,7 @@ async def test_a_watched_change_raises_the_session_floor_while_a_transaction_is_
     cluster: LocalCluster, kv: AsyncClient, tags: tuple[str, str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The open transaction keeps the stream's own index behind the change."""
-    prepared, _home = tags
+    prepared, _primary = tags
     key, decide = f"{prepared}watched", TwoPhaseCommit._decide
     indexes: list[int] = []
 
@@ -190,11 +190,11 @@ async def test_a_branch_without_operations_succeeds(kv: AsyncClient, tags: tuple
 async def test_gets_with_oversized_results_fail_only_their_own_transaction(
     kv: AsyncClient, tags: tuple[str, str]
 ) -> None:
-    prepared, home = tags
+    prepared, primary = tags
     await kv.put(prepared, bytes(1 << 20))
     large, small = await asyncio.gather(
-        kv.transaction(then=[*[Get(prepared)] * 33, Get(home)]),
-        kv.transaction(then=[Get(prepared), Get(home)]),
+        kv.transaction(then=[*[Get(prepared)] * 33, Get(primary)]),
+        kv.transaction(then=[Get(prepared), Get(primary)]),
         return_exceptions=True,
     )
     assert isinstance(large, ResourceExhausted)

@@ -59,8 +59,8 @@ class Cluster:
                 **begins_by,
             }
         )
-        seams = real_dependencies(asyncio.get_running_loop(), SystemClock(), {})
-        self.nodes.append(await Node.start(settings, seams))
+        dependencies = real_dependencies(asyncio.get_running_loop(), SystemClock(), {})
+        self.nodes.append(await Node.start(settings, dependencies))
 
     async def until(self, condition: Callable[[], object]) -> None:
         async with asyncio.timeout(SETTLED_S_MAX):

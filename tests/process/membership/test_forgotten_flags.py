@@ -24,7 +24,7 @@ from kvstore.security.requirements import SecurityRequirements
 from kvstore.security.tls import TlsCredentials
 from kvstore.service.admin.admin_service import AdminService
 from tests.support.certs import Certs
-from tests.support.guarded import NAMES, Guarded, guarded
+from tests.support.guarded import NAMES, AuthCluster, auth_cluster
 
 pytestmark = pytest.mark.process
 
@@ -40,9 +40,9 @@ def long_timeouts(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture
-async def cluster(tmp_path: Path) -> AsyncIterator[Guarded]:
-    async with guarded(tmp_path) as running:
-        await running.make("ada")
+async def cluster(tmp_path: Path) -> AsyncIterator[AuthCluster]:
+    async with auth_cluster(tmp_path) as running:
+        await running.create_user("ada")
         yield running
 
 
@@ -60,7 +60,7 @@ def peers_of_any_release(request: pytest.FixtureRequest, monkeypatch: pytest.Mon
         monkeypatch.setattr(AdminService, "own_status", older_status)
 
 
-async def answers_anybody(cluster: Guarded, name: str) -> bool:
+async def serves_anonymous_callers(cluster: AuthCluster, name: str) -> bool:
     channel = DirectChannel(cluster.addresses[name], TlsCredentials(cluster.tls()))
     async with asyncio.timeout(60):
         while not await channel.connected(20):  # an attempt can time out on a busy machine
@@ -72,11 +72,11 @@ async def answers_anybody(cluster: Guarded, name: str) -> bool:
     return True
 
 
-async def stop_all(cluster: Guarded) -> None:
+async def stop_all(cluster: AuthCluster) -> None:
     await asyncio.gather(*map(cluster.stop, list(cluster.nodes)))
 
 
-def as_of_older_release(cluster: Guarded, name: str) -> None:
+def as_of_older_release(cluster: AuthCluster, name: str) -> None:
     """Removes the security requirements from a node's identity, since 0.2.0 recorded none."""
     file = cluster.folder / name / IDENTITY_NAME
     identity = replace(decode_identity(file.read_bytes()), requirements=SecurityRequirements())
@@ -84,7 +84,7 @@ def as_of_older_release(cluster: Guarded, name: str) -> None:
 
 
 @pytest.mark.usefixtures("peers_of_any_release")
-async def test_a_node_inherits_security_requirements_from_its_peers(cluster: Guarded) -> None:
+async def test_a_node_inherits_security_requirements_from_its_peers(cluster: AuthCluster) -> None:
     await cluster.stop("n3")
     as_of_older_release(cluster, "n3")
     with pytest.raises(ConfigurationError, match="requires TLS, and no certificate is given"):
@@ -92,40 +92,40 @@ async def test_a_node_inherits_security_requirements_from_its_peers(cluster: Gua
     with pytest.raises(ConfigurationError, match="requires users, which needs --tls required"):
         await cluster.start("n3", auth=None, tls="optional")
     await cluster.start("n3", auth=None)
-    assert not await answers_anybody(cluster, "n3")
+    assert not await serves_anonymous_callers(cluster, "n3")
 
     await cluster.stop("n3")
     shutil.rmtree(cluster.folder / "n3")
     await cluster.start("n3", auth=None, rejoin=True)
-    assert not await answers_anybody(cluster, "n3")
+    assert not await serves_anonymous_callers(cluster, "n3")
 
 
 async def test_a_joining_node_inherits_auth_from_nodes_that_are_not_in_its_join_list(
-    cluster: Guarded,
+    cluster: AuthCluster,
 ) -> None:
     await cluster.stop("n1")
     await cluster.start("n1", auth="off")
-    assert await answers_anybody(cluster, "n1")
+    assert await serves_anonymous_callers(cluster, "n1")
     cluster.addresses = {"n1": cluster.addresses["n1"]}
     await cluster.join("n4", auth=None)
-    assert not await answers_anybody(cluster, "n4")
+    assert not await serves_anonymous_callers(cluster, "n4")
 
 
 async def test_a_node_without_peers_inherits_security_requirements_from_its_last_start(
-    cluster: Guarded,
+    cluster: AuthCluster,
 ) -> None:
     await stop_all(cluster)
     with pytest.raises(ConfigurationError, match="at its last start this node required TLS"):
         await cluster.start("n1", **NO_CERTIFICATES)
     for auth, is_open in ((None, False), ("off", True), (None, True)):
         await cluster.start("n1", auth=auth)
-        assert await answers_anybody(cluster, "n1") is is_open
+        assert await serves_anonymous_callers(cluster, "n1") is is_open
         await cluster.stop("n1")
 
 
 @pytest.mark.parametrize("how", ["stopped", "crashed"])
 async def test_older_data_with_users_needs_an_explicit_auth_setting(
-    cluster: Guarded, how: str, tmp_path: Path
+    cluster: AuthCluster, how: str, tmp_path: Path
 ) -> None:
     if how == "crashed":  # the engine has not flushed the users: only the commit log has them
         shutil.copytree(tmp_path / "n1", tmp_path / "crashed")
@@ -140,7 +140,7 @@ async def test_older_data_with_users_needs_an_explicit_auth_setting(
 
 
 async def test_the_status_warns_of_an_older_node_that_serves_without_auth(tmp_path: Path) -> None:
-    cluster = Guarded(tmp_path)
+    cluster = AuthCluster(tmp_path)
     try:
         await cluster.start("n1")
         await cluster.start("n2", level=ELASTIC)

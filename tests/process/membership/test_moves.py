@@ -53,8 +53,8 @@ class Cluster:
         self.nodes: dict[str, Node] = {}
 
     async def start(self, name: str) -> None:
-        seams = real_dependencies(asyncio.get_running_loop(), SystemClock(), {})
-        self.nodes[name] = await Node.start(self._settings[name], seams)
+        dependencies = real_dependencies(asyncio.get_running_loop(), SystemClock(), {})
+        self.nodes[name] = await Node.start(self._settings[name], dependencies)
 
     async def until(self, condition: Callable[[], object]) -> None:
         async with asyncio.timeout(TIMEOUT_S):

@@ -40,18 +40,18 @@ def known_addresses(client: Client) -> dict[str, str]:
 def test_a_cluster_serves_soon_after_all_its_nodes_change_their_addresses(
     cluster: LocalCluster,
 ) -> None:
-    places = dict(zip(cluster.node_ids, new_addresses(3), strict=True))
-    with Client([cluster.addresses["n1"], places["n3"]], timeout_s=30.0) as older:
+    addresses = dict(zip(cluster.node_ids, new_addresses(3), strict=True))
+    with Client([cluster.addresses["n1"], addresses["n3"]], timeout_s=30.0) as older:
         assert older.get("key") == b"value"
         cluster.down()
-        move(cluster, places)
+        move(cluster, addresses)
         began_s = time.monotonic()
         cluster.up()
         with Client(cluster.endpoints, timeout_s=20.0) as client:
             client.put("key", "new value")
             assert time.monotonic() - began_s < SERVES_WITHIN_S
             assert older.get("key") == b"new value", "one of its endpoints is still valid"
-            while known_addresses(client) != places:
+            while known_addresses(client) != addresses:
                 time.sleep(0.05)
 
 
@@ -70,17 +70,17 @@ def test_nodes_swap_their_addresses(cluster: LocalCluster) -> None:
 
 
 async def test_a_node_changes_its_address_under_load(cluster: LocalCluster) -> None:
-    (place,) = new_addresses(1)
+    (address,) = new_addresses(1)
     async with AsyncClient(cluster.endpoints, timeout_s=30) as client:
         load = Workload(client, 16, pause_s=0.01)
         load.start()
-        await load.acknowledges_more(200)
+        await load.wait_for_acks(200)
         await asyncio.to_thread(cluster.stop, "n2")
-        move(cluster, {"n2": place})
+        move(cluster, {"n2": address})
         await asyncio.to_thread(cluster.start, "n2")
-        await load.acknowledges_more(200)
+        await load.wait_for_acks(200)
         await asyncio.to_thread(cluster.kill, "n1")  # without n2 there is no majority
-        await load.acknowledges_more(200)
+        await load.wait_for_acks(200)
         await load.finish()
         await load.verify()
     assert load.tally.refused == 0
@@ -92,10 +92,10 @@ def test_a_copy_of_a_nodes_data_is_refused(cluster: LocalCluster) -> None:
     shutil.copytree(cluster.data_dir / "n3", cluster.data_dir / "copy")
     cluster.start("n3")
     state = read_state(cluster.data_dir)
-    original, (place,) = state.nodes["n3"], new_addresses(1)
+    original, (address,) = state.nodes["n3"], new_addresses(1)
     shutil.move(cluster.data_dir / "n3", cluster.data_dir / "original")
     shutil.move(cluster.data_dir / "copy", cluster.data_dir / "n3")
-    process, original.process, original.address = original.process, None, place
+    process, original.process, original.address = original.process, None, address
     write_state(cluster.data_dir, state)
     try:
         with pytest.raises(Unavailable, match="another process uses a copy of the data"):

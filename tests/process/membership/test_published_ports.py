@@ -12,7 +12,7 @@ import pytest
 
 from kvstore import Client
 from kvstore.local.plan import free_ports
-from tests.support.holes import hole
+from tests.support.holes import black_hole
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
 
@@ -28,7 +28,7 @@ class Published:
         *ports, self.own_port = free_ports("127.0.0.1", len(NODES) + 1)
         self.ports = {node: f"127.0.0.1:{port}" for node, port in zip(NODES, ports, strict=True)}
         self._folder = folder
-        self._require_process: dict[str, subprocess.Popen[bytes]] = {}
+        self._processes: dict[str, subprocess.Popen[bytes]] = {}
 
     @property
     def addresses(self) -> dict[str, str]:
@@ -46,22 +46,22 @@ class Published:
         command += ["--listen", self.ports[node], "--data-dir", str(self._folder / node)]
         command += ["--initial-nodes", names, "--peer-via", via]
         with (self._folder / f"{node}.log").open("ab") as log:
-            self._require_process[node] = subprocess.Popen(command, stderr=log, stdout=log)
+            self._processes[node] = subprocess.Popen(command, stderr=log, stdout=log)
 
     def kill(self, node: str) -> None:
-        process = self._require_process.pop(node)
+        process = self._processes.pop(node)
         process.kill()
         process.wait()
 
     def end(self) -> None:
-        for node in list(self._require_process):
+        for node in list(self._processes):
             self.kill(node)
 
-    def run(self, *words: str, said: str | None = None) -> str:
+    def run(self, *words: str, stdin: str | None = None) -> str:
         """Runs a command, asserts that it succeeds, and returns its output."""
         command = [sys.executable, "-m", "kvstore", "--endpoints", self.endpoints, *words]
         done = subprocess.run(
-            command, input=said, capture_output=True, text=True, timeout=120, check=False
+            command, input=stdin, capture_output=True, text=True, timeout=120, check=False
         )
         assert done.returncode == 0, done.stderr
         return done.stdout
@@ -94,7 +94,7 @@ def test_cli_commands_work_through_published_ports(published: Published, tmp_pat
         "leaders gather n2",
         f"backup {file}",
     ]
-    said = published.run("shell", "--strict", said="\n".join(commands)).splitlines()
+    said = published.run("shell", "--strict", stdin="\n".join(commands)).splitlines()
     assert said[:2] == [KEYS[0], str(len(KEYS))]
     assert '"reachable": false' not in "\n".join(said)
     assert published.run("restore", "--check", str(file))
@@ -106,7 +106,7 @@ def test_keys_stay_available_while_a_node_is_down_and_after_it_returns(
     """The advertised addresses are black holes, which do not even refuse connections."""
     with ExitStack() as stack:
         for host in published.addresses.values():
-            stack.enter_context(hole(host, published.own_port))
+            stack.enter_context(black_hole(host, published.own_port))
         kv = stack.enter_context(Client(published.endpoints, timeout_s=60))
         assert all(kv.get(key) for key in KEYS)
         published.kill("n2")

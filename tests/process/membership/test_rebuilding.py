@@ -45,14 +45,14 @@ async def all_incarnations_are_recorded(cluster: LocalCluster) -> None:
 
     Until then, a wiped node cannot be detected (docs/running-nodes.md).
     """
-    said = re.compile(r"incarnations are on stable storage.*\[1, 2, 3\]")
-    await until(lambda: all(said.search(cluster.logs(node)) for node in cluster.node_ids))
+    logged = re.compile(r"incarnations are on stable storage.*\[1, 2, 3\]")
+    await until(lambda: all(logged.search(cluster.logs(node)) for node in cluster.node_ids))
 
 
 async def serves_without(cluster: LocalCluster, away: str, load: Workload) -> None:
     """Checks that the rebuilt node votes: writes must continue while the node `away` is down."""
     cluster.kill(away)
-    await load.acknowledges_more(4 * REGISTERS)
+    await load.wait_for_acks(4 * REGISTERS)
     await asyncio.to_thread(cluster.start, away)
 
 
@@ -62,16 +62,16 @@ async def test_a_wiped_node_is_refused_and_then_rejoins_under_load(tmp_path: Pat
         async with AsyncClient(cluster.endpoints) as client:
             load = Workload(client, REGISTERS, pause_s=PAUSE_S)
             load.start()
-            await load.acknowledges_more(2 * REGISTERS)
+            await load.wait_for_acks(2 * REGISTERS)
             cluster.kill("n2")
             shutil.rmtree(data_of(cluster, "n2"))
 
             with pytest.raises(Unavailable, match="n2 is down"):
                 await asyncio.to_thread(cluster.start, "n2")
-            said = cluster.logs("n2")
-            assert "knows replica 2 by another incarnation" in said
-            assert "Start it with --rejoin" in said
-            await load.acknowledges_more(2 * REGISTERS)
+            logged = cluster.logs("n2")
+            assert "knows replica 2 by another incarnation" in logged
+            assert "Start it with --rejoin" in logged
+            await load.wait_for_acks(2 * REGISTERS)
 
             shutil.rmtree(data_of(cluster, "n2"))
             await asyncio.to_thread(lambda: cluster.start("n2", rejoin=True))
@@ -134,14 +134,14 @@ DAMAGES = [
     damage_identity,
     lose_identity,
 ]
-QUICK_LOOK = flip_in_last_batch
+DEFAULT_DAMAGE = flip_in_last_batch
 
 
 @pytest.mark.parametrize(
     "damage",
     [
         # The other cases are as slow and take the same path, so make chaos-storage runs them.
-        pytest.param(damage, marks=[] if damage is QUICK_LOOK else pytest.mark.chaos)
+        pytest.param(damage, marks=[] if damage is DEFAULT_DAMAGE else pytest.mark.chaos)
         for damage in DAMAGES
     ],
 )
@@ -156,15 +156,15 @@ async def test_a_damaged_node_rebuilds_itself_and_nothing_is_lost(
                 await client.put(key, value)
             load = Workload(client, REGISTERS, pause_s=PAUSE_S)
             load.start()
-            await load.acknowledges_more(2 * REGISTERS)
+            await load.wait_for_acks(2 * REGISTERS)
             cluster.stop("n2")  # flushed, so that the engine has files
             data = data_of(cluster, "n2")
             damage(data)
             await asyncio.to_thread(cluster.start, "n2")
             for key, value in filler.items():
                 assert await client.get(key) == value
-            said = cluster.logs("n2")
-            assert "this node's data are damaged and will not be used" in said
+            logged = cluster.logs("n2")
+            assert "this node's data are damaged and will not be used" in logged
             await until(lambda: "a new incarnation begins" in cluster.logs("n2"))
             assert (data / SET_ASIDE_FOLDER / "log").exists()
             assert not (data / DAMAGED_NAME).exists()
@@ -205,9 +205,9 @@ async def test_a_damaged_node_with_the_last_copy_refuses_to_start_and_keeps_its_
         before = {path: path.read_bytes() for path in (data / "log").iterdir()}
         with pytest.raises(Unavailable, match="n1 is down"):
             await asyncio.to_thread(cluster.start, "n1")
-        said = cluster.logs("n1")
-        assert "may be the last copy" in said
-        assert "kvstore inspect" in said
+        logged = cluster.logs("n1")
+        assert "may be the last copy" in logged
+        assert "kvstore inspect" in logged
         assert {path: path.read_bytes() for path in (data / "log").iterdir()} == before
         assert (data / DAMAGED_NAME).exists()
 
@@ -230,9 +230,9 @@ async def test_a_repeatedly_damaged_node_refuses_to_start_after_rebuilds_max(
             lose_last_segment(data)
             with pytest.raises(Unavailable, match=r"n2 is down \(exit code 2\)"):
                 await asyncio.to_thread(cluster.start, "n2")
-            said = cluster.logs("n2", lines=1)
-            assert "node n2 refuses to start" in said
-            assert "rebuilt 1 times before" in said
+            logged = cluster.logs("n2", lines=1)
+            assert "node n2 refuses to start" in logged
+            assert "rebuilt 1 times before" in logged
             assert (data / DAMAGED_NAME).exists()
 
             shutil.rmtree(data)

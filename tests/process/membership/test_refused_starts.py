@@ -52,12 +52,12 @@ def contents(folder: Path) -> dict[str, bytes | None]:
     }
 
 
-def refused(data_dir: Path, said: str, **start: str) -> None:
+def assert_refused(data_dir: Path, message: str, **start: str) -> None:
     before = contents(data_dir.parent)
     code, err = serve(data_dir, **start)
     assert code == 2, err
     assert len(err.splitlines()) == 1, err
-    assert said in err
+    assert message in err
     assert contents(data_dir.parent) == before
 
 
@@ -78,7 +78,7 @@ def stopped_node(ended: Path, tmp_path: Path) -> Path:
 def test_a_node_refuses_to_start_on_a_busy_port(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         address = f"127.0.0.1:{taken.getsockname()[1]}"
-        refused(tmp_path / "data", f"cannot listen on {address}", address=address)
+        assert_refused(tmp_path / "data", f"cannot listen on {address}", address=address)
 
 
 def test_a_node_refuses_a_data_directory_that_another_process_uses(
@@ -121,7 +121,7 @@ def damaged(folder: Path) -> None:
 
 def test_a_node_refuses_a_data_directory_of_a_newer_format(stopped_node: Path) -> None:
     newer(stopped_node)
-    refused(stopped_node, "newer")
+    assert_refused(stopped_node, "newer")
 
 
 def data_of(folder: Path) -> list[dict[str, bytes | None]]:
@@ -152,17 +152,17 @@ def test_a_node_refuses_a_folder_that_is_not_a_data_directory(tmp_path: Path) ->
     folder = tmp_path / "photos"
     folder.mkdir()
     (folder / "holiday.jpg").write_bytes(b"not ours")
-    refused(folder, str(folder))
+    assert_refused(folder, str(folder))
 
 
 def test_a_node_refuses_a_file_in_place_of_the_data_directory(tmp_path: Path) -> None:
     path = tmp_path / "data"
     path.write_bytes(b"a file")
-    refused(path, str(path))
+    assert_refused(path, str(path))
 
 
 def test_a_node_that_is_not_in_initial_nodes_refuses_to_start(tmp_path: Path) -> None:
-    refused(tmp_path / "data", "node-id n9 is not in initial-nodes (n1)", node="n9")
+    assert_refused(tmp_path / "data", "node-id n9 is not in initial-nodes (n1)", node="n9")
 
 
 def test_a_new_node_refuses_to_start_if_its_peers_founded_a_cluster_without_it(

@@ -34,7 +34,7 @@ from kvstore.security.tls import Tls, TlsCredentials
 from kvstore.service.auth import interceptor as auth_interceptor
 from kvstore.service.auth.permissions import REQUIRED_CALLERS, RequiredCaller
 from kvstore.service.rpc.handlers import ADMIN, KV, PEER, RECOVERY
-from tests.support.guarded import PARTITIONS, Guarded, guarded
+from tests.support.guarded import PARTITIONS, AuthCluster, auth_cluster
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
 
@@ -88,8 +88,8 @@ METHODS: Final = {
 }
 ROUNDS: Final = "/cluster.v1.Peer/Rounds"
 BATCH: Final = "/kvstore.v1.KV/Batch"
-REFUSAL_S: Final = 20.0
-ANSWER_S: Final = 3.0
+REFUSAL_TIMEOUT_S: Final = 20.0
+ALLOWED_TIMEOUT_S: Final = 3.0
 """The timeout of allowed calls, some of which wait for an event that never comes."""
 REFUSED: Final = {Code.UNAUTHENTICATED, Code.PERMISSION_DENIED}
 LOST: Final = Code.UNAVAILABLE
@@ -124,7 +124,7 @@ def request_of(path: str) -> Any:
     return request
 
 
-class Ours:
+class DirectCaller:
     """Makes calls over kvstore's own transport."""
 
     def __init__(self, link: ClientLink | None) -> None:
@@ -146,7 +146,7 @@ class Ours:
             call.cancel()
 
 
-class Foreign:
+class GrpcioCaller:
     """Makes calls over grpcio, as programs in other languages do."""
 
     def __init__(self, channel: grpc.aio.Channel) -> None:
@@ -174,26 +174,26 @@ class Foreign:
 
 
 async def refusal(
-    call: Ours | Foreign, path: str, request: Any, headers: Headers, timeout_s: float
+    call: DirectCaller | GrpcioCaller, path: str, request: Any, headers: Headers, timeout_s: float
 ) -> Code | None:
     """Returns the code with which the caller is denied access, or None if it is not."""
     try:
-        answer = await call(path, request, headers, timeout_s)
+        response = await call(path, request, headers, timeout_s)
     except CallFailed as error:
         return error.code if error.code in {*REFUSED, LOST} else None
-    if isinstance(answer, kv_pb2.BatchResponse):
-        denied = kv_pb2.SECTION_STATUS_DENIED in answer.statuses
+    if isinstance(response, kv_pb2.BatchResponse):
+        denied = kv_pb2.SECTION_STATUS_DENIED in response.statuses
         return Code.PERMISSION_DENIED if denied else None
     return None
 
 
-def in_grpc(tls: Tls) -> grpc.ChannelCredentials:
+def grpc_credentials(tls: Tls) -> grpc.ChannelCredentials:
     """Converts TLS files to grpcio credentials."""
     files = [file and Path(file).read_bytes() for file in (tls.ca, tls.key, tls.cert)]
     return grpc.ssl_channel_credentials(*files)
 
 
-def tls_of(cluster: Guarded, caller: str) -> Tls:
+def tls_of(cluster: AuthCluster, caller: str) -> Tls:
     """The files that a caller uses."""
     if caller == "wrong CA":
         return replace(
@@ -203,7 +203,7 @@ def tls_of(cluster: Guarded, caller: str) -> Tls:
     return cluster.tls(name)
 
 
-def make_bad_certificates(cluster: Guarded) -> None:
+def make_bad_certificates(cluster: AuthCluster) -> None:
     """Creates an expired certificate, and one that another CA has signed."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(certificates, "_CLOCK_SKEW", timedelta(days=9))
@@ -211,11 +211,11 @@ def make_bad_certificates(cluster: Guarded) -> None:
     certificates.create_certificates(cluster.folder, [], ["eve"])
 
 
-async def make_callers(cluster: Guarded) -> dict[str, Headers]:
+async def make_callers(cluster: AuthCluster) -> dict[str, Headers]:
     """Creates the users, and returns the headers that each caller presents."""
     for user, roles in ROLES.items():
-        await cluster.make(user, *roles)
-    await cluster.make("revoked")
+        await cluster.create_user(user, *roles)
+    await cluster.create_user("revoked")
     async with cluster.client(certificate="n1") as client:
         await UserManager(client).revoke_token("revoked")
     cluster.tokens["stranger"] = new_token()
@@ -232,16 +232,16 @@ async def test_each_caller_is_allowed_exactly_the_rpcs_that_its_roles_permit(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(auth_interceptor, "delay_s", lambda _count: 0.0)
-    async with guarded(tmp_path, election_ms=3000) as cluster, AsyncExitStack() as stack:
+    async with auth_cluster(tmp_path, election_ms=3000) as cluster, AsyncExitStack() as stack:
         make_bad_certificates(cluster)
         shown = await make_callers(cluster)
         async with cluster.client("owner") as owner:
             await owner.put(KEY, "1")
         at_once = asyncio.Semaphore(32)
 
-        async def is_right(call: Ours | Foreign, path: str, caller: str) -> bool:
+        async def is_right(call: DirectCaller | GrpcioCaller, path: str, caller: str) -> bool:
             headers, wanted = shown.get(caller, ()), expected(path, caller)
-            timeout_s = ANSWER_S if wanted is None else REFUSAL_S
+            timeout_s = ALLOWED_TIMEOUT_S if wanted is None else REFUSAL_TIMEOUT_S
             async with at_once:
                 found = await refusal(call, path, request_of(path), headers, timeout_s)
             if found is LOST and caller not in UNCONNECTED:  # as where another node leads
@@ -250,8 +250,8 @@ async def test_each_caller_is_allowed_exactly_the_rpcs_that_its_roles_permit(
                 return (found is None) == (wanted is None)
             return found is wanted
 
-        cells: dict[str, tuple[Ours | Foreign, str, str]] = {}
-        leader = cluster.connect_to_leader(PARTITION)
+        cells: dict[str, tuple[DirectCaller | GrpcioCaller, str, str]] = {}
+        leader = cluster.leader_of(PARTITION)
         for (name, address), caller in product(cluster.addresses.items(), CALLERS):
             tls = tls_of(cluster, caller)
             link = None
@@ -259,9 +259,9 @@ async def test_each_caller_is_allowed_exactly_the_rpcs_that_its_roles_permit(
                 link = await connect(address, 20.0, tls=TlsCredentials(tls))
                 stack.callback(link.disconnect, "the test is over")
             assert (link is None) == (caller in UNCONNECTED)
-            channel = grpc.aio.secure_channel(address, in_grpc(tls))
+            channel = grpc.aio.secure_channel(address, grpc_credentials(tls))
             await stack.enter_async_context(channel)
-            for call, path in product((Ours(link), Foreign(channel)), METHODS):
+            for call, path in product((DirectCaller(link), GrpcioCaller(channel)), METHODS):
                 if path != BATCH or name == leader:
                     cell = f"{path} by {caller} at {name}, {type(call).__name__}"
                     cells[cell] = call, path, caller

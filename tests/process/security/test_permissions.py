@@ -34,7 +34,7 @@ from kvstore.security import certificates
 from kvstore.security.access import Role
 from kvstore.security.login import forwarding_login, new_token, with_token
 from kvstore.security.tls import TlsCredentials
-from tests.support.guarded import Guarded, guarded
+from tests.support.guarded import AuthCluster, auth_cluster
 from tests.support.solo_time import unstalled_s
 
 pytestmark = [
@@ -54,21 +54,21 @@ LATE_S = 1.0
 
 
 @asynccontextmanager
-async def with_users(folder: Path) -> AsyncIterator[Guarded]:
-    async with guarded(folder) as running:
-        await running.make("alice", APP)
-        await running.make("root", ALL, Role("admin", is_admin=True))
+async def with_users(folder: Path) -> AsyncIterator[AuthCluster]:
+    async with auth_cluster(folder) as running:
+        await running.create_user("alice", APP)
+        await running.create_user("root", ALL, Role("admin", is_admin=True))
         yield running
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
-async def shared(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Guarded]:
+async def shared(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[AuthCluster]:
     async with with_users(tmp_path_factory.mktemp("guarded")) as running:
         yield running
 
 
 @pytest_asyncio.fixture(loop_scope="module")
-async def cluster(shared: Guarded) -> Guarded:
+async def cluster(shared: AuthCluster) -> AuthCluster:
     """The shared cluster, emptied of keys. Tests must not change what alice and root may do."""
     async with shared.client("root") as root:
         await root.delete_range(prefix="")
@@ -76,7 +76,7 @@ async def cluster(shared: Guarded) -> Guarded:
 
 
 @pytest_asyncio.fixture(loop_scope="module")
-async def own_cluster(tmp_path: Path) -> AsyncIterator[Guarded]:
+async def own_cluster(tmp_path: Path) -> AsyncIterator[AuthCluster]:
     """For a test that changes more than keys and users of its own."""
     async with with_users(tmp_path) as running:
         yield running
@@ -87,7 +87,7 @@ async def denied(call: Awaitable[Any]) -> None:
         await call
 
 
-async def test_users_read_and_write_their_own_keys_and_no_others(cluster: Guarded) -> None:
+async def test_users_read_and_write_their_own_keys_and_no_others(cluster: AuthCluster) -> None:
     async with cluster.client("alice") as alice:
         await alice.put("app/1", "one")
         assert await alice.get("app/1") == b"one"
@@ -116,7 +116,7 @@ async def test_users_read_and_write_their_own_keys_and_no_others(cluster: Guarde
 
 
 async def test_a_denied_operation_does_not_fail_other_operations_of_the_same_client(
-    cluster: Guarded,
+    cluster: AuthCluster,
 ) -> None:
     """Allowed and denied operations are batched into the same sections."""
     async with cluster.client("alice") as alice:
@@ -132,8 +132,8 @@ async def test_a_denied_operation_does_not_fail_other_operations_of_the_same_cli
             assert got == b"x" if name.startswith("app") else isinstance(got, PermissionDenied)
 
 
-async def test_a_write_only_user_cannot_learn_values(cluster: Guarded) -> None:
-    await cluster.make("writer", WRITER)
+async def test_a_write_only_user_cannot_learn_values(cluster: AuthCluster) -> None:
+    await cluster.create_user("writer", WRITER)
     async with cluster.client("alice") as alice:
         await alice.put("app/n", "7")
         await alice.put("app/{t}", "secret")
@@ -152,7 +152,7 @@ async def test_a_write_only_user_cannot_learn_values(cluster: Guarded) -> None:
 
 
 async def test_fencing_with_a_lock_needs_write_permission_on_the_lock(
-    cluster: Guarded,
+    cluster: AuthCluster,
 ) -> None:
     async with cluster.client("root") as root, cluster.client("alice") as alice:
         async with root.lock("web/lock") as lock:
@@ -163,7 +163,7 @@ async def test_fencing_with_a_lock_needs_write_permission_on_the_lock(
 
 
 async def test_an_intent_does_not_reveal_the_other_keys_of_its_transaction(
-    own_cluster: Guarded,
+    own_cluster: AuthCluster,
 ) -> None:
     """Alice may not read the primary key of this cross-partition transaction."""
     put = Operations(bytes((OperationKind.PUT,)), [b"app/1"], [b"x"])
@@ -178,7 +178,7 @@ async def test_an_intent_does_not_reveal_the_other_keys_of_its_transaction(
         await denied(holder_of(alice, b"web/1"))
 
 
-async def test_nodes_abort_a_transaction_that_its_client_abandoned(cluster: Guarded) -> None:
+async def test_nodes_abort_a_transaction_that_its_client_abandoned(cluster: AuthCluster) -> None:
     put = Operations(bytes((OperationKind.PUT,)), [b"app/1"], [b"lost"])
     step = Prepare(bytes(16), 100, b"secret/home", Transaction([], put, Operations()))
     async with cluster.client("root") as root, cluster.client("alice") as alice:
@@ -192,7 +192,7 @@ async def test_nodes_abort_a_transaction_that_its_client_abandoned(cluster: Guar
                 await asyncio.sleep(0.05)
 
 
-async def test_a_denied_watch_does_not_disturb_an_allowed_one(cluster: Guarded) -> None:
+async def test_a_denied_watch_does_not_disturb_an_allowed_one(cluster: AuthCluster) -> None:
     async with cluster.client("alice") as alice, alice.watch(prefix="app/") as changes:
         for keys in ({"prefix": "web/"}, {"prefix": "ap"}, {}):
             with pytest.raises(PermissionDenied):
@@ -206,13 +206,13 @@ async def test_a_denied_watch_does_not_disturb_an_allowed_one(cluster: Guarded) 
 
 
 async def test_a_client_watches_many_readable_prefixes_with_forbidden_gaps_between_them(
-    cluster: Guarded,
+    cluster: AuthCluster,
 ) -> None:
     """There are so many prefixes that requests to the nodes would merge adjacent ones."""
     prefixes = [f"tenants/{number:03}/" for number in range(0, 200, 2)]
     for number in range(2):
         part = tuple(each.encode() for each in prefixes[50 * number : 50 * (number + 1)])
-        await cluster.make("many", Role(f"many-{number}", read=part))
+        await cluster.create_user("many", Role(f"many-{number}", read=part))
     async with (
         cluster.client("root") as root,
         cluster.client("many") as many,
@@ -230,8 +230,8 @@ async def test_a_client_watches_many_readable_prefixes_with_forbidden_gaps_betwe
                 await others.take(1, wait_s=20)
 
 
-async def ends_soon(
-    cluster: Guarded, change: Callable[[UserManager], Awaitable[None]], kind: type[Exception]
+async def assert_watch_fails_soon(
+    cluster: AuthCluster, change: Callable[[UserManager], Awaitable[None]], kind: type[Exception]
 ) -> None:
     """Asserts that a waiting watch fails with `kind` within a second of `change`."""
     async with (
@@ -252,21 +252,23 @@ async def ends_soon(
             await alice.get("app/1")
 
 
-async def test_a_watch_fails_when_its_role_loses_the_prefix(own_cluster: Guarded) -> None:
-    await ends_soon(
+async def test_a_watch_fails_when_its_role_loses_the_prefix(own_cluster: AuthCluster) -> None:
+    await assert_watch_fails_soon(
         own_cluster, lambda users: users.set_role(Role("app", read=(b"web/",))), PermissionDenied
     )
 
 
-async def test_a_watch_fails_when_the_token_is_revoked(own_cluster: Guarded) -> None:
-    await ends_soon(own_cluster, lambda users: users.revoke_token("alice"), Unauthenticated)
+async def test_a_watch_fails_when_the_token_is_revoked(own_cluster: AuthCluster) -> None:
+    await assert_watch_fails_soon(
+        own_cluster, lambda users: users.revoke_token("alice"), Unauthenticated
+    )
 
 
-async def test_a_watch_fails_when_the_user_is_removed(own_cluster: Guarded) -> None:
-    await ends_soon(own_cluster, lambda users: users.remove("alice"), Unauthenticated)
+async def test_a_watch_fails_when_the_user_is_removed(own_cluster: AuthCluster) -> None:
+    await assert_watch_fails_soon(own_cluster, lambda users: users.remove("alice"), Unauthenticated)
 
 
-async def test_a_long_scan_fails_when_its_permission_is_revoked(own_cluster: Guarded) -> None:
+async def test_a_long_scan_fails_when_its_permission_is_revoked(own_cluster: AuthCluster) -> None:
     async with own_cluster.client("root") as root, own_cluster.client("alice") as alice:
         await root.put_many({f"app/{number:05}": "x" * 1000 for number in range(8000)})
         scan = alice.scan(prefix="app/", consistent=True)
@@ -278,7 +280,7 @@ async def test_a_long_scan_fails_when_its_permission_is_revoked(own_cluster: Gua
 
 
 async def test_a_client_keeps_working_when_the_token_in_its_file_is_rotated(
-    own_cluster: Guarded, tmp_path: Path
+    own_cluster: AuthCluster, tmp_path: Path
 ) -> None:
     file = tmp_path / "token"
     file.write_text(own_cluster.tokens["alice"])
@@ -295,7 +297,7 @@ async def test_a_client_keeps_working_when_the_token_in_its_file_is_rotated(
 
 
 async def test_adding_a_user_is_idempotent_and_invalid_changes_are_refused(
-    own_cluster: Guarded,
+    own_cluster: AuthCluster,
 ) -> None:
     async with own_cluster.client("root") as root:
         users = UserManager(root)
@@ -313,11 +315,11 @@ async def test_adding_a_user_is_idempotent_and_invalid_changes_are_refused(
             await users.add("b o b")
 
 
-async def test_a_certificate_authenticates_a_user_as_a_token_does(cluster: Guarded) -> None:
+async def test_a_certificate_authenticates_a_user_as_a_token_does(cluster: AuthCluster) -> None:
     async with cluster.client(certificate="ada") as ada:
         with pytest.raises(Unauthenticated, match="there is no user ada"):
             await ada.get("app/1")
-        await cluster.make("ada", APP)
+        await cluster.create_user("ada", APP)
         await ada.put("app/1", "x")
         await denied(ada.get("web/1"))
     # If a caller presents both, the token decides who it is.
@@ -325,7 +327,7 @@ async def test_a_certificate_authenticates_a_user_as_a_token_does(cluster: Guard
         await root.put("web/1", "x")
 
 
-async def test_only_nodes_of_the_cluster_may_forward_calls_for_users(cluster: Guarded) -> None:
+async def test_only_nodes_of_the_cluster_may_forward_calls_for_users(cluster: AuthCluster) -> None:
     """Users may not, and neither may removed nodes that still have their certificates."""
     certificates.create_certificates(cluster.certs, ["n9"])
     for certificate in ("n9", "ada", None):
@@ -343,7 +345,7 @@ async def test_only_nodes_of_the_cluster_may_forward_calls_for_users(cluster: Gu
             link.disconnect("the test is over")
 
 
-async def test_a_node_that_joins_knows_the_users(own_cluster: Guarded) -> None:
+async def test_a_node_that_joins_knows_the_users(own_cluster: AuthCluster) -> None:
     await own_cluster.join("n4")
     tls = TlsCredentials(own_cluster.tls())
     link = await connect(own_cluster.addresses["n4"], 20, tls=tls)
@@ -369,7 +371,7 @@ async def test_a_node_that_joins_knows_the_users(own_cluster: Guarded) -> None:
         link.disconnect("the test is over")
 
 
-async def test_wrong_tokens_are_throttled_and_valid_ones_are_not(own_cluster: Guarded) -> None:
+async def test_wrong_tokens_are_throttled_and_valid_ones_are_not(own_cluster: AuthCluster) -> None:
     tls = TlsCredentials(own_cluster.tls())
     link = await connect(own_cluster.addresses["n1"], 20, tls=tls)
 
@@ -401,10 +403,10 @@ async def test_wrong_tokens_are_throttled_and_valid_ones_are_not(own_cluster: Gu
 async def test_clients_are_served_while_auth_is_enabled_node_by_node(
     tmp_path: Path,
 ) -> None:
-    async with guarded(tmp_path, auth="off") as cluster:
+    async with auth_cluster(tmp_path, auth="off") as cluster:
         async with cluster.client() as anybody:
             await anybody.put("web/1", "x")
-        await cluster.make("alice", APP)
+        await cluster.create_user("alice", APP)
         done = asyncio.Event()
 
         async def use(client: Client) -> int:
@@ -429,7 +431,7 @@ async def test_clients_are_served_while_auth_is_enabled_node_by_node(
 
 
 async def test_a_delayed_duplicate_of_a_grant_does_not_undo_a_later_revoke(
-    cluster: Guarded, monkeypatch: pytest.MonkeyPatch
+    cluster: AuthCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with cluster.client("root") as root:
         users = UserManager(root)

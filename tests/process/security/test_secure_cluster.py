@@ -165,8 +165,8 @@ def test_an_expiring_certificate_is_reported_in_status_logs_and_metrics(
     certs = str(secure.data_dir / "certs")
     assert command("certs", "create", certs, "--nodes", "n2", "--days", "20").code == 0
     deadline_s = time.monotonic() + 40
-    said = "note: node n2: the certificate in "
-    while said not in (found := command("status").out.decode()):
+    text = "note: node n2: the certificate in "
+    while text not in (found := command("status").out.decode()):
         assert time.monotonic() < deadline_s, found
         time.sleep(0.5)
     assert "n2.pem expires in 19 days" in found
@@ -236,9 +236,9 @@ def test_tokens_authenticate_commands_and_are_not_in_logs_or_command_lines(
     assert command("user", "list").code == 5
     measured = command("bench", "put", "--seconds", "0.2", "--warm-up", "0", "--processes", "2")
     assert measured.code == 0, measured.err
-    said = refused.err + measured.err + "".join(map(secure.logs, secure.node_ids))
+    text = refused.err + measured.err + "".join(map(secure.logs, secure.node_ids))
     shown = subprocess.run(["ps", "ax", "-o", "args"], capture_output=True, text=True, check=True)
-    assert token[-43:] not in said + shown.stdout
+    assert token[-43:] not in text + shown.stdout
     monkeypatch.delenv("KVSTORE_TOKEN")
     assert command("user", "token", "bob", "--revoke", "all", *admin).code == 0
     assert command("get", "app/1", "--token-file", str(file)).code == 5

@@ -274,10 +274,10 @@ class Model:
         self.first = 1
         self.terms: list[int] = []
         self.disk = MemoryLogStorage()
-        self.under_way: list[tuple[int, SnapshotMeta | None, tuple[Entry, ...]]] = []
+        self.in_flight: list[tuple[int, SnapshotMeta | None, tuple[Entry, ...]]] = []
 
     def persist(self, host: Host) -> None:
-        number, snapshot, entries = self.under_way.pop(0)
+        number, snapshot, entries = self.in_flight.pop(0)
         if snapshot is not None:
             self.disk.install(snapshot.index, snapshot.term)
         self.disk.append(entries)
@@ -290,7 +290,7 @@ class Model:
             host.storage.install(snapshot.index, snapshot.term)
         entries = host.log.take_unstable(host.number)
         host.storage.append(entries)
-        self.under_way.append((host.number, snapshot, entries))
+        self.in_flight.append((host.number, snapshot, entries))
 
     def check(self, host: Host) -> None:
         log = host.log
@@ -322,11 +322,11 @@ def test_the_persisted_index_never_claims_more_than_is_on_disk(
             model.first, model.terms = index + 1, []
         elif kind == "hand_out":
             model.hand_out(host)
-        elif model.under_way:
+        elif model.in_flight:
             model.persist(host)
         model.check(host)
     model.hand_out(host)
-    while model.under_way:
+    while model.in_flight:
         model.persist(host)
     model.check(host)
     assert host.log.persisted == host.log.last_index

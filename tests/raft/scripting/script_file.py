@@ -80,38 +80,38 @@ def read_script(path: Path) -> Script:
     return Script(path, parts)
 
 
-class Words:
+class Arguments:
     """The arguments of one command, consumed one by one. Any that are left over are an error."""
 
     def __init__(self, text: str) -> None:
         words = text.split()
         self.verb = words[0] if words else ""
-        self._gateway = [word for word in words[1:] if "=" not in word]
+        self._positional = [word for word in words[1:] if "=" not in word]
         self._named = dict(word.split("=", 1) for word in words[1:] if "=" in word)
 
     def next(self, what: str) -> str:
         """The next positional word; `what` says in the error what should have been there."""
-        if not self._gateway:
+        if not self._positional:
             raise ScriptError(f"{self.verb}: {what} is missing")
-        return self._gateway.pop(0)
+        return self._positional.pop(0)
 
     def rest(self) -> list[str]:
         """All positional words that are left."""
-        taken, self._gateway = self._gateway, []
+        taken, self._positional = self._positional, []
         return taken
 
     def flag(self, name: str) -> bool:
         """Whether the positional word `name` is there."""
-        if name not in self._gateway:
+        if name not in self._positional:
             return False
-        self._gateway.remove(name)
+        self._positional.remove(name)
         return True
 
     def times(self) -> int | None:
         """The number in a word such as x3."""
-        for word in self._gateway:
+        for word in self._positional:
             if word.startswith("x") and word[1:].isdigit():
-                self._gateway.remove(word)
+                self._positional.remove(word)
                 return int(word[1:])
         return None
 
@@ -159,7 +159,7 @@ class Words:
 
     def finish(self) -> None:
         """Raises ScriptError if an argument was not consumed."""
-        left = self._gateway + [f"{name}={value}" for name, value in self._named.items()]
+        left = self._positional + [f"{name}={value}" for name, value in self._named.items()]
         if left:
             raise ScriptError(f"{self.verb}: not understood: {' '.join(left)}")
 

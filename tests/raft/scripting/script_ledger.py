@@ -9,7 +9,7 @@ from kvstore.cluster.raft.ready import Ready, Role
 from tests.raft.scripting.script_print import log_positions
 
 
-class Ledger:
+class SafetyChecker:
     """Checks the invariants across replicas (dissertation figure 3.2). Raises AssertionError."""
 
     def __init__(self) -> None:
@@ -17,7 +17,7 @@ class Ledger:
         self._committed: dict[Index, tuple[Entry, Term]] = {}
         """By index: the entry, and a term in which it was known to be committed."""
 
-    def see(self, replica: ReplicaId, raft: Raft, bundle: Ready) -> None:
+    def check(self, replica: ReplicaId, raft: Raft, bundle: Ready) -> None:
         """Checks election safety, leader completeness and state machine safety."""
         if bundle.role is Role.LEADER:
             known = self._leaders.setdefault(bundle.term, replica)

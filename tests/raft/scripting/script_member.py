@@ -44,7 +44,7 @@ class Disk:
             if entry.kind is EntryKind.MEMBERSHIP:
                 self.configurations.append((entry.index, decode_configuration(entry.data)))
 
-    def go_back(self, applied: Index) -> None:
+    def roll_back(self, applied: Index) -> None:
         """Rolls the state machine back to index `applied`."""
         self.applied = applied
         self.configurations = [one for one in self.configurations if one[0] <= applied]

@@ -219,7 +219,7 @@ def peer_line(peer: PeerStatus) -> str:
     return ", ".join(words)
 
 
-def features(raft: Raft) -> dict[str, str]:
+def state_fields(raft: Raft) -> dict[str, str]:
     """Returns the fields of a replica's state that are compared before and after a step."""
     status = raft.status()
     log = raft._log

@@ -18,16 +18,16 @@ from kvstore.cluster.raft.core import Raft
 from kvstore.cluster.raft.messages import Message, SnapshotRequest
 from kvstore.cluster.raft.ready import HardState, Role
 from tests.raft.scripting.script_file import ScriptError
-from tests.raft.scripting.script_ledger import Ledger
+from tests.raft.scripting.script_ledger import SafetyChecker
 from tests.raft.scripting.script_member import Member
 from tests.raft.scripting.script_network import Network
 from tests.raft.scripting.script_print import (
     bundle_lines,
     change_line,
     entries_line,
-    features,
     kind_of,
     message_line,
+    state_fields,
 )
 
 CAMPAIGNS_MAX = 3
@@ -43,12 +43,12 @@ class World:
         self.config = RaftConfig()
         self.configuration: Configuration | None = None
         self.network = Network()
-        self.ledger = Ledger()
+        self.checker = SafetyChecker()
         self.lines: list[str] = []
 
     # Output and lookups
 
-    def say(self, line: str, depth: int = 0) -> None:
+    def print_line(self, line: str, depth: int = 0) -> None:
         self.lines.append("  " * depth + line)
 
     def member(self, replica: ReplicaId) -> Member:
@@ -68,20 +68,20 @@ class World:
     def act(self, replica: ReplicaId, action: Callable[[Raft], object], depth: int = 0) -> None:
         """Calls the core and prints what changed. An invariant violation crashes the replica."""
         raft = self.raft(replica)
-        before = features(raft)
+        before = state_fields(raft)
         try:
             action(raft)
         except ProposalRefused as refusal:
-            self.say(f"{replica} refuses: {type(refusal).__name__}: {refusal}", depth)
+            self.print_line(f"{replica} refuses: {type(refusal).__name__}: {refusal}", depth)
         except ValueError as mistake:
-            self.say(f"{replica} refuses: {mistake}", depth)
+            self.print_line(f"{replica} refuses: {mistake}", depth)
         except InvariantViolation as violation:
-            self.say(f"{replica} stops: InvariantViolation: {violation}", depth)
+            self.print_line(f"{replica} stops: InvariantViolation: {violation}", depth)
             self.crash(replica, through=0)
             return
-        change = change_line(replica, before, features(raft))
+        change = change_line(replica, before, state_fields(raft))
         if change is not None:
-            self.say(change, depth)
+            self.print_line(change, depth)
 
     # Time
 
@@ -124,7 +124,7 @@ class World:
                 random=member.timeouts,
             )
         except InvariantViolation as violation:
-            self.say(f"{replica} does not start: InvariantViolation: {violation}")
+            self.print_line(f"{replica} does not start: InvariantViolation: {violation}")
 
     def crash(self, replica: ReplicaId, *, through: int) -> None:
         """Crashes the replica. Bundles up to `through` had reached the disk, unconfirmed."""
@@ -142,16 +142,16 @@ class World:
         """Takes a bundle, makes its entries visible and sends what need not wait for the disk."""
         member, raft = self.member(replica), self.raft(replica)
         if not raft.has_ready:
-            self.say(f"{replica} has nothing to do")
+            self.print_line(f"{replica} has nothing to do")
             return
         bundle = raft.ready(member.now_us)
         if bundle.snapshot is not None:
             member.storage.install(bundle.snapshot.index, bundle.snapshot.term)
             member.unapplied.clear()
         member.storage.append(bundle.entries)
-        self.ledger.see(replica, raft, bundle)
+        self.checker.check(replica, raft, bundle)
         for line in bundle_lines(replica, bundle):
-            self.say(line)
+            self.print_line(line)
         self.send(bundle.messages)
         member.bundles.append(bundle)
         member.unapplied.extend(bundle.committed)
@@ -162,12 +162,12 @@ class World:
         numbers = [b.number for b in member.bundles if through is None or b.number <= through]
         if not numbers:
             raise ScriptError(f"replica {replica} has no such bundle under way")
-        self.say(f"{replica} persisted bundle {numbers[-1]}")
+        self.print_line(f"{replica} persisted bundle {numbers[-1]}")
         for _ in numbers:
             bundle = member.bundles.popleft()
             member.disk.write(bundle)
             for message in bundle.messages_after_persist:
-                self.say(f"send {message_line(message)}", 1)
+                self.print_line(f"send {message_line(message)}", 1)
             self.send(bundle.messages_after_persist)
         self.act(replica, lambda raft: raft.on_persisted(numbers[-1]), 1)
 
@@ -179,7 +179,7 @@ class World:
             raise ScriptError(f"replica {replica} has nothing to apply")
         del member.unapplied[: len(done)]
         member.disk.apply(done)
-        self.say(f"{replica} applied {entries_line(done)}")
+        self.print_line(f"{replica} applied {entries_line(done)}")
         self.act(replica, lambda raft: raft.on_applied(done[-1].index), 1)
 
     def compact(self, replica: ReplicaId, through: Index) -> None:
@@ -195,8 +195,8 @@ class World:
     def send(self, messages: Iterable[Message]) -> None:
         """Sends messages. A cut link drops new messages and holds those already in flight."""
         for message in messages:
-            if self.network.is_truncated(message):
-                self.say(f"lost {message_line(message)}", 1)
+            if self.network.is_cut(message):
+                self.print_line(f"lost {message_line(message)}", 1)
             else:
                 self.network.messages.append(message)
 
@@ -205,7 +205,7 @@ class World:
         if not isinstance(request, SnapshotRequest):
             raise ScriptError(f"not a snapshot: {message_line(request)}")
         self.network.take(request)
-        self.say(f"lost {message_line(request)}, and reported")
+        self.print_line(f"lost {message_line(request)}, and reported")
         if self.member(request.sender).raft is not None:
             self.act(request.sender, partial(Raft.report_snapshot_failed, request=request), 1)
 
@@ -213,9 +213,9 @@ class World:
         self.network.take(message)
         member = self.members.get(message.to)
         if member is None or member.raft is None:
-            self.say(f"lost {message_line(message)}: {message.to} is down")
+            self.print_line(f"lost {message_line(message)}: {message.to} is down")
             return
-        self.say(message_line(message))
+        self.print_line(message_line(message))
         self.act(message.to, lambda raft: raft.step(message), 1)
 
     # Compound commands
@@ -240,7 +240,7 @@ class World:
                 votes = [
                     m
                     for m in self.network.messages
-                    if kind_of(m) in VOTES and not self.network.is_truncated(m)
+                    if kind_of(m) in VOTES and not self.network.is_cut(m)
                 ]
                 if not votes:
                     break
@@ -263,7 +263,7 @@ class World:
                 for message in self.network.messages
                 if message.to in replicas
                 and message.sender in replicas
-                and not self.network.is_truncated(message)
+                and not self.network.is_cut(message)
             ]
             if not deliverable:
                 return

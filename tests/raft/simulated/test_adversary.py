@@ -64,7 +64,7 @@ class Adversary:
         cluster, random = self.cluster, self.random
         match random.randrange(20):
             case 0 | 1 if cluster.leaders:
-                self.corner(cluster.leader_id())
+                self.isolate_in_minority(cluster.leader_id())
             case 13 | 14 | 15 if cluster.leaders:
                 self.pause(cluster.leader_id())
             case 2 if cluster.leaders:
@@ -77,22 +77,22 @@ class Adversary:
             case 6:
                 cluster.faults = self.faults()
             case 7 if cluster.leaders:
-                self.deafen(cluster.leader_id())
+                self.cut_inbound_links(cluster.leader_id())
             case 8 | 9 | 10:
-                self.bring_back()
+                self.replay_messages()
             case 11 if cluster.leaders and cluster.leader.status().transfer_to is None:
                 cluster.transfer(cluster.leader_id(), random.choice(self.ids))
             case _:
                 self.load()
 
-    def corner(self, leader: ReplicaId) -> None:
+    def isolate_in_minority(self, leader: ReplicaId) -> None:
         """Isolates `leader` in a minority, after giving it entries to lose."""
         self.load()
         others = [each for each in self.ids if each != leader]
         left = self.random.randint(0, (len(self.ids) - 1) // 2)
         self.cluster.cut(leader, *self.random.sample(others, left))
 
-    def deafen(self, leader: ReplicaId) -> None:
+    def cut_inbound_links(self, leader: ReplicaId) -> None:
         """Cuts most links to `leader`, but none from it."""
         for each in self.ids:
             if self.random.random() < 0.7:
@@ -110,7 +110,7 @@ class Adversary:
             if member.raft is None and self.random.random() < 0.7:
                 self.cluster.start(replica)
 
-    def bring_back(self) -> None:
+    def replay_messages(self) -> None:
         """Delivers up to three saved messages of any age."""
         for _ in range(min(3, len(self.kept))):
             self.cluster._deliver(self.kept.pop(self.random.randrange(len(self.kept))))
@@ -141,18 +141,18 @@ def check(seed: int) -> None:
         adversary.step()
         adversary.cluster.run(adversary.random.randint(0, 4))
     adversary.stop()
-    works(adversary.cluster)
+    check_write_and_read(adversary.cluster)
     if len(adversary.ids) > 2:
-        who_comes_back_disturbs_nobody(adversary.cluster)
+        check_rejoin_is_not_disruptive(adversary.cluster)
         for _ in range(3):
-            leadership_is_handed_over_at_last(adversary.cluster)
+            check_transfer_succeeds(adversary.cluster)
     if len(adversary.ids) > 3:
-        a_leader_without_a_majority_gives_way(adversary.cluster)
-    works(adversary.cluster)
-    what_was_committed_makes_room(adversary.cluster)
+        check_minority_leader_steps_down(adversary.cluster)
+    check_write_and_read(adversary.cluster)
+    check_commits_free_quota(adversary.cluster)
 
 
-def works(cluster: Cluster) -> None:
+def check_write_and_read(cluster: Cluster) -> None:
     """Checks that a write and a read succeed, and that the group then quiesces."""
     cluster.run_until(cluster.all_quiet, ticks_max=400)
     last = cluster.propose(cluster.leader_id(), b"last")
@@ -164,7 +164,7 @@ def works(cluster: Cluster) -> None:
     cluster.run_until(cluster.all_quiet, ticks_max=20)
 
 
-def who_comes_back_disturbs_nobody(cluster: Cluster) -> None:
+def check_rejoin_is_not_disruptive(cluster: Cluster) -> None:
     """Checks that replicas with a live leader reject the pre-votes of a rejoining follower (9.6).
 
     Its log is as up to date as theirs: only reads keep the group awake.
@@ -185,13 +185,13 @@ def who_comes_back_disturbs_nobody(cluster: Cluster) -> None:
     cluster.run_until(cluster.all_quiet, ticks_max=60)
 
 
-def leadership_is_handed_over_at_last(cluster: Cluster) -> None:
+def check_transfer_succeeds(cluster: Cluster) -> None:
     """Checks that a transfer to an unreachable target is aborted. Once the target is back, it takes
     over, although it has to catch up and clients keep proposing (3.10)."""
     leader = cluster.leader_id()
-    heir = next(each for each in cluster.members if each != leader)
-    cluster.cut(heir)
-    cluster.transfer(leader, heir)
+    successor = next(each for each in cluster.members if each != leader)
+    cluster.cut(successor)
+    cluster.transfer(leader, successor)
     cluster.run_until(lambda: cluster.raft(leader).status().transfer_to is None, AN_ELECTION)
     behind = cluster.propose(leader, b"behind")
     assert behind is not None
@@ -200,12 +200,12 @@ def leadership_is_handed_over_at_last(cluster: Cluster) -> None:
     cluster.faults = Faults(delay_max=15)
     cluster.propose(leader, b"at last")
     for _ in range(AN_ELECTION // CONFIG.election_ticks_min):
-        cluster.transfer(leader, heir)
+        cluster.transfer(leader, successor)
         lasted = hand_over(cluster, leader)
         if not cluster.led_by(leader):
             break
         assert lasted + 1 >= CONFIG.election_ticks_min, "the transfer was aborted too early"
-    cluster.run_until(lambda: cluster.led_by(heir), ticks_max=5)
+    cluster.run_until(lambda: cluster.led_by(successor), ticks_max=5)
     cluster.faults = Faults()
     cluster.run_until(cluster.all_quiet, ticks_max=60)
 
@@ -220,7 +220,7 @@ def hand_over(cluster: Cluster, leader: ReplicaId) -> int:
     return AN_ELECTION
 
 
-def what_was_committed_makes_room(cluster: Cluster) -> None:
+def check_commits_free_quota(cluster: Cluster) -> None:
     """Checks that only uncommitted bytes are limited, not the total that is written."""
     leader = cluster.leader_id()
     for _ in range(15):
@@ -229,7 +229,7 @@ def what_was_committed_makes_room(cluster: Cluster) -> None:
         cluster.run_until(lambda: cluster.all_applied(cluster.leader.status().last_index), 20)
 
 
-def a_leader_without_a_majority_gives_way(cluster: Cluster) -> None:
+def check_minority_leader_steps_down(cluster: Cluster) -> None:
     """Checks that a leader steps down if it reaches only one follower, which the other replicas
     reach too and form a majority with (6.2)."""
     leader = cluster.leader_id()

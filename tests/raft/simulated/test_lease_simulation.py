@@ -50,7 +50,7 @@ def disturb(cluster: Cluster, random: Random) -> None:
             pass
 
 
-def hasten(cluster: Cluster, random: Random, chance: float) -> None:
+def expedite_elections(cluster: Cluster, random: Random, chance: float) -> None:
     """Reports to random followers that their leader has been silent for long."""
     leaders = cluster.leaders
     for replica, member in cluster.members.items():
@@ -76,9 +76,9 @@ def run_leases(seed: int) -> Cluster:
     cluster.drop = drop
     for _ in range(STEPS):
         disturb(cluster, random)
-        hasty = random.random()
+        wake_chance = random.random()
         for _ in range(random.randint(1, 10)):
-            hasten(cluster, random, hasty)
+            expedite_elections(cluster, random, wake_chance)
             for replica, member in list(cluster.members.items()):
                 if member.is_running(cluster.now) and random.random() < 0.8:
                     cluster.propose(replica, b"")

@@ -130,7 +130,7 @@ def check(seed: int) -> None:
     cluster.run_until(lambda: cluster.all_applied(last), ticks_max=20)
     assert cluster.checker.reads_served > served
     cluster.run_until(cluster.all_quiet, ticks_max=20)
-    assert cluster.reigns.needless_elections == []
+    assert cluster.election_monitor.needless_elections == []
 
 
 @pytest.mark.parametrize("block", range(20))

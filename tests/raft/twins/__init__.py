@@ -11,5 +11,5 @@ from hypothesis import settings
 CASES = settings(derandomize=True, max_examples=200)
 """The Hypothesis settings for tests of functions."""
 
-INCARNATIONS = settings(derandomize=True, max_examples=80, stateful_step_count=50)
+STATEFUL_RUNS = settings(derandomize=True, max_examples=80, stateful_step_count=50)
 """The Hypothesis settings for state machines: the number of runs, and of steps per run."""

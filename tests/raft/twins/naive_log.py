@@ -54,7 +54,7 @@ class NaiveLog:
 
     # The core's part
 
-    def take_over(self, entries: Sequence[Entry]) -> None:
+    def merge(self, entries: Sequence[Entry]) -> None:
         """Merges `entries` one by one. The first conflict replaces the rest of the log."""
         for at, one in enumerate(entries):
             held = self.entries[one.index - 1 : one.index]
@@ -63,7 +63,7 @@ class NaiveLog:
                 self.entries = self.entries[: one.index - 1] + list(entries[at:])
                 return
 
-    def begin_anew(self, index: int, term: int, group: Configuration) -> None:
+    def restore(self, index: int, term: int, group: Configuration) -> None:
         """Resets the log to a snapshot at `index`, making up the entries above the commit index."""
         kept = self.entries[: self.commit]
         self.entries = kept + [entry(i, term) for i in range(len(kept) + 1, index + 1)]
@@ -93,7 +93,7 @@ class NaiveLog:
         self.disk_commit = write.commit
         return write
 
-    def start_again(self, known: int, replayed: int) -> int:
+    def restart(self, known: int, replayed: int) -> int:
         """Restarts from the disk, and returns the commit index found there."""
         self.writes.clear()
         self.snapshot = None

@@ -12,7 +12,7 @@ from kvstore.cluster.raft.messages import Entry
 from kvstore.cluster.raft.snapshot import SnapshotMeta
 from tests.raft.memory_log import MemoryLogStorage
 from tests.raft.solo import configuration, entry, membership_entry
-from tests.raft.twins import INCARNATIONS
+from tests.raft.twins import STATEFUL_RUNS
 from tests.raft.twins.naive_log import NaiveLog, fitting
 
 SMALL = st.integers(0, 30)
@@ -42,13 +42,13 @@ class LogTwin(RuleBasedStateMachine):
     def append(self, size: int) -> None:
         one = self.new_entry(len(self.twin.entries) + 1, size)
         self.log.append(one)
-        self.twin.take_over([one])
+        self.twin.merge([one])
 
     @rule(group=GROUPS)
     def append_configuration(self, group: Configuration) -> None:
         one = self.log.append_configuration(Term(self.term), group)
         assert one == membership_entry(len(self.twin.entries) + 1, self.term, group)
-        self.twin.take_over([one])
+        self.twin.merge([one])
 
     @rule(
         start=SMALL,
@@ -72,7 +72,7 @@ class LogTwin(RuleBasedStateMachine):
         if sizes and group is not None:
             entries.append(membership_entry(entries[-1].index + 1, self.term, group))
         self.log.merge(entries)
-        self.twin.take_over(entries)
+        self.twin.merge(entries)
 
     @rule(ahead=st.integers(1, 6), group=GROUPS)
     def restore(self, ahead: int, group: Configuration) -> None:
@@ -80,7 +80,7 @@ class LogTwin(RuleBasedStateMachine):
         self.term += 1
         index = Index(self.twin.commit + ahead)
         self.log.restore(SnapshotMeta(index, Term(self.term), group))
-        self.twin.begin_anew(index, self.term, group)
+        self.twin.restore(index, self.term, group)
 
     @rule(persisted=st.integers(0, 3), applied=st.integers(0, 6))
     def round(self, persisted: int, applied: int) -> None:
@@ -138,7 +138,7 @@ class LogTwin(RuleBasedStateMachine):
 
     @precondition(lambda self: self.twin.installed)
     @rule(back=SMALL)
-    def say_late_that_it_was_applied(self, back: int) -> None:
+    def report_stale_applied_index(self, back: int) -> None:
         """Reports an applied index that an installed snapshot has covered since."""
         self.log.on_applied(Index(max(self.twin.installed - 1 - back, 0)))
 
@@ -156,7 +156,7 @@ class LogTwin(RuleBasedStateMachine):
         twin = self.twin
         for _ in range(min(written, len(twin.writes))):
             twin.write()
-        commit = twin.start_again(known, replayed)
+        commit = twin.restart(known, replayed)
         self.storage = MemoryLogStorage()
         if twin.compacted:
             self.storage.install(Index(twin.compacted), Term(twin.term(twin.compacted)))
@@ -199,7 +199,7 @@ class LogTwin(RuleBasedStateMachine):
         assert self.log.is_up_to_date(index, term) is better
 
     @invariant()
-    def all_is_the_same(self) -> None:
+    def matches_the_model(self) -> None:
         log, twin = self.log, self.twin
         last = len(twin.entries)
         assert log.first_index() == twin.compacted + 1
@@ -220,5 +220,5 @@ class LogTwin(RuleBasedStateMachine):
             assert log.configurations.at(twin.applied) == twin.group(twin.applied)
 
 
-LogTwin.TestCase.settings = INCARNATIONS
+LogTwin.TestCase.settings = STATEFUL_RUNS
 TestLogTwin = LogTwin.TestCase

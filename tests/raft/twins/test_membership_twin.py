@@ -22,7 +22,7 @@ from kvstore.cluster.ids import Index, ReplicaId
 from kvstore.cluster.raft.configuration import Configuration, MembershipChange
 from kvstore.cluster.raft.configuration_format import decode_configuration, encode_configuration
 from kvstore.cluster.raft.configurations import ConfigurationHistory
-from tests.raft.twins import CASES, INCARNATIONS
+from tests.raft.twins import CASES, STATEFUL_RUNS
 from tests.raft.twins.quorums import have_common_voters
 
 IDS = [ReplicaId(i) for i in range(1, 8)]
@@ -34,7 +34,7 @@ CHANGES = st.builds(
 
 
 @dataclass
-class Part:
+class MemberRole:
     """The role of one replica in its group, before and after the change in progress."""
 
     voted: bool = False
@@ -52,7 +52,8 @@ class MembershipTwin(RuleBasedStateMachine):
         self.before = self.group
         self.target = change
         self.table = {
-            one: Part(votes=one in change.voters, learns=one in change.learners) for one in IDS
+            one: MemberRole(votes=one in change.voters, learns=one in change.learners)
+            for one in IDS
         }
 
     @precondition(lambda self: not self.group.is_joint)
@@ -80,7 +81,7 @@ class MembershipTwin(RuleBasedStateMachine):
             part.voted = part.will_learn = False
 
     @invariant()
-    def it_is_what_the_table_says(self) -> None:
+    def matches_the_model(self) -> None:
         group, table = self.group, self.table
         assert group.voters == {one for one in IDS if table[one].votes}
         assert group.outgoing == {one for one in IDS if table[one].voted}
@@ -89,7 +90,7 @@ class MembershipTwin(RuleBasedStateMachine):
         assert [one for one in IDS if group.is_voter(one)] == sorted(group.all_voters)
 
     @invariant()
-    def each_member_has_one_part(self) -> None:
+    def each_member_has_one_role(self) -> None:
         group = self.group
         assert not group.learners & group.all_voters
         assert group.members == group.learners | group.all_voters
@@ -98,7 +99,7 @@ class MembershipTwin(RuleBasedStateMachine):
             assert list(group.peers_of(one)) == others
 
     @invariant()
-    def two_in_a_row_have_no_separate_quorums(self) -> None:
+    def successive_quorums_overlap(self) -> None:
         assert have_common_voters(self.before, self.group)
 
     @invariant()
@@ -108,11 +109,11 @@ class MembershipTwin(RuleBasedStateMachine):
             assert reached == (self.target.voters, self.target.learners)
 
     @invariant()
-    def its_bytes_say_the_same(self) -> None:
+    def the_encoding_round_trips(self) -> None:
         assert decode_configuration(encode_configuration(self.group)) == self.group
 
 
-MembershipTwin.TestCase.settings = settings(INCARNATIONS, max_examples=50)
+MembershipTwin.TestCase.settings = settings(STATEFUL_RUNS, max_examples=50)
 TestMembershipTwin = MembershipTwin.TestCase
 
 
@@ -173,7 +174,7 @@ class ConfigurationsTwin(RuleBasedStateMachine):
             assert self.held.at(index) == self.in_force(index)
 
 
-ConfigurationsTwin.TestCase.settings = INCARNATIONS
+ConfigurationsTwin.TestCase.settings = STATEFUL_RUNS
 TestConfigurationsTwin = ConfigurationsTwin.TestCase
 
 

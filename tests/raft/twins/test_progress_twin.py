@@ -18,7 +18,7 @@ from hypothesis.stateful import (
 )
 
 from kvstore.cluster.raft.progress import Progress, ProgressState
-from tests.raft.twins import INCARNATIONS
+from tests.raft.twins import STATEFUL_RUNS
 
 MESSAGES_MAX = 3
 BYTES_MAX = 100
@@ -39,7 +39,7 @@ class Request:
 
 
 @dataclass(frozen=True)
-class Answer:
+class Response:
     index: int
     accepted: bool
     could_match: int = 0
@@ -63,8 +63,8 @@ class ProgressTwin(RuleBasedStateMachine):
             next_index=leader + 1, last_contact_at=0, messages_max=MESSAGES_MAX, bytes_max=BYTES_MAX
         )
         self.requests: list[Request] = []
-        self.answers: list[Answer] = []
-        self.under_way: list[Request] = []
+        self.responses: list[Response] = []
+        self.in_flight: list[Request] = []
         """The appends in flight: sent while replicating, not yet acknowledged or abandoned."""
         self.match = 0
         self.first = min(first, leader + 1)
@@ -89,33 +89,33 @@ class ProgressTwin(RuleBasedStateMachine):
 
     def _send(self, count: int, size: int) -> bool:
         """Sends what the window allows, or an empty append if one is due, as a leader does."""
-        made = self.progress
-        if made.next < self.first:
+        progress = self.progress
+        if progress.next < self.first:
             return self._send_snapshot()
-        prev = made.next - 1
+        prev = progress.next - 1
         count = min(count, self.last - prev)
-        if count == 0 or made.sendable_bytes() <= 0 or not made.fits(size):
-            if not made.is_request_due:
+        if count == 0 or progress.sendable_bytes() <= 0 or not progress.fits(size):
+            if not progress.is_request_due:
                 return False
             count = size = 0
-        replicating = made.state is ProgressState.REPLICATE
-        made.on_sent(count, size, self.now)
+        replicating = progress.state is ProgressState.REPLICATE
+        progress.on_sent(count, size, self.now)
         request = Request(prev, count, size)
         self.requests.append(request)
         if count and replicating:
-            self.under_way.append(request)
-        assert not made.is_request_due
+            self.in_flight.append(request)
+        assert not progress.is_request_due
         return True
 
     def _send_snapshot(self) -> bool:
-        made = self.progress
-        if made.state is ProgressState.SNAPSHOT or not made.needs_append(self.last):
+        progress = self.progress
+        if progress.state is ProgressState.SNAPSHOT or not progress.needs_append(self.last):
             return False
         self.now += 1
-        made.on_snapshot_sent(self.last, self.now)
-        assert made.snapshot_at == self.now
+        progress.on_snapshot_sent(self.last, self.now)
+        assert progress.snapshot_at == self.now
         self.snapshot = self.last
-        self.under_way = []
+        self.in_flight = []
         self.requests.append(Request(self.last, is_snapshot=True))
         return True
 
@@ -139,65 +139,65 @@ class ProgressTwin(RuleBasedStateMachine):
         if request.is_snapshot:
             if request.prev > self.same:
                 self.same = self.length = request.prev
-            self.answers.append(Answer(request.prev, True))
+            self.responses.append(Response(request.prev, True))
             return
         if request.prev > self.same:
             could_match = max(self.same, min(request.prev - 1, self.length))
-            self.answers.append(Answer(request.prev, False, could_match))
+            self.responses.append(Response(request.prev, False, could_match))
             return
         if request.last > self.same:
             self.same = self.length = request.last
-        self.answers.append(Answer(request.last, True))
+        self.responses.append(Response(request.last, True))
 
-    @precondition(lambda self: self.answers)
+    @precondition(lambda self: self.responses)
     @rule(at=st.integers(0, 20), again=st.booleans())
-    def deliver_answer(self, at: int, again: bool) -> None:
-        answer = self.answers[at % len(self.answers)]
+    def deliver_response(self, at: int, again: bool) -> None:
+        response = self.responses[at % len(self.responses)]
         if not again:
-            self.answers.remove(answer)
-        made = self.progress
-        if answer.accepted:
-            moved = made.on_accepted(answer.index)
-            assert moved is (answer.index > self.match)
-            self.match = max(self.match, answer.index)
-            self.under_way = [r for r in self.under_way if r.last > answer.index]
-            if answer.index >= self.snapshot:
+            self.responses.remove(response)
+        progress = self.progress
+        if response.accepted:
+            moved = progress.on_accepted(response.index)
+            assert moved is (response.index > self.match)
+            self.match = max(self.match, response.index)
+            self.in_flight = [r for r in self.in_flight if r.last > response.index]
+            if response.index >= self.snapshot:
                 self.snapshot = 0
         else:
             # A rejection counts only for the probe in flight, or for an index above match.
-            news = {
-                ProgressState.PROBE: answer.index == made.next - 1,
-                ProgressState.REPLICATE: answer.index > self.match,
+            is_current = {
+                ProgressState.PROBE: response.index == progress.next - 1,
+                ProgressState.REPLICATE: response.index > self.match,
                 ProgressState.SNAPSHOT: False,
-            }[made.state]
-            assert made.on_rejected(answer.index, answer.could_match) is news
-            if news:
-                assert made.state is ProgressState.PROBE
-                self.under_way = []
+            }[progress.state]
+            assert progress.on_rejected(response.index, response.could_match) is is_current
+            if is_current:
+                assert progress.state is ProgressState.PROBE
+                self.in_flight = []
 
     @rule(requests=st.integers(0, 3), answers=st.integers(0, 3))
     def lose(self, requests: int, answers: int) -> None:
         """Drops the newest requests and responses."""
         del self.requests[len(self.requests) - requests :]
-        del self.answers[len(self.answers) - answers :]
+        del self.responses[len(self.responses) - answers :]
 
     @rule(
         counts=st.lists(st.integers(1, 4), min_size=1, max_size=4),
         size=st.integers(0, 60),
         ends=st.sampled_from(["sent", "received", "answered"]),
     )
-    def replace_members(self, counts: list[int], size: int, ends: str) -> None:
+    def exchange(self, counts: list[int], size: int, ends: str) -> None:
         """Exchanges some requests and responses in order, as is usual, or stops halfway."""
         self.heartbeat()
         sent = sum([self._send(count, size) for count in counts])
         if ends == "sent":
             return
-        before = len(self.answers)
+        before = len(self.responses)
         for _ in range(sent):
             self.deliver_request(len(self.requests) - sent, again=False)
             sent -= 1
-        while ends == "answered" and len(self.answers) > before:
-            self.deliver_answer(before, again=False)
+        while ends == "answered" and len(self.responses) > before:
+            self.deliver_response(before, again=False)
 
     @rule()
     def heartbeat(self) -> None:
@@ -206,7 +206,7 @@ class ProgressTwin(RuleBasedStateMachine):
     def teardown(self) -> None:
         """Heals the network and checks that the follower catches up, with nothing in flight."""
         self.requests.clear()
-        self.answers.clear()
+        self.responses.clear()
         if self.snapshot:  # it was lost, and the leader waits no longer
             self.report_failed()
         for _ in range(self.last + 3):
@@ -215,37 +215,37 @@ class ProgressTwin(RuleBasedStateMachine):
                 pass
             while self.requests:
                 self.deliver_request(0, again=False)
-            while self.answers:
-                self.deliver_answer(0, again=False)
+            while self.responses:
+                self.deliver_response(0, again=False)
             if self.progress.match == self.last:
                 break
         assert self.progress.match == self.same == self.last
-        assert self.under_way == []
+        assert self.in_flight == []
         assert not self.progress.needs_append(self.last)
 
     # Invariants
 
     @invariant()
-    def the_window_holds_what_is_under_way(self) -> None:
-        made = self.progress
-        assert made.inflight_messages == len(self.under_way) <= MESSAGES_MAX
-        size = sum(request.size for request in self.under_way)
-        assert made.inflight_bytes == size
-        assert size <= BYTES_MAX or len(self.under_way) == 1
+    def the_window_matches_the_appends_in_flight(self) -> None:
+        progress = self.progress
+        assert progress.inflight_messages == len(self.in_flight) <= MESSAGES_MAX
+        size = sum(request.size for request in self.in_flight)
+        assert progress.inflight_bytes == size
+        assert size <= BYTES_MAX or len(self.in_flight) == 1
 
     @invariant()
-    def one_snapshot_is_under_way_and_then_nothing_else(self) -> None:
-        made = self.progress
-        assert (made.state is ProgressState.SNAPSHOT) is bool(self.snapshot)
-        assert made.snapshot_index == self.snapshot
-        assert not (self.snapshot and self.under_way)
+    def a_snapshot_in_flight_excludes_appends(self) -> None:
+        progress = self.progress
+        assert (progress.state is ProgressState.SNAPSHOT) is bool(self.snapshot)
+        assert progress.snapshot_index == self.snapshot
+        assert not (self.snapshot and self.in_flight)
 
     @invariant()
-    def nothing_is_believed_that_is_not_so(self) -> None:
-        made = self.progress
-        assert made.match == self.match <= self.same
-        assert made.match < made.next <= self.last + 1
+    def match_never_exceeds_the_followers_log(self) -> None:
+        progress = self.progress
+        assert progress.match == self.match <= self.same
+        assert progress.match < progress.next <= self.last + 1
 
 
-ProgressTwin.TestCase.settings = INCARNATIONS
+ProgressTwin.TestCase.settings = STATEFUL_RUNS
 TestProgressTwin = ProgressTwin.TestCase

@@ -11,7 +11,7 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 from kvstore.cluster.ids import Index
 from kvstore.cluster.raft.reads import ReadIndexQueue, TooManyReads
 from kvstore.cluster.raft.ready import ReadState
-from tests.raft.twins import INCARNATIONS
+from tests.raft.twins import STATEFUL_RUNS
 
 COUNT_MAX = 6
 
@@ -91,12 +91,12 @@ class ReadsTwin(RuleBasedStateMachine):
         self.confirmed = []
 
     @invariant()
-    def all_is_the_same(self) -> None:
+    def matches_the_model(self) -> None:
         unconfirmed = [read for read in self.twin if read.round]
         assert len(self.reads) == len(self.twin) <= COUNT_MAX
         assert self.reads.round == self.round
         assert self.reads.open_round == (self.round if unconfirmed else 0)
 
 
-ReadsTwin.TestCase.settings = INCARNATIONS
+ReadsTwin.TestCase.settings = STATEFUL_RUNS
 TestReadsTwin = ReadsTwin.TestCase

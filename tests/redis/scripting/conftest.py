@@ -12,16 +12,16 @@ from tests.redis.server.conftest import kv, peer
 
 __all__ = ["kv", "peer"]
 
-PATIENT = GatewaySettings(timeout_s=90)
+LONG_TIMEOUT = GatewaySettings(timeout_s=90)
 
 
 @pytest.fixture
 async def gateway(kv: Any) -> AsyncIterator[RedisGateway]:
-    async with RedisGateway(lambda _token: kv, PATIENT) as running:
+    async with RedisGateway(lambda _token: kv, LONG_TIMEOUT) as running:
         yield running
 
 
 @pytest.fixture
 async def other_gateway(kv: Any) -> AsyncIterator[RedisGateway]:
-    async with RedisGateway(lambda _token: kv, PATIENT) as running:
+    async with RedisGateway(lambda _token: kv, LONG_TIMEOUT) as running:
         yield running

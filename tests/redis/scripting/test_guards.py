@@ -16,10 +16,10 @@ from tests.redis.server.conftest import Peer
 pytestmark = pytest.mark.process
 
 STOPPED = "-ERR the script was stopped, and has no effect: "
-FOR_EVER = "while true do end"
+ENDLESS_LOOP = "while true do end"
 
 
-async def stopped_for(peer: Peer, script: str) -> str:
+async def stop_reason(peer: Peer, script: str) -> str:
     """Returns the reason, after checking that the script has left no trace."""
     reply = await peer("EVAL", f"redis.call('set', 'trace', 1) {script}", 0)
     assert await peer("GET trace") is None
@@ -36,7 +36,7 @@ def without_time_limits(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.parametrize(
     "script",
     [
-        f"while true do pcall(function() {FOR_EVER} end) end",
+        f"while true do pcall(function() {ENDLESS_LOOP} end) end",
         "string.find(('a'):rep(100), ('a*'):rep(20) .. 'b')",
     ],
 )
@@ -44,14 +44,14 @@ async def test_cpu_time_is_limited(
     peer: Peer, script: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(limits, "CPU_S_MAX", 0.2)
-    assert await stopped_for(peer, script) == "it has used its 0.2 s of CPU time"
+    assert await stop_reason(peer, script) == "it has used its 0.2 s of CPU time"
     assert await peer("EVAL", "return 1", 0) == 1
 
 
 async def test_the_duration_is_limited(peer: Peer, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "ELAPSED_S_MAX", 0.3)
     script = "while true do redis.call('dbsize') end"
-    assert await stopped_for(peer, script) == "it has run for 0.3 s"
+    assert await stop_reason(peer, script) == "it has run for 0.3 s"
 
 
 @pytest.mark.usefixtures("without_time_limits")
@@ -63,7 +63,7 @@ async def test_the_duration_is_limited(peer: Peer, monkeypatch: pytest.MonkeyPat
     ],
 )
 async def test_memory_is_limited(peer: Peer, script: str) -> None:
-    assert await stopped_for(peer, script) == "it needs more than 64 MiB of memory"
+    assert await stop_reason(peer, script) == "it needs more than 64 MiB of memory"
     assert await peer("EVAL", "return 1", 0) == 1
 
 
@@ -72,7 +72,7 @@ async def test_the_bytes_that_a_script_writes_are_limited(
 ) -> None:
     monkeypatch.setattr(limits, "WRITTEN_BYTES_MAX", 4 << 20)
     script = "while true do redis.call('setrange', 'k', 1000000, 'x') end"
-    assert await stopped_for(peer, script) == "it has written 4 MiB"
+    assert await stop_reason(peer, script) == "it has written 4 MiB"
 
 
 @pytest.mark.usefixtures("without_time_limits")
@@ -81,7 +81,7 @@ async def test_other_clients_are_served_until_script_kill_stops_a_loop(
 ) -> None:
     looping = Peer(gateway)
     assert await peer("SCRIPT KILL") == "-NOTBUSY No scripts in execution right now."
-    looping.send("EVAL", f"redis.call('set', 'k', 'lost') {FOR_EVER}", 0)
+    looping.send("EVAL", f"redis.call('set', 'k', 'lost') {ENDLESS_LOOP}", 0)
     assert await peer("EVAL", "return redis.call('incr', 'k')", 0) == 1
     assert looping.replies.empty()
     while await peer("SCRIPT KILL") != "OK":
@@ -97,7 +97,7 @@ async def test_a_script_is_refused_if_no_worker_becomes_free(
     monkeypatch.setattr(limits, "WORKERS_PER_USER_MAX", 1)
     monkeypatch.setattr(limits, "WAIT_S_MAX", 0.01)
     other = Peer(gateway)
-    replies = [asyncio.ensure_future(each("EVAL", FOR_EVER, 0)) for each in (peer, other)]
+    replies = [asyncio.ensure_future(each("EVAL", ENDLESS_LOOP, 0)) for each in (peer, other)]
     assert (await next(asyncio.as_completed(replies))).startswith("-TRYAGAIN all of this gateway")
     killer = Peer(gateway)
     while await killer("SCRIPT KILL") != "OK":

@@ -57,8 +57,8 @@ async def test_no_command_fails_unexpectedly_on_odd_arguments(gateway: RedisGate
 
 async def test_a_pipeline_runs_in_order_in_one_transaction(peer: Peer, kv: Any) -> None:
     sent = ["SET a 1", "INCR a", "LPUSH a x", "GET", "APPEND a 0", "GET a"]
-    answers = await peer.pipeline(*sent[:3])
-    assert (answers[:2], answers[2][:10], kv.commits) == (["OK", 2], "-WRONGTYPE", 1)
+    responses = await peer.pipeline(*sent[:3])
+    assert (responses[:2], responses[2][:10], kv.commits) == (["OK", 2], "-WRONGTYPE", 1)
     assert await peer.pipeline(*sent[3:]) == [
         "-ERR wrong number of arguments for 'get' command",
         2,
@@ -78,8 +78,8 @@ async def test_replies_that_are_ready_together_share_a_write(
 
 
 async def test_databases_are_separate(peer: Peer) -> None:
-    answers = await peer.pipeline("SET a 0", "SELECT 1", "GET a", "SET a 1", "SELECT 16", "GET a")
-    assert answers == ["OK", "OK", None, "OK", "-ERR DB index is out of range", b"1"]
+    responses = await peer.pipeline("SET a 0", "SELECT 1", "GET a", "SET a 1", "SELECT 16", "GET a")
+    assert responses == ["OK", "OK", None, "OK", "-ERR DB index is out of range", b"1"]
 
 
 async def test_replies_can_be_skipped(peer: Peer) -> None:

@@ -15,8 +15,8 @@ from tests.redis.server.conftest import Peer
 async def test_multi_commits_once_and_an_error_affects_no_other_command(
     peer: Peer, kv: Any
 ) -> None:
-    answers = await peer.pipeline("MULTI", "SET a x", "INCR a", "CLIENT ID", "INCR b", "EXEC")
-    assert answers[-1] == ["OK", "-ERR value is not an integer or out of range", 1, 1]
+    responses = await peer.pipeline("MULTI", "SET a x", "INCR a", "CLIENT ID", "INCR b", "EXEC")
+    assert responses[-1] == ["OK", "-ERR value is not an integer or out of range", 1, 1]
     assert kv.commits == 1
 
 
@@ -102,8 +102,8 @@ async def test_of_watchers_that_share_a_transaction_only_the_first_wins(
 async def test_commands_that_wait_for_a_key_share_a_transaction(
     gateway: RedisGateway, kv: Any
 ) -> None:
-    answers = await asyncio.gather(*(Peer(gateway)("INCR a") for _ in range(50)))
-    assert sorted(answers) == list(range(1, 51))
+    responses = await asyncio.gather(*(Peer(gateway)("INCR a") for _ in range(50)))
+    assert sorted(responses) == list(range(1, 51))
     assert (kv.commits, gateway.shared.statistics.conflicts) == (1, 0)
 
 
@@ -160,8 +160,8 @@ async def test_a_command_that_the_cluster_refuses_fails_alone(
 
     kv.begin = begin
     requests = ["INCR a", "INCR a", "MSET a 0 bad 1", "INCR a"]
-    answers = await asyncio.gather(*(Peer(gateway)(each) for each in requests))
-    assert answers == [1, 2, "-ERR refused", 3]
+    responses = await asyncio.gather(*(Peer(gateway)(each) for each in requests))
+    assert responses == [1, 2, "-ERR refused", 3]
     assert await Peer(gateway).pipeline("INCR a", "MSET bad 1", "INCR a") == [4, "-ERR refused", 5]
 
 

@@ -11,10 +11,10 @@ from kvstore.redis.tree.collection import StoredCollection
 from kvstore.redis.tree.layout import RootLocation
 from kvstore.redis.tree.pages import PageBuffer
 
-PLACE = RootLocation(b"redis/0/", b"key")
+ROOT_LOCATION = RootLocation(b"redis/0/", b"key")
 
 
-class Memory:
+class MemoryCollection:
     """One collection, and the client and transaction that store it."""
 
     def __init__(self, separators: Sequence[int], cache_bytes: int = 0) -> None:
@@ -35,7 +35,7 @@ class Memory:
         self.data.pop(key, None)
 
     def under(self, area: bytes) -> dict[bytes, bytes]:
-        return {k: v for k, v in self.data.items() if k.startswith(PLACE.database + area)}
+        return {k: v for k, v in self.data.items() if k.startswith(ROOT_LOCATION.database + area)}
 
     @property
     def pages(self) -> dict[bytes, bytes]:
@@ -43,13 +43,13 @@ class Memory:
 
     def open(self) -> StoredCollection:
         return StoredCollection(
-            PageBuffer(self, self.cache, 1 << 20), PLACE, self.root, self.separators
+            PageBuffer(self, self.cache, 1 << 20), ROOT_LOCATION, self.root, self.separators
         )
 
     @asynccontextmanager
     async def changing(self) -> AsyncIterator[StoredCollection]:
         pages = PageBuffer(self, self.cache, 1 << 20)
-        collection = StoredCollection(pages, PLACE, self.root, self.separators)
+        collection = StoredCollection(pages, ROOT_LOCATION, self.root, self.separators)
         yield collection
         self.root = collection.save()
         assert await pages.flush(self) == []

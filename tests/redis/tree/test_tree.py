@@ -13,7 +13,7 @@ from kvstore.redis.tree.errors import BudgetExceeded, StalePage, UnreadableColle
 from kvstore.redis.tree.layout import RootLocation
 from kvstore.redis.tree.node import TreeNode, decode_node
 from kvstore.redis.tree.root import decode_root
-from tests.redis.tree.memory import PLACE, Memory
+from tests.redis.tree.memory import ROOT_LOCATION, MemoryCollection
 
 SEPARATOR = 3
 
@@ -28,7 +28,7 @@ def tiny_pages(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pages, "COMMIT_PAGES_MAX", 10**6)
 
 
-def stored_entries(memory: Memory) -> list[bytes]:
+def stored_entries(memory: MemoryCollection) -> list[bytes]:
     """Walks the stored tree, and checks its shape and that no page is left over."""
     root = decode_root(memory.root)
     unvisited = memory.pages
@@ -38,7 +38,9 @@ def stored_entries(memory: Memory) -> list[bytes]:
             return branch.entries
         entries = []
         for separator, count, page in zip(branch.entries, branch.counts, branch.pages, strict=True):
-            child, _ = decode_node(unvisited.pop(layout.page_key(PLACE.database, root.id, page)))
+            child, _ = decode_node(
+                unvisited.pop(layout.page_key(ROOT_LOCATION.database, root.id, page))
+            )
             assert child.height == branch.height - 1
             assert child.weight <= node.PAGE_BYTES or len(child.entries) == 1
             below = walk(child)
@@ -48,7 +50,7 @@ def stored_entries(memory: Memory) -> list[bytes]:
 
     entries = walk(root.nodes[0])
     assert not unvisited
-    assert list(memory.under(layout.REGISTRY).values()) == ([PLACE.key] if root.id else [])
+    assert list(memory.under(layout.REGISTRY).values()) == ([ROOT_LOCATION.key] if root.id else [])
     return entries
 
 
@@ -62,7 +64,7 @@ def draw_entry(random: Random) -> bytes:
 @pytest.mark.parametrize("seed", range(5))
 async def test_splices_by_position_match_a_list(seed: int) -> None:
     random, model = Random(seed), []
-    memory = Memory([SEPARATOR], cache_bytes=random.choice([0, 20_000]))
+    memory = MemoryCollection([SEPARATOR], cache_bytes=random.choice([0, 20_000]))
     for _ in range(80):
         async with memory.changing() as collection:
             (subject,) = collection.trees
@@ -83,7 +85,7 @@ async def test_splices_by_position_match_a_list(seed: int) -> None:
 @pytest.mark.parametrize("seed", range(4))
 async def test_a_sorted_tree_grows_and_shrinks_like_a_sorted_list(seed: int) -> None:
     random, model = Random(seed), []
-    memory = Memory([SEPARATOR], cache_bytes=50_000)
+    memory = MemoryCollection([SEPARATOR], cache_bytes=50_000)
     for step in range(120):
         async with memory.changing() as collection:
             (subject,) = collection.trees
@@ -101,8 +103,8 @@ async def test_a_sorted_tree_grows_and_shrinks_like_a_sorted_list(seed: int) -> 
     assert not memory.data
 
 
-async def filled(count: int) -> Memory:
-    memory = Memory([8])
+async def filled(count: int) -> MemoryCollection:
+    memory = MemoryCollection([8])
     async with memory.changing() as collection:
         await collection.trees[0].splice(0, 0, [b"%08d" % number for number in range(count)])
     return memory
@@ -159,7 +161,7 @@ async def test_a_transaction_reads_a_bounded_amount(monkeypatch: pytest.MonkeyPa
 
 
 async def test_the_format_of_a_root_is_stable() -> None:
-    memory = Memory([0])
+    memory = MemoryCollection([0])
     async with memory.changing() as collection:
         collection.metadata = b"M"
         await collection.trees[0].splice(0, 0, [b"a", b"bc"])

@@ -12,9 +12,9 @@ from kvstore.cluster.ids import GroupId, ReplicaId, group_of
 from kvstore.control.compactor import CompactionPolicy
 from kvstore.proof.simulation.checkers import all_checkers
 from kvstore.replica.requests import Status
-from tests.raft.reigns import DISK_TICKS_MAX
-from tests.replica.reigns import WorldReigns
-from tests.replica.world import Answers, Member, World, value_of
+from tests.raft.election_monitor import DISK_TICKS_MAX
+from tests.replica.needless_elections import NeedlessElectionChecker
+from tests.replica.world import Member, RecordedReply, World, value_of
 
 STEPS = 400
 CALM_TICKS = 300
@@ -29,21 +29,21 @@ class Register:
     next: int = 1
     acknowledged: int = 0
     highest_sent: int = 0
-    write: tuple[int, Answers] | None = None
-    reads: list[tuple[int, Answers]] = field(default_factory=list)
+    write: tuple[int, RecordedReply] | None = None
+    reads: list[tuple[int, RecordedReply]] = field(default_factory=list)
     """The pending reads, each with the number that was acknowledged when it began."""
 
     def settle(self) -> None:
-        if self.write is not None and self.write[1].answer is not None:
-            number, answers = self.write
-            if answers.status is Status.OK:
+        if self.write is not None and self.write[1].response is not None:
+            number, reply = self.write
+            if reply.status is Status.OK:
                 self.acknowledged = number
             self.write = None
-        for floor, answers in self.reads:
-            if answers.status is Status.OK:
-                found = int(value_of(answers) or b"0")
+        for floor, reply in self.reads:
+            if reply.status is Status.OK:
+                found = int(value_of(reply) or b"0")
                 assert floor <= found <= self.highest_sent, f"read {found} after {floor}"
-        self.reads = [(floor, answers) for floor, answers in self.reads if answers.answer is None]
+        self.reads = [(floor, reply) for floor, reply in self.reads if reply.response is None]
 
 
 class Faults:
@@ -129,7 +129,7 @@ def operate(world: World, register: Register, random: Random) -> None:
 @pytest.mark.parametrize("seed", range(40))
 def test_acknowledged_writes_survive_faults_and_reads_are_linearizable(seed: int) -> None:
     random = Random(seed)
-    reigns = WorldReigns()
+    reigns = NeedlessElectionChecker()
     checkers = [*all_checkers(), reigns]
     world = World(
         random.choice([1, 3, 3, 3, 5]),
@@ -170,7 +170,7 @@ def test_acknowledged_writes_survive_faults_and_reads_are_linearizable(seed: int
     world.until(lambda: all_have_leaders(world), ticks=2000)
     for register in registers:
         read_back(world, register)
-    world.until(lambda: all_are_level(world), ticks=2000)
+    world.until(lambda: all_caught_up(world), ticks=2000)
     world.tick(30)
     assert world.problems() == []
     assert reigns.needless_elections == []
@@ -183,7 +183,7 @@ def test_no_leader_is_deposed_while_a_majority_is_connected_and_its_disks_respon
     seed: int,
 ) -> None:
     random = Random(seed)
-    reigns = WorldReigns()
+    reigns = NeedlessElectionChecker()
     world = World(random.choice([3, 3, 5]), partitions=2, seed=seed, checkers=[reigns])
     world.until(world.serves)
     if random.random() < 0.3:
@@ -200,9 +200,7 @@ def test_no_leader_is_deposed_while_a_majority_is_connected_and_its_disks_respon
                 member.worker.is_holding = False
                 member.worker.release()
         for key in KEYS:
-            if random.random() < share and world.connect_to_leader(
-                group_of(world.partition_of(key))
-            ):
+            if random.random() < share and world.leader_of(group_of(world.partition_of(key))):
                 world.put(key, b"value")
                 world.run()
         world.tick()
@@ -220,9 +218,9 @@ def read_back(world: World, register: Register) -> None:
 
 def try_to_read(world: World, register: Register) -> bool:
     group = group_of(world.partition_of(register.key))
-    world.until(lambda: world.connect_to_leader(group) is not None)
+    world.until(lambda: world.leader_of(group) is not None)
     read = world.get(register.key)
-    world.until(lambda: read.answer is not None)
+    world.until(lambda: read.response is not None)
     register.reads.append((register.acknowledged, read))
     register.settle()
     return read.status is Status.OK
@@ -237,11 +235,11 @@ def abandon_lost(world: World, registers: list[Register]) -> None:
 
 def all_have_leaders(world: World) -> bool:
     return world.serves() and all(
-        world.connect_to_leader(GroupId(group)) is not None for group in range(world.partitions + 1)
+        world.leader_of(GroupId(group)) is not None for group in range(world.partitions + 1)
     )
 
 
-def all_are_level(world: World) -> bool:
+def all_caught_up(world: World) -> bool:
     """Whether every replica has applied what its group has, from the log or from a snapshot."""
     applied: dict[GroupId, set[int]] = {}
     for member in world.nodes:

@@ -11,20 +11,20 @@ from kvstore.cluster.ids import GroupId, ReplicaId
 from kvstore.codec.scan import Scan, ViewAction
 from kvstore.errors import ResourceExhausted
 from kvstore.replica.requests import ReadRequest, Status
-from tests.replica.world import LONG_TICKS, Answers, World
+from tests.replica.world import LONG_TICKS, RecordedReply, World
 
 GROUP = GroupId(1)
 REFUSED_TICKS = 1
 
 
-def scan(world: World, leader: ReplicaId, action: ViewAction) -> Answers:
-    answers = Answers()
-    question = Scan(b"", None, 10, 1 << 20, view_action=action, view=1)
-    world.members[leader].host.read(GROUP, ReadRequest(answers, 0, question), LONG_TICKS)
-    return answers
+def scan(world: World, leader: ReplicaId, action: ViewAction) -> RecordedReply:
+    reply = RecordedReply()
+    query = Scan(b"", None, 10, 1 << 20, view_action=action, view=1)
+    world.members[leader].host.read(GROUP, ReadRequest(reply, 0, query), LONG_TICKS)
+    return reply
 
 
-ASKED: dict[str, Callable[[World, ReplicaId], Answers]] = {
+REQUESTS: dict[str, Callable[[World, ReplicaId], RecordedReply]] = {
     "get": lambda world, leader: world.get(b"key", at=leader),
     "scan": lambda world, leader: scan(world, leader, ViewAction.NONE),
     "consistent scan": lambda world, leader: scan(world, leader, ViewAction.OPEN),
@@ -37,14 +37,14 @@ ASKED: dict[str, Callable[[World, ReplicaId], Answers]] = {
 
 
 @pytest.mark.parametrize("size", [1, 3])
-@pytest.mark.parametrize("kind", ASKED)
+@pytest.mark.parametrize("kind", REQUESTS)
 def test_waiting_requests_complete_once_the_engine_accepts_writes_again(
     kind: str, size: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     world = World(size=size, partitions=1)
     world.until(world.serves)
     world.tick(60)
-    leader = world.connect_to_leader(GROUP)
+    leader = world.leader_of(GROUP)
     assert leader is not None
 
     def refuse(_batch: object) -> None:
@@ -54,9 +54,9 @@ def test_waiting_requests_complete_once_the_engine_accepts_writes_again(
         patched.setattr(world.members[leader].engine, "write", refuse)
         written = world.put(b"key", b"value")
         world.run()
-        asked = ASKED[kind](world, leader)
+        pending = REQUESTS[kind](world, leader)
         world.run()
         world.tick(REFUSED_TICKS)
-        assert written.status is asked.status is None
+        assert written.status is pending.status is None
     world.tick(1 if kind != "put" else 2)  # puts are proposed only then
-    assert written.status is asked.status is Status.OK
+    assert written.status is pending.status is Status.OK

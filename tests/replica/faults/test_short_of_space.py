@@ -40,7 +40,7 @@ def prepare(operation: Operation) -> Operation:
 
 def write(world: World, *operations: Operation) -> Status | None:
     kinds, keys, arguments = zip(*operations, strict=True)
-    leader = world.connect_to_leader(GROUP)
+    leader = world.leader_of(GROUP)
     assert leader is not None
     written = world.write(GROUP, encode_command(bytes(kinds), keys, arguments, timed=True), leader)
     world.run()

@@ -70,7 +70,7 @@ class SegmentedDisk:
         return LogPosition(number // RECORDS_PER_SEGMENT, number, len(record[0]))
 
 
-class Twins:
+class LogWithModel:
     """A log store on a fake disk and an in-memory model, which get the same operations."""
 
     def __init__(self, cache_bytes_max: int = 0) -> None:
@@ -128,8 +128,8 @@ class Twins:
             )
 
 
-def written(*runs: tuple[int, list[int]]) -> Twins:
-    twins = Twins()
+def written(*runs: tuple[int, list[int]]) -> LogWithModel:
+    twins = LogWithModel()
     for first, terms in runs:
         twins.append(first, terms)
         twins.persist()
@@ -224,7 +224,7 @@ def test_a_snapshot_whose_bounds_do_not_match_the_log_replaces_it() -> None:
 
 
 def test_a_write_that_completes_after_a_snapshot_replaced_it_is_ignored() -> None:
-    twins = Twins()
+    twins = LogWithModel()
     twins.append(1, [1, 1])
     twins.install(8, 2)
     twins.persist()
@@ -238,7 +238,7 @@ def test_a_compacted_log_store_reads_and_recovers_like_the_in_memory_log(
     data: st.DataObject,
 ) -> None:
     """Appends, truncations, compactions and snapshots, with segments released at any time."""
-    twins = Twins(data.draw(st.sampled_from([0, 64, EVERYTHING])))
+    twins = LogWithModel(data.draw(st.sampled_from([0, 64, EVERYTHING])))
     term = 1
     applied = 0
     for _ in range(data.draw(st.integers(1, 30))):

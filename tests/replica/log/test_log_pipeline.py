@@ -40,7 +40,7 @@ class Log:
         return [LogPosition(write, place, len(r.payload)) for place, r in enumerate(records)]
 
 
-class Later:
+class ManualWorker:
     """A worker whose jobs the test runs by hand."""
 
     def __init__(self) -> None:
@@ -61,19 +61,19 @@ class Later:
         self.jobs.clear()
 
 
-class Bench:
+class PipelineHarness:
     """A pipeline with a fake log and worker, which records what the pipeline reports."""
 
     def __init__(self) -> None:
         self.log = Log()
-        self.worker = Later()
+        self.worker = ManualWorker()
         self.persisted: list[PendingReady] = []
         self.problems: list[BaseException] = []
         self.pipeline = LogPipeline(
             self.log, self.worker, self.persisted.extend, self.problems.append
         )
 
-    def disk(self) -> None:
+    def complete_write(self) -> None:
         """Completes the write in flight and starts the next one."""
         self.worker.jobs.popleft()()
         self.pipeline.flush()
@@ -103,68 +103,68 @@ def ready(
 
 
 def test_bundles_queued_while_the_disk_is_busy_are_batched_into_one_write() -> None:
-    bench = Bench()
-    bench.pipeline.add(ONE, ready(1, sizes=[1]))
-    bench.pipeline.flush()
-    assert bench.pipeline.is_busy
-    bench.pipeline.add(TWO, ready(1, sizes=[1]))
-    bench.pipeline.add(ONE, ready(2, first=2, sizes=[1]))
-    bench.pipeline.flush()
-    bench.disk()
-    bench.disk()
-    assert [len(records) for records in bench.log.writes] == [1, 2]
-    assert [(p.group, p.number) for p in bench.persisted] == [(ONE, 1), (TWO, 1), (ONE, 2)]
+    harness = PipelineHarness()
+    harness.pipeline.add(ONE, ready(1, sizes=[1]))
+    harness.pipeline.flush()
+    assert harness.pipeline.is_busy
+    harness.pipeline.add(TWO, ready(1, sizes=[1]))
+    harness.pipeline.add(ONE, ready(2, first=2, sizes=[1]))
+    harness.pipeline.flush()
+    harness.complete_write()
+    harness.complete_write()
+    assert [len(records) for records in harness.log.writes] == [1, 2]
+    assert [(p.group, p.number) for p in harness.persisted] == [(ONE, 1), (TWO, 1), (ONE, 2)]
 
 
 def test_a_bundle_with_nothing_to_write_need_not_wait() -> None:
-    bench = Bench()
-    assert bench.pipeline.add(ONE, ready(1)) is not None
+    harness = PipelineHarness()
+    assert harness.pipeline.add(ONE, ready(1)) is not None
 
 
 def test_a_bundle_with_nothing_to_write_does_not_overtake_one_of_its_group() -> None:
-    bench = Bench()
-    bench.pipeline.add(ONE, ready(1, sizes=[1]))
-    bench.pipeline.flush()
-    assert bench.pipeline.add(ONE, ready(2)) is None
-    assert bench.pipeline.add(TWO, ready(1)) is not None
-    assert bench.persisted == []
-    bench.disk()
-    assert [p.number for p in bench.persisted] == [2], "both bundles are reported as one"
-    assert not bench.pipeline.is_busy
-    assert len(bench.log.writes) == 1  # the empty one cost no write
+    harness = PipelineHarness()
+    harness.pipeline.add(ONE, ready(1, sizes=[1]))
+    harness.pipeline.flush()
+    assert harness.pipeline.add(ONE, ready(2)) is None
+    assert harness.pipeline.add(TWO, ready(1)) is not None
+    assert harness.persisted == []
+    harness.complete_write()
+    assert [p.number for p in harness.persisted] == [2], "both bundles are reported as one"
+    assert not harness.pipeline.is_busy
+    assert len(harness.log.writes) == 1  # the empty one cost no write
 
 
 def test_term_and_vote_are_written_before_the_entries_and_only_when_changed() -> None:
-    bench = Bench()
+    harness = PipelineHarness()
     for number, term in enumerate((1, 1, 2), 1):
-        bench.pipeline.add(ONE, ready(number, first=number, sizes=[1], term=term))
-        bench.pipeline.flush()
-        bench.disk()
+        harness.pipeline.add(ONE, ready(number, first=number, sizes=[1], term=term))
+        harness.pipeline.flush()
+        harness.complete_write()
     hard, entries = RecordKind.HARD_STATE, RecordKind.ENTRIES
-    kinds = [[record.kind for record in write] for write in bench.log.writes]
+    kinds = [[record.kind for record in write] for write in harness.log.writes]
     assert kinds == [[hard, entries], [entries], [hard, entries]]
 
 
 def test_a_vote_given_in_a_known_term_is_written() -> None:
-    bench = Bench()
-    bench.pipeline.add(ONE, ready(1, term=4))
+    harness = PipelineHarness()
+    harness.pipeline.add(ONE, ready(1, term=4))
     vote = ready(2)
     vote.hard_state, vote.must_sync = HardState(Term(4), ReplicaId(2)), True
-    bench.pipeline.add(ONE, vote)
-    bench.pipeline.flush()
-    bench.disk()
-    (records,) = bench.log.writes
+    harness.pipeline.add(ONE, vote)
+    harness.pipeline.flush()
+    harness.complete_write()
+    (records,) = harness.log.writes
     assert [decode_hard_state(record.payload).vote for record in records] == [1, 2]
 
 
 def test_many_entries_become_records_of_bounded_size_and_none_is_lost() -> None:
-    bench = Bench()
+    harness = PipelineHarness()
     sizes = [RECORD_BYTES_TARGET // 2, RECORD_BYTES_TARGET // 2, 1, 3 * RECORD_BYTES_TARGET, 1, 1]
     bundle = ready(1, sizes=sizes)
-    bench.pipeline.add(ONE, bundle)
-    bench.pipeline.flush()
-    bench.disk()
-    (records,) = bench.log.writes
+    harness.pipeline.add(ONE, bundle)
+    harness.pipeline.flush()
+    harness.complete_write()
+    (records,) = harness.log.writes
     runs = [decode_entries(record.payload) for record in records]
     assert [[len(entry.data) for entry in run] for run in runs] == [
         sizes[:2],
@@ -172,77 +172,77 @@ def test_many_entries_become_records_of_bounded_size_and_none_is_lost() -> None:
         sizes[3:4],
         sizes[4:],
     ]
-    (pending,) = bench.persisted
+    (pending,) = harness.persisted
     assert [entry for run in pending.runs if run for entry in run] == list(bundle.entries)
     assert [position.offset for position in pending.positions] == [0, 1, 2, 3]
 
 
 def test_a_write_is_bounded_and_never_splits_a_bundle() -> None:
-    bench = Bench()
+    harness = PipelineHarness()
     for number in range(1, 6):
         half = WRITE_BYTES_TARGET // 2
-        bench.pipeline.add(ONE, ready(number, first=number, sizes=[half]))
-    bench.pipeline.flush()
-    while bench.worker.jobs:
-        bench.disk()
-    assert [len(records) for records in bench.log.writes] == [2, 2, 1]
-    assert [p.number for p in bench.persisted] == [1, 2, 3, 4, 5]
+        harness.pipeline.add(ONE, ready(number, first=number, sizes=[half]))
+    harness.pipeline.flush()
+    while harness.worker.jobs:
+        harness.complete_write()
+    assert [len(records) for records in harness.log.writes] == [2, 2, 1]
+    assert [p.number for p in harness.persisted] == [1, 2, 3, 4, 5]
 
 
 def test_bounds_are_written_in_order_and_reported_after_the_bundles() -> None:
-    bench = Bench()
-    told: list[int] = []
-    bench.pipeline.add(ONE, ready(1, sizes=[1]))
-    bench.pipeline.flush()
-    bench.pipeline.add_bounds(
+    harness = PipelineHarness()
+    reported: list[int] = []
+    harness.pipeline.add(ONE, ready(1, sizes=[1]))
+    harness.pipeline.flush()
+    harness.pipeline.add_bounds(
         [(ONE, Bounds(Index(1), Term(1))), (TWO, Bounds(Index(5), Term(2)))],
-        lambda: told.append(len(bench.persisted)),
+        lambda: reported.append(len(harness.persisted)),
     )
-    bench.pipeline.add(ONE, ready(2, first=2, sizes=[1]))
-    bench.pipeline.flush()
-    bench.disk()
-    assert told == []
-    bench.disk()
-    assert told == [2]
+    harness.pipeline.add(ONE, ready(2, first=2, sizes=[1]))
+    harness.pipeline.flush()
+    harness.complete_write()
+    assert reported == []
+    harness.complete_write()
+    assert reported == [2]
     bounds, entries = RecordKind.BOUNDS, RecordKind.ENTRIES
-    kinds = [[(record.group, record.kind) for record in write] for write in bench.log.writes]
+    kinds = [[(record.group, record.kind) for record in write] for write in harness.log.writes]
     assert kinds == [[(ONE, entries)], [(ONE, bounds), (TWO, bounds), (ONE, entries)]]
 
 
 def test_an_empty_list_of_bounds_causes_no_write() -> None:
-    bench = Bench()
-    told: list[bool] = []
-    bench.pipeline.add_bounds([], lambda: told.append(True))
-    bench.pipeline.flush()
-    assert (told, bench.log.writes) == ([True], [])
+    harness = PipelineHarness()
+    reported: list[bool] = []
+    harness.pipeline.add_bounds([], lambda: reported.append(True))
+    harness.pipeline.flush()
+    assert (reported, harness.log.writes) == ([True], [])
 
 
 def test_a_failed_write_is_reported_and_nothing_counts_as_persisted() -> None:
-    bench = Bench()
-    bench.log.problem = OSError("the disk failed")
-    bench.pipeline.add(ONE, ready(1, sizes=[1]))
-    bench.pipeline.flush()
-    bench.worker.jobs.popleft()()
-    assert bench.problems == [bench.log.problem]
-    assert bench.persisted == []
+    harness = PipelineHarness()
+    harness.log.problem = OSError("the disk failed")
+    harness.pipeline.add(ONE, ready(1, sizes=[1]))
+    harness.pipeline.flush()
+    harness.worker.jobs.popleft()()
+    assert harness.problems == [harness.log.problem]
+    assert harness.persisted == []
 
 
 def test_the_queue_stays_bounded_while_the_disk_hangs() -> None:
-    bench = Bench()
-    bench.pipeline.add(ONE, ready(1, sizes=[1]))
-    bench.pipeline.flush()
+    harness = PipelineHarness()
+    harness.pipeline.add(ONE, ready(1, sizes=[1]))
+    harness.pipeline.flush()
     for number in range(2, 1000):
         bundle = ready(number)
         bundle.messages_after_persist = (TimeoutNow(ReplicaId(1), ReplicaId(2), Term(number)),)
-        assert bench.pipeline.add(ONE, bundle) is None
-        assert bench.pipeline.waiting == 1
-    bench.disk()
-    (pending,) = bench.persisted
+        assert harness.pipeline.add(ONE, bundle) is None
+        assert harness.pipeline.waiting == 1
+    harness.complete_write()
+    (pending,) = harness.persisted
     assert pending.number == 999
     assert [m.term for m in pending.messages] == list(range(1000 - MESSAGES_MAX, 1000))
 
 
-class FullDisk(Bench):
+class FullDisk(PipelineHarness):
     """A pipeline whose full disk has rejected a write of two bundles."""
 
     def __init__(self) -> None:
@@ -251,57 +251,57 @@ class FullDisk(Bench):
         self.pipeline.add(ONE, ready(1, sizes=[10, 10]))
         self.pipeline.add(TWO, ready(1, sizes=[10]))
         self.pipeline.flush()
-        self.disk()
+        self.complete_write()
 
     def retry(self) -> None:
         for _ in range(RETRY_TICKS):
             assert not self.worker.jobs
             self.pipeline.tick()
-        self.disk()
+        self.complete_write()
 
 
 def test_a_write_to_a_full_disk_is_no_failure_and_nothing_counts_as_persisted() -> None:
-    bench = FullDisk()
-    assert bench.pipeline.is_refused
-    assert bench.pipeline.is_busy, "nothing is proposed"
-    assert not bench.problems
-    assert not bench.persisted
-    assert not bench.log.writes
+    harness = FullDisk()
+    assert harness.pipeline.is_refused
+    assert harness.pipeline.is_busy, "nothing is proposed"
+    assert not harness.problems
+    assert not harness.persisted
+    assert not harness.log.writes
 
 
 def test_later_bundles_do_not_overtake_a_write_that_a_full_disk_rejected() -> None:
-    bench = FullDisk()
-    bench.pipeline.add(ONE, ready(2, first=3, sizes=[1]))
-    bench.pipeline.flush()
-    assert not bench.worker.jobs
-    bench.retry()
-    bench.log.problem = None
-    bench.retry()
-    while bench.worker.jobs:
-        bench.disk()
+    harness = FullDisk()
+    harness.pipeline.add(ONE, ready(2, first=3, sizes=[1]))
+    harness.pipeline.flush()
+    assert not harness.worker.jobs
+    harness.retry()
+    harness.log.problem = None
+    harness.retry()
+    while harness.worker.jobs:
+        harness.complete_write()
     firsts = [
         (record.group, decode_entries(record.payload)[0].index)
-        for write in bench.log.writes
+        for write in harness.log.writes
         for record in write
     ]
     assert firsts == [(ONE, 1), (TWO, 1), (ONE, 3)]
-    assert [(p.group, p.number) for p in bench.persisted] == [(ONE, 1), (TWO, 1), (ONE, 2)]
-    assert not bench.pipeline.is_refused
-    assert bench.pipeline.waiting == 0
+    assert [(p.group, p.number) for p in harness.persisted] == [(ONE, 1), (TWO, 1), (ONE, 2)]
+    assert not harness.pipeline.is_refused
+    assert harness.pipeline.waiting == 0
 
 
 def test_a_write_that_a_full_disk_rejected_is_retried_in_smaller_parts() -> None:
-    bench = FullDisk()
-    bench.log.problem = None
-    bench.retry()
-    assert [len(records) for records in bench.log.writes] == [1]
-    bench.disk()
-    assert [len(records) for records in bench.log.writes] == [1, 1]
+    harness = FullDisk()
+    harness.log.problem = None
+    harness.retry()
+    assert [len(records) for records in harness.log.writes] == [1]
+    harness.complete_write()
+    assert [len(records) for records in harness.log.writes] == [1, 1]
 
 
 def test_a_disk_that_fails_after_it_was_full_is_reported() -> None:
-    bench = FullDisk()
-    bench.log.problem = OSError("the disk failed")
-    bench.retry()
-    assert bench.problems == [bench.log.problem]
-    assert bench.persisted == []
+    harness = FullDisk()
+    harness.log.problem = OSError("the disk failed")
+    harness.retry()
+    assert harness.problems == [harness.log.problem]
+    assert harness.persisted == []

@@ -100,7 +100,7 @@ def test_bounds_of_another_length_are_refused(length: int) -> None:
 GROUP, ME = GroupId(3), ReplicaId(2)
 POSITION = LogPosition(1, 0, 0)
 FIRST = Entry(Index(1), Term(1), EntryKind.NORMAL, b"")
-SINCE_EVER, LATER = member_of(ME, 0), member_of(ME, 9)
+FOUNDER, LATER = member_of(ME, 0), member_of(ME, 9)
 
 
 def recovered(*records: LogRecord) -> RecoveredLogs:
@@ -120,7 +120,7 @@ def written(term: int) -> list[LogRecord]:
 
 
 def test_member_epochs_round_trip() -> None:
-    for member_epoch in (MemberEpoch(SINCE_EVER), MemberEpoch(LATER, has_left=True)):
+    for member_epoch in (MemberEpoch(FOUNDER), MemberEpoch(LATER, has_left=True)):
         (*void, record) = member_epoch_records(GROUP, member_epoch)
         assert decode_member_epoch(record.payload) == member_epoch
         assert [each.payload for each in void] == [b"", b""]
@@ -130,14 +130,14 @@ def test_member_epochs_round_trip() -> None:
 
 
 def test_a_log_without_a_member_epoch_record_belongs_to_epoch_zero() -> None:
-    assert recovered(*written(1)).member_epoch(GROUP, ME) == MemberEpoch(SINCE_EVER)
+    assert recovered(*written(1)).member_epoch(GROUP, ME) == MemberEpoch(FOUNDER)
     assert recovered().member_epoch(GROUP, ME) is None
 
 
 def test_recovery_discards_records_that_precede_a_member_epoch_record() -> None:
-    left = member_epoch_records(GROUP, MemberEpoch(SINCE_EVER, has_left=True))
+    left = member_epoch_records(GROUP, MemberEpoch(FOUNDER, has_left=True))
     logs = recovered(*written(4), *left)
-    assert logs.member_epoch(GROUP, ME) == MemberEpoch(SINCE_EVER, has_left=True)
+    assert logs.member_epoch(GROUP, ME) == MemberEpoch(FOUNDER, has_left=True)
     assert logs.first_segment is None
     log, state = logs.take(GROUP)
     assert (log.last_index(), state) == (0, HardState())

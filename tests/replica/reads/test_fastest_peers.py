@@ -10,12 +10,12 @@ from kvstore.cluster.raft.configuration import Configuration
 from kvstore.codec.peer.host_messages import LeadershipRequest, LeadershipResponse
 from kvstore.replica.reads.fastest_peers import FastestPeers
 from kvstore.replica.requests import Status
-from tests.replica.world import Wire, World
+from tests.replica.world import NetworkTap, World
 
 ME, ALL_EVERY = ReplicaId(2), 64
 
 
-class Asking:
+class PeerChoiceHarness:
     """Node 2, which sends leadership checks to its peers in a group with the given voters."""
 
     def __init__(self, *voters: int, outgoing: tuple[int, ...] = (), learner: int = 0) -> None:
@@ -31,88 +31,90 @@ class Asking:
         for peer in self.peers:
             self.contacts.record_contact(ReplicaId(peer))
         self.now_s = 0.0
-        self.prompt = FastestPeers(ME, self.contacts, lambda: self.now_s)
+        self.fastest = FastestPeers(ME, self.contacts, lambda: self.now_s)
 
-    def ask(self, **takes_s: float) -> list[int]:
+    def run_check(self, **takes_s: float) -> list[int]:
         """Runs one check and returns the chosen peers. Each responds after the given seconds
         (n1=0.01), by default after 1 ms."""
-        asked = list(self.prompt.choose(self.configuration, self.peers))
-        self.prompt.on_requests_sent([ReplicaId(each) for each in asked])
+        asked = list(self.fastest.choose(self.configuration, self.peers))
+        self.fastest.on_requests_sent([ReplicaId(each) for each in asked])
         began_s = self.now_s
         for each in asked:
             took_s = takes_s.get(f"n{each}", 0.001)
             if took_s < 1.0:
                 self.now_s = began_s + took_s
-                self.prompt.on_response(ReplicaId(each))
+                self.fastest.on_response(ReplicaId(each))
         self.now_s = began_s + 0.05
         return asked
 
 
 def test_the_first_check_goes_to_all_peers_and_later_ones_to_a_minimal_quorum() -> None:
-    three, five = Asking(1, 2, 3), Asking(1, 2, 3, 4, 5)
-    assert (three.ask(), three.ask()) == ([1, 3], [3])
-    assert (five.ask(), five.ask()) == ([1, 3, 4, 5], [3, 4])
+    three, five = PeerChoiceHarness(1, 2, 3), PeerChoiceHarness(1, 2, 3, 4, 5)
+    assert (three.run_check(), three.run_check()) == ([1, 3], [3])
+    assert (five.run_check(), five.run_check()) == ([1, 3, 4, 5], [3, 4])
 
 
 def test_the_fastest_peers_are_chosen() -> None:
-    asking = Asking(1, 2, 3)
-    asking.ask(n3=0.01)
-    assert asking.ask(n3=0.01) == [1]
+    asking = PeerChoiceHarness(1, 2, 3)
+    asking.run_check(n3=0.01)
+    assert asking.run_check(n3=0.01) == [1]
 
 
 def test_all_peers_are_probed_periodically_to_find_a_faster_one() -> None:
-    asking = Asking(1, 2, 3)
-    asking.ask(n3=0.01)
-    asked = [asking.ask() for _ in range(24 * ALL_EVERY + 1)]
+    asking = PeerChoiceHarness(1, 2, 3)
+    asking.run_check(n3=0.01)
+    asked = [asking.run_check() for _ in range(24 * ALL_EVERY + 1)]
     assert asked.count([1, 3]) == 24
     assert asked[0] == [1]
     assert asked[-1] == [3]
 
 
 def test_all_peers_are_chosen_while_one_does_not_respond() -> None:
-    asking = Asking(1, 2, 3)
-    asking.ask()
-    assert [asking.ask(n3=9.0) for _ in range(4)] == [[3], [3], [1, 3], [1, 3]]
-    assert [asking.ask() for _ in range(3)] == [[1, 3], [1, 3], [1]], "node 3 now counts as slow"
+    asking = PeerChoiceHarness(1, 2, 3)
+    asking.run_check()
+    assert [asking.run_check(n3=9.0) for _ in range(4)] == [[3], [3], [1, 3], [1, 3]]
+    assert [asking.run_check() for _ in range(3)] == [[1, 3], [1, 3], [1]], (
+        "node 3 now counts as slow"
+    )
 
 
 def test_silent_peers_are_not_chosen_while_others_suffice() -> None:
-    asking = Asking(1, 2, 3)
-    asking.ask()
+    asking = PeerChoiceHarness(1, 2, 3)
+    asking.run_check()
     for _ in range(10):
         asking.contacts.record_contact(ReplicaId(1))
         asking.contacts.tick()
-    assert asking.ask() == [1]
+    assert asking.run_check() == [1]
 
 
 @pytest.mark.parametrize(
     ("asking", "expected"),
     [
-        (Asking(1, 2, learner=3), [1]),
-        (Asking(1, 2, outgoing=(2, 3, 4)), [1, 3, 4]),
+        (PeerChoiceHarness(1, 2, learner=3), [1]),
+        (PeerChoiceHarness(1, 2, outgoing=(2, 3, 4)), [1, 3, 4]),
     ],
 )
 def test_learners_are_never_chosen_and_joint_consensus_chooses_all_voters(
-    asking: Asking, expected: list[int]
+    asking: PeerChoiceHarness, expected: list[int]
 ) -> None:
-    asking.ask()
-    assert asking.ask() == expected
+    asking.run_check()
+    assert asking.run_check() == expected
 
 
 def reads_and_requests(lose_responses: bool) -> tuple[list[tuple[Status, bytes] | None], int]:
     """Overwrites and reads a key repeatedly. Returns the reads' results, and the requests sent."""
     world = World(partitions=2)
     world.until(world.serves)
-    wire, reads = Wire(world), []
+    wire, reads = NetworkTap(world), []
     for number in range(8):
         world.put(b"key", b"%d" % number)
         world.run()
         if lose_responses and number == 7:
-            wire.lose = lambda message: isinstance(message, LeadershipResponse)
+            wire.should_drop = lambda message: isinstance(message, LeadershipResponse)
         read = world.get(b"key")
         world.run()
-        reads.append(read.answer and (read.answer.status, read.answer.result))
-    return reads, len(wire.heard_of(LeadershipRequest))
+        reads.append(read.response and (read.response.status, read.response.result))
+    return reads, len(wire.messages_of(LeadershipRequest))
 
 
 @pytest.mark.parametrize("lose_responses", [False, True])

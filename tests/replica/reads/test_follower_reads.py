@@ -13,8 +13,8 @@ from kvstore.system.environment import GroupMessage
 from tests.replica.world import (
     LONG_TICKS,
     RAFT,
-    Answers,
-    Wire,
+    NetworkTap,
+    RecordedReply,
     World,
     stale_value_of,
     value_of,
@@ -36,7 +36,7 @@ def group(world: World) -> GroupId:
 
 
 def leader(world: World) -> ReplicaId:
-    found = world.connect_to_leader(group(world))
+    found = world.leader_of(group(world))
     assert found is not None
     return found
 
@@ -47,29 +47,29 @@ def followers(world: World) -> list[ReplicaId]:
 
 def put(world: World, value: bytes) -> int:
     """Writes `value` and returns the index of its log entry."""
-    answers = world.put(KEY, value)
-    world.until(lambda: answers.answer is not None)
-    assert answers.status is Status.OK
-    assert answers.answer is not None
-    return answers.answer.index
+    reply = world.put(KEY, value)
+    world.until(lambda: reply.response is not None)
+    assert reply.status is Status.OK
+    assert reply.response is not None
+    return reply.response.index
 
 
-def index_of(answers: Answers) -> int:
-    assert answers.answer is not None
-    assert answers.answer.status is Status.OK
-    return answers.answer.index
+def index_of(reply: RecordedReply) -> int:
+    assert reply.response is not None
+    assert reply.response.status is Status.OK
+    return reply.response.index
 
 
 def applied(world: World, me: ReplicaId) -> int:
     return world.members[me].host.replicas[group(world)].core.applied
 
 
-class PollRequests(Wire):
+class ReadIndexTap(NetworkTap):
     """Counts the read index requests that reach hosts."""
 
     @property
-    def asked(self) -> int:
-        return len(self.heard_of(ReadIndexRequest))
+    def requests(self) -> int:
+        return len(self.messages_of(ReadIndexRequest))
 
 
 # --- receipts
@@ -79,9 +79,9 @@ def test_a_read_response_carries_its_index_term_and_revision(world: World) -> No
     index = put(world, b"one")
     read = world.get(KEY)
     world.run()
-    assert read.answer is not None
-    assert read.answer.index >= index
-    assert (read.answer.term, read.answer.revision) == (
+    assert read.response is not None
+    assert read.response.index >= index
+    assert (read.response.term, read.response.revision) == (
         world.members[leader(world)].host.replicas[group(world)].core.term,
         1,
     )
@@ -108,30 +108,30 @@ def test_a_session_read_applies_deferred_entries_without_a_read_index_request(
     put(world, b"two")  # its append carries the commit index of the first write
     world.run()
     (behind, *_) = [me for me in followers(world) if applied(world, me) < index]
-    questions = PollRequests(world)
+    tap = ReadIndexTap(world)
     read = world.session_get(KEY, behind, index)
     assert value_of(read) == b"one"
     assert index_of(read) == index
     world.run()
-    assert questions.asked == 0
+    assert tap.requests == 0
 
 
 def test_a_session_read_waits_for_what_the_session_has_seen(world: World) -> None:
     index = put(world, b"one")
     (behind, *_) = [me for me in followers(world) if applied(world, me) < index]
     read = world.session_get(KEY, behind, index)
-    assert read.answer is None
+    assert read.response is None
     world.run()
     assert value_of(read) == b"one"
 
 
 def test_a_session_read_that_waits_does_not_wait_for_a_heartbeat(world: World) -> None:
-    questions = PollRequests(world)
+    tap = ReadIndexTap(world)
     index = put(world, b"one")
     reads = [world.session_get(KEY, me, index) for me in followers(world) for _ in range(50)]
     world.run()
     assert {value_of(read) for read in reads} == {b"one"}
-    assert questions.asked <= len(followers(world)), "waiting reads share one request"
+    assert tap.requests <= len(followers(world)), "waiting reads share one request"
 
 
 def test_a_replica_that_cannot_catch_up_in_time_responds_behind(world: World) -> None:
@@ -139,8 +139,8 @@ def test_a_replica_that_cannot_catch_up_in_time_responds_behind(world: World) ->
     read = world.session_get(KEY, follower, 1000)
     world.tick(WAIT_TICKS)
     assert read.status is Status.BEHIND
-    assert read.answer is not None
-    assert "needs entry 1000" in read.answer.detail
+    assert read.response is not None
+    assert "needs entry 1000" in read.response.detail
 
 
 def test_a_replica_without_a_leader_responds_behind_at_once(world: World) -> None:
@@ -186,10 +186,10 @@ def test_no_read_is_served_during_a_snapshot_install_or_after_the_host_stops(
 
 def test_one_read_index_request_serves_later_stale_reads_at_once(world: World) -> None:
     put(world, b"one")
-    questions = PollRequests(world)
+    tap = ReadIndexTap(world)
     follower = followers(world)[0]
     first = world.stale_get(KEY, follower, 5.0)
-    assert first.answer is None
+    assert first.response is None
     world.run()
     assert stale_value_of(first) == (0.0, b"one")
     world.tick(20)
@@ -197,12 +197,12 @@ def test_one_read_index_request_serves_later_stale_reads_at_once(world: World) -
     age_s, value = stale_value_of(second)
     assert value == b"one"
     assert age_s == pytest.approx(1.0, abs=0.1)
-    assert questions.asked == 1
+    assert tap.requests == 1
 
 
 def test_a_stale_read_refreshes_the_read_index_after_half_of_its_bound(world: World) -> None:
     put(world, b"one")
-    questions = PollRequests(world)
+    tap = ReadIndexTap(world)
     follower = followers(world)[0]
     world.stale_get(KEY, follower, 2.0)
     world.run()
@@ -210,7 +210,7 @@ def test_a_stale_read_refreshes_the_read_index_after_half_of_its_bound(world: Wo
     age_s, _ = stale_value_of(world.stale_get(KEY, follower, 2.0))
     assert age_s > 1.0
     world.run()
-    assert questions.asked == 2
+    assert tap.requests == 2
     age_s, _ = stale_value_of(world.stale_get(KEY, follower, 2.0))
     assert age_s < 0.1
 
@@ -222,11 +222,11 @@ def test_without_stale_reads_no_read_index_is_requested_and_groups_become_quiet(
     follower = followers(world)[0]
     world.stale_get(KEY, follower, 1.0)
     world.run()
-    questions = PollRequests(world)
+    tap = ReadIndexTap(world)
     replicas = [member.host.replicas[group(world)] for member in world.members.values()]
     world.until(lambda: all(replica.core.is_quiet for replica in replicas))
     world.tick(100)
-    assert questions.asked == 0
+    assert tap.requests == 0
     late = world.stale_get(KEY, follower, 1.0)
     world.run()
     assert stale_value_of(late) == (0.0, b"one"), "a quiet group serves, too"
@@ -247,15 +247,15 @@ def test_a_cut_off_follower_serves_until_its_state_is_too_old(world: World) -> N
     late = world.stale_get(KEY, follower, 10.0)
     world.tick(WAIT_TICKS)
     assert late.status is Status.BEHIND
-    assert late.answer is not None
-    assert "allows at most 10 s" in late.answer.detail
+    assert late.response is not None
+    assert "allows at most 10 s" in late.response.detail
 
 
 def test_the_leader_serves_a_stale_read_only_after_confirming_its_leadership(world: World) -> None:
     put(world, b"one")
     old = leader(world)
     read = world.stale_get(KEY, old, 0.0)
-    assert read.answer is None
+    assert read.response is None
     world.run()
     assert stale_value_of(read) == (0.0, b"one")
     world.isolate(old)
@@ -266,25 +266,25 @@ def test_the_leader_serves_a_stale_read_only_after_confirming_its_leadership(wor
 
 def test_a_read_does_not_use_a_read_index_requested_before_it_arrived(world: World) -> None:
     put(world, b"one")
-    questions = PollRequests(world)
+    tap = ReadIndexTap(world)
     follower = followers(world)[0]
     first = world.stale_get(KEY, follower, 0.0)
     second = world.stale_get(KEY, follower, 0.0)
     world.run()
     assert stale_value_of(first) == stale_value_of(second) == (0.0, b"one")
-    assert questions.asked == 2
+    assert tap.requests == 2
 
 
 def test_a_read_index_request_is_retried_if_it_or_its_response_is_lost(world: World) -> None:
     put(world, b"one")
-    questions = PollRequests(world)
+    tap = ReadIndexTap(world)
     follower = followers(world)[0]
     for lost in (ReadIndexRequest, ReadIndexResponse):
-        questions.lose = lambda message, lost=lost: isinstance(message, lost)  # type: ignore[misc]
+        tap.should_drop = lambda message, lost=lost: isinstance(message, lost)  # type: ignore[misc]
         read = world.stale_get(KEY, follower, 0.0)
         world.tick()
-        questions.lose = lambda _message: False
-        world.until(lambda read=read: read.answer is not None)  # type: ignore[misc]
+        tap.should_drop = lambda _message: False
+        world.until(lambda read=read: read.response is not None)  # type: ignore[misc]
         assert stale_value_of(read)[1] == b"one"
 
 
@@ -296,9 +296,9 @@ def test_a_read_index_response_from_before_a_restart_is_ignored(world: World) ->
     deliver = world.deliver
 
     def keep(sender: ReplicaId, to: ReplicaId, messages: tuple[GroupMessage, ...]) -> None:
-        answers = tuple(each for each in messages if isinstance(each[1], ReadIndexResponse))
-        if answers and not kept:
-            kept.append((sender, to, answers))
+        reply = tuple(each for each in messages if isinstance(each[1], ReadIndexResponse))
+        if reply and not kept:
+            kept.append((sender, to, reply))
             return
         deliver(sender, to, messages)
 

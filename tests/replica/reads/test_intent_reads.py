@@ -41,32 +41,32 @@ def rows(result):
 def test_a_scan_does_not_show_a_write_without_the_transaction_before_it(world, query):
     scanned = scan(world, query)
     world.do(put(b"flag", b"set"))  # T has committed after its primary sent this response:
-    world.primary_answers(b"T", committed=False)
+    world.report_txn_status(b"T", committed=False)
     assert scanned.status is None
-    world.primary_answers(b"T", committed=True)
-    assert rows(scanned.answer.result) == {b"data": b"new", b"flag": b"set"}
+    world.report_txn_status(b"T", committed=True)
+    assert rows(scanned.response.result) == {b"data": b"new", b"flag": b"set"}
 
 
 def test_a_scan_without_concurrent_writes_checks_txn_status_once_and_pauses_nothing(world):
     scanned = scan(world)
     assert not world.replica.is_paused
     world.step(prepare(b"U", put(b"later", b"new")))
-    world.primary_answers(b"T", committed=False)
-    assert rows(scanned.answer.result) == {b"data": b"old"}
+    world.report_txn_status(b"T", committed=False)
+    assert rows(scanned.response.result) == {b"data": b"old"}
 
 
 def paused_by_a_scan(world):
     scanned = scan(world)
     world.do(put(b"flag", b"1"))
-    world.primary_answers(b"T", committed=False)
+    world.report_txn_status(b"T", committed=False)
     return scanned, world.send(put(b"flag", b"2"))
 
 
 def test_writes_are_paused_while_a_scan_rechecks_txn_status(world):
     scanned, written = paused_by_a_scan(world)
     assert written.status is None
-    world.primary_answers(b"T", committed=False)
-    assert rows(scanned.answer.result) == {b"data": b"old", b"flag": b"1"}
+    world.report_txn_status(b"T", committed=False)
+    assert rows(scanned.response.result) == {b"data": b"old", b"flag": b"1"}
     assert written.status is Status.OK
 
 
@@ -74,7 +74,7 @@ def test_a_write_pause_times_out_and_then_writers_have_their_turn(world):
     scanned, written = paused_by_a_scan(world)
     world.tick(math.ceil(PAUSE_S_MAX / TICK_S) + 1)
     assert written.status is Status.OK
-    world.primary_answers(b"T", committed=False)
+    world.report_txn_status(b"T", committed=False)
     assert world.send(put(b"flag", b"3")).status is Status.OK
     assert scanned.status is None
 
@@ -82,7 +82,7 @@ def test_a_write_pause_times_out_and_then_writers_have_their_turn(world):
 def test_a_get_does_not_wait_for_transactions_that_came_after_it(world):
     found = world.read(lambda reply: ReadRequest(reply, 0, [b"data", b"later"]))
     world.do(put(b"flag", b"set"), prepare(b"U", put(b"later", b"new")))
-    world.primary_answers(b"T", committed=False)
+    world.report_txn_status(b"T", committed=False)
     assert value_of(found) == b"old"
 
 
@@ -96,7 +96,7 @@ def test_a_stale_scan_ignores_intents_that_are_newer_than_its_reported_age():
     assert stale(world, world.follower, PAGE).status is Status.OK
     world.step(prepare(b"T", put(b"data", b"new")))
     world.tick(10)
-    age_ms, page = split_bound(stale(world, world.follower, PAGE).answer.result)
+    age_ms, page = split_bound(stale(world, world.follower, PAGE).response.result)
     assert rows(page) == {b"data": b"old"}
     assert age_ms >= 10 * TICK_S * 1000
 
@@ -105,8 +105,8 @@ def test_a_follower_reports_that_a_transaction_blocks_a_stale_read(world):
     found = stale(world, world.follower, [b"data"])
     world.tick(RAFT.heartbeat_ticks + 2)
     assert found.status is Status.BEHIND
-    assert "transaction" in found.answer.detail
-    assert "leader" not in found.answer.detail
+    assert "transaction" in found.response.detail
+    assert "leader" not in found.response.detail
 
 
 @pytest.mark.parametrize(("committed", "value"), [(True, b"new"), (False, b"old")])
@@ -116,6 +116,6 @@ def test_the_leader_queries_the_primary_partition_for_stale_and_session_reads(
     index = Index(world.replica.state.applied_index)
     of_session = world.read(lambda reply: SessionRead(reply, 0, [b"data"], index), world.leader)
     fresh = stale(world, world.leader, [b"data"], 0.0)
-    world.primary_answers(b"T", committed=committed)
+    world.report_txn_status(b"T", committed=committed)
     assert value_of(of_session) == value
     assert stale_value_of(fresh) == (0.0, value)

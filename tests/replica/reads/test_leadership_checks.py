@@ -14,7 +14,7 @@ from kvstore.codec.peer.host_messages import (
 from kvstore.proof.simulation.checkers.checker import leadership_rows
 from kvstore.replica.requests import Status
 from kvstore.system.environment import PeerMessage
-from tests.replica.world import RAFT, Answers, Wire, World
+from tests.replica.world import RAFT, NetworkTap, RecordedReply, World
 
 KEYS = [b"key%d" % number for number in range(60)]
 
@@ -28,8 +28,8 @@ def world() -> World:
 
 
 @pytest.fixture
-def wire(world: World) -> Wire:
-    return Wire(world)
+def wire(world: World) -> NetworkTap:
+    return NetworkTap(world)
 
 
 def led_by(world: World, me: ReplicaId) -> list[GroupId]:
@@ -37,56 +37,58 @@ def led_by(world: World, me: ReplicaId) -> list[GroupId]:
     return sorted(each.group for each in replicas if each.is_leader and each.group != META_GROUP)
 
 
-def statuses(reads: list[Answers]) -> set[Status | None]:
+def statuses(reads: list[RecordedReply]) -> set[Status | None]:
     return {read.status for read in reads}
 
 
 def test_concurrent_reads_of_all_groups_share_one_leadership_request_per_peer(
-    world: World, wire: Wire
+    world: World, wire: NetworkTap
 ) -> None:
     reads = [world.get(key) for key in KEYS]
     world.run()
     assert statuses(reads) == {Status.OK}
-    asked = {(each.sender, each.to) for each in wire.heard_of(LeadershipRequest)}
+    asked = {(each.sender, each.to) for each in wire.messages_of(LeadershipRequest)}
     leaders = [me for me in world.members_ids if led_by(world, me)]
     assert asked == {(me, peer) for me in leaders for peer in world.members_ids if peer != me}
-    assert len(wire.heard_of(LeadershipRequest)) == len(asked)
-    for question in wire.heard_of(LeadershipRequest):
-        groups = [group for group, _term, _sender in leadership_rows(question)]
-        assert sorted(groups) == led_by(world, question.sender)
+    assert len(wire.messages_of(LeadershipRequest)) == len(asked)
+    for request in wire.messages_of(LeadershipRequest):
+        groups = [group for group, _term, _sender in leadership_rows(request)]
+        assert sorted(groups) == led_by(world, request.sender)
 
 
-def test_no_read_is_served_before_a_peer_has_confirmed_leadership(world: World, wire: Wire) -> None:
-    wire.lose = lambda message: isinstance(message, LeadershipResponse)
+def test_no_read_is_served_before_a_peer_has_confirmed_leadership(
+    world: World, wire: NetworkTap
+) -> None:
+    wire.should_drop = lambda message: isinstance(message, LeadershipResponse)
     reads = [world.get(key) for key in KEYS]
     world.run()
-    assert wire.heard_of(LeadershipResponse)
+    assert wire.messages_of(LeadershipResponse)
     assert statuses(reads) == {None}
 
 
 @pytest.mark.parametrize("lost", [LeadershipRequest, LeadershipResponse])
 def test_a_heartbeat_retries_a_lost_leadership_check(
-    world: World, wire: Wire, lost: type[PeerMessage]
+    world: World, wire: NetworkTap, lost: type[PeerMessage]
 ) -> None:
-    wire.lose = lambda message: isinstance(message, lost)
+    wire.should_drop = lambda message: isinstance(message, lost)
     reads = [world.get(key) for key in KEYS]
     world.tick(2 * RAFT.heartbeat_ticks)
     assert statuses(reads) == {Status.OK}
-    assert any(isinstance(each, HeartbeatRequest) and each.read_round for each in wire.heard)
+    assert any(isinstance(each, HeartbeatRequest) and each.read_round for each in wire.messages)
 
 
-def test_one_of_two_peers_is_enough_to_confirm_leadership(world: World, wire: Wire) -> None:
+def test_one_of_two_peers_is_enough_to_confirm_leadership(world: World, wire: NetworkTap) -> None:
     silent = world.members_ids[-1]
-    keys = [
-        key for key in KEYS if world.connect_to_leader(group_of(world.partition_of(key))) != silent
-    ]
-    wire.lose = lambda message: silent in (message.sender, message.to)
+    keys = [key for key in KEYS if world.leader_of(group_of(world.partition_of(key))) != silent]
+    wire.should_drop = lambda message: silent in (message.sender, message.to)
     reads = [world.get(key) for key in keys]
     world.run()
     assert statuses(reads) == {Status.OK}
 
 
-def test_a_peer_confirms_only_groups_whose_leader_and_term_match(world: World, wire: Wire) -> None:
+def test_a_peer_confirms_only_groups_whose_leader_and_term_match(
+    world: World, wire: NetworkTap
+) -> None:
     leader = next(me for me in world.members_ids if len(led_by(world, me)) > 1)
     follower = next(me for me in world.members_ids if me != leader)
     host = world.members[follower].host
@@ -103,22 +105,22 @@ def test_a_peer_confirms_only_groups_whose_leader_and_term_match(world: World, w
     numbers = [number for row in rows for number in row]
     host.receive(leader, [(META_GROUP, LeadershipRequest(leader, follower, numbers))])
     world.run()
-    (answer,) = wire.heard_of(LeadershipResponse)
-    assert (answer.sender, answer.to) == (follower, leader)
-    assert answer.numbers == [right, term_of[right], 7, 0]
-    assert len(answer.numbers) == ROW_LENGTH
+    (response,) = wire.messages_of(LeadershipResponse)
+    assert (response.sender, response.to) == (follower, leader)
+    assert response.numbers == [right, term_of[right], 7, 0]
+    assert len(response.numbers) == ROW_LENGTH
 
 
-def test_a_peer_with_nothing_to_confirm_sends_no_response(world: World, wire: Wire) -> None:
+def test_a_peer_with_nothing_to_confirm_sends_no_response(world: World, wire: NetworkTap) -> None:
     one, other = world.members_ids[:2]
     numbers = [999, 1, 1, 0]
     world.members[one].host.receive(other, [(META_GROUP, LeadershipRequest(other, one, numbers))])
     world.run()
-    assert wire.heard_of(LeadershipResponse) == []
+    assert wire.messages_of(LeadershipResponse) == []
 
 
 def test_a_response_for_an_unknown_group_or_one_led_elsewhere_is_ignored(
-    world: World, wire: Wire
+    world: World, wire: NetworkTap
 ) -> None:
     one, other = world.members_ids[:2]
     (group, *_) = led_by(world, other) or led_by(world, world.members_ids[2])
@@ -135,8 +137,8 @@ def test_a_response_for_an_unknown_group_or_one_led_elsewhere_is_ignored(
 def test_a_single_node_sends_no_leadership_requests() -> None:
     world = World(size=1, partitions=16)
     world.until(world.serves)
-    wire = Wire(world)
+    wire = NetworkTap(world)
     reads = [world.get(key) for key in KEYS]
     world.run()
     assert statuses(reads) == {Status.OK}
-    assert wire.heard == []
+    assert wire.messages == []

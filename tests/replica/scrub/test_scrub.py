@@ -24,22 +24,22 @@ from kvstore.storage.engine.engine import EnginePage
 from kvstore.storage.engine.keys import Keyspace, keyspace_prefix
 from kvstore.storage.state.position import encode_position
 from kvstore.system.environment import GroupMessage
-from tests.replica.snapshot.test_state_transfers import Scene
+from tests.replica.snapshot.test_transfers import SnapshotScenario
 from tests.replica.world import LONG_TICKS, Member, World, value_of
 
 GROUP = GroupId(1)
-ONLY_WHEN_ASKED = ScrubPolicy(bytes_per_tick=0)
+MANUAL_ONLY = ScrubPolicy(bytes_per_tick=0)
 SLOW = ScrubPolicy(bytes_per_tick=1, full_bytes_per_tick=1)
 KEYS = [b"key %d" % number for number in range(20)]
 LARGE_BYTES = 1_000_000
 
 
-def a_world(size: int = 3, policy: ScrubPolicy = ONLY_WHEN_ASKED, partitions: int = 1) -> World:
+def a_world(size: int = 3, policy: ScrubPolicy = MANUAL_ONLY, partitions: int = 1) -> World:
     """A cluster that serves and holds KEYS."""
     world = World(size=size, partitions=partitions, scrub=policy)
     world.until(world.serves)
-    answers = [world.put(key, b"value of " + key) for key in KEYS]
-    world.until(lambda: all(each.status is Status.OK for each in answers))
+    replies = [world.put(key, b"value of " + key) for key in KEYS]
+    world.until(lambda: all(each.status is Status.OK for each in replies))
     world.tick(LONG_TICKS)
     return world
 
@@ -65,13 +65,13 @@ def views_of(member: Member) -> list[bytes]:
 
 
 def leader(world: World, group: GroupId = GROUP) -> Member:
-    found = world.connect_to_leader(group)
+    found = world.leader_of(group)
     assert found is not None
     return world.members[found]
 
 
 def a_follower(world: World, group: GroupId = GROUP) -> Member:
-    led_by = world.connect_to_leader(group)
+    led_by = world.leader_of(group)
     return next(member for me, member in world.members.items() if me != led_by)
 
 
@@ -133,8 +133,8 @@ def test_identical_replicas_agree(size: int, group: GroupId) -> None:
     members = sorted(leader(world, group).host.replicas[group].members)
     assert result.verdict.outcome is Outcome.AGREED
     assert sorted(result.hashes) == members
-    heard = [outcome for outcome in records(world, group) if outcome is not None]
-    assert heard == [Outcome.AGREED] * len(members)
+    outcomes = [outcome for outcome in records(world, group) if outcome is not None]
+    assert outcomes == [Outcome.AGREED] * len(members)
     assert open_views(world) == 0
     assert world.problems() == []
 
@@ -198,7 +198,7 @@ def test_a_corrupt_leader_identifies_itself_and_another_node_takes_over() -> Non
     assert isinstance(damaged.problem, CorruptionError)
     assert [member.host.scrubber.mismatches for member in world.nodes] == [1, 1, 1]
     world.crash(damaged.replica_id)
-    world.until(lambda: world.connect_to_leader(GROUP) is not None)
+    world.until(lambda: world.leader_of(GROUP) is not None)
     world.tick(LONG_TICKS)
     got = world.get(KEYS[0])
     world.tick()
@@ -209,12 +209,12 @@ def test_a_replica_found_corrupt_stops_serving_and_replicating_at_once() -> None
     world = a_world()
     damaged = leader(world)
     damage(damaged)
-    said: list[GroupMessage] = []
+    sent: list[GroupMessage] = []
     deliver = world.deliver
 
     def listen(sender: ReplicaId, to: ReplicaId, messages: tuple[GroupMessage, ...]) -> None:
         if sender == damaged.replica_id and damaged.problem is None and damaged.host.is_stopped:
-            said.extend(messages)
+            sent.extend(messages)
         deliver(sender, to, messages)
 
     world.deliver = listen  # type: ignore[method-assign]
@@ -225,7 +225,7 @@ def test_a_replica_found_corrupt_stops_serving_and_replicating_at_once() -> None
     world.tick(3)
     assert reads[1].status is Status.UNAVAILABLE
     assert writes.status is Status.UNAVAILABLE
-    later = [message for _group, message in said if not isinstance(message, ScrubReply | ScrubHash)]
+    later = [message for _group, message in sent if not isinstance(message, ScrubReply | ScrubHash)]
     assert later == []
     assert not any(isinstance(message, SnapshotRequest) for message in later)
 
@@ -308,11 +308,11 @@ def test_all_replicas_hash_the_same_index_however_their_entries_are_batched() ->
 
 
 def test_a_replica_restored_from_a_snapshot_agrees_with_the_others() -> None:
-    scene = Scene()
+    scene = SnapshotScenario()
     world = scene.world
     scene.fall_behind()
     scene.come_back()
-    world.until(scene.is_level, ticks=3000)
+    world.until(scene.is_caught_up, ticks=3000)
     assert scene.chunks
     world.tick(LONG_TICKS)  # leadership returns to the preferred leaders
     result = scrub(world)
@@ -360,7 +360,7 @@ def test_a_mark_that_overwrites_an_uncommitted_entry_is_hashed() -> None:
     at_start = world.members[old].host.replicas[GROUP].core.last_index
     crashed = world.crash(old)
     world.heal()
-    world.until(lambda: world.connect_to_leader(GROUP) is not None)
+    world.until(lambda: world.leader_of(GROUP) is not None)
     world.start(old, crashed.files, crashed.engine)
     world.tick(LONG_TICKS)
     result = scrub(world)
@@ -379,7 +379,7 @@ def test_a_mark_of_a_former_leader_opens_no_view() -> None:
     world.tick()
     assert old.host.scrubber.hashing == 1
     world.crash(old.replica_id)
-    world.until(lambda: world.connect_to_leader(GROUP) is not None)
+    world.until(lambda: world.leader_of(GROUP) is not None)
     world.tick(LONG_TICKS)
     log = late.host.replicas[GROUP].log
     assert any(map(is_mark, log.entries(log.first_index(), Index(log.last_index() + 1), 1 << 60)))

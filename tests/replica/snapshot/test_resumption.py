@@ -22,8 +22,8 @@ from kvstore.replica.snapshot.writer import SnapshotChunkWriter
 from kvstore.storage.engine.keys import Keyspace, keyspace_prefix
 from kvstore.storage.state.position import load_generation
 from tests.control.test_compactor import fingerprints
-from tests.replica.snapshot.test_state_transfers import leftovers
-from tests.replica.world import Member, Wire, World
+from tests.replica.snapshot.test_transfers import leftovers
+from tests.replica.world import Member, NetworkTap, World
 
 GROUP = GroupId(1)
 THREE = ReplicaId(3)
@@ -31,7 +31,7 @@ KEYS = [b"key %03d" % number for number in range(200)]
 VALUE = bytes(200)
 STATE_BYTES = len(KEYS) * 250
 SEGMENT_BYTES = 4096
-PACE_BYTES = 400
+BYTES_PER_TICK = 400
 """Per tick, so that a whole transfer takes over a hundred ticks."""
 
 
@@ -51,7 +51,7 @@ class Transfer:
             segment_bytes=SEGMENT_BYTES,
             compaction=CompactionPolicy(1, 4, retry_ticks=20, segment_bytes=SEGMENT_BYTES),
             snapshot_chunk_bytes=1000,
-            snapshot_bytes_per_tick=PACE_BYTES,
+            snapshot_bytes_per_tick=BYTES_PER_TICK,
             checkers=all_checkers(),
         )
         world.until(world.serves)
@@ -59,7 +59,7 @@ class Transfer:
         for first in range(0, len(KEYS), 10):
             self.write(OperationKind.PUT, KEYS[first : first + 10], VALUE)
         world.tick(40)
-        self.wire_kind = Wire(world)
+        self.tap = NetworkTap(world)
         self.start(THREE)
 
     @property
@@ -68,12 +68,12 @@ class Transfer:
 
     @property
     def leader(self) -> Member:
-        self.world.until(lambda: self.world.connect_to_leader(GROUP) is not None)
-        return self.world.members[self.world.connect_to_leader(GROUP) or THREE]
+        self.world.until(lambda: self.world.leader_of(GROUP) is not None)
+        return self.world.members[self.world.leader_of(GROUP) or THREE]
 
     @property
     def chunks(self) -> list[SnapshotChunk]:
-        return self.wire_kind.heard_of(SnapshotChunk)
+        return self.tap.messages_of(SnapshotChunk)
 
     @property
     def sent(self) -> float:
@@ -102,7 +102,7 @@ class Transfer:
 
     def stall(self) -> None:
         """Drops all further chunks, and waits until the receiver has noticed."""
-        self.wire_kind.lose = lambda message: isinstance(message, SnapshotChunk)
+        self.tap.should_drop = lambda message: isinstance(message, SnapshotChunk)
         self.world.tick(receiver.SILENCE_TICKS_MAX + 1)
         assert leftovers(self.follower)
 

@@ -13,40 +13,40 @@ from kvstore.replica.requests import SectionResult, WriteRequest
 from kvstore.replica.watch.events_call import EventsCall, EventsStatus
 from kvstore.replica.watch.key_ranges import WatchedRanges
 from kvstore.storage.state.history import History, HistoryPage
-from tests.replica.watched import KEY, PUT, Ranges, Watched
+from tests.replica.watched import KEY, PUT, Ranges, WatchWorld
 from tests.replica.world import LONG_TICKS, RAFT
 
 ALL = WatchedRanges(())
 
 
 @pytest.fixture
-def world() -> Watched:
-    return Watched()
+def world() -> WatchWorld:
+    return WatchWorld()
 
 
 # --- when there are events
 
 
-def test_a_call_gets_all_events_after_its_revision_at_once(world: Watched) -> None:
+def test_a_call_gets_all_events_after_its_revision_at_once(world: WatchWorld) -> None:
     world.put(b"before")
     here = world.revision()
     world.put(b"one")
     world.put(b"two", b"three")
-    call = world.ask(here)
+    call = world.poll(here)
     assert call.keys == [b"one", b"two", b"three"]
-    assert call.found.through == world.revision() == here + 3
+    assert call.result.through == world.revision() == here + 3
 
 
-def test_without_events_a_call_waits_for_the_first(world: Watched) -> None:
-    call = world.ask()
-    assert not call.is_answered
+def test_without_events_a_call_waits_for_the_first(world: WatchWorld) -> None:
+    call = world.poll()
+    assert not call.has_response
     world.put(b"one")
     world.run()
     assert call.keys == [b"one"]
-    assert call.found.through == world.revision()
+    assert call.result.through == world.revision()
 
 
-def test_a_writer_gets_its_response_before_watchers_do(world: Watched) -> None:
+def test_a_writer_gets_its_response_before_watchers_do(world: WatchWorld) -> None:
     order: list[str] = []
 
     class Writer:
@@ -63,54 +63,54 @@ def test_a_writer_gets_its_response_before_watchers_do(world: Watched) -> None:
 
 
 def test_many_watchers_of_one_key_are_notified_over_several_turns(
-    world: Watched, monkeypatch: pytest.MonkeyPatch
+    world: WatchWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("kvstore.replica.watch.feeds.RESPONSES_PER_TURN", 2)
-    calls = [world.ask() for _ in range(9)]
+    calls = [world.poll() for _ in range(9)]
     here = world.revision()
     for value in (b"one", b"two"):
         world.write(world.group, encode_command(bytes((PUT,)), [KEY], [value]), world.leader)
     answered = 0
     while world.soon:
         world.soon.popleft()()
-        before, answered = answered, sum(call.is_answered for call in calls)
+        before, answered = answered, sum(call.has_response for call in calls)
         assert answered <= before + 2
     for call in calls:
-        assert len(call.keys) == call.found.through - here >= 1
+        assert len(call.keys) == call.result.through - here >= 1
 
 
-def test_new_calls_do_not_make_a_parked_call_miss_an_event(world: Watched) -> None:
-    parked = world.ask()
+def test_new_calls_do_not_make_a_parked_call_miss_an_event(world: WatchWorld) -> None:
+    parked = world.poll()
     world.write(world.group, encode_command(bytes((PUT,)), [KEY], [b""]), world.leader)
     while world.soon:
         world.soon.popleft()()
-        world.ask()
+        world.poll()
     assert parked.keys == [KEY]
 
 
-def test_a_call_gets_the_events_of_its_ranges_only(world: Watched) -> None:
+def test_a_call_gets_the_events_of_its_ranges_only(world: WatchWorld) -> None:
     here = world.revision()
     ranges = (b"b", b"c"), (b"x", None)
-    parked = world.ask(here, *ranges)
+    parked = world.poll(here, *ranges)
     world.put(b"a", b"b1", b"b2", b"c", b"x", b"y")
     world.run()
-    assert parked.keys == world.ask(here, *ranges).keys == [b"b1", b"b2", b"x", b"y"]
+    assert parked.keys == world.poll(here, *ranges).keys == [b"b1", b"b2", b"x", b"y"]
 
 
-def test_a_keys_only_call_gets_no_values(world: Watched) -> None:
+def test_a_keys_only_call_gets_no_values(world: WatchWorld) -> None:
     here = world.revision()
-    parked = world.ask(here, keys_only=True)
+    parked = world.poll(here, keys_only=True)
     world.put(b"a", b"b")
     world.run()
-    for call in (parked, world.ask(here, keys_only=True)):
+    for call in (parked, world.poll(here, keys_only=True)):
         assert call.keys == [b"a", b"b"]
-        assert decode_events(call.found.events[0]).arguments == [b"", b""]
+        assert decode_events(call.result.events[0]).arguments == [b"", b""]
 
 
 def test_new_events_are_read_once_for_all_parked_calls(
-    world: Watched, monkeypatch: pytest.MonkeyPatch
+    world: WatchWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    calls = [world.ask(None, (key, key + b"\0")) for key in (b"a", b"b", b"c")]
+    calls = [world.poll(None, (key, key + b"\0")) for key in (b"a", b"b", b"c")]
     reads: list[int] = []
     read = History.read
 
@@ -125,8 +125,8 @@ def test_new_events_are_read_once_for_all_parked_calls(
     assert len(reads) == 1
 
 
-def test_a_follower_with_a_parked_call_applies_committed_entries_at_once(world: Watched) -> None:
-    call = world.ask(at=world.follower)
+def test_a_follower_with_a_parked_call_applies_committed_entries_at_once(world: WatchWorld) -> None:
+    call = world.poll(at=world.follower)
     world.put(b"one")
     world.put(b"two")  # its append carries the commit index of the first write
     world.run()
@@ -136,124 +136,124 @@ def test_a_follower_with_a_parked_call_applies_committed_entries_at_once(world: 
 # --- progress
 
 
-def test_a_call_that_times_out_reports_its_progress_revision(world: Watched) -> None:
-    call = world.ask(None, (b"a", b"b"), wait_ticks=5)
+def test_a_call_that_times_out_reports_its_progress_revision(world: WatchWorld) -> None:
+    call = world.poll(None, (b"a", b"b"), wait_ticks=5)
     world.put(b"x")
     world.tick(2)
-    assert not call.is_answered
+    assert not call.has_response
     world.tick(3)
-    assert call.found.events == []
-    assert call.found.through == world.revision()
-    assert call.found.index == world.members[world.leader].host.replicas[world.group].core.applied
+    assert call.result.events == []
+    assert call.result.through == world.revision()
+    assert call.result.index == world.members[world.leader].host.replicas[world.group].core.applied
 
 
 @pytest.mark.parametrize("ranges", [(), ((b"a", b"z"),)])
-def test_a_caller_ahead_of_a_replica_gets_no_event_twice(world: Watched, ranges: Ranges) -> None:
+def test_a_caller_ahead_of_a_replica_gets_no_event_twice(world: WatchWorld, ranges: Ranges) -> None:
     world.isolate(behind := world.follower)
     here = world.revision(behind)
     world.put(b"a", b"b")
     world.put(b"c")
     ahead = world.revision()
-    call = world.ask(ahead, *ranges, at=behind, wait_ticks=RAFT.election_ticks_min - 1)
-    assert not call.is_answered
+    call = world.poll(ahead, *ranges, at=behind, wait_ticks=RAFT.election_ticks_min - 1)
+    assert not call.has_response
     assert world.revision(behind) == here
     world.heal()
-    world.until(lambda: call.is_answered)
-    assert call.found.events == []
-    assert call.found.through == ahead
+    world.until(lambda: call.has_response)
+    assert call.result.events == []
+    assert call.result.through == ahead
 
 
-def test_a_long_history_is_paginated(world: Watched, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_long_history_is_paginated(world: WatchWorld, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("kvstore.replica.watch.feeds.FILTERED_READ_BYTES", 200)
     position = world.revision()
     keys = [b"key %d" % number for number in range(20)]
     for key in keys:
         world.put(key)
     found: list[bytes] = []
-    answers = 0
+    responses = 0
     while position < world.revision():
-        call = world.ask(position, (b"key 1", b"key 2"))
-        assert (call.found.index == 0) is (call.found.through < world.revision())
+        call = world.poll(position, (b"key 1", b"key 2"))
+        assert (call.result.index == 0) is (call.result.through < world.revision())
         found += call.keys
-        position = call.found.through
-        answers += 1
+        position = call.result.through
+        responses += 1
     assert found == [key for key in keys if b"key 1" <= key < b"key 2"]
-    assert answers > 3
+    assert responses > 3
 
 
 def test_events_over_the_response_limit_are_left_for_the_next_call(
-    world: Watched, monkeypatch: pytest.MonkeyPatch
+    world: WatchWorld, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("kvstore.replica.watch.events_call.RESPONSE_BYTES_MAX", 200)
-    call = world.ask()
+    call = world.poll()
     keys = [b"key %d" % number for number in range(10)]
     command = [encode_command(bytes((PUT,)), [key], [b""]) for key in keys]
     for each in command:
         world.write(world.group, each, world.leader)
     world.run()
     assert 1 <= len(call.keys) < 10
-    assert call.found.index == 0
-    assert call.keys + world.ask(call.found.through).keys == keys
+    assert call.result.index == 0
+    assert call.keys + world.poll(call.result.through).keys == keys
 
 
 # --- when waiting is pointless
 
 
-def test_a_call_returns_when_the_leader_changes(world: Watched) -> None:
-    calls = [world.ask(at=me) for me in world.members]
+def test_a_call_returns_when_the_leader_changes(world: WatchWorld) -> None:
+    calls = [world.poll(at=me) for me in world.members]
     after = world.follower
     world.members[world.leader].host.transfer_leadership(world.group, after)
     world.until(lambda: world.leader == after)
     world.run()
     for call in calls:
-        assert call.found.status is EventsStatus.OK
-        assert call.found.leader in {None, after}
+        assert call.result.status is EventsStatus.OK
+        assert call.result.leader in {None, after}
 
 
-def test_an_isolated_leader_ends_its_calls_and_names_no_leader(world: Watched) -> None:
-    call = world.ask()
+def test_an_isolated_leader_ends_its_calls_and_names_no_leader(world: WatchWorld) -> None:
+    call = world.poll()
     world.isolate(world.leader)
-    world.until(lambda: call.is_answered)
-    assert call.found.leader is None
+    world.until(lambda: call.has_response)
+    assert call.result.leader is None
 
 
-def test_a_replica_without_a_leader_redirects_calls_at_once(world: Watched) -> None:
+def test_a_replica_without_a_leader_redirects_calls_at_once(world: WatchWorld) -> None:
     lonely = world.follower
     world.isolate(lonely)
     host = world.members[lonely].host
     world.until(lambda: host.replicas[world.group].leader is None)
-    assert world.ask(at=lonely).found.status is EventsStatus.ELSEWHERE
+    assert world.poll(at=lonely).result.status is EventsStatus.ELSEWHERE
 
 
-def test_a_call_is_redirected_when_the_replica_is_removed(world: Watched) -> None:
+def test_a_call_is_redirected_when_the_replica_is_removed(world: WatchWorld) -> None:
     me = world.follower
-    call = world.ask(at=me)
+    call = world.poll(at=me)
     host = world.members[me].host
     host.remove_replica(host.replicas[world.group])
-    assert call.found.status is EventsStatus.ELSEWHERE
-    assert world.ask(0, at=me).found.status is EventsStatus.ELSEWHERE
+    assert call.result.status is EventsStatus.ELSEWHERE
+    assert world.poll(0, at=me).result.status is EventsStatus.ELSEWHERE
 
 
-def test_a_call_is_redirected_when_the_node_stops(world: Watched) -> None:
+def test_a_call_is_redirected_when_the_node_stops(world: WatchWorld) -> None:
     me = world.leader
-    call = world.ask()
+    call = world.poll()
     world.members[me].host.stop()
-    assert call.found.status is EventsStatus.ELSEWHERE
-    assert world.ask(0, at=me).found.status is EventsStatus.ELSEWHERE
+    assert call.result.status is EventsStatus.ELSEWHERE
+    assert world.poll(0, at=me).result.status is EventsStatus.ELSEWHERE
 
 
-def test_a_call_for_trimmed_history_gets_the_status_gone(world: Watched) -> None:
+def test_a_call_for_trimmed_history_gets_the_status_gone(world: WatchWorld) -> None:
     here = world.revision()
     world.put(b"a")
-    world.order(RetentionCommand(is_enabled=True))
-    world.order(RetentionCommand(is_enabled=True, trim_through=world.revision()))
-    call = world.ask(here)
-    assert call.found.status is EventsStatus.GONE
-    assert call.found.since == world.revision() > here
+    world.set_retention(RetentionCommand(is_enabled=True))
+    world.set_retention(RetentionCommand(is_enabled=True, trim_through=world.revision()))
+    call = world.poll(here)
+    assert call.result.status is EventsStatus.GONE
+    assert call.result.since == world.revision() > here
 
 
 def test_a_parked_call_continues_after_a_snapshot_is_installed() -> None:
-    world = Watched(segment_bytes=1 << 10, compaction=CompactionPolicy(0, 1, 5))
+    world = WatchWorld(segment_bytes=1 << 10, compaction=CompactionPolicy(0, 1, 5))
     behind = world.follower
     world.isolate(behind)
     for _ in range(50):
@@ -265,8 +265,8 @@ def test_a_parked_call_continues_after_a_snapshot_is_installed() -> None:
     assert replica.state is not None
     old = replica.state.generation
     world.until(lambda: replica.leader is not None)
-    call = world.ask(0, (b"w", None), at=behind)
-    assert not call.is_answered
-    world.until(lambda: call.is_answered)
+    call = world.poll(0, (b"w", None), at=behind)
+    assert not call.has_response
+    world.until(lambda: call.has_response)
     assert call.keys == [b"wanted"]
     assert replica.state.generation > old, "the replica got a snapshot, not log entries"

@@ -14,7 +14,7 @@ from kvstore.proof.simulation.fingerprint import fingerprint
 from kvstore.replica.watch.events_call import EventsStatus
 from kvstore.replica.watch.history import TRIM_STEPS, HistoryLimits, next_retention_command
 from kvstore.storage.state.partition_state import PartitionState
-from tests.replica.watched import Watched
+from tests.replica.watched import WatchWorld
 from tests.replica.world import TICK_MS, Member
 
 LIMITS = HistoryLimits(age_ms=1600, bytes_max=160)
@@ -22,7 +22,7 @@ START = HistoryPoint(clock_ms=0, revision=5, bytes=0)
 HEAD = HistoryHead((START,))
 
 
-def order(
+def next_command(
     head: HistoryHead | None,
     clock_ms: int = 0,
     revision: int = 5,
@@ -36,14 +36,14 @@ def order(
 
 
 def test_history_is_enabled_when_a_watcher_wants_it() -> None:
-    assert order(None, is_wanted=False) is None
-    assert order(None) == RetentionCommand(is_enabled=True)
-    assert order(None, previous=True) == RetentionCommand(is_enabled=True, previous=True)
+    assert next_command(None, is_wanted=False) is None
+    assert next_command(None) == RetentionCommand(is_enabled=True)
+    assert next_command(None, previous=True) == RetentionCommand(is_enabled=True, previous=True)
 
 
 def test_unwanted_history_is_disabled_after_the_next_write() -> None:
-    assert order(HEAD, 9999, is_wanted=False) is None
-    assert order(HEAD, 9999, revision=6, size=1, is_wanted=False) == RetentionCommand(
+    assert next_command(HEAD, 9999, is_wanted=False) is None
+    assert next_command(HEAD, 9999, revision=6, size=1, is_wanted=False) == RetentionCommand(
         is_enabled=False
     )
 
@@ -54,19 +54,21 @@ def test_unwanted_history_is_disabled_after_the_next_write() -> None:
 def test_a_retention_command_is_due_after_a_sixteenth_of_the_age_or_byte_limit(
     clock_ms: int, size: int, *, is_due: bool
 ) -> None:
-    found = order(HEAD, clock_ms, revision=6, size=size)
+    found = next_command(HEAD, clock_ms, revision=6, size=size)
     assert found == (RetentionCommand(is_enabled=True, trim_through=5) if is_due else None)
 
 
 def test_a_partition_without_writes_needs_no_retention_command() -> None:
-    assert order(HEAD, 1_000_000) is None
+    assert next_command(HEAD, 1_000_000) is None
 
 
 def test_previous_values_are_enabled_at_once_and_disabled_after_the_next_write() -> None:
     with_previous = replace(HEAD, previous=True)
-    assert order(HEAD, previous=True) == RetentionCommand(True, 5, previous=True)
-    assert order(with_previous, previous=False) is None
-    assert order(with_previous, revision=6, size=1) == RetentionCommand(True, 5, previous=False)
+    assert next_command(HEAD, previous=True) == RetentionCommand(True, 5, previous=True)
+    assert next_command(with_previous, previous=False) is None
+    assert next_command(with_previous, revision=6, size=1) == RetentionCommand(
+        True, 5, previous=False
+    )
 
 
 @pytest.mark.parametrize(
@@ -84,7 +86,7 @@ def test_events_are_trimmed_when_they_exceed_the_age_or_byte_limit(
     clock_ms: int, size: int, begins_at: int
 ) -> None:
     points = (START, *(HistoryPoint(100 * n, 5 + n, 30 * n) for n in (1, 2, 3)))
-    found = order(HistoryHead(points), clock_ms, revision=20, size=size)
+    found = next_command(HistoryHead(points), clock_ms, revision=20, size=size)
     assert found == RetentionCommand(is_enabled=True, trim_through=begins_at)
 
 
@@ -96,18 +98,18 @@ AGE_TICKS = 160
 WORLD_LIMITS = HistoryLimits(age_ms=AGE_TICKS * TICK_MS, bytes_max=4000)
 
 
-class Unordered(Watched):
+class AutoRetentionWorld(WatchWorld):
     """A world whose leaders manage history retention automatically."""
 
     def __init__(self, history: HistoryLimits = WORLD_LIMITS, level: int = levels.ELASTIC) -> None:
         self.level = level
         super().__init__(history=history)
 
-    def order(self, order: RetentionCommand) -> None:
+    def set_retention(self, order: RetentionCommand) -> None:
         """Ignores `order`, and only raises the feature level so that leaders may keep history."""
         if not self.level:
             return
-        leader = self.connect_to_leader(META_GROUP)
+        leader = self.leader_of(META_GROUP)
         assert leader is not None
         self.members[leader].host.propose_meta(RaiseLevel(self.level))
         self.until(lambda: all(map(self._may_keep, self.members.values())))
@@ -134,45 +136,45 @@ class Unordered(Watched):
 
 
 def test_the_first_call_enables_history_and_misses_no_event() -> None:
-    world = Unordered()
+    world = AutoRetentionWorld()
     world.put(b"before")
     assert world.since is None
-    call = world.ask()
+    call = world.poll()
     world.run()
     assert world.since == world.revision()
     world.put(b"after")
     world.run()
-    assert (call.found.status, call.keys) == (EventsStatus.OK, [b"after"])
+    assert (call.result.status, call.keys) == (EventsStatus.OK, [b"after"])
 
 
 def test_a_follower_without_history_redirects_callers() -> None:
-    world = Unordered()
-    assert world.ask(at=world.follower).found.status is EventsStatus.ELSEWHERE
+    world = AutoRetentionWorld()
+    assert world.poll(at=world.follower).result.status is EventsStatus.ELSEWHERE
 
 
 def test_a_cluster_with_history_disabled_responds_gone() -> None:
-    world = Unordered(HistoryLimits(age_ms=0))
-    assert world.ask().found.status is EventsStatus.GONE
+    world = AutoRetentionWorld(HistoryLimits(age_ms=0))
+    assert world.poll().result.status is EventsStatus.GONE
     world.put(b"a")
     assert world.since is None
 
 
 def test_history_is_not_enabled_at_feature_level_zero() -> None:
-    world = Unordered(level=0)
-    world.ask()
+    world = AutoRetentionWorld(level=0)
+    world.poll()
     world.tick(20)
     world.put(b"a")
     assert world.since is None
 
 
 def test_history_is_kept_as_long_as_a_watcher_may_resume() -> None:
-    world = Unordered()
-    left_at = world.ask(wait_ticks=1).call.after[world.group]
+    world = AutoRetentionWorld()
+    left_at = world.poll(wait_ticks=1).call.after[world.group]
     world.run()
     for _ in range(AGE_TICKS // 10 - 1):
         world.tick(10)
         world.put(b"a")
-    assert len(world.ask(left_at).keys) == AGE_TICKS // 10 - 1
+    assert len(world.poll(left_at).keys) == AGE_TICKS // 10 - 1
     world.tick(AGE_TICKS)
     assert world.since is not None, "an idle partition is left alone"
     world.put(b"a")
@@ -181,23 +183,24 @@ def test_history_is_kept_as_long_as_a_watcher_may_resume() -> None:
 
 
 def test_a_new_leader_keeps_the_history_that_watchers_of_the_old_one_may_need() -> None:
-    world = Unordered()
-    left_at = world.ask(wait_ticks=1).call.after[world.group]
+    world = AutoRetentionWorld()
+    left_at = world.poll(wait_ticks=1).call.after[world.group]
     for number in range(1, 7):
         world.tick(AGE_TICKS // 8)
         world.put(b"a")
         if number > 3:
             before, to = world.leader, world.follower
-            world.ahead_s[to] = world.ahead_s[before] + 1000  # clocks of nodes differ
+            # Clocks of nodes differ.
+            world.clock_offsets_s[to] = world.clock_offsets_s[before] + 1000
             world.members[before].host.transfer_leadership(world.group, to)
             world.until(lambda to=to: world.leader == to)  # type: ignore[misc]
     world.tick(AGE_TICKS // 8)
-    assert len(world.ask(left_at).keys) == 6
+    assert len(world.poll(left_at).keys) == 6
 
 
 def test_a_re_elected_leader_forgets_that_history_was_unwanted_in_its_earlier_term() -> None:
-    world = Unordered()
-    world.ask(wait_ticks=1)
+    world = AutoRetentionWorld()
+    world.poll(wait_ticks=1)
     world.tick(AGE_TICKS + 10)
     world.put(b"a")
     world.tick(10)
@@ -205,20 +208,20 @@ def test_a_re_elected_leader_forgets_that_history_was_unwanted_in_its_earlier_te
     first, second = world.leader, world.follower
     world.members[first].host.transfer_leadership(world.group, second)
     world.until(lambda: world.leader == second)
-    left_at = world.ask().call.after[world.group]
+    left_at = world.poll().call.after[world.group]
     world.run()
     world.members[second].host.transfer_leadership(world.group, first)
     world.until(lambda: world.leader == first)
     for _ in range(10):
         world.put(b"a")
         world.tick()
-    assert len(world.ask(left_at).keys) == 10
+    assert len(world.poll(left_at).keys) == 10
 
 
 def test_a_history_stays_within_its_bounds_on_all_replicas() -> None:
-    world = Unordered()
+    world = AutoRetentionWorld()
     for number in range(200):
-        world.ask(wait_ticks=1)
+        world.poll(wait_ticks=1)
         world.put(b"key", b"%d" % number)
         world.tick(2)
         kept = [len(each) for each in world.state().history.read(world.since or 0, 1 << 20).records]
@@ -228,18 +231,18 @@ def test_a_history_stays_within_its_bounds_on_all_replicas() -> None:
 
 
 def test_retention_commands_are_rare_and_stop_when_nothing_is_written() -> None:
-    world = Unordered()
-    world.ask()
+    world = AutoRetentionWorld()
+    world.poll()
     world.tick(10)
     before = world.state().applied_index
     for _ in range(AGE_TICKS):
-        world.ask(wait_ticks=1)
+        world.poll(wait_ticks=1)
         world.tick()
         world.put(b"a")
     assert world.state().applied_index - before <= AGE_TICKS + 2 * TRIM_STEPS
     world.tick(AGE_TICKS // 8)
     before = world.state().applied_index
     for _ in range(20):
-        world.ask(wait_ticks=1)
+        world.poll(wait_ticks=1)
         world.tick(AGE_TICKS // 8)
     assert world.state().applied_index == before

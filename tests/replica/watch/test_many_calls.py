@@ -17,14 +17,14 @@ from kvstore.replica.watch.events_call import EventsStatus
 from kvstore.replica.watch.feeds import REDIRECTS_PER_TICK, RESPONSES_PER_TURN, PartitionFeeds
 from kvstore.replica.watch.history import PREVIOUS_MS, HistoryLimits
 from kvstore.system.machine import COMPILED, installed_build
-from tests.replica.watched import Call, Watched
+from tests.replica.watched import RecordedPoll, WatchWorld
 
 LONG_WAIT_TICKS = 100_000
 
 
 @pytest.fixture
-def world() -> Watched:
-    return Watched()
+def world() -> WatchWorld:
+    return WatchWorld()
 
 
 def prefix(number: int) -> bytes:
@@ -32,18 +32,18 @@ def prefix(number: int) -> bytes:
 
 
 def watch(
-    world: Watched, number: int, after: int | None = None, ticks: int = LONG_WAIT_TICKS
-) -> Call:
+    world: WatchWorld, number: int, after: int | None = None, ticks: int = LONG_WAIT_TICKS
+) -> RecordedPoll:
     """Calls the leader for the keys with the prefix of `number`."""
-    return world.ask(after, (prefix(number), prefix_end(prefix(number))), wait_ticks=ticks)
+    return world.poll(after, (prefix(number), prefix_end(prefix(number))), wait_ticks=ticks)
 
 
-def feeds_of_leader(world: Watched) -> PartitionFeeds:
+def feeds_of_leader(world: WatchWorld) -> PartitionFeeds:
     return world.members[world.leader].host.feeds
 
 
-def answered(calls: list[Call]) -> int:
-    return sum(call.is_answered for call in calls)
+def answered(calls: list[RecordedPoll]) -> int:
+    return sum(call.has_response for call in calls)
 
 
 def lines_run(action: Callable[[], object]) -> int:
@@ -69,23 +69,23 @@ def lines_run(action: Callable[[], object]) -> int:
 # --- costs
 
 
-def cost_beside(idle: int, action: Callable[[Watched], object]) -> int:
-    world = Watched()
+def cost_beside(idle: int, action: Callable[[WatchWorld], object]) -> int:
+    world = WatchWorld()
     calls = [watch(world, number) for number in range(idle)]
     lines = lines_run(lambda: action(world))
     assert answered(calls) <= 1
     return lines
 
 
-def put_one(world: Watched) -> None:
+def put_one(world: WatchWorld) -> None:
     world.put(prefix(0) + b"key")
     world.run()
 
 
-def trim(world: Watched) -> None:
+def trim(world: WatchWorld) -> None:
     world.put(b"unwanted")
-    world.order(RetentionCommand(is_enabled=True))
-    world.order(RetentionCommand(is_enabled=True, trim_through=world.revision()))
+    world.set_retention(RetentionCommand(is_enabled=True))
+    world.set_retention(RetentionCommand(is_enabled=True, trim_through=world.revision()))
 
 
 @pytest.mark.parametrize(
@@ -94,14 +94,14 @@ def trim(world: Watched) -> None:
     ids=["an event", "a truncation", "time", "a new call"],
 )
 def test_idle_calls_add_nothing_to_the_cost_of_other_work(
-    action: Callable[[Watched], object],
+    action: Callable[[WatchWorld], object],
 ) -> None:
     assert cost_beside(1000, action) == cost_beside(10, action)
 
 
 def test_callers_that_return_together_do_not_each_read_what_they_missed() -> None:
     def cost_after(events: int) -> int:
-        world = Watched()
+        world = WatchWorld()
         before = world.revision()
         world.put(*[b"unwanted/%d" % number for number in range(events)])
         for number in range(recent_changes.DEMAND_PER_REVISION):
@@ -114,7 +114,7 @@ def test_callers_that_return_together_do_not_each_read_what_they_missed() -> Non
 # --- bursts
 
 
-def test_calls_that_time_out_together_return_over_several_turns(world: Watched) -> None:
+def test_calls_that_time_out_together_return_over_several_turns(world: WatchWorld) -> None:
     calls = [watch(world, number, ticks=1) for number in range(3 * RESPONSES_PER_TURN)]
     feeds_of_leader(world).tick()
     assert answered(calls) == RESPONSES_PER_TURN
@@ -123,14 +123,14 @@ def test_calls_that_time_out_together_return_over_several_turns(world: Watched) 
 
 
 def test_calls_learn_of_a_new_leader_a_few_per_tick_and_get_events_meanwhile(
-    world: Watched,
+    world: WatchWorld,
 ) -> None:
     calls = [watch(world, number) for number in range(20 * REDIRECTS_PER_TICK)]
     after = world.follower
     world.members[world.leader].host.transfer_leadership(world.group, after)
-    world.until(lambda: world.connect_to_leader(world.group) == after)
+    world.until(lambda: world.leader_of(world.group) == after)
     world.put(prefix(len(calls) - 1) + b"key")
-    world.until(lambda: calls[-1].is_answered)
+    world.until(lambda: calls[-1].has_response)
     assert calls[-1].keys == [prefix(len(calls) - 1) + b"key"]
     assert answered(calls) < len(calls) / 2
     while (before := answered(calls)) < len(calls):
@@ -139,30 +139,30 @@ def test_calls_learn_of_a_new_leader_a_few_per_tick_and_get_events_meanwhile(
 
 
 def test_a_leaderless_replica_redirects_new_calls_while_older_ones_are_still_parked(
-    world: Watched,
+    world: WatchWorld,
 ) -> None:
     lonely = world.leader
     calls = [watch(world, number) for number in range(10 * REDIRECTS_PER_TICK)]
     world.isolate(lonely)
     world.until(lambda: answered(calls) > 0)
     for _ in range(2):
-        assert world.ask(at=lonely).found.status is EventsStatus.ELSEWHERE
+        assert world.poll(at=lonely).result.status is EventsStatus.ELSEWHERE
 
 
-def test_calls_of_a_closed_replica_get_no_progress_from_its_successor(world: Watched) -> None:
+def test_calls_of_a_closed_replica_get_no_progress_from_its_successor(world: WatchWorld) -> None:
     calls = [watch(world, number) for number in range(2 * RESPONSES_PER_TURN)]
     feeds_of_leader(world).drop(world.group)
     assert answered(calls) == RESPONSES_PER_TURN
     later = watch(world, 0)
     world.run()
-    assert {call.found.status for call in calls} == {EventsStatus.ELSEWHERE}
-    assert not later.is_answered
+    assert {call.result.status for call in calls} == {EventsStatus.ELSEWHERE}
+    assert not later.has_response
 
 
 # --- the suggested wait
 
 
-def crowded(world: Watched, calls: int) -> PartitionFeeds:
+def crowded(world: WatchWorld, calls: int) -> PartitionFeeds:
     for number in range(calls):
         watch(world, number)
     world.tick()
@@ -170,11 +170,13 @@ def crowded(world: Watched, calls: int) -> PartitionFeeds:
 
 
 @pytest.mark.parametrize(("calls", "wait_ms"), [(500, 0), (1000, 8000), (7000, 50_000)])
-def test_the_suggested_wait_grows_with_the_calls(world: Watched, calls: int, wait_ms: int) -> None:
+def test_the_suggested_wait_grows_with_the_calls(
+    world: WatchWorld, calls: int, wait_ms: int
+) -> None:
     assert crowded(world, calls).suggested_wait_ms(previous=False) == wait_ms
 
 
-def test_the_suggested_wait_decays_slowly_after_the_calls_are_gone(world: Watched) -> None:
+def test_the_suggested_wait_decays_slowly_after_the_calls_are_gone(world: WatchWorld) -> None:
     node = crowded(world, 1000)
     node.drop(world.group)
     world.tick(2)
@@ -193,14 +195,14 @@ def one_is_a_crowd(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.usefixtures("one_is_a_crowd")
 def test_the_suggested_wait_is_well_within_the_history_retention() -> None:
-    node = crowded(Watched(history=HistoryLimits(age_ms=20_000)), 1)
+    node = crowded(WatchWorld(history=HistoryLimits(age_ms=20_000)), 1)
     assert node.suggested_wait_ms(previous=False) == 5000
-    node = crowded(Watched(), 1)
+    node = crowded(WatchWorld(), 1)
     assert node.suggested_wait_ms(previous=True) == PREVIOUS_MS // 4
 
 
 @pytest.mark.usefixtures("one_is_a_crowd")
-def test_a_history_that_is_trimmed_early_shortens_the_suggested_wait(world: Watched) -> None:
+def test_a_history_that_is_trimmed_early_shortens_the_suggested_wait(world: WatchWorld) -> None:
     node = crowded(world, 1)
     trim(world)
     world.tick(10)
@@ -212,7 +214,7 @@ def test_a_history_that_is_trimmed_early_shortens_the_suggested_wait(world: Watc
 
 @pytest.mark.parametrize("revisions", [16, 1000])
 def test_with_the_index_calls_get_exactly_their_events(
-    world: Watched, monkeypatch: pytest.MonkeyPatch, revisions: int
+    world: WatchWorld, monkeypatch: pytest.MonkeyPatch, revisions: int
 ) -> None:
     monkeypatch.setattr(recent_changes, "REVISIONS", revisions)
     random, most = Random(1), 0
@@ -230,23 +232,23 @@ def test_with_the_index_calls_get_exactly_their_events(
             first, second = sorted((key(), key()))
             ranges = [(first, first + b"\0"), (second + b"\0", second + b"y")]
             after = random.randint(max(0, len(written) - 30), len(written))
-            call = world.ask(after, *ranges, wait_ticks=0)
+            call = world.poll(after, *ranges, wait_ticks=0)
             wanted = [each for each in written[after:] if any(a <= each < b for a, b in ranges)]
-            assert (call.keys, call.found.through) == (wanted, len(written))
+            assert (call.keys, call.result.through) == (wanted, len(written))
         most = max(most, len(feeds_of_leader(world).recent))
     assert 0 < most <= revisions + 4
 
 
-def test_the_index_does_not_hide_that_the_history_was_trimmed(world: Watched) -> None:
+def test_the_index_does_not_hide_that_the_history_was_trimmed(world: WatchWorld) -> None:
     before = world.revision()
     world.put(b"unwanted")
     for number in range(10):
         watch(world, number, before, ticks=0)
     trim(world)
-    assert watch(world, 0, before, ticks=0).found.status is EventsStatus.GONE
+    assert watch(world, 0, before, ticks=0).result.status is EventsStatus.GONE
 
 
-def test_one_caller_builds_no_index_and_an_unused_index_is_discarded(world: Watched) -> None:
+def test_one_caller_builds_no_index_and_an_unused_index_is_discarded(world: WatchWorld) -> None:
     node = feeds_of_leader(world)
     for _ in range(10):
         before = world.revision()

@@ -13,7 +13,7 @@ from kvstore.codec.watch.events import decode_events
 from kvstore.control.compactor import CompactionPolicy
 from kvstore.replica.watch.events_call import EventsStatus
 from tests.replica.faults.test_host_under_faults import Faults
-from tests.replica.watched import PUT, Call, Ranges, Watched
+from tests.replica.watched import PUT, Ranges, RecordedPoll, WatchWorld
 
 STEPS = 300
 KEYS = [b"a", b"b", b"c", b"d", b"e"]
@@ -28,24 +28,24 @@ class Reader:
         self.ranges = ranges
         self.after = 0
         self.seen: Seen = []
-        self._call: tuple[ReplicaId, object, Call] | None = None
+        self._call: tuple[ReplicaId, object, RecordedPoll] | None = None
 
-    def step(self, world: Watched, random: Random) -> None:
+    def step(self, world: WatchWorld, random: Random) -> None:
         if self._call is None:
             me = random.choice(list(world.members)) if world.members else None
             if me is not None and world.group in world.members[me].host.replicas:
-                call = world.ask(self.after, *self.ranges, at=me, wait_ticks=random.randrange(20))
+                call = world.poll(self.after, *self.ranges, at=me, wait_ticks=random.randrange(20))
                 self._call = me, world.members[me], call
             return
         me, member, call = self._call
-        if call.is_answered:
+        if call.has_response:
             self._call = None
             self._take(call)
         elif world.members.get(me) is not member:
             self._call = None  # it crashed
 
-    def _take(self, call: Call) -> None:
-        found = call.found
+    def _take(self, call: RecordedPoll) -> None:
+        found = call.result
         assert found.status is not EventsStatus.GONE
         if found.status is EventsStatus.ELSEWHERE:
             return
@@ -69,7 +69,7 @@ def chosen(data: bytes, after: int, ranges: Ranges) -> Seen:
 @pytest.mark.parametrize("seed", range(30))
 def test_watchers_get_every_event_exactly_once_under_faults(seed: int) -> None:
     random = Random(seed)
-    world = Watched(
+    world = WatchWorld(
         seed=seed,
         segment_bytes=random.choice([1 << 10, 1 << 12]),
         compaction=CompactionPolicy(0, 1, 5),
@@ -79,7 +79,7 @@ def test_watchers_get_every_event_exactly_once_under_faults(seed: int) -> None:
     faults = Faults(world, random)
     for _ in range(STEPS):
         faults.step()
-        leader = world.connect_to_leader(world.group)
+        leader = world.leader_of(world.group)
         if leader is not None and random.random() < 0.4:
             keys = random.choices(KEYS, k=random.randint(1, 4))
             values = [b"value" * random.randrange(9) for _ in keys]
@@ -93,9 +93,7 @@ def test_watchers_get_every_event_exactly_once_under_faults(seed: int) -> None:
             reader.step(world, random)
         assert faults.problems() == []
     faults.end()
-    world.until(
-        lambda: world.connect_to_leader(world.group) is not None and world.serves(), ticks=2000
-    )
+    world.until(lambda: world.leader_of(world.group) is not None and world.serves(), ticks=2000)
     world.put(b"c", b"d")  # the last
     last = world.revision()
     for reader in readers:

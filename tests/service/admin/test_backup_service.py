@@ -44,13 +44,13 @@ class Caller:
 
     def __init__(self, service: BackupService, partition: int, cluster_id: str = "") -> None:
         self.chunks: list[pb.BackupChunk] = []
-        self.takes = asyncio.Event()
-        self.takes.set()
+        self.may_read = asyncio.Event()
+        self.may_read.set()
         request = pb.BackupRequest(cluster_id=cluster_id, partition_id=partition)
         self.call = asyncio.create_task(with_error_status(service.backup)(request, self))
 
     async def write(self, chunk: pb.BackupChunk) -> None:
-        await self.takes.wait()
+        await self.may_read.wait()
         await asyncio.sleep(0)  # let other tasks run
         self.chunks.append(pb.BackupChunk.FromString(chunk.SerializeToString()))
 
@@ -74,14 +74,14 @@ class Caller:
         return found
 
 
-class Stage:
+class BackupCluster:
     """A simulated cluster, with a backup service on the leader of partition 0."""
 
     def __init__(self, **service: Any) -> None:
         self.world = World(size=3)
         self.world.until(self.world.serves)
         self.group = group_of(PartitionId(0))
-        leader = self.world.connect_to_leader(self.group)
+        leader = self.world.leader_of(self.group)
         assert leader is not None
         self.leader: ReplicaId = leader
         self.service = self.service_of(leader, **service)
@@ -109,9 +109,9 @@ class Stage:
 
     def put(self, key: bytes, value: bytes) -> int:
         """Writes a key and returns the revision of the write."""
-        answer = self.world.put(key, value)
-        self.world.until(lambda: answer.answer is not None)
-        assert answer.status is Status.OK
+        written = self.world.put(key, value)
+        self.world.until(lambda: written.response is not None)
+        assert written.status is Status.OK
         return self.revision
 
     @property
@@ -131,7 +131,7 @@ class Stage:
         self.world.run()
         await asyncio.sleep(0)
 
-    async def ended(self, caller: Caller) -> None:
+    async def run_to_end(self, caller: Caller) -> None:
         """Runs the cluster until the call ends, and raises the call's error, if any."""
         for _ in range(2000):
             if caller.call.done():
@@ -142,20 +142,20 @@ class Stage:
 
     async def refused(self, caller: Caller) -> Code:
         with pytest.raises(CallFailed) as refusal:
-            await self.ended(caller)
+            await self.run_to_end(caller)
         return refusal.value.code
 
 
 @pytest.fixture
-def stage(monkeypatch: pytest.MonkeyPatch) -> Stage:
+def stage(monkeypatch: pytest.MonkeyPatch) -> BackupCluster:
     """A backup service whose chunks hold only a few rows."""
     monkeypatch.setattr(backup_service, "CHUNK_BYTES", 400)
-    return Stage()
+    return BackupCluster()
 
 
 @pytest.mark.parametrize("seed", range(8))
 async def test_a_backup_is_the_state_at_its_revision_despite_concurrent_writes(
-    stage: Stage, seed: int
+    stage: BackupCluster, seed: int
 ) -> None:
     random = Random(seed)
     state: State = {}
@@ -177,12 +177,12 @@ async def test_a_backup_is_the_state_at_its_revision_despite_concurrent_writes(
     assert caller.data(0, stage.world.partitions) == states[caller.position.revision]
 
 
-async def test_a_key_with_a_ttl_is_backed_up_with_its_remaining_ttl(stage: Stage) -> None:
+async def test_a_key_with_a_ttl_is_backed_up_with_its_remaining_ttl(stage: BackupCluster) -> None:
     change = encode_change(Mutation(Action.PUT, b"value", ttl_ms=60_000))
     kinds = bytes([OperationKind.CHANGE])
     command = encode_command(kinds, stage.keys[:1], [change], timed=True)
     written = stage.world.write(stage.group, command, stage.leader)
-    stage.world.until(lambda: written.answer is not None)
+    stage.world.until(lambda: written.response is not None)
     caller = Caller(stage.service, 0)
     while not caller.call.done():
         await stage.turn()
@@ -191,20 +191,20 @@ async def test_a_key_with_a_ttl_is_backed_up_with_its_remaining_ttl(stage: Stage
     assert 59_000 < decode_record(record).expiry_ms <= 60_000
 
 
-async def test_an_empty_partition_is_one_chunk_without_rows(stage: Stage) -> None:
+async def test_an_empty_partition_is_one_chunk_without_rows(stage: BackupCluster) -> None:
     caller = Caller(stage.service, 0)
-    await stage.ended(caller)
+    await stage.run_to_end(caller)
     assert len(caller.chunks) == 1
     assert caller.data(0, stage.world.partitions) == {}
 
 
-async def test_a_follower_refuses_a_backup(stage: Stage) -> None:
+async def test_a_follower_refuses_a_backup(stage: BackupCluster) -> None:
     follower = next(me for me in stage.world.members_ids if me != stage.leader)
     caller = Caller(stage.service_of(follower), 0)
     assert await stage.refused(caller) is Code.UNAVAILABLE
 
 
-async def test_a_deposed_leader_serves_no_stale_backup(stage: Stage) -> None:
+async def test_a_deposed_leader_serves_no_stale_backup(stage: BackupCluster) -> None:
     """The node still believes that it leads, but others may have accepted writes since."""
     stage.put(stage.keys[0], b"old")
     stage.world.isolate(stage.leader)
@@ -214,50 +214,54 @@ async def test_a_deposed_leader_serves_no_stale_backup(stage: Stage) -> None:
     assert stage.service.views == 0
 
 
-async def test_losing_leadership_does_not_affect_a_backup_in_progress(stage: Stage) -> None:
+async def test_losing_leadership_does_not_affect_a_backup_in_progress(stage: BackupCluster) -> None:
     expected = {}
     for key in stage.keys[:60]:
         expected[key] = b"value"
         stage.put(key, b"value")
     caller = Caller(stage.service, 0)
     await stage.until(lambda: len(caller.chunks) == 2)
-    caller.takes.clear()
+    caller.may_read.clear()
     stage.world.isolate(stage.leader)
-    stage.world.until(lambda: stage.world.connect_to_leader(stage.group) != stage.leader)
+    stage.world.until(lambda: stage.world.leader_of(stage.group) != stage.leader)
     for key in stage.keys[:60]:
         stage.put(key, b"newer")
-    caller.takes.set()
-    await stage.ended(caller)
+    caller.may_read.set()
+    await stage.run_to_end(caller)
     assert caller.data(0, stage.world.partitions) == expected
 
 
-async def test_concurrent_backups_are_limited_and_an_ended_one_frees_its_slot(stage: Stage) -> None:
+async def test_concurrent_backups_are_limited_and_an_ended_one_frees_its_slot(
+    stage: BackupCluster,
+) -> None:
     for key in stage.keys[:60]:
         stage.put(key, b"value")
     callers = [Caller(stage.service, 0) for _ in range(BACKUPS_PER_USER_MAX)]
     await stage.until(lambda: all(caller.chunks for caller in callers))
     for caller in callers:
-        caller.takes.clear()
+        caller.may_read.clear()
     assert stage.service.views == BACKUPS_PER_USER_MAX
     assert await stage.refused(Caller(stage.service, 0)) is Code.RESOURCE_EXHAUSTED
     callers[0].call.cancel()
     with pytest.raises(asyncio.CancelledError):
         await callers[0].call
     assert stage.service.views == BACKUPS_PER_USER_MAX - 1
-    await stage.ended(Caller(stage.service, 0))
-    callers[1].takes.set()
-    await stage.ended(callers[1])
+    await stage.run_to_end(Caller(stage.service, 0))
+    callers[1].may_read.set()
+    await stage.run_to_end(callers[1])
     assert stage.service.views == 0
 
 
-async def test_backups_are_limited_per_user_and_for_all_users_together(stage: Stage) -> None:
+async def test_backups_are_limited_per_user_and_for_all_users_together(
+    stage: BackupCluster,
+) -> None:
     def stalled(user: str) -> Caller:
         rights = replace(NO_RIGHTS, is_admin=user == "admin")
         known = CallerContext(identity.Caller(peer="", user=user), Access(), None, rights)
         token = CALLER_CONTEXT.set(known)
         caller = Caller(stage.service, 0)
         CALLER_CONTEXT.reset(token)
-        caller.takes.clear()
+        caller.may_read.clear()
         return caller
 
     callers = [stalled("u0") for _ in range(BACKUPS_PER_USER_MAX)]
@@ -273,12 +277,14 @@ async def test_backups_are_limited_per_user_and_for_all_users_together(stage: St
     with pytest.raises(CallFailed, match="8 backups to several users"):  # only admins list users
         await stalled("other").call
     for caller in callers:
-        caller.takes.set()
-        await stage.ended(caller)
+        caller.may_read.set()
+        await stage.run_to_end(caller)
     assert stage.service.views == 0
 
 
-async def test_a_backup_cancelled_while_leadership_is_confirmed_leaks_no_view(stage: Stage) -> None:
+async def test_a_backup_cancelled_while_leadership_is_confirmed_leaks_no_view(
+    stage: BackupCluster,
+) -> None:
     callers = [Caller(stage.service, 0) for _ in range(BACKUPS_PER_USER_MAX)]
     await asyncio.sleep(0)
     for caller in callers:
@@ -286,23 +292,23 @@ async def test_a_backup_cancelled_while_leadership_is_confirmed_leaks_no_view(st
         with pytest.raises(asyncio.CancelledError):
             await caller.call
     stage.world.run()
-    await stage.ended(Caller(stage.service, 0))
+    await stage.run_to_end(Caller(stage.service, 0))
     assert stage.service.views == 0
 
 
 async def test_a_backup_is_aborted_if_its_client_stops_reading(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    stage = Stage(silence_s_max=0.01)
+    stage = BackupCluster(silence_s_max=0.01)
     caller = Caller(stage.service, 0)
-    caller.takes.clear()
+    caller.may_read.clear()
     await stage.until(lambda: stage.service.views == 1)
     with pytest.raises(CallFailed, match=r"ABORTED: the client read no chunk for 0\.01 s"):
         await caller.call
     assert stage.service.views == 0
 
 
-async def test_a_stopping_node_releases_the_views_of_backups(stage: Stage) -> None:
+async def test_a_stopping_node_releases_the_views_of_backups(stage: BackupCluster) -> None:
     for key in stage.keys[:60]:
         stage.put(key, b"value")
     caller = Caller(stage.service, 0)
@@ -314,7 +320,7 @@ async def test_a_stopping_node_releases_the_views_of_backups(stage: Stage) -> No
 
 
 async def test_corruption_found_by_a_backup_stops_the_node(
-    stage: Stage, monkeypatch: pytest.MonkeyPatch
+    stage: BackupCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def damaged(*_arguments: object, **_named: object) -> None:
         raise CorruptionError("a block does not match its checksum")
@@ -334,11 +340,13 @@ async def test_corruption_found_by_a_backup_stops_the_node(
     ],
 )
 async def test_a_backup_of_an_unknown_partition_or_another_cluster_is_refused(
-    stage: Stage, partition: int, cluster_id: str, code: Code
+    stage: BackupCluster, partition: int, cluster_id: str, code: Code
 ) -> None:
     assert await stage.refused(Caller(stage.service, partition, cluster_id)) is code
 
 
-async def test_a_node_without_a_replica_of_the_partition_refuses_a_backup(stage: Stage) -> None:
+async def test_a_node_without_a_replica_of_the_partition_refuses_a_backup(
+    stage: BackupCluster,
+) -> None:
     del stage.world.members[stage.leader].host.replicas[GroupId(2)]
     assert await stage.refused(Caller(stage.service, 1)) is Code.UNAVAILABLE

@@ -15,9 +15,9 @@ from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.net.wire.peer import PeerHandshake
 from kvstore.service.admin.joining import JoinService
 from tests.partition.maps import levelled, map_of
-from tests.service.meta_leader import MetaLeader, asked
+from tests.service.meta_leader import MetaLeader, call_handler
 
-ASKS = {
+REQUEST_FIELDS = {
     "node_id": "n4",
     "life": 44,
     "address": "d:1",
@@ -34,15 +34,15 @@ class Leader(MetaLeader):
         self.met = {node.replica: PeerHandshake("c", 1, 1, node.address) for node in self.map.nodes}
         self.service = JoinService(self.view, self.calls, lambda: announced, self.met)
 
-    async def asked(self, **other: Any) -> Any:
+    async def join(self, **other: Any) -> Any:
         """Sends a join request. Returns the new replica id, or the error as text."""
-        found = await asked(self.service.join, pb.JoinRequest(**(ASKS | other)))
+        found = await call_handler(self.service.join, pb.JoinRequest(**(REQUEST_FIELDS | other)))
         return found if isinstance(found, str) else found.replica_id
 
 
 async def test_a_repeated_join_request_adds_the_node_only_once() -> None:
     leader = Leader()
-    assert [await leader.asked(), await leader.asked()] == [4, 4]
+    assert [await leader.join(), await leader.join()] == [4, 4]
     (command,) = leader.proposed
     assert isinstance(command, AddNode)
     assert leader.map.nodes[-1] == NodeInfo(ReplicaId(4), "n4", "d:1", 44, "cellar", 2)
@@ -52,13 +52,13 @@ async def test_a_repeated_join_request_adds_the_node_only_once() -> None:
 
 async def test_a_node_cannot_join_with_a_name_that_is_in_use() -> None:
     leader = Leader()
-    said = await leader.asked(node_id="n2")
+    said = await leader.join(node_id="n2")
     assert said == (
         "FAILED_PRECONDITION: another node is called n2, and is running: give this one another name"
     )
     leader.silent.add(2)
     assert "n2, which is unreachable. If its data are lost, start this one with --rejoin" in (
-        await leader.asked(node_id="n2")
+        await leader.join(node_id="n2")
     )
     assert leader.proposed == []
 
@@ -66,9 +66,9 @@ async def test_a_node_cannot_join_with_a_name_that_is_in_use() -> None:
 async def test_a_node_cannot_join_with_the_address_of_a_running_node() -> None:
     leader = Leader()
     address = leader.map.nodes[1].address
-    assert f"node n2 already uses {address}" in await leader.asked(address=address)
+    assert f"node n2 already uses {address}" in await leader.join(address=address)
     leader.silent.add(2)
-    assert await leader.asked(address=address) == 4
+    assert await leader.join(address=address) == 4
 
 
 @pytest.mark.parametrize("announced", ["", "elsewhere:1"])
@@ -77,12 +77,12 @@ async def test_a_join_waits_until_the_previous_user_of_its_address_reports_a_new
 ) -> None:
     leader = Leader()
     leader.met[ReplicaId(2)] = PeerHandshake("c", 1, 1, announced)
-    said = await leader.asked(address=leader.map.nodes[1].address)
+    said = await leader.join(address=leader.map.nodes[1].address)
     assert said == "UNAVAILABLE: node n2 has not reported its new address yet"
 
 
 async def test_an_older_release_does_not_join_a_newer_cluster() -> None:
-    assert "supports only 0: start a newer release" in await Leader().asked(level=0)
+    assert "supports only 0: start a newer release" in await Leader().join(level=0)
 
 
 @pytest.mark.parametrize(
@@ -98,5 +98,5 @@ async def test_no_node_joins_until_all_nodes_are_upgraded(
 ) -> None:
     """Unreachable nodes may come back with the old release."""
     leader = Leader(map_of(3, 2), **levels)
-    assert re.match(said, await leader.asked())
+    assert re.match(said, await leader.join())
     assert leader.proposed == []

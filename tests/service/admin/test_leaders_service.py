@@ -49,7 +49,7 @@ class Leader:
         assert self.map is not None
         return map_to_wire(self.map, Limits(), {})
 
-    async def asked(self, node_id: str) -> list[ReplicaId] | str:
+    async def prefer_leaders(self, node_id: str) -> list[ReplicaId] | str:
         """Calls `PreferLeaders`. Returns each partition's preferred leader, or the error as
         text."""
         request = pb.PreferLeadersRequest(node_id=node_id)
@@ -63,30 +63,32 @@ class Leader:
 
 async def test_leaders_are_gathered_and_spread_each_by_one_command() -> None:
     leader = Leader(map_of(3, 6))
-    assert await leader.asked("n2") == [2] * 6
-    assert await leader.asked("n2") == [2] * 6
+    assert await leader.prefer_leaders("n2") == [2] * 6
+    assert await leader.prefer_leaders("n2") == [2] * 6
     assert leader.proposed == 1
-    spread = await leader.asked("")
+    spread = await leader.prefer_leaders("")
     assert sorted(spread) == [1, 1, 2, 2, 3, 3]
-    assert await leader.asked("") == spread
+    assert await leader.prefer_leaders("") == spread
     assert leader.proposed == 2
 
 
 async def test_the_error_for_an_unknown_node_lists_the_existing_nodes() -> None:
     leader = Leader(map_of(3, 6))
-    said = await leader.asked("n9")
-    assert said == "INVALID_ARGUMENT definite: node is 'n9'; the cluster has n1, n2, n3"
+    error = await leader.prefer_leaders("n9")
+    assert error == "INVALID_ARGUMENT definite: node is 'n9'; the cluster has n1, n2, n3"
     assert leader.proposed == 0
 
 
 async def test_a_node_that_cannot_propose_the_change_reports_why() -> None:
     leader = Leader(map_of(3, 6))
     leader.is_leader = False
-    assert "does not lead the meta group" in str(await leader.asked("n1"))
+    assert "does not lead the meta group" in str(await leader.prefer_leaders("n1"))
     starting = Leader(None)
-    assert "UNAVAILABLE definite: the cluster is still starting" in str(await starting.asked("n1"))
+    assert "UNAVAILABLE definite: the cluster is still starting" in str(
+        await starting.prefer_leaders("n1")
+    )
     leader.is_leader, leader.refusal = True, ProposalRefused("leadership is being handed over")
-    assert re.match("UNAVAILABLE definite: .*handed over", str(await leader.asked("n1")))
+    assert re.match("UNAVAILABLE definite: .*handed over", str(await leader.prefer_leaders("n1")))
 
 
 async def test_a_proposal_that_times_out_without_a_quorum_has_an_unknown_outcome(
@@ -95,4 +97,6 @@ async def test_a_proposal_that_times_out_without_a_quorum_has_an_unknown_outcome
     monkeypatch.setattr(admin_service, "_PREFER_TIMEOUT_S", 0.02)
     leader = Leader(map_of(3, 6))
     leader.is_cut_off = True
-    assert str(await leader.asked("n1")).startswith("DEADLINE_EXCEEDED unknown: no majority")
+    assert str(await leader.prefer_leaders("n1")).startswith(
+        "DEADLINE_EXCEEDED unknown: no majority"
+    )

@@ -19,8 +19,8 @@ from kvstore.service.admin import join_client as places
 from kvstore.service.admin.join_client import AssignedIdentity
 from kvstore.service.admin.rejoin import RejoinQuery, request_rejoin
 
-QUESTION = RejoinQuery(NodeId("n2"), ReplicaId(2), incarnation=22, new_incarnation=44, level=LEVEL)
-PLACE = pb.RejoinResponse(
+QUERY = RejoinQuery(NodeId("n2"), ReplicaId(2), incarnation=22, new_incarnation=44, level=LEVEL)
+GRANTED = pb.RejoinResponse(
     replica_id=4,
     map=map_pb2.ClusterMap(
         cluster_id="the cluster",
@@ -35,10 +35,10 @@ PLACE = pb.RejoinResponse(
     ),
 )
 
-Answer = Callable[[pb.RejoinRequest], pb.RejoinResponse]
+Responder = Callable[[pb.RejoinRequest], pb.RejoinResponse]
 
 
-def fails(code: Code, details: str) -> Answer:
+def fails(code: Code, details: str) -> Responder:
     def answer(_request: pb.RejoinRequest) -> pb.RejoinResponse:
         raise CallFailed(code, details)
 
@@ -48,30 +48,30 @@ def fails(code: Code, details: str) -> Answer:
 class Nodes:
     """The reachable nodes. Each returns its responses in order, and repeats the last forever."""
 
-    def __init__(self, **answers: list[Answer]) -> None:
-        self.answers = answers
-        self.asked: list[tuple[str, pb.RejoinRequest]] = []
+    def __init__(self, **answers: list[Responder]) -> None:
+        self.responders = answers
+        self.requests: list[tuple[str, pb.RejoinRequest]] = []
         self.is_open = 0
 
     def open(self, address: str) -> Channel:
         self.is_open += 1
-        return cast("Channel", _Way(self, address))
+        return cast("Channel", _FakeChannel(self, address))
 
 
-class _Way:
+class _FakeChannel:
     def __init__(self, nodes: Nodes, address: str) -> None:
         self._nodes = nodes
         self._address = address
 
     async def connected(self, timeout_s: float) -> bool:
         assert timeout_s > 0
-        return self._address in self._nodes.answers
+        return self._address in self._nodes.responders
 
     async def call(
         self, _method: Any, request: pb.RejoinRequest, _timeout_s: float
     ) -> pb.RejoinResponse:
-        self._nodes.asked.append((self._address, request))
-        answers = self._nodes.answers[self._address]
+        self._nodes.requests.append((self._address, request))
+        answers = self._nodes.responders[self._address]
         return (answers.pop(0) if len(answers) > 1 else answers[0])(request)
 
     async def close(self) -> None:
@@ -83,17 +83,17 @@ def no_pause(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(places, "_RETRY_INTERVAL_S", 0.0)
 
 
-async def ask(nodes: Nodes, *endpoints: str) -> AssignedIdentity:
-    return await request_rejoin(QUESTION, endpoints, nodes.open, Random(1))
+async def rejoin(nodes: Nodes, *endpoints: str) -> AssignedIdentity:
+    return await request_rejoin(QUERY, endpoints, nodes.open, Random(1))
 
 
 async def test_a_rejoin_returns_the_new_replica_id_and_the_addresses_of_all_nodes() -> None:
-    nodes = Nodes(a=[lambda _request: PLACE])
-    place = await ask(nodes, "a", "nobody")
-    assert place == AssignedIdentity(
+    nodes = Nodes(a=[lambda _request: GRANTED])
+    assigned = await rejoin(nodes, "a", "nobody")
+    assert assigned == AssignedIdentity(
         "the cluster", ReplicaId(4), {ReplicaId(1): "a:1", ReplicaId(4): "b:1"}
     )
-    assert nodes.asked[-1][1] == pb.RejoinRequest(
+    assert nodes.requests[-1][1] == pb.RejoinRequest(
         node_id="n2", replica_id=2, life=22, new_life=44, level=LEVEL
     )
     assert nodes.is_open == 0
@@ -103,9 +103,9 @@ async def test_a_rejoin_is_retried_until_a_node_grants_it() -> None:
     unavailable = fails(Code.UNAVAILABLE, "no leader")
     silent = fails(Code.DEADLINE_EXCEEDED, "")
     old = fails(Code.UNIMPLEMENTED, "an older node")
-    nodes = Nodes(a=[unavailable, silent, unavailable, lambda _request: PLACE], b=[old])
-    assert (await ask(nodes, "a", "b", "nobody")).replica == 4
-    assert len({request.new_life for _, request in nodes.asked}) == 1, (
+    nodes = Nodes(a=[unavailable, silent, unavailable, lambda _request: GRANTED], b=[old])
+    assert (await rejoin(nodes, "a", "b", "nobody")).replica == 4
+    assert len({request.new_life for _, request in nodes.requests}) == 1, (
         "every retry names the same incarnation"
     )
     assert nodes.is_open == 0
@@ -117,10 +117,10 @@ async def test_a_refused_rejoin_is_not_retried() -> None:
     with pytest.raises(
         ConfigurationError, match="assigns this node no new replica id: it may be the last"
     ):
-        await ask(nodes, "a")
+        await rejoin(nodes, "a")
     assert nodes.is_open == 0
 
 
 async def test_a_rejoin_without_endpoints_fails_because_it_may_be_the_last_copy() -> None:
     with pytest.raises(ConfigurationError, match="may be the last copy"):
-        await ask(Nodes())
+        await rejoin(Nodes())

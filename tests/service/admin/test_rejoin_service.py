@@ -35,7 +35,7 @@ def recorded(cluster_map: ClusterMap) -> ClusterMap:
 
 
 THREE_NODES = recorded(map_of(3, 2))
-ASKS = pb.RejoinRequest(node_id="n2", replica_id=2, life=22, new_life=44)
+REQUEST = pb.RejoinRequest(node_id="n2", replica_id=2, life=22, new_life=44)
 
 
 class Leader:
@@ -51,7 +51,7 @@ class Leader:
         self.led_voters: dict[int, list[int]] = {group: [1, 2, 3] for group in range(3)}
         self.changing: set[int] = set()
         self.proposed = 0
-        self.passed_on: list[pb.RejoinRequest] = []
+        self.forwarded: list[pb.RejoinRequest] = []
         host = SimpleNamespace(
             replicas={META_GROUP: self},
             core=self,
@@ -102,14 +102,14 @@ class Leader:
 
     async def call(self, method: Method[Any, Any], request: Any, _timeout_s: float) -> Any:
         if method is REJOIN:
-            self.passed_on.append(request)
+            self.forwarded.append(request)
             return pb.RejoinResponse(replica_id=9)
         return pb.StatusResponse()
 
     async def close(self) -> None:
         pass
 
-    async def asked(self, request: pb.RejoinRequest = ASKS) -> int | str:
+    async def rejoin(self, request: pb.RejoinRequest = REQUEST) -> int | str:
         """Sends a rejoin request. Returns the new replica id, or the error as text."""
         try:
             response = await with_error_status(self.service.rejoin)(request, object())
@@ -118,9 +118,9 @@ class Leader:
         return int(response.replica_id)
 
 
-def asks(**fields: Any) -> pb.RejoinRequest:
+def request_with(**fields: Any) -> pb.RejoinRequest:
     request = pb.RejoinRequest()
-    request.CopyFrom(ASKS)
+    request.CopyFrom(REQUEST)
     for name, value in fields.items():
         setattr(request, name, value)
     return request
@@ -128,45 +128,48 @@ def asks(**fields: Any) -> pb.RejoinRequest:
 
 async def test_a_repeated_rejoin_request_assigns_only_one_replica_id() -> None:
     leader = Leader()
-    assert await leader.asked() == 4
-    assert await leader.asked() == 4
+    assert await leader.rejoin() == 4
+    assert await leader.rejoin() == 4
     assert leader.proposed == 1
 
 
 @pytest.mark.parametrize(
     ("request_", "answer"),
     [
-        (asks(replica_id=0, life=0), 4),  # wiped: no proof, but the old replica is silent
+        (request_with(replica_id=0, life=0), 4),  # wiped: no proof, but the old replica is silent
         (
-            asks(life=23),
+            request_with(life=23),
             "FAILED_PRECONDITION: .* knows replica 2 of node n2 by another incarnation",
         ),
         (
-            asks(replica_id=3, life=33),
+            request_with(replica_id=3, life=33),
             "FAILED_PRECONDITION: replica 3 of node n2 was replaced",
         ),
-        (asks(replica_id=7), "UNAVAILABLE: this node's map of the cluster is not the newest"),
-        (asks(node_id="n9"), "FAILED_PRECONDITION: cluster c-1 has no node n9"),
+        (
+            request_with(replica_id=7),
+            "UNAVAILABLE: this node's map of the cluster is not the newest",
+        ),
+        (request_with(node_id="n9"), "FAILED_PRECONDITION: cluster c-1 has no node n9"),
     ],
 )
 async def test_a_rejoin_request_must_match_the_identity_of_the_node(
     request_: pb.RejoinRequest, answer: int | str
 ) -> None:
     leader = Leader()
-    said = await leader.asked(request_)
+    outcome = await leader.rejoin(request_)
     if isinstance(answer, int):
-        assert said == answer
+        assert outcome == answer
     else:
-        assert re.match(answer, str(said))
+        assert re.match(answer, str(outcome))
         assert leader.proposed == 0
 
 
 async def test_a_running_replica_is_not_replaced_without_proof_of_identity() -> None:
     leader = Leader()
     leader.silence[ReplicaId(2)] = 3
-    said = await leader.asked(asks(replica_id=0, life=0))
-    assert said == "UNAVAILABLE: replica 2 of node n2 is still running"
-    assert await leader.asked() == 4, "its data prove its identity"
+    outcome = await leader.rejoin(request_with(replica_id=0, life=0))
+    assert outcome == "UNAVAILABLE: replica 2 of node n2 is still running"
+    assert await leader.rejoin() == 4, "its data prove its identity"
 
 
 @pytest.mark.parametrize(
@@ -180,9 +183,9 @@ async def test_a_replica_that_may_be_the_last_copy_is_not_replaced(
     cluster_map: ClusterMap, reason: str
 ) -> None:
     leader = Leader(cluster_map)
-    said = str(await leader.asked())
-    assert said.startswith("FAILED_PRECONDITION")
-    assert reason in said
+    outcome = str(await leader.rejoin())
+    assert outcome.startswith("FAILED_PRECONDITION")
+    assert reason in outcome
     assert leader.proposed == 0
 
 
@@ -190,9 +193,9 @@ async def test_a_node_that_was_about_to_become_the_only_voter_can_rejoin() -> No
     """The map made it the only voter, but it lost its data before the group was reconfigured."""
     leader = Leader(replace(levelled(THREE_NODES), meta_voters=(ReplicaId(2),)))
     leader.voters, leader.led_voters[META_GROUP] = {ReplicaId(1)}, [1]
-    request = asks(level=1)
-    assert await leader.asked(request) == "UNAVAILABLE: the meta group is changing its members"
-    assert await leader.asked(request) == 4
+    request = request_with(level=1)
+    assert await leader.rejoin(request) == "UNAVAILABLE: the meta group is changing its members"
+    assert await leader.rejoin(request) == 4
     assert leader.map is not None
     assert leader.map.voters == (1,)
 
@@ -201,7 +204,7 @@ async def test_a_rejoin_waits_for_a_group_without_a_leader() -> None:
     for group, name in ((0, "the meta group"), (2, "partition 1")):
         leader = Leader()
         del leader.led_voters[group]
-        assert await leader.asked() == f"UNAVAILABLE: {name} has no leader"
+        assert await leader.rejoin() == f"UNAVAILABLE: {name} has no leader"
 
 
 @pytest.mark.parametrize(("voters", "is_changing"), [([1, 2, 9], False), ([1, 2, 3], True)])
@@ -211,22 +214,22 @@ async def test_a_rejoin_waits_for_a_group_whose_membership_is_changing(
     leader = Leader()
     leader.led_voters[1] = voters
     leader.changing = {1} if is_changing else set()
-    assert await leader.asked() == "UNAVAILABLE: partition 0 is changing its members"
+    assert await leader.rejoin() == "UNAVAILABLE: partition 0 is changing its members"
     assert leader.proposed == 0
 
 
 async def test_a_rejoin_is_refused_while_the_cluster_is_starting() -> None:
-    assert await Leader(None).asked() == "UNAVAILABLE: the cluster is still starting"
+    assert await Leader(None).rejoin() == "UNAVAILABLE: the cluster is still starting"
 
 
 async def test_a_follower_forwards_a_rejoin_request_at_most_once() -> None:
     node = Leader()
     node.is_leader, node.leader = False, ReplicaId(3)
-    assert await node.asked() == 9
-    assert node.passed_on == [asks(is_passed_on=True)]
-    said = "UNAVAILABLE: this node knows no leader of the meta group"
-    assert await node.asked(asks(is_passed_on=True)) == said
+    assert await node.rejoin() == 9
+    assert node.forwarded == [request_with(is_passed_on=True)]
+    outcome = "UNAVAILABLE: this node knows no leader of the meta group"
+    assert await node.rejoin(request_with(is_passed_on=True)) == outcome
     node.leader = ReplicaId(2)  # silent
-    assert await node.asked() == said
+    assert await node.rejoin() == outcome
     node.leader = None
-    assert await node.asked() == said
+    assert await node.rejoin() == outcome

@@ -15,13 +15,17 @@ from kvstore.service.admin.reports import StatusReports
 from kvstore.service.node_view import NodeView
 from tests.partition.maps import map_of
 
-CAME = member_of(ReplicaId(2), 7)
+MOVED_MEMBER = member_of(ReplicaId(2), 7)
 
 
 def status(replica: int, *, leads: int) -> pb.StatusResponse:
     """Returns the status of a node that leads one group and follows two."""
     led = pb.ReplicaStatus(
-        group_id=leads, role="leader", term=3, voter_member_ids=[1, CAME], ready_member_ids=[1]
+        group_id=leads,
+        role="leader",
+        term=3,
+        voter_member_ids=[1, MOVED_MEMBER],
+        ready_member_ids=[1],
     )
     followed = [pb.ReplicaStatus(group_id=9, role="follower") for _ in range(2)]
     return pb.StatusResponse(
@@ -33,7 +37,7 @@ class Cluster:
     """Three nodes: node 1 polls, node 2 responds, and node 3 does not."""
 
     def __init__(self) -> None:
-        self.asked: list[str] = []
+        self.polled: list[str] = []
         cluster_map = map_of(3, 2)
         self.addresses = [node.address for node in cluster_map.nodes]
         host = SimpleNamespace(
@@ -44,17 +48,17 @@ class Cluster:
         self.reports = StatusReports(
             cast("NodeView", view),
             lambda: status(1, leads=1),
-            lambda to: cast("Channel", Way(self, to)),
+            lambda to: cast("Channel", FakeChannel(self, to)),
         )
 
 
-class Way:
+class FakeChannel:
     def __init__(self, cluster: Cluster, address: str) -> None:
         self._cluster = cluster
         self._address = address
 
     async def call(self, *_asked: Any) -> pb.StatusResponse:
-        self._cluster.asked.append(self._address)
+        self._cluster.polled.append(self._address)
         await asyncio.sleep(0)
         if self._address == self._cluster.addresses[2]:
             raise CallFailed(Code.UNAVAILABLE, "")
@@ -71,13 +75,13 @@ async def test_all_other_nodes_are_polled_with_one_poll_in_flight_at_a_time() ->
     assert reports.count == 0
     await reports.refresh()
     assert reports.count == 2, "the poll in flight began too early for the refresh"
-    assert cluster.asked == cluster.addresses[1:] * 2
+    assert cluster.polled == cluster.addresses[1:] * 2
     assert reports.nodes() == {
         1: NodeReport(0, 1000),
         2: NodeReport(0, 2000),
         3: NodeReport(2, None),
     }
-    voters, ready = frozenset({1, CAME}), frozenset({1})
+    voters, ready = frozenset({1, MOVED_MEMBER}), frozenset({1})
     assert reports.groups() == {
         GroupId(1): GroupReport(ReplicaId(1), voters, ready, 300),
         GroupId(2): GroupReport(ReplicaId(2), voters, ready, 300),

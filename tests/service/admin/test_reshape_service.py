@@ -19,7 +19,7 @@ from kvstore.service.admin.reports import StatusReports
 from kvstore.service.admin.reshaping import ReshapeService
 from tests.partition.elastic import SETTINGS, ElasticCluster, elastic, settled
 from tests.partition.maps import map_of
-from tests.service.meta_leader import MetaLeader, asked
+from tests.service.meta_leader import MetaLeader, call_handler
 
 DRAIN, UNDRAIN, REMOVE = pb.CHANGE_DRAIN, pb.CHANGE_UNDRAIN, pb.CHANGE_REMOVE
 REMOVE_DEAD, PAUSE, RESUME = pb.CHANGE_REMOVE_DEAD, pb.CHANGE_PAUSE, pb.CHANGE_RESUME
@@ -31,7 +31,7 @@ class Leader(MetaLeader):
     def __init__(self, cluster: ElasticCluster) -> None:
         super().__init__(cluster.map)
         self.cluster = cluster
-        self.begin_with_fresh_map = 0
+        self.refreshes = 0
         reports = SimpleNamespace(
             refresh=self._refresh,
             nodes=cluster.node_reports,
@@ -48,46 +48,46 @@ class Leader(MetaLeader):
         )
 
     async def _refresh(self) -> None:
-        self.begin_with_fresh_map += 1
+        self.refreshes += 1
 
-    async def asked(self, change: pb.Change, node: str = "", **more: Any) -> bool | str:
+    async def reshape(self, change: pb.Change, node: str = "", **more: Any) -> bool | str:
         """Sends a reshape request. Returns whether the change is done, or the error as text."""
         request = pb.ReshapeRequest(change=change, node_id=node, **more)
-        found = await asked(self.service.reshape, request)
+        found = await call_handler(self.service.reshape, request)
         self.cluster.map = self.map
         return found if isinstance(found, str) else bool(found.is_done)
 
-    def rest(self) -> None:
+    def finish_moves(self) -> None:
         """Completes all necessary partition moves."""
-        self.cluster.rest()
+        self.cluster.converge()
         self.map = self.cluster.map
 
 
 async def test_a_node_is_drained_and_then_removed() -> None:
     leader = Leader(settled(elastic(4)))
-    assert await leader.asked(DRAIN, "n4", is_dry_run=True) is True
+    assert await leader.reshape(DRAIN, "n4", is_dry_run=True) is True
     assert leader.proposed == []
-    assert [await leader.asked(DRAIN, "n4"), await leader.asked(DRAIN, "n4")] == [True, True]
+    assert [await leader.reshape(DRAIN, "n4"), await leader.reshape(DRAIN, "n4")] == [True, True]
     assert leader.proposed == [SetDraining("n4", True)]
-    said = str(await leader.asked(REMOVE, "n4"))
-    assert said.startswith(
+    error = str(await leader.reshape(REMOVE, "n4"))
+    assert error.startswith(
         "INVALID_ARGUMENT: node n4 still holds 12 partitions: kvstore node drain"
     )
-    leader.rest()
-    assert await leader.asked(REMOVE, "n4", replica_id=4) is True
+    leader.finish_moves()
+    assert await leader.reshape(REMOVE, "n4", replica_id=4) is True
     assert leader.map.replica(ReplicaId(4)) is None
-    assert await leader.asked(REMOVE, "n4", replica_id=4) is True, "a retry after a lost response"
+    assert await leader.reshape(REMOVE, "n4", replica_id=4) is True, "a retry after a lost response"
 
 
 async def test_a_new_node_of_the_same_name_is_not_removed_in_place_of_the_old_one() -> None:
     """The first response was lost, and the machine was reinstalled before the client retried."""
     leader = Leader(settled(elastic(4)))
-    await leader.asked(DRAIN, "n4")
-    leader.rest()
-    assert await leader.asked(REMOVE, "n4", replica_id=4) is True
+    await leader.reshape(DRAIN, "n4")
+    leader.finish_moves()
+    assert await leader.reshape(REMOVE, "n4", replica_id=4) is True
     newcomer = leader.cluster.join("n4")
     leader.map = leader.cluster.map
-    assert "node n4 has rejoined" in str(await leader.asked(REMOVE, "n4", replica_id=4))
+    assert "node n4 has rejoined" in str(await leader.reshape(REMOVE, "n4", replica_id=4))
     assert leader.map.replica(newcomer) is not None
 
 
@@ -95,48 +95,48 @@ async def test_a_node_is_not_removed_while_the_meta_group_counts_its_vote() -> N
     """The map no longer lists it as a voter, but the Raft configuration still does."""
     leader = Leader(settled(elastic(4)))
     leader.configuration = Configuration(frozenset(map(MemberId, (1, 2, 4))))
-    await leader.asked(DRAIN, "n4")
-    leader.rest()
-    assert await leader.asked(REMOVE, "n4") is False
+    await leader.reshape(DRAIN, "n4")
+    leader.finish_moves()
+    assert await leader.reshape(REMOVE, "n4") is False
     leader.configuration = Configuration(frozenset(map(MemberId, (1, 2, 3))))
     leader.is_changing_members = True
-    assert await leader.asked(REMOVE, "n4") is False
+    assert await leader.reshape(REMOVE, "n4") is False
     leader.is_changing_members = False
-    assert await leader.asked(REMOVE, "n4") is True
+    assert await leader.reshape(REMOVE, "n4") is True
 
 
 async def test_a_late_request_does_not_undo_a_later_one() -> None:
     leader = Leader(settled(elastic(4)))
     seen_epoch = leader.map.epoch
-    assert await leader.asked(PAUSE, seen_epoch=seen_epoch) is True
-    assert await leader.asked(RESUME, seen_epoch=leader.map.epoch) is True
-    assert await leader.asked(PAUSE, seen_epoch=seen_epoch) is False
+    assert await leader.reshape(PAUSE, seen_epoch=seen_epoch) is True
+    assert await leader.reshape(RESUME, seen_epoch=leader.map.epoch) is True
+    assert await leader.reshape(PAUSE, seen_epoch=seen_epoch) is False
     assert leader.proposed == [PauseBalance(True), PauseBalance(False)]
 
 
 async def test_undraining_a_node_cancels_its_drain() -> None:
     leader = Leader(settled(elastic(4)))
     for change in (UNDRAIN, DRAIN, UNDRAIN):
-        assert await leader.asked(change, "n4") is True
+        assert await leader.reshape(change, "n4") is True
     assert leader.proposed == [SetDraining("n4", True), SetDraining("n4", False)]
 
 
 async def test_an_impossible_drain_is_refused_based_on_fresh_reports() -> None:
     leader = Leader(settled(elastic(3)))
-    said = "INVALID_ARGUMENT: node n3 cannot be drained: 3 replicas of each partition need 3 nodes"
+    error = "INVALID_ARGUMENT: node n3 cannot be drained: 3 replicas of each partition need 3 nodes"
     for change in (DRAIN, UNDRAIN):
-        leader.begin_with_fresh_map = 0
-        found = await leader.asked(change, "n3")
-        assert str(found).startswith(said) == (change == DRAIN)
-        assert leader.begin_with_fresh_map == (change == DRAIN)
+        leader.refreshes = 0
+        found = await leader.reshape(change, "n3")
+        assert str(found).startswith(error) == (change == DRAIN)
+        assert leader.refreshes == (change == DRAIN)
     assert leader.proposed == []
 
 
 async def test_a_drain_waits_for_an_election() -> None:
     leader = Leader(settled(elastic(5)))
     leader.cluster.fail(3, 4, silent_s=2)
-    drained = asyncio.create_task(leader.asked(DRAIN, "n5"))
-    while leader.begin_with_fresh_map < 2:
+    drained = asyncio.create_task(leader.reshape(DRAIN, "n5"))
+    while leader.refreshes < 2:
         await asyncio.sleep(0)
     assert leader.proposed == []
     leader.cluster.heal()
@@ -149,32 +149,32 @@ async def test_a_drain_does_not_wait_for_a_majority_that_is_gone(
     monkeypatch.setattr(reshaping, "ELECTION_WAIT_S", 0.0)
     leader = Leader(settled(elastic(5)))
     leader.cluster.fail(3, 4, silent_s=2)
-    said = str(await leader.asked(DRAIN, "n5"))
-    assert said.startswith("INVALID_ARGUMENT: partition ")
-    assert "has no leader: too few of its replicas answer" in said
+    error = str(await leader.reshape(DRAIN, "n5"))
+    assert error.startswith("INVALID_ARGUMENT: partition ")
+    assert "has no leader: too few of its replicas answer" in error
 
 
 async def test_the_error_for_an_unknown_node_lists_the_existing_nodes() -> None:
-    said = "INVALID_ARGUMENT: there is no node n33 in this cluster; it has n1, n2, n3"
-    assert await Leader(settled(elastic(3))).asked(DRAIN, "n33") == said
+    error = "INVALID_ARGUMENT: there is no node n33 in this cluster; it has n1, n2, n3"
+    assert await Leader(settled(elastic(3))).reshape(DRAIN, "n33") == error
 
 
 async def test_a_deposed_leader_does_not_respond_from_its_stale_map() -> None:
     """The leader was paused. Meanwhile, its successor has admitted n4 to the cluster."""
     leader = Leader(settled(elastic(3)))
     leader.was_deposed = True
-    said = "UNAVAILABLE: this node does not lead the group"
-    assert str(await leader.asked(DRAIN, "n4")).startswith(said)
+    error = "UNAVAILABLE: this node does not lead the group"
+    assert str(await leader.reshape(DRAIN, "n4")).startswith(error)
 
 
 async def test_a_dead_node_is_removed_once_its_partitions_have_moved() -> None:
     leader = Leader(settled(elastic(4)))
-    assert "node n2 is not dead: it answers" in str(await leader.asked(REMOVE_DEAD, "n2"))
+    assert "node n2 is not dead: it answers" in str(await leader.reshape(REMOVE_DEAD, "n2"))
     leader.cluster.fail(2)
     leader.silent.add(2)
-    assert await leader.asked(REMOVE_DEAD, "n2") is False
-    leader.rest()
-    assert await leader.asked(REMOVE_DEAD, "n2") is True
+    assert await leader.reshape(REMOVE_DEAD, "n2") is False
+    leader.finish_moves()
+    assert await leader.reshape(REMOVE_DEAD, "n2") is True
     assert leader.proposed == [SetDraining("n2", True), RemoveNode("n2", ReplicaId(2))]
 
 
@@ -190,15 +190,15 @@ async def test_pausing_and_resuming_the_rebalancer_are_idempotent(
 ) -> None:
     leader = Leader(settled(elastic(3)))
     for change in changes:
-        assert await leader.asked(change) is True
+        assert await leader.reshape(change) is True
     assert leader.proposed == proposed
 
 
 async def test_reshaping_is_refused_until_an_upgrade_is_complete() -> None:
     cluster = elastic(3)
     cluster.map = map_of(3)
-    said = "UNAVAILABLE: the nodes of a cluster can only change when all have reported"
-    assert str(await Leader(cluster).asked(PAUSE)).startswith(said)
+    error = "UNAVAILABLE: the nodes of a cluster can only change when all have reported"
+    assert str(await Leader(cluster).reshape(PAUSE)).startswith(error)
 
 
 def test_the_shape_reports_partitions_votes_and_wait_reasons_per_node() -> None:

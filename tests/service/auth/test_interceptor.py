@@ -66,37 +66,37 @@ class Meta:
         self.access = Access(self.access.epoch + 1, ROLES, [User(user, roles, tokens)])
 
 
-class Door:
+class AuthHarness:
     """Runs calls through an `AuthInterceptor`, to a handler that returns the caller's context."""
 
-    def __init__(self, *, is_on: bool = True, news_s: float = 10.0) -> None:
+    def __init__(self, *, is_on: bool = True, synced_s: float = 10.0) -> None:
         self.meta = Meta()
         self.now_s = 10.0
-        self.news_s = news_s
+        self.synced_s = synced_s
         """This node knows all changes of users up to this time."""
-        self.keeper = AuthInterceptor(
+        self.interceptor = AuthInterceptor(
             cast("MetaStateMachine", self.meta),
             lambda: self.now_s,
-            lambda since_s: self.news_s >= since_s,
+            lambda since_s: self.synced_s >= since_s,
             is_on=is_on,
         )
-        self.keeper.tick()
+        self.interceptor.tick()
 
     async def __call__(self, path: str, call: Call) -> CallerContext | None:
-        async def answer(_request: object, _context: object) -> CallerContext | None:
+        async def serve(_request: object, _context: object) -> CallerContext | None:
             return CALLER_CONTEXT.get()
 
-        return cast("CallerContext | None", await self.run(path, call, answer))
+        return cast("CallerContext | None", await self.run(path, call, serve))
 
-    async def run(self, path: str, call: Call, answer: Any) -> object:
-        handler = Handler(answer, bytes, bytes, is_server_streaming=path == BACKUP)
-        guarded = self.keeper.wrap_methods({path: handler})[path]
+    async def run(self, path: str, call: Call, serve: Any) -> object:
+        handler = Handler(serve, bytes, bytes, is_server_streaming=path == BACKUP)
+        guarded = self.interceptor.wrap_methods({path: handler})[path]
         return await guarded.serve(Empty(), cast("Context", call))
 
     def begin(self, path: str, call: Call) -> CallerContext | None:
         """Returns the caller as `Handler.begin` sees it, or None if that did not run."""
         handler = Handler(None, bytes, bytes, begin=lambda _request, _call: CALLER_CONTEXT.get())
-        begin = self.keeper.wrap_methods({path: handler})[path].begin
+        begin = self.interceptor.wrap_methods({path: handler})[path].begin
         return None if begin is None else begin(Empty(), call)
 
     async def refused(self, path: str, call: Call) -> Code:
@@ -107,21 +107,21 @@ class Door:
 
 
 @pytest.fixture
-def door(monkeypatch: pytest.MonkeyPatch) -> Door:
+def door(monkeypatch: pytest.MonkeyPatch) -> AuthHarness:
     monkeypatch.setattr(auth_interceptor, "delay_s", lambda _count: 0.0)
-    return Door()
+    return AuthHarness()
 
 
 def with_her_token() -> Call:
     return Call(Caller("[::1]:1"), with_token(TOKEN).headers)
 
 
-async def test_a_method_without_a_defined_permission_fails_at_startup(door: Door) -> None:
+async def test_a_method_without_a_defined_permission_fails_at_startup(door: AuthHarness) -> None:
     with pytest.raises(InvariantViolation, match="no permission is defined for"):
         await door("/kvstore.v1.KV/New", with_her_token())
 
 
-async def test_a_token_identifies_its_user_and_the_users_rights(door: Door) -> None:
+async def test_a_token_identifies_its_user_and_the_users_rights(door: AuthHarness) -> None:
     caller_context = await door(GET, with_her_token())
     assert caller_context is not None
     assert caller_context.caller.user == "alice"
@@ -133,21 +133,23 @@ async def test_a_token_identifies_its_user_and_the_users_rights(door: Door) -> N
     assert caller_context.restricted_rights is None  # no key needs a check
 
 
-def test_a_call_without_a_task_runs_as_its_caller_and_leaves_no_identity_behind(door: Door) -> None:
+def test_a_call_without_a_task_runs_as_its_caller_and_leaves_no_identity_behind(
+    door: AuthHarness,
+) -> None:
     assert door.begin(GET, with_her_token()).caller.user == "alice"
     assert CALLER_CONTEXT.get() is None
 
 
-def test_a_call_that_may_be_refused_does_not_begin_without_a_task(door: Door) -> None:
+def test_a_call_that_may_be_refused_does_not_begin_without_a_task(door: AuthHarness) -> None:
     assert door.begin(GET, Call(Caller("a"))) is None
     assert door.begin(GET, Call(Caller("a"), with_token(new_token()).headers)) is None
     assert door.begin(RESHAPE, with_her_token()) is None
-    just_started = Door(news_s=0.0)
+    just_started = AuthHarness(synced_s=0.0)
     assert just_started.begin(GET, with_her_token()) is None
 
 
 async def test_a_call_without_credentials_or_with_a_wrong_token_is_unauthenticated(
-    door: Door,
+    door: AuthHarness,
 ) -> None:
     assert await door.refused(GET, Call(Caller("a"))) is Code.UNAUTHENTICATED
     wrong = Call(Caller("a"), with_token(new_token()).headers)
@@ -159,7 +161,7 @@ async def test_a_call_without_credentials_or_with_a_wrong_token_is_unauthenticat
     assert await door.refused(JOIN, wrong) is Code.UNAUTHENTICATED
 
 
-async def test_each_call_on_a_connection_is_authenticated_separately(door: Door) -> None:
+async def test_each_call_on_a_connection_is_authenticated_separately(door: AuthHarness) -> None:
     call = with_her_token()
     assert await door(GET, call)
     shown, call.headers = call.headers, {}
@@ -168,14 +170,16 @@ async def test_each_call_on_a_connection_is_authenticated_separately(door: Door)
     assert await door(GET, call)
 
 
-async def test_a_revoked_token_is_refused_on_connections_that_have_used_it(door: Door) -> None:
+async def test_a_revoked_token_is_refused_on_connections_that_have_used_it(
+    door: AuthHarness,
+) -> None:
     call = with_her_token()
     assert await door(GET, call)
     door.meta.access = Access(9, ROLES, [User("alice", ("app",))])
     assert await door.refused(GET, call) is Code.UNAUTHENTICATED
 
 
-async def test_calls_that_manage_the_cluster_are_for_admins_and_nodes(door: Door) -> None:
+async def test_calls_that_manage_the_cluster_are_for_admins_and_nodes(door: AuthHarness) -> None:
     assert await door.refused(RESHAPE, with_her_token()) is Code.PERMISSION_DENIED
     door.meta.give("alice", "all")
     assert await door.refused(RESHAPE, with_her_token()) is Code.PERMISSION_DENIED
@@ -186,7 +190,7 @@ async def test_calls_that_manage_the_cluster_are_for_admins_and_nodes(door: Door
     await door(JOIN, Call(Caller("a", node="n9")))  # not in the map yet: it is joining
 
 
-async def test_a_forwarded_call_has_only_the_rights_of_its_user(door: Door) -> None:
+async def test_a_forwarded_call_has_only_the_rights_of_its_user(door: AuthHarness) -> None:
     node = Caller("a", node="n1")
     caller_context = await door(GET, Call(node, forwarding_login("alice").headers))
     assert caller_context is not None
@@ -205,14 +209,14 @@ async def test_a_forwarded_call_has_only_the_rights_of_its_user(door: Door) -> N
         assert await door.refused(GET, call) is Code.UNAUTHENTICATED
 
 
-async def test_a_removed_node_loses_its_admin_rights(door: Door) -> None:
+async def test_a_removed_node_loses_its_admin_rights(door: AuthHarness) -> None:
     call = Call(Caller("a", node="n3"))
     assert await door(RESHAPE, call)
     door.meta.map = map_of(2)
     assert await door.refused(RESHAPE, call) is Code.PERMISSION_DENIED
 
 
-async def test_nodes_may_resolve_transactions_but_not_read_keys(door: Door) -> None:
+async def test_nodes_may_resolve_transactions_but_not_read_keys(door: AuthHarness) -> None:
     call = Call(Caller("a", node="n3"))
     caller_context = await door(GET, call)
     assert caller_context is not None
@@ -226,48 +230,50 @@ async def test_nodes_may_resolve_transactions_but_not_read_keys(door: Door) -> N
     assert not caller_context.restricted_rights.may_resolve_transactions
 
 
-async def test_a_long_call_ends_when_its_user_loses_read_permission(door: Door) -> None:
-    under_way = asyncio.Event()
+async def test_a_long_call_ends_when_its_user_loses_read_permission(door: AuthHarness) -> None:
+    started = asyncio.Event()
 
     async def wait(_request: object, _context: object) -> None:
         require_readable_ranges([(b"app/", b"app0")])
-        under_way.set()
+        started.set()
         await asyncio.Event().wait()
 
     call = with_her_token()
     task = asyncio.create_task(door.run(EVENTS, call, wait))
-    await under_way.wait()
+    await started.wait()
     door.meta.give("alice", "app", "admin")
-    door.keeper.tick()
+    door.interceptor.tick()
     assert call.ending is None
     door.meta.give("alice", "admin")
-    door.keeper.tick()
+    door.interceptor.tick()
     assert call.ending is not None
     assert call.ending.code is Code.PERMISSION_DENIED
     task.cancel()
 
 
-async def test_a_backup_ends_when_its_user_loses_permission_to_read_all_keys(door: Door) -> None:
+async def test_a_backup_ends_when_its_user_loses_permission_to_read_all_keys(
+    door: AuthHarness,
+) -> None:
     assert await door.refused(BACKUP, with_her_token()) is Code.PERMISSION_DENIED
     door.meta.give("alice", "all")
     call = with_her_token()
-    under_way = asyncio.Event()
+    started = asyncio.Event()
 
     async def send(_request: object, _context: object) -> None:
-        under_way.set()
+        started.set()
         await asyncio.Event().wait()
 
     task = asyncio.create_task(door.run(BACKUP, call, send))
-    await under_way.wait()
+    await started.wait()
     door.meta.give("alice", "app")
-    door.keeper.tick()
+    door.interceptor.tick()
     assert call.ending is not None
     task.cancel()
 
 
 async def test_everything_is_allowed_when_auth_is_off() -> None:
     """The user is still identified: a call may be forwarded to a node that has auth on."""
-    door = Door(is_on=False)
+    door = AuthHarness(is_on=False)
     for call in (Call(Caller("a")), with_her_token()):
         caller_context = await door(GET, call)
         assert caller_context is not None
@@ -277,7 +283,7 @@ async def test_everything_is_allowed_when_auth_is_off() -> None:
 
 
 async def test_a_token_that_the_node_learns_of_during_the_delay_is_accepted(
-    door: Door, monkeypatch: pytest.MonkeyPatch
+    door: AuthHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     known = door.meta.access
     door.meta.access = Access(1, ROLES)
@@ -291,7 +297,7 @@ async def test_a_token_that_the_node_learns_of_during_the_delay_is_accepted(
 
 
 async def test_a_node_without_a_cluster_map_responds_unavailable(
-    door: Door,
+    door: AuthHarness,
 ) -> None:
     door.meta.map = cast("Any", None)
     door.meta.access = Access()
@@ -299,10 +305,10 @@ async def test_a_node_without_a_cluster_map_responds_unavailable(
 
 
 async def test_an_isolated_node_responds_unavailable_instead_of_denying(
-    door: Door,
+    door: AuthHarness,
 ) -> None:
     """The caller may have a token or a role that this node has not learned of."""
-    door.now_s = door.news_s + 60.0
+    door.now_s = door.synced_s + 60.0
     assert await door(GET, with_her_token())
     wrong = Call(Caller("a"), with_token(new_token()).headers)
     for path, call in ((GET, wrong), (GET, Call(Caller("a"))), (RESHAPE, with_her_token())):
@@ -313,32 +319,32 @@ async def test_an_isolated_node_responds_unavailable_instead_of_denying(
 
     with pytest.raises(CallFailed, match="ask another one"):
         await door.run(EVENTS, with_her_token(), read)
-    door.news_s = door.now_s
+    door.synced_s = door.now_s
     assert await door.refused(GET, wrong) is Code.UNAUTHENTICATED
 
 
 async def test_a_restarted_node_serves_no_keys_before_it_has_caught_up() -> None:
-    door = Door(news_s=9.0)
+    door = AuthHarness(synced_s=9.0)
     door.meta.give("alice", "all")
     assert await door.refused(GET, with_her_token()) is Code.UNAVAILABLE
     assert await door.refused(BACKUP, with_her_token()) is Code.UNAVAILABLE
     assert await door(STATUS, with_her_token())
-    door.news_s = 10.0
-    door.keeper.tick()
+    door.synced_s = 10.0
+    door.interceptor.tick()
     assert await door(GET, with_her_token())
 
 
 async def test_a_node_that_cannot_catch_up_falls_back_to_the_users_that_it_knows() -> None:
-    door = Door(news_s=9.0)
+    door = AuthHarness(synced_s=9.0)
     door.now_s += 4.0
-    door.keeper.tick()
+    door.interceptor.tick()
     assert await door.refused(GET, with_her_token()) is Code.UNAVAILABLE
     door.now_s += 2.0
-    door.keeper.tick()
+    door.interceptor.tick()
     assert await door(GET, with_her_token())
 
 
-async def test_the_scheme_of_a_token_may_be_in_lower_case(door: Door) -> None:
+async def test_the_scheme_of_a_token_may_be_in_lower_case(door: AuthHarness) -> None:
     caller_context = await door(
         GET, Call(Caller("host:1"), (("authorization", f"bearer {TOKEN}"),))
     )

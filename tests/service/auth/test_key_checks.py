@@ -40,7 +40,7 @@ RIGHTS = Rights(
 PUT, DELETE, CHANGE = OperationKind.PUT, OperationKind.DELETE, OperationKind.CHANGE
 
 
-def denied_places(*operations: tuple[int, bytes, bytes]) -> tuple[int, ...]:
+def denied_positions(*operations: tuple[int, bytes, bytes]) -> tuple[int, ...]:
     kinds, keys, arguments = zip(*operations, strict=True)
     try:
         require_write_permission(Command(bytes(kinds), list(keys), list(arguments)), RIGHTS)
@@ -50,15 +50,15 @@ def denied_places(*operations: tuple[int, bytes, bytes]) -> tuple[int, ...]:
 
 
 def allows(kind: int, key: bytes, argument: bytes = b"") -> bool:
-    return not denied_places((kind, key, argument))
+    return not denied_positions((kind, key, argument))
 
 
 def test_each_operation_is_authorized_separately() -> None:
     simple = [(PUT, each, b"x") for each in (BOTH, READ, WRITE, NONE, WRITE)]
-    assert denied_places(*simple) == (1, 3)
+    assert denied_positions(*simple) == (1, 3)
     touch = encode_change(Mutation(Action.TOUCH))
-    assert denied_places(*simple, (CHANGE, BOTH, touch), (CHANGE, READ, touch)) == (1, 3, 6)
-    assert denied_places((DELETE, WRITE, b""), (DELETE, READ, b"")) == (1,)
+    assert denied_positions(*simple, (CHANGE, BOTH, touch), (CHANGE, READ, touch)) == (1, 3, 6)
+    assert denied_positions((DELETE, WRITE, b""), (DELETE, READ, b"")) == (1,)
 
 
 @pytest.mark.parametrize(

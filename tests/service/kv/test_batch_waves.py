@@ -25,7 +25,7 @@ from kvstore.security.access import Access, Rights, Role, User
 from kvstore.service.kv.batch import BatchReply, submit_sections
 from kvstore.service.kv.batch_waves import WaveSubmitter
 from tests.replica.world import LONG_TICKS, World
-from tests.service.kv.test_batch_room import keys_of
+from tests.service.kv.test_batch_response_size import keys_of
 from tests.service.kv.test_batches import ME, view_of
 
 WRITE, READ, SCAN = pb.SECTION_KIND_WRITE, pb.SECTION_KIND_READ, pb.SECTION_KIND_SCAN
@@ -45,7 +45,7 @@ def call_of(kind: int, bodies: list[bytes]) -> tuple[pb.BatchRequest, BatchReply
     return call, BatchReply(asyncio.get_running_loop().create_future(), count)
 
 
-async def answered(
+async def submit_in_waves(
     world: World,
     kind: int,
     bodies: list[bytes],
@@ -72,19 +72,19 @@ def command(kind: int, keys: list[bytes], argument: bytes) -> bytes:
 
 async def test_commands_for_one_partition_are_submitted_one_by_one_in_order(world: World) -> None:
     put = command(OperationKind.PUT, keys_of(world, 0, 1), b"v")
-    answers, turns = await answered(world, WRITE, [put] * 5)
+    answers, turns = await submit_in_waves(world, WRITE, [put] * 5)
     assert max(turns) == 1
     assert [answer.revision for answer in answers] == [1, 2, 3, 4, 5]
 
 
 async def test_scans_are_submitted_a_few_at_a_time(world: World) -> None:
-    answers, turns = await answered(world, SCAN, [PAGE] * 200)
+    answers, turns = await submit_in_waves(world, SCAN, [PAGE] * 200)
     assert {answer.status for answer in answers} == {Status.OK}
     assert max(turns) <= 20
 
 
 async def test_later_waves_are_not_submitted_after_the_deadline(world: World) -> None:
-    answers, turns = await answered(world, SCAN, [PAGE] * 200, ticks_left=lambda: 0)
+    answers, turns = await submit_in_waves(world, SCAN, [PAGE] * 200, ticks_left=lambda: 0)
     assert sum(turns) <= 20
     assert {answer.status for answer in answers[sum(turns) :]} == {Status.UNAVAILABLE}
 
@@ -96,7 +96,7 @@ async def test_a_denial_names_positions_in_the_whole_command(world: World) -> No
     body = command(OperationKind.CHANGE, keys, encode_change(Mutation(Action.PUT, b"v")))
     world.members[ME].host.follower_reads.has_map_as_of(world.now_s())
     world.tick(2)
-    (answer,), turns = await answered(world, WRITE, [body], access.rights_of("ada"))
+    (answer,), turns = await submit_in_waves(world, WRITE, [body], access.rights_of("ada"))
     assert (answer.status, decode_positions(answer.result)) == (Status.DENIED, (3, 2900))
     assert len(turns) > 5, "other tasks ran between the slices"
 
@@ -115,7 +115,7 @@ async def test_transactions_beyond_the_weight_limit_of_a_command_get_status_busy
     argument = encode_transaction(Transaction([], then, Operations()))
     kinds = bytes([OperationKind.TRANSACTION] * 20 + [OperationKind.PUT])
     body = encode_command(kinds, keys * 21, [argument] * 20 + [b"v"])
-    (answer,), _turns = await answered(world, WRITE, [body])
+    (answer,), _turns = await submit_in_waves(world, WRITE, [body])
     results = decode_results(answer.result)
     reasons = [retry_reason(OperationKind.TRANSACTION, each) for each in results.extras[:20]]
     assert reasons == [None] * done + [ChangeStatus.BUSY] * (20 - done)
@@ -129,7 +129,7 @@ async def test_changes_beyond_the_weight_limit_of_a_command_get_status_busy(worl
     world.until(lambda: host.meta.map.level == VERSIONED_RULES)
     keys = keys_of(world, 0, 1) * (COMPLEX_WEIGHT_MAX + 2)
     body = command(OperationKind.CHANGE, keys, encode_change(Mutation(Action.PUT, b"v")))
-    (answer,), _turns = await answered(world, WRITE, [body])
+    (answer,), _turns = await submit_in_waves(world, WRITE, [body])
     results = decode_results(answer.result)
     reasons = [retry_reason(OperationKind.CHANGE, each) for each in results.extras]
     assert reasons == [None] * COMPLEX_WEIGHT_MAX + [ChangeStatus.BUSY] * 2

@@ -87,7 +87,7 @@ async def test_a_key_is_accepted_only_by_its_own_partition(world: World) -> None
         assert answer.status is (Status.OK if own else Status.INVALID)
 
 
-async def answer_of(world: World, partition: int, kind: int, body: bytes) -> pb.BatchResponse:
+async def submit_section(world: World, partition: int, kind: int, body: bytes) -> pb.BatchResponse:
     """Submits one section and returns the response."""
     request = pb.BatchRequest(partition_ids=[partition], bodies=[body])
     request.kinds.append(kind)  # type: ignore[arg-type]  # its number
@@ -102,7 +102,7 @@ async def test_a_result_has_its_index_term_and_revision_and_a_refusal_has_zeros(
 ) -> None:
     partition = world.partition_of(KEY)
     command = encode_command(bytes((OperationKind.PUT,)), [KEY], [b"value"])
-    written = await answer_of(world, partition, pb.SECTION_KIND_WRITE, command)
+    written = await submit_section(world, partition, pb.SECTION_KIND_WRITE, command)
     (index,) = written.indexes
     assert index > 0
     assert list(written.revisions) == [1]
@@ -111,11 +111,11 @@ async def test_a_result_has_its_index_term_and_revision_and_a_refusal_has_zeros(
         (pb.SECTION_KIND_READ_SESSION, encode_level_read(index, [KEY])),
         (pb.SECTION_KIND_READ_STALE, encode_level_read(0, [KEY])),
     ):
-        read = await answer_of(world, partition, kind, body)
+        read = await submit_section(world, partition, kind, body)
         assert list(read.statuses) == [pb.SECTION_STATUS_OK]
         where = (*read.indexes, *read.terms, *read.revisions)
         assert where == (*written.indexes, *written.terms, 1)
-    refused = await answer_of(world, partition, pb.SECTION_KIND_READ_SESSION, b"")
+    refused = await submit_section(world, partition, pb.SECTION_KIND_READ_SESSION, b"")
     assert list(refused.statuses) == [pb.SECTION_STATUS_INVALID]
     assert (*refused.indexes, *refused.terms, *refused.revisions) == (0, 0, 0)
 
@@ -123,25 +123,25 @@ async def test_a_result_has_its_index_term_and_revision_and_a_refusal_has_zeros(
 async def test_session_and_stale_reads_validate_their_keys(world: World) -> None:
     for kind in (pb.SECTION_KIND_READ_SESSION, pb.SECTION_KIND_READ_STALE):
         for body in (encode_level_read(0, [b""]), encode_level_read(0, [])):
-            response = await answer_of(world, 0, kind, body)
+            response = await submit_section(world, 0, kind, body)
             assert list(response.statuses) == [pb.SECTION_STATUS_INVALID]
 
 
 async def test_session_and_stale_scans_are_served_but_cannot_open_a_view(world: World) -> None:
     partition = world.partition_of(KEY)
     command = encode_command(bytes((OperationKind.PUT,)), [KEY], [b"value"])
-    (index,) = (await answer_of(world, partition, pb.SECTION_KIND_WRITE, command)).indexes
+    (index,) = (await submit_section(world, partition, pb.SECTION_KIND_WRITE, command)).indexes
     plain = encode_scan(Scan(b"", None, 0, 1000))
     viewed = encode_scan(Scan(b"", None, 0, 1000, view_action=ViewAction.OPEN, view=1))
     for kind, bound in ((pb.SECTION_KIND_SCAN_SESSION, index), (pb.SECTION_KIND_SCAN_STALE, 0)):
-        served = await answer_of(world, partition, kind, with_bound(bound, plain))
+        served = await submit_section(world, partition, kind, with_bound(bound, plain))
         assert list(served.statuses) == [pb.SECTION_STATUS_OK]
         assert list(served.indexes) == [index]
         (result,) = served.results
         page = split_bound(result)[1] if kind == pb.SECTION_KIND_SCAN_STALE else result
         assert list(decode_page(page).keys) == [KEY]
         for bad in (with_bound(bound, viewed), with_bound(bound, b"scan"), b"short"):
-            refused = await answer_of(world, partition, kind, bad)
+            refused = await submit_section(world, partition, kind, bad)
             assert list(refused.statuses) == [pb.SECTION_STATUS_INVALID]
 
 

@@ -40,13 +40,13 @@ class Node:
         view = view_of(self.world)
         self.view = view
         self.service = KVService(view, AsyncClient, view.tick_ms)
-        self.answer = self.service.handler()["/kvstore.v1.KV/Events"].serve
+        self.serve = self.service.handler()["/kvstore.v1.KV/Events"].serve
 
     def write(self, kind: OperationKind, key: bytes, argument: bytes) -> None:
         group = group_of(self.world.partition_of(KEY))
         command = encode_command(bytes((kind,)), [key], [argument])
         answers = self.world.write(group, command, ME)
-        self.world.until(lambda: answers.answer is not None)
+        self.world.until(lambda: answers.response is not None)
 
     def put(self, key: bytes) -> None:
         self.write(OperationKind.PUT, key, b"value")
@@ -56,15 +56,15 @@ class Node:
     def parked(self) -> int:
         return len(self.world.members[ME].host.feeds)
 
-    async def ask(self, *, caller: str = "[::1]:1", **fields: Any) -> pb.EventsResponse:
+    async def poll(self, *, caller: str = "[::1]:1", **fields: Any) -> pb.EventsResponse:
         request = pb.EventsRequest(**{"partition_ids": [0], **fields})
-        response = await self.answer(request, cast("Context", Call(caller)))
+        response = await self.serve(request, cast("Context", Call(caller)))
         assert isinstance(response, pb.EventsResponse)
         return response
 
     async def refusal(self, **fields: Any) -> tuple[Code, str]:
         with pytest.raises(CallFailed) as caught:
-            await self.ask(**fields)
+            await self.poll(**fields)
         return caught.value.code, caught.value.details
 
 
@@ -80,9 +80,9 @@ async def until(condition: Callable[[], bool]) -> None:
 
 
 async def test_a_call_waits_for_the_first_event(node: Node) -> None:
-    (here,) = (await node.ask()).partitions
+    (here,) = (await node.poll()).partitions
     assert (here.status, list(here.events)) == (OK, [])
-    call = asyncio.create_task(node.ask(after_revisions=[here.through_revision], wait_ms=20_000))
+    call = asyncio.create_task(node.poll(after_revisions=[here.through_revision], wait_ms=20_000))
     await until(lambda: node.parked == 1)
     node.put(KEY)
     (found,) = (await call).partitions
@@ -95,12 +95,12 @@ async def test_a_call_waits_for_the_first_event(node: Node) -> None:
 
 async def test_the_response_includes_the_map_if_the_callers_map_is_older(node: Node) -> None:
     epoch = node.view.epoch
-    assert (await node.ask(map_epoch=epoch - 1)).map.epoch == epoch
-    assert not (await node.ask(map_epoch=epoch)).HasField("map")
+    assert (await node.poll(map_epoch=epoch - 1)).map.epoch == epoch
+    assert not (await node.poll(map_epoch=epoch)).HasField("map")
 
 
 async def test_a_cancelled_call_does_not_stay_parked(node: Node) -> None:
-    call = asyncio.create_task(node.ask(wait_ms=20_000))
+    call = asyncio.create_task(node.poll(wait_ms=20_000))
     await until(lambda: node.parked == 1)
     call.cancel()
     await asyncio.gather(call, return_exceptions=True)
@@ -113,12 +113,12 @@ async def test_one_connection_cannot_use_up_the_limit_of_waiting_calls(
 ) -> None:
     monkeypatch.setattr(events, "CALLS_MAX", 4)
     node = Node()
-    calls = [asyncio.create_task(node.ask(wait_ms=20_000)) for _ in range(2)]
+    calls = [asyncio.create_task(node.poll(wait_ms=20_000)) for _ in range(2)]
     await until(lambda: node.parked == 2)
     code, why = await node.refusal(wait_ms=20_000)
     assert code is Code.RESOURCE_EXHAUSTED
     assert "2 calls wait for changes on this node; the limit is 4" in why
-    calls.append(asyncio.create_task(node.ask(wait_ms=20_000, caller="[::1]:2")))
+    calls.append(asyncio.create_task(node.poll(wait_ms=20_000, caller="[::1]:2")))
     await until(lambda: node.parked == 3)
     node.put(KEY)
     assert len(await asyncio.gather(*calls)) == 3
@@ -140,7 +140,7 @@ async def test_one_user_cannot_use_up_the_limit_of_waiting_calls_with_many_conne
                 Rights(KeyRangeSet.of_prefixes([b""]), KeyRangeSet([])),
             )
         )
-        return await node.ask(wait_ms=20_000, caller=peer)
+        return await node.poll(wait_ms=20_000, caller=peer)
 
     calls = [asyncio.create_task(ask("ada", port)) for port in (1, 2)]
     await until(lambda: node.parked == 2)
@@ -160,7 +160,7 @@ async def test_a_large_request_counts_as_several_and_is_not_cached(
     keys = [bytes([number]) * 4096 for number in range(10)]
     ranges = [pb.KeyRange(start=key, end=key + b"\0") for key in keys]
     events._cached_ranges.cache_clear()
-    await node.ask(ranges=ranges[:4])
+    await node.poll(ranges=ranges[:4])
     assert events._cached_ranges.cache_info().currsize == 0
     code, _ = await node.refusal(ranges=ranges)
     assert code is Code.RESOURCE_EXHAUSTED
@@ -170,7 +170,7 @@ async def test_a_revision_ahead_of_the_partition_gets_status_gone_without_waitin
     node: Node,
 ) -> None:
     node.put(KEY)
-    call = asyncio.create_task(node.ask(after_revisions=[50], wait_ms=20_000))
+    call = asyncio.create_task(node.poll(after_revisions=[50], wait_ms=20_000))
     while not call.done():
         await asyncio.sleep(0)
         node.world.run()
@@ -197,9 +197,9 @@ async def test_a_revision_ahead_of_the_partition_gets_status_gone_without_waitin
     ],
 )
 async def test_an_invalid_events_request_is_refused(node: Node, fields: Any, why: str) -> None:
-    code, said = await node.refusal(**fields)
+    code, details = await node.refusal(**fields)
     assert code is Code.INVALID_ARGUMENT
-    assert why in said
+    assert why in details
 
 
 async def test_a_node_of_another_cluster_refuses(node: Node) -> None:
@@ -225,8 +225,8 @@ async def test_a_node_with_many_waiting_calls_suggests_a_longer_wait(
 ) -> None:
     monkeypatch.setattr(feeds, "MANY_CALLS_MIN", 2)
     monkeypatch.setattr(feeds, "WAIT_MS_PER_CALL", 5000)
-    assert (await node.ask()).suggested_wait_ms == 0
-    calls = [asyncio.create_task(node.ask(wait_ms=20_000)) for _ in range(2)]
+    assert (await node.poll()).suggested_wait_ms == 0
+    calls = [asyncio.create_task(node.poll(wait_ms=20_000)) for _ in range(2)]
     await until(lambda: node.parked == 2)
     node.world.tick()
     node.put(KEY)
@@ -235,7 +235,7 @@ async def test_a_node_with_many_waiting_calls_suggests_a_longer_wait(
 
 async def test_a_burst_of_calls_takes_several_turns_of_the_event_loop(node: Node) -> None:
     count = 3 * events.CALLS_PER_TURN
-    calls = [asyncio.create_task(node.ask(wait_ms=20_000)) for _ in range(count)]
+    calls = [asyncio.create_task(node.poll(wait_ms=20_000)) for _ in range(count)]
     while (before := node.parked) < count:
         await asyncio.sleep(0)
         assert node.parked - before <= events.CALLS_PER_TURN

@@ -17,7 +17,7 @@ from kvstore.service.kv.gateway import GatewayCalls
 from kvstore.service.kv.quotas import ResponseQuota
 from kvstore.service.rpc.handlers import KV, service_methods
 from tests.client.fake_cluster import FakeCluster, running
-from tests.http2.support import generic
+from tests.http2.support import grpcio_handler
 
 C = pb.Comparison
 INVALID = grpc.StatusCode.INVALID_ARGUMENT
@@ -34,7 +34,7 @@ REQUESTS: dict[str, tuple[Any, Any]] = {
 }
 
 
-class Plain:
+class GatewayClient:
     """Makes gateway calls by method name, over a real connection."""
 
     def __init__(self, channel: grpc.aio.Channel, cluster: FakeCluster) -> None:
@@ -61,23 +61,23 @@ class Plain:
 
 
 @pytest.fixture
-async def plain() -> AsyncIterator[Plain]:
+async def plain() -> AsyncIterator[GatewayClient]:
     async with running() as cluster, AsyncClient(cluster.endpoints, random=Random(1)) as router:
         server = grpc.aio.server(options=[("grpc.so_reuseport", 0)])
         server.add_generic_rpc_handlers(
-            (generic(service_methods(KV, GatewayCalls(lambda: router, ResponseQuota()))),)
+            (grpcio_handler(service_methods(KV, GatewayCalls(lambda: router, ResponseQuota()))),)
         )
         port = server.add_insecure_port("127.0.0.1:0")
         await server.start()
         try:
             async with grpc.aio.insecure_channel(f"127.0.0.1:{port}") as channel:
-                yield Plain(channel, cluster)
+                yield GatewayClient(channel, cluster)
         finally:
             await server.stop(None)
 
 
 async def test_puts_and_deletes_support_conditions_and_return_the_previous_record(
-    plain: Plain,
+    plain: GatewayClient,
 ) -> None:
     first = (await plain("Put", key=b"k", value=b"1", ttl_ms=500)).revision
     record = (await plain("Get", key=b"k")).record
@@ -95,7 +95,9 @@ async def test_puts_and_deletes_support_conditions_and_return_the_previous_recor
     assert (await plain("Put", key=b"k", value=b"4", if_absent=True)).revision
 
 
-async def test_increment_append_and_touch_apply_and_return_their_results(plain: Plain) -> None:
+async def test_increment_append_and_touch_apply_and_return_their_results(
+    plain: GatewayClient,
+) -> None:
     assert (await plain("Increment", key=b"n")).number == 1
     assert (await plain("Increment", key=b"n", by=-5)).number == -4
     assert (await plain("Increment", key=b"n", by=0)).number == -4
@@ -108,7 +110,7 @@ async def test_increment_append_and_touch_apply_and_return_their_results(plain: 
     assert (await plain("Touch", key=b"absent")).touched is False
 
 
-async def test_ttl_returns_the_remaining_ttl_of_a_key(plain: Plain) -> None:
+async def test_ttl_returns_the_remaining_ttl_of_a_key(plain: GatewayClient) -> None:
     await plain("Put", key=b"mortal", value=b"1", ttl_ms=60_000)
     await plain("Put", key=b"lasting", value=b"1")
     mortal = await plain("Ttl", key=b"mortal")
@@ -118,7 +120,7 @@ async def test_ttl_returns_the_remaining_ttl_of_a_key(plain: Plain) -> None:
     assert (absent.found, absent.HasField("ttl_ms")) == (False, False)
 
 
-async def test_get_many_returns_each_existing_key_once(plain: Plain) -> None:
+async def test_get_many_returns_each_existing_key_once(plain: GatewayClient) -> None:
     for key in (b"a", b"b", b"c"):
         await plain("Put", key=key, value=b"of " + key)
     found = (await plain("GetMany", keys=[b"c", b"x", b"a", b"c"])).records
@@ -128,7 +130,7 @@ async def test_get_many_returns_each_existing_key_once(plain: Plain) -> None:
     ]
 
 
-async def test_a_transaction_returns_the_result_of_each_operation(plain: Plain) -> None:
+async def test_a_transaction_returns_the_result_of_each_operation(plain: GatewayClient) -> None:
     await plain("Put", key=b"{t}a", value=b"1")
     response = await plain(
         "Transaction",
@@ -165,7 +167,7 @@ async def test_a_transaction_returns_the_result_of_each_operation(plain: Plain) 
 
 
 async def test_a_write_refused_by_the_current_state_has_a_machine_readable_reason(
-    plain: Plain,
+    plain: GatewayClient,
 ) -> None:
     revision = (
         await plain("Put", key=b"{t}", value=b"ten", fence=pb.Fence(lock=b"l", token=5))
@@ -272,7 +274,7 @@ def compare(**fields: Any) -> dict[str, Any]:
     ],
 )
 async def test_an_invalid_request_is_refused_and_changes_nothing(
-    plain: Plain, name: str, fields: dict[str, Any], words: str
+    plain: GatewayClient, name: str, fields: dict[str, Any], words: str
 ) -> None:
     code, details, metadata = await plain.refused(name, **fields)
     assert words in details
@@ -281,7 +283,7 @@ async def test_an_invalid_request_is_refused_and_changes_nothing(
     assert plain.cluster.calls == 0
 
 
-async def test_every_response_has_a_receipt(plain: Plain) -> None:
+async def test_every_response_has_a_receipt(plain: GatewayClient) -> None:
     put = pb.PutRequest(key=b"k", value=b"v")
     for name, fields in (
         ("Put", {"key": b"k", "value": b"1"}),
@@ -294,11 +296,11 @@ async def test_every_response_has_a_receipt(plain: Plain) -> None:
         ("Delete", {"key": b"k", "return_previous": True}),
         ("Delete", {"key": b"k"}),
     ):
-        answer = await plain(name, **cast("Any", fields))
+        response = await plain(name, **cast("Any", fields))
         number = plain.cluster.partition_of(b"k")
         partition = plain.cluster.partitions[number]
-        assert answer.receipt == pb.Receipt(
-            node_id=plain.cluster.connect_to_leader(b"k").name,
+        assert response.receipt == pb.Receipt(
+            node_id=plain.cluster.leader_of(b"k").name,
             partition_id=number,
             term=7,
             revision=partition.revision,
@@ -306,11 +308,11 @@ async def test_every_response_has_a_receipt(plain: Plain) -> None:
             consistency=pb.CONSISTENCY_LINEARIZABLE,
         )
         if name in ("Put", "Delete"):
-            assert answer.index == answer.receipt.index
+            assert response.index == response.receipt.index
 
 
 async def test_get_many_reads_at_the_requested_consistency_level_with_receipts(
-    plain: Plain,
+    plain: GatewayClient,
 ) -> None:
     keys = [b"key-%d" % number for number in range(600)]
     for key in keys[:20]:
@@ -321,17 +323,17 @@ async def test_get_many_reads_at_the_requested_consistency_level_with_receipts(
         (pb.CONSISTENCY_SESSION, {"min_indexes": behind}),
         (pb.CONSISTENCY_STALE, {"max_staleness_ms": 5000}),
     ):
-        answer = await plain("GetMany", keys=keys, consistency=level, **cast("Any", more))
-        assert [record.key for record in answer.records] == keys[:20]
+        response = await plain("GetMany", keys=keys, consistency=level, **cast("Any", more))
+        assert [record.key for record in response.records] == keys[:20]
         named = level or pb.CONSISTENCY_LINEARIZABLE
-        assert {each.consistency for each in answer.receipts} == {named}
-        assert {each.partition_id: each.index for each in answer.receipts} == behind
-        ages = {each.age_ms for each in answer.receipts}
+        assert {each.consistency for each in response.receipts} == {named}
+        assert {each.partition_id: each.index for each in response.receipts} == behind
+        ages = {each.age_ms for each in response.receipts}
         assert ages == {7 if level == pb.CONSISTENCY_STALE else 0}
 
 
 async def test_records_that_do_not_fit_in_one_response_are_refused(
-    plain: Plain, monkeypatch: pytest.MonkeyPatch
+    plain: GatewayClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(plain_calls, "_RESPONSE_BYTES_MAX", 100)
     for key in (b"a", b"b"):

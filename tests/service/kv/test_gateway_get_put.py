@@ -22,7 +22,7 @@ from kvstore.service.kv.quotas import SMALL_BYTES, ResponseQuota
 from kvstore.service.rpc.handlers import KV, service_methods, with_begin_hooks
 from tests.client.fake_cluster import dispatcher_of, every_section, hang, running
 from tests.http2.support import until
-from tests.service.door import Door, link_of
+from tests.service.local_server import LocalServer, link_of
 
 
 class CountedCalls(GatewayCalls):
@@ -48,16 +48,16 @@ class Gateway:
         self.client = AsyncClient(self.cluster.endpoints, random=Random(1))
         await stack.enter_async_context(self.client)
         await self.client.cluster_map()
-        room = ResponseQuota()
-        while not room.expects_small:
-            room.record_response(0)
-        self.main = CountedCalls(lambda: self.client, room)
+        quota = ResponseQuota()
+        while not quota.expects_small:
+            quota.record_response(0)
+        self.main = CountedCalls(lambda: self.client, quota)
         self.main.count = 0
         methods = service_methods(KV, self.main)
         if is_fast:
-            fast = GetPutCalls(lambda: self.client, room)
+            fast = GetPutCalls(lambda: self.client, quota)
             methods = with_begin_hooks(methods, Get=fast.begin_get, Put=fast.begin_put)
-        self.door = await stack.enter_async_context(Door(more=[methods]))
+        self.door = await stack.enter_async_context(LocalServer(more=[methods]))
         dialer = self.door.dialer()
         stack.push_async_callback(dialer.close)
         self.link = await link_of(dialer)

@@ -20,7 +20,7 @@ from kvstore.service.kv.watch_messages import UnreadMessages
 from kvstore.service.rpc.handlers import KV, service_methods
 from tests.client.fake_cluster import CLUSTER_ID, running
 from tests.http2.support import OPTIONS, until
-from tests.service.door import Door
+from tests.service.local_server import LocalServer
 
 PUT, DELETE = pb.KeyChange.KIND_PUT, pb.KeyChange.KIND_DELETE
 
@@ -77,7 +77,7 @@ async def node() -> AsyncIterator[Node]:
         # With a fixed window, gRPC buffers only a few MiB of a stream that is not being read.
         options = [*OPTIONS, ("grpc.http2.bdp_probe", 0)]
         async with (
-            Door(more=[service_methods(KV, calls)]) as door,
+            LocalServer(more=[service_methods(KV, calls)]) as door,
             grpc.aio.insecure_channel(door.address, options=options) as channel,
         ):
             yield Node(kv, calls, channel)
@@ -142,9 +142,9 @@ async def test_an_idle_stream_sends_progress_notifications(
 
 async def test_a_cursor_that_is_ahead_of_the_cluster_is_out_of_range(node: Node) -> None:
     ahead = encode_watch_cursor(WatchCursor(CLUSTER_ID, b"", None, None, {0: 50}))
-    code, said = await Stream(node._watch(pb.WatchRequest(cursor=ahead))).end()
+    code, details = await Stream(node._watch(pb.WatchRequest(cursor=ahead))).end()
     assert code is grpc.StatusCode.OUT_OF_RANGE
-    assert "rolled back" in said
+    assert "rolled back" in details
 
 
 async def test_a_stalled_reader_holds_no_watch_and_misses_no_change(
@@ -226,6 +226,6 @@ async def test_a_stopping_node_tells_watchers_to_resume_at_another_node(node: No
     ],
 )
 async def test_an_invalid_watch_request_is_refused(node: Node, fields: Any, why: str) -> None:
-    code, said = await Stream(node._watch(pb.WatchRequest(**fields))).end()
+    code, details = await Stream(node._watch(pb.WatchRequest(**fields))).end()
     assert code is grpc.StatusCode.INVALID_ARGUMENT
-    assert why in said
+    assert why in details

@@ -37,17 +37,17 @@ from kvstore.service.kv.validate import check_command
 PUT, DELETE, CHANGE, TRANSACTION, GET, EXPIRE, HISTORY, *_ = OperationKind
 PARTITIONS = 16
 LIMITS = Limits(value_bytes_max=1000, key_bytes_max=100)
-HOME = PartitionId(partition_of_hash(key_hash(b"{t}"), PARTITIONS))
+PARTITION = PartitionId(partition_of_hash(key_hash(b"{t}"), PARTITIONS))
 KEY = b"{t}key"
-FAR = next(
+OTHER_PARTITION_KEY = next(
     key
     for key in (b"far-%d" % number for number in range(1000))
-    if partition_of_hash(key_hash(key), PARTITIONS) != HOME
+    if partition_of_hash(key_hash(key), PARTITIONS) != PARTITION
 )
 TOO_LARGE = bytes(1001)
 LONG_NAME = bytes(101)
-ANYWHERE = Mutation(Action.PUT, b"value")
-SOON = Mutation(Action.TOUCH, ttl_ms=5)
+PLAIN_PUT = Mutation(Action.PUT, b"value")
+TOUCH_WITH_TTL = Mutation(Action.TOUCH, ttl_ms=5)
 NOTHING = Operations()
 
 
@@ -58,7 +58,7 @@ def change(some: Mutation) -> bytes:
 
 
 def fenced(lock: bytes, token: int) -> Mutation:
-    return replace(ANYWHERE, fence=Fence(lock, token))
+    return replace(PLAIN_PUT, fence=Fence(lock, token))
 
 
 def operations(kind: OperationKind, key: bytes, argument: bytes = b"") -> Operations:
@@ -80,12 +80,12 @@ def value(operand: bytes, key: bytes = KEY) -> Comparison:
     return Comparison(key, Subject.VALUE, Relation.EQUAL, operand)
 
 
-TAKEN = {
+ACCEPTED = {
     "a put": encode_command(b"\1", [KEY], [bytes(1000)]),
     "a delete": encode_command(b"\2", [KEY], [b""]),
     "a stamp": encode_command(b"\2", [KEY], [b""], RequestId(b"c" * 16, 7, 5, 3)),
-    "a put over a value": change(replace(ANYWHERE, if_value=bytes(1000))),
-    "a TTL": change(SOON),
+    "a put over a value": change(replace(PLAIN_PUT, if_value=bytes(1000))),
+    "a TTL": change(TOUCH_WITH_TTL),
     "an increment": change(Mutation(Action.INCREMENT, increment_operand(1, 0))),
     "an append": change(Mutation(Action.APPEND, append_operand(1000, bytes(1000)))),
     "the longest lock name": change(fenced(bytes(100), 1)),
@@ -93,7 +93,7 @@ TAKEN = {
     "a get in a transaction": transaction(operations(GET, KEY)),
     "a transaction known by a key compared": transaction(comparisons=[value(b"x")]),
     "a TTL in a transaction": transaction(
-        otherwise=operations(CHANGE, KEY, encode_change(SOON)), timed=True
+        otherwise=operations(CHANGE, KEY, encode_change(TOUCH_WITH_TTL)), timed=True
     ),
     "all kinds": encode_command(
         bytes((PUT, DELETE, CHANGE, TRANSACTION)),
@@ -101,7 +101,7 @@ TAKEN = {
         [
             b"value",
             b"",
-            encode_change(SOON),
+            encode_change(TOUCH_WITH_TTL),
             encode_transaction(Transaction([value(b"x")], NOTHING, NOTHING)),
         ],
         timed=True,
@@ -116,22 +116,25 @@ REFUSED = {
     ),
     "an empty key": (encode_command(b"\1", [b""], [b""]), "key has 0 bytes"),
     "a long key": (encode_command(b"\1", [LONG_NAME], [b""]), "key has 101 bytes"),
-    "a key of elsewhere": (encode_command(b"\1", [FAR], [b""]), "does not belong to partition"),
+    "a key of elsewhere": (
+        encode_command(b"\1", [OTHER_PARTITION_KEY], [b""]),
+        "does not belong to partition",
+    ),
     "a large value": (encode_command(b"\1", [KEY], [TOO_LARGE]), "value has 1001 bytes"),
     "a delete with an argument": (encode_command(b"\2", [KEY], [b"x"]), "a delete has an argument"),
     "that among changes": (
-        encode_command(bytes((CHANGE, DELETE)), [KEY] * 2, [encode_change(ANYWHERE), b"x"]),
+        encode_command(bytes((CHANGE, DELETE)), [KEY] * 2, [encode_change(PLAIN_PUT), b"x"]),
         "a delete has an argument",
     ),
     "a large value among changes": (
-        encode_command(bytes((CHANGE, PUT)), [KEY] * 2, [encode_change(ANYWHERE), TOO_LARGE]),
+        encode_command(bytes((CHANGE, PUT)), [KEY] * 2, [encode_change(PLAIN_PUT), TOO_LARGE]),
         "value has 1001 bytes",
     ),
     "an expiry": (encode_command(bytes((EXPIRE,)), [KEY], [bytes(8)]), "may not ask for"),
     "an order about the history": (encode_command(bytes((HISTORY,)), [KEY], [b""]), "may not"),
-    "rules": (with_rules(change(SOON)), "rules is 1; only a leader sets it"),
+    "rules": (with_rules(change(TOUCH_WITH_TTL)), "rules is 1; only a leader sets it"),
     "a yield": (encode_command(b"\x0d", [KEY], [KEY]), "clients may not ask for"),
-    "a clock": (with_clock(change(SOON), 5), "only a leader sets it"),
+    "a clock": (with_clock(change(TOUCH_WITH_TTL), 5), "only a leader sets it"),
     "a clock where no time is needed": (
         with_clock(encode_command(b"\1", [KEY], [b""]), 5),
         "only a leader sets it",
@@ -141,15 +144,15 @@ REFUSED = {
         "begins no TTL",
     ),
     "a change that says it is timed": (
-        encode_command(bytes((CHANGE,)), [KEY], [encode_change(ANYWHERE)], timed=True),
+        encode_command(bytes((CHANGE,)), [KEY], [encode_change(PLAIN_PUT)], timed=True),
         "begins no TTL",
     ),
     "a TTL that is not said": (
-        encode_command(bytes((CHANGE,)), [KEY], [encode_change(SOON)]),
+        encode_command(bytes((CHANGE,)), [KEY], [encode_change(TOUCH_WITH_TTL)]),
         "timed is False, and the command begins a TTL",
     ),
     "a TTL in a transaction that is not said": (
-        transaction(operations(CHANGE, KEY, encode_change(SOON))),
+        transaction(operations(CHANGE, KEY, encode_change(TOUCH_WITH_TTL))),
         "begins a TTL",
     ),
     "a large value that is put by a change": (
@@ -157,7 +160,7 @@ REFUSED = {
         "value has 1001 bytes",
     ),
     "a large value that is a condition": (
-        change(replace(ANYWHERE, if_value=TOO_LARGE)),
+        change(replace(PLAIN_PUT, if_value=TOO_LARGE)),
         "value has 1001 bytes",
     ),
     "a large suffix": (
@@ -178,11 +181,11 @@ REFUSED = {
     ),
     "a transaction of nothing": (transaction(), "is not among those of its transaction"),
     "a key of elsewhere in a branch": (
-        transaction(operations(GET, KEY), otherwise=operations(DELETE, FAR)),
+        transaction(operations(GET, KEY), otherwise=operations(DELETE, OTHER_PARTITION_KEY)),
         "does not belong to partition",
     ),
     "a key of elsewhere compared": (
-        transaction(operations(GET, KEY), [value(b"x", FAR)]),
+        transaction(operations(GET, KEY), [value(b"x", OTHER_PARTITION_KEY)]),
         "does not belong to partition",
     ),
     "an empty key in a branch": (
@@ -218,29 +221,29 @@ MALFORMED = {
 }
 
 
-@pytest.mark.parametrize("command", TAKEN.values(), ids=TAKEN.keys())
+@pytest.mark.parametrize("command", ACCEPTED.values(), ids=ACCEPTED.keys())
 def test_a_valid_command_is_accepted(command: bytes) -> None:
-    check_command(command, HOME, PARTITIONS, LIMITS)
+    check_command(command, PARTITION, PARTITIONS, LIMITS)
 
 
 @pytest.mark.parametrize(("command", "words"), REFUSED.values(), ids=REFUSED.keys())
 def test_an_invalid_command_is_refused_with_the_reason(command: bytes, words: str) -> None:
     with pytest.raises(InvalidArgument, match=words):
-        check_command(command, HOME, PARTITIONS, LIMITS)
+        check_command(command, PARTITION, PARTITIONS, LIMITS)
 
 
 @pytest.mark.parametrize("command", MALFORMED.values(), ids=MALFORMED.keys())
 def test_a_malformed_command_is_refused(command: bytes) -> None:
     with pytest.raises(CodecError):
-        check_command(command, HOME, PARTITIONS, LIMITS)
+        check_command(command, PARTITION, PARTITIONS, LIMITS)
 
 
 def test_keep_ttl_waits_until_all_nodes_can_read_it() -> None:
     change = encode_change(Mutation(Action.PUT, keeps_ttl=True))
     command = encode_command(bytes([CHANGE]), [KEY], [change])
-    check_command(command, HOME, PARTITIONS, LIMITS)
+    check_command(command, PARTITION, PARTITIONS, LIMITS)
     with pytest.raises(Unavailable, match="finish the upgrade"):
-        check_command(command, HOME, PARTITIONS, replace(LIMITS, level=1))
+        check_command(command, PARTITION, PARTITIONS, replace(LIMITS, level=1))
 
 
 def with_ranges(*ranges: RangeCheck, timed: bool = True) -> bytes:
@@ -250,11 +253,11 @@ def with_ranges(*ranges: RangeCheck, timed: bool = True) -> bytes:
 
 def test_ranges_need_the_clock_and_all_nodes_upgraded() -> None:
     check = RangeCheck(b"", b"z", 10_000, 1)
-    check_command(with_ranges(check), HOME, PARTITIONS, LIMITS)
+    check_command(with_ranges(check), PARTITION, PARTITIONS, LIMITS)
     with pytest.raises(InvalidArgument, match="timed is False"):
-        check_command(with_ranges(check, timed=False), HOME, PARTITIONS, LIMITS)
+        check_command(with_ranges(check, timed=False), PARTITION, PARTITIONS, LIMITS)
     with pytest.raises(Unavailable, match="finish the upgrade"):
-        check_command(with_ranges(check), HOME, PARTITIONS, replace(LIMITS, level=1))
+        check_command(with_ranges(check), PARTITION, PARTITIONS, replace(LIMITS, level=1))
 
 
 @pytest.mark.parametrize(
@@ -269,11 +272,11 @@ def test_ranges_need_the_clock_and_all_nodes_upgraded() -> None:
 )
 def test_ranges_beyond_their_limits_are_refused(ranges: list[RangeCheck]) -> None:
     with pytest.raises(CodecError):
-        check_command(with_ranges(*ranges), HOME, PARTITIONS, LIMITS)
+        check_command(with_ranges(*ranges), PARTITION, PARTITIONS, LIMITS)
 
 
 def test_numbers_are_compared_whatever_the_limit_of_values() -> None:
     command = transaction(
         comparisons=[Comparison(KEY, Subject.VERSION, Relation.EQUAL, number_operand(1))]
     )
-    check_command(command, HOME, PARTITIONS, Limits(value_bytes_max=1, key_bytes_max=100))
+    check_command(command, PARTITION, PARTITIONS, Limits(value_bytes_max=1, key_bytes_max=100))

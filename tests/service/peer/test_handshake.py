@@ -43,7 +43,7 @@ SECOND_MAP = replaced(FIRST_MAP, "n2", 44)
 THIRD_MAP = replaced(SECOND_MAP, "n3", 55)
 
 
-class Door:
+class HandshakeHarness:
     """The `PeerHandshakes` of replica 1, with fake dependencies."""
 
     def __init__(
@@ -53,9 +53,9 @@ class Door:
         cluster_map: ClusterMap | None = None,
     ) -> None:
         self.unknown: list[str] = []
-        self.heard: set[ReplicaId] = set()
+        self.in_contact: set[ReplicaId] = set()
         self.book = AddressBook(ONE, ADDRESSES, nodes)
-        self.introductions = PeerHandshakes(
+        self.handshakes = PeerHandshakes(
             me=ONE,
             incarnation=INCARNATIONS[ONE],
             level=LEVEL,
@@ -63,7 +63,7 @@ class Door:
             addresses=self.book,
             initial_nodes=nodes,
             cluster_id=lambda: cluster_id if cluster_map is None else cluster_map.cluster_id,
-            has_recent_contact=lambda peer: peer in self.heard,
+            has_recent_contact=lambda peer: peer in self.in_contact,
             on_incarnation_mismatch=self.unknown.append,
         )
         if cluster_map is not None:
@@ -71,29 +71,33 @@ class Door:
 
     def follow(self, cluster_map: ClusterMap) -> None:
         self.book.update_map(cluster_map)
-        self.introductions.update_map(cluster_map)
+        self.handshakes.update_map(cluster_map)
 
-    def says(self, to: ReplicaId = TWO) -> PeerHandshake:
-        return self.introductions.handshake_for(to)
+    def handshake_for(self, to: ReplicaId = TWO) -> PeerHandshake:
+        return self.handshakes.handshake_for(to)
 
-    def takes(self, sender: ReplicaId, said: PeerHandshake, to: ReplicaId = ONE) -> str | None:
+    def rejection_of(
+        self, sender: ReplicaId, handshake: PeerHandshake, to: ReplicaId = ONE
+    ) -> str | None:
         """Returns None if the handshake is accepted, else the reason (in capitals if permanent)."""
-        objection = self.introductions.check_peer(sender, to, said)
-        if objection is None:
-            self.introductions.record_accepted(sender, said)
+        rejection = self.handshakes.check_peer(sender, to, handshake)
+        if rejection is None:
+            self.handshakes.record_accepted(sender, handshake)
             return None
-        return objection.message.upper() if objection.is_permanent else objection.message
+        return rejection.message.upper() if rejection.is_permanent else rejection.message
 
 
-def of(replica: ReplicaId, incarnation: int, cluster: str = "the cluster") -> PeerHandshake:
+def handshake_of(
+    replica: ReplicaId, incarnation: int, cluster: str = "the cluster"
+) -> PeerHandshake:
     """Returns the handshake that `replica` sends."""
     return PeerHandshake(
         cluster, incarnation, INCARNATIONS[ONE], f"{'abcbc'[replica - 1]}:1", LEVEL
     )
 
 
-FIRST_START = Door().says().cluster
-ELSEWHERE = Door(nodes={**NODES, "n3": "d:1"}).says().cluster
+FIRST_START = HandshakeHarness().handshake_for().cluster
+ELSEWHERE = HandshakeHarness(nodes={**NODES, "n3": "d:1"}).handshake_for().cluster
 
 
 @pytest.mark.parametrize(
@@ -109,15 +113,15 @@ ELSEWHERE = Door(nodes={**NODES, "n3": "d:1"}).says().cluster
     ],
 )
 def test_only_nodes_of_the_same_cluster_are_peers(known: str, said: str, fits: bool) -> None:
-    assert (Door(known).takes(TWO, of(TWO, 22, said)) is None) is fits
+    assert (HandshakeHarness(known).rejection_of(TWO, handshake_of(TWO, 22, said)) is None) is fits
 
 
 @pytest.mark.parametrize(("sender", "to"), [(TWO, THREE), (FOUR, ONE), (ONE, ONE)])
 def test_a_peer_that_numbers_the_nodes_differently_is_refused(
     sender: ReplicaId, to: ReplicaId
 ) -> None:
-    for door in (Door(), Door(cluster_map=FIRST_MAP)):
-        said = door.takes(sender, of(sender, 22, FIRST_START), to)
+    for harness in (HandshakeHarness(), HandshakeHarness(cluster_map=FIRST_MAP)):
+        said = harness.rejection_of(sender, handshake_of(sender, 22, FIRST_START), to)
         assert said is not None
         assert "different --initial-nodes" in said
 
@@ -125,21 +129,25 @@ def test_a_peer_that_numbers_the_nodes_differently_is_refused(
 def test_a_replaced_replica_is_rejected_permanently_whichever_replica_it_addresses() -> None:
     """A node that has lost its data knows only the initial replica ids of the others, and any of
     them may have been replaced since."""
-    said = Door(cluster_map=SECOND_MAP).takes(TWO, of(TWO, 99, FIRST_START), to=THREE)
+    said = HandshakeHarness(cluster_map=SECOND_MAP).rejection_of(
+        TWO, handshake_of(TWO, 99, FIRST_START), to=THREE
+    )
     assert said == "CLUSTER THE CLUSTER HAS REPLACED REPLICA 2 BY ANOTHER"
 
 
 def test_the_order_of_the_initial_nodes_does_not_matter() -> None:
     turned = dict(reversed(NODES.items()))
-    assert Door(nodes=turned).says().cluster == FIRST_START
+    assert HandshakeHarness(nodes=turned).handshake_for().cluster == FIRST_START
 
 
 def test_a_handshake_has_the_senders_address_and_the_incarnations_of_both_nodes() -> None:
-    assert Door(cluster_map=FIRST_MAP).says(TWO) == PeerHandshake(
+    assert HandshakeHarness(cluster_map=FIRST_MAP).handshake_for(TWO) == PeerHandshake(
         "the cluster", 11, 22, "a:1", LEVEL, process=1
     )
-    assert Door("the cluster").says(TWO) == PeerHandshake("the cluster", 11, 0, "a:1", LEVEL, 1)
-    assert Door(cluster_map=SECOND_MAP).says(FOUR).receiver_incarnation == 44
+    assert HandshakeHarness("the cluster").handshake_for(TWO) == PeerHandshake(
+        "the cluster", 11, 0, "a:1", LEVEL, 1
+    )
+    assert HandshakeHarness(cluster_map=SECOND_MAP).handshake_for(FOUR).receiver_incarnation == 44
 
 
 @pytest.mark.parametrize(
@@ -166,7 +174,9 @@ def test_a_handshake_has_the_senders_address_and_the_incarnations_of_both_nodes(
 def test_a_peer_must_have_the_incarnation_that_the_map_records(
     cluster_map: ClusterMap | None, sender: ReplicaId, incarnation: int, refusal: str | None
 ) -> None:
-    said = Door(cluster_map=cluster_map).takes(sender, of(sender, incarnation))
+    said = HandshakeHarness(cluster_map=cluster_map).rejection_of(
+        sender, handshake_of(sender, incarnation)
+    )
     assert said is None if refusal is None else refusal in str(said)
 
 
@@ -174,25 +184,25 @@ def test_an_unrecorded_incarnation_is_accepted_and_remembered() -> None:
     unrecorded = replace(
         FIRST_MAP, nodes=tuple(replace(node, incarnation=0) for node in FIRST_MAP.nodes)
     )
-    door = Door(cluster_map=unrecorded)
-    assert door.takes(TWO, of(TWO, 99)) is None
-    assert {who: said.incarnation for who, said in door.introductions.by_replica.items()} == {
+    harness = HandshakeHarness(cluster_map=unrecorded)
+    assert harness.rejection_of(TWO, handshake_of(TWO, 99)) is None
+    assert {who: said.incarnation for who, said in harness.handshakes.by_replica.items()} == {
         ONE: 11,
         TWO: 99,
     }
-    before = door.introductions.version
-    door.follow(FIRST_MAP)
-    assert door.introductions.version > before, "accepted streams are checked again"
-    assert "BY ANOTHER INCARNATION" in str(door.takes(TWO, of(TWO, 99)))
+    before = harness.handshakes.version
+    harness.follow(FIRST_MAP)
+    assert harness.handshakes.version > before, "accepted streams are checked again"
+    assert "BY ANOTHER INCARNATION" in str(harness.rejection_of(TWO, handshake_of(TWO, 99)))
 
 
 def test_a_node_known_by_another_incarnation_rejects_the_peer_and_reports_it() -> None:
-    door = Door(cluster_map=FIRST_MAP)
-    assert door.takes(TWO, replace(of(TWO, 22), receiver_incarnation=0)) is None
-    assert door.unknown == []
-    said = door.takes(TWO, replace(of(TWO, 22), receiver_incarnation=12))
+    harness = HandshakeHarness(cluster_map=FIRST_MAP)
+    assert harness.rejection_of(TWO, replace(handshake_of(TWO, 22), receiver_incarnation=0)) is None
+    assert harness.unknown == []
+    said = harness.rejection_of(TWO, replace(handshake_of(TWO, 22), receiver_incarnation=12))
     assert said == "cluster the cluster knows replica 1 by another incarnation"
-    assert door.unknown == [said]
+    assert harness.unknown == [said]
 
 
 @pytest.mark.parametrize(
@@ -211,29 +221,34 @@ def test_a_node_known_by_another_incarnation_rejects_the_peer_and_reports_it() -
 def test_a_node_checks_its_own_incarnation_against_the_map(
     cluster_map: ClusterMap, wrong: str | None
 ) -> None:
-    said = Door(cluster_map=cluster_map).introductions.check_own_incarnation()
+    said = HandshakeHarness(cluster_map=cluster_map).handshakes.check_own_incarnation()
     assert said is None if wrong is None else wrong in str(said)
 
 
 def test_a_second_process_with_the_same_data_is_rejected_while_the_first_is_alive() -> None:
-    door = Door(cluster_map=FIRST_MAP)
-    first, second = (replace(of(TWO, 22), process=number) for number in (7, 8))
-    assert door.takes(TWO, first) is None
-    door.heard.add(TWO)
-    assert "replica 2 is running in another process" in str(door.takes(TWO, second))
-    assert door.takes(TWO, first) is None
-    door.heard.clear()
-    before = door.introductions.version
-    assert door.takes(TWO, second) is None
-    assert door.introductions.version > before, "the first one's stream is checked again"
-    door.heard.add(TWO)
-    assert "wait until that one has stopped" in str(door.takes(TWO, first))
+    harness = HandshakeHarness(cluster_map=FIRST_MAP)
+    first, second = (replace(handshake_of(TWO, 22), process=number) for number in (7, 8))
+    assert harness.rejection_of(TWO, first) is None
+    harness.in_contact.add(TWO)
+    assert "replica 2 is running in another process" in str(harness.rejection_of(TWO, second))
+    assert harness.rejection_of(TWO, first) is None
+    harness.in_contact.clear()
+    before = harness.handshakes.version
+    assert harness.rejection_of(TWO, second) is None
+    assert harness.handshakes.version > before, "the first one's stream is checked again"
+    harness.in_contact.add(TWO)
+    assert "wait until that one has stopped" in str(harness.rejection_of(TWO, first))
 
 
 def test_a_release_that_does_not_know_the_clusters_level_is_refused() -> None:
-    door = Door(cluster_map=replace(FIRST_MAP, level=LEVEL))
-    assert door.takes(TWO, of(TWO, 22)) is None
-    said = door.takes(TWO, replace(of(TWO, 22), level=LEVEL - 1))
+    harness = HandshakeHarness(cluster_map=replace(FIRST_MAP, level=LEVEL))
+    assert harness.rejection_of(TWO, handshake_of(TWO, 22)) is None
+    said = harness.rejection_of(TWO, replace(handshake_of(TWO, 22), level=LEVEL - 1))
     assert said is not None
     assert said.endswith(f"supports only {LEVEL - 1}: start a newer release there")
-    assert Door(cluster_map=FIRST_MAP).takes(TWO, replace(of(TWO, 22), level=0)) is None
+    assert (
+        HandshakeHarness(cluster_map=FIRST_MAP).rejection_of(
+            TWO, replace(handshake_of(TWO, 22), level=0)
+        )
+        is None
+    )

@@ -27,7 +27,7 @@ from kvstore.service.server import NodeServer
 from kvstore.system.environment import GroupMessage
 
 ME, PEER = ReplicaId(1), ReplicaId(2)
-SAID = PeerHandshake("cluster", 17, 0, "127.0.0.1:1")
+HANDSHAKE = PeerHandshake("cluster", 17, 0, "127.0.0.1:1")
 
 
 class Receiver:
@@ -39,7 +39,7 @@ class Receiver:
         self.rounds = 0
         self.refusals = 0
         self.met: list[ReplicaId] = []
-        self.wrong: HandshakeRejection | None = None
+        self.rejection: HandshakeRejection | None = None
         self.version = 0
         self._server: NodeServer | None = None
 
@@ -57,9 +57,9 @@ class Receiver:
     def check_peer(
         self, sender: ReplicaId, to: ReplicaId, said: PeerHandshake
     ) -> HandshakeRejection | None:
-        assert (sender, to, said) == (ME, PEER, SAID)
-        self.refusals += self.wrong is not None
-        return self.wrong
+        assert (sender, to, said) == (ME, PEER, HANDSHAKE)
+        self.refusals += self.rejection is not None
+        return self.rejection
 
     def _receive(self, sender: ReplicaId, messages: list[GroupMessage]) -> None:
         assert sender == ME
@@ -82,9 +82,9 @@ async def transport(receiver: Receiver) -> AsyncIterator[PeerTransport]:
     await transport.close()
 
 
-def transport_to(address: str, told: list[str] | None = None) -> PeerTransport:
-    on_refused = (lambda _reason: None) if told is None else told.append
-    transport = PeerTransport(ME, lambda _to: SAID, on_refused, Random(1))
+def transport_to(address: str, reported: list[str] | None = None) -> PeerTransport:
+    on_refused = (lambda _reason: None) if reported is None else reported.append
+    transport = PeerTransport(ME, lambda _to: HANDSHAKE, on_refused, Random(1))
     transport.set_peers({PEER: [address]})
     return transport
 
@@ -119,7 +119,7 @@ async def test_a_peer_is_reached_by_the_route_that_is_given_for_its_address(
     elsewhere = "127.0.0.1:1"
     transport = PeerTransport(
         ME,
-        lambda _to: SAID,
+        lambda _to: HANDSHAKE,
         lambda _reason: None,
         Random(1),
         peer_routes={elsewhere: receiver.address},
@@ -158,22 +158,22 @@ async def test_the_transport_reconnects_to_a_restarted_peer(
 async def test_a_rejected_handshake_is_retried(
     receiver: Receiver, transport: PeerTransport
 ) -> None:
-    receiver.wrong = HandshakeRejection("another cluster")
+    receiver.rejection = HandshakeRejection("another cluster")
     transport.send(PEER, [numbered(1)])
     await until(lambda: receiver.refusals > 1, lambda: transport.send(PEER, [numbered(1)]))
     assert receiver.messages == []
-    receiver.wrong = None
+    receiver.rejection = None
     await until(lambda: receiver.rounds > 0, lambda: transport.send(PEER, ()))
 
 
 async def test_a_permanent_handshake_rejection_is_reported(receiver: Receiver) -> None:
-    receiver.wrong = HandshakeRejection(
+    receiver.rejection = HandshakeRejection(
         "replica 1 is registered with another incarnation", is_permanent=True
     )
-    told: list[str] = []
-    transport = transport_to(receiver.address, told)
-    await until(lambda: bool(told), lambda: transport.send(PEER, [numbered(1)]))
-    assert told[0] == "replica 1 is registered with another incarnation"
+    reported: list[str] = []
+    transport = transport_to(receiver.address, reported)
+    await until(lambda: bool(reported), lambda: transport.send(PEER, [numbered(1)]))
+    assert reported[0] == "replica 1 is registered with another incarnation"
     assert receiver.messages == []
     await transport.close()
 
@@ -182,7 +182,7 @@ async def test_an_open_stream_is_rejected_once_its_handshake_is_no_longer_valid(
     receiver: Receiver, transport: PeerTransport
 ) -> None:
     await until(lambda: receiver.rounds > 0, lambda: transport.send(PEER, ()))
-    receiver.wrong = HandshakeRejection("replaced", is_permanent=True)
+    receiver.rejection = HandshakeRejection("replaced", is_permanent=True)
     receiver.version += 1
     await until(lambda: receiver.refusals > 0, lambda: transport.send(PEER, [numbered(1)]))
     assert receiver.messages == []

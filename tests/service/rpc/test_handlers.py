@@ -32,7 +32,7 @@ from kvstore.service.kv.snapshots import SnapshotCalls
 from kvstore.service.peer.peer_service import PeerService
 from kvstore.service.rpc.handlers import ADMIN, KV, PEER, Context, time_left_s, with_error_status
 from tests.http2.support import until
-from tests.service.door import Door, link_of
+from tests.service.local_server import LocalServer, link_of
 
 
 @pytest.mark.parametrize(
@@ -66,7 +66,7 @@ def test_every_method_in_the_proto_files_has_a_handler(
     ] == []
 
 
-class Asked:
+class CallWithDeadline:
     """A call whose deadline is `left_s` away."""
 
     def __init__(self, left_s: float | None) -> None:
@@ -77,7 +77,7 @@ class Asked:
 
 
 def time_for(left_s: float | None) -> float:
-    return time_left_s(cast("Context", cast("Any", Asked(left_s))))
+    return time_left_s(cast("Context", cast("Any", CallWithDeadline(left_s))))
 
 
 @pytest.mark.parametrize("left_s", [0.002, 0.02, 0.05, 0.06, 1.0, 50.0])
@@ -100,7 +100,7 @@ class Request:
     """A request that supports weak references."""
 
 
-class Refusing:
+class RefusingService:
     """A method that refuses every request, and tracks which requests are still referenced."""
 
     def __init__(self) -> None:
@@ -119,9 +119,9 @@ class Refusing:
         return request
 
     async def refuse(self, request: Request, _context: Any) -> None:
-        await self.check_map_level(request)
+        await self.inspect(request)
 
-    async def check_map_level(self, request: Request) -> None:
+    async def inspect(self, request: Request) -> None:
         raise InvalidArgument(f"no {type(request)} is taken")
 
 
@@ -129,8 +129,8 @@ class Refusing:
 async def test_a_refused_request_is_freed_without_the_garbage_collector(
     is_direct: bool,
 ) -> None:
-    refusing = Refusing()
-    async with Door(more=[refusing.handler()]) as door, door.channel() as channel:
+    refusing = RefusingService()
+    async with LocalServer(more=[refusing.handler()]) as door, door.channel() as channel:
         dialer = door.dialer()
         link, method = await link_of(dialer), "/test.Refusing/Refuse"
         gc.disable()

@@ -20,12 +20,12 @@ from kvstore.net.http2.dialer import Dialer
 from kvstore.net.status import CallFailed
 from kvstore.service.rpc import listener
 from tests.http2.support import path, until
-from tests.service.door import Door, link_of
+from tests.service.local_server import LocalServer, link_of
 
 
 @pytest.fixture
-async def door() -> AsyncIterator[Door]:
-    async with Door() as opened:
+async def door() -> AsyncIterator[LocalServer]:
+    async with LocalServer() as opened:
         yield opened
 
 
@@ -35,7 +35,7 @@ def lowest_free() -> int:
     return descriptor
 
 
-def take_no_more_clients(monkeypatch: pytest.MonkeyPatch) -> None:
+def refuse_new_clients(monkeypatch: pytest.MonkeyPatch) -> None:
     """Makes the server refuse new clients. Peers are still accepted."""
     monkeypatch.setattr("kvstore.service.server.can_accept_client", lambda _descriptor: False)
 
@@ -47,11 +47,11 @@ async def refusal_of(dialer: Dialer) -> CallFailed:
 
 
 async def test_clients_beyond_the_limit_are_refused_and_the_others_served(
-    door: Door, monkeypatch: pytest.MonkeyPatch
+    door: LocalServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     first = door.dialer()
     link = await link_of(first)
-    take_no_more_clients(monkeypatch)
+    refuse_new_clients(monkeypatch)
     late = [door.dialer() for _ in range(5)]
     with capture_logs() as logs:
         for dialer in late:
@@ -67,9 +67,9 @@ async def test_clients_beyond_the_limit_are_refused_and_the_others_served(
 
 
 async def test_a_peer_is_accepted_while_clients_are_refused(
-    door: Door, monkeypatch: pytest.MonkeyPatch
+    door: LocalServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    take_no_more_clients(monkeypatch)
+    refuse_new_clients(monkeypatch)
     dialer = door.dialer()
     ended: list[str] = []
     stream = (await link_of(dialer)).open_stream(
@@ -83,11 +83,11 @@ async def test_a_peer_is_accepted_while_clients_are_refused(
 
 
 async def test_a_grpcio_client_beyond_the_limit_is_refused_and_the_others_served(
-    door: Door, monkeypatch: pytest.MonkeyPatch
+    door: LocalServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with door.channel() as early, door.channel() as late:
         assert await early.unary_unary(path("Echo"))(b"early", timeout=60) == b"early"
-        take_no_more_clients(monkeypatch)
+        refuse_new_clients(monkeypatch)
         with pytest.raises(grpc.aio.AioRpcError) as caught:
             await late.unary_unary(path("Echo"))(b"late", timeout=60)
         assert caught.value.code() is grpc.StatusCode.UNAVAILABLE
@@ -98,15 +98,15 @@ def test_a_node_that_ran_out_of_descriptors_accepts_again_when_some_are_free() -
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
 
     async def run() -> None:
-        async with Door() as door:
+        async with LocalServer() as door:
             with ExitStack() as stack:
                 # The first ones may get descriptors that earlier tests release only now.
-                visitors = [stack.enter_context(socket.socket()) for _ in range(8)]
+                clients = [stack.enter_context(socket.socket()) for _ in range(8)]
                 resource.setrlimit(resource.RLIMIT_NOFILE, (lowest_free(), hard))
                 try:
                     with capture_logs() as logs:
-                        for visitor in visitors:
-                            visitor.connect(("127.0.0.1", door.port))  # the kernel accepts it
+                        for client in clients:
+                            client.connect(("127.0.0.1", door.port))  # the kernel accepts it
                         await until(lambda: logs)
                 finally:
                     resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
@@ -119,9 +119,9 @@ def test_a_node_that_ran_out_of_descriptors_accepts_again_when_some_are_free() -
 
 
 @pytest.mark.skipif(not hasattr(socket, "TCP_INFO"), reason="the system does not say")
-async def test_the_listen_backlog_is_1024(door: Door) -> None:
-    said = door.server._listener._socket.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 32)
-    (backlog,) = struct.unpack_from("=L", said, 28)  # of a listening socket: tcpi_sacked
+async def test_the_listen_backlog_is_1024(door: LocalServer) -> None:
+    tcp_info = door.server._listener._socket.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 32)
+    (backlog,) = struct.unpack_from("=L", tcp_info, 28)  # of a listening socket: tcpi_sacked
     assert backlog == 1024
 
 

@@ -24,7 +24,7 @@ from kvstore.storage.state.sessions import SessionTable
 T = TypeVar("T")
 GROUP = GroupId(1)
 ONE, TWO, THREE = ReplicaId(1), ReplicaId(2), ReplicaId(3)
-EVERYBODY = Configuration(frozenset({ONE, TWO, THREE}))
+ALL_VOTERS = Configuration(frozenset({ONE, TWO, THREE}))
 
 
 def entry(index: int, term: int, data: bytes = b"") -> Entry:
@@ -49,7 +49,7 @@ def status(**changes: object) -> Status:
         transfer_to=None,
         uncommitted_bytes=0,
         reads_waiting=0,
-        configuration=EVERYBODY,
+        configuration=ALL_VOTERS,
         peers=(),
     )
     return replace(rest, **changes)  # type: ignore[arg-type]
@@ -62,7 +62,7 @@ def peer(match: int, **changes: object) -> PeerStatus:
 
 @dataclass
 class FakeLog:
-    held: list[Entry] = field(default_factory=list)
+    stored: list[Entry] = field(default_factory=list)
     cached_bytes: int = 0
     cached_bytes_max: int = 1 << 20
 
@@ -70,18 +70,18 @@ class FakeLog:
         return Index(1)
 
     def last_index(self) -> Index:
-        return Index(len(self.held))
+        return Index(len(self.stored))
 
     def last_index_and_term(self) -> tuple[Index, Term]:
         return self.last_index(), self.term(self.last_index())
 
     def term(self, index: Index) -> Term:
-        if not 0 <= index <= len(self.held):
+        if not 0 <= index <= len(self.stored):
             raise IndexError(index)
-        return self.held[index - 1].term if index else Term(0)
+        return self.stored[index - 1].term if index else Term(0)
 
     def entries(self, low: Index, high: Index, bytes_max: int) -> Sequence[Entry]:
-        return self.held[low - 1 : high - 1]
+        return self.stored[low - 1 : high - 1]
 
 
 @dataclass
@@ -91,14 +91,14 @@ class FakeCore:
     vote: ReplicaId | None = None
     commit: Index = Index(0)
     applied: Index = Index(0)
-    configuration: Configuration = EVERYBODY
-    told: Status = field(default_factory=status)
+    configuration: Configuration = ALL_VOTERS
+    reported_status: Status = field(default_factory=status)
 
     def basic_status(self) -> tuple[Role, Term, ReplicaId | None, Index, Index]:
         return self.role, self.term, self.vote, self.commit, self.applied
 
     def status(self) -> Status:
-        return self.told
+        return self.reported_status
 
 
 @dataclass
@@ -135,7 +135,7 @@ class FakeCommitLog:
         assert kind == RecordKind.HARD_STATE
         return self.states.get(group)
 
-    def hold(self, term: int, vote: ReplicaId | None = None) -> None:
+    def set_hard_state(self, term: int, vote: ReplicaId | None = None) -> None:
         self.states[GROUP] = encode_hard_state(HardState(Term(term), vote, Index(0)))
 
     def append(self, records: Sequence[LogRecord]) -> list[LogPosition]:
@@ -208,7 +208,7 @@ def view(
     )
 
 
-class Observed:
+class ObservedReplica:
     """Builds the successive `ReplicaChange`s of one replica."""
 
     def __init__(self, me: ReplicaId = ONE) -> None:
@@ -227,11 +227,11 @@ class Observed:
         log: Sequence[Entry] = (),
     ) -> ReplicaChange:
         """Moves the replica to this state, and returns the change. `log` is its entire log."""
-        old = self.replica.log.held
+        old = self.replica.log.stored
         kept = 0
         while kept < min(len(old), len(log)) and old[kept] == log[kept]:
             kept += 1
-        self.replica.log.held = list(log)
+        self.replica.log.stored = list(log)
         last_term = log[-1].term if log else Term(0)
         now = RaftState(
             role, Term(term), vote, Index(commit), Index(applied), Index(len(log)), last_term

@@ -21,7 +21,7 @@ from tests.replica.world import Member, World
 KEYS = [b"%d" % number for number in range(100)]
 
 
-class Incarnation:
+class FaultyRun:
     """Leaders change, nodes lose power and disks stall while clients write. Then all heals."""
 
     def __init__(self, seed: int) -> None:
@@ -39,7 +39,7 @@ class Incarnation:
             world.tick()
             for problem in world.problems():  # what a checker raised inside a host
                 raise problem
-            self.strike()
+            self.inject_fault()
         self.heal()
         world.tick(100)
         for checker in world.checkers:
@@ -53,7 +53,7 @@ class Incarnation:
                 if replica is not None and replica.is_leader and self.random.random() < 0.3:
                     self.world.put(key, b"%d" % step, at=me)
 
-    def strike(self) -> None:
+    def inject_fault(self) -> None:
         world, choice = self.world, self.random.random()
         if choice < 0.05 and not self.down:
             me = self.random.choice(world.members_ids)
@@ -84,15 +84,17 @@ class Incarnation:
 
 def test_no_violation_is_found_without_a_planted_bug() -> None:
     for seed in range(5):
-        Incarnation(seed).run()
+        FaultyRun(seed).run()
 
 
-def found(monkeypatch: pytest.MonkeyPatch, owner: object, name: str, mistake: object) -> str:
+def first_violated_invariant(
+    monkeypatch: pytest.MonkeyPatch, owner: object, name: str, mutant: object
+) -> str:
     """Returns the first invariant that is violated with `owner.name` replaced by a mutant."""
-    monkeypatch.setattr(owner, name, mistake)
+    monkeypatch.setattr(owner, name, mutant)
     for seed in range(40):
         try:
-            Incarnation(seed).run()
+            FaultyRun(seed).run()
         except Violation as violation:
             return violation.invariant
     return "nothing"
@@ -104,7 +106,9 @@ def test_messages_sent_before_their_state_is_persisted_are_found(
     def send(state: ReplicaState, message: Message) -> None:
         state.messages.append(message)
 
-    assert found(monkeypatch, ReplicaState, "send", send) == "persisted before sent"
+    assert (
+        first_violated_invariant(monkeypatch, ReplicaState, "send", send) == "persisted before sent"
+    )
 
 
 def test_entries_counted_as_replicated_when_sent_are_found(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -114,7 +118,7 @@ def test_entries_counted_as_replicated_when_sent_are_found(monkeypatch: pytest.M
         real(progress, count, size, now)
         progress.match = max(progress.match, progress.next - 1)
 
-    assert found(monkeypatch, Progress, "on_sent", sent) in (
+    assert first_violated_invariant(monkeypatch, Progress, "on_sent", sent) in (
         "committed on disks",
         "bounded replicas",
     )
@@ -126,7 +130,7 @@ def test_votes_for_a_candidate_with_an_outdated_log_are_found(
     def up_to_date(log: RaftLog, last_index: int, last_term: int) -> bool:
         return True
 
-    assert found(monkeypatch, RaftLog, "is_up_to_date", up_to_date) in (
+    assert first_violated_invariant(monkeypatch, RaftLog, "is_up_to_date", up_to_date) in (
         "leader completeness",
         "state machine safety",
     )

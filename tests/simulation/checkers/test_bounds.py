@@ -19,7 +19,7 @@ from tests.simulation.checkers.observations import (
     FakeCluster,
     FakeNode,
     FakeState,
-    Observed,
+    ObservedReplica,
     entry,
     peer,
     status,
@@ -29,8 +29,8 @@ LOG = [entry(1, 1), entry(2, 1)]
 
 
 def lead(applied: int, **told: Any) -> None:
-    seen = Observed()
-    seen.replica.core.told = status(applied=Index(applied), last_index=Index(2), **told)
+    seen = ObservedReplica()
+    seen.replica.core.reported_status = status(applied=Index(applied), last_index=Index(2), **told)
     BoundedReplicas().on_change(seen.change(Role.LEADER, commit=2, applied=applied, log=LOG))
 
 
@@ -69,7 +69,7 @@ def test_a_replica_that_leaks_or_exceeds_a_bound_is_found(
 
 
 def test_pending_proposals_must_be_in_the_log_or_in_its_truncated_tail() -> None:
-    checker, seen = BoundedReplicas(), Observed()
+    checker, seen = BoundedReplicas(), ObservedReplica()
     seen.replica.proposed = 2
     checker.on_change(seen.change(Role.LEADER, log=LOG))
     checker.on_change(seen.change(term=2, log=LOG[:1]))
@@ -85,7 +85,7 @@ def admitted(node: FakeNode) -> None:
     assert node.host.admission.admit("one", 3, 100) is None
 
 
-def bundle_on_its_way(node: FakeNode) -> None:
+def bundle_in_flight(node: FakeNode) -> None:
     node.host.pipeline._pending.append(None)  # type: ignore[arg-type]
 
 
@@ -97,7 +97,7 @@ def read_that_waits(node: FakeNode) -> None:
     ("leave", "sentence"),
     [
         (admitted, "at rest, there are 3 requests"),
-        (bundle_on_its_way, "there are 1 bundles on their way"),
+        (bundle_in_flight, "there are 1 bundles on their way"),
         (read_that_waits, "there are 1 requests that wait in group 1"),
     ],
 )
@@ -150,7 +150,7 @@ def test_too_many_open_scrub_views_are_found() -> None:
 
 def serve(sessions: int, sequences: int, sessions_max: int) -> None:
     """Checks a partition in which each of `sessions` sessions has written `sequences` times."""
-    engine, seen = MemoryEngine(), Observed()
+    engine, seen = MemoryEngine(), ObservedReplica()
     table = SessionTable(engine, GROUP, 0, Index(0))
     for client in range(sessions):
         for sequence in range(1, sequences + 1):

@@ -11,7 +11,7 @@ from kvstore.cluster.raft.configuration import Configuration
 from kvstore.cluster.raft.ready import Role
 from kvstore.proof.judge.finding import Violation
 from kvstore.proof.simulation.checkers.elections import ConfigurationOverlap, quorums_intersect
-from tests.simulation.checkers.observations import Observed
+from tests.simulation.checkers.observations import ObservedReplica
 
 
 def ids(numbers: str) -> frozenset[ReplicaId]:
@@ -20,7 +20,7 @@ def ids(numbers: str) -> frozenset[ReplicaId]:
 
 def walk(*configurations: str, role: Role = Role.LEADER, terms: tuple[int, ...] = ()) -> None:
     """A replica goes through configurations such as `123` or, joint, `345|123`."""
-    checker, seen = ConfigurationOverlap(), Observed()
+    checker, seen = ConfigurationOverlap(), ObservedReplica()
     for place, text in enumerate(configurations):
         voters, _, outgoing = text.partition("|")
         seen.replica.core.configuration = Configuration(ids(voters), ids(outgoing))

@@ -15,7 +15,7 @@ from tests.simulation.checkers.observations import (
     THREE,
     TWO,
     FakeNode,
-    Observed,
+    ObservedReplica,
     entry,
     peer,
     status,
@@ -34,7 +34,7 @@ AT_FIRST: dict[str, Any] = {"term": 2, "vote": TWO, "commit": 2, "applied": 1, "
     ],
 )
 def test_an_advancing_term_commit_or_applied_index_passes(later: dict[str, Any]) -> None:
-    checker, seen = Monotonicity(), Observed()
+    checker, seen = Monotonicity(), ObservedReplica()
     checker.on_change(seen.change(**AT_FIRST))
     checker.on_change(seen.change(**later))
 
@@ -52,15 +52,15 @@ def test_an_advancing_term_commit_or_applied_index_passes(later: dict[str, Any])
 def test_state_that_regresses_within_an_incarnation_is_found(
     later: dict[str, Any], sentence: str
 ) -> None:
-    checker, seen = Monotonicity(), Observed()
+    checker, seen = Monotonicity(), ObservedReplica()
     checker.on_change(seen.change(**AT_FIRST))
     with pytest.raises(Violation, match=sentence):
         checker.on_change(seen.change(**(AT_FIRST | later)))
 
 
-def crash_with(checker: Monotonicity, seen: Observed) -> None:
+def crash_with(checker: Monotonicity, seen: ObservedReplica) -> None:
     node = FakeNode(seen.me)
-    node.commit_log.hold(2, TWO)
+    node.commit_log.set_hard_state(2, TWO)
     checker.on_crash(node)
     seen.restart()
 
@@ -74,7 +74,7 @@ def crash_with(checker: Monotonicity, seen: Observed) -> None:
     ],
 )
 def test_a_new_incarnation_may_lose_unpersisted_state(later: dict[str, Any]) -> None:
-    checker, seen = Monotonicity(), Observed()
+    checker, seen = Monotonicity(), ObservedReplica()
     checker.on_change(seen.change(**(AT_FIRST | {"term": 2})))
     crash_with(checker, seen)
     checker.on_change(seen.change(**later))
@@ -91,25 +91,25 @@ def test_a_new_incarnation_may_lose_unpersisted_state(later: dict[str, Any]) -> 
 def test_a_new_incarnation_that_lost_its_persisted_term_or_vote_is_found(
     later: dict[str, Any], sentence: str
 ) -> None:
-    checker, seen = Monotonicity(), Observed()
+    checker, seen = Monotonicity(), ObservedReplica()
     crash_with(checker, seen)
     with pytest.raises(Violation, match=sentence):
         checker.on_change(seen.change(**later))
 
 
-def lead(checker: Monotonicity, seen: Observed, term: int, match: int) -> None:
-    seen.replica.core.told = status(peers=(peer(match),), last_index=Index(2))
+def lead(checker: Monotonicity, seen: ObservedReplica, term: int, match: int) -> None:
+    seen.replica.core.reported_status = status(peers=(peer(match),), last_index=Index(2))
     checker.on_change(seen.change(Role.LEADER, term=term, log=LOG))
 
 
 def test_a_match_index_may_reset_in_a_new_term() -> None:
-    checker, seen = Monotonicity(), Observed()
+    checker, seen = Monotonicity(), ObservedReplica()
     lead(checker, seen, 1, 2)
     lead(checker, seen, 2, 0)
 
 
 def test_a_match_index_that_goes_back_is_found() -> None:
-    checker, seen = Monotonicity(), Observed()
+    checker, seen = Monotonicity(), ObservedReplica()
     lead(checker, seen, 1, 2)
     with pytest.raises(Violation, match="the match index of 2 went from 2 to 1"):
         lead(checker, seen, 1, 1)

@@ -48,7 +48,7 @@ def test_two_votes_in_one_term_are_found(votes: tuple[Message, Message]) -> None
 
 def test_a_vote_that_differs_from_the_one_on_disk_is_found() -> None:
     checker, node = OneVotePerTerm(), FakeNode(ONE)
-    node.commit_log.hold(4, TWO)
+    node.commit_log.set_hard_state(4, TWO)
     checker.on_crash(node)
     checker.on_start(node)
     with pytest.raises(Violation, match="votes for 2 and for 3"):

@@ -29,7 +29,7 @@ class Group:
         for node in self.nodes.values():
             self.disk.on_start(node)
             self.watch.on_start(node)
-            node.log.held = [*LOG]
+            node.log.stored = [*LOG]
 
     def write(self, me: ReplicaId, *, term: int = 2) -> None:
         payload = encode_entries([LOG[0], entry(2, term)])

@@ -25,18 +25,18 @@ class Setup:
 
     def __init__(self) -> None:
         self.node = FakeNode(ONE)
-        self.node.log.held = [entry(1, 1)]
+        self.node.log.stored = [entry(1, 1)]
         self.node.core.term = Term(4)
         self.disk = DiskLogTracker()
         self.checker = PersistedBeforeSent(self.disk)
         self.disk.on_start(self.node)
-        self.node.log.held.append(entry(2, 4))
+        self.node.log.stored.append(entry(2, 4))
         self.write(1)
-        self.node.commit_log.hold(4, TWO)
+        self.node.commit_log.set_hard_state(4, TWO)
 
     def write(self, place: int) -> None:
         """Writes the entries from that list position on, through the log pipeline."""
-        payload = encode_entries(self.node.log.held[place:])
+        payload = encode_entries(self.node.log.stored[place:])
         self.node.host.pipeline._log.append([LogRecord(GROUP, RecordKind.ENTRIES, payload)])
 
     def send(self, message: Message) -> None:
@@ -90,16 +90,16 @@ def test_a_message_that_relies_on_unpersisted_state_is_found(
     message: Message, sentence: str
 ) -> None:
     setup = Setup()
-    setup.node.log.held.append(entry(3, 4))
+    setup.node.log.stored.append(entry(3, 4))
     with pytest.raises(Violation, match=sentence):
         setup.send(message)
 
 
 def test_acknowledging_an_entry_before_it_overwrites_the_old_one_on_disk_is_found() -> None:
     setup = Setup()
-    setup.node.log.held[1] = entry(2, 5)
+    setup.node.log.stored[1] = entry(2, 5)
     setup.node.core.term = Term(5)
-    setup.node.commit_log.hold(5, TWO)
+    setup.node.commit_log.set_hard_state(5, TWO)
     with pytest.raises(Violation, match="on its disk is an entry of term 4 there"):
         setup.send(ack(2, term=5))
     setup.write(1)
@@ -108,6 +108,6 @@ def test_acknowledging_an_entry_before_it_overwrites_the_old_one_on_disk_is_foun
 
 def test_an_acknowledgement_from_an_earlier_term_may_be_sent_late() -> None:
     setup = Setup()
-    setup.node.log.held[1:] = []
+    setup.node.log.stored[1:] = []
     setup.node.core.term = Term(5)
     setup.send(ack(2))

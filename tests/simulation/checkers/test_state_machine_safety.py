@@ -18,7 +18,7 @@ from tests.simulation.checkers.observations import (
     FakeCluster,
     FakeNode,
     FakeState,
-    Observed,
+    ObservedReplica,
     entry,
 )
 
@@ -31,7 +31,7 @@ def fake_fingerprints(monkeypatch: pytest.MonkeyPatch) -> None:
 LOG = [entry(1, 1, b"a"), entry(2, 1, b"b"), entry(3, 1, b"c")]
 
 
-def apply_all(checker: StateMachineSafety, seen: Observed, log: list[object]) -> None:
+def apply_all(checker: StateMachineSafety, seen: ObservedReplica, log: list[object]) -> None:
     checker.on_change(seen.change(log=log))  # type: ignore[arg-type]
     checker.on_change(
         seen.change(log=log, commit=len(log), applied=len(log))  # type: ignore[arg-type]
@@ -39,8 +39,8 @@ def apply_all(checker: StateMachineSafety, seen: Observed, log: list[object]) ->
 
 
 def test_the_same_entries_may_be_applied_in_pieces_and_again() -> None:
-    checker, seen = StateMachineSafety(), Observed(TWO)
-    apply_all(checker, Observed(ONE), [*LOG])
+    checker, seen = StateMachineSafety(), ObservedReplica(TWO)
+    apply_all(checker, ObservedReplica(ONE), [*LOG])
     checker.on_change(seen.change(log=LOG))
     checker.on_change(seen.change(log=LOG, commit=3, applied=1))
     checker.on_change(seen.change(log=LOG, commit=3, applied=3))
@@ -51,9 +51,9 @@ def test_the_same_entries_may_be_applied_in_pieces_and_again() -> None:
 @pytest.mark.parametrize("other", [entry(2, 1, b"x"), entry(2, 2, b"b")])
 def test_different_entries_applied_at_one_index_are_found(other: object) -> None:
     checker = StateMachineSafety()
-    apply_all(checker, Observed(ONE), [*LOG])
+    apply_all(checker, ObservedReplica(ONE), [*LOG])
     with pytest.raises(Violation, match="replica 2 applied another entry 2"):
-        apply_all(checker, Observed(TWO), [LOG[0], other])
+        apply_all(checker, ObservedReplica(TWO), [LOG[0], other])
 
 
 def with_state(me: ReplicaId, applied: int, fingerprint: int) -> tuple[FakeNode, FakeState]:
@@ -76,7 +76,7 @@ def test_different_states_at_one_index_are_found_at_the_end() -> None:
 def test_different_states_are_found_when_there_is_nothing_left_to_apply() -> None:
     checker = StateMachineSafety()
     log = [entry(index, 1) for index in range(1, ENTRIES_BETWEEN_FINGERPRINTS + 1)]
-    one, two = Observed(ONE), Observed(TWO)
+    one, two = ObservedReplica(ONE), ObservedReplica(TWO)
     one.replica.state = FakeState(Index(len(log)), 100)
     two.replica.state = FakeState(Index(len(log)), 101)
     apply_all(checker, one, [*log])
@@ -85,7 +85,7 @@ def test_different_states_are_found_when_there_is_nothing_left_to_apply() -> Non
 
 
 def test_a_state_is_fingerprinted_only_once_per_interval() -> None:
-    checker, seen = StateMachineSafety(), Observed()
+    checker, seen = StateMachineSafety(), ObservedReplica()
     state = seen.replica.state = FakeState()
     log = [entry(index, 1) for index in range(1, 4 * ENTRIES_BETWEEN_FINGERPRINTS + 1)]
     for end in range(1, len(log) + 1):

@@ -85,7 +85,7 @@ def staged(script: Callable[[ClusterDriver], None]) -> Callable[[], None]:
     return test
 
 
-def started(stage: ClusterDriver, **settings: int) -> AsyncClient[bytes]:
+def start_with_data(stage: ClusterDriver, **settings: int) -> AsyncClient[bytes]:
     """Starts the nodes, and returns a client that has written both keys."""
     stage.start()
     kv = stage.open_client(**settings)
@@ -172,7 +172,7 @@ def test_a_seed_with_interrupted_recoveries_violates_no_invariant(seed: int) -> 
 
 @staged
 def test_a_cursor_a_token_and_a_cache_do_not_hide_lost_writes(stage: ClusterDriver) -> None:
-    kv = started(stage, near_cache_bytes=1 << 16)
+    kv = start_with_data(stage, near_cache_bytes=1 << 16)
     watch = stage.run_in_app(lambda: kv.watch(PRIMARY, timeout_s=LONG_S).__aenter__())
     stage.pass_time(1.0)  # n1 keeps a history, too
     lose_and_recover = leave_n1_behind(stage)
@@ -205,7 +205,7 @@ def test_a_cursor_a_token_and_a_cache_do_not_hide_lost_writes(stage: ClusterDriv
 
 @staged
 def test_the_holder_of_a_lost_lock_is_fenced(stage: ClusterDriver) -> None:
-    kv = started(stage)
+    kv = start_with_data(stage)
     lose_and_recover = leave_n1_behind(stage)
     old, new = kv.lock("job", ttl=600), stage.open_client().lock("job", ttl=600)
     stage.run_in_app(old.acquire)
@@ -221,7 +221,7 @@ def test_the_holder_of_a_lost_lock_is_fenced(stage: ClusterDriver) -> None:
 
 @staged
 def test_revisions_increase_across_a_rollback_that_undoes_a_recovery(stage: ClusterDriver) -> None:
-    kv = started(stage)
+    kv = start_with_data(stage)
     roll_back, revisions = stage.copy_volumes(), []
     for _ in range(2):
         revisions.append(stage.run_in_app(lambda: kv.put(PRIMARY, b"lost", timeout_s=LONG_S)))
@@ -235,7 +235,7 @@ def test_revisions_increase_across_a_rollback_that_undoes_a_recovery(stage: Clus
 
 @staged
 def test_a_write_that_is_retried_across_a_recovery_is_applied_once(stage: ClusterDriver) -> None:
-    kv = started(stage)
+    kv = start_with_data(stage)
     stage.run_in_app(lambda: kv.increment("count"))
     for node in stage.cluster.machines:
         stage.cluster.network.cut(node, "app")  # responses are lost
@@ -255,7 +255,7 @@ def test_a_write_that_is_retried_across_a_recovery_is_applied_once(stage: Cluste
 
 @staged
 def test_a_ttl_keeps_its_remaining_time_across_a_recovery(stage: ClusterDriver) -> None:
-    kv = started(stage)
+    kv = start_with_data(stage)
     stage.pass_time(20.0)
     stage.run_in_app(lambda: kv.put(PRIMARY, b"brief", ttl=10))
     stage.pass_time(1.0)
@@ -272,7 +272,7 @@ def test_a_ttl_keeps_its_remaining_time_across_a_recovery(stage: ClusterDriver) 
 
 @staged
 def test_a_late_commit_is_refused_if_its_intent_may_be_lost(stage: ClusterDriver) -> None:
-    kv = started(stage)
+    kv = start_with_data(stage)
     lose_and_recover = leave_n1_behind(stage)
     ticket, intent = kv.index_of(PRIMARY), prepare(stage, kv)
     lose_and_recover()
@@ -283,7 +283,7 @@ def test_a_late_commit_is_refused_if_its_intent_may_be_lost(stage: ClusterDriver
 
 @staged
 def test_a_late_resolve_applies_nothing_if_the_commit_is_lost(stage: ClusterDriver) -> None:
-    kv = started(stage)
+    kv = start_with_data(stage)
     intent = prepare(stage, kv)
     stage.pass_time(0.2)
     stage.lose(LOST)
@@ -296,7 +296,7 @@ def test_a_late_resolve_applies_nothing_if_the_commit_is_lost(stage: ClusterDriv
 
 @staged
 def test_a_committed_transaction_is_completed(stage: ClusterDriver) -> None:
-    kv = started(stage)
+    kv = start_with_data(stage)
     assert commit(stage, kv, kv.index_of(PRIMARY), prepare(stage, kv)) is StepStatus.DONE
     stage.pass_time(0.2)
     stage.lose(LOST)
@@ -314,7 +314,7 @@ def test_a_committed_transaction_is_completed(stage: ClusterDriver) -> None:
 def test_a_write_is_kept_even_if_the_survivor_did_not_know_it_was_committed(
     stage: ClusterDriver,
 ) -> None:
-    kv = started(stage)
+    kv = start_with_data(stage)
     stage.run_in_app(lambda: kv.gather_leaders("n2", timeout_s=LONG_S))
     stage.lose(["n3"])
     stage.run_in_app(lambda: kv.put(PRIMARY, b"new"))
@@ -328,7 +328,7 @@ def test_a_write_is_kept_even_if_the_survivor_did_not_know_it_was_committed(
 def test_clients_never_return_to_lost_nodes_that_restart_as_their_own_cluster(
     stage: ClusterDriver,
 ) -> None:
-    kv = started(stage)
+    kv = start_with_data(stage)
     stage.lose(LOST)
     stage.recover(LOST)
     recovered = stage.run_in_app(lambda: kv.cluster_map(timeout_s=LONG_S))
@@ -362,7 +362,7 @@ def test_a_recovery_completes_an_upgrade_that_lost_nodes_held_up(stage: ClusterD
 
 @staged
 def test_errors_suggest_the_recover_command_only_without_a_majority(stage: ClusterDriver) -> None:
-    kv = started(stage)
+    kv = start_with_data(stage)
     stage.lose(["n3"])
     stage.pass_time(5.0)
     assert not stage.run_in_app(kv.status).lacks_majority
@@ -384,7 +384,7 @@ def test_errors_suggest_the_recover_command_only_without_a_majority(stage: Clust
 def test_the_command_refuses_unless_exactly_the_lost_nodes_are_missing(
     stage: ClusterDriver,
 ) -> None:
-    started(stage)
+    start_with_data(stage)
     stage.lose(["n3"])
     with pytest.raises(InvalidArgument, match="node n2 is not lost"):
         stage.recover(LOST)
@@ -398,7 +398,7 @@ def test_the_command_refuses_unless_exactly_the_lost_nodes_are_missing(
 
 @staged
 def test_a_frozen_node_stays_frozen_and_says_what_to_do(stage: ClusterDriver) -> None:
-    kv = started(stage)
+    kv = start_with_data(stage)
     for node in stage.cluster.machines:
         freeze(stage, node, 7)
     (n1,) = stage.nodes(["n1"])
@@ -415,7 +415,7 @@ def test_a_frozen_node_stays_frozen_and_says_what_to_do(stage: ClusterDriver) ->
 
 @staged
 def test_late_and_malformed_calls_change_nothing(stage: ClusterDriver) -> None:
-    kv = started(stage)
+    kv = start_with_data(stage)
     stage.lose(LOST)
     frozen = freeze(stage, "n1", 7)
     plan = plan_recovery([survivor_from_wire(frozen)], 1_000_000)

@@ -97,11 +97,11 @@ class World:
         return self.outcome.code
 
 
-async def answer(request: kv_pb2.GetRequest, _context: Any) -> kv_pb2.GetResponse:
+async def echo_key(request: kv_pb2.GetRequest, _context: Any) -> kv_pb2.GetResponse:
     return kv_pb2.GetResponse(record=kv_pb2.Record(key=request.key))
 
 
-class Held:
+class HangingHandler:
     """A handler that hangs, and counts how often it was started and cancelled."""
 
     def __init__(self) -> None:
@@ -119,7 +119,7 @@ class Held:
 
 
 def test_a_call_returns_the_response_of_its_handler() -> None:
-    world = World(answer)
+    world = World(echo_key)
     world.call()
     world.run_for(1.0)
     assert isinstance(world.outcome, kv_pb2.GetResponse)
@@ -128,7 +128,7 @@ def test_a_call_returns_the_response_of_its_handler() -> None:
 
 
 def test_a_connection_breaks_when_its_address_moves_to_another_machine() -> None:
-    world = World(answer)
+    world = World(echo_key)
     assert not world.channel.is_ready()  # this starts a connection attempt
     world.owner = "other"
     world.call()
@@ -150,41 +150,41 @@ def test_the_status_details_and_trailers_of_a_handler_reach_the_caller() -> None
 
 
 def test_a_deadline_ends_the_call_on_both_sides() -> None:
-    held = Held()
-    world = World(held)
+    handler = HangingHandler()
+    world = World(handler)
     world.call(timeout_s=0.5)
     world.run_for(1.0)
     assert world.code is Code.DEADLINE_EXCEEDED
-    assert (held.begun, held.cancelled) == (1, 1)
+    assert (handler.begun, handler.cancelled) == (1, 1)
 
 
 def test_cancelling_a_call_cancels_its_handler() -> None:
-    held = Held()
-    world = World(held)
+    handler = HangingHandler()
+    world = World(handler)
     task = world.call(timeout_s=100.0)
     world.run_for(0.5)
     task.cancel()
     world.run_for(0.5)
-    assert (held.begun, held.cancelled) == (1, 1)
+    assert (handler.begun, handler.cancelled) == (1, 1)
 
 
 def test_a_cancellation_reaches_the_handler_only_after_a_cut_link_heals() -> None:
-    held = Held()
-    world = World(held)
+    handler = HangingHandler()
+    world = World(handler)
     task = world.call(timeout_s=100.0)
     world.run_for(0.5)
     world.network.cut("client", "server")
     task.cancel()
     world.run_for(1.0)
-    assert held.cancelled == 0
+    assert handler.cancelled == 0
     world.network.heal("client", "server")
     world.run_for(2.0)
-    assert held.cancelled == 1
+    assert handler.cancelled == 1
 
 
 def test_a_request_may_arrive_after_its_deadline_has_passed() -> None:
-    held = Held()
-    world = World(held)
+    handler = HangingHandler()
+    world = World(handler)
     world.call()
     world.run_for(2.0)
     world.network.cut("client", "server")
@@ -193,11 +193,11 @@ def test_a_request_may_arrive_after_its_deadline_has_passed() -> None:
     assert world.code is Code.DEADLINE_EXCEEDED
     world.network.heal("client", "server")
     world.run_for(2.0)
-    assert held.begun == 2
+    assert handler.begun == 2
 
 
 def test_a_killed_server_fails_calls_at_once_and_the_channel_reconnects_later() -> None:
-    world = World(Held())
+    world = World(HangingHandler())
     world.call(timeout_s=10.0)
     world.run_for(0.5)
     assert world.server is not None
@@ -209,7 +209,7 @@ def test_a_killed_server_fails_calls_at_once_and_the_channel_reconnects_later() 
     world.call(timeout_s=0.2)
     world.run_for(0.2)
     assert world.channel.is_down(), "the connection was refused"
-    world.handler = answer
+    world.handler = echo_key
     world.start_server()
     world.run_for(2.0)
     world.call()
@@ -218,7 +218,7 @@ def test_a_killed_server_fails_calls_at_once_and_the_channel_reconnects_later() 
 
 
 def test_a_call_to_a_powered_off_machine_fails_after_the_stream_timeout() -> None:
-    world = World(answer)
+    world = World(echo_key)
     world.call()
     world.run_for(0.5)
     world.server_loop.kill()
@@ -232,7 +232,7 @@ def test_a_call_to_a_powered_off_machine_fails_after_the_stream_timeout() -> Non
 
 @pytest.mark.parametrize("way", [("client", "server"), ("server", "client")])
 def test_connecting_over_a_cut_link_times_out_and_is_retried(way: tuple[str, str]) -> None:
-    world = World(answer)
+    world = World(echo_key)
     world.network.cut(*way)
     world.call(timeout_s=3.0)
     world.run_for(0.9)
@@ -246,7 +246,7 @@ def test_connecting_over_a_cut_link_times_out_and_is_retried(way: tuple[str, str
 
 
 def test_a_paused_server_responds_after_it_resumes() -> None:
-    world = World(answer)
+    world = World(echo_key)
     world.call()
     world.run_for(0.5)
     world.server_loop.pause()
@@ -260,11 +260,11 @@ def test_a_paused_server_responds_after_it_resumes() -> None:
 
 
 def test_closing_a_channel_cancels_its_calls_in_flight() -> None:
-    held = Held()
-    world = World(held)
+    handler = HangingHandler()
+    world = World(handler)
     world.call(timeout_s=100.0)
     world.run_for(0.5)
     world.client.spawn(world.channel.close())
     world.run_for(0.5)
     assert world.code is Code.CANCELLED
-    assert held.cancelled == 1
+    assert handler.cancelled == 1

@@ -22,7 +22,7 @@ class World:
         self.kernel = Kernel(1, RunTrace())
         self.network = SimulatedNetwork(self.kernel, NetworkConditions(**conditions))
         self.arrived: list[int] = []
-        self.unavailable_partitions: list[int] = []
+        self.broken: list[int] = []
 
     def send_rounds(self, count: int = MANY) -> None:
         for number in range(count):
@@ -34,7 +34,7 @@ class World:
             A,
             B,
             lambda: self.arrived.append(number),
-            lambda: self.unavailable_partitions.append(number),
+            lambda: self.broken.append(number),
         )
 
     def run_for(self, seconds: float) -> None:
@@ -112,7 +112,7 @@ def test_a_stream_delivers_after_a_short_cut() -> None:
     assert world.arrived == []
     world.network.heal(A, B)
     world.run_for(2.0)
-    assert (world.arrived, world.unavailable_partitions) == ([1], [])
+    assert (world.arrived, world.broken) == ([1], [])
 
 
 def test_a_stream_breaks_when_a_cut_outlasts_its_timeout() -> None:
@@ -122,4 +122,4 @@ def test_a_stream_breaks_when_a_cut_outlasts_its_timeout() -> None:
     world.run_for(STREAM_TIMEOUT_S + 0.1)
     world.network.heal(A, B)
     world.run_for(5.0)
-    assert (world.arrived, world.unavailable_partitions) == ([], [1])
+    assert (world.arrived, world.broken) == ([], [1])

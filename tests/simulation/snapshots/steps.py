@@ -35,7 +35,7 @@ def open_snapshots(stage: Stage) -> int:
     return max(len(node.host.cluster_snapshots) for node in stage.cluster.nodes)
 
 
-async def everything(kv: AsyncClient, timeout_s: float = 20.0) -> dict[str, str]:
+async def read_snapshot(kv: AsyncClient, timeout_s: float = 20.0) -> dict[str, str]:
     """Returns all keys and values of a new snapshot."""
     async with kv.snapshot(timeout_s=timeout_s) as then:
         return {key.decode(): value.decode() async for key, value in then.scan()}

@@ -15,7 +15,7 @@ from kvstore.control import intent_resolver
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.net.status import CallFailed
 from kvstore.storage.state.intents import Intent
-from tests.simulation.snapshots.steps import OPEN, PAUSE, RESUME, at, attempts, everything, sent
+from tests.simulation.snapshots.steps import OPEN, PAUSE, RESUME, at, attempts, read_snapshot, sent
 from tests.simulation.stage import Stage, key_in, replica_of
 
 FIRST, LAST = key_in(0), key_in(3)
@@ -50,7 +50,7 @@ def test_a_step_begins_when_all_nodes_have_done_the_previous_one(
     stage: Stage, step: int, following: int
 ) -> None:
     reader = stage.program()
-    reading = reader.start_until(everything(reader.kv), at(step, stage.leader(0).name))
+    reading = reader.start_until(read_snapshot(reader.kv), at(step, stage.leader(0).name))
     stage.wait(0.2)
     assert sent(reader, step)
     assert not sent(reader, following)
@@ -61,7 +61,7 @@ def test_a_step_begins_when_all_nodes_have_done_the_previous_one(
 def test_a_pause_blocks_writes_but_not_reads(stage: Stage) -> None:
     reader, writer = stage.program(), stage.program()
     writer.run(writer.kv.put(FIRST, "old"))
-    reading = reader.start_until(everything(reader.kv), at(OPEN))
+    reading = reader.start_until(read_snapshot(reader.kv), at(OPEN))
     writing = writer.start(writer.kv.put(FIRST, "new"))
     stage.wait(0.2)
     assert writer.run(writer.kv.get(FIRST)) == b"old"
@@ -72,7 +72,7 @@ def test_a_pause_blocks_writes_but_not_reads(stage: Stage) -> None:
 
 def test_a_pause_waits_for_the_writes_that_are_already_proposed(stage: Stage) -> None:
     reader, writer, leader = stage.program(), stage.program(), stage.leader(0)
-    reading = reader.start_until(everything(reader.kv), at(PAUSE))
+    reading = reader.start_until(read_snapshot(reader.kv), at(PAUSE))
     for follower in stage.others(leader):
         stage.cluster.network.link(follower.name, leader.name).distance_s = 0.1
     writer.start(writer.kv.put(FIRST, "proposed"))
@@ -91,14 +91,14 @@ def test_a_committed_transaction_is_fully_visible_before_it_is_resolved(stage: S
 
     writer.run(writer.kv.run(write))
     assert intents(stage)
-    assert reader.run(everything(reader.kv)) == {FIRST: "1", LAST: "1"}
+    assert reader.run(read_snapshot(reader.kv)) == {FIRST: "1", LAST: "1"}
 
 
 def test_an_undecided_transaction_is_left_out_and_commits_afterwards(stage: Stage) -> None:
     reader, writer = stage.program(), stage.program()
     both = writer.kv.transaction(then=[Put(FIRST, "1"), Put(LAST, "1")])
     writing = writer.start_until(both, is_commit)
-    assert (reader.run(everything(reader.kv)), attempts(reader)) == ({}, 1)
+    assert (reader.run(read_snapshot(reader.kv)), attempts(reader)) == ({}, 1)
     writer.release()
     assert stage.result(writing).succeeded
 
@@ -114,7 +114,7 @@ def test_a_committed_reader_no_longer_keeps_an_expired_key_visible(stage: Stage)
     writer.run(writer.kv.run(copy))
     stage.wait(0.5)
     assert intents(stage)
-    assert reader.run(everything(reader.kv)) == {LAST: "1"}
+    assert reader.run(read_snapshot(reader.kv)) == {LAST: "1"}
 
 
 @pytest.mark.usefixtures("lasting_intents")
@@ -126,7 +126,7 @@ def test_an_aborted_reader_keeps_an_expired_key_until_the_pause_ends(
     writer.start_until(writer.kv.transaction(then=[Get(FIRST), Put(LAST, "1")]), is_commit)
     other.run(abort(other.kv, LAST.encode(), intents(stage)[0].step.id, 1.0))
     stage.wait(0.5)
-    reading = reader.start_until(everything(reader.kv), at(OPEN))
+    reading = reader.start_until(read_snapshot(reader.kv), at(OPEN))
     monkeypatch.setattr(intent_resolver, "ABANDONED_AFTER_MS", 0)
     stage.wait(0.3)
     reader.release()
@@ -138,7 +138,7 @@ def test_an_aborted_reader_keeps_an_expired_key_until_the_pause_ends(
 def test_no_key_expires_during_a_pause(stage: Stage, meanwhile: str) -> None:
     reader, other = stage.program(), stage.program()
     other.run(other.kv.put(FIRST, "1", ttl=0.1))
-    reading = reader.start_until(everything(reader.kv), at(OPEN))
+    reading = reader.start_until(read_snapshot(reader.kv), at(OPEN))
     stage.wait(0.2)
     if meanwhile == "get":
         assert other.run(other.kv.get(FIRST)) == b"1"
@@ -152,7 +152,7 @@ def test_no_key_expires_during_a_pause(stage: Stage, meanwhile: str) -> None:
 
 def test_a_leader_that_cannot_confirm_its_leadership_forces_a_retry(stage: Stage) -> None:
     reader, leader = stage.program(), stage.leader(0)
-    reading = reader.start_until(everything(reader.kv), at(RESUME))
+    reading = reader.start_until(read_snapshot(reader.kv), at(RESUME))
     for follower in stage.others(leader):
         stage.cluster.network.cut(leader.name, follower.name)
         stage.cluster.network.cut(follower.name, leader.name)
@@ -163,7 +163,7 @@ def test_a_leader_that_cannot_confirm_its_leadership_forces_a_retry(stage: Stage
 
 def test_a_leader_that_lost_and_regained_its_leadership_forces_a_retry(stage: Stage) -> None:
     reader, writer, leader = stage.program(), stage.program(), stage.leader(0)
-    reading = reader.start_until(everything(reader.kv), at(RESUME))
+    reading = reader.start_until(read_snapshot(reader.kv), at(RESUME))
     began_s = stage.cluster.now_s
     stage.transfer(0, stage.others(leader)[0])
     writer.run(writer.kv.put(FIRST, "unpaused"))
@@ -175,7 +175,7 @@ def test_a_leader_that_lost_and_regained_its_leadership_forces_a_retry(stage: St
 
 def test_an_expired_pause_forces_a_retry(stage: Stage) -> None:
     reader, writer = stage.program(), stage.program()
-    reading = reader.start_until(everything(reader.kv), at(RESUME))
+    reading = reader.start_until(read_snapshot(reader.kv), at(RESUME))
     writer.run(writer.kv.put(FIRST, "after the limit"))
     reader.release()
     assert (stage.result(reading), attempts(reader)) == ({FIRST: "after the limit"}, 2)

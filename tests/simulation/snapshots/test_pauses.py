@@ -21,8 +21,8 @@ from tests.simulation.snapshots.steps import (
     RESUME,
     at,
     attempts,
-    everything,
     open_snapshots,
+    read_snapshot,
 )
 from tests.simulation.stage import Program, Stage, a_stage, key_in
 
@@ -54,12 +54,12 @@ class Writer:
         return list(self.duration_s)
 
 
-async def without_end(program: Program, taken: list[dict[str, str]]) -> None:
+async def snapshot_forever(program: Program, taken: list[dict[str, str]]) -> None:
     while True:
-        taken.append(await everything(program.kv))
+        taken.append(await read_snapshot(program.kv))
 
 
-async def ignoring_the_wait(program: Program, _taken: list[dict[str, str]]) -> None:
+async def pause_ignoring_cooldown(program: Program, _taken: list[dict[str, str]]) -> None:
     """Pauses the leader of partition 0 as often and as long as it can."""
     dispatcher, _ = await program.kv._core.begin(None)
     while True:
@@ -71,7 +71,7 @@ async def ignoring_the_wait(program: Program, _taken: list[dict[str, str]]) -> N
 
 def test_a_snapshot_delays_writes_for_under_50_ms(stage: Stage) -> None:
     writer, reader, taken = Writer(stage, 0, 3, think_s=0.0), stage.program(), []
-    reader.start(without_end(reader, taken))
+    reader.start(snapshot_forever(reader, taken))
     assert max(writer.during(0.5)) < 0.05
     assert len(taken) > 2
     assert all(each[key_in(0)] == each[key_in(3)] for each in taken)
@@ -80,7 +80,7 @@ def test_a_snapshot_delays_writes_for_under_50_ms(stage: Stage) -> None:
 @pytest.mark.parametrize("step", [OPEN, RESUME])
 def test_a_dead_client_delays_writes_for_under_a_second(stage: Stage, step: int) -> None:
     writer, reader = Writer(stage, 0, 3), stage.program()
-    reader.start_until(everything(reader.kv), at(step))
+    reader.start_until(read_snapshot(reader.kv), at(step))
     reader.end_process(power_is_on=False)
     assert 0.4 < max(writer.during(0.8)) < 0.6
     assert not open_snapshots(stage)
@@ -91,7 +91,7 @@ def test_a_dead_node_delays_writes_on_others_for_under_a_second(stage: Stage, ho
     victim = stage.leader(0)
     elsewhere = next(each for each in range(4) if stage.leader(each) is not victim)
     writer, reader = Writer(stage, elsewhere), stage.program()
-    reading = reader.start_until(everything(reader.kv), at(OPEN))
+    reading = reader.start_until(read_snapshot(reader.kv), at(OPEN))
     getattr(victim, how)()
     reader.release()
     assert max(writer.during(1.0)) < 0.6
@@ -103,13 +103,13 @@ def test_a_cluster_without_a_leader_is_not_paused(stage: Stage) -> None:
     for node in stage.cluster.nodes[1:]:
         node.kill()
     with pytest.raises(Unavailable):
-        reader.run(everything(reader.kv, 3.0))
+        reader.run(read_snapshot(reader.kv, 3.0))
     assert attempts(reader) == 0
 
 
 def test_a_cancelled_snapshot_ends_its_pause_at_once(stage: Stage) -> None:
     writer, reader = Writer(stage, 0), stage.program()
-    reader.start_until(everything(reader.kv), at(OPEN)).cancel()
+    reader.start_until(read_snapshot(reader.kv), at(OPEN)).cancel()
     assert max(writer.during(0.1)) < 0.05
     assert not open_snapshots(stage)
 
@@ -119,7 +119,7 @@ Snapshots = Callable[[Program, list[dict[str, str]]], Coroutine[Any, Any, None]]
 
 @pytest.mark.parametrize(
     ("take", "programs", "seconds"),
-    [(without_end, 1, 4.0), (without_end, 4, 5.0), (ignoring_the_wait, 1, 16.0)],
+    [(snapshot_forever, 1, 4.0), (snapshot_forever, 4, 5.0), (pause_ignoring_cooldown, 1, 16.0)],
 )
 def test_continuous_snapshots_leave_writers_four_fifths_of_their_rate(
     take: Snapshots, programs: int, seconds: float
@@ -133,24 +133,24 @@ def test_continuous_snapshots_leave_writers_four_fifths_of_their_rate(
             program = stage.program()
             program.start(take(program, own))
         assert 0.8 < len(writer.during(seconds)) / seconds / alone_per_s <= 1.0
-        assert take is ignoring_the_wait or min(map(len, taken)) >= 3, "no client is starved"
+        assert take is pause_ignoring_cooldown or min(map(len, taken)) >= 3, "no client is starved"
 
 
 def test_after_a_long_pause_a_snapshot_waits_for_the_cooldown_or_reports_why_it_fails(
     stage: Stage,
 ) -> None:
     dead, reader = stage.program(), stage.program()
-    dead.start_until(everything(dead.kv), at(OPEN))
+    dead.start_until(read_snapshot(dead.kv), at(OPEN))
     stage.wait(0.6)
     with pytest.raises(ResourceExhausted, match="used up their share of time"):
-        reader.run(everything(reader.kv, 1.0))
+        reader.run(read_snapshot(reader.kv, 1.0))
     assert attempts(reader) == 0
-    assert reader.run(everything(reader.kv, TIMEOUT_S_DEFAULT)) == {}
+    assert reader.run(read_snapshot(reader.kv, TIMEOUT_S_DEFAULT)) == {}
 
 
 def test_concurrent_snapshots_share_one_pause(stage: Stage) -> None:
     readers = [stage.program() for _ in range(3)]
-    readings = [each.start_until(everything(each.kv), at(PAUSE)) for each in readers]
+    readings = [each.start_until(read_snapshot(each.kv), at(PAUSE)) for each in readers]
     began_s = stage.cluster.now_s
     for each in readers:
         each.release()

@@ -33,18 +33,18 @@ from kvstore.proof.simulation.clients.permission_tester import PermissionTester
 from kvstore.replica.reads.cluster_snapshots import AGE_S_MAX, IDLE_S_MAX, SNAPSHOTS_MAX
 from kvstore.replica.space import Space
 from kvstore.security.access import Role
-from tests.simulation.snapshots.steps import CHECK, attempts, everything, open_snapshots, sent
+from tests.simulation.snapshots.steps import CHECK, attempts, open_snapshots, read_snapshot, sent
 from tests.simulation.stage import Program, Stage, a_stage, key_in, replica_of
 
 KEYS = [key_in(partition) for partition in range(4)]
 
 
-def taken(program: Program) -> AsyncSnapshot:
+def open_outdated_snapshot(program: Program) -> AsyncSnapshot:
     """Returns an open snapshot in which all KEYS are "old". They are "new" afterwards."""
     program.run(program.kv.put_many(dict.fromkeys(KEYS, "old")))
-    then = program.run(program.kv.snapshot().__aenter__())
+    snap = program.run(program.kv.snapshot().__aenter__())
     program.run(program.kv.put_many(dict.fromkeys(KEYS, "new")))
-    return then
+    return snap
 
 
 async def listed(entries: Any) -> list[Any]:
@@ -56,23 +56,23 @@ def test_every_read_shows_the_moment_of_the_snapshot(stage: Stage) -> None:
         data = {b"k/%04d" % number: b"%0200d" % number for number in range(2500)}
         await kv.put_many(data)
         revision = await kv.put("lease", "held", ttl=2)
-        async with kv.snapshot() as then:
+        async with kv.snapshot() as snap:
             await kv.put_many({"k/0000": "changed", "k/new": "new"})
             await kv.delete("k/0001")
             await asyncio.sleep(3)
-            assert await listed(then.scan(prefix="k/")) == list(data.items())
-            assert await then.get_many([*data, "k/new"]) == data
-            assert [await then.count(), await then.count(start="k/1", end="k/2")] == [2501, 1000]
-            assert [await then.get("k/0001"), await then.get("k/new")] == [data[b"k/0001"], None]
-            assert await listed(then.scan_keys(limit=2, reverse=True)) == [b"lease", b"k/2499"]
-            ((_, record),) = await listed(then.scan_records(prefix="lease"))
-            assert (record.mod_revision, await then.get_record("lease")) == (revision, record)
-            assert await then.ttl("lease") == pytest.approx(2, abs=0.1)
-            assert [await then.ttl("k/0000"), await then.ttl("k/new")] == [None, 0.0]
-            assert sum(then.revisions.values()) == 2501
-            first = then.scan_keys(prefix="k/", limit=1)
+            assert await listed(snap.scan(prefix="k/")) == list(data.items())
+            assert await snap.get_many([*data, "k/new"]) == data
+            assert [await snap.count(), await snap.count(start="k/1", end="k/2")] == [2501, 1000]
+            assert [await snap.get("k/0001"), await snap.get("k/new")] == [data[b"k/0001"], None]
+            assert await listed(snap.scan_keys(limit=2, reverse=True)) == [b"lease", b"k/2499"]
+            ((_, record),) = await listed(snap.scan_records(prefix="lease"))
+            assert (record.mod_revision, await snap.get_record("lease")) == (revision, record)
+            assert await snap.ttl("lease") == pytest.approx(2, abs=0.1)
+            assert [await snap.ttl("k/0000"), await snap.ttl("k/new")] == [None, 0.0]
+            assert sum(snap.revisions.values()) == 2501
+            first = snap.scan_keys(prefix="k/", limit=1)
             await listed(first)
-            assert await listed(then.scan_keys(cursor=first.cursor, limit=1)) == [b"k/0001"]
+            assert await listed(snap.scan_keys(cursor=first.cursor, limit=1)) == [b"k/0001"]
 
     program = stage.program()
     program.run(read(program.kv))
@@ -82,11 +82,11 @@ def test_every_read_shows_the_moment_of_the_snapshot(stage: Stage) -> None:
 def test_prefixes_and_codecs_apply_to_snapshot_reads(stage: Stage) -> None:
     async def read(kv: AsyncClient) -> None:
         await kv.put_many({"app/a/1": "[1]", "app/b": "2", "other": "3"})
-        async with kv.prefixed("app/").with_codec(Codec.JSON).snapshot() as then:
-            assert await listed(then.scan()) == [(b"a/1", [1]), (b"b", 2)]
-            assert await then.get_many(["b", "other"]) == {b"b": 2}
-            assert await then.count() == 2
-            assert await then.prefixed("a/").with_codec(Codec.TEXT).get("1") == "[1]"
+        async with kv.prefixed("app/").with_codec(Codec.JSON).snapshot() as snap:
+            assert await listed(snap.scan()) == [(b"a/1", [1]), (b"b", 2)]
+            assert await snap.get_many(["b", "other"]) == {b"b": 2}
+            assert await snap.count() == 2
+            assert await snap.prefixed("a/").with_codec(Codec.TEXT).get("1") == "[1]"
 
     program = stage.program()
     program.run(read(program.kv))
@@ -94,22 +94,22 @@ def test_prefixes_and_codecs_apply_to_snapshot_reads(stage: Stage) -> None:
 
 def test_misuse_of_a_snapshot_raises_a_descriptive_error(stage: Stage) -> None:
     async def misuse(kv: AsyncClient) -> None:
-        then = kv.snapshot()
+        snap = kv.snapshot()
         with pytest.raises(InvalidArgument, match="not taken yet"):
-            await then.get("key")
-        async with then:
+            await snap.get("key")
+        async with snap:
             with pytest.raises(InvalidArgument, match="entered once"):
-                await then.__aenter__()
+                await snap.__aenter__()
             with pytest.raises(InvalidArgument, match="keys must be a list"):
-                await then.get_many("key")
+                await snap.get_many("key")
             with pytest.raises(InvalidArgument, match="key has 0 bytes"):
-                await then.get("")
+                await snap.get("")
         with pytest.raises(SnapshotExpired, match="is closed"):
-            await then.get("key")
-        async with kv.snapshot() as then:
+            await snap.get("key")
+        async with kv.snapshot() as snap:
             await kv.aclose()
             with pytest.raises(ClientClosed):
-                await then.count()
+                await snap.count()
 
     program = stage.program()
     program.run(misuse(program.kv))
@@ -151,7 +151,7 @@ def test_snapshots_wait_for_the_end_of_an_upgrade(
         monkeypatch.setattr("kvstore.client.dispatch.levels.VERSIONED_RULES", LEVEL + 1)
     program = stage.program()
     with pytest.raises(Unavailable, match=r"a snapshot needs .* finish the upgrade"):
-        program.run(everything(program.kv, 0.5))
+        program.run(read_snapshot(program.kv, 0.5))
     assert bool(sent(program, CHECK)) is (refuser == "node")
     assert attempts(program) == 0
 
@@ -159,38 +159,38 @@ def test_snapshots_wait_for_the_end_of_an_upgrade(
 def test_session_reads_see_at_least_what_a_snapshot_has_shown(stage: Stage) -> None:
     writer, reader = stage.program(), stage.program()
     writer.run(writer.kv.put(KEYS[0], "1"))
-    reader.run(everything(reader.kv))
+    reader.run(read_snapshot(reader.kv))
     assert reader.kv.index_of(KEYS[0].encode()) >= writer.kv.index_of(KEYS[0].encode())
 
 
 def test_a_view_survives_a_change_of_leader(stage: Stage) -> None:
     program = stage.program()
-    then = taken(program)
+    snap = open_outdated_snapshot(program)
     stage.transfer(0, stage.others(stage.leader(0))[0])
     assert program.run(program.kv.get(KEYS[0])) == b"new"
-    assert program.run(then.get(KEYS[0])) == b"old"
+    assert program.run(snap.get(KEYS[0])) == b"old"
 
 
 def test_a_stopped_node_loses_its_views_and_reads_report_it(stage: Stage) -> None:
     program, node = stage.program(), stage.leader(0)
-    then = taken(program)
+    snap = open_outdated_snapshot(program)
     node.kill()
     with pytest.raises(Unavailable, match="the only node with this snapshot of partition 0"):
-        program.run(then.get(KEYS[0]))
+        program.run(snap.get(KEYS[0]))
     node.start()
     with pytest.raises(SnapshotExpired, match=r"the node restarted.*take a new snapshot"):
-        program.run(then.get(KEYS[0]))
+        program.run(snap.get(KEYS[0]))
 
 
 def test_a_failed_read_leaves_the_callers_timeout_intact(stage: Stage) -> None:
     program = stage.program()
-    then = taken(program)
-    program.run(then.__aexit__())
+    snap = open_outdated_snapshot(program)
+    program.run(snap.__aexit__())
 
     async def fail_and_time_out() -> None:
         async with asyncio.timeout(1):
             with pytest.raises(SnapshotExpired):
-                await then.count()
+                await snap.count()
             await asyncio.sleep(2)
 
     with pytest.raises(TimeoutError):
@@ -199,20 +199,20 @@ def test_a_failed_read_leaves_the_callers_timeout_intact(stage: Stage) -> None:
 
 def test_a_replica_move_closes_the_view_and_reads_report_it(stage: Stage) -> None:
     program, node = stage.program(), stage.leader(0)
-    then = taken(program)
+    snap = open_outdated_snapshot(program)
     stage.cluster.add_node().start()
     stage.wait(2.0)
     stage.cluster.operator.drain(node)
     stage.until(lambda: replica_of(node, 0) is None)
     with pytest.raises(SnapshotExpired, match="has moved off this node"):
-        program.run(listed(then.scan()))
+        program.run(listed(snap.scan()))
 
 
 def test_views_stay_open_only_while_their_client_is_alive(stage: Stage) -> None:
     program = stage.program()
-    then = taken(program)
+    snap = open_outdated_snapshot(program)
     stage.wait(IDLE_S_MAX + 1)
-    assert program.run(then.get(KEYS[0])) == b"old"
+    assert program.run(snap.get(KEYS[0])) == b"old"
     program.end_process()
     stage.wait(IDLE_S_MAX + 1)
     assert not open_snapshots(stage)
@@ -220,24 +220,24 @@ def test_views_stay_open_only_while_their_client_is_alive(stage: Stage) -> None:
 
 def test_views_close_at_their_maximum_age(stage: Stage) -> None:
     program, node = stage.program(), stage.leader(0)
-    then = taken(program)
+    snap = open_outdated_snapshot(program)
     (snapshot,) = node.host.cluster_snapshots._snapshots.values()
     snapshot.began_s -= AGE_S_MAX
     stage.wait(0.1)
     with pytest.raises(SnapshotExpired, match="older than 6 hours"):
-        program.run(then.get(KEYS[0]))
+        program.run(snap.get(KEYS[0]))
 
 
 def test_a_node_that_runs_short_of_space_closes_older_views_but_opens_new_ones() -> None:
     with a_stage(disk_reserve_bytes=1 << 20) as stage:
         program, node = stage.program(), stage.leader(0)
-        then = taken(program)
+        snap = open_outdated_snapshot(program)
         stage.wait(0.1)
         for each in stage.cluster.nodes:
             each.files.capacity_bytes = each.files.used_bytes + (3 << 18)
         stage.until(lambda: not open_snapshots(stage))
         with pytest.raises(SnapshotExpired, match="short of disk space"):
-            program.run(then.get(KEYS[0]))
+            program.run(snap.get(KEYS[0]))
         later = program.run(program.kv.snapshot().__aenter__())
         stage.wait(1.0)
         assert node.host.space.space is Space.SHORT
@@ -248,18 +248,18 @@ def test_a_user_has_a_limited_number_of_snapshots(stage: Stage) -> None:
     program = stage.program()
     opened = [program.run(program.kv.snapshot().__aenter__()) for _ in range(SNAPSHOTS_MAX)]
     with pytest.raises(ResourceExhausted, match="16 snapshots open"):
-        program.run(everything(program.kv, 0.5))
+        program.run(read_snapshot(program.kv, 0.5))
     program.run(opened[0].__aexit__())
-    assert program.run(everything(program.kv)) == {}
+    assert program.run(read_snapshot(program.kv)) == {}
 
 
 def make_users(stage: Stage, *roles: Role) -> list[str]:
     """Creates a user for each role, and returns their tokens."""
-    keeper = PermissionTester(stage.cluster)
-    loop = keeper.new_process()
+    tester = PermissionTester(stage.cluster)
+    loop = tester.new_process()
 
     async def make() -> list[str]:
-        users = UserManager(keeper.open_client(stage.cluster, Random(1), all_endpoints=True))
+        users = UserManager(tester.open_client(stage.cluster, Random(1), all_endpoints=True))
         for role in roles:
             await users.set_role(role)
             await users.add(role.name)
@@ -280,19 +280,19 @@ def test_a_snapshot_shows_a_user_only_what_the_user_may_read() -> None:
         owner, reader, writer = map(stage.program, tokens)
         owner.run(owner.kv.put_many({"app/1": "1", "secret": "2"}))
         with pytest.raises(PermissionDenied, match="may read no keys"):
-            writer.run(everything(writer.kv))
-        then = reader.run(reader.kv.snapshot().__aenter__())
-        assert reader.run(listed(then.scan(prefix="app/"))) == [(b"app/1", b"1")]
-        for forbidden in (then.get("secret"), then.count(), listed(then.scan(start="app/"))):
+            writer.run(read_snapshot(writer.kv))
+        snap = reader.run(reader.kv.snapshot().__aenter__())
+        assert reader.run(listed(snap.scan(prefix="app/"))) == [(b"app/1", b"1")]
+        for forbidden in (snap.get("secret"), snap.count(), listed(snap.scan(start="app/"))):
             with pytest.raises(PermissionDenied, match="may not read"):
                 reader.run(forbidden)
 
         borrowed = owner.run(owner.kv.snapshot().__aenter__())
-        vars(borrowed._views).update(snapshot_id=then._views.snapshot_id)
+        vars(borrowed._views).update(snapshot_id=snap._views.snapshot_id)
         with pytest.raises(SnapshotExpired):
             owner.run(borrowed.get("app/1"))
         owner.run(borrowed.__aexit__())
-        assert reader.run(then.get("app/1")) == b"1", "only its user can close a snapshot"
+        assert reader.run(snap.get("app/1")) == b"1", "only its user can close a snapshot"
 
 
 def test_a_backup_that_loses_its_snapshot_starts_over_at_a_later_moment(stage: Stage) -> None:

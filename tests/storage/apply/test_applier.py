@@ -273,11 +273,11 @@ def test_many_records_are_read_in_bounded_batches() -> None:
 
 
 def test_the_header_cache_avoids_reading_keys_that_were_written_before() -> None:
-    engine, heads = CountingEngine(), HeaderCache()
+    engine, headers = CountingEngine(), HeaderCache()
     state = PartitionState(engine, GROUP)
     engine.reads.clear()
     for index in range(1, 6):
-        apply_commands(engine, [(state, [(index, command([put(A), put(b"%d" % index)]))])], heads)
+        apply_commands(engine, [(state, [(index, command([put(A), put(b"%d" % index)]))])], headers)
     prefix = state.data_prefix
     assert engine.reads == [
         [prefix + A, prefix + b"1"],
@@ -290,20 +290,20 @@ def test_the_header_cache_avoids_reading_keys_that_were_written_before() -> None
 
 
 def test_a_failed_write_leaves_everything_as_it_was_and_can_be_repeated() -> None:
-    engine, heads = CountingEngine(), HeaderCache()
+    engine, headers = CountingEngine(), HeaderCache()
     state = PartitionState(engine, GROUP)
     for index in (1, 2):
-        apply_commands(engine, [(state, [(index, command([put(A)]))])], heads)
+        apply_commands(engine, [(state, [(index, command([put(A)]))])], headers)
     before = fingerprint(state)
-    assert len(heads) == 1
+    assert len(headers) == 1
     engine.full = True
     work = [(state, [(3, command([put(A, b"3"), delete(A), put(A, b"4")]))])]
     with pytest.raises(ResourceExhausted):
-        apply_commands(engine, work, heads)
+        apply_commands(engine, work, headers)
     assert (state.applied_index, state.revision, fingerprint(state)) == (2, 2, before)
-    assert len(heads) == 0
+    assert len(headers) == 0
     engine.full = False
-    [[result]] = apply_commands(engine, work, heads)
+    [[result]] = apply_commands(engine, work, headers)
     assert decode_results(result) == (3, 4, 5)
     assert records(state) == {A: Record(b"4", 1, 5, 5)}
 
@@ -316,7 +316,7 @@ def as_commands(entries_of_group: list[list[Operation]]) -> list[tuple[int, byte
 
 
 def apply_log(
-    engine: Engine, log: Log, per_round: list[int], heads: HeaderCache | None = None
+    engine: Engine, log: Log, per_round: list[int], headers: HeaderCache | None = None
 ) -> list[PartitionState]:
     """Applies what each group has left of `log`, in rounds of `per_round` entries a group."""
     states = [PartitionState(engine, group) for group in log]
@@ -326,7 +326,7 @@ def apply_log(
         taken = per_round[turn % len(per_round)]
         turn += 1
         apply_commands(
-            engine, [(s, e[:taken]) for s, e in zip(states, left, strict=True) if e], heads
+            engine, [(s, e[:taken]) for s, e in zip(states, left, strict=True) if e], headers
         )
         left = [e[taken:] for e in left]
     return states

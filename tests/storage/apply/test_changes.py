@@ -115,13 +115,13 @@ class Partition:
         assert isinstance(results, Results)
         return results
 
-    def answer(self, step: Step, clock_ms: int | None = None) -> ChangeResult:
+    def result_of(self, step: Step, clock_ms: int | None = None) -> ChangeResult:
         results = self.do(step, clock_ms=clock_ms)
         assert results.extras is not None
         assert results.extras[0] is not None
-        answer = decode_change_result(results.extras[0])
-        assert (results.revisions[0] > 0) == (answer.status is STATUS.DONE)
-        return answer
+        result = decode_change_result(results.extras[0])
+        assert (results.revisions[0] > 0) == (result.status is STATUS.DONE)
+        return result
 
     def decide(self, step: Step) -> BranchResult:
         results = self.do(step)
@@ -170,12 +170,12 @@ def test_a_put_is_applied_only_if_its_conditions_hold(
     there: bytes | None, conditions: dict[str, Any], holds: bool
 ) -> None:
     partition = with_value(there)
-    answer = partition.answer(change(K, Action.PUT, b"new", **conditions))
+    result = partition.result_of(change(K, Action.PUT, b"new", **conditions))
     if holds:
-        assert (answer.status, partition.value()) == (STATUS.DONE, b"new")
+        assert (result.status, partition.value()) == (STATUS.DONE, b"new")
     else:
         present = 0 if there is None else 2
-        assert answer == ChangeResult(STATUS.CONDITION_FAILED, present)
+        assert result == ChangeResult(STATUS.CONDITION_FAILED, present)
         assert partition.value() == there
         assert partition.state.revision == (1 if there is None else 2)
 
@@ -185,9 +185,9 @@ def test_a_write_returns_the_previous_record_on_request() -> None:
     for action, operand in ((Action.PUT, b"new"), (Action.DELETE, b"")):
         before = partition.state.get_many([K])[0]
         assert before is not None
-        answer = partition.answer(change(K, action, operand, returns_previous=True))
-        assert answer.record == before
-    assert partition.answer(change(K, Action.PUT, b"", returns_previous=True)).record is None
+        result = partition.result_of(change(K, action, operand, returns_previous=True))
+        assert result.record == before
+    assert partition.result_of(change(K, Action.PUT, b"", returns_previous=True)).record is None
 
 
 @pytest.mark.parametrize(
@@ -223,8 +223,8 @@ def test_a_mutation_is_applied_completely_or_not_at_all(
     there: bytes | None, step: Step, status: ChangeStatus, number: int, after: bytes | None
 ) -> None:
     partition = with_value(there)
-    answer = partition.answer(step)
-    assert (answer.status, answer.number, partition.value()) == (status, number, after)
+    result = partition.result_of(step)
+    assert (result.status, result.number, partition.value()) == (status, number, after)
 
 
 def test_changes_of_one_command_see_each_other() -> None:
@@ -250,7 +250,7 @@ def test_a_write_with_a_stale_fencing_token_is_rejected() -> None:
     partition = Partition()
 
     def write(lock: bytes, token: int) -> ChangeResult:
-        return partition.answer(change(K, Action.PUT, b"v", fence=Fence(lock, token)))
+        return partition.result_of(change(K, Action.PUT, b"v", fence=Fence(lock, token)))
 
     assert write(b"lock", 5).status is STATUS.DONE
     assert write(b"lock", 5).status is STATUS.DONE
@@ -266,7 +266,7 @@ def test_a_fencing_token_applies_to_all_keys_of_the_partition() -> None:
     partition = Partition()
     partition.do(change(b"a", Action.PUT, b"v", fence=Fence(b"lock", 5)))
     stale = change(b"b", Action.DELETE, fence=Fence(b"lock", 4))
-    assert partition.answer(stale) == ChangeResult(STATUS.FENCED, 5)
+    assert partition.result_of(stale) == ChangeResult(STATUS.FENCED, 5)
 
 
 # --- transactions
@@ -286,8 +286,8 @@ def test_values_are_compared_bytewise(
         Relation.LESS: mine < operand,
         Relation.GREATER: mine > operand,
     }[relation]
-    answer = partition.decide(transaction([Comparison(K, Subject.VALUE, relation, operand)], []))
-    assert answer.branch is (Branch.THEN if expected else Branch.ELSE)
+    result = partition.decide(transaction([Comparison(K, Subject.VALUE, relation, operand)], []))
+    assert result.branch is (Branch.THEN if expected else Branch.ELSE)
 
 
 @pytest.mark.parametrize(
@@ -307,8 +307,8 @@ def test_versions_and_revisions_are_compared_numerically(subject: Subject, numbe
             (Relation.GREATER, number > operand),
         ):
             comparison = Comparison(K, subject, relation, number_operand(operand))
-            answer = partition.decide(transaction([comparison], []))
-            assert answer.branch is (Branch.THEN if holds else Branch.ELSE), comparison
+            result = partition.decide(transaction([comparison], []))
+            assert result.branch is (Branch.THEN if holds else Branch.ELSE), comparison
 
 
 ABSENT = Comparison(K, Subject.VERSION, Relation.EQUAL, number_operand(0))
@@ -321,10 +321,10 @@ def test_a_transaction_runs_one_branch_and_returns_its_results() -> None:
         [put(K, b"1"), get(K), increment(K, 41), delete(b"none"), get(b"none")],
         [put(b"else", b"")],
     )
-    answer = partition.decide(step)
-    results = decode_results(answer.body)
+    result = partition.decide(step)
+    results = decode_results(result.body)
     assert isinstance(results, Results)
-    assert (answer.branch, list(results.revisions)) == (Branch.THEN, [1, 0, 2, 0, 0])
+    assert (result.branch, list(results.revisions)) == (Branch.THEN, [1, 0, 2, 0, 0])
     assert results.extras is not None
     assert decode_record(results.extras[1] or b"").value == b"1"
     assert decode_change_result(results.extras[2] or b"") == ChangeResult(STATUS.DONE, 42)
@@ -353,10 +353,10 @@ def test_a_transaction_with_a_change_that_is_refused_changes_nothing(
     if status is STATUS.FENCED:
         fenced = put(K, b"x")
     steps = [bad, fenced, delete(b"text")] if bad_comes_first else [fenced, delete(b"f"), bad]
-    answer = partition.decide(transaction([], steps))
-    assert (answer.branch, decode_change_result(answer.body).status) == (Branch.FAILED, status)
+    result = partition.decide(transaction([], steps))
+    assert (result.branch, decode_change_result(result.body).status) == (Branch.FAILED, status)
     assert (fingerprint(partition.state), partition.state.revision) == before
-    assert partition.answer(change(K, Action.PUT, b"", fence=Fence(b"lock", 2))).status is (
+    assert partition.result_of(change(K, Action.PUT, b"", fence=Fence(b"lock", 2))).status is (
         STATUS.DONE
     )
 
@@ -439,7 +439,7 @@ def test_a_command_rewrites_and_returns_a_bounded_number_of_bytes(
     statuses = [decode_change_result(extra or b"").status for extra in results.extras]
     assert statuses == [STATUS.DONE] * 2 + [STATUS.BUSY] * 2
     assert [revision > 0 for revision in results.revisions] == [True, True, False, False]
-    assert partition.answer(append(K, b"y")).status is STATUS.DONE
+    assert partition.result_of(append(K, b"y")).status is STATUS.DONE
     reads = transaction([], [get(K)] * 4)
-    answer = partition.decide(reads)
-    assert (answer.branch, answer.position) == (Branch.FAILED, 2)
+    result = partition.decide(reads)
+    assert (result.branch, result.position) == (Branch.FAILED, 2)

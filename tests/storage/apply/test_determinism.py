@@ -93,7 +93,7 @@ def transactions(draw: st.DrawFn) -> Step:
     return OperationKind.TRANSACTION, comparison.key, encode_transaction(made)
 
 
-orders = st.builds(
+retention_commands = st.builds(
     RetentionCommand,
     st.sampled_from([True, True, True, False]),
     st.integers(0, 20),
@@ -102,9 +102,9 @@ orders = st.builds(
 
 
 @st.composite
-def history_orders(draw: st.DrawFn) -> bytes:
+def retention_entries(draw: st.DrawFn) -> bytes:
     """Draws a leader's retention command."""
-    argument = encode_retention(draw(orders))
+    argument = encode_retention(draw(retention_commands))
     data = encode_command(bytes([OperationKind.HISTORY]), [b""], [argument], timed=True)
     return with_clock(data, draw(st.integers(0, 40)))
 
@@ -126,7 +126,7 @@ def commands(draw: st.DrawFn) -> bytes:
     return with_clock(data, draw(st.integers(0, 40)))
 
 
-class Refusing(MemoryEngine):
+class RejectingEngine(MemoryEngine):
     """An engine that rejects writes as if it were full, while `refuses` is set."""
 
     def __init__(self) -> None:
@@ -153,24 +153,24 @@ def one_by_one(engine: MemoryEngine, log: list[bytes]) -> list[bytes]:
     ]
 
 
-def interrupted(engine: Refusing, log: list[bytes], random: Random) -> list[bytes]:
-    state, heads = PartitionState(engine, GROUP, SESSIONS_MAX), HeaderCache()
+def interrupted(engine: RejectingEngine, log: list[bytes], random: Random) -> list[bytes]:
+    state, headers = PartitionState(engine, GROUP, SESSIONS_MAX), HeaderCache()
     results: list[bytes] = []
     while len(results) < len(log):
         taken = list(enumerate(log, 1))[len(results) :][: random.randint(1, 5)]
         if random.random() < 0.2:
             engine.refuses = True
             with pytest.raises(ResourceExhausted):
-                apply_commands(engine, [(state, taken)], heads)
+                apply_commands(engine, [(state, taken)], headers)
             engine.refuses = False
         if random.random() < 0.2:
-            state, heads = PartitionState(engine, GROUP, SESSIONS_MAX), HeaderCache()
-        results += apply_commands(engine, [(state, taken)], heads)[0]
-        assert told(state) == told(PartitionState(engine, GROUP, SESSIONS_MAX))
+            state, headers = PartitionState(engine, GROUP, SESSIONS_MAX), HeaderCache()
+        results += apply_commands(engine, [(state, taken)], headers)[0]
+        assert history_pages(state) == history_pages(PartitionState(engine, GROUP, SESSIONS_MAX))
     return results
 
 
-def told(state: PartitionState) -> list[HistoryPage]:
+def history_pages(state: PartitionState) -> list[HistoryPage]:
     """Returns what a read of the history finds after each possible revision."""
     since = state.history.since
     places = () if since is None else range(since, state.revision + 1)
@@ -184,12 +184,12 @@ def told(state: PartitionState) -> list[HistoryPage]:
     suppress_health_check=[HealthCheck.too_slow],
 )
 @given(
-    st.lists(commands() | commands() | commands() | history_orders(), max_size=25),
+    st.lists(commands() | commands() | commands() | retention_entries(), max_size=25),
     st.randoms(use_true_random=False),
 )
 def test_apply_is_deterministic_across_round_splits_restarts_and_rejected_writes(
     log: list[bytes], random: Random
 ) -> None:
-    plain, engine = MemoryEngine(), Refusing()
+    plain, engine = MemoryEngine(), RejectingEngine()
     assert one_by_one(plain, log) == interrupted(engine, log, random)
     assert everything(engine) == everything(plain)

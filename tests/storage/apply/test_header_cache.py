@@ -17,9 +17,9 @@ from kvstore.storage.apply.header_cache import (
 u64s = st.integers(0, 2**64 - 1)
 
 
-def remember(cache: HeaderCache, heads: dict[bytes, PackedHeader]) -> None:
-    cache.load(list(heads))
-    cache.young.update(heads)
+def remember(cache: HeaderCache, headers: dict[bytes, PackedHeader]) -> None:
+    cache.load(list(headers))
+    cache.young.update(headers)
     cache.trim()
 
 
@@ -89,11 +89,11 @@ def test_a_key_that_was_just_created_is_kept() -> None:
 def test_the_cache_is_bounded_in_bytes_and_evicts_the_oldest_first() -> None:
     cache = HeaderCache(bytes_max=20_000)
     for number in range(1000):
-        heads = {
+        headers = {
             b"%04d" % number: pack_header(1, number, 0),
             b"every time": pack_header(number + 1, 1, 0),
         }
-        remember(cache, heads)
+        remember(cache, headers)
         assert len(cache) < 20_000 // 144
         assert missing(cache, b"%04d" % max(0, number - 15)) == []
     assert missing(cache, b"every time", b"0000", b"0500") == [b"0000", b"0500"]

@@ -33,23 +33,23 @@ from tests.storage.apply.test_changes import operations
 from tests.storage.apply.test_determinism import (
     GROUP,
     SESSIONS_MAX,
-    Refusing,
+    RejectingEngine,
     everything,
     interrupted,
 )
 from tests.storage.commands import apply_commands
-from tests.storage.model_logs import FEATURES, KEYS, LOCKS, Draws, encoded
+from tests.storage.model_logs import FEATURES, KEYS, LOCKS, OperationGenerator, encoded
 
 ENTRIES = 40
 EXAMPLES = int(os.environ.get("KVSTORE_MODEL_EXAMPLES", "250"))
 
 
-class Twins:
+class ReplicaWithModel:
     """A replica and the model, which get the same log."""
 
     def __init__(self, random, features):
         self.random, self.model = random, model.Partition()
-        self.draws = Draws(random, features, self.model)
+        self.draws = OperationGenerator(random, features, self.model)
         self.engine = MemoryEngine()
         self.state = PartitionState(self.engine, GROUP, SESSIONS_MAX)
         self.log, self.results = [], []
@@ -63,7 +63,7 @@ class Twins:
         self.results.append(result)
         return result
 
-    def order_history(self):
+    def enable_history(self):
         order = encode_retention(
             RetentionCommand(is_enabled=True, previous=self.random.random() < 0.5)
         )
@@ -85,18 +85,18 @@ class Twins:
         data = with_rules(data) if self.model.rules else data
         result = self.append(data)
         found = decode_results(result)
-        if not knows_intents and any(map(self.model.is_in_the_way, drawn)):
+        if not knows_intents and any(map(self.model.is_blocked, drawn)):
             assert found.outcome is CommandOutcome.WINDOW_FULL
             return
         if self.model.rules and set(parts.kinds) != {OperationKind.PUT}:
             self.model.expire_all(keys_of(decode_command(data)))
         for place, operation in enumerate(drawn):
             extra = found.extras and found.extras[place]
-            self._probe_with_new_connection(operation, found.revisions[place], extra)
+            self._check_result(operation, found.revisions[place], extra)
         if in_session:
             self.applied.append((drawn, data, result))
 
-    def _probe_with_new_connection(self, operation, revision, extra):
+    def _check_result(self, operation, revision, extra):
         before = self.model.revision
         status = self.model.apply(operation)
         assert revision == (0 if self.model.revision == before else self.model.revision), operation
@@ -105,9 +105,9 @@ class Twins:
         else:
             assert extra[0] == status, operation
         if isinstance(operation, model.Prepare) and status is StepStatus.DONE:
-            intent, answer = self.model.intents[operation.name], decode_step_result(extra)
+            intent, result = self.model.intents[operation.name], decode_step_result(extra)
             writes = sum(key is not None for key, *_ in intent.promised)
-            assert (answer.number, answer.writes) == (intent.number, writes)
+            assert (result.number, result.writes) == (intent.number, writes)
 
     def next_entry(self):
         random, chance = self.random, self.random.random()
@@ -118,7 +118,7 @@ class Twins:
             drawn = random.choice(self.applied[-4:])[0]
             self.command(drawn, in_session=False)
         elif chance < 0.23:
-            self.order_history()
+            self.enable_history()
         elif chance < 0.3:
             self.command([self.draws.of_any_client()], knows_intents=False)
         else:
@@ -144,7 +144,7 @@ class Twins:
 def played(seed, features, marked_from):
     """Returns a replica and its model after a random log whose entries carry the new rules version
     from position `marked_from` on."""
-    twins = Twins(Random(seed), features)
+    twins = ReplicaWithModel(Random(seed), features)
     for place in range(ENTRIES):
         twins.model.rules = RULES if place >= marked_from else 0
         twins.next_entry()
@@ -165,6 +165,6 @@ def test_a_replica_matches_the_model(seed, features, marked_from):
         for lock in set(LOCKS):
             tokens = [fence.token for *_, fence in twins.model.made if fence and fence.lock == lock]
             assert tokens == sorted(tokens), "a former holder wrote after a later one"
-    engine = Refusing()
+    engine = RejectingEngine()
     assert interrupted(engine, twins.log, Random(seed)) == twins.results
     assert everything(engine) == everything(twins.engine)

@@ -26,7 +26,7 @@ def prepare(*ranges: RangeCheck, name: bytes = T) -> Step:
     return OperationKind.PREPARE, K, encode_prepare(Prepare(name, 1000, b"primary", part))
 
 
-class Ranged(Participant):
+class RangePartition(Participant):
     """A partition with the keys r/1 and r/3, of revisions 2 and 3."""
 
     tags_rules_version = True
@@ -46,8 +46,8 @@ class Ranged(Participant):
 
 
 @pytest.fixture
-def partition() -> Ranged:
-    return Ranged()
+def partition() -> RangePartition:
+    return RangePartition()
 
 
 @pytest.mark.parametrize("is_same_command", [False, True])
@@ -64,7 +64,7 @@ def partition() -> Ranged:
     ids=["beside", "came and went", "added", "rewritten", "deleted", "replaced"],
 )
 def test_a_check_finds_every_change(
-    partition: Ranged, writes: list[Step], status: StepStatus, is_same_command: bool
+    partition: RangePartition, writes: list[Step], status: StepStatus, is_same_command: bool
 ) -> None:
     if not is_same_command:
         partition.do(*writes)
@@ -73,7 +73,7 @@ def test_a_check_finds_every_change(
 
 
 def test_a_range_lock_survives_a_restart_and_is_released_by_the_last_resolve(
-    partition: Ranged,
+    partition: RangePartition,
 ) -> None:
     writes = put(b"r/2", b""), delete(b"r/1"), put(b"r0", b"")
     assert partition.check(partition.read).status is DONE
@@ -87,13 +87,15 @@ def test_a_range_lock_survives_a_restart_and_is_released_by_the_last_resolve(
     assert partition.status(*writes) == [None, None, None]
 
 
-def test_a_check_fails_if_another_transaction_is_about_to_write_inside(partition: Ranged) -> None:
+def test_a_check_fails_if_another_transaction_is_about_to_write_inside(
+    partition: RangePartition,
+) -> None:
     partition.prepare(put(b"r/2", b""), name=U)
-    answer = partition.check(partition.read)
-    assert (answer.status, answer.rest) == (StepStatus.HELD, b"r/2")
+    result = partition.check(partition.read)
+    assert (result.status, result.rest) == (StepStatus.HELD, b"r/2")
 
 
-def test_a_key_in_a_locked_range_does_not_expire_for_any_reader(partition: Ranged) -> None:
+def test_a_key_in_a_locked_range_does_not_expire_for_any_reader(partition: RangePartition) -> None:
     partition.put_expiring(b"r/2")
     assert partition.check(RangeCheck(b"r/", b"r0", 3, 4)).status is DONE
     partition.do(expire(b"r/2", 1100), clock_ms=2000)
@@ -105,14 +107,14 @@ def test_a_key_in_a_locked_range_does_not_expire_for_any_reader(partition: Range
     view.close()
 
 
-def test_locking_a_range_does_not_revive_an_expired_key(partition: Ranged) -> None:
+def test_locking_a_range_does_not_revive_an_expired_key(partition: RangePartition) -> None:
     partition.put_expiring(b"r/2")
     assert partition.check(partition.read, clock_ms=2000).status is DONE
     assert partition.state.scan(ALL).keys == [b"r/1", b"r/3"]
 
 
 def test_each_attempt_removes_some_of_very_many_expired_keys(
-    partition: Ranged, monkeypatch: pytest.MonkeyPatch
+    partition: RangePartition, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(changes, "WORK_BYTES_MAX", 10 * range_checks.RANGE_COST_BYTES)
     partition.put_expiring(*(b"r/2/%d" % number for number in range(20)))
@@ -121,7 +123,7 @@ def test_each_attempt_removes_some_of_very_many_expired_keys(
 
 
 def test_checks_beyond_the_budget_of_a_command_fail_as_busy(
-    partition: Ranged, monkeypatch: pytest.MonkeyPatch
+    partition: RangePartition, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(changes, "WORK_BYTES_MAX", 2 * range_checks.RANGE_COST_BYTES)
     results = partition.do(prepare(partition.read), prepare(partition.read, name=U), clock_ms=1000)
@@ -131,7 +133,7 @@ def test_checks_beyond_the_budget_of_a_command_fail_as_busy(
 
 
 def test_a_partition_locks_a_limited_number_of_ranges(
-    partition: Ranged, monkeypatch: pytest.MonkeyPatch
+    partition: RangePartition, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(two_phase, "LOCKED_RANGES_MAX", 1)
     assert partition.check(partition.read).status is DONE
@@ -139,7 +141,7 @@ def test_a_partition_locks_a_limited_number_of_ranges(
 
 
 def test_many_checks_over_keys_that_the_round_has_deleted_read_them_once(
-    partition: Ranged, monkeypatch: pytest.MonkeyPatch
+    partition: RangePartition, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     keys = [b"s/%d" % number for number in range(100)]
     partition.do(*(put(key, b"") for key in keys))

@@ -11,7 +11,7 @@ from kvstore.codec.command import OperationKind, encode_command
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
 from kvstore.storage.apply import applier
 from kvstore.storage.apply.simple_writes import SimpleWrites
-from tests.storage.apply.test_determinism import commands, everything, history_orders, one_by_one
+from tests.storage.apply.test_determinism import commands, everything, one_by_one, retention_entries
 
 PUT = encode_command(bytes([OperationKind.PUT]), [b"key"], [b"value"])
 DELETE = encode_command(bytes([OperationKind.DELETE]), [b"key"], [b""])
@@ -32,7 +32,7 @@ def applied(log: list[bytes]) -> tuple[int, list[bytes], dict[bytes, bytes]]:
     deadline=None,
     suppress_health_check=[HealthCheck.too_slow],
 )
-@given(st.lists(commands() | commands() | commands() | history_orders(), max_size=20))
+@given(st.lists(commands() | commands() | commands() | retention_entries(), max_size=20))
 @example([PUT, DELETE, DELETE, PUT])
 def test_both_paths_give_the_same_results_and_bytes(log: list[bytes]) -> None:
     fast_entries, *fast = applied([PUT, *log])

@@ -55,7 +55,7 @@ from tests.storage.commands import apply_commands
 
 STATUS = StepStatus
 T, U = b"T" * 16, b"U" * 16
-HOME = b"home"
+PRIMARY = b"home"
 
 
 def read(key: bytes, revision: int) -> Comparison:
@@ -84,7 +84,7 @@ class Participant(Partition):
         clock_ms: int = 1000,
     ) -> StepResult:
         transaction = Transaction(reads, operations(*steps), Operations())
-        step = Prepare(name, 1000, HOME, transaction)
+        step = Prepare(name, 1000, PRIMARY, transaction)
         return self.step(OperationKind.PREPARE, encode_prepare(step), clock_ms)
 
     def commit(
@@ -120,10 +120,10 @@ def partition() -> Participant:
 def test_prepared_writes_become_visible_on_commit(
     partition: Participant,
 ) -> None:
-    answer = partition.prepare(put(K, b"new"), increment(b"n", 5), reads=(read(K, 1),))
-    assert (answer.status, answer.writes) == (STATUS.DONE, 2)
+    result = partition.prepare(put(K, b"new"), increment(b"n", 5), reads=(read(K, 1),))
+    assert (result.status, result.writes) == (STATUS.DONE, 2)
     assert partition.value() == b"old"
-    assert partition.resolve(answer.number, 2).status is STATUS.DONE
+    assert partition.resolve(result.number, 2).status is STATUS.DONE
     assert (partition.value(), partition.value(b"n")) == (b"new", b"5")
     assert len(partition.state.intents) == 0
 
@@ -190,8 +190,8 @@ def test_a_write_intent_blocks_other_transactions_on_its_key(
     partition: Participant, steps: list[Step], reads: tuple[Comparison, ...]
 ) -> None:
     partition.prepare(put(K, b"new"))
-    answer = partition.prepare(*steps, reads=reads, name=U)
-    assert (answer.status, answer.rest) == (STATUS.HELD, K)
+    result = partition.prepare(*steps, reads=reads, name=U)
+    assert (result.status, result.rest) == (STATUS.HELD, K)
     assert partition.commit(*steps, reads=reads, name=U).status is STATUS.HELD
 
 

@@ -26,7 +26,7 @@ def key(number: int, section: Keyspace = Keyspace.DATA) -> bytes:
     return keyspace_prefix(GroupId(1), 0, section) + b"%08d" % number
 
 
-class Clockwork:
+class ReclaimerDriver:
     """Drives a reclaimer as its thread would."""
 
     def __init__(self, engine: Compactable) -> None:
@@ -52,7 +52,7 @@ class FakeEngine:
         """The files whose number of entries the engine knows."""
         self.is_full = False
         self.is_asked_to_reopen = False
-        self.clock = Clockwork(self)
+        self.clock = ReclaimerDriver(self)
 
     def table_files(self) -> list[TableFile]:
         return [
@@ -192,7 +192,7 @@ def test_ninety_percent_of_the_space_is_reclaimed_a_minute_after_deleting_all_ke
     engine: RocksEngine, way: str, count: int
 ) -> None:
     before = fill(engine, count)
-    clock = Clockwork(engine)
+    clock = ReclaimerDriver(engine)
     engine._reclaimer = clock.reclaimer
     batch = engine.new_batch()
     if way == "range":
@@ -204,7 +204,7 @@ def test_ninety_percent_of_the_space_is_reclaimed_a_minute_after_deleting_all_ke
     engine._reclaimer = None
     if way == "before the start":
         engine.flush()
-        clock = Clockwork(engine)
+        clock = ReclaimerDriver(engine)
     clock.run(60)
     assert engine.int_property("total-sst-files-size") < before // 10
     assert engine.get_many([key(0), key(0, Keyspace.FENCES)]) == [None, b"stays"]

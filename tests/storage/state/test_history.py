@@ -42,7 +42,7 @@ def partition(engine: Engine) -> Partition:
     return Partition(engine)
 
 
-def ordered(order: RetentionCommand) -> bytes:
+def retention_entry(order: RetentionCommand) -> bytes:
     """Encodes a leader's retention command."""
     return encode_command(
         bytes([OperationKind.HISTORY]), [b""], [encode_retention(order)], timed=True
@@ -72,7 +72,7 @@ def test_no_history_is_kept_until_a_leader_enables_it(partition: Partition) -> N
 def test_each_entry_that_changed_something_is_one_record(partition: Partition) -> None:
     partition.apply(
         command([put(b"before")]),
-        ordered(KEEP),
+        retention_entry(KEEP),
         command([put(b"a", b"1"), delete(b"no such key"), delete(b"a")]),
         command([delete(b"no such key")]),
         b"",
@@ -86,7 +86,9 @@ def test_each_entry_that_changed_something_is_one_record(partition: Partition) -
 
 
 def test_a_reader_resumes_after_its_revision_page_by_page(partition: Partition) -> None:
-    partition.apply(ordered(KEEP), *(command([put(b"%d" % n), put(b"x")]) for n in range(5)))
+    partition.apply(
+        retention_entry(KEEP), *(command([put(b"%d" % n), put(b"x")]) for n in range(5))
+    )
     seen: list[int] = []
     after, more = 0, True
     while more:
@@ -100,7 +102,7 @@ def test_a_reader_resumes_after_its_revision_page_by_page(partition: Partition) 
 
 
 def test_recent_events_are_read_from_the_cache_without_the_engine(partition: Partition) -> None:
-    partition.apply(ordered(KEEP), command([put(b"a")]))
+    partition.apply(retention_entry(KEEP), command([put(b"a")]))
     partition.apply(command([put(b"b")]), command([put(b"c")]))
     partition.engine.close()
     history = partition.state.history
@@ -109,7 +111,7 @@ def test_recent_events_are_read_from_the_cache_without_the_engine(partition: Par
 
 def test_a_retried_command_emits_no_events(partition: Partition) -> None:
     again = encode_command(bytes([PUT]), [b"a"], [b"1"], RequestId(b"c" * 16, 1, 1, 0))
-    partition.apply(ordered(KEEP), again, again)
+    partition.apply(retention_entry(KEEP), again, again)
     partition.apply(again)
     assert len(partition.events(after=0)) == 1
 
@@ -118,7 +120,7 @@ def test_conditional_writes_are_recorded_as_the_resulting_puts_and_deletes(
     partition: Partition,
 ) -> None:
     partition.apply(
-        ordered(KEEP),
+        retention_entry(KEEP),
         changed(b"a", Mutation(Action.PUT, b"1", ttl_ms=5)),
         changed(b"a", Mutation(Action.PUT, b"2", if_absent=True)),
         changed(b"a", Mutation(Action.DELETE)),
@@ -130,7 +132,9 @@ def test_conditional_writes_are_recorded_as_the_resulting_puts_and_deletes(
 
 def test_the_history_records_which_events_belong_to_a_transaction(partition: Partition) -> None:
     both = transaction(bytes([PUT, DELETE, PUT]), [b"a", b"none", b"b"], [b"1", b"", b"2"])
-    partition.apply(ordered(KEEP), both, both, transaction(bytes([DELETE]), [b"none"], [b""]))
+    partition.apply(
+        retention_entry(KEEP), both, both, transaction(bytes([DELETE]), [b"none"], [b""])
+    )
     first, second = partition.events(after=0)
     assert first.keys == [b"a", b"b"]
     (of_first,), (of_second,) = first.transactions, second.transactions
@@ -142,7 +146,7 @@ def test_a_transaction_that_fails_makes_no_events(partition: Partition) -> None:
     refused = encode_change(Mutation(Action.PUT, b"x", if_revision=77))
     kinds = bytes([PUT, OperationKind.CHANGE])
     partition.apply(
-        ordered(KEEP),
+        retention_entry(KEEP),
         transaction(kinds, [b"a", b"b"], [b"1", refused]),
         transaction(kinds, [b"a", b"b"], [b"1", refused], put(b"c")),
     )
@@ -153,10 +157,10 @@ def test_a_transaction_that_fails_makes_no_events(partition: Partition) -> None:
 def test_previous_values_are_kept_only_while_enabled(partition: Partition) -> None:
     partition.apply(
         command([put(b"a", b"old")]),
-        ordered(RetentionCommand(is_enabled=True, previous=True)),
+        retention_entry(RetentionCommand(is_enabled=True, previous=True)),
         command([put(b"a", b"new"), put(b"b")]),
     )
-    partition.apply(command([delete(b"a")]), ordered(KEEP), command([delete(b"b")]))
+    partition.apply(command([delete(b"a")]), retention_entry(KEEP), command([delete(b"b")]))
     replaced, deleted, later = partition.events(after=1)
     assert replaced.previous is not None
     assert deleted.previous is not None
@@ -166,9 +170,9 @@ def test_previous_values_are_kept_only_while_enabled(partition: Partition) -> No
 
 
 def test_history_begins_where_it_was_trimmed(partition: Partition) -> None:
-    partition.apply(ordered(KEEP), command([put(b"a")]), command([put(b"b"), delete(b"a")]))
-    partition.apply(ordered(KEEP), command([delete(b"b")]))
-    partition.apply(ordered(RetentionCommand(is_enabled=True, trim_through=3)))
+    partition.apply(retention_entry(KEEP), command([put(b"a")]), command([put(b"b"), delete(b"a")]))
+    partition.apply(retention_entry(KEEP), command([delete(b"b")]))
+    partition.apply(retention_entry(RetentionCommand(is_enabled=True, trim_through=3)))
     history = partition.state.history
     assert history.since == 3
     for replica in (partition, Partition(partition.engine)):  # the second one has no cache
@@ -180,17 +184,21 @@ def test_history_begins_where_it_was_trimmed(partition: Partition) -> None:
 
 
 def test_history_is_trimmed_only_to_a_recorded_point(partition: Partition) -> None:
-    partition.apply(ordered(KEEP), command([put(b"a")]), command([put(b"b")]), ordered(KEEP))
+    partition.apply(
+        retention_entry(KEEP), command([put(b"a")]), command([put(b"b")]), retention_entry(KEEP)
+    )
     for nowhere in (0, 1, 3):
-        partition.apply(ordered(RetentionCommand(is_enabled=True, trim_through=nowhere)))
+        partition.apply(retention_entry(RetentionCommand(is_enabled=True, trim_through=nowhere)))
     assert partition.state.history.since == 0
     assert len(partition.events(after=0)) == 2
 
 
 def test_re_enabled_history_starts_at_the_current_revision(partition: Partition) -> None:
-    partition.apply(ordered(KEEP), command([put(b"a")]), ordered(STOP), command([put(b"b")]))
+    partition.apply(
+        retention_entry(KEEP), command([put(b"a")]), retention_entry(STOP), command([put(b"b")])
+    )
     assert partition.state.history.since is None
-    partition.apply(ordered(KEEP), command([put(b"c")]))
+    partition.apply(retention_entry(KEEP), command([put(b"c")]))
     assert partition.state.history.since == 2
     assert [each.keys for each in partition.events(after=2)] == [[b"c"]]
 
@@ -199,8 +207,10 @@ def test_re_enabled_history_starts_at_the_current_revision(partition: Partition)
 def test_the_history_s_head_and_byte_count_survive_a_restart(
     partition: Partition, trim_through: int
 ) -> None:
-    trim = ordered(RetentionCommand(is_enabled=True, trim_through=trim_through))
-    partition.apply(ordered(KEEP), command([put(b"a"), put(b"b")]), ordered(KEEP), trim)
+    trim = retention_entry(RetentionCommand(is_enabled=True, trim_through=trim_through))
+    partition.apply(
+        retention_entry(KEEP), command([put(b"a"), put(b"b")]), retention_entry(KEEP), trim
+    )
     before = partition.state.history
     again = PartitionState(partition.engine, GROUP).history
     assert (again.head, again.bytes) == (before.head, before.bytes)
@@ -214,6 +224,6 @@ def test_a_round_that_fails_leaves_no_trace() -> None:
 
     partition = Partition(Full())
     with pytest.raises(ResourceExhausted):
-        partition.apply(ordered(KEEP), command([put(b"a")]))
+        partition.apply(retention_entry(KEEP), command([put(b"a")]))
     assert partition.state.history.since is None
     assert partition.state.history.bytes == 0

@@ -178,7 +178,7 @@ def test_rejected_and_duplicate_commands_leave_no_trace() -> None:
     assert fingerprint(partition.state) == before
 
 
-class Refusing(MemoryEngine):
+class BrieflyFullEngine(MemoryEngine):
     """An engine that rejects the next `refusals` batches as if it were full."""
 
     def __init__(self) -> None:
@@ -193,7 +193,7 @@ class Refusing(MemoryEngine):
 
 
 def test_a_round_that_the_engine_rejected_leaves_the_sessions_unchanged() -> None:
-    engine = Refusing()
+    engine = BrieflyFullEngine()
     partition, twin = Partition(engine, FEW), Partition(sessions_max=FEW)
     for number in (1, 2, 3):
         assert partition.put(request_id(number, 1)) == twin.put(request_id(number, 1))

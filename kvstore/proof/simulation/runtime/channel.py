@@ -37,7 +37,7 @@ class _ChannelState(Enum):
 class SimulatedConnection:
     """A connection from a channel to one server process."""
 
-    __slots__ = ("callers", "calls", "is_broken", "server")
+    __slots__ = ("caller_cache", "calls", "is_broken", "server")
 
     def __init__(self, server: SimulatedServer) -> None:
         self.server = server

@@ -12,7 +12,7 @@ from kvstore import Fenced, Unauthenticated
 from kvstore.client.admin.access import UserManager
 from kvstore.security import slowdown
 from kvstore.security.access import Role
-from tests.support.guarded import Guarded, guarded
+from tests.support.guarded import AuthCluster, auth_cluster
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
 
@@ -20,15 +20,15 @@ LOCK = b"{jobs}lock"
 
 
 @pytest.fixture
-async def cluster(tmp_path: Path) -> AsyncIterator[Guarded]:
+async def cluster(tmp_path: Path) -> AsyncIterator[AuthCluster]:
     """Alice has only the rights that docs/security.md names for a lock."""
-    async with guarded(tmp_path) as running:
-        await running.make("alice", Role("locker", read=(LOCK,), write=(LOCK,)))
+    async with auth_cluster(tmp_path) as running:
+        await running.create_user("alice", Role("locker", read=(LOCK,), write=(LOCK,)))
         yield running
 
 
 async def test_the_permissions_for_a_lock_suffice_to_wait_for_it_and_to_fence(
-    cluster: Guarded,
+    cluster: AuthCluster,
 ) -> None:
     async with cluster.client("alice") as kv:
         second = kv.lock(LOCK, timeout_s=60)
@@ -43,10 +43,10 @@ async def test_the_permissions_for_a_lock_suffice_to_wait_for_it_and_to_fence(
 
 
 async def test_waiting_calls_with_a_revoked_token_fail_as_unauthenticated_despite_throttling(
-    cluster: Guarded, monkeypatch: pytest.MonkeyPatch
+    cluster: AuthCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(slowdown, "DELAY_S_MIN", slowdown.DELAY_S_MAX)
-    await cluster.make("root", Role("admin", is_admin=True))
+    await cluster.create_user("root", Role("admin", is_admin=True))
     async with (
         cluster.client("root") as root,
         cluster.client("alice") as kv,

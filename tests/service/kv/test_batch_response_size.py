@@ -49,7 +49,7 @@ def put(world: World, key: bytes, value: bytes = LARGE) -> None:
     world.run()
 
 
-async def ask(world: World, *sections: SectionOf) -> pb.BatchResponse:
+async def submit(world: World, *sections: SectionOf) -> pb.BatchResponse:
     """Submits the sections as one call and returns the response."""
     request = pb.BatchRequest()
     for partition, kind, body in sections:
@@ -74,7 +74,7 @@ async def test_a_read_returns_as_many_records_as_fit(world: World, kind: int) ->
     for key in keys:
         put(world, key, bytes(RESPONSE_BYTES_MAX // 4))
     body = encode_list(keys) if kind == pb.SECTION_KIND_READ else encode_level_read(0, keys)
-    response = await ask(world, (0, kind, body))
+    response = await submit(world, (0, kind, body))
     assert list(response.statuses) == [OK]
     assert len(records_in(response.results[0])) == 3, "with its header, a fourth is too much"
 
@@ -82,7 +82,7 @@ async def test_a_read_returns_as_many_records_as_fit(world: World, kind: int) ->
 async def test_a_read_returns_at_least_one_record(world: World) -> None:
     keys = keys_of(world, 0, 2)
     put(world, keys[0])
-    response = await ask(world, (0, pb.SECTION_KIND_READ, encode_list(keys)))
+    response = await submit(world, (0, pb.SECTION_KIND_READ, encode_list(keys)))
     (record,) = records_in(response.results[0])
     assert record is not None
     assert len(record) > len(LARGE)
@@ -96,7 +96,7 @@ async def test_many_keys_are_read_part_by_part(world: World, size: int) -> None:
     for key in keys[1:-1]:
         world.put(key, bytes(size))
     world.run()
-    response = await ask(world, (0, pb.SECTION_KIND_READ, encode_list(keys)))
+    response = await submit(world, (0, pb.SECTION_KIND_READ, encode_list(keys)))
     found = records_in(response.results[0])
     assert len(found) == len(keys) if size == 10 else 70 < len(found) < 81
     assert None not in found
@@ -114,7 +114,7 @@ async def test_sections_that_do_not_fit_in_the_response_succeed_on_retry(world: 
     asked = answered = 0
     left = sections
     while left:
-        response = await ask(world, *left)
+        response = await submit(world, *left)
         assert set(response.statuses) <= {OK, NO_ROOM}
         fitted = [each == OK for each in response.statuses]
         assert any(fitted), "each call makes progress"
@@ -145,11 +145,11 @@ async def test_a_write_whose_result_does_not_fit_is_applied_once_and_its_retry_g
             RequestId(random.randbytes(16), 1, 1, 0),
         )
         sections.append((partition, pb.SECTION_KIND_WRITE, command))
-    before = await ask(world, *sections)
+    before = await submit(world, *sections)
     assert list(before.statuses).count(OK) == 1, "two previous values each"
     assert list(before.statuses).count(NO_ROOM) == len(sections) - 1
     for section in sections:
-        again = await ask(world, section)
+        again = await submit(world, section)
         assert list(again.statuses) == [OK]
         results = decode_results(again.results[0])
         assert isinstance(results, Results)
@@ -163,10 +163,10 @@ async def test_a_ttl_read_returns_remaining_ttls_without_values(world: World) ->
     put(world, lasting)
     change = encode_change(Mutation(Action.PUT, b"value", ttl_ms=60_000))
     command = encode_command(bytes((OperationKind.CHANGE,)), [mortal], [change], timed=True)
-    await ask(world, (0, pb.SECTION_KIND_WRITE, command))
+    await submit(world, (0, pb.SECTION_KIND_WRITE, command))
     world.tick(100)
     question = (0, pb.SECTION_KIND_LIFETIMES, encode_list([mortal, lasting, absent]))
-    found = records_in((await ask(world, question)).results[0])
+    found = records_in((await submit(world, question)).results[0])
     records = [None if each is None else decode_record(each) for each in found]
     assert records[0] is not None
     assert records[0].value == b""

@@ -11,17 +11,17 @@ from kvstore.cluster.raft.quorum import is_majority
 from kvstore.proof.simulation.checkers import Checker
 from kvstore.proof.simulation.checkers.checker import ObservedNode
 from kvstore.system.environment import GroupMessage
-from tests.raft.reigns import DISK_TICKS_MAX, Reign, Reigns
+from tests.raft.election_monitor import DISK_TICKS_MAX, ElectionMonitor, LeaderTerm
 from tests.replica.world import RAFT, World
 
 _TIMEOUT_TICKS: Final = 3 * RAFT.election_ticks_max
 
 
-class WorldReigns(Checker):
+class NeedlessElectionChecker(Checker):
     """A checker that records needless elections. The test must report each tick to it."""
 
     def __init__(self) -> None:
-        self._groups: dict[GroupId, Reigns] = {}
+        self._groups: dict[GroupId, ElectionMonitor] = {}
         self._hanging_ticks: dict[ReplicaId, int] = {}
 
     def on_send(self, node: ObservedNode, to: ReplicaId, messages: Sequence[GroupMessage]) -> None:
@@ -40,27 +40,27 @@ class WorldReigns(Checker):
 
     def _see_group(self, world: World, group: GroupId) -> None:
         conditions = (tuple(world.members.items()), frozenset(world.cut))
-        leader = world.connect_to_leader(group)
+        leader = world.leader_of(group)
         if leader is None:
-            self._of(group).see(None, conditions, is_served=True)
+            self._of(group).observe(None, conditions, is_served=True)
             return
         core = world.members[leader].host.replicas[group].core
 
-        def answers(voter: ReplicaId) -> bool:
+        def responds(voter: ReplicaId) -> bool:
             member = world.members.get(voter)
             if member is None or member.host.is_stopped:
                 return False
             is_cut_off = bool({(leader, voter), (voter, leader)} & world.cut)
             return not is_cut_off and self._hanging_ticks[voter] <= DISK_TICKS_MAX
 
-        is_served = answers(leader) and is_majority(core.configuration, answers)
-        self._of(group).see((leader, core.term), conditions, is_served=is_served)
+        is_served = responds(leader) and is_majority(core.configuration, responds)
+        self._of(group).observe((leader, core.term), conditions, is_served=is_served)
 
-    def _of(self, group: GroupId) -> Reigns:
-        return self._groups.setdefault(group, Reigns(_TIMEOUT_TICKS))
+    def _of(self, group: GroupId) -> ElectionMonitor:
+        return self._groups.setdefault(group, ElectionMonitor(_TIMEOUT_TICKS))
 
     @property
-    def needless_elections(self) -> list[tuple[GroupId, int, Reign, Reign | None]]:
+    def needless_elections(self) -> list[tuple[GroupId, int, LeaderTerm, LeaderTerm | None]]:
         """The leader terms that ended without cause, as group, tick, old and new leader."""
         return [
             (group, *end)

@@ -19,22 +19,22 @@ def leader(config: RaftConfig | None = None) -> Solo:
     return solo
 
 
-def hear_both(solo: Solo, ticks: int) -> None:
+def tick_with_responses(solo: Solo, ticks: int) -> None:
     for _ in range(ticks):
         solo.tick()
-        solo.step(solo.beats(TWO), solo.beats(THREE))
+        solo.step(solo.heartbeat_reply(TWO), solo.heartbeat_reply(THREE))
 
 
 def test_a_transfer_after_an_aborted_one_starts_and_gets_its_full_timeout() -> None:
     solo = leader()
     solo.raft.transfer_leadership(TWO)
-    hear_both(solo, solo.config.election_ticks_min)
+    tick_with_responses(solo, solo.config.election_ticks_min)
     assert solo.raft.status().transfer_to is None
     solo.raft.transfer_leadership(THREE)
     assert solo.settle() == [TimeoutNow(ME, THREE, solo.raft.term)]
-    hear_both(solo, solo.config.election_ticks_min - 1)
+    tick_with_responses(solo, solo.config.election_ticks_min - 1)
     assert solo.raft.status().transfer_to == THREE
-    hear_both(solo, 1)
+    tick_with_responses(solo, 1)
     assert solo.raft.status().transfer_to is None
 
 
@@ -45,8 +45,8 @@ def test_a_pending_acknowledgement_of_an_old_term_does_not_replace_one_of_the_ne
     solo = Solo()
     solo.raft.step(solo.append(term=1, terms=[1] * old_entries, sender=TWO))
     solo.raft.step(solo.append(term=2, terms=[2, 2], sender=THREE))
-    answers = only(AppendResponse, solo.settle(), THREE)
-    assert answers == [AppendResponse(ME, THREE, solo.raft.term, True, Index(2))]
+    responses = only(AppendResponse, solo.settle(), THREE)
+    assert responses == [AppendResponse(ME, THREE, solo.raft.term, True, Index(2))]
 
 
 def test_confirmed_reads_no_longer_count_against_the_read_limit() -> None:
@@ -57,7 +57,7 @@ def test_confirmed_reads_no_longer_count_against_the_read_limit() -> None:
         with pytest.raises(TooManyReads):
             solo.raft.read_index(3)
         solo.settle()
-        solo.step(solo.beats(TWO, round_number))
+        solo.step(solo.heartbeat_reply(TWO, round_number))
     assert solo.raft.status().reads_waiting == 0
 
 

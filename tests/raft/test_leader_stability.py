@@ -7,13 +7,13 @@ from random import Random
 import pytest
 
 from kvstore.cluster.ids import ReplicaId, Term
+from tests.raft.election_monitor import DISK_TICKS_MAX, ElectionMonitor, LeaderTerm
 from tests.raft.harness import TICK, Cluster, Faults
-from tests.raft.reigns import DISK_TICKS_MAX, Reign, Reigns
 
 TICKS = 600
 TIMEOUT_TICKS = 5
-ONE: Reign = (ReplicaId(1), Term(1))
-TWO: Reign = (ReplicaId(2), Term(2))
+ONE: LeaderTerm = (ReplicaId(1), Term(1))
+TWO: LeaderTerm = (ReplicaId(2), Term(2))
 
 
 @pytest.mark.parametrize("seed", range(20))
@@ -37,33 +37,35 @@ def test_the_leader_is_stable_while_a_majority_is_connected_and_its_disks_respon
             if random.random() < reads:
                 cluster.read(leader)
         cluster.run(1)
-    assert cluster.reigns.needless_elections == []
+    assert cluster.election_monitor.needless_elections == []
     assert cluster.led_by(first)
 
 
-def reigns_of(*reigns: Reign | None) -> Reigns:
+def monitor_after(*leader_terms: LeaderTerm | None) -> ElectionMonitor:
     """Returns a monitor that has seen each of these leaders for longer than its timeout."""
-    seen = Reigns(TIMEOUT_TICKS)
-    for reign in reigns:
+    monitor = ElectionMonitor(TIMEOUT_TICKS)
+    for leader_term in leader_terms:
         for _ in range(TIMEOUT_TICKS + 2):
-            seen.see(reign, "as always", is_served=True)
-    return seen
+            monitor.observe(leader_term, "as always", is_served=True)
+    return monitor
 
 
 def test_the_monitor_records_a_leader_change_without_a_cause() -> None:
-    assert [(was, now) for _, was, now in reigns_of(ONE, None, TWO).needless_elections] == [
+    assert [(was, now) for _, was, now in monitor_after(ONE, None, TWO).needless_elections] == [
         (ONE, None)
     ]
-    assert [(was, now) for _, was, now in reigns_of(ONE, TWO).needless_elections] == [(ONE, TWO)]
+    assert [(was, now) for _, was, now in monitor_after(ONE, TWO).needless_elections] == [
+        (ONE, TWO)
+    ]
 
 
 def test_the_monitor_ignores_leader_changes_with_a_cause() -> None:
-    cut_off, changed, disturbed = (reigns_of(ONE) for _ in range(3))
-    cut_off.see(ONE, "as always", is_served=False)
-    cut_off.see(TWO, "as always", is_served=True)
-    changed.see(TWO, "another", is_served=True)
+    cut_off, changed, disturbed = (monitor_after(ONE) for _ in range(3))
+    cut_off.observe(ONE, "as always", is_served=False)
+    cut_off.observe(TWO, "as always", is_served=True)
+    changed.observe(TWO, "another", is_served=True)
     disturbed.disturb()
-    disturbed.see(TWO, "as always", is_served=True)
+    disturbed.observe(TWO, "as always", is_served=True)
     assert (
         cut_off.needless_elections
         == changed.needless_elections
@@ -73,7 +75,7 @@ def test_the_monitor_ignores_leader_changes_with_a_cause() -> None:
 
 
 def test_the_monitor_ignores_leader_changes_before_a_leader_is_established() -> None:
-    seen = reigns_of(None)
-    for reign in (ONE, TWO, ONE):
-        seen.see(reign, "as always", is_served=True)
-    assert seen.needless_elections == []
+    monitor = monitor_after(None)
+    for leader_term in (ONE, TWO, ONE):
+        monitor.observe(leader_term, "as always", is_served=True)
+    assert monitor.needless_elections == []

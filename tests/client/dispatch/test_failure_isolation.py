@@ -21,15 +21,15 @@ from kvstore.generated.kvstore.v1 import kv_pb2
 from kvstore.net.http2.error_statuses import non_grpc_status
 from kvstore.net.status import CallFailed
 from tests.client.fake_cluster import FakeNode
-from tests.client.memory_world import Fate, World
+from tests.client.memory_world import CallFault, World
 
 PROXY_BYTES_MAX = 100_000
 
 
-class Picky(World):
+class ProxiedWorld(World):
     """One node behind a proxy that limits requests. The node refuses what contains "bad"."""
 
-    def __init__(self, *fates: Fate) -> None:
+    def __init__(self, *fates: CallFault) -> None:
         super().__init__(iter(fates), nodes=1)
         self.sizes: list[int] = []
         self.bytes_max = PROXY_BYTES_MAX
@@ -41,7 +41,7 @@ class Picky(World):
         if request.ByteSize() > self.bytes_max:
             raise CallFailed(*non_grpc_status({":status": "413"}))
         if any(b"bad" in body for body in request.bodies):
-            return self._all_groups(request, kv_pb2.SECTION_STATUS_INVALID)
+            return self._all_sections(request, kv_pb2.SECTION_STATUS_INVALID)
         return await super().batch(node, request, timeout_s)
 
 
@@ -58,13 +58,15 @@ def outcomes(world: World, calls: Callable[[AsyncClient], Sequence[Awaitable[Any
 
 
 def failures(found: list[Any]) -> dict[int, type]:
-    return {place: type(each) for place, each in enumerate(found) if isinstance(each, Exception)}
+    return {
+        position: type(each) for position, each in enumerate(found) if isinstance(each, Exception)
+    }
 
 
 @pytest.mark.parametrize("call", ["increment", "get"])
 @pytest.mark.parametrize("bad", [{0}, {99}, {3, 4, 50}, set(range(100))], ids=len)
 def test_operations_that_a_node_refuses_fail_alone(call: str, bad: set[int]) -> None:
-    world = Picky()
+    world = ProxiedWorld()
     keys = [f"{{t}}{'bad' if number in bad else 'good'}{number}" for number in range(100)]
     found = outcomes(world, lambda kv: [getattr(kv, call)(key) for key in keys])
     assert failures(found) == dict.fromkeys(bad, InvalidArgument)
@@ -77,7 +79,9 @@ def test_an_operation_that_cannot_be_encoded_fails_alone() -> None:
         dispatcher, deadline_s = await kv._core.begin(None)
         return await dispatcher.write(OperationKind.TRANSACTION, b"0", b"nonsense", deadline_s)
 
-    found = outcomes(Picky(), lambda kv: [unchecked(kv), *(kv.put(str(n), "") for n in range(20))])
+    found = outcomes(
+        ProxiedWorld(), lambda kv: [unchecked(kv), *(kv.put(str(n), "") for n in range(20))]
+    )
     assert failures(found) == {0: InvalidArgument}
 
 
@@ -93,14 +97,14 @@ def test_a_read_that_no_replica_is_fresh_enough_for_fails_alone() -> None:
 
 
 def test_small_writes_pass_a_proxy_that_refuses_large_calls() -> None:
-    world = Picky()
+    world = ProxiedWorld()
     found = outcomes(world, lambda kv: [kv.append(str(n), bytes(20_000)) for n in range(100)])
     assert found == [20_000] * 100
     assert sum(size > PROXY_BYTES_MAX for size in world.sizes) <= 5
 
 
 def test_small_reads_pass_a_proxy_that_refuses_large_calls() -> None:
-    assert not any(outcomes(Picky(), lambda kv: [kv.get(f"{n:4000}") for n in range(100)]))
+    assert not any(outcomes(ProxiedWorld(), lambda kv: [kv.get(f"{n:4000}") for n in range(100)]))
 
 
 @pytest.mark.parametrize("large", [0, 7, 19])
@@ -108,7 +112,7 @@ def test_a_write_that_is_too_large_for_a_proxy_fails_alone(large: int) -> None:
     def puts(kv: AsyncClient) -> list[Awaitable[int]]:
         return [kv.put(str(n), bytes(PROXY_BYTES_MAX * (n == large))) for n in range(20)]
 
-    found = outcomes(Picky(), puts)
+    found = outcomes(ProxiedWorld(), puts)
     assert failures(found) == {large: Unavailable}
     assert "413" in str(found[large])
 
@@ -117,7 +121,7 @@ def test_writes_in_doubt_keep_their_request_ids_in_smaller_calls(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(dispatch, "backoff_s", lambda *_: 0.0)  # so they are sent again together
-    world = Picky(Fate.LOST)
+    world = ProxiedWorld(CallFault.LOST)
 
     keys = [key for partition in range(4) for key in world.cluster.keys_of(partition, 1)]
 
@@ -133,7 +137,7 @@ def test_writes_in_doubt_keep_their_request_ids_in_smaller_calls(
 
 
 def test_the_call_size_limit_recovers_some_time_after_a_proxy_refused_a_call() -> None:
-    world = Picky()
+    world = ProxiedWorld()
 
     async def twice(kv: AsyncClient) -> None:
         items = dict.fromkeys(map(str, range(20)), bytes(20_000))
@@ -146,7 +150,7 @@ def test_the_call_size_limit_recovers_some_time_after_a_proxy_refused_a_call() -
     assert world.sizes[-1] > 400_000
 
 
-class Scripted(World):
+class ScriptedWorld(World):
     """One node, which responds to each command with the extras that a callback returns for the
     command's number of operations."""
 
@@ -161,7 +165,7 @@ class Scripted(World):
         self.times_s.append(self.loop.time())
         (body,) = request.bodies
         count = len(decode_command(body).keys)
-        response = self._all_groups(request, kv_pb2.SECTION_STATUS_OK)
+        response = self._all_sections(request, kv_pb2.SECTION_STATUS_OK)
         response.results[0] = encode_results([0] * count, self._answer(count))
         return response
 
@@ -176,12 +180,14 @@ def test_a_transaction_step_rejected_as_busy_is_retried() -> None:
         _, answer = await dispatcher.write(OperationKind.PREPARE, b"key", b"", deadline_s)
         return decode_step_result(answer).status
 
-    world = Scripted(lambda count: [done] + [busy] * (count - 1))
+    world = ScriptedWorld(lambda count: [done] + [busy] * (count - 1))
     assert outcomes(world, lambda kv: [prepare(kv) for _ in range(3)]) == [StepStatus.DONE] * 3
 
 
 def test_a_write_blocked_by_an_intent_is_retried_within_50_ms() -> None:
-    world = Scripted(lambda count: [encode_change_result(ChangeResult(ChangeStatus.HELD))] * count)
+    world = ScriptedWorld(
+        lambda count: [encode_change_result(ChangeResult(ChangeStatus.HELD))] * count
+    )
     outcomes(world, lambda kv: [kv.put("key", "", timeout_s=1)])
     assert world.times_s[-1] > 0.9
     assert max(later - earlier for earlier, later in pairwise(world.times_s)) <= 0.05

@@ -8,10 +8,10 @@ import pytest
 from kvstore.cluster.ids import GroupId, ReplicaId, Term, group_of
 from kvstore.replica.requests import Status
 from kvstore.replica.space import Space
-from tests.replica.world import RAFT, TICK_MS, Answers, World
+from tests.replica.world import RAFT, TICK_MS, RecordedReply, World
 
 HANG_TICKS = 1250 // TICK_MS
-ROOM_NOTICED_TICKS = 60
+SPACE_NOTICED_TICKS = 60
 """Free space is polled only periodically, and a peer's report stays valid for a while."""
 KEYS = [b"%d" % number for number in range(4)]
 
@@ -20,16 +20,16 @@ class Load:
     """Sends a fixed number of writes and reads per tick to the current leaders."""
 
     def __init__(self, world: World, writes: int, reads: int) -> None:
-        self._environment = world
+        self._world = world
         self._writes = writes
         self._reads = reads
-        self.reads: list[Answers] = []
-        self.writes: list[Answers] = []
+        self.reads: list[RecordedReply] = []
+        self.writes: list[RecordedReply] = []
         self.ticks_without_leader = 0
         """The ticks in which some node did not know the leader of one of its groups."""
 
     def run(self, ticks: int) -> None:
-        world = self._environment
+        world = self._world
         for _ in range(ticks):
             for key in KEYS[: self._writes]:
                 self.writes.append(world.put(key, b"value"))
@@ -49,11 +49,11 @@ def settled(partitions: int) -> World:
     return world
 
 
-def reigns(world: World) -> dict[GroupId, tuple[ReplicaId | None, Term]]:
+def leaders_and_terms(world: World) -> dict[GroupId, tuple[ReplicaId | None, Term]]:
     """Returns the leader and the term of each group."""
     return {
         group: (
-            world.connect_to_leader(group),
+            world.leader_of(group),
             max(m.host.replicas[group].core.term for m in world.nodes),
         )
         for group in world.nodes[0].host.replicas
@@ -61,16 +61,16 @@ def reigns(world: World) -> dict[GroupId, tuple[ReplicaId | None, Term]]:
 
 
 def followers_of(world: World, key: bytes) -> list[ReplicaId]:
-    leader = world.connect_to_leader(group_of(world.partition_of(key)))
+    leader = world.leader_of(group_of(world.partition_of(key)))
     return [me for me in world.members if me != leader]
 
 
-def hold(world: World, nodes: list[ReplicaId]) -> None:
+def hang_disks(world: World, nodes: list[ReplicaId]) -> None:
     for me in nodes:
         world.members[me].worker.is_holding = True
 
 
-def let_go(world: World, nodes: list[ReplicaId]) -> None:
+def resume_disks(world: World, nodes: list[ReplicaId]) -> None:
     for me in nodes:
         world.members[me].worker.is_holding = False
         world.members[me].worker.release()
@@ -93,17 +93,17 @@ def test_leaders_stay_while_the_disks_of_their_followers_hang(
     partitions: int, writes: int, reads: int
 ) -> None:
     world = settled(partitions)
-    before = reigns(world)
+    before = leaders_and_terms(world)
     load = Load(world, writes, reads)
     load.run(20)
     hanging = followers_of(world, KEYS[0])
-    hold(world, hanging)
+    hang_disks(world, hanging)
     load.run(HANG_TICKS)
-    let_go(world, hanging)
+    resume_disks(world, hanging)
     load.run(40)
-    assert reigns(world) == before
+    assert leaders_and_terms(world) == before
     assert load.ticks_without_leader == 0
-    assert {answers.status for answers in load.writes + load.reads} == {Status.OK}
+    assert {reply.status for reply in load.writes + load.reads} == {Status.OK}
 
 
 @LOADS
@@ -117,13 +117,13 @@ def test_leaders_stay_while_the_disks_of_their_followers_are_full(
     filled = followers_of(world, KEYS[0])[:full]
     fill(world, filled)
     load.run(60)
-    before = reigns(world)
+    before = leaders_and_terms(world)
     load.ticks_without_leader = 0
     load.run(200)
     assert [world.members[me].host.space.space for me in filled] == [Space.NONE] * full
-    assert reigns(world) == before
+    assert leaders_and_terms(world) == before
     assert load.ticks_without_leader == 0
-    assert {answers.status for answers in load.reads} <= {Status.OK}
+    assert {reply.status for reply in load.reads} <= {Status.OK}
 
 
 def test_writes_that_a_majority_could_not_store_are_refused_at_once_with_the_reason() -> None:
@@ -132,14 +132,15 @@ def test_writes_that_a_majority_could_not_store_are_refused_at_once_with_the_rea
     fill(world, filled)
     load = Load(world, writes=1, reads=0)
     load.run(200)
-    unsettled = [answers for answers in load.writes if answers.answer is None]
+    unsettled = [reply for reply in load.writes if reply.response is None]
     assert len(unsettled) <= 2, "only the writes in flight when the disks filled up"
     refused = world.put(KEYS[0], b"value")
     world.run()
-    assert refused.answer is not None
+    assert refused.response is not None
     assert refused.status is Status.OVERLOADED
     assert (
-        "is short of space: 2 of its 3 replicas are on disks that are full" in refused.answer.detail
+        "is short of space: 2 of its 3 replicas are on disks that are full"
+        in refused.response.detail
     )
 
 
@@ -148,13 +149,13 @@ def test_writes_are_accepted_again_once_a_majority_has_disk_space() -> None:
     filled = followers_of(world, KEYS[0])
     fill(world, filled)
     Load(world, writes=1, reads=0).run(60)
-    before = reigns(world)
+    before = leaders_and_terms(world)
     world.members[filled[0]].files.capacity_bytes = None
-    world.tick(ROOM_NOTICED_TICKS)
+    world.tick(SPACE_NOTICED_TICKS)
     load = Load(world, writes=1, reads=1)
     load.run(40)
-    assert {answers.status for answers in load.writes + load.reads} == {Status.OK}
-    assert reigns(world) == before
+    assert {reply.status for reply in load.writes + load.reads} == {Status.OK}
+    assert leaders_and_terms(world) == before
 
 
 def test_a_full_disk_and_a_node_that_is_down_leave_no_majority_to_store_writes() -> None:

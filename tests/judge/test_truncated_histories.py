@@ -14,11 +14,11 @@ from kvstore.proof.judge.history import History, as_of_horizon, horizon_ns
 from kvstore.proof.judge.judge import judge
 from kvstore.proof.judge.judgement import Verdict
 from kvstore.proof.judge.operation import Operation, OpKind, OpOutcome, RecordedReceipt
-from tests.judge.histories import PLANTS, Shape, bad_history, good_history
-from tests.judge.objects import OBJECTS, ObjectShape
+from tests.judge.histories import PLANTS, RegisterHistoryConfig, bad_history, good_history
+from tests.judge.objects import OBJECTS, ObjectHistoryConfig
 
 
-def written(history: History) -> History:
+def in_recorded_order(history: History) -> History:
     """Returns `history` in the order in which a recorder writes it: by end time."""
     ends = [
         (each.returned_ns if each.returned_ns is not None else each.invoked_ns, number, each)
@@ -44,7 +44,7 @@ def put(client: int, begin: int, end: int | None, value: bytes, key: bytes = b"k
     return Operation(client, OpKind.PUT, key, begin, ending, end, input=value)
 
 
-def missing_its_end(*operations: Operation) -> History:
+def truncated(*operations: Operation) -> History:
     return History(list(operations), truncation_reason="it is")
 
 
@@ -97,7 +97,7 @@ def test_complete_lines_are_judged_and_the_truncation_is_noted(tmp_path: Path) -
 
 
 def test_a_read_that_a_lost_line_could_explain_is_undecided() -> None:
-    judgement = judge(missing_its_end(put(1, 0, 1, b"a"), get(2, 2, 3, b"b")))
+    judgement = judge(truncated(put(1, 0, 1, b"a"), get(2, 2, 3, b"b")))
     assert judgement.verdict is Verdict.UNDECIDED
     (undecided,) = judgement.undecided
     assert undecided.key == b"k"
@@ -107,7 +107,7 @@ def test_a_read_that_a_lost_line_could_explain_is_undecided() -> None:
 
 def test_an_anomaly_before_the_horizon_is_a_violation() -> None:
     judgement = judge(
-        missing_its_end(
+        truncated(
             put(1, 0, 1, b"a"),
             get(2, 2, 3, b"b"),
             # Each client has one more operation after the read.
@@ -126,15 +126,15 @@ def test_a_client_without_recorded_operations_makes_an_anomaly_undecided() -> No
         get(1, 10, 11, b"a"),
         get(2, 10, 11, b"a"),
     ]
-    assert judge(missing_its_end(*operations), clients=2).verdict is Verdict.VIOLATION
-    assert judge(missing_its_end(*operations), clients=3).verdict is Verdict.UNDECIDED
+    assert judge(truncated(*operations), clients=2).verdict is Verdict.VIOLATION
+    assert judge(truncated(*operations), clients=3).verdict is Verdict.UNDECIDED
 
 
 def test_a_session_violation_stands_despite_truncation() -> None:
     first, second = put(1, 0, 1, b"a"), get(1, 2, 3, None)
     first.partition = second.partition = 0
     first.receipt, second.receipt = RecordedReceipt(5), RecordedReceipt(4, level="session")
-    assert judge(missing_its_end(first, second)).verdict is Verdict.VIOLATION
+    assert judge(truncated(first, second)).verdict is Verdict.VIOLATION
 
 
 @pytest.mark.parametrize(
@@ -150,9 +150,9 @@ def test_truncation_is_handled_alike_for_counters_lists_and_sets(
 ) -> None:
     write = Operation(1, kind, b"k", 0, OpOutcome.OK, 1, input=b"1")
     assert judge(History([write, wrong])).verdict is Verdict.VIOLATION
-    assert judge(missing_its_end(write, wrong)).verdict is Verdict.UNDECIDED
+    assert judge(truncated(write, wrong)).verdict is Verdict.UNDECIDED
     later = [get(client, 10, 11, b"", key=b"other") for client in (1, 2)]
-    assert judge(missing_its_end(write, wrong, *later)).verdict is Verdict.VIOLATION
+    assert judge(truncated(write, wrong, *later)).verdict is Verdict.VIOLATION
 
 
 def test_the_horizon_is_the_earliest_of_the_last_known_times_of_the_clients() -> None:
@@ -187,11 +187,11 @@ def test_operations_that_return_after_the_horizon_lose_their_outcome() -> None:
 
 
 def good_registers(random: Random) -> History:
-    return good_history(random, Shape(operations=60, clients=6, unknown=0.1))
+    return good_history(random, RegisterHistoryConfig(operations=60, clients=6, unknown=0.1))
 
 
-def good_objects(make: Callable[[Random, ObjectShape], History], random: Random) -> History:
-    return make(random, ObjectShape(operations=60, keys=2, clients=6, unknown=0.1))
+def good_objects(make: Callable[[Random, ObjectHistoryConfig], History], random: Random) -> History:
+    return make(random, ObjectHistoryConfig(operations=60, keys=2, clients=6, unknown=0.1))
 
 
 GOOD: dict[str, Callable[[Random], History]] = {
@@ -204,7 +204,7 @@ GOOD: dict[str, Callable[[Random], History]] = {
 def test_declared_truncation_never_turns_a_valid_history_into_a_violation(kind: str) -> None:
     careless = 0
     for seed in range(15):
-        history = written(GOOD[kind](Random(seed)))
+        history = in_recorded_order(GOOD[kind](Random(seed)))
         clients = len({each.client for each in history.operations})
         for end in range(len(history.operations)):
             cut = history.operations[:end]
@@ -216,7 +216,9 @@ def test_declared_truncation_never_turns_a_valid_history_into_a_violation(kind: 
 
 @pytest.mark.parametrize("name", PLANTS)
 def test_a_violation_stands_if_every_client_has_a_later_operation(name: str) -> None:
-    history = written(bad_history(Random(7), Shape(operations=80), PLANTS[name]))
+    history = in_recorded_order(
+        bad_history(Random(7), RegisterHistoryConfig(operations=80), PLANTS[name])
+    )
     assert judge(history).verdict is Verdict.VIOLATION
     last_ns = max(each.returned_ns or each.invoked_ns for each in history.operations)
     for client in sorted({each.client for each in history.operations}):

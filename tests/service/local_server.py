@@ -16,7 +16,7 @@ from kvstore.service.server import REQUESTS_BYTES_MAX, NodeServer
 from tests.http2.support import OPTIONS, Service, unused_port
 
 
-class Door:
+class LocalServer:
     """A node's server with a service of raw bytes."""
 
     def __init__(
@@ -32,7 +32,7 @@ class Door:
         self.address = f"{host}:{self.port}"
         self.server = NodeServer(self.address, tls, requests_bytes)
 
-    async def __aenter__(self) -> Door:
+    async def __aenter__(self) -> LocalServer:
         await self.server.start([self.service.handler(), *self._more])
         return self
 
@@ -60,17 +60,19 @@ async def link_of(dialer: Dialer) -> ClientLink:
     return dialer.link
 
 
-async def visit(door: Door) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+async def open_raw_connection(
+    door: LocalServer,
+) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
     return await asyncio.open_connection("127.0.0.1", door.port)
 
 
-async def ends(reader: asyncio.StreamReader) -> bytes:
+async def read_until_closed(reader: asyncio.StreamReader) -> bytes:
     """Returns all bytes received until the connection closes."""
-    said = b""
+    received = b""
     async with asyncio.timeout(30):
         try:
             while data := await reader.read(1 << 16):
-                said += data
+                received += data
         except ConnectionResetError:
             pass
-    return said
+    return received

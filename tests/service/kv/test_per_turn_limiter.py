@@ -8,11 +8,11 @@ from kvstore.service.kv.turnstile import PerTurnLimiter
 
 
 async def test_calls_are_admitted_in_order_and_a_cancelled_one_takes_no_slot() -> None:
-    turnstile = PerTurnLimiter(per_turn=2)
+    limiter = PerTurnLimiter(per_turn=2)
     passed: list[int] = []
 
     async def call(number: int) -> None:
-        await turnstile.enter()
+        await limiter.enter()
         passed.append(number)
 
     calls = [asyncio.create_task(call(number)) for number in range(7)]

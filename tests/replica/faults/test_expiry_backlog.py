@@ -34,7 +34,7 @@ from kvstore.replica.reads import read_server
 from kvstore.replica.requests import ReadRequest, Status
 from kvstore.storage.state import partition_view
 from kvstore.storage.state.partition_state import PartitionState
-from tests.replica.world import LONG_TICKS, RAFT, TICK_MS, TICK_S, Answers, World, value_of
+from tests.replica.world import LONG_TICKS, RAFT, TICK_MS, TICK_S, RecordedReply, World, value_of
 
 GROUP = group_of(PartitionId(0))
 LATE = b"\xff late"
@@ -64,7 +64,7 @@ def world(monkeypatch: pytest.MonkeyPatch) -> World:
 
 
 def leader(world: World) -> ReplicaId:
-    found = world.connect_to_leader(GROUP)
+    found = world.leader_of(GROUP)
     assert found is not None
     return found
 
@@ -79,19 +79,19 @@ def write(world: World, kind: OperationKind, keys: list[bytes], argument: bytes 
     command = encode_command(bytes([kind]) * len(keys), keys, [argument] * len(keys), timed=True)
     written = world.write(GROUP, command, leader(world))
     world.run()
-    assert written.answer is not None
-    assert written.answer.status is Status.OK
-    results = decode_results(written.answer.result)
+    assert written.response is not None
+    assert written.response.status is Status.OK
+    results = decode_results(written.response.result)
     assert isinstance(results, Results)
     return results
 
 
 def scanned(world: World, scan: Scan) -> Page:
-    answers = Answers()
-    world.members[leader(world)].host.read(GROUP, ReadRequest(answers, 0, scan), LONG_TICKS)
+    reply = RecordedReply()
+    world.members[leader(world)].host.read(GROUP, ReadRequest(reply, 0, scan), LONG_TICKS)
     world.run()
-    assert answers.answer is not None
-    return decode_page(answers.answer.result)
+    assert reply.response is not None
+    return decode_page(reply.response.result)
 
 
 def get(world: World, key: bytes = LATE) -> bytes | None:
@@ -131,7 +131,7 @@ def test_a_read_of_other_keys_does_not_wait_for_the_removal_of_an_expired_key(wo
     gone = world.get(LATE)
     world.run()
     assert get(world, b"for ever") == b"here"
-    assert gone.answer is None
+    assert gone.response is None
     for worker in workers:
         worker.is_holding = False
         worker.release()
@@ -185,7 +185,7 @@ def test_a_scan_over_many_expired_keys_spans_turns_and_stays_consistent(
 ) -> None:
     monkeypatch.setattr(partition_view, "KEYS_PER_READ", 100)
     monkeypatch.setattr(read_server, "EXPIRED_SKIPPED_MAX", 200)
-    asked = Answers()
+    asked = RecordedReply()
     request = ReadRequest(asked, 0, replace(scan, limit=3))
     world.members[leader(world)].host.read(GROUP, request, LONG_TICKS)
     while request.view is None:
@@ -193,8 +193,8 @@ def test_a_scan_over_many_expired_keys_spans_turns_and_stays_consistent(
     written = [world.put(key, b"since then") for key in (b" first", b"last")]
     world.run()
     assert {each.status for each in written} == {Status.OK}
-    assert asked.answer is not None
-    assert decode_page(asked.answer.result).keys == found
+    assert asked.response is not None
+    assert decode_page(asked.response.result).keys == found
 
 
 def test_a_backup_view_omits_expired_keys(world: World) -> None:
@@ -215,8 +215,8 @@ def test_expired_keys_stay_hidden_under_a_leader_whose_clock_is_behind(world: Wo
     old = leader(world)
     world.crash(old)
     for at in world.members:
-        world.ahead_s[at] -= 1000 * TICK_S
-    world.until(lambda: world.connect_to_leader(GROUP) is not None)
+        world.clock_offsets_s[at] -= 1000 * TICK_S
+    world.until(lambda: world.leader_of(GROUP) is not None)
     assert get(world) is None
     assert scanned(world, ALL).keys == [b"for ever"]
 
@@ -229,7 +229,7 @@ def test_a_read_that_waits_for_a_key_s_removal_fails_when_leadership_is_lost(wor
         world.soon.popleft()()
     world.soon.popleft()()
     world.isolate(old)
-    world.until(lambda: asked.answer is not None)
+    world.until(lambda: asked.response is not None)
     assert asked.status is Status.NOT_LEADER
 
 
@@ -251,6 +251,6 @@ def test_the_removal_rate_of_expired_keys_grows_with_the_age_of_the_backlog(worl
         return before - len(state.expiries.due(1 << 40, KEYS))
 
     assert removed_with_a_tick() == PER_TICK
-    world.ahead_s[leader(world)] += 2 * LATE_MS / 1000
+    world.clock_offsets_s[leader(world)] += 2 * LATE_MS / 1000
     world.tick()
     assert removed_with_a_tick() == 3 * PER_TICK

@@ -35,16 +35,16 @@ async def test_a_progress_line_is_printed_when_the_phase_changes(
     monkeypatch.setattr(chaos_run, "_POLL_S", 0.001)
     run = a_run(tmp_path)
     run.recorder.errors["Unavailable"] = 3
-    said = ""
+    printed = ""
     async with chaos_run.reporting_progress(run), asyncio.timeout(10):
         for phase in ("running", "healing"):
             run.phase = phase
-            while f"kvstore: {phase}; 0 operations" not in said:
+            while f"kvstore: {phase}; 0 operations" not in printed:
                 await asyncio.sleep(0.001)
-                said += capsys.readouterr().err
+                printed += capsys.readouterr().err
     run.recorder.close()
-    assert said.count("kvstore: running;") == 1
-    assert "3 errors (3 Unavailable), 60 s left" in said
+    assert printed.count("kvstore: running;") == 1
+    assert "3 errors (3 Unavailable), 60 s left" in printed
 
 
 def test_repeated_runs_of_a_seed_get_separate_report_folders(tmp_path: Path) -> None:

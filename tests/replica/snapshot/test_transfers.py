@@ -28,13 +28,13 @@ from tests.replica.world import LONG_TICKS, Member, World, value_of
 ONE, TWO, THREE = ReplicaId(1), ReplicaId(2), ReplicaId(3)
 POLICY = CompactionPolicy(lagging_segments=1, retry_ticks=20)
 
-PACE = 50
+BYTES_PER_TICK = 50
 """Bytes per tick."""
 
 Change = Callable[[SnapshotChunk], list[SnapshotChunk]]
 
 
-class Scene:
+class SnapshotScenario:
     """Node three is down or cut off while the others compact what it lacks."""
 
     def __init__(self, seed: int = 1, partitions: int = 2, *, is_cut_off: bool = False) -> None:
@@ -82,15 +82,15 @@ class Scene:
         crashed = self.world.crash(me, random)
         self.world.start(me, crashed.files, crashed.engine)
 
-    def is_level(self) -> bool:
+    def is_caught_up(self) -> bool:
         return self.world.serves() and all_the_same(self.world)
 
     def check_end(self) -> None:
         world = self.world
-        world.until(self.is_level, ticks=3000)
+        world.until(self.is_caught_up, ticks=3000)
         world.tick(LONG_TICKS)
         load(world, 10)
-        world.until(self.is_level)
+        world.until(self.is_caught_up)
         assert world.problems() == []
         for member in world.nodes:
             assert member.host.sender.streams == 0
@@ -119,7 +119,7 @@ def generations(member: Member) -> list[int]:
 
 
 def test_a_follower_that_was_down_catches_up_by_snapshot() -> None:
-    scene = Scene()
+    scene = SnapshotScenario()
     scene.fall_behind()
     member = scene.come_back()
     scene.check_end()
@@ -129,7 +129,7 @@ def test_a_follower_that_was_down_catches_up_by_snapshot() -> None:
 
 def test_a_new_follower_gets_snapshots_of_all_groups_including_the_cluster_map() -> None:
     # It was cut off from the start: it does not even know that the cluster was bootstrapped.
-    scene = Scene(is_cut_off=True)
+    scene = SnapshotScenario(is_cut_off=True)
     world = scene.world
     load(world, 100)
     member = world.members[THREE]
@@ -141,18 +141,18 @@ def test_a_new_follower_gets_snapshots_of_all_groups_including_the_cluster_map()
 
 
 def test_reads_are_served_during_a_transfer_and_after_a_later_node_failure() -> None:
-    scene = Scene()
+    scene = SnapshotScenario()
     world = scene.world
     scene.fall_behind()
     scene.come_back()
     for number in range(200):
-        if scene.is_level():
+        if scene.is_caught_up():
             break
         world.tick()
         if leads(world, b"7"):
             read = world.get(b"7")
             world.run()
-            if read.answer is not None and not read.answer.detail and read.answer.result:
+            if read.response is not None and not read.response.detail and read.response.result:
                 assert value_of(read) is not None, number
     scene.check_end()
     world.crash(ONE)
@@ -164,7 +164,7 @@ def test_reads_are_served_during_a_transfer_and_after_a_later_node_failure() -> 
 
 @pytest.mark.parametrize("seed", range(8))
 def test_chunks_may_be_lost_repeated_reordered_and_damaged(seed: int) -> None:
-    scene = Scene(seed)
+    scene = SnapshotScenario(seed)
     random = Random(seed)
     held: list[SnapshotChunk] = []
 
@@ -193,7 +193,7 @@ def test_chunks_may_be_lost_repeated_reordered_and_damaged(seed: int) -> None:
 
 
 def test_a_snapshot_with_a_wrong_hash_is_not_installed() -> None:
-    scene = Scene()
+    scene = SnapshotScenario()
     scene.fall_behind()
     wrong = True
 
@@ -214,7 +214,7 @@ def test_a_snapshot_with_a_wrong_hash_is_not_installed() -> None:
 @pytest.mark.parametrize("cut", range(0, 40, 8))
 @pytest.mark.parametrize("who", ["receiver", "sender", "link"])
 def test_a_transfer_that_is_interrupted_at_any_chunk_restarts(who: str, cut: int) -> None:
-    scene = Scene()
+    scene = SnapshotScenario()
     world = scene.world
     scene.fall_behind()
     seen = 0
@@ -241,7 +241,7 @@ def test_a_transfer_that_is_interrupted_at_any_chunk_restarts(who: str, cut: int
 @pytest.mark.parametrize("steps", range(0, 60, 4))
 def test_snapshot_installation_is_atomic_under_power_loss_at_any_step(steps: int) -> None:
     """`steps` counts the turns after the snapshot was completely received."""
-    scene = Scene()
+    scene = SnapshotScenario()
     world = scene.world
     scene.fall_behind()
     member = scene.come_back()
@@ -263,7 +263,7 @@ def test_snapshot_installation_is_atomic_under_power_loss_at_any_step(steps: int
 
 
 def test_a_restart_completes_an_installation_whose_log_bounds_were_not_written() -> None:
-    scene = Scene()
+    scene = SnapshotScenario()
     world = scene.world
     scene.fall_behind()
     member = scene.come_back()
@@ -289,7 +289,7 @@ def hold_log(member: Member) -> bool:
 
 
 def test_a_replaced_leader_stops_its_transfer_and_the_next_one_sends_its_own() -> None:
-    scene = Scene()
+    scene = SnapshotScenario()
     world = scene.world
     scene.fall_behind()
     seen = 0
@@ -311,7 +311,7 @@ def test_a_replaced_leader_stops_its_transfer_and_the_next_one_sends_its_own() -
 
 
 def test_many_partitions_are_sent_a_few_at_a_time() -> None:
-    scene = Scene(partitions=6)
+    scene = SnapshotScenario(partitions=6)
     world = scene.world
     scene.fall_behind()
     most = 0
@@ -338,7 +338,7 @@ def test_many_partitions_are_sent_a_few_at_a_time() -> None:
 
 
 def test_the_number_and_size_of_chunks_in_flight_are_bounded() -> None:
-    scene = Scene()
+    scene = SnapshotScenario()
     scene.fall_behind()
     acknowledged: dict[int, int] = {}
     deliver = scene.world.deliver
@@ -366,7 +366,7 @@ def test_the_number_and_size_of_chunks_in_flight_are_bounded() -> None:
 def test_an_engine_write_stall_delays_a_transfer_but_does_not_abort_it(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    scene = Scene()
+    scene = SnapshotScenario()
     scene.fall_behind()
     member = scene.come_back()
     receiver = member.host.receiver
@@ -390,10 +390,10 @@ def test_an_engine_write_stall_delays_a_transfer_but_does_not_abort_it(
 
 
 def test_a_snapshot_carries_the_sessions_that_deduplicate_retried_writes() -> None:
-    scene = Scene(partitions=1)
+    scene = SnapshotScenario(partitions=1)
     world, group = scene.world, GroupId(1)
     request_id = RequestId(b"a client of 16 b", 1, 1, 0)
-    leader = world.connect_to_leader(group)
+    leader = world.leader_of(group)
     assert leader is not None
     world.write(
         group, encode_command(bytes([OperationKind.PUT]), [b"k"], [b"v"], request_id), leader
@@ -409,18 +409,18 @@ def test_a_snapshot_carries_the_sessions_that_deduplicate_retried_writes() -> No
 
 
 def test_all_snapshots_together_are_throttled_to_the_configured_rate() -> None:
-    paced = Scene(partitions=4)
+    paced = SnapshotScenario(partitions=4)
     for member in paced.world.nodes:
-        member.host.sender._bytes_per_tick = PACE
+        member.host.sender._bytes_per_tick = BYTES_PER_TICK
     paced.fall_behind()
     sent: list[int] = []
     paced.come_back()
-    while not paced.is_level():
+    while not paced.is_caught_up():
         before = len(paced.chunks)
         paced.world.tick()
         fresh = {(each.stream, each.sequence): len(each.data) for each in paced.chunks[before:]}
         sent.append(sum(fresh.values()))
     chunk_bytes = paced.world.snapshot_chunk_bytes
-    assert max(sent) <= len(paced.world.members) * (PACE + chunk_bytes)
+    assert max(sent) <= len(paced.world.members) * (BYTES_PER_TICK + chunk_bytes)
     assert sum(map(bool, sent)) > 5, "unthrottled, it would take a tick or two"
     paced.check_end()

@@ -21,16 +21,16 @@ SETTINGS = {"commit_log_segment_bytes": 8 << 20, "disk_reserve_bytes": 16 << 20}
 HANG_S = 1.25
 HANGS = 3
 FULL_S = 5.0
-PACE_S = 0.02
+PUT_INTERVAL_S = 0.02
 """The interval between puts, short enough that every tick has a request."""
-PUTS_A_GET = 50
+PUTS_PER_GET = 50
 """More gets would hide a bug: confirming a read counts as contact, even with a stalled disk."""
 TIMEOUT_S = 5.0
 CLIENTS = 64
 """A single client would hold back its puts while the earlier ones wait."""
 
 
-def loops_refusal() -> str | None:
+def why_loop_mounts_unavailable() -> str | None:
     """Returns why loop devices cannot be mounted here, or None if they can."""
     if os.geteuid() != 0:
         return "only root may mount disks and make them hang"
@@ -43,7 +43,9 @@ pytestmark = [
     pytest.mark.process,
     pytest.mark.chaos,  # tests/replica/faults has a quick in-memory version
     pytest.mark.timeout(120),
-    pytest.mark.skipif(loops_refusal() is not None, reason=str(loops_refusal())),
+    pytest.mark.skipif(
+        why_loop_mounts_unavailable() is not None, reason=str(why_loop_mounts_unavailable())
+    ),
 ]
 
 
@@ -67,7 +69,7 @@ class Disks:
             self._folders[node] = folder
             shutil.copytree(aside, folder, dirs_exist_ok=True)
 
-    async def pause_process(self, nodes: list[str]) -> None:
+    async def stall(self, nodes: list[str]) -> None:
         """Blocks writes to the disks of `nodes` for `HANG_S`. Reads still work."""
         try:
             for node in nodes:
@@ -103,15 +105,15 @@ class Load:
 
     async def run(self) -> None:
         """Sends requests until it is stopped, and then waits for their responses."""
-        async with asyncio.TaskGroup() as asked:
+        async with asyncio.TaskGroup() as requests:
             for number in count():
                 if self.is_over:
                     break
                 client = self._clients[number % len(self._clients)]
-                asked.create_task(self._put(client, b"%d" % (number % 100)))
-                if number % PUTS_A_GET == 0:
-                    asked.create_task(self._get(client, b"%d" % (number % 100)))
-                await asyncio.sleep(PACE_S)
+                requests.create_task(self._put(client, b"%d" % (number % 100)))
+                if number % PUTS_PER_GET == 0:
+                    requests.create_task(self._get(client, b"%d" % (number % 100)))
+                await asyncio.sleep(PUT_INTERVAL_S)
 
     async def _put(self, client: AsyncClient, key: bytes) -> None:
         with contextlib.suppress(KVStoreError):  # refused if a majority is out of space
@@ -172,7 +174,7 @@ async def followers(client: AsyncClient) -> list[str]:
 async def test_a_leader_keeps_leading_while_its_followers_disks_stall(disks: Disks) -> None:
     async with steady_load(disks) as client:
         for _ in range(HANGS):
-            await disks.pause_process(await followers(client))
+            await disks.stall(await followers(client))
             await asyncio.sleep(0.5)
 
 

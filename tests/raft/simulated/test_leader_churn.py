@@ -19,16 +19,16 @@ from tests.raft import operators
 from tests.raft.harness import Cluster, Faults
 from tests.raft.simulated.test_simulation import TIGHT, heal_all
 
-HASTY = replace(TIGHT, election_ticks_min=3, election_ticks_max=5)
+FAST_ELECTIONS = replace(TIGHT, election_ticks_min=3, election_ticks_max=5)
 """An election takes no longer than some messages do."""
-ROOMY = replace(
-    HASTY,
+LARGE_WINDOWS = replace(
+    FAST_ELECTIONS,
     inflight_messages_max=64,
     inflight_bytes_max=1 << 20,
     append_bytes_max=1 << 12,
     uncommitted_bytes_max=1 << 12,
 )
-REIGNS = 40
+LEADERSHIPS = 40
 
 
 class Rivals:
@@ -37,7 +37,7 @@ class Rivals:
     def __init__(self, seed: int) -> None:
         self.random = random = Random(seed)
         size = random.choice((3, 3, 4, 5, 5))
-        self.config: RaftConfig = random.choice((HASTY, ROOMY))
+        self.config: RaftConfig = random.choice((FAST_ELECTIONS, LARGE_WINDOWS))
         self.cluster = Cluster(size, seed=seed, config=self.config, faults=self.faults())
         self.changes = random.choice((0.0, 0.0, 0.3))
         """The probability that a leader changes the membership."""
@@ -52,7 +52,7 @@ class Rivals:
             apply_max=self.random.choice((0, 5)),
         )
 
-    def reign(self) -> None:
+    def run_leadership(self) -> None:
         """Runs one leadership, from its election to its end."""
         cluster, random = self.cluster, self.random
         self.start_some()
@@ -107,8 +107,8 @@ class Rivals:
 
 def run_rivals(seed: int) -> Rivals:
     rivals = Rivals(seed)
-    for _ in range(REIGNS):
-        rivals.reign()
+    for _ in range(LEADERSHIPS):
+        rivals.run_leadership()
     return rivals
 
 
@@ -140,14 +140,14 @@ def test_the_simulation_has_many_leader_changes_and_divergent_logs() -> None:
     for seed in range(12):
         rivals = Rivals(seed)
         held: dict[tuple[ReplicaId, int], int] = {}
-        for _ in range(REIGNS):
-            rivals.reign()
+        for _ in range(LEADERSHIPS):
+            rivals.run_leadership()
             for replica, member in rivals.cluster.members.items():
                 log = member.disk.log
-                for place, term in enumerate(member.disk.terms, log.first_index()):
-                    before = held.get((replica, place), term)
+                for index, term in enumerate(member.disk.terms, log.first_index()):
+                    before = held.get((replica, index), term)
                     replaced += before != term
-                    held[replica, place] = term
+                    held[replica, index] = term
         checker = rivals.cluster.checker
         committed += len(checker.committed)
         changed += len(checker.configurations) - 1

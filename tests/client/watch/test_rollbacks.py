@@ -20,20 +20,20 @@ from kvstore.client.watch.poll import WATCHES_DISABLED
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from tests.client.cache.test_near_cache import cached
 from tests.client.fake_cluster import FakeCluster, FakeNode, abort, until
-from tests.client.watch.test_feed import parked
+from tests.client.watch.test_feed import long_polls
 
 KEY = b"{user}/ada"
 pytestmark = pytest.mark.timeout(60)
 
 
-class Copy:
+class VolumeSnapshot:
     """A snapshot of the cluster's volumes."""
 
     def __init__(self, cluster: FakeCluster) -> None:
         self._cluster = cluster
         self._partitions = deepcopy(cluster.partitions)
 
-    def put_back(self) -> None:
+    def restore(self) -> None:
         self._cluster.partitions[:] = self._partitions
 
 
@@ -46,12 +46,12 @@ async def write(kv: AsyncClient, count: int) -> None:
 async def test_a_cursor_from_rolled_back_history_is_rejected(
     kv: AsyncClient, cluster: FakeCluster, beside_another: bool
 ) -> None:
-    copy = Copy(cluster)
+    copy = VolumeSnapshot(cluster)
     async with kv.watch(KEY) as changes:
         await write(kv, 1)
         await anext(changes)
         cursor = changes.cursor
-    copy.put_back()
+    copy.restore()
     async with AsyncExitStack() as stack:
         if beside_another:
             await stack.enter_async_context(kv.watch())
@@ -60,11 +60,11 @@ async def test_a_cursor_from_rolled_back_history_is_rejected(
 
 
 async def test_an_open_watch_ends_at_a_rollback(kv: AsyncClient, cluster: FakeCluster) -> None:
-    copy = Copy(cluster)
+    copy = VolumeSnapshot(cluster)
     async with kv.watch(KEY) as changes:
         await write(kv, 1)
         await anext(changes)
-        copy.put_back()
+        copy.restore()
         with pytest.raises(HistoryGone, match="rolled back"):
             await anext(changes)
 
@@ -72,11 +72,11 @@ async def test_an_open_watch_ends_at_a_rollback(kv: AsyncClient, cluster: FakeCl
 async def test_a_watch_that_paused_during_a_rollback_ends_beside_newer_ones(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
-    copy = Copy(cluster)
+    copy = VolumeSnapshot(cluster)
     async with kv.watch(KEY) as paused:
         await kv.put(KEY, bytes(inbox.BYTES_MAX))
         await paused.wait(None)
-        copy.put_back()
+        copy.restore()
         async with kv.watch(KEY):
             await anext(paused)
             with pytest.raises(HistoryGone, match="rolled back"):
@@ -90,11 +90,11 @@ async def test_a_snapshot_does_not_continue_after_a_rollback(
     keys = [b"{user}/%d" % number for number in range(5)]
     for key in keys:
         await kv.put(key, bytes(inbox.BYTES_MAX))
-    copy = Copy(cluster)
+    copy = VolumeSnapshot(cluster)
     await write(kv, 1)
     async with kv.snapshot_and_watch(prefix="{user}/") as changes:
         await changes.wait(None)
-        copy.put_back()
+        copy.restore()
         with pytest.raises(HistoryGone, match="rolled back"):
             _ = [await anext(changes) for _ in keys]
 
@@ -102,11 +102,11 @@ async def test_a_snapshot_does_not_continue_after_a_rollback(
 async def test_a_near_cache_drops_values_that_were_rolled_back(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
-    copy = Copy(cluster)
+    copy = VolumeSnapshot(cluster)
     await write(kv, 5)
     async with AsyncClient(cluster.endpoints, near_cache_bytes=1 << 20) as near:
         await cached(near, KEY, Stale(3600))
-        copy.put_back()
+        copy.restore()
         await kv.put(KEY, "new")
         while await near.get(KEY, consistency=Stale(3600)) != b"new":
             await asyncio.sleep(0.001)
@@ -115,9 +115,9 @@ async def test_a_near_cache_drops_values_that_were_rolled_back(
 async def test_a_session_token_from_rolled_back_history_is_rejected(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
-    copy = Copy(cluster)
+    copy = VolumeSnapshot(cluster)
     await write(kv, 5)
-    copy.put_back()
+    copy.restore()
     async with AsyncClient(cluster.endpoints) as other:
         with pytest.raises(InvalidArgument, match="the data were rolled back"):
             await other.merge_token(kv.token())
@@ -126,11 +126,11 @@ async def test_a_session_token_from_rolled_back_history_is_rejected(
 async def test_wait_for_sees_a_write_after_a_rollback(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
-    copy = Copy(cluster)
+    copy = VolumeSnapshot(cluster)
     await write(kv, 5)
     waiting = asyncio.create_task(kv.wait_for("{user}/bob", timeout_s=30))
-    await until(lambda: bool(parked(cluster)))
-    copy.put_back()
+    await until(lambda: bool(long_polls(cluster)))
+    copy.restore()
     await kv.put("{user}/bob", "new")
     assert await waiting is not None
 
@@ -138,13 +138,13 @@ async def test_wait_for_sees_a_write_after_a_rollback(
 async def test_a_waiter_gets_a_lock_whose_holder_was_rolled_back(
     kv: AsyncClient, cluster: FakeCluster
 ) -> None:
-    copy = Copy(cluster)
+    copy = VolumeSnapshot(cluster)
     await write(kv, 5)
     await kv.put("{user}lock", "holder", ttl=3600)
     lock = kv.lock("{user}lock", timeout_s=30)
     waiting = asyncio.create_task(lock.acquire())
-    await until(lambda: bool(parked(cluster)))
-    copy.put_back()
+    await until(lambda: bool(long_polls(cluster)))
+    copy.restore()
     await waiting
     await lock.release()
 
@@ -183,7 +183,7 @@ async def test_waiting_ends_when_another_cluster_takes_the_addresses(
 ) -> None:
     await kv.put(KEY, "holder", ttl=3600)
     waiting = asyncio.ensure_future(wait(kv))
-    await until(lambda: bool(parked(cluster)))
+    await until(lambda: bool(long_polls(cluster)))
     replace(cluster)
     with pytest.raises(ClusterReplaced, match="another has replaced cluster fake-cluster"):
         await waiting
@@ -229,7 +229,7 @@ def test_one_foreign_node_does_not_replace_a_cluster() -> None:
     cluster.cluster_id = "another"
     foreign = cluster.map_message()
     for node in cluster.nodes.values():
-        node._held.close()
+        node._port_reservation.close()
     known = routing.Routing(Random(1), lambda: now_s, lambda _address: False)
     for message in (own, foreign, own, foreign):
         known.adopt_map(message)

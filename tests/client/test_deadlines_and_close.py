@@ -31,7 +31,7 @@ async def connected(cluster: FakeCluster) -> AsyncClient:
     return kv
 
 
-async def hold_lane(kv: AsyncClient, cluster: FakeCluster) -> asyncio.Task[int]:
+async def block_lane(kv: AsyncClient, cluster: FakeCluster) -> asyncio.Task[int]:
     """Starts a write to partition 0 that hangs, so that later writes to it stay queued."""
     node = cluster.nodes[1]
     node.always = fake.hang
@@ -40,7 +40,7 @@ async def hold_lane(kv: AsyncClient, cluster: FakeCluster) -> asyncio.Task[int]:
     return task
 
 
-async def let_go(kv: AsyncClient, cluster: FakeCluster, held: asyncio.Task[int]) -> None:
+async def unblock_lane(kv: AsyncClient, cluster: FakeCluster, held: asyncio.Task[int]) -> None:
     """Lets the hanging write complete, and then completes one more write to its partition."""
     cluster.nodes[1].always = None
     cluster.nodes[1].release.set()
@@ -53,11 +53,11 @@ async def test_a_write_that_times_out_in_the_queue_fails_definitely_and_is_not_s
     cluster: FakeCluster,
 ) -> None:
     async with await connected(cluster) as kv:
-        held = await hold_lane(kv, cluster)
+        held = await block_lane(kv, cluster)
         with pytest.raises(DeadlineExceeded, match="before the operation was sent") as caught:
             await kv.put(cluster.keys_of(0, 2)[1], "late", timeout_s=0.01)
         assert caught.value.outcome is Outcome.DEFINITE
-        await let_go(kv, cluster, held)
+        await unblock_lane(kv, cluster, held)
     assert sorted(cluster.data.values()) == [b"after", b"held"]
 
 
@@ -100,13 +100,13 @@ async def test_a_short_deadline_is_met_in_a_call_shared_with_long_ones(
 @pytest.mark.usefixtures("patient")
 async def test_a_write_that_is_cancelled_in_the_queue_is_not_sent(cluster: FakeCluster) -> None:
     async with await connected(cluster) as kv:
-        held = await hold_lane(kv, cluster)
+        held = await block_lane(kv, cluster)
         late = asyncio.create_task(kv.put(cluster.keys_of(0, 2)[1], "late"))
         await asyncio.sleep(0)
         late.cancel()
         with pytest.raises(asyncio.CancelledError):
             await late
-        await let_go(kv, cluster, held)
+        await unblock_lane(kv, cluster, held)
     assert sorted(cluster.data.values()) == [b"after", b"held"]
 
 
@@ -115,13 +115,13 @@ async def test_the_result_of_a_write_cancelled_in_flight_is_ignored(cluster: Fak
         node = cluster.nodes[1]
         node.always = fake.hang
         gone = asyncio.create_task(kv.put("{t}gone", "1"))
-        member_epochs = asyncio.create_task(kv.put("{t}stays", "2"))
+        remaining = asyncio.create_task(kv.put("{t}stays", "2"))
         await until(lambda: len(node.calls) == 1)
         gone.cancel()
         node.release.set()
         with pytest.raises(asyncio.CancelledError):
             await gone
-        assert await member_epochs == 2
+        assert await remaining == 2
 
 
 # --- closing the client
@@ -132,7 +132,7 @@ async def test_close_fails_in_flight_writes_as_unknown_and_queued_ones_as_defini
     cluster: FakeCluster,
 ) -> None:
     kv = await connected(cluster)
-    sent = await hold_lane(kv, cluster)
+    sent = await block_lane(kv, cluster)
     queued = asyncio.create_task(kv.put(cluster.keys_of(0, 2)[1], "queued"))
     reading = asyncio.create_task(kv.get("key"))
     await until(lambda: len(cluster.nodes[1].calls) == 2)
@@ -167,8 +167,8 @@ async def test_operations_on_a_closed_client_raise_client_closed(
     async def scan() -> object:
         return [entry async for entry in kv.scan()]
 
-    asking = (kv.put("key", "value"), kv.delete("key"), kv.get("key"), scan(), kv.status())
-    for each in asking:
+    operations = (kv.put("key", "value"), kv.delete("key"), kv.get("key"), scan(), kv.status())
+    for each in operations:
         with pytest.raises(ClientClosed):
             await each
 
@@ -177,7 +177,7 @@ async def test_operations_on_a_closed_client_raise_client_closed(
 async def test_close_leaves_no_task_behind(cluster: FakeCluster) -> None:
     before = asyncio.all_tasks()
     kv = await connected(cluster)
-    held = await hold_lane(kv, cluster)
+    held = await block_lane(kv, cluster)
     parked = asyncio.create_task(kv.get("key"))
     await cluster.nodes[2].stop()
     await kv.aclose()
@@ -202,7 +202,7 @@ async def test_a_full_outbox_rejects_writes_until_it_has_space_again(
     monkeypatch.setattr("kvstore.client.dispatch.dispatcher.OUTBOX_BYTES_MAX", 10_000)
     monkeypatch.setattr(outbox, "OUTBOX_BYTES_MAX", 10_000)
     async with await connected(cluster) as kv:
-        held = await hold_lane(kv, cluster)
+        held = await block_lane(kv, cluster)
         keys = cluster.keys_of(0, 200)[1:]
         waiting = [asyncio.create_task(kv.put(key, bytes(100))) for key in keys]
         await asyncio.sleep(0)
@@ -225,7 +225,7 @@ async def test_cancelled_operations_free_their_space_in_the_outbox(
     monkeypatch.setattr(outbox, "OUTBOX_BYTES_MAX", 10_000)
     monkeypatch.setattr(outbox, "COMPACT_INTERVAL_S", 0)
     async with await connected(cluster) as kv:
-        held = await hold_lane(kv, cluster)
+        held = await block_lane(kv, cluster)
         key = cluster.keys_of(0, 2)[1]
         for _ in range(10):
             late = asyncio.create_task(kv.put(key, bytes(8_000)))

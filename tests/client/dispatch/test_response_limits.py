@@ -170,7 +170,7 @@ async def test_an_over_budget_command_whose_response_is_lost_applies_each_write_
     for key in keys:
         await kv.put(key, bytes(4 << 20))
     leader = cluster.nodes[cluster.partitions[0].leader]
-    leader.faults.append(fake.unanswered)
+    leader.faults.append(fake.apply_then_abort)
     sums = await asyncio.gather(*(kv.append(key, "", receipts=[]) for key in keys))
     assert sums == [4 << 20] * 3
     records = await kv.get_many_records(keys)

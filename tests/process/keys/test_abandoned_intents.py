@@ -18,7 +18,7 @@ pytestmark = pytest.mark.process
 
 KEYS = [f"held/{number}" for number in range(12)]
 """These keys span many partitions."""
-NOTHING_HELD_S = 10.0
+RESOLVE_TIMEOUT_S = 10.0
 
 
 @pytest.fixture
@@ -116,10 +116,10 @@ async def test_an_undecided_transaction_is_invisible_and_is_soon_aborted(
     await _dies_before_the_decision(kv, monkeypatch)
     assert list((await kv.get_many(KEYS)).values()) == [b"old"] * len(KEYS)
     assert [value async for _key, value in kv.scan(prefix="held/")] == [b"old"] * len(KEYS)
-    async with asyncio.timeout(NOTHING_HELD_S):
+    async with asyncio.timeout(RESOLVE_TIMEOUT_S):
         await kv.put_many(dict.fromkeys(KEYS, "mine"))
     assert list((await kv.get_many(KEYS)).values()) == [b"mine"] * len(KEYS)
-    async with asyncio.timeout(NOTHING_HELD_S):
+    async with asyncio.timeout(RESOLVE_TIMEOUT_S):
         while any(node.open_transactions for node in (await kv.status()).nodes):
             await asyncio.sleep(0.05)
 

@@ -8,7 +8,7 @@ from kvstore.cluster.raft.messages import Entry
 from kvstore.codec.command import OperationKind, encode_command
 from kvstore.proof.judge.finding import Violation
 from kvstore.proof.simulation.checkers.states import AppliedBeforeAcknowledged
-from tests.simulation.checkers.observations import TWO, Observed, entry
+from tests.simulation.checkers.observations import TWO, ObservedReplica, entry
 
 
 def puts(index: int, **values: bytes) -> Entry:
@@ -23,7 +23,7 @@ LOG = [entry(1, 1), puts(2, a=b"1", b=b"2"), puts(3, a=b"3")]
 @pytest.fixture
 def checker() -> AppliedBeforeAcknowledged:
     """A replica has applied the first two entries of LOG, and holds the third."""
-    checker, replica = AppliedBeforeAcknowledged(), Observed()
+    checker, replica = AppliedBeforeAcknowledged(), ObservedReplica()
     checker.on_change(replica.change(log=LOG))
     checker.on_change(replica.change(log=LOG, commit=2, applied=2))
     return checker
@@ -47,7 +47,7 @@ def test_an_acknowledged_write_that_no_replica_applied_is_found(
 def test_a_write_applied_by_any_replica_may_be_acknowledged(
     checker: AppliedBeforeAcknowledged,
 ) -> None:
-    other = Observed(TWO)
+    other = ObservedReplica(TWO)
     checker.on_change(other.change(log=LOG))
     checker.on_change(other.change(log=LOG, commit=3, applied=3))
     checker.on_done(b"a", b"3")
@@ -56,7 +56,7 @@ def test_a_write_applied_by_any_replica_may_be_acknowledged(
 def test_writes_applied_after_a_restart_may_be_acknowledged(
     checker: AppliedBeforeAcknowledged,
 ) -> None:
-    replica = Observed()
+    replica = ObservedReplica()
     checker.on_change(replica.change(log=LOG, commit=2, applied=2))
     checker.on_change(replica.change(log=LOG, commit=3, applied=3))
     checker.on_done(b"a", b"3")
