@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from random import Random
 
 import pytest
@@ -102,3 +103,9 @@ def test_an_unexplained_change_in_a_truncated_history_is_undecided() -> None:
     assert judge(history).verdict is Verdict.UNDECIDED
     history.add(wrote(10, b"k1", b"b", 8))
     assert judge(history).verdict is Verdict.VIOLATION
+
+
+def test_a_change_at_revision_zero_is_a_violation_even_in_an_unlisted_partition() -> None:
+    change = replace(put(0, b"k1", b"a"), partition=7)
+    findings = judge(History([watched(30, 5, 5, change)])).findings
+    assert any("the stream was at 0 already" in each.text() for each in findings)

@@ -262,7 +262,14 @@ class _HistoryJudge:
                     f'the total of bank "{key.decode(errors="backslashreplace")}" is taken to be'
                     f" {total}, as {count} of {reads} reads say"
                 )
-        self._add_findings(Guarantee.BANKS, key, judge_bank(of_key, total or 0))
+        checker = partial(judge_bank, total=total or 0)
+        if self._horizon_ns is not None:
+            # A missing transfer can explain the balance of an account, but not a wrong total.
+            reads = [each for each in of_key if each.op is not OpKind.TRANSFER]
+            if wrong_totals := checker(reads):
+                self._add_findings(Guarantee.BANKS, key, wrong_totals)
+                return
+        self._run_checker(checker, Guarantee.BANKS, key, of_key)
 
     def _judge_sessions(self, history: History, objects: dict[bytes, list[Operation]]) -> None:
         """Checks the session guarantees, and that reads match the revisions that they report."""

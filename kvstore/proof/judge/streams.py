@@ -179,13 +179,13 @@ def _judge_order(part: StreamPart) -> Iterator[Finding]:
                 yield _finding(change, "the snapshot has the key twice", operation)
             in_snapshot[key] = revision
             continue
-        if revision <= position.get(partition, 0):
-            last = position[partition]
+        last = position.get(partition, 0)
+        if revision <= last:
             yield _finding(change, f"the stream was at {last} already", operation)
         elif revision <= in_snapshot.get(key, 0):
             detail = f"the snapshot had the key at {in_snapshot[key]} already"
             yield _finding(change, detail, operation)
-        position[partition] = max(revision, position.get(partition, 0))
+        position[partition] = max(revision, last)
         if revision > stream.through.get(partition, 0):
             detail = f"the stream is complete up to {stream.through.get(partition, 0)} only"
             yield _finding(change, detail, operation)

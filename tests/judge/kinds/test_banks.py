@@ -8,6 +8,8 @@ import pytest
 
 from kvstore.proof.judge.banks import judge_bank, most_common_total
 from kvstore.proof.judge.history import History
+from kvstore.proof.judge.judge import judge
+from kvstore.proof.judge.judgement import Verdict
 from kvstore.proof.judge.operation import Operation, OpKind, OpOutcome
 
 
@@ -129,3 +131,13 @@ def test_most_common_total_returns_the_most_frequent_sum_and_its_count() -> None
     )
     assert most_common_total([balances(7), balances(8)]) == (7, 1, 2)
     assert most_common_total([]) is None
+
+
+@pytest.mark.parametrize(
+    ("last_read", "verdict"), [("30 70", Verdict.UNDECIDED), ("30 50", Verdict.VIOLATION)]
+)
+def test_a_missing_transfer_can_explain_a_balance_but_not_a_wrong_total(last_read, verdict):
+    operations = bank("0-1 = 50 50", "2-3 10 from 0 to 1", f"6-7 = {last_read}").operations
+    assert judge(History(operations), bank_total=100).verdict is Verdict.VIOLATION
+    truncated = History(operations, truncation_reason="the recorder was killed")
+    assert judge(truncated, bank_total=100).verdict is verdict
