@@ -1,4 +1,4 @@
-"""The table of all commands that run in a transaction."""
+"""The groups of all Redis commands that run in a transaction."""
 
 from __future__ import annotations
 
@@ -6,8 +6,6 @@ from typing import Final
 
 from kvstore.redis.collections.groups import COLLECTION_GROUPS
 from kvstore.redis.commands import bits, database, expiry, keyless, keys, lcs, strings
-from kvstore.redis.commands.missing import UNSUPPORTED
-from kvstore.redis.core.command import CommandTable
 
 COMMAND_GROUPS: Final = (
     strings.group,
@@ -20,5 +18,3 @@ COMMAND_GROUPS: Final = (
     keyless.pubsub_group,
     keyless.group,
 )
-
-COMMAND_TABLE: Final = CommandTable(COMMAND_GROUPS, UNSUPPORTED)

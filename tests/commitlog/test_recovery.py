@@ -334,7 +334,6 @@ def test_a_value_that_looks_like_a_later_batch_is_not_mistaken_for_one() -> None
     files, positions = write_log(BATCHES[0])
     offset = frame_end(positions[0][0]) + FRAME_HEADER_BYTES
     foreign = SegmentHeader(1, 1, 1, salt=OPTIONS.salt + 1, payload_bytes_max=4096)
-    fake = b"".join(encode_batch(foreign, offset, 3, [record("fake")])[0])
     for header, outcome in ((foreign, "cut"), (header_of(files, 1), "corrupt")):
         fake = b"".join(encode_batch(header, offset, 3, [record("fake")])[0])
         twin = files.copy()

@@ -193,7 +193,6 @@ def test_a_log_that_ran_out_of_space_resumes_without_leaving_a_hole(
             answers.append(world.put(b"%d" % number, bytes(200), at))
         world.tick()
     assert any(member.host.pipeline.is_refused for member in world.nodes)
-    acknowledged = [n for n, each in enumerate(answers) if each.status is Status.OK]
     empty(*world.nodes)
     world.until(lambda: not any(member.host.pipeline.is_refused for member in world.nodes))
     world.until(lambda: world.leader_of(GROUP) is not None)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import re
 import signal
 import subprocess
 import sys
@@ -68,7 +67,6 @@ def wait_for_headline(page: Page, sentence: str, within_s: float = 15.0) -> None
 def test_the_page_loads_and_contacts_no_other_host(page: Page) -> None:
     page.until("document.querySelectorAll('#nodes tbody tr').length == 3")
     assert page.text("#ring").split()[-2:] == ["16", "partitions"]
-    assert len({re.match(r"http://[^/]+/", address) for address in page.asked}) > 0
     assert {address.split("/")[2] for address in page.asked} == {page.run("location.host")}
     assert page.run("location.hash") == "", "the secret was not removed from the URL"
     assert page.complaints == []

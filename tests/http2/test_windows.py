@@ -68,7 +68,7 @@ async def test_the_window_of_the_connection_bounds_all_streams_together() -> Non
     assert sent == frames.WINDOW_DEFAULT
     client.data_received(frames.window_update(0, 30_000))
     sent += sum(len(each[3]) for each in of_kind(pipe.take_frames(), FrameType.DATA))
-    assert sent == 3 * 30_005 if client.outflow.is_full is False else frames.WINDOW_DEFAULT + 30_000
+    assert sent == 3 * 30_005
     client.disconnect("done")
 
 

@@ -243,7 +243,7 @@ def test_a_change_of_the_configuration_ends_the_lease() -> None:
     assert not reads_at_once(solo)
     number = next_heartbeat_round(solo)
     solo.step(solo.heartbeat_reply(TWO, number))
-    assert not reads_at_once(solo) or solo.raft.configuration == members((1, 2, 4), (1, 2, 3))
+    assert reads_at_once(solo), "replicas 1 and 2 are a majority of the old and the new voters"
     solo.step(solo.heartbeat_reply(FOUR, number))
     assert reads_at_once(solo)
 

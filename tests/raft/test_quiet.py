@@ -263,9 +263,10 @@ def test_a_follower_woken_by_leader_silence_grants_pre_votes_and_campaigns() -> 
 def test_reporting_a_short_silence_does_not_reset_the_election_timer() -> None:
     solo = Solo(term=1)
     solo.step(solo.heartbeat(term=1))
-    while solo.raft.role is Role.FOLLOWER:
+    for _ in range(solo.config.election_ticks_max):
         solo.raft.wake(1)
         solo.tick()
+    assert solo.role() is Role.PRE_CANDIDATE
 
 
 # Whole groups

@@ -6,14 +6,17 @@ from typing import Any
 
 import pytest
 
+from kvstore.redis.commands.missing import UNSUPPORTED
 from kvstore.redis.core.buffer import TransactionBuffer
 from kvstore.redis.core.command import CommandTable
 from kvstore.redis.core.layout import KeyLayout
 from kvstore.redis.core.replies import RedisError
 from kvstore.redis.core.store import UserStore
 from kvstore.redis.core.transaction import RedisTransaction
-from kvstore.redis.table import COMMAND_TABLE
+from kvstore.redis.table import COMMAND_GROUPS
 from tests.redis.memory import VALUE_BYTES_MAX, MemoryClient
+
+COMMAND_TABLE = CommandTable(COMMAND_GROUPS, UNSUPPORTED)
 
 
 def words_of(request: tuple[Any, ...]) -> list[bytes]:

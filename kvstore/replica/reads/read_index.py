@@ -33,7 +33,6 @@ REQUESTS_MAX: Final = 8
 """The limit on a replica's pending read index requests. At the limit, the replica keeps its newest
 requests, and the leader keeps the oldest."""
 
-Say = Callable[[GroupId, ReadIndexRequest | ReadIndexResponse], None]
 SubmitRead = Callable[[GroupId, ReadRequest, int], None]
 """Submits a linearizable read on the leader, which answers within the given number of ticks."""
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kvstore.cluster.ids import PartitionId, ReplicaId
+from kvstore.cluster.ids import ReplicaId
 from kvstore.cluster.partition.meta import Move
 from kvstore.cluster.partition.outlook import NodeReport
 from kvstore.cluster.partition.planner import plan
@@ -119,9 +119,6 @@ def test_repair_comes_before_balance() -> None:
     cluster = settled(elastic(6, 24))
     cluster.join("newcomer")
     cluster.fail(2, silent_s=DEAD_S)
-    for _ in range(3):
-        for command in cluster.step().commands:
-            if isinstance(command, Move):
-                old = command.old & 0xFFFFFFFF
-                assert old == TWO, "a partition moved for balance"
-    assert cluster.map.partitions_of(TWO) != (PartitionId(0),)
+    commands = [command for _ in range(3) for command in cluster.step().commands]
+    sources = {command.old & 0xFFFFFFFF for command in commands if isinstance(command, Move)}
+    assert sources == {TWO}
