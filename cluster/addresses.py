@@ -1,11 +1,14 @@
-"""Tracks node addresses. From feature level 1 on, an address is a hint and a node may have several.
+"""Tracks the addresses of nodes.
 
-Addresses are tried in this order:
+From cluster feature level 1 on, an address is only a hint, and several addresses may be known
+for one node.
 
-1. announced by the node itself
-2. reported by another node
-3. recorded in the cluster map
-4. given in this node's settings
+They are tried in this order:
+
+1. the address that the node itself has announced
+2. the address that another node has reported for it
+3. the address in the cluster map
+4. the address in the local settings
 """
 
 from __future__ import annotations
@@ -45,8 +48,9 @@ class AddressBook:
     def announced(self) -> str:
         """The address that this node announces to its peers.
 
-        From feature level 1 on, the address is empty until the node has determined it: the local
-        cluster map may be stale, and peers would trust a wrong address.
+        From feature level 1 on, this is empty until the node has determined its address. The
+        node does not fall back on its cluster map, because that map may be stale, and peers
+        would trust the wrong address.
         """
         has_levels = self._map is not None and self._map.level >= ELASTIC
         return self._announced.get(self._me, "") if has_levels else self.own
@@ -60,11 +64,11 @@ class AddressBook:
         )
 
     def update_map(self, cluster_map: ClusterMap) -> None:
-        """Adopts a first or newer cluster map, which usually supersedes the addresses that peers
-        announced or reported earlier.
+        """Adopts the first cluster map, or a newer one.
 
-        A lagging node replays outdated addresses from its log, however, so superseded addresses are
-        still tried as a last resort.
+        If the map changes a node's address, that usually supersedes any address that peers
+        announced or reported for the node earlier. Superseded addresses are still tried as a
+        last resort, because a lagging node replays outdated maps from its log.
         """
         before, self._map = self._map, cluster_map
         for known in (self._announced, self._reported):
@@ -77,8 +81,9 @@ class AddressBook:
     def record_announced(self, replica: ReplicaId, address: str) -> None:
         """Records the address that a node announced for itself.
 
-        Any other node's claim to that address is dropped, unless the claim is this node's: this
-        node has verified its own address, so the sender must have moved away earlier.
+        The announcement replaces any other node's claim to that address. But if the address is
+        this node's own, a peer's announcement is ignored. This node has verified its own
+        address, so the peer must have left that address earlier.
         """
         if not address or (replica != self._me and address == self._announced.get(self._me)):
             return
@@ -131,8 +136,9 @@ class AddressBook:
     def _rank_addresses(self, replica: ReplicaId, *others: str | None) -> tuple[str, ...]:
         """Returns the addresses to try for `replica`, most trusted first.
 
-        The order is: announced by the node, reported by another node, `others`, superseded. Returns
-        a placeholder if no address is usable.
+        First comes the address that the node itself announced, then the address that another
+        node reported for it, then `others`, and last any superseded address. Returns a
+        placeholder if no address is usable.
         """
         first, last = (
             (self._announced.get(replica), self._reported.get(replica)),
@@ -147,7 +153,11 @@ class AddressBook:
         return tuple(dict.fromkeys(candidates)) or (placeholder_address(replica),)
 
     def _is_outdated(self, replica: ReplicaId, address: str, before: ClusterMap | None) -> bool:
-        """Returns whether the cluster map's change since the map `before` supersedes `address`."""
+        """Returns whether a change of the cluster map makes `address` outdated for `replica`.
+
+        `before` is the previous map. The address is outdated if the current map has moved the
+        node to some other address, or has replaced its replica id.
+        """
         was = None if before is None else before.replica(replica)
         now = None if self._map is None else self._map.replica(replica)
         if was is None or now is None:

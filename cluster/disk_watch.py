@@ -35,9 +35,10 @@ class DiskState(Enum):
 
 @dataclass(frozen=True, slots=True)
 class DiskTimeout:
-    """The ticks after which a disk counts as stuck, its leaders step down, and it is trusted again.
+    """Three timeouts, in ticks, for handling a disk whose writes hang.
 
-    Raises ValueError unless the three are in ascending order.
+    They say when the disk counts as stuck, when the node's leaders step down, and when the
+    disk is trusted again. Raises ValueError unless the three are in ascending order.
     """
 
     stuck_ticks: int
@@ -53,8 +54,11 @@ class DiskTimeout:
 
     @classmethod
     def from_election_timeout(cls, election_ticks_max: int) -> DiskTimeout:
-        """Returns timeouts of 2 (stuck), 4 (step down) and 8 (recovery) maximum
-        election timeouts."""
+        """Derives the disk timeouts from the maximum election timeout.
+
+        A write counts as stuck after 2 election timeouts, and leaders step down after 4. The
+        disk is trusted again after 8 election timeouts without a stuck write.
+        """
         return cls(2 * election_ticks_max, 4 * election_ticks_max, 8 * election_ticks_max)
 
 

@@ -39,8 +39,11 @@ MEMBER_MAX: Final = (1 << 64) - 1
 
 
 def member_of(replica: ReplicaId, member_epoch: int) -> MemberId:
-    """Returns the Raft member id of `replica`, which the cluster map of epoch `member_epoch`
-    added to its group. `member_epoch` is 0 for an original member."""
+    """Returns the Raft member id that `replica` has in a group.
+
+    `member_epoch` is the epoch of the cluster map that added the replica to the group, or 0
+    for an original member.
+    """
     return MemberId(member_epoch << _REPLICA_BITS | replica)
 
 

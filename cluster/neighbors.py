@@ -3,15 +3,16 @@
 | node | its neighbors |
 | --- | --- |
 | a voter of the meta group | all nodes |
-| any other node | the meta group's voters, the members of its partitions, the nodes that it calls |
-| any node below feature level 2 | all nodes: older releases expect keep-alives from every node |
+| any other node | the meta group's voters, the members of its partitions, the nodes it calls |
+| any node below feature level 2 | all nodes, because older releases expect their keep-alives |
 
-So only the three to five voters have an idle cost that grows with the cluster. Their leader makes
-every decision about dead nodes. The other voters monitor all nodes too, so that an election does
-not restart the wait for a dead node.
+The meta group is the Raft group that stores the cluster map, and has three to five voters. Only
+these voters have an idle cost that grows with the size of the cluster. The meta group's leader
+makes every decision about dead nodes. The other voters monitor all nodes too, so that a new
+leader already knows how long a node has been silent, and need not start waiting again.
 
-Two nodes may disagree, for example while one has an outdated map. A node therefore replies to the
-keep-alives of nodes that are not its neighbors (`PeerContacts.observers`).
+Two nodes may disagree on whether they are neighbors, for example while one has an outdated map.
+A node therefore also replies to keep-alives from other nodes (`PeerContacts.observers`).
 """
 
 from __future__ import annotations
@@ -59,10 +60,10 @@ class Neighbors:
         return is_voter or is_new or cluster_map.level < VERSIONED_RULES
 
     def update_map(self, cluster_map: ClusterMap) -> None:
-        """Adopts a newer cluster map, and forgets the meta group voters that others reported.
+        """Adopts a newer cluster map, and forgets the meta group voters reported by other nodes.
 
-        Those reports are no longer needed: the map's arrival shows that the meta group reaches this
-        node.
+        Those reports serve only to regain contact with the meta group, and a newer map shows
+        that this node is in contact.
         """
         self._map = cluster_map
         self._reported_voters = frozenset()
@@ -70,19 +71,20 @@ class Neighbors:
     def update_groups(
         self, meta_voters: frozenset[ReplicaId], members: frozenset[ReplicaId]
     ) -> bool:
-        """Records the meta group's voters and the partitions' members according to the local Raft
-        logs.
+        """Records the meta group's voters and the partitions' members, as given by this node's
+        Raft logs. Returns whether either set changed.
 
-        The logs may be ahead of the cluster map or behind it. Returns whether either set changed.
+        These sets may be newer or older than those in the cluster map.
         """
         before = self._logged_voters, self._logged_members
         self._logged_voters, self._logged_members = meta_voters, members
         return before != (meta_voters, members)
 
     def record_reported_voters(self, voters: Iterable[ReplicaId]) -> None:
-        """Records the meta group's voters as another node reports them.
+        """Records the meta group's voters as another node reports them, in order to monitor them.
 
-        After a long downtime, all neighbors in this node's own cluster map may be gone.
+        This is needed after a long downtime, when all the peers that this node would monitor
+        according to its own cluster map may have left the cluster.
         """
         self._reported_voters = frozenset(voters)
 
@@ -96,8 +98,11 @@ class Neighbors:
         return is_new
 
     def tick(self) -> bool:
-        """Advances by one tick, and forgets the peers to which no RPC was forwarded for
-        `called_ticks`. Returns whether there were any."""
+        """Advances time by one tick, and returns whether any peer has expired.
+
+        A peer that became a neighbor because an RPC was forwarded to it expires `called_ticks`
+        after the last such RPC.
+        """
         self._now += 1
         expired = [peer for peer, until in self._called_until.items() if until <= self._now]
         for peer in expired:

@@ -1,9 +1,11 @@
 """Plans the recovery of a cluster in which a Raft group has permanently lost its quorum.
 
-The input is what each surviving node holds. The output is a new start for every group: the
-survivors with the newest log become its only members, and its log index and revision jump ahead.
-The plan depends on nothing else, so an interrupted recovery is simply planned again. A replica that
-has already jumped then has the newest log of its group.
+The input is what each surviving node holds. The output is a new starting state for every group:
+the survivors with the newest log become the group's only members, and its log index and
+revision jump ahead.
+
+The plan depends only on that input, so an interrupted recovery can simply be planned again. In
+the new plan, a replica whose log index has already jumped has the newest log of its group.
 """
 
 from __future__ import annotations
@@ -40,10 +42,10 @@ _META_VOTERS_MAX: Final = 5
 
 @dataclass(frozen=True, slots=True)
 class TransactionPart:
-    """One prepared part of a transaction.
+    """The part of a multi-partition transaction that was prepared in one partition.
 
-    Links the partition that holds the transaction's locks (intent) with the primary partition,
-    which decides the transaction.
+    It links two partitions: the one that holds this part's locks (its intent), and the
+    primary partition, which decides whether the transaction commits.
     """
 
     name: bytes
@@ -130,10 +132,12 @@ class RecoveryPlan:
 def plan_recovery(
     survivors: Sequence[Survivor], now_us: int, *, is_rolled_back: bool = False
 ) -> RecoveryPlan:
-    """Plans a recovered cluster of exactly `survivors`, at least one of which must have a map.
+    """Plans the recovery of a cluster that will consist of exactly the `survivors`.
 
-    The plan is safe to carry out only if all survivors were frozen (took no part in Raft) when they
-    reported. `is_rolled_back` means that even a majority may lack acknowledged writes.
+    At least one survivor must have a cluster map. The plan is safe to carry out only if all
+    survivors were frozen (took no part in Raft) when they reported their state.
+    `is_rolled_back` means that the nodes' data was rolled back, so even a majority may lack
+    acknowledged writes.
     """
     maps = {each.node.replica: each.map for each in survivors if each.map is not None}
     with_map = [each for each in survivors if each.node.replica in maps]
@@ -163,11 +167,12 @@ def plan_recovery(
 
 
 def has_missed_recovery(own_epoch: int, known_epoch: int) -> bool:
-    """Returns whether a client's cluster map is from after a recovery that this node missed.
+    """Returns whether a client's cluster map shows that this node missed a recovery.
 
-    A disaster recovery makes the map epoch jump, so the client's `known_epoch` is then far above
-    the node's `own_epoch`. Half the jump suffices, since the node may have a somewhat newer map
-    than the survivors had.
+    A disaster recovery increases the map's epoch by a large jump, so the client's
+    `known_epoch` is then far above the node's `own_epoch`. A difference of more than half
+    that jump counts as a recovery, because this node's map may be somewhat newer than the
+    map from which the recovery started.
     """
     return known_epoch - own_epoch > _EPOCHS_SKIPPED // 2
 
@@ -182,10 +187,11 @@ def _newest_replicas(
 
 
 def _can_elect(survivors: Sequence[Survivor], group: GroupId) -> bool:
-    """Whether the survivors are a majority of `group`, so that no committed entry is lost.
+    """Returns whether the survivors include a majority of the voters of `group`.
 
-    The voters are those of the newest surviving log. A surviving node counts only if it is still
-    the same member: the node may have left the group since.
+    If they do, no committed entry is lost. The voters are taken from the newest surviving
+    log. A surviving node counts only if it still has the member id listed there, because
+    the node may have left the group since.
     """
     present = {each.copies[group].member for each in survivors if group in each.copies}
     return any(
@@ -257,10 +263,11 @@ def _broken_transactions(
     complete: set[PartitionId],
     committed: set[bytes],
 ) -> Iterator[BrokenTransaction]:
-    """Yields the multi-partition transactions whose writes in some partition are lost, or may be.
+    """Yields the multi-partition transactions that have lost, or may have lost, writes.
 
-    `chosen` has the replica from which each partition continues, `complete` the partitions that
-    lost no committed entry, and `committed` the names of the transactions known to have committed.
+    `chosen` maps each partition to the surviving replica from which it is recovered.
+    `complete` holds the partitions that lost no committed entry. `committed` holds the
+    names of the transactions that are known to have committed.
     """
     for partition, copy in chosen.items():
         for part in copy.commits:

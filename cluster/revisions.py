@@ -1,9 +1,10 @@
-"""Decides where revisions continue after a restore or a recovery.
+"""Chooses the revision from which a cluster continues after a restore or a recovery.
 
-Fencing tokens are revisions, so revisions must stay above every revision that was ever issued. The
-lost revisions are unknown, and may include an earlier jump. But a partition makes far fewer than
-one write per microsecond, so its revision never overtakes the Unix time in microseconds. That time
-is also below 2**53, which JSON readers can represent exactly, until the year 2255.
+Fencing tokens are revisions, so new revisions must exceed every revision that was ever issued.
+The highest lost revision is unknown, and may be far ahead because of an earlier restore or
+recovery. The cluster therefore continues from the Unix time in microseconds. No revision can
+overtake that time, because a partition makes far fewer than one write per microsecond. Until
+the year 2255, the time also stays below 2**53, so JSON readers can represent it exactly.
 """
 
 from __future__ import annotations

@@ -148,9 +148,10 @@ def condition_failed(what: str, revision: int) -> ConditionFailed:
 
 
 class Fenced(KVStoreError):
-    """The write's fencing token is outdated. Nothing was applied, and retrying will not help.
+    """The write's fencing token is outdated. Nothing was applied; retrying will not help.
 
-    A later holder has acquired the lock in this partition, or has written to it with its own fence.
+    The partition has already seen a newer token: a later holder has either acquired the
+    lock in this partition, or has written to the partition with its own token.
     """
 
     def __init__(self, message: str, token: int = 0) -> None:

@@ -21,11 +21,13 @@ this gap, each move lowers the sum of squared excesses, so balancing converges."
 
 
 def choose_target(planner: PlannerState, info: PartitionInfo, old: MemberId) -> ReplicaId | None:
-    """Returns the node that should replace member `old` of a partition, or add a replica if `old`
-    is 0.
+    """Returns the node that should get a new replica of a partition.
 
-    Returns None, and records the reason in `planner`, if no node qualifies now. Load outranks
-    zones: a second member in the same zone is better than a node that is already above its share.
+    The new replica replaces member `old`, or is an additional replica if `old` is 0. If no
+    node qualifies now, returns None and records the reason in `planner`.
+
+    Even load matters more than spreading over zones: putting two members in the same zone
+    is better than choosing a node that already has more than its share.
     """
     if planner.eligible and planner.nobody_can_receive:
         planner.is_busy = True

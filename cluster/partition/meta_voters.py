@@ -14,17 +14,18 @@ _SIZES: Final = (5, 3)
 def next_voter_change(planner: PlannerState) -> SetMetaVoters | None:
     """Returns a command that adds, removes or replaces one voter of the meta group.
 
-    Returns None if no change is needed, or while the group is still applying the previous change.
-    If a newly chosen voter is unreachable, that change may never complete, so the voter is
-    replaced.
+    Returns None if no change is needed, or while the group is still applying the previous
+    change. The exception is a change that may never complete because a newly chosen voter
+    is unreachable. That voter is replaced.
 
-    A voter is removed if it is draining, dead or surplus, or if it shares its zone while a node in
-    a less crowded zone could vote. A dead voter is removed only together with a replacement, since
-    a smaller group would tolerate fewer further failures.
+    A voter is removed if it is draining or dead, or if there are too many voters. It is
+    also removed if it shares its zone with another voter, and a node in a zone with fewer
+    voters could take its place. A dead voter is removed only together with a replacement,
+    since a smaller group would tolerate fewer further failures.
 
-    The group does not grow if its majority would then depend on the new voter, which replaces an
-    unresponsive voter instead. When the group shrinks, an unresponsive voter is removed first, even
-    before a draining one.
+    The group does not grow if it would then need the new voter to form a majority. Instead,
+    the new voter replaces an unresponsive voter. When the group shrinks, an unresponsive
+    voter is removed first, even before a draining voter.
     """
     group, voters = planner.groups.get(META_GROUP), set(planner.map.voters)
     if group is None:

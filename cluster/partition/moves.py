@@ -1,15 +1,18 @@
 """The meta group commands that move a replica of a partition from one node to another.
 
+The table shows a move from node 2 to node 4. The columns `members`, `leaving` and `coming` are
+the partition's fields in the cluster map. 4' is the member id that the move gives to node 4.
+
 ```
-                members      leaving  coming     the group meanwhile
-  before        1 2 3                            1 2 3
-  Move 2 → 4    1 3 4'       2        4'         1 2 3, 4' learns; then 1 3 4' vote
-  EndMove       1 3 4'                           1 3 4'; node 2 deletes its data
-  or CancelMove 1 3 2        4'        2         1 2 3; 4' is removed, then EndMove
+                members   leaving  coming   the Raft group
+  before        1 2 3                       1 2 3 vote
+  Move 2 → 4    1 3 4'    2        4'       1 2 3 vote, 4' is a learner; then 1 3 4' vote
+  EndMove       1 3 4'                      1 3 4' vote; node 2 deletes its data
+  or CancelMove 1 3 2     4'       2        1 2 3 vote; 4' is removed, then EndMove follows
 ```
 
-4' is the member id that the move gives to node 4. A move with 0 on one side grows or shrinks the
-group. Each partition has at most one move in progress.
+A move whose source is 0 only adds a member, and a move whose target is 0 only removes one. Each
+partition has at most one move in progress.
 """
 
 from __future__ import annotations
@@ -42,10 +45,12 @@ class Move:
 class CancelMove:
     """Cancels the move that adds `member`, because that member cannot catch up.
 
-    If `member` is 0, cancels a shrinking move that would leave too few reachable members.
+    If `member` is 0, the command cancels a move that only removes a member, because that
+    move would leave too few reachable members.
 
-    The departing member returns under its old member id, since it still has its data. If the group
-    has already removed it and it is unreachable, the cancellation can itself be cancelled.
+    The member that was going to leave stays under its old member id, since it still has its
+    data. If the Raft group has already removed that member and its node is unreachable, a
+    second CancelMove can undo the cancellation.
     """
 
     partition: PartitionId
@@ -54,10 +59,12 @@ class CancelMove:
 
 @dataclass(frozen=True, slots=True)
 class EndMove:
-    """Completes a move: the group has committed the removal of `old`, and `new` is a voter.
+    """A command that marks the move of a partition from member `old` to `new` as complete.
 
-    `old` then deletes its data. Both members must match the cluster map (0 where it has none), so
-    that a delayed command for an earlier move cannot complete a later one.
+    It is sent once the group has committed the removal of `old`, and `new` is a voter.
+    `old` then deletes its data. Both fields must match the move in the cluster map, where 0
+    stands for no member. This keeps a delayed command for an earlier move from completing a
+    later move.
     """
 
     partition: PartitionId

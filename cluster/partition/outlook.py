@@ -149,7 +149,11 @@ class PlannerState:
         return old if group is None else group.leader
 
     def can_send(self, info: PartitionInfo, old: ReplicaId) -> bool:
-        """Returns whether the partition's sender is not already sending a partition."""
+        """Returns whether the node that would send this partition is free to send it.
+
+        That node (`sender`) would copy the partition to the replacement of `old`. It is free
+        unless it is already sending a partition.
+        """
         return self.sender(info, old) not in self._sending
 
     def is_movable(self, info: PartitionInfo, old: MemberId) -> bool:
@@ -166,11 +170,12 @@ class PlannerState:
         )
 
     def can_move(self, info: PartitionInfo, old: MemberId) -> bool:
-        """Returns whether a move can replace member `old` now, and its sender is not busy with
-        another.
+        """Returns whether a move that replaces member `old` of a partition can start now.
 
-        Otherwise records the reason to wait. Used for urgent moves: if such a move is blocked, load
-        balancing waits for it.
+        This requires, among other things, that the node that would send the data is not busy
+        with another move. If the move cannot start, the reason is recorded.
+
+        Use this only for urgent moves, because a False result also makes load balancing wait.
         """
         group, partition = self.group_report(info), info.partition
         if group is None:
@@ -207,7 +212,11 @@ class PlannerState:
         return Move(info.partition, old, new)
 
     def _find_transfers(self) -> None:
-        """Marks the sender and receiver of each move whose new member has not caught up yet."""
+        """Records which nodes are busy sending or receiving a partition's data.
+
+        While a partition's new member has not caught up, that member counts as receiving and
+        the partition's leader as sending.
+        """
         for info in self.map.partitions:
             group = self.group_report(info)
             if info.coming and (group is None or info.coming not in group.ready):
@@ -216,9 +225,10 @@ class PlannerState:
                     self._sending.add(group.leader)
 
     def _group_matches_map(self, info: PartitionInfo, group: GroupReport, old: MemberId) -> bool:
-        """Returns whether the group's last move is done: all members in the cluster map vote.
+        """Returns whether the group has finished its last move.
 
-        Member `old` is exempt, since it may never have caught up.
+        That is so if every member in the cluster map is a voter in the Raft group. Member `old`
+        need not be a voter, since it may never have caught up.
         """
         return group.voters >= frozenset(info.members) - {old}
 

@@ -164,12 +164,14 @@ def _loads(leaders: Sequence[ReplicaId]) -> list[int]:
 def drain_targets(
     me: ReplicaId, leads: Mapping[K, TransferCandidates], lag_max: int = CAUGHT_UP_LAG_ENTRIES
 ) -> list[tuple[K, ReplicaId]]:
-    """Returns a new leader for each group that `me` leads before it stops, ignoring preferences.
+    """Chooses a new leader for each group that node `me` leads, so that `me` can stop.
 
-    Accepts partition or group ids, so that the meta group can be included. Only active replicas
-    that lag by at most `lag_max` entries qualify. Groups are spread over them as evenly as
-    possible, with ties going to the smallest lag. A group without such a replica is omitted: the
-    caller can retry, or stop and let the group hold an election. The result is sorted by group.
+    Preferred leaders are ignored. The keys of `leads` may be partition ids or group ids, so
+    that the meta group can be included. Only active replicas that lag by at most `lag_max`
+    entries qualify. The groups are spread over these replicas as evenly as possible, and
+    ties go to the replica with the smallest lag. A group without such a replica is omitted:
+    the caller can retry, or stop and let the group hold an election. The result is sorted
+    by group.
     """
     options = {
         led: [replica for replica in leads[led].caught_up(lag_max) if replica != me]

@@ -31,12 +31,14 @@ class Members:
 def next_membership(
     members: Members, wanted: Members, lags: Mapping[MemberId, int], lag_max: int
 ) -> Members | None:
-    """Returns the next membership on the way from `members` to `wanted`, or None if none is due.
+    """Returns the next membership on the way from `members` to `wanted`.
 
-    `lags` has the leader's count of the entries that each member lacks (0 for the leader itself).
-    It omits members that were not heard from recently, since with a short log even a dead member
-    would appear caught up. A learner with a lag of at most `lag_max` may be promoted (4.2.1). Each
-    step depends only on the current state, so a new leader can continue the sequence.
+    Returns None if no change is due now. `lags` maps each member to the number of entries
+    that it lacks, as the leader knows it (0 for the leader itself). `lags` must omit
+    members that were not heard from recently, because with a short log even a dead member
+    would appear caught up. A learner with a lag of at most `lag_max` may be promoted
+    (4.2.1). Each step depends only on the current state, so a new leader can continue the
+    sequence.
     """
     missing = wanted.voters - members.voters
     learners = (missing | wanted.learners) - members.voters
@@ -60,10 +62,10 @@ def next_meta_membership(
 ) -> Members | None:
     """Returns the meta group's next membership on the way to `wanted`, or None if none is due.
 
-    Stricter than `next_membership`, because a node may have died just before it was chosen as a
-    voter. Each new voter, and a majority of all voters after the step, must have no lag at all.
-    Such a member has acknowledged the cluster map that names the new voters, so it was alive after
-    they were chosen.
+    This is stricter than `next_membership`, because a node may have died just before it was
+    chosen as a voter. Each new voter must have no lag at all, and the same must hold for a
+    majority of the resulting voters. A member without lag has acknowledged the cluster map
+    that names the new voters, which proves that it was alive after they were chosen.
     """
     step = next_membership(members, wanted, lags, lag_max=0)
     if step is None or step.voters == members.voters:

@@ -1,13 +1,14 @@
 """The consistent hash ring, which maps points of the hash space to nodes.
 
-Each node appears on the ring of 64-bit hashes at many points, its *virtual nodes*. A point belongs
-to the first nodes found when walking the ring upward from it. So a node that joins or leaves
-affects only the points that it gains or loses (Karger et al., "Consistent Hashing and Random
-Trees", 1997).
+Each node appears at many positions on the ring of 64-bit hashes; these are its *virtual nodes*.
+A point belongs to the first few nodes that are found by walking the ring upward from it. So a
+node that joins or leaves affects only the points that it gains or loses (Karger et al.,
+"Consistent Hashing and Random Trees", 1997).
 
-That alone spreads load unevenly, so `assign` places many points at once and skips nodes that are
-full (Mirrokni, Thorup, Zadimoghaddam, "Consistent Hashing with Bounded Loads", 2018). `assign`
-builds the first cluster map; later, balance.py uses the `distance` of individual nodes.
+That rule alone spreads load unevenly. `assign` therefore places many points at once, and skips
+nodes that already have their share (Mirrokni, Thorup, Zadimoghaddam, "Consistent Hashing with
+Bounded Loads", 2018). `assign` is used to build the first cluster map. For later changes,
+balance.py compares nodes by their `distance` from a point.
 """
 
 from __future__ import annotations
@@ -33,7 +34,10 @@ def virtual_nodes(node_id: NodeId, hash64: Callable[[bytes], int]) -> tuple[int,
 
 
 def distance(point: int, positions: Sequence[int]) -> int:
-    """Returns the ring distance from `point` upward to the nearest of the sorted `positions`."""
+    """Returns the clockwise distance on the ring from `point` to the next of `positions`.
+
+    `positions` must be sorted.
+    """
     index = bisect_left(positions, point)
     return (positions[index % len(positions)] - point) % HASH_SPACE
 
@@ -85,12 +89,16 @@ def _distinct(owners: Sequence[int], start: int) -> Iterator[int]:
 
 
 class _RemainingCapacity:
-    """Tracks the remaining capacity of the nodes, so that every later point can still be placed.
+    """Tracks the nodes' remaining capacity, so that all later ring points can be assigned.
 
-    With m points left and capacity r for each node, the rest can be placed if and only if Σ min(r,
-    m) ≥ m · count: no point uses a node twice, and by the Gale-Ryser theorem there is no other
-    constraint. A node with r ≥ m is *scarce*: skipping it now wastes a slot permanently. So the
-    number of scarce nodes skipped must not exceed the slack in that inequality.
+    Each point needs `count` distinct nodes. Let m be the number of points left, and r the
+    remaining capacity of a node. The points can all be assigned if and only if
+    Σ min(r, m) ≥ m · count, summed over the nodes. The minimum appears because no point
+    uses a node twice, and by the Gale-Ryser theorem there is no other constraint.
+
+    A node with r ≥ m is called *scarce*. If the current point skips such a node, the sum
+    permanently drops by one. So the number of scarce nodes that are skipped must not exceed
+    the slack in the inequality.
     """
 
     __slots__ = ("_count", "_free", "_others_allowed", "_points_left")
@@ -106,7 +114,9 @@ class _RemainingCapacity:
             )
 
     def next_point(self) -> None:
-        """Advances to the next ring point. The constructor was given the total number of points."""
+        """Advances to the next ring point, and computes how many of the nodes chosen for that
+        point may be nodes that are not scarce (see the class docstring).
+        """
         self._points_left -= 1
         left = self._points_left
         scarce = sum(free >= left for free in self._free)
@@ -114,8 +124,11 @@ class _RemainingCapacity:
         self._others_allowed = self._count - max(0, scarce - excess)
 
     def allows(self, owner: int) -> bool:
-        """Returns whether node number `owner` may be assigned to the current point without
-        leaving too little capacity for later points. False is final for this point."""
+        """Returns whether node number `owner` may be assigned to the current ring point.
+
+        It may not if that would leave too little capacity for later points. Once the result for
+        a node is False, it stays False until the next point.
+        """
         free = self._free[owner]
         return free >= self._points_left or (free > 0 and self._others_allowed > 0)
 

@@ -53,9 +53,11 @@ def _augmenting_path(
     chosen: Sequence[ReplicaId],
     loads: dict[ReplicaId, int],
 ) -> list[tuple[int, ReplicaId]]:
-    """Returns the shortest chain of (item, new replica) that takes an item off `source`, or [].
+    """Returns the shortest chain of reassignments that takes one item away from `source`.
 
-    The chain ends at a replica with at least two fewer items. Replicas in between keep their count.
+    Each reassignment is a pair (item, new replica). The chain ends at a replica that has at
+    least two fewer items than `source`. Each replica in between gains one item and loses
+    one. Returns [] if there is no such chain.
     """
     items_by_replica: dict[ReplicaId, list[int]] = {}
     for item, replica in enumerate(chosen):

@@ -1,9 +1,10 @@
-"""Spreads partitions over zones once loads are even, by swapping members between two partitions.
+"""Spreads each partition's replicas over more zones, once the nodes' loads are even.
 
-A swap helps if one partition has several members in a zone where another has none. The first gives
-up one of those members, and gets one from a zone in which the second has more. Every node keeps its
-load, so balancing does not undo the swap. Each swap reduces the number of same-zone pairs of
-members, so the process terminates.
+It does so by swapping members between two partitions. Suppose that partition A has several
+members in a zone where partition B has none. A then gives one of those members to B. In return,
+A gets a member from a zone in which B has more members than A. Every node keeps its load, so
+load balancing does not undo the swap. Each swap reduces the number of pairs of members that
+share a zone, so the process terminates.
 """
 
 from __future__ import annotations

@@ -21,10 +21,11 @@ _MEMBERSHIP: Final = EntryKind.MEMBERSHIP
 
 
 class ConfigurationHistory:
-    """The configurations in a log, from that of the applied state to the latest.
+    """The membership configurations in a log, from the applied one to the latest.
 
-    `current` is in effect and was appended at `current_index`. At startup, `current_index` may be
-    the applied index although the entry was appended earlier.
+    `current` is the configuration in effect, and `current_index` is the index of its entry.
+    After startup, however, `current_index` may be the applied index even if that entry is
+    older.
     """
 
     __slots__ = ("_history", "current", "current_index", "has_older")
@@ -75,8 +76,10 @@ class ConfigurationHistory:
         self._update_current()
 
     def at(self, index: int) -> Configuration:
-        """Returns the configuration in effect at `index`, which must not be below the last
-        `release`."""
+        """Returns the configuration in effect at `index`.
+
+        `index` must not be below the index that was last passed to `release`.
+        """
         return next(one for first, one in reversed(self._history) if first <= index)
 
     def may_be_voter(self, replica: MemberId, commit: int) -> bool:

@@ -132,12 +132,13 @@ class Raft(ReplicaView):
             self.wake()
 
     def begin_read_round(self) -> int:
-        """Starts one leadership check (a ReadIndex round) for all waiting reads, without
-        heartbeats.
+        """Starts one leadership check (a ReadIndex round) for all waiting reads.
 
-        The host itself then asks each peer to call `confirm_leader`. Returns the check's number, or
-        0 if the host need not ask: no peer is needed, or heartbeats will carry the check.
-        Heartbeats also retry a check whose responses were lost.
+        The core sends no heartbeats for the check. Instead, the host asks each peer to call
+        `confirm_leader`. If the responses are lost, later heartbeats repeat the check.
+
+        Returns the number of the check. Returns 0 if the host does not have to ask the peers,
+        because the check needs no peer or because heartbeats will carry it.
         """
         leader = self._roles.leader
         return 0 if leader is None else leader.reads.begin_host_round()
@@ -148,11 +149,11 @@ class Raft(ReplicaView):
         return self._require_leader().replication.commit_index_for(peer)
 
     def confirm_leader(self, leader: MemberId, term: Term, commit: Index) -> bool:
-        """Returns whether this replica follows `leader` in `term`, and so has not voted in a later
-        term.
+        """Returns whether this replica follows `leader` in `term`.
 
-        This is equivalent to a heartbeat response (6.4). On success the replica also learns
-        `commit`. If the result is False, a regular heartbeat resolves the cause.
+        A result of True proves that the replica has not voted in a later term, just as a
+        heartbeat response does (6.4). In that case the replica also learns the leader's commit
+        index, `commit`. After a result of False, a regular heartbeat resolves the mismatch.
         """
         state = self._state
         if state.term != term or state.leader != leader or state.has_unpersisted_vote:
@@ -223,8 +224,11 @@ class Raft(ReplicaView):
             self._roles.become_follower(state.term, None)
 
     def wake(self, silent_ticks: int = 0) -> None:
-        """Wakes a quiescent replica. `silent_ticks` is how long the host has not heard from the
-        leader's node; a follower advances its election timer to at least that value."""
+        """Wakes a replica that has stopped ticking because its group was idle.
+
+        `silent_ticks` is the time since this node last heard from the leader's node. A follower
+        advances its election timer to at least that value.
+        """
         state = self._state
         timer = state.timer
         leader = self._roles.leader
@@ -268,8 +272,9 @@ class Raft(ReplicaView):
     def _respond_to_stale_leader(self, message: Message) -> None:
         """Tells a leader of an older term about the current term.
 
-        That leader may still have a majority, if this replica campaigned alone. Terms never
-        decrease, so without a response this replica could never rejoin the group.
+        If this replica raised its term in an election that no other replica joined, that leader
+        may still have a majority. This replica cannot return to the older term, so it could
+        never rejoin the group unless the leader learns of the newer term.
         """
         if isinstance(message, (AppendRequest, HeartbeatRequest, SnapshotRequest)):
             state = self._state

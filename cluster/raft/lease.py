@@ -90,7 +90,9 @@ class LeasePromise:
         self._until_us = None
 
     def tick(self, now_us: int) -> None:
-        """Records the current time. If the promise was just renewed, its period starts now."""
+        """Records the current time. If the promise was renewed since the last tick, its duration
+        is counted from now.
+        """
         if now_us < self._now_us:
             raise InvariantViolation(f"the clock went back from {self._now_us} to {now_us} us")
         self._now_us = now_us

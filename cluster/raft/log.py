@@ -243,8 +243,11 @@ class RaftLog:
         return self.snapshot is not None or bool(self._installs)
 
     def take_snapshot(self, number: int) -> SnapshotMeta | None:
-        """Returns the pending snapshot for the `Ready` with `number`. From then on, the host's log
-        starts after the snapshot. Call it before `take_unstable`."""
+        """Hands over the pending snapshot, if any, for inclusion in the `Ready` with `number`.
+
+        From then on, the log that the host stores starts after the snapshot. Call this method
+        before `take_unstable`.
+        """
         snapshot = self.snapshot
         if snapshot is not None:
             self.snapshot = None
@@ -253,8 +256,10 @@ class RaftLog:
         return snapshot
 
     def take_unstable(self, number: int) -> tuple[Entry, ...]:
-        """Returns the entries that the host has yet to persist, and records them as in flight in
-        the `Ready` with `number`."""
+        """Returns the entries that the host has yet to persist, and marks them as in flight.
+
+        `number` identifies the `Ready` that passes these entries to the host.
+        """
         if not self._unstable:
             return ()
         entries = tuple(self._unstable)

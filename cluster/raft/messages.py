@@ -209,14 +209,16 @@ class TimeoutNow:
 class SnapshotRequest:
     """Carries the applied state to a follower that needs compacted entries (5.3).
 
-    The sending host attaches the state at exactly `snapshot`, which is its applied state when the
-    core emits this message. The host may attach a later state and update `snapshot` to match,
-    unless that state's last entry has a later term than the message, which the receiver would drop.
-    If the host gives up, it calls `report_snapshot_failed`.
+    When the core emits this message, `snapshot` describes the leader's applied state, and
+    the sending host attaches exactly that state. The host may instead attach a later state
+    and update `snapshot` to match. But the last entry of that state must not have a later
+    term than the message, or the receiver drops the message. If the host gives up sending,
+    it calls `report_snapshot_failed`.
 
-    The receiving host passes the message to the core once the whole state has arrived. It keeps the
-    state until it is asked to install it (`Ready.snapshot`), receives another, or restarts. The
-    response is an accepting AppendResponse.
+    The receiving host passes the message to its core once the whole state has arrived. The
+    host keeps the state until the core asks it to install the state (`Ready.snapshot`),
+    until another snapshot arrives, or until it restarts. The follower responds with an
+    accepting AppendResponse.
     """
 
     sender: MemberId

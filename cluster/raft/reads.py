@@ -1,13 +1,15 @@
 """ReadIndex (dissertation 6.4): linearizable reads without a log entry.
 
-A read waits until the leader has confirmed that it was still the leader after the read arrived. All
-reads that are waiting when a `Ready` is assembled share one *round*: a heartbeat to each peer,
-whose response repeats the round number. Round numbers are never reused within a term, so even a
-very late response confirms only rounds that started before it was sent. Read contexts play no part
-in this.
+A read waits until the leader has confirmed that it was still the leader after the read arrived.
+All reads that are waiting when a `Ready` is assembled share one *round*: the leader sends a
+heartbeat with the round's number to each peer, and the response repeats that number. Round
+numbers are never reused within a term, so even a very late response confirms only rounds that
+started before it was sent. Responses are matched by round number alone, not by the ids
+(contexts) that the host gives to its reads.
 
-A host with many groups asks the peers directly, for all groups at once and without heartbeats
-(`Raft.begin_read_round`). If such a request is lost, the next heartbeat repeats it.
+A host with many groups confirms leadership without heartbeats: it sends each peer one request
+for all its groups (`Raft.begin_read_round`). If that request is lost, the next heartbeat
+carries the round's number instead.
 """
 
 from __future__ import annotations

@@ -76,10 +76,10 @@ def atomic_write(path: Path) -> Iterator[BinaryIO]:
 
 
 def sync_and_close(file: BinaryIO, scratch: Path, path: Path) -> None:
-    """Syncs and closes `file`, which is at `scratch` and will replace the file at `path`.
+    """Syncs and closes `file`, a temporary file at `scratch` that will replace `path`.
 
-    Before this call, only its owner can read the file. The file then gets the mode and, if
-    permitted, the owner of the file that it replaces.
+    Until this call, only the owner can read the temporary file. This call gives it the mode
+    of the existing file at `path` and, if permitted, the same owner.
     """
     file.flush()
     try:

@@ -1,8 +1,9 @@
 """Writes backup files. A file gets its final name only when it is complete and synced.
 
-A stream cannot be rewound, so data wait in a temporary file while they may still be discarded. The
-data of each partition (a section) wait until that partition is complete. If the backup is one
-snapshot of the whole cluster, all data wait until the end.
+A backup can also be written to a stream, which cannot be rewound. In that case, data is held in
+a temporary file for as long as it might still be discarded. Each partition's data (a section)
+is held until that partition is complete. If the backup is one snapshot of the whole cluster,
+all data is held until the end.
 """
 
 from __future__ import annotations

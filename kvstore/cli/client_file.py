@@ -12,9 +12,11 @@ from kvstore.system.machine import expand_home
 
 
 def read_client_file(names: Collection[str]) -> tuple[Path, dict[str, str]]:
-    """Returns the file's path and its options by name, such as tls-ca; no options if the default
-    file is missing. Raises ConfigurationError if the file is unusable or has a name outside
-    `names`.
+    """Reads the client's config file, and returns its path and its options.
+
+    The options are keyed by name, such as tls-ca. They are empty if no file was specified
+    and the default file does not exist. Raises ConfigurationError if the file is unusable,
+    or has an option that is not in `names`.
     """
     explicit_path = os.environ.get(CONFIG_FILE_VARIABLE)
     path = expand_home(Path(explicit_path)) if explicit_path else Path(default_config_path())

@@ -17,9 +17,10 @@ except KeyboardInterrupt:  # Ctrl-C during imports exits as in `run_reporting_er
 
 
 def run_process() -> None:
-    """The `kvstore` program: runs the command line of the process, and exits.
+    """Runs the process's command line and exits. The entry point of `kvstore`.
 
-    `python -m kvstore` calls `main` instead, because a profiler or `runpy` may continue afterwards.
+    `python -m kvstore` calls `main` instead, which does not exit, because a profiler or
+    `runpy` may need to continue afterwards.
     """
     code = main()
     if "kvstore.cli.run" not in sys.modules:
@@ -30,9 +31,10 @@ def run_process() -> None:
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Runs the command line and returns its exit code (kvstore/cli/exits.py). Never raises.
+    """Runs the command line and returns its exit code (kvstore/cli/exits.py).
 
-    Without `arguments` it reads those of the process, and sets up its streams.
+    If `arguments` is None, uses `sys.argv` and also sets up the standard streams. Never
+    raises.
     """
     if arguments is None:
         prepare_streams()

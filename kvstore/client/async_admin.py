@@ -173,7 +173,11 @@ class AsyncAdmin(ClientView[V]):
 
 
 def _groups_to_scrub(partitions: Sequence[int] | None, count: int) -> list[GroupId]:
-    """Returns the Raft groups of `partitions`; for None, of all `count` and the meta group."""
+    """Returns the Raft groups of `partitions`.
+
+    If `partitions` is None, returns the meta group and the groups of all `count`
+    partitions.
+    """
     if partitions is None:
         return [META_GROUP, *(group_of(PartitionId(number)) for number in range(count))]
     for number in partitions:

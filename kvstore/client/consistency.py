@@ -103,7 +103,10 @@ class Receipt:
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """The result of `read`: a record, and which node served it from which state (the receipt)."""
+    """The result of `read`: the record, and a receipt for the read.
+
+    The receipt says which node served the read, and how up to date its data was.
+    """
 
     record: Record | None
     """The record, or None if the key does not exist."""

@@ -126,7 +126,10 @@ def _explain_linearizable(group: GroupStatus, up: int) -> ReadExplanation:
 def _explain_session(
     group: GroupStatus, up: dict[str, int | None], min_index: int | None
 ) -> ReadExplanation:
-    """Explains how a session read would be served. `up` has each live replica's applied index."""
+    """Explains how a session read would be served.
+
+    `up` maps each replica that responded to its applied index.
+    """
     if not up:
         return ReadExplanation((), False, "no replica answered")
     if not min_index:

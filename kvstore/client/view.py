@@ -65,8 +65,8 @@ async def ensure_connected(client: ClientView[Any], timeout_s: float) -> Dispatc
 def started_dispatcher(client: ClientView[Any]) -> Dispatcher | None:
     """Returns the dispatcher (operation queues) of `client`, or None if it is not ready.
 
-    It is ready from the first cluster map until the client is closed. A node uses it to queue the
-    calls that it forwards.
+    The dispatcher is ready from the arrival of the first cluster map until the client is
+    closed. A node calls this function to queue the calls that it forwards.
     """
     dispatcher = client._core.dispatcher
     return dispatcher if dispatcher is not None and dispatcher.is_started else None

@@ -8,16 +8,17 @@ n × u8 operation kind
 list of n keys | list of n arguments                                  (codec/byteslist.py)
 ```
 
-The client encodes a command once. Leader and followers store and forward it without decoding it,
-and each replica decodes it to apply it. The leader adds the time to *timed* commands, so that a TTL
-starts at the same logged moment on every replica. Format 2 is the entry at which replicas compare
-their data, a scrub mark (codec/peer/scrub.py).
+The client encodes a command once. Leader and followers store and forward it without decoding
+it, and each replica decodes it to apply it. The leader adds the time to *timed* commands, so
+that a TTL starts at the same logged moment on every replica. An entry with format 2 is not a
+command but a scrub mark: the point at which replicas compare their data (codec/peer/scrub.py).
 
-From feature level 2 on, the leader also adds the version of the *rules* by which replicas apply the
-command. So an entry keeps its meaning when a release corrects the state machine.
+From feature level 2 on, the leader also adds the version of the *rules* by which replicas apply
+the command. So an entry keeps its meaning when a release corrects the state machine.
 
-A client that *knows intents* retries an operation whose key was locked by a transaction. For any
-other client, the partition refuses the whole command as if it had arrived too early.
+The flag *knows intents* says that the client can retry a single operation whose key a
+transaction has locked. If a command without this flag needs a locked key, the partition refuses
+the whole command, as if it had arrived too early.
 """
 
 from __future__ import annotations
@@ -299,8 +300,10 @@ def encode_command(
 ) -> bytes:
     """Encodes a command from the parallel sequences `kinds`, `keys` and `arguments`.
 
-    `request_id` identifies retries of the command. Set `timed` if any operation needs the leader's
-    clock. Nodes of feature level 0 cannot read a command with `knows_intents`.
+    `request_id` identifies retries of the command. Set `timed` if any operation needs the
+    leader's clock. Set `knows_intents` if the client retries operations whose keys a
+    prepared transaction has locked. Nodes of feature level 0 cannot read a command with
+    that flag.
     """
     flags = _TIMED * timed | _KNOWS_INTENTS * knows_intents
     if request_id is None:

@@ -1,4 +1,6 @@
-"""The argument of a RAISE_FLOORS operation, by which a restore skips lost revisions.
+"""The argument of a RAISE_FLOORS operation: lower bounds for revisions and fencing tokens.
+
+A restore uses this operation to skip the revisions that the lost cluster may have issued.
 
 ```
 u64 revision | u64 token                                                      little-endian

@@ -1,12 +1,13 @@
-"""Range checks: what a transaction has found in a range of keys, for its partition to verify.
+"""Range checks, with which a partition verifies that a range read by a transaction is unchanged.
 
 ```
 u64 revision | u32 count | list [start, end]        an absent end: no upper bound
 ```
 
-A write gives its key a higher revision than any before, and a delete lowers the count. So a range
-with the same count and the same highest revision is unchanged. That holds only for keys that were
-read at one moment, so each page of a scan has a check of its own.
+A check holds the highest revision and the number of keys that the transaction found in the
+range. A write gives its key a higher revision than any before, and a delete lowers the count.
+So if both numbers are still the same, the range is unchanged. This reasoning holds only if all
+keys were read at the same moment, so each page of a scan gets its own check.
 """
 
 from __future__ import annotations
@@ -32,8 +33,10 @@ _HEAD: Final = Struct("<QI")
 
 @dataclass(frozen=True, slots=True)
 class RangeCheck:
-    """The condition that start ≤ key < end has `count` keys, whose highest mod revision is
-    `revision`."""
+    """The condition that the range [start, end) is unchanged since it was read.
+
+    The range must contain `count` keys, and their highest mod revision must be `revision`.
+    """
 
     start: bytes
     end: bytes

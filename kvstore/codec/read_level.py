@@ -47,6 +47,9 @@ def split_bound(body: bytes) -> tuple[int, bytes]:
 
 
 def with_bound(bound: int, encoded: bytes) -> bytes:
-    """Prefixes an encoded scan with its minimum index or maximum age, or a stale read's result with
-    its age."""
+    """Prefixes `encoded` with `bound`, a 64-bit number that says how fresh the data is.
+
+    For a scan request, the number is the minimum log index or the maximum age allowed. For
+    the result of a stale read, it is the actual age.
+    """
     return _U64.pack(bound) + encoded

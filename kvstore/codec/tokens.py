@@ -194,8 +194,11 @@ def _encode_text(body: bytes) -> str:
 
 
 def _decode_text(text: str, kind: str, characters_max: int) -> bytes:
-    """Decodes the base64 `text`, verifies its checksum, and returns its body, which has at least
-    a header. Raises a CodecError that calls the text a `kind`, such as "cursor"."""
+    """Decodes the base64 `text`, verifies its checksum, and returns the bytes before it.
+
+    The result is at least as long as a header. Raises CodecError if `text` is invalid.
+    `kind` names what was expected, such as "cursor", for the error message.
+    """
     if len(text) > characters_max:
         raise CodecError(f"it has {len(text)} characters; the limit is {characters_max}")
     try:

@@ -1,9 +1,12 @@
-"""The weight of a command: its operations, plus the comparisons and operations in its transactions.
+"""The weight of a command, which measures the work of applying it.
 
-Replicas apply a command without a pause, and the time grows with its weight rather than its size.
-So clients fill commands up to `weight_max`. Clients before release 0.3.0 count only the operations.
-For such clients, nodes postpone the changes and transactions that exceed the limit, and the client
-resends the postponed operations.
+The weight is the number of the command's operations, plus the comparisons and operations inside
+its transactions. Replicas apply a command without a pause, and the time that this takes grows
+with the weight rather than the size. So clients fill a command only up to `weight_max`.
+
+Clients before release 0.3.0 count only the operations, so their commands may be too heavy. A
+node then postpones the transactions and CHANGE operations (writes with options) that exceed the
+limit, and the client resends them.
 """
 
 from __future__ import annotations
@@ -76,10 +79,11 @@ def count_that_fits(kinds: bytes, arguments: Sequence[bytes]) -> int:
 
 
 def postpone_complex(command: Command, first: int) -> list[int]:
-    """Marks the costly operations of `command`, from index `first` on, for the client to resend.
+    """Postpones the costly operations of `command`, from index `first` on.
 
-    Each CHANGE, and each operation that contains a transaction, is replaced with a POSTPONE.
-    Returns the indexes of the unchanged operations.
+    Costly operations are those of kind CHANGE (such as conditional writes and increments)
+    and those that contain a transaction. Each is replaced with a POSTPONE, which tells the
+    client to resend it. Returns the indexes of the operations that were not replaced.
     """
     kinds = bytearray(command.kinds)
     staying = list(range(first))
@@ -94,8 +98,11 @@ def postpone_complex(command: Command, first: int) -> list[int]:
 
 
 def postponed_result(argument: bytes) -> bytes:
-    """Returns the response that makes a client resend a postponed operation: BUSY for a change or
-    transaction, and FULL for a two-phase commit step."""
+    """Returns the result for an operation that was postponed to limit its command's work.
+
+    The result makes the client resend the operation. Its status is BUSY for a change or a
+    transaction, and FULL for a step of a two-phase commit.
+    """
     busy = encode_change_result(ChangeResult(ChangeStatus.BUSY))
     if argument[0] == OperationKind.CHANGE:
         return busy

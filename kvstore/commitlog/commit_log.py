@@ -148,8 +148,12 @@ class CommitLog:
 
     @property
     def has_space(self) -> bool:
-        """Whether a file is ready for the next segment, or none will be needed soon. If False,
-        space is nearly exhausted, and the rest of the active segment is for essential writes."""
+        """Whether the log has enough disk space to continue.
+
+        It does if a file is ready for the next segment, or if no such file will be needed soon.
+        Otherwise space is nearly exhausted, and the rest of the active segment is reserved for
+        essential writes.
+        """
         writer = self._writer
         if writer is None or self._store.has_spare:
             return writer is not None
@@ -234,11 +238,14 @@ class CommitLog:
         self._store.release(before)
 
     def reclaim_space(self) -> None:
-        """Frees the space of released segments now, instead of when the active segment is full, by
-        starting a new segment in a spare file or a small new file.
+        """Frees the disk space of released segments without delay.
 
-        Must be called by the appending thread. Does nothing if there is no space. Raises
-        CommitLogFailed, which is permanent, if the disk fails.
+        That space is normally freed only when the active segment is full. To free it now, this
+        method starts a new segment, in a spare file or in a small new file. It does nothing if
+        there is no space for the new segment.
+
+        Must be called by the appending thread. Raises CommitLogFailed, which is permanent, if
+        the disk fails.
         """
         if self._failure is not None or self._writer is None or not self._store.can_release:
             return
@@ -366,12 +373,13 @@ class CommitLog:
         self._store.drop_released()
 
     def _resume(self, files: FileSystem, recovered: RecoveredLog) -> None:
-        """Makes the recovered data durable, and positions the log after it.
+        """Makes the recovered data durable, and prepares to append after it.
 
-        If torn or stale bytes follow the last batch, the next batch starts a new segment. That
-        segment's header records its first batch number, which invalidates any batch with the same
-        or a higher number in older segments. So neither a lost truncation nor stale bytes that
-        reappear on the disk can do harm.
+        If torn or stale bytes follow the last batch, the segment is truncated, and the next
+        batch starts a new segment. The new segment's header records its first batch number,
+        which invalidates any batch with the same or a higher number in older segments. So the
+        log stays correct even if a crash undoes the truncation, or stale bytes reappear on
+        the disk.
         """
         self._store.adopt(recovered)
         self.recovery = recovered.report

@@ -79,10 +79,10 @@ class SegmentReader:
         self._base = 0
 
     def scan(self, visit: RecordVisitor, until: int | None) -> SegmentScan:
-        """Passes the records of complete batches to `visit`, in order.
+        """Passes the records of the segment's complete batches to `visit`, in order.
 
-        Stops at the first unreadable batch or seal, or before batch number `until`, which is the
-        first batch of the next segment.
+        Stops at the first unreadable batch, at the seal that marks the segment's end, or before
+        batch number `until`. `until` is the number of the next segment's first batch.
         """
         expected = self._header.first_batch
         offset = last_batch_offset = end = SEGMENT_HEADER_BYTES
@@ -139,11 +139,13 @@ class SegmentReader:
     def _frames_from(
         self, chunk: bytes, base: int, scan: SegmentScan
     ) -> Iterator[tuple[int, FrameHeader]]:
-        """Yields the offset and header of each frame in `chunk` that belongs to the first
-        unreadable batch or a later one. `chunk` was read at offset `base`.
+        """Yields the frames in `chunk` that belong to the first unreadable batch or later.
 
-        The numbers of those batches lie in a narrow range, since a batch takes at least one frame
-        header. Searching for such numbers first rules out all but a handful of offsets.
+        Each frame is yielded as its offset and header. `chunk` was read at offset `base`.
+
+        Every batch is at least as long as a frame header, so the file's size limits these
+        batches to a narrow range of batch numbers. Searching `chunk` for numbers in that range
+        leaves only a handful of offsets at which a header has to be decoded.
         """
         missing = scan.next_batch
         highest = missing + (self._size - scan.end) // FRAME_HEADER_BYTES

@@ -1,7 +1,9 @@
-"""Creates a segment and appends batches to it.
+"""Creates a segment of the commit log and appends batches to it.
 
-A segment is written in a spare file, and renamed only once its header and checkpoint (the repeated
-sticky records) are synced. So damage at the start of a named segment is never a torn write.
+A segment starts with a header and a checkpoint. The checkpoint repeats the latest record of
+each kind that every segment must contain (the sticky records). Both are written to a spare file
+and synced before that file gets the segment's name. Damage at the start of a segment is
+therefore never the result of a torn write.
 """
 
 from __future__ import annotations
@@ -59,10 +61,11 @@ class SegmentWriter:
     def append(self, records: Sequence[LogRecord], batch: int) -> list[LogPosition]:
         """Writes `records` as batch number `batch`. The caller must have checked that they fit.
 
-        Raises ResourceExhausted if the disk is full anyway, as on file systems that do not
-        preallocate. The partial batch is then not part of the log, and the segment ends before it.
-        The partial batch could be mistaken for parts of a batch written over it, so the next batch
-        starts a new segment, as after a torn tail (docs/format-commit-log.md).
+        Raises ResourceExhausted if the disk is full anyway, which can happen on file systems
+        that do not preallocate. A partly written batch is then not part of the log, and the
+        segment ends before it. The next batch must start a new segment, as after a torn write
+        (docs/format-commit-log.md). If it overwrote the partial batch instead, leftover bytes
+        could be mistaken for part of the new batch.
         """
         parts, positions, end = encode_batch(self.header, self.end, batch, records)
         if end - self.end <= _JOIN_BYTES_MAX:
@@ -88,8 +91,9 @@ class SegmentWriter:
     def rewrite(self, start: int) -> None:
         """Reads the bytes from `start` to the end, writes them back, and syncs.
 
-        Recovery uses this for data that no later batch proves to be durable. After a failed sync,
-        the kernel may serve reads from cached pages that it marked clean but never wrote.
+        Recovery calls this for data that may not be durable, because no later batch proves that
+        it was synced. Syncing alone is not enough: after a failed sync, the kernel may serve
+        reads from cached pages that it has marked clean but never written.
         """
         step = 1 << 20
         for offset in range(start, self.end, step):
@@ -98,17 +102,22 @@ class SegmentWriter:
         self._file.sync()
 
     def truncate(self) -> None:
-        """Truncates the segment after its last batch, leaving only zeroed space for the
-        end-of-segment frame. No further batch fits."""
+        """Truncates the segment after its last batch, so that no further batch fits.
+
+        Only zeroed space for the end-of-segment frame remains after that batch.
+        """
         self._file.truncate(self.end)
         self.size = min(self.size, self.end + _SEAL_BYTES)
         self._file.truncate(self.size)
         self.capacity = self.end
 
     def seal(self, next_batch: int) -> None:
-        """Writes a seal (an end-of-segment frame), so that recovery notices if the next segment,
-        which is already durable, goes missing. The seal is not synced, since losing it only loses
-        that check."""
+        """Writes a seal, the frame that marks the end of this segment.
+
+        The next segment is already durable at this point, and the seal lets recovery notice if
+        that segment goes missing. The seal is not synced, because losing it only disables this
+        check.
+        """
         if self.end + _SEAL_BYTES <= self.size:
             self._file.pwritev((encode_seal(self.header, self.end, next_batch),), self.end)
 

@@ -63,6 +63,9 @@ class CommitLogOptions:
         return self.payload_bytes_max + 64 <= self.batch_bytes_max <= BATCH_BYTES_CEILING
 
     def _disk_limit_holds(self) -> bool:
-        """Returns whether the largest batch fits alongside the previous segment and the reserve."""
+        """Returns whether `disk_bytes_max` leaves room for the largest batch.
+
+        The batch must fit in addition to the previous segment and the space held in reserve.
+        """
         least = 3 * self.segment_bytes + self.batch_bytes_max
         return self.disk_bytes_max is None or self.disk_bytes_max >= least

@@ -152,7 +152,10 @@ def _read_headers(files: FileSystem, folder: str) -> dict[int, SegmentHeader]:
 
 
 def _missing_segment(folder: str, segment: int, witness: int) -> CorruptionError:
-    """Returns the error for a missing segment whose existence segment `witness` proves."""
+    """Returns the error for a missing `segment`.
+
+    `witness` is the number of another segment, which proves that `segment` existed.
+    """
     path = posixpath.join(folder, segment_name(segment))
     return CorruptionError(
         f"{path}: the file is missing from byte 0 on, though segment {witness} says that it is"

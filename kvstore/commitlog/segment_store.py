@@ -1,8 +1,9 @@
-"""Manages the log's files: its segments, their disk usage, and spare files.
+"""Manages the commit log's segment files, their disk usage, and spare files.
 
-A released segment is dropped when the next segment is created, whose header records the oldest
-segment that must exist. The dropped file becomes a spare if one is needed: its blocks are already
-allocated, so reusing it as a segment is cheap.
+A segment that is no longer needed is first marked as released. It is dropped only when the next
+segment is created, because the new segment's header records the oldest segment that must exist.
+The dropped file is kept as a spare if a spare is needed. Its blocks are already allocated, so
+reusing it for a later segment is cheap.
 """
 
 from __future__ import annotations
@@ -87,8 +88,11 @@ class SegmentStore:
         return min(self.headers, default=self.oldest_needed) < self.oldest_needed
 
     def is_short_smaller(self, checkpoint: Sequence[LogRecord], batch_bytes: int) -> bool:
-        """Returns whether a segment sized just for this batch (SHORT) is smaller than a regular
-        one."""
+        """Returns whether a SHORT segment would be smaller than a REGULAR one.
+
+        A SHORT segment has space for `checkpoint`, one batch of `batch_bytes`, and a little
+        more.
+        """
         capacity = segment_capacity(checkpoint, batch_bytes)
         return capacity + _SHORT_SEGMENT_BYTES < self._regular_bytes
 

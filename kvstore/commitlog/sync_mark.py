@@ -37,9 +37,10 @@ class SyncMark:
     """
 
     def __init__(self, files: FileSystem, folder: str) -> None:
-        """Opens or creates the file that records the last synced batch. Raises OSError.
+        """Opens or creates the file that records the last synced batch.
 
-        Continues without the file if space is short.
+        If that fails for a temporary reason, such as a full disk, the log runs without this
+        file. Raises OSError for other failures.
         """
         path = posixpath.join(folder, MARK_NAME)
         self._file: File | None = None

@@ -81,8 +81,11 @@ class CompactionPolicy:
             raise ValueError(f"{self} needs kept_segments >= 0 and retry_ticks >= 1")
 
     def lowest_kept(self, active: int) -> int:
-        """Returns the lowest segment that is always kept, for followers that lag slightly.
-        `active` is the segment being written."""
+        """Returns the number of the oldest log segment that compaction always keeps.
+
+        The most recent segments are kept for followers that lag slightly. `active` is the
+        number of the segment that is being written.
+        """
         return active - self.kept_segments
 
     def lowest_kept_for_lagging(
@@ -90,8 +93,9 @@ class CompactionPolicy:
     ) -> int:
         """Returns the lowest segment that a leader keeps for followers that are far behind.
 
-        `active` is the segment being written, and `snapshot_bytes` the size of the snapshot from
-        which one of those followers has to catch up. If `is_space_low`, no extra segments are kept.
+        `active` is the segment being written. If such a follower is catching up from a
+        snapshot, `snapshot_bytes` is the size of that snapshot, and a larger snapshot keeps
+        more segments. If `is_space_low` is set, no extra segments are kept.
         """
         if is_space_low:
             return self.lowest_kept(active)
@@ -99,15 +103,19 @@ class CompactionPolicy:
         return active - max(self.lagging_segments, self.kept_segments) - for_snapshot
 
     def lowest_kept_while_throttled(self, active: int) -> int:
-        """Returns the lowest segment that is kept for a snapshot transfer while the transfer is
-        throttled in favor of clients. A transfer that needs an older segment is expedited."""
+        """Returns the oldest log segment that is kept for a throttled snapshot transfer.
+
+        Transfers are normally throttled in favor of client traffic. If a transfer needs an
+        older segment, its throttling is lifted.
+        """
         return active - max(self.lagging_segments // 2, self.kept_segments)
 
     def is_due(self, *, active: int, released: int, last_active: int, waited_ticks: int) -> bool:
-        """Whether a regular compaction is due.
+        """Returns whether a regular compaction of the commit log is due.
 
-        The segments before `released` are already released. The last compaction began
-        `waited_ticks` ago, when the active segment was `last_active`.
+        `active` is the segment being written, and all segments before `released` are already
+        released. The last compaction began `waited_ticks` ago, when `last_active` was the
+        segment being written.
         """
         if self.lowest_kept(active) <= released:
             return False
@@ -128,10 +136,13 @@ def compact_through(
 ) -> Index:
     """Returns the index through which one group's log can be compacted.
 
-    The state is durable up to `durable`. `before_kept` is the last entry before the segments that
-    are always kept, and `before_lagging` the last entry before those that a leader keeps for
-    lagging followers. On a leader, the log keeps the entries that each of `peers` lacks, or the
-    entries after that peer's snapshot, unless they begin before `before_lagging`.
+    The result is at most `durable`, the index up to which the state is durable. It is also
+    at most `before_kept`, the last index before the log segments that are always kept.
+
+    A leader also keeps the entries that each of `peers` still needs: those after the peer's
+    match index, or after the snapshot that the peer is being sent. A peer is ignored if
+    that position is below `before_lagging`, the last index before the segments that a
+    leader keeps for lagging followers.
     """
     through = min(durable, before_kept)
     for peer in peers:
@@ -253,8 +264,11 @@ class Compactor:
         pipeline.flush()
 
     def _choose_compaction_index(self, replica: Replica, durable: Index) -> Index:
-        """Returns the index through which to compact the log of `replica`, whose state is
-        flushed up to `durable`. Expedites the snapshot transfers that hold back too much log."""
+        """Returns the index through which the log of `replica` should be compacted.
+
+        `durable` is the index up to which the replica's state is flushed. Also speeds up any
+        snapshot transfer that prevents too much of the log from being compacted.
+        """
         policy, active, sender = self._policy, self._last_active, self._host.sender
         group, log, peers = replica.group, replica.log, replica.core.status().peers
         before_kept = log.last_index_before(policy.lowest_kept(active))
@@ -300,8 +314,9 @@ class Compactor:
     def _is_space_low(self) -> bool:
         """Whether disk space is short.
 
-        Old segments are normally removed when a new segment starts. With puts refused for lack of
-        space, that may never happen.
+        In that case the compactor removes old segments at once. Normally they are removed when
+        a new segment starts, but no new segment may ever start while puts are being refused for
+        lack of space.
         """
         return self._host.space.space is not Space.ENOUGH
 

@@ -75,8 +75,10 @@ class IntentResolver:
         host.intent_reads.check_status = self.start_status_check
 
     async def close(self) -> None:
-        """Cancels all running status checks and cleanups, and stops reads from starting new
-        checks."""
+        """Cancels all running checks and cleanups of transaction statuses.
+
+        Afterwards, a read that finds a locked key no longer starts a status check.
+        """
         self._host.intent_reads.check_status = None
         tasks = [*self._status_checks.values(), *self._forgetting.values()]
         for task in tasks:
@@ -84,7 +86,10 @@ class IntentResolver:
         await asyncio.gather(*tasks, return_exceptions=True)
 
     def tick(self) -> None:
-        """Periodically looks for old transaction locks and statuses in the partitions led here."""
+        """Periodically cleans up after transactions in the partitions that this node leads.
+
+        It looks for locks that seem abandoned, and for old records of transaction outcomes.
+        """
         self._ticks += 1
         if self._ticks % _SCAN_TICKS:
             return
@@ -107,10 +112,11 @@ class IntentResolver:
     # Intents, which their primary partitions decide
 
     def start_status_check(self, replica: Replica, intent: Intent) -> None:
-        """Starts asking a transaction's primary partition for its outcome.
+        """Starts asking for the outcome of the transaction that holds the locks in `intent`.
 
-        The outcome is needed to release the transaction's locks here (`intent`). If such a check is
-        already running, reads that arrived after its start get a second check.
+        The transaction's primary partition knows the outcome, which `replica` needs in order to
+        release the locks. If a check of this transaction is already running, no new one starts
+        now. That check is repeated for any reads that arrived after it began.
         """
         check_key = replica.group, intent.step.id
         if check_key not in self._status_checks:
@@ -143,10 +149,12 @@ class IntentResolver:
     async def _check_and_resolve(
         self, replica: Replica, intent: Intent
     ) -> tuple[SectionResult | None, Index]:
-        """Checks the transaction's status, and proposes to resolve `intent` if it is decided.
+        """Looks up the transaction of `intent`, and proposes to resolve the intent if decided.
 
-        Returns a refusal if reads cannot be served now. Otherwise returns None and the index of the
-        resolving entry, which is 0 if the transaction has not committed.
+        An intent is a prepared transaction's lock on its keys. Returns a pair (refusal, index).
+        The refusal is None unless reads of the locked keys cannot be served now. The index is
+        that of the log entry that resolves the intent. It is 0 if there is a refusal, or if the
+        transaction has not committed.
         """
         txn_id, primary = intent.step.id, intent.step.primary
         try:
@@ -171,11 +179,12 @@ class IntentResolver:
         return None, Index(0)
 
     async def resolve_committed(self, replicas: Sequence[Replica], timeout_s: float) -> list[Index]:
-        """Proposes to finish, in `replicas`, every prepared transaction that has committed
-        elsewhere.
+        """Proposes to finish each transaction that is prepared in `replicas` and has committed.
 
-        That includes transactions that only read here, since their locks keep keys from expiring.
-        Returns for each replica the index of the last entry proposed, or 0. Raises Unavailable.
+        Each transaction's primary partition is asked for the outcome. Transactions that only
+        read in these partitions are finished too, because their locks keep keys from expiring.
+        Returns, for each replica, the index of the last entry proposed, or 0 if there was none.
+        Raises Unavailable.
         """
         held = [
             (replica, intent)

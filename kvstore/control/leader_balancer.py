@@ -25,11 +25,11 @@ from kvstore.replica.replica import Replica
 
 
 class LeaderBalancer:
-    """Transfers the leadership of this node's groups to their preferred leaders, or to other nodes
-    before a shutdown.
+    """Hands the groups that this node leads over to their preferred leaders.
 
-    Also proposes the first cluster map, and starts elections early after a start.
-    cluster/partition/placement.py chooses the transfers.
+    Before a shutdown, it hands them over to other nodes instead. The transfers are chosen
+    by cluster/partition/placement.py. This class also proposes the first cluster map, and
+    triggers elections early when the node has just started.
     """
 
     def __init__(self, host: Host, me: ReplicaId, bootstrap: Callable[[], ClusterMap]) -> None:
@@ -51,8 +51,8 @@ class LeaderBalancer:
     def drain(self) -> None:
         """Transfers the leadership of each group that this node leads, at most once per group.
 
-        Leadership that returns here comes from another draining node. Transferring it again would
-        pass it back and forth between the two.
+        If a group's leadership comes back, the other node must be draining too. A second
+        transfer would only pass the leadership back and forth between the two nodes.
         """
         self._draining = True
         self._handing_over = dict(self._host.replicas)
@@ -81,11 +81,12 @@ class LeaderBalancer:
             self._host.propose_meta(BootstrapCluster(self._bootstrap()))
 
     def _expedite_elections(self, cluster_map: ClusterMap | None) -> None:
-        """Soon after a start, campaigns in leaderless groups that this node should lead.
+        """Campaigns early in the leaderless groups for which this node is the preferred leader.
 
-        After a start of the whole cluster, this saves an election timeout and later transfers. The
-        campaign is not disruptive: replicas that hear from a leader, or have a longer log, refuse
-        the pre-vote. The campaign repeats until the other nodes have created the new groups too.
+        Called soon after the node starts. If the whole cluster has just started, this saves an
+        election timeout and later leadership transfers. The campaign is not disruptive, because
+        replicas refuse the pre-vote if they hear from a leader or have a longer log. It is
+        repeated until the other nodes have created the new groups too.
         """
         for group, replica in self._host.replicas.items():
             if replica.core.leader is not None:
@@ -121,10 +122,10 @@ class LeaderBalancer:
 
 
 def applied_map(host: Host) -> ClusterMap | None:
-    """Returns the cluster map if this node has applied the meta group's whole log; otherwise None.
+    """Returns the cluster map if this node has applied the meta group's whole log, or None.
 
-    On the meta group's leader, that map is the newest: the applied log includes an entry of the
-    leader's term, and no proposal is in flight.
+    If this node leads the meta group, the returned map is the newest in the cluster: the
+    node has applied an entry of its own term, and no proposal is in flight.
     """
     core = host.replicas[META_GROUP].core
     return host.meta.map if core.applied >= core.last_index else None

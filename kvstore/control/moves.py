@@ -5,9 +5,10 @@
  of its term ─▶ the meta group    ─▶ (membership.py) ─▶ confirmed   ─▶ old member deletes its data
 ```
 
-The local cluster map may be stale. A leader that changed members according to a map from before its
-term could undo its predecessor's work. So once per term it requests a read index from the meta
-group, and follows the map only after applying that index.
+This node's copy of the cluster map may be stale. If a leader changed its group's members
+according to a map from before its term, it could undo the previous leader's work. So once per
+term, the leader requests a read index from the meta group. It acts on the map only after this
+node has applied the meta group's log up to that index.
 """
 
 from __future__ import annotations
@@ -24,7 +25,11 @@ from kvstore.replica.requests import ReadRequest, SectionResult, Status
 
 
 class MoveTracker:
-    """Checks that a leader's cluster map is fresh, and reports finished moves to the meta group."""
+    """Helps this node's partition leaders to move replicas between nodes.
+
+    It checks that the cluster map is fresh enough for a leader to change its group's
+    members, and it reports finished moves to the meta group.
+    """
 
     def __init__(self, host: Host, report_end: Callable[[EndMove], None]) -> None:
         """Creates a tracker for the moves of the partitions that `host` leads.
@@ -39,9 +44,11 @@ class MoveTracker:
         first commit."""
 
     def is_map_fresh(self, replica: Replica) -> bool:
-        """Returns whether this node's cluster map is fresh enough for the leader `replica` to
-        change its group's members by it: at least as new as the first commit of the leader's
-        term."""
+        """Returns whether this node's cluster map is recent enough for membership changes.
+
+        The leader `replica` may change its group's members to match the map only if the map was
+        up to date at some time after the first commit of the leader's term.
+        """
         cluster_map, core = self._host.meta.map, replica.core
         if cluster_map is None:
             return False
@@ -89,7 +96,11 @@ def _group_matches_map(replica: Replica, info: PartitionInfo) -> bool:
 
 @dataclass(slots=True)
 class _LeadershipCheck:
-    """The `Reply` of the empty read that confirms leadership before a move is reported."""
+    """Receives the result of an empty linearizable read, which confirms leadership.
+
+    A leader makes this read before it reports that a partition's move has ended. Implements
+    `ResponseSink`.
+    """
 
     moves: MoveTracker
     replica: Replica
@@ -97,6 +108,8 @@ class _LeadershipCheck:
     info: PartitionInfo
 
     def settle(self, slot: int, result: SectionResult) -> None:
-        """Implements `Reply.settle`: reports the move if the read succeeded."""
+        """Implements `ResponseSink.settle`: reports the partition move as finished if the read
+        succeeded, which confirms that this node is still the leader.
+        """
         if result.status is Status.OK:
             self.moves.on_confirmed(self.replica, self.term, self.info)

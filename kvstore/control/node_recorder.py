@@ -35,15 +35,19 @@ class NodeRecorder:
     def __init__(self, host: Host, handshakes: Mapping[ReplicaId, PeerHandshake]) -> None:
         """Creates a recorder that acts while `host` leads the meta group.
 
-        `handshakes` has what this node, and each peer that has connected to it, reported about
-        itself.
+        `handshakes` holds the details that each node reported about itself. It covers this node
+        and every peer that has connected to this node.
         """
         self._host = host
         self._handshakes = handshakes
 
     def tick(self) -> None:
-        """Proposes the incarnations, feature level or addresses that the cluster map lacks, if
-        this node leads the meta group. Call this after the host's tick."""
+        """Proposes updates for the node details that are missing from the cluster map.
+
+        These details are the nodes' incarnations (the random ids of their data), their
+        addresses, and the cluster's feature level. Does nothing unless this node leads the meta
+        group. Call this after the host's tick.
+        """
         if self._host.ticks % self._host.config.heartbeat_ticks:
             return
         cluster_map = applied_map(self._host)

@@ -1,7 +1,8 @@
-"""Starts partition moves. Runs on the leader of the meta group.
+"""Starts moves of partitions between nodes. Runs on the leader of the meta group.
 
-cluster/partition/planner.py decides what moves next. This module collects its input and proposes
-its commands. The groups then follow the map on their own (membership.py).
+The planner (cluster/partition/planner.py) decides which partitions move next. This module
+collects the planner's input, and proposes the planner's commands, which change the cluster map.
+Each Raft group then changes its own membership to match the map (membership.py).
 """
 
 from __future__ import annotations

@@ -1,19 +1,21 @@
 """Deletes a replica's data when this node leaves its group, even across crashes.
 
+A *member epoch* is one period of this node's membership in a group. It ends in these steps:
+
 ```
- replica closed ──▶ "left" in the log ──▶ keys deleted, engine flushed ──▶ a new epoch may begin
+ close replica ──▶ log "left" ──▶ delete keys, flush engine ──▶ a new member epoch may begin
 ```
 
-After a crash before the record is written, the member epoch (this node's period of membership)
-continues, and is ended again. After a later crash, the restart deletes the keys
-(node/replica_manager.py). A new epoch begins only when no crash can bring back a key of the old
-epoch.
+If the node crashes before the "left" record is written, the member epoch still exists after the
+restart, and the node repeats the steps. If it crashes later, it deletes the keys when it
+restarts (node/replica_manager.py). A new member epoch begins only when no crash can bring back
+a key of the old one.
 
-A replica that never got beyond its first snapshot has no state. Its partial snapshot stays for a
-while (replica/snapshot/partials.py): a move is cancelled when its target is down, and usually
-starts again when the target returns.
+A replica that never finished receiving its first snapshot has no state to delete. Its partial
+snapshot is kept for a while (replica/snapshot/partials.py), because it may be reused: a move is
+cancelled when its target node is down, and usually starts again when that node returns.
 
-Here "epoch" always means a member epoch.
+In this module, "epoch" always means a member epoch.
 """
 
 from __future__ import annotations
@@ -53,8 +55,11 @@ class ReplicaGC:
 
     @property
     def first_segment(self) -> int | None:
-        """The oldest log segment that is still needed for a group that this node is leaving, until
-        the departure is persisted; None if there is none."""
+        """The oldest log segment that is still needed by a group that this node is leaving.
+
+        Such a group needs its segments until the node has persisted its departure. None if no
+        segment is needed.
+        """
         firsts = [log.first_segment for log in self._deleting.values() if log is not None]
         return min((first for first in firsts if first is not None), default=None)
 
@@ -98,7 +103,8 @@ def has_state(engine: Engine, group: GroupId) -> bool:
 def delete_state(engine: Engine, group: GroupId) -> None:
     """Deletes all of the state of `group`.
 
-    Also advances the number in its engine keys (the generation), so that no key is reused.
+    Also increments the group's generation, a number that is part of its engine keys, so
+    that no engine key is ever reused.
     """
     batch = engine.new_batch()
     batch.delete_range(replica_prefix(group, 0), replica_prefix(GroupId(group + 1), 0))

@@ -1,12 +1,14 @@
-"""Protects the dashboard from requests by other web sites. Pure.
+"""Protects the dashboard from requests by other web sites. Does no I/O.
 
-The page is open to anyone who reaches its port. Other sites can reach it too, through a visitor's
-browser. Browsers report where a request comes from, and these rules rely on that:
+The dashboard is open to anyone who can reach its port. Other web sites can reach it too,
+through a visitor's browser. Browsers report where a request comes from, and the checks rely on
+those reports:
 
-- The Host header exposes DNS rebinding: only IP addresses, localhost and the host of --listen are
-  accepted.
-- Origin and Sec-Fetch-Site expose cross-site requests.
-- Changes also need a secret, which appears only in the URL that the command prints.
+- The Host header reveals DNS rebinding. Only IP addresses, localhost and the host of --listen
+  are accepted.
+- The Origin and Sec-Fetch-Site headers reveal cross-site requests.
+- A request that changes the cluster also needs a secret, which appears only in the URL that
+  `kvstore dashboard` prints.
 """
 
 from __future__ import annotations

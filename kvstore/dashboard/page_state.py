@@ -192,8 +192,10 @@ def _count_replicas(status: ClusterStatus) -> _ReplicaCounts:
 
 
 def _partition_row(group: GroupStatus, node_indexes: Mapping[NodeId, int]) -> list[Any]:
-    """Returns a compact row, since there may be many: leader, replicas, lag, and reads and writes
-    per second. Nodes are given by index, and -1 means no leader.
+    """Returns a partition's row: leader, replicas, lag, and reads and writes per second.
+
+    The row is a compact list, because there may be many partitions. Nodes are given by
+    their indexes, and -1 means that there is no leader.
     """
     return [
         -1 if group.leader is None else node_indexes[group.leader],

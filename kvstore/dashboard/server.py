@@ -77,8 +77,9 @@ class Dashboard:
     def _state(self, query: Mapping[str, bytes]) -> HttpResponse:
         """Returns the cluster's state as JSON, for the page to show.
 
-        The query parameter `since` limits the chart data to later intervals. The response is empty
-        if the parameter `after` is the number of the latest poll, which the page already has.
+        The query parameter `since` limits the chart data to the intervals after that time. The
+        parameter `after` is the number of the last poll that the page has seen. If there has
+        been no newer poll, the response is empty.
         """
         self._poller.on_page_request()
         number, view = self._poller.poll_count, self._poller.observer.latest

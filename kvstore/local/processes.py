@@ -158,7 +158,11 @@ def _from_proc(pid: int) -> _ProcessEntry | None:
 
 
 def _from_ps(pid: int) -> _ProcessEntry | None:
-    """Looks up `pid` with `ps`. `lstart` has whole seconds, and no pid is reused that quickly."""
+    """Looks up the process `pid` with `ps`.
+
+    `ps` gives the start time (`lstart`) only in whole seconds. That is enough to identify a
+    process, because a pid is not reused within a second.
+    """
     result = subprocess.run(  # noqa: S603 - the only variable is a number
         ["ps", "-o", "stat=", "-o", "lstart=", "-p", str(pid)],  # noqa: S607 - found on PATH
         env={**os.environ, **_FIXED_LOCALE},
@@ -171,7 +175,10 @@ def _from_ps(pid: int) -> _ProcessEntry | None:
 
 
 def _has_ended(pid: int, row: _ProcessEntry) -> bool:
-    """Returns whether the last thread of an exiting process is gone, and reaps a child."""
+    """Returns whether the last thread of an exiting process is gone.
+
+    If the process is a child of this one, also reaps it and records its exit code.
+    """
     try:
         ended, status = os.waitpid(pid, os.WNOHANG)
     except ChildProcessError:  # not our child: its own parent reaps it

@@ -36,7 +36,10 @@ class LagTracker:
         self._advance()
 
     def seconds(self, now_s: float) -> float | None:
-        """Returns the lag: the target has every write older than this. None if unknown."""
+        """Returns the mirror's lag in seconds, or None if it is unknown.
+
+        The target cluster has every write that is older than the lag.
+        """
         return None if self._complete_s is None else now_s - self._complete_s
 
     def _advance(self) -> None:

@@ -1,10 +1,12 @@
-"""Copies the keys of a source cluster into a target, and then applies every change.
+"""Copies the keys of a source cluster into a target cluster, and then applies every change.
 
-Changes are applied in batches, and the cursor is saved only after them. Applying a change again is
-harmless, because all later changes of its key follow. So every failure has the same remedy: claim
-the target again (target.py), and continue from the cursor.
+Changes are applied in batches, and the watch cursor is saved only after its batch is applied.
+So some changes may be applied twice. That is harmless, because all later changes of the same
+key are applied after them. Every failure therefore has the same remedy: take ownership of the
+target again (target.py), and continue from the saved cursor.
 
-A recovery of the source ends the mirror, because the target may then have the last copy of writes.
+A disaster recovery of the source stops the mirror, because the source may have lost writes
+whose only remaining copy is in the target.
 """
 
 from __future__ import annotations
@@ -123,8 +125,9 @@ class Mirror:
     async def run(self) -> NoReturn:
         """Copies changes until cancelled, and waits out any outage of either cluster.
 
-        Raises Fenced if another mirror takes over, InvalidArgument if the source is recovered,
-        ClusterReplaced, and errors of permissions or limits.
+        Raises Fenced if another mirror takes over, and InvalidArgument if the source cluster
+        has gone through a disaster recovery. Also raises ClusterReplaced, and the errors for a
+        missing permission or an exceeded limit.
         """
         sampling = asyncio.create_task(self._sample_source())
         try:
@@ -197,10 +200,11 @@ class Mirror:
             self._lag.record_target(revisions)
 
     async def _writes_of(self, changes: Sequence[Change[bytes]]) -> list[Put | Delete]:
-        """Returns one write for each changed key.
+        """Returns one write to the target cluster for each changed key.
 
-        Changes carry no TTL, so this reads the current TTLs. If a key has changed again since, that
-        later change follows and corrects the write.
+        Changes do not include TTLs, so this method reads the keys' current TTLs. If a key has
+        changed again in the meantime, its TTL may be wrong, but the mirror corrects that when
+        it copies the later change.
         """
         values = {each.key: each.value for each in changes if not is_state_key(each.key)}
         ttls = await self._ttls([key for key, value in values.items() if value is not None])

@@ -53,7 +53,10 @@ async def current_revisions(client: AsyncClient, prefix: bytes) -> dict[int, int
 
 
 async def require_distinct(source: AsyncClient, target: AsyncClient) -> str:
-    """Returns the id of the source cluster. Raises InvalidArgument if the target is the same."""
+    """Checks that `source` and `target` are different clusters, and returns the source's id.
+
+    Raises InvalidArgument if they are the same cluster.
+    """
     with label_errors("source"):
         source_id = (await source.cluster_map()).cluster_id
     with label_errors("target"):

@@ -1,8 +1,9 @@
-"""A mirror's exclusive access to its target, and the state that it keeps there.
+"""Gives a mirror exclusive access to its target cluster, and stores the mirror's state there.
 
-To *claim* the target, a mirror puts the state key. The revision of that put is the fencing token of
-all its writes, and every partition sees the token before the first of them. So neither an earlier
-mirror nor a delayed write from before the claim can overwrite newer data.
+To *claim* the target, a mirror writes the key that holds its state. The revision of that write
+becomes the fencing token for all of the mirror's later writes. Every partition is shown the
+token before the mirror writes any data. So neither an earlier mirror nor a delayed write from
+before the claim can overwrite newer data.
 """
 
 from __future__ import annotations
@@ -77,9 +78,12 @@ class MirrorTarget:
     async def take_over(self, fresh: MirrorState, *, overwrite: bool) -> MirrorState:
         """Fences out any earlier mirror of this prefix, and returns the state to continue from.
 
-        That is the earlier mirror's progress, or `fresh` if there is none or `overwrite` is set.
-        Without `overwrite`, raises InvalidArgument if the target has keys of another origin, or
-        from before a recovery of the source.
+        The result is the earlier mirror's saved progress. It is `fresh` if there was no earlier
+        mirror, or if `overwrite` is set.
+
+        Unless `overwrite` is set, raises InvalidArgument if the target has keys that were not
+        mirrored from this source, or that were mirrored before a disaster recovery of the
+        source.
         """
         while True:
             with label_errors("target"):
@@ -173,7 +177,10 @@ class MirrorTarget:
         return self._revision
 
     async def _fence_all(self, token: int) -> None:
-        """Sends the fencing `token` to every partition, by deleting an absent key in each."""
+        """Makes every partition record the fencing `token`, so that it refuses older tokens.
+
+        Only writes carry a token, so this method deletes a nonexistent key in each partition.
+        """
         self._fence = Fence(self._key, token)
         with label_errors("target"):
             left = set(await current_revisions(self._client, self._prefix))

@@ -1,4 +1,6 @@
-"""RPCs as values. They are defined only in proto/; a caller identifies one by its messages:
+"""`Method` objects, each of which describes one RPC.
+
+RPCs are defined only in proto/. A caller identifies an RPC by its request and response types:
 
 SCRUB = Method(admin_pb2.ScrubRequest, admin_pb2.ScrubResponse)
 response = await channel.call(SCRUB, request, timeout_s)
@@ -24,8 +26,10 @@ def python_name(method: str) -> str:
 
 
 class Method(Generic[Q, R]):
-    """Describes one RPC (path, message types, extra headers), found by its `request` and `response`
-    types."""
+    """Describes one RPC: its path, message types and extra headers.
+
+    The path is looked up in the protobuf services by the `request` and `response` types.
+    """
 
     __slots__ = ("headers", "is_slow", "name", "path", "request", "response")
 

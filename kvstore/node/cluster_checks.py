@@ -79,12 +79,15 @@ async def has_moved(
     uptime_s: Callable[[], float],
     open_channel: OpenChannel,
 ) -> bool:
-    """Returns whether this node has moved from `known_address`, which its peers have for it.
+    """Returns whether this node has moved away from the address that its peers know.
 
-    That address may still reach this node, through an alias, a proxy or a forwarded port. Raises
-    ConfigurationError if it reaches another process with a copy of the data, recognized by a
-    different uptime. Also raises if the node has moved but the cluster's feature level does not
-    allow address changes, unless this is the only node.
+    Even if the node's own address differs, `known_address` may still reach it through an
+    alias, a proxy or a forwarded port. The node then does not count as moved.
+
+    Raises ConfigurationError if `known_address` reaches another process with a copy of this
+    node's data, which is recognized by its different uptime. Also raises it if the node has
+    moved but the cluster's feature level does not allow address changes, unless this is the
+    cluster's only node.
     """
     if cluster_map is not None and len(cluster_map.nodes) == 1:
         return True
@@ -134,8 +137,10 @@ async def check_not_cloned(
     uptime_s: Callable[[], float],
     open_channel: OpenChannel,
 ) -> None:
-    """Raises ConfigurationError if this node's address leads to another process with a copy of its
-    data, as on a machine that was cloned with its settings.
+    """Raises ConfigurationError if a clone of this node responds at this node's address.
+
+    A clone is another process that runs on a copy of this node's data, for example because
+    a machine was copied together with its settings.
     """
     earliest_s, address = uptime_s(), settings.advertised_address
     status = await try_call_node(open_channel(address), STATUS, admin_pb2.StatusRequest())
@@ -170,8 +175,10 @@ def _check_same_process(
 
 
 def has_cluster(settings: NodeSettings, files: FileSystem) -> bool:
-    """Returns whether the data directory names a cluster. An unreadable directory counts as True;
-    its error is reported when it is opened.
+    """Returns whether the data directory records a cluster id.
+
+    Also returns True if the directory is unreadable. That error is reported later, when the
+    node opens the directory.
     """
     with suppress(KVStoreError, OSError):
         identity = read_identity(files, str(settings.data_dir))

@@ -1,8 +1,8 @@
-"""Keeps a forgotten `--tls` or `--auth` from weakening a cluster.
+"""Keeps a forgotten `--tls` or `--auth` flag from weakening a cluster's security.
 
-If either flag is missing, the node asks the other nodes for their requirements before it serves,
-and reads its own requirements from its last start. The node keeps asking the nodes that did not
-answer.
+If either flag is missing, the node inherits the requirement before it starts serving. It reads
+the requirements that it recorded at its last start, and asks the other nodes for theirs. It
+keeps asking any node that did not answer.
 """
 
 from __future__ import annotations
@@ -36,7 +36,10 @@ _log: Final = structlog.get_logger("kvstore.node")
 
 
 class StricterPeer(KVStoreError):
-    """A peer that responded late has stricter requirements, so this node must restart."""
+    """Raised when a peer turns out to have stricter TLS or authentication requirements.
+
+    The peer responded only after this node had started, so this node must restart.
+    """
 
 
 class SecurityInheritance:

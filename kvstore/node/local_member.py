@@ -44,11 +44,12 @@ class LocalMember:
     def initial_voters(
         self, founders: Collection[ReplicaId], me: MemberId | None = None
     ) -> frozenset[MemberId]:
-        """Returns the voters with which this node starts its replica of a Raft group.
+        """Returns the initial voters for this node's replica of a Raft group.
 
-        `me` is the node's member id in that group, or None for the meta group. If the member is one
-        of the group's `founders`, they are the voters. A member that joined later gets an empty
-        set, and learns the voters from its leader (Raft dissertation 4.2.1).
+        `me` is the node's member id in that group, or None for the meta group. `founders` are
+        the group's original members. If this member is a founder, the founders are the voters.
+        A member that joined later gets an empty set, and learns the voters from its leader
+        (Raft dissertation 4.2.1).
         """
         voters = frozenset(member_of(founder, 0) for founder in founders)
         return voters if (me or self.me) in voters else frozenset()
@@ -104,8 +105,8 @@ def record_cluster(
 ) -> None:
     """Saves the cluster's feature level and the peers' addresses in the IDENTITY file.
 
-    The node needs both to start even if its map is damaged, since the nodes in the settings may all
-    have moved or left.
+    With this copy, the node can start even if its cluster map is damaged. The addresses in
+    its settings are not enough, because those nodes may all have moved or left.
     """
     peers: set[str] = set()
     if cluster_map.level >= ELASTIC:

@@ -102,13 +102,15 @@ class Node:
 
     @classmethod
     async def start(cls, settings: NodeSettings, dependencies: NodeDependencies) -> Node:
-        """Starts a node and returns it once it serves.
+        """Starts a node, and returns it once it serves requests.
 
-        Raises ConfigurationError or CorruptionError, after closing whatever it had opened. The port
-        is bound before any write, so starting the same node twice touches nothing.
+        Raises ConfigurationError or CorruptionError, after closing whatever it had opened. The
+        port is bound before anything is written, so a second start of a running node fails
+        without changing its data.
 
-        A CorruptionError marks the data as damaged. The next start asks the cluster for readmission
-        with empty data (as a new incarnation), for as long as that takes.
+        After a CorruptionError, the data directory is marked as damaged. At its next start, the
+        node asks the cluster to readmit it with empty data (as a new incarnation), and waits
+        until the cluster does.
         """
         node = cls(settings, dependencies)
         inheritance = SecurityInheritance(settings, dependencies)
@@ -174,9 +176,10 @@ class Node:
         return member
 
     async def _wait_out_old_leases(self) -> None:
-        """Waits out the leader leases that this node granted before its restart.
+        """Waits until the leader leases that this node granted before its restart expire.
 
-        That is needed only if the node now grants shorter leases, or none.
+        The wait is needed only if the node has restarted with a shorter lease duration, or with
+        leases turned off.
         """
         lease = self._raft.lease
         own_us = 0 if lease is None else lease.protection_us(self._raft.election_ticks_min)
@@ -324,10 +327,10 @@ class Node:
         ]
 
     async def confirm_address(self) -> None:
-        """Checks that the address that peers have for this node still reaches it. If not, announces
-        the new address.
+        """Checks that this node is still reachable at the address that its peers know.
 
-        The node must already be serving. Raises ConfigurationError if the node must not continue.
+        If it is not, the node announces its new address. Call this only once the node is
+        serving. Raises ConfigurationError if the node must not keep running.
         """
         address, known = self._settings.advertised_address, self._peers.own_address
         me, cluster_map, open_channel = self.me, self.host.meta.map, self._dependencies.open_channel
@@ -483,7 +486,11 @@ class Node:
     # Shutdown
 
     async def stop(self) -> None:
-        """Transfers leadership, finishes the requests in flight, flushes and closes."""
+        """Stops the node gracefully.
+
+        Transfers leadership to other nodes, finishes the requests in flight, flushes the
+        storage engine, and closes everything.
+        """
         self._stopping = True
         try:
             await self._server.set_serving(serving=False)

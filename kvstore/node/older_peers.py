@@ -1,4 +1,7 @@
-"""Probes whether nodes of release 0.2.0 require authentication, which their status omits."""
+"""Finds out whether nodes of release 0.2.0 require authentication.
+
+Their status response does not say, so they are probed with an anonymous call.
+"""
 
 from __future__ import annotations
 
@@ -67,7 +70,10 @@ class LegacyAuthProbe:
         ]
 
     def _legacy_peers(self) -> dict[ReplicaId, tuple[int, str]]:
-        """Returns the random process id and the address of each peer of release 0.2.0."""
+        """Returns the peers that run release 0.2.0, each with its process id and address.
+
+        The process id is the random number from the peer's handshake.
+        """
         handshakes = self._peers.handshakes
         if all(handshake.level >= VERSIONED_RULES for handshake in handshakes.values()):
             return {}

@@ -29,11 +29,12 @@ def local_address(settings: NodeSettings) -> str:
 
 
 async def with_advertised_address(settings: NodeSettings) -> NodeSettings:
-    """Returns `settings` with `advertise` set to this machine's address on the route to the
-    cluster.
+    """Returns `settings` with `advertise` set to the address that faces the cluster.
 
-    Applies only to a node that joins, listens on all interfaces and advertises nothing. Waits until
-    a name in `join` resolves and has a route: in a container both can come late.
+    That is the local address from which this machine reaches a node in `join`. The settings
+    change only if the node joins a cluster, listens on all interfaces and has no
+    `advertise` setting. Waits until a host name in `join` resolves and has a route, because
+    in a container DNS and routing may not be ready at startup.
     """
     host, port = parse_address(settings.listen)
     if not settings.join or settings.advertise or host not in ANY_HOST:

@@ -47,8 +47,11 @@ class Peers:
         random: Random,
         on_incarnation_ended: Callable[[str], None],
     ) -> None:
-        """`on_incarnation_ended` is called with the reason if peers have recorded another random
-        id (incarnation) for this node's data."""
+        """Sets up the address book, the handshakes and the links to this node's peers.
+
+        `incarnation` is the random id of this node's data. If peers have recorded a different
+        incarnation for this node, `on_incarnation_ended` is called with the reason.
+        """
         self._me = local_member.me
         self._contacts = contacts
         self._address_book = AddressBook(local_member.me, local_member.addresses, initial_nodes)
@@ -100,8 +103,10 @@ class Peers:
         return PeerService(self._introductions, meet, receive)
 
     def record_forwarded_call(self, address: str) -> ReplicaId | None:
-        """Monitors the peer at `address` for a while, because this node forwards RPCs there.
-        Returns that peer, or None if there is none."""
+        """Records that this node forwards an RPC to `address`, and returns the peer there.
+
+        That peer is then monitored for a while. Returns None if no peer has this address.
+        """
         peer = self._replica_at.get(address)
         if peer is not None and self._neighbors.record_forwarded_call(peer):
             self._update_links()
@@ -162,8 +167,11 @@ class Peers:
             self._update_links()
 
     def tick(self) -> None:
-        """Updates the links when a peer starts or stops monitoring this node, or RPCs are no longer
-        forwarded to a peer."""
+        """Updates the links to peers if the set of peers that need a link may have changed.
+
+        That happens when a peer starts or stops monitoring this node, and when this node has
+        not forwarded an RPC to a peer for a while.
+        """
         if self._neighbors.tick() or self._linked_observers != list(self._contacts.observers):
             self._update_links()
 
@@ -180,8 +188,9 @@ class Peers:
     def apply_map(self, cluster_map: ClusterMap) -> str | None:
         """Adopts a new cluster map. Returns why the cluster no longer accepts this node, or None.
 
-        Either the map has replaced this node's replica, or it records another random id
-        (incarnation) for the node's data, as after a wiped disk.
+        There are two possible reasons. The map may have replaced this node's replica id. Or the
+        map may record a different incarnation (the random id of the node's data), as happens
+        after the disk was wiped.
         """
         self._address_book.update_map(cluster_map)
         self._introductions.update_map(cluster_map)
@@ -230,7 +239,10 @@ class IncarnationFlusher:
         self._incarnations: dict[ReplicaId, int] = {}
 
     def on_map(self, cluster_map: ClusterMap) -> None:
-        """Flushes the engine, which stores the cluster map, if any node's data has a new id."""
+        """Flushes the engine if the new cluster map changes any node's data id (incarnation).
+
+        The engine stores the cluster map, so the flush makes the new ids durable.
+        """
         incarnations = {node.replica: node.incarnation for node in cluster_map.nodes}
         if incarnations != self._incarnations:
             self._incarnations = incarnations

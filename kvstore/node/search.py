@@ -1,11 +1,12 @@
 """Rediscovers the addresses of peers, which may have changed while this node was down.
 
-While a majority is unreachable, the node asks every address that it knows where the other nodes
-are, and which of them vote in the meta group.
+While this node cannot reach a majority, it contacts every address that it knows. It asks for
+the addresses of the other nodes, and for the voters of the meta group.
 
-The leader of the meta group also asks for the addresses of silent nodes. Only that leader records
-addresses in the cluster map, and a node that returns at a new address may not know the leader yet,
-and so may have told only other nodes.
+The leader of the meta group also asks for the addresses of nodes that have gone silent. This is
+needed because only the leader records addresses in the cluster map. A node that returns at a
+new address may not know the leader yet, so it may have announced its address only to other
+nodes.
 """
 
 from __future__ import annotations
@@ -75,8 +76,10 @@ class AddressSearch:
             self._task.cancel()
 
     def _silent_nodes_to_search(self, cluster_map: ClusterMap) -> dict[ReplicaId, str]:
-        """Returns the nodes that have gone silent, with their addresses in the cluster map, if
-        this node leads the meta group and a search for them is due."""
+        """Returns the unresponsive nodes to search for, with their addresses in the map.
+
+        The result is empty unless this node leads the meta group and a search is due.
+        """
         host = self._host
         is_time = host.ticks % (_SILENT_SEARCH_TIMEOUTS * host.config.election_ticks_max) == 0
         if not is_time or not host.replicas[META_GROUP].is_leader:

@@ -110,8 +110,11 @@ class NodeStorage:
             )
 
     def free_bytes(self) -> int:
-        """Returns the free disk space, and recreates the ballast file if it fits. Runs on the log
-        worker."""
+        """Returns the free disk space. Runs on the commit log's worker thread.
+
+        If there is room, first recreates the ballast file, which reserves disk space for the
+        node's next start.
+        """
         files, path = self._dependencies.files, self.directory.path
         free = files.free_bytes(path)
         if not self._ballast.is_fully_reserved and free > self._settings.disk_reserve_bytes:

@@ -1,4 +1,4 @@
-"""The groups of all Redis commands that run in a transaction."""
+"""Lists all Redis commands that run in a transaction, by command group."""
 
 from __future__ import annotations
 

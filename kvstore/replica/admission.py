@@ -119,10 +119,11 @@ class Admission:
         self._completed += requests
 
     def exceeds_share(self, replica: Replica) -> bool:
-        """Whether the partition of `replica` exceeds its share of the node's capacity: it has more
-        requests in flight than the node has free slots.
+        """Whether the partition of `replica` uses more than its share of the node's capacity.
 
-        This happens when a partition loses its majority, since its requests then wait to expire.
+        That is the case if the partition has more requests in flight than the node has room for
+        new requests. It happens when a partition loses its majority, because its requests then
+        pile up until they time out.
         """
         in_flight = replica.requests
         return in_flight >= PARTITION_REQUESTS_MIN and (

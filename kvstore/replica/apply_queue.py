@@ -1,17 +1,17 @@
 """Queues committed entries, and decides when they are applied to the engine.
 
-Entries that a request waits for are applied in the same *round* (one iteration of the host's main
-loop) that commits them. Otherwise a follower delays them until enough have accumulated or some
-ticks have passed. The entries of many rounds then share one engine write, which stores each
-partition's position and each session's last results only once. The oldest entries go first, a few
-partitions at a time. A follower avoids applying while it writes to its log, because the leader and
-all callers of that round wait for that write.
+If a request is waiting for an entry, the entry is applied in the same *round* (one iteration of
+the host's main loop) that commits it. A follower delays other entries until enough have
+accumulated or some ticks have passed. The entries of many rounds then share one engine write,
+which stores each partition's applied position and each session's last results only once. The
+oldest entries are applied first, a few partitions at a time. A follower avoids applying entries
+while it writes to its log, because the leader and its clients are waiting for that log write.
 
 One turn of the event loop applies about TURN_BYTES_MAX in total. If more is due, the queue is
-*behind*: the next rounds continue, oldest group first, until it is empty.
+*behind*. The following rounds then keep applying, oldest group first, until the queue is empty.
 
-If the engine is full or stalled, entries wait in order and every tick retries. They are committed,
-so they must be applied, and before any later entry.
+If the engine is full or stalled, the entries stay queued in order, and are retried on every
+tick. They are committed, so they can be neither dropped nor overtaken by later entries.
 """
 
 from __future__ import annotations
@@ -196,9 +196,10 @@ class ApplyQueue:
         return groups
 
     def _may_apply_surplus(self, write_in_flight: int | None) -> bool:
-        """Whether to apply the entries that a follower has delayed, now that they exceed the limit.
+        """Returns whether a follower may now apply its backlog, which has exceeded the limit.
 
-        Applying would slow down the log write in progress, so the entries wait for that one write.
+        Applying entries would slow down a concurrent log write. So the backlog waits for the
+        write that was in progress when the limit was exceeded, but not for later writes.
         """
         if self._awaited_write is None:
             self._awaited_write = write_in_flight

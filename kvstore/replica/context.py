@@ -171,12 +171,12 @@ class EngineRetries:
 class Scheduler:
     """Tracks which replicas have work for the host's main loop, and which need ticks.
 
-    One round (iteration of that main loop) runs per turn of the event loop, however much arrives in
-    that turn.
+    The main loop runs one iteration (a round) per turn of the event loop, however much work
+    arrives in that turn.
 
-    Quiescent groups get no ticks and cost nothing. Their members therefore cannot notice that the
-    leader is down, or that a member does not know the leader. The host detects both per node, and
-    wakes the affected groups.
+    Idle (quiescent) groups get no ticks, and so cost nothing. Without ticks, their members
+    cannot notice that the leader is down, or that a member does not know who leads. Instead
+    the host detects both conditions once per peer node, and wakes the affected groups.
     """
 
     def __init__(

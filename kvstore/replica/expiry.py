@@ -63,7 +63,10 @@ _EXPIRY: Final = Struct("<Q")
 
 @dataclass(slots=True)
 class _TermExpiries:
-    """A partition's clock and proposed expiries during one term in which this node leads it."""
+    """A leader's key expiry state for one partition and one term.
+
+    It holds the partition's clock, and the expiries that were proposed but not yet applied.
+    """
 
     term: Term
     clock_ms: int
@@ -121,10 +124,11 @@ class KeyExpirer(HostPart):
         return self._leader_term(replica).clock_ms
 
     def _propose_expiry(self, replica: Replica, due: Sequence[KeyExpiry], clock_ms: int) -> Index:
-        """Proposes the expiry of the keys in `due`, except where it is already proposed.
+        """Proposes a log entry that expires the keys in `due`.
 
-        Returns the log index by which all these keys are removed. If `due` is empty, the entry only
-        advances the partition's clock to `clock_ms`. Raises ProposalRefused.
+        Keys whose expiry is already proposed are left out. Returns the log index by which all
+        keys in `due` will have been removed. If `due` is empty, the entry only advances the
+        partition's clock to `clock_ms`. Raises ProposalRefused.
         """
         core, leader_term = replica.core, self._leader_term(replica)
         proposed_at, entries = leader_term.proposed_at, leader_term.entries
@@ -228,11 +232,12 @@ class KeyExpirer(HostPart):
         records: list[bytes | None],
         expiry_clock_ms: int,
     ) -> list[bytes | None] | None:
-        """Returns the `records` that `request` has read, with None for each that has expired by the
-        partition time `expiry_clock_ms`.
+        """Returns the `records` read by `request`, with each expired record replaced by None.
 
-        If keys have expired and this leader can log that, it proposes their expiry and returns None
-        instead. The request then waits until that entry is applied, and reads again.
+        Expiry is judged by `expiry_clock_ms`, a time on the partition's clock. If some keys
+        have expired and this replica is a leader that can propose their expiry, it does so and
+        returns None instead of a list. The request then waits until that log entry is applied,
+        and reads again.
         """
         state = replica.state
         locked: Container[bytes] = () if state is None else state.intents

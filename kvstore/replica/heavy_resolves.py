@@ -1,9 +1,10 @@
 """Splits up commands that finish many large transactions, so that replicas can pause in between.
 
-A *resolve* step is only a few bytes long, but applies all the writes that a transaction has
-prepared (its intent). The leader cannot tell the client to resend the step later. However, anybody
-may resolve an intent, and a second resolve does nothing. So the leader proposes the excess resolves
-ahead of their command, in separate entries.
+A *resolve* step is only a few bytes long, but it applies all the writes that a transaction has
+prepared (its intent). One command with many such steps can therefore take too long to apply,
+and the leader cannot tell the client to resend some of them later. However, anybody may resolve
+an intent, and resolving it again does nothing. So the leader proposes copies of the excess
+steps in separate log entries, ahead of the original command.
 """
 
 from __future__ import annotations
@@ -21,12 +22,12 @@ _BYTES_PER_WEIGHT: Final = 4 << 10
 
 
 def resolves_ahead(state: PartitionState, data: bytes) -> list[bytes]:
-    """Returns extra commands to propose before the valid command `data`, if it would apply too many
-    prepared writes at once.
+    """Returns commands to propose before `data`, so that no entry applies too many writes.
 
-    The extra commands repeat the first *resolve* operations of `data`, each of which applies a
-    prepared transaction's writes, so that the work is spread over several log entries. The list is
-    usually empty.
+    `data` is a valid, encoded command. It may contain several *resolve* operations, each of
+    which applies the writes of a prepared transaction. If they are too much work for one
+    log entry, the returned commands perform the first of these resolves ahead of time.
+    `data` itself stays unchanged. The list is usually empty.
     """
     if kinds_of(data).count(_RESOLVE) < 2:
         return []

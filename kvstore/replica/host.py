@@ -331,8 +331,8 @@ class Host:
     def declare_unfit(self, *, takes_entries: bool = True) -> None:
         """Tells the neighboring nodes that this node should not lead for now.
 
-        The message also says whether this node can store entries: it can if `takes_entries` is set
-        and the disk is not full.
+        The message also says whether this node can still store log entries. That is the case if
+        `takes_entries` is true and the disk is not full.
         """
         for peer in self.contacts.peers:
             self._send_unfit(peer, takes_entries=takes_entries)

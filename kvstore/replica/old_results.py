@@ -23,7 +23,10 @@ IDLE_S: Final = 300.0
 
 
 class IdleResultCleaner(HostPart):
-    """Checks each partition for idle large results once per IDLE_S, one partition per tick."""
+    """Drops the large results that partitions keep for idle client sessions.
+
+    Each partition is checked once every IDLE_S, and at most one partition per tick.
+    """
 
     def __init__(self, shared: HostContext, propose: Callable[[Replica, bytes], Index]) -> None:
         self._propose = propose
@@ -35,10 +38,11 @@ class IdleResultCleaner(HostPart):
         """The previously recorded applied index of each partition that has not been checked yet."""
 
     def tick(self) -> None:
-        """Checks one partition for large results of idle sessions.
+        """Checks one partition for large write results that are stored for idle sessions.
 
-        Every IDLE_S, records each partition's applied index. A session that has not written after
-        that index counts as idle in the next pass.
+        To tell which sessions are idle, this method records each partition's applied index
+        every IDLE_S. If a session has not written after that index by the next pass, it counts
+        as idle.
         """
         replicas, now_s = self._shared.replicas, self._shared.monotonic_s()
         if now_s - self._marked_s >= IDLE_S:

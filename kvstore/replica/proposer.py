@@ -92,9 +92,10 @@ class Proposer(HostPart):
     def propose(self) -> None:
         """Proposes the waiting writes of every group that can reach a majority.
 
-        Without a majority, writes stay queued: if the leader steps down, it can still refuse them
-        as definitely not applied. If a majority is reachable but cannot store them, they are
-        refused at once, because the leader would not step down and the callers would wait in vain.
+        In a group that cannot, the writes stay queued, so that the leader can still refuse them
+        as definitely not applied if it steps down. If a majority is reachable but cannot store
+        entries, the writes are refused at once. The leader would not step down in that case, so
+        the callers would wait in vain.
         """
         may_all_commit = self._admission.may_all_commit()
         for group, replica in list(self._writers.items()):
@@ -131,9 +132,9 @@ class Proposer(HostPart):
         self._checks.begin(replica)
 
     def await_outcome(self, requests: Iterable[WriteRequest]) -> None:
-        """Gives proposed writes a little longer to commit after their leader has lost leadership.
+        """Gives proposed writes a short time to commit after this node has lost leadership.
 
-        The writes that are still undecided then time out.
+        Writes whose outcome is still unknown after that time fail with a timeout.
         """
         for request in requests:
             self._admission.expire_in(request, self._in_doubt_ticks)

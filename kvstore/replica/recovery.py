@@ -70,7 +70,8 @@ class RecoveredLogs:
     def _begin_member_epoch(self, group: GroupId, member_epoch: MemberEpoch) -> None:
         """Discards the group's earlier records when this node joins or leaves the group.
 
-        A repeat of the record for the current period of membership (member epoch) changes nothing.
+        Each join or departure starts a new period of membership (`member_epoch`). Nothing is
+        discarded if `member_epoch` is already the group's current period.
         """
         if member_epoch != self._member_epochs.get(group):
             self._member_epochs[group] = member_epoch

@@ -117,8 +117,11 @@ class Replica:
 
     @property
     def is_awaited(self) -> bool:
-        """Whether committed entries must be applied without delay: a client waits for them, or this
-        replica is the leader, which expires keys."""
+        """Whether committed entries must be applied without delay.
+
+        They must if a client is waiting for them, or if this replica is the leader, because the
+        leader is responsible for expiring keys.
+        """
         has_waiters = bool(self._proposed or self.confirmed_reads or self.follower_reads)
         return has_waiters or self.is_watched or self.is_leader
 

@@ -191,8 +191,12 @@ class TransactionsRead(ReadRequest):
     def __init__(
         self, reply: ResponseSink, slot: int, names: list[bytes], *, partitions: int = 0
     ) -> None:
-        """`names` are the ids of the transactions to look up, or keys whose locking transactions
-        are wanted. With keys, `partitions` must be the cluster's number of partitions."""
+        """Creates a request to look up transactions, either by id or by locked key.
+
+        `names` holds either transaction ids or keys. For a key, the request looks up the
+        transaction that has locked it, and `partitions` must then be the cluster's number of
+        partitions.
+        """
         super().__init__(reply, slot, [])
         self.names = names
         self.partitions = partitions

@@ -1,14 +1,18 @@
 """Keeps multi-partition transactions from starving a write by locking its key again and again.
 
-A prepared transaction locks its keys with an *intent*, and transactions that only read a key share
-the lock. With enough readers the key is never free, so it could neither be written nor expire. When
-a leader proposes a write or an expiry of a locked key, it therefore *reserves* the key: new
-prepares that need it are turned away (they *yield*), the existing intents end, and the retry of the
-write succeeds. A prepare also yields if it has read a range with a reserved key. A distributed lock
-is reserved likewise if its former holder keeps preparing with an older fencing token.
+A prepared transaction locks its keys, and that lock is called an *intent*. Transactions that
+only read a key share the lock. With enough such readers, the key would never be free, so it
+could neither be written nor expire.
 
-Reservations exist only in the leader's memory. A prepare that yields enters the log as a YIELD
-operation, so the other operations of its command proceed, and all replicas reach the same result.
+So when a leader proposes a write or an expiry of a locked key, it *reserves* the key. A new
+transaction that needs a reserved key, or has read a range that contains one, is refused when it
+tries to prepare: it *yields*. The existing intents then end, and the retry of the write
+succeeds. A distributed lock is reserved in the same way if its former holder keeps preparing
+transactions with an older fencing token.
+
+Reservations exist only in the leader's memory, so the leader logs a refused prepare as a YIELD
+operation. The other operations in the same command still run, and all replicas reach the same
+result.
 """
 
 from __future__ import annotations
@@ -43,8 +47,11 @@ class _PartitionReservations:
     """The sorted keys of `from_readers` and `from_writers`, once a command has needed them."""
 
     def find_conflict(self, claims: KeyClaims) -> bytes | None:
-        """Returns a key or lock in a transaction's `claims` that is reserved for a blocked write,
-        if any. The transaction may then not prepare."""
+        """Returns a key or lock that a transaction needs but that is reserved, or None.
+
+        `claims` lists what the transaction needs. Keys and locks are reserved for writes that
+        are blocked. A transaction with such a conflict must not be prepared.
+        """
         for key in claims.read:
             if key in self.from_readers:
                 return key
@@ -65,11 +72,11 @@ class _PartitionReservations:
         return first_key_in_ranges(from_writers if is_writer else from_readers, claims.ranges)
 
     def reserve_for_write(self, keys: Iterable[bytes], intents: Intents, until_s: float) -> None:
-        """Reserves the keys of a plain write that are locked by transactions, so that its retry
-        succeeds.
+        """Reserves the locked keys of a plain write, so that a retry of the write succeeds.
 
-        No new transaction may prepare on such a key until `until_s`. A key that is not locked is
-        written now, so its reservation ends.
+        A key is locked if a prepared transaction holds it. No new transaction may prepare on a
+        reserved key until `until_s`. The write can change its other keys right away, so any
+        reservations of those keys end.
         """
         for key in keys:
             if key in intents:
@@ -81,11 +88,10 @@ class _PartitionReservations:
     def reserve_for_transaction(
         self, keys: Iterable[bytes], intents: Intents, until_s: float
     ) -> None:
-        """Reserves the keys that a transaction wants to write, if other transactions' reads lock
-        them.
+        """Reserves those of a writing transaction's `keys` that others have locked for reading.
 
-        Until `until_s`, no new transaction may lock such a key for reading. Transactions that write
-        the key are not held back.
+        Until `until_s`, no new transaction may lock a reserved key for reading. The reservation
+        does not hold back transactions that write the key.
         """
         for key in keys:
             if key in intents and intents.writer(key) is None:
@@ -94,10 +100,11 @@ class _PartitionReservations:
                 self.from_readers.pop(key, None)
 
     def reserve_fenced_locks(self, claims: KeyClaims, intents: Intents, until_s: float) -> None:
-        """Reserves each lock whose fenced write is blocked by a transaction with an older fencing
-        token.
+        """Reserves locks for a blocked write, so that earlier lock holders cannot starve it.
 
-        Until `until_s`, no new transaction may prepare with such an older token.
+        A lock in `claims` is reserved if a prepared transaction with an older fencing token for
+        that lock blocks the write. Until `until_s`, no new transaction may prepare with such an
+        older token.
         """
         for lock, token in claims.fences:
             if intents.is_fenced(lock, token):
@@ -126,11 +133,14 @@ class Reservations(HostPart):
             reserved.reserve_for_write(keys, state.intents, self._monotonic_s() + RESERVED_S)
 
     def enforce(self, state: PartitionState, data: bytes) -> bytes:
-        """Returns the command `data` as it should be proposed: each prepare that needs a reserved
-        key is replaced by a YIELD, which fails it.
+        """Applies the reservations to the command `data`, and returns the command to propose.
 
-        Also reserves the keys that the command cannot write because transactions have locked them,
-        and ends the reservations of the keys that it can write.
+        If a transaction's PREPARE operation needs a reserved key, it is replaced by a YIELD
+        operation, which makes the prepare fail.
+
+        This method also updates the reservations. It reserves the keys that the command cannot
+        write because transactions have locked them, and ends the reservations of the keys that
+        the command can write.
         """
         reserved = self._reservations_of(state)
         if reserved is None:

@@ -61,7 +61,7 @@ class Rounds(HostPart):
         read: SubmitRead,
         propose: Callable[[Replica, bytes], Index],
     ) -> None:
-        """`read` submits a linearizable read, and `propose` an internal command."""
+        """`read` submits a linearizable read. `propose` proposes an internal command."""
         stores = shared.stores
         self._shared = shared
         self._scheduler = shared.scheduler
@@ -144,9 +144,9 @@ class Rounds(HostPart):
         self.applies.drop(group)
 
     def _schedule_ready_reads(self) -> None:
-        """Schedules a round (main loop iteration) for reads whose entries were applied late.
+        """Schedules a main loop iteration to serve the reads that waited for a delayed apply.
 
-        In a group without peers, nothing else would trigger the next round.
+        In a group without peers, nothing else would trigger that iteration.
         """
         for replica in self._shared.replicas.values():
             if replica.has_ready_reads:

@@ -54,10 +54,10 @@ class SpaceMonitor:
         self._update()
 
     def record_refusal(self, by: str | None, shortage: str = "") -> None:
-        """Records that a write was refused for lack of space, and awaits a retry.
+        """Records whether a write that was refused for lack of space is awaiting a retry.
 
-        `by` names the component that refused it; None means that no write waits any more.
-        `shortage` names the resource that the log lacks, if it is not disk space.
+        `by` names the component that refused the write, or is None if no write is waiting. If
+        the commit log lacks a resource other than disk space, `shortage` names that resource.
         """
         self._shortage = shortage
         if by != self._refused_by:
@@ -81,10 +81,10 @@ class SpaceMonitor:
 
     @property
     def has_space_to_flush(self) -> bool:
-        """Whether the engine may flush.
+        """Whether there is enough free disk space for the engine to flush.
 
-        A flush lets the log release segments, so it stays allowed until a quarter of the reserve is
-        left.
+        Flushing is allowed until only a quarter of the reserved space is left, because a flush
+        lets the commit log release segments.
         """
         return self.free_bytes is None or self.free_bytes >= self._reserve_bytes // 4
 

@@ -89,7 +89,10 @@ class RequestTracer:
         monotonic_s: Callable[[], float],
         last_write_s: Callable[[], tuple[float, float]],
     ) -> None:
-        """`last_write_s` returns the start and end of the last log write."""
+        """Creates a tracer that makes its spans with `spans`.
+
+        `last_write_s` returns the start and end times of the latest write to the commit log.
+        """
         self._spans = spans
         self._monotonic_s = monotonic_s
         self._last_write_s = last_write_s

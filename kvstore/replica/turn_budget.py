@@ -42,7 +42,8 @@ class TurnBudget:
     def begin_round(self) -> None:
         """Renews the budget at the start of a round (an iteration of the host's main loop).
 
-        An exhausted budget stays empty for PAUSE_ROUNDS rounds first, so that other work can run.
+        If the budget was exhausted, it is renewed only after PAUSE_ROUNDS more rounds, so that
+        other work can run in between.
         """
         if self._pause_rounds:
             self._pause_rounds -= 1

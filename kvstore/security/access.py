@@ -228,8 +228,11 @@ def check_name(kind: str, name: str) -> None:
 
 
 def _by_name(kind: str, values: Iterable[N], limit: int) -> dict[str, N]:
-    """Returns `values` by name, sorted so that equal states encode to equal bytes. Raises
-    InvalidArgument, which calls them `kind`, if there are more than `limit`."""
+    """Returns a dict of `values` by name, sorted so that its encoding is deterministic.
+
+    Raises InvalidArgument if there are more than `limit` values. `kind` names the values
+    in that error.
+    """
     found = {value.name: value for value in sorted(values, key=lambda each: each.name)}
     if len(found) > limit:
         raise InvalidArgument(f"{len(found)} {kind}; the limit is {limit}")

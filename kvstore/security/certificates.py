@@ -90,8 +90,10 @@ class CertificateAuthority:
         _write_pair(folder, CA, self.certificate, self._key)
 
     def issue(self, folder: Path, uri: str, hosts: Sequence[str], days: int) -> None:
-        """Writes a certificate and a new key for the name at the end of `uri`, replacing existing
-        files. Only nodes have `hosts`, since clients never connect to a user.
+        """Writes a certificate and a new private key for the node or user that `uri` names.
+
+        The files are named after the last part of `uri`, and replace any existing ones. `hosts`
+        is empty for a user, because only nodes accept connections.
         """
         name = uri.rpartition("/")[2]
         key = ec.generate_private_key(ec.SECP256R1())

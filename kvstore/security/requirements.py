@@ -30,12 +30,14 @@ def effective_requirements(
     recorded: SecurityRequirements,
     peers: Mapping[str, SecurityRequirements],
 ) -> SecurityRequirements:
-    """Returns the TLS and auth modes that a starting node must use. `given` comes from the node's
-    settings, and takes precedence. `recorded` comes from its last start, and `peers` from the nodes
-    that responded, by address.
+    """Returns the TLS and auth modes that a starting node must use.
 
-    Raises ConfigurationError if the node inherits a requirement that its settings cannot meet, such
-    as TLS without a certificate.
+    `given` holds the modes in the node's settings, which take precedence. The node inherits
+    the remaining requirements from `recorded`, the modes at its last start, and from
+    `peers`, the modes of the nodes that responded, by address.
+
+    Raises ConfigurationError if the node inherits a requirement that its settings cannot
+    meet, such as TLS without a certificate.
     """
     sources = {"at its last start this node required": recorded}
     # A refusal of unencrypted connections names no cluster, so it may come from a stale address

@@ -1,8 +1,9 @@
-"""Determines whether a node has caught up, so that a rollout may stop the next node.
+"""Determines whether a node has caught up, so that a rolling restart may stop the next node.
 
-A node that knows its leaders may still lack entries, or a vote. A follower cannot tell by itself,
-because leaders send it a commit index that is capped at its own match index. So the node asks the
-leaders.
+A node that knows the leaders of its groups may still lack log entries, or may not be a voter
+yet. A follower cannot tell whether it lacks entries, because the leader caps the commit index
+that it sends at the follower's match index. The node therefore asks the leaders for their
+status.
 """
 
 from __future__ import annotations
@@ -53,8 +54,11 @@ def outage_reason(view: NodeView) -> str:
 
 
 def lag_reason(view: NodeView, leaders: Leaders) -> str:
-    """Returns a message that names a Raft group in which this node lacks entries or its vote; "" if
-    there is none. `leaders` has each group's status as reported by its leader."""
+    """Returns why this node has not caught up yet, or "" if it has.
+
+    The message names a Raft group in which the node lacks entries or is not yet a voter.
+    `leaders` holds the status of each group, as reported by the group's leader.
+    """
     cluster_map = view.host.meta.map
     if cluster_map is None:
         return STARTING

@@ -17,14 +17,17 @@ from kvstore.service.node_view import NodeView
 
 
 class _Confirmation:
-    """Waits for the result of one read, and runs an action on exactly the state that served it."""
+    """Receives the result of a read that confirms leadership, and then runs an action.
+
+    The action runs immediately, so it sees exactly the state that served the read.
+    """
 
     def __init__(self, action: Callable[[], None] | None) -> None:
         self.done: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._action = action
 
     def settle(self, slot: int, result: SectionResult) -> None:
-        """Implements `Reply.settle`: runs the action if the read succeeded, and completes
+        """Implements `ResponseSink.settle`: runs the action if the read succeeded, and completes
         `done`."""
         if self.done.done():
             return
@@ -46,11 +49,12 @@ async def confirm_leadership(
     query: Scan | None = None,
     action: Callable[[], None] | None = None,
 ) -> None:
-    """Confirms with a majority that this node leads `group` (ReadIndex), and waits until it has
-    applied everything that was committed before the call.
+    """Confirms with a majority that this node leads `group` (ReadIndex).
 
-    With a scan as `query`, also waits for cross-partition transactions that have written in its
-    range. `action` runs on exactly the state that serves the read. Raises Unavailable.
+    Then waits until the node has applied everything that was committed before the call. If
+    `query` is a scan, also waits for cross-partition transactions that have writes in its
+    range. `action` is called at the moment when a linearizable read would be served, so it
+    sees exactly the state that such a read would see. Raises Unavailable.
     """
     confirmation = _Confirmation(action)
     request = ReadRequest(confirmation, 0, [] if query is None else query)

@@ -1,12 +1,12 @@
 """Measures this node's load: request rates, latencies and hot keys.
 
-`record_batch` runs once per Batch call, after all its results are in. It updates plain integers,
-which reports read on demand.
+`record_batch` runs once per Batch RPC, after all its results are known. It only updates plain
+integers, which are read when a report is requested.
 
-Hot keys are found by sampling one operation in STRIDE_MAX, or more under light load. Each sample is
-weighted by the stride.
+Hot keys are found by sampling one in every n operations, and counting each sample n times. This
+n is the *stride*. It is STRIDE_MAX under heavy load, and smaller under light load.
 
-Rates and hot keys cover the last one to two WINDOW_S.
+Rates and hot keys cover a recent period of between WINDOW_S and twice WINDOW_S seconds.
 """
 
 from __future__ import annotations
@@ -131,8 +131,11 @@ class LoadTracker:
         began_s: float,
         now_s: float,
     ) -> None:
-        """Updates the counters, latencies and key samples for a finished `Batch` RPC that arrived
-        at `began_s`. `results` has the result of each per-partition request."""
+        """Updates the counters, latencies and key samples for a finished `Batch` RPC.
+
+        The RPC arrived at `began_s`. `results` has the result of each of its per-partition
+        requests.
+        """
         if now_s >= self._adapted_at_s + _ADAPT_INTERVAL_S:
             self._adapt_stride(now_s)
         last = done = 0

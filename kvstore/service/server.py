@@ -74,8 +74,9 @@ class NodeServer:
     ) -> None:
         """Binds `listen` ("host:port"). Raises ConfigurationError on failure.
 
-        With `tls`, all connections are encrypted or, if TLS is optional, those that ask for it.
-        `requests_bytes` limits the large requests that are not answered yet.
+        With `tls`, all connections are encrypted. If TLS is configured as optional, a
+        connection is encrypted only if its client starts a handshake. `requests_bytes` limits
+        the total size of the large requests that have not been answered yet.
         """
         raise_open_files_limit()
         self._listener = Listener(bind(listen))

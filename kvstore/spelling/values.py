@@ -70,7 +70,10 @@ def _is_address(text: str) -> bool:
 
 
 def _guess_address(text: str) -> str:
-    """Guesses the address meant by a URL, "n1=host:port", or a bare host, IPv6 address or port."""
+    """Guesses which host:port the user meant by the malformed address `text`.
+
+    `text` may be a URL, "n1=host:port", a bare host, a bare IPv6 address or a bare port.
+    """
     rest = re.split(r"[/?#]", _SCHEME.sub("", text))[0]
     rest = re.split(r"[@=]", rest)[-1]
     host, _, port = rest.rpartition(":")

@@ -19,7 +19,11 @@ def memory_limit_bytes(root: Path = Path("/")) -> int | None:
 
 
 def _limit_files(root: Path) -> Iterator[Path]:
-    """Yields the files that may hold a limit. A container often sees its own cgroup at the top."""
+    """Yields the cgroup files that may hold a memory limit for this process.
+
+    Includes the files of all ancestor cgroups, because a container often sees its own
+    cgroup at the root of the hierarchy.
+    """
     for line in _read(root / "proc/self/cgroup").splitlines():
         controllers, _, path = line.partition(":")[2].partition(":")
         if not controllers:

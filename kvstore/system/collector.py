@@ -1,10 +1,12 @@
 """Keeps the pauses of Python's garbage collector short while a process has very many callers.
 
-A full collection visits every object. With 10,000 waiting callers that takes longer than an
-election timeout, and finds almost nothing. So objects that survive one collection are *frozen*:
-later collections skip them, but reference counting still frees them. Frozen objects in a reference
-cycle stay until the next full collection, which runs when the callers have left, or when memory has
-grown more than their number explains. Connections and watches break their cycles when they end.
+A full collection visits every object. With 10,000 waiting callers, it takes longer than an
+election timeout and finds almost no garbage. So objects that survive one collection are
+*frozen*: later collections skip them, but reference counting still frees them.
+
+Frozen objects in a reference cycle are freed only by the next full collection. It runs when the
+callers have left, or when memory has grown by more than the number of callers can explain.
+Connections and watches break their own reference cycles when they end.
 """
 
 from __future__ import annotations
@@ -52,8 +54,11 @@ def tune_for_serving() -> None:
 
 
 class GcController:
-    """Decides by load when to hide objects from Python's GC (`gc.freeze`), and when to collect
-    them all."""
+    """Controls Python's garbage collector according to the load on the process.
+
+    Decides when to exempt existing objects from collection (`gc.freeze`), and when to run a
+    full collection that includes them.
+    """
 
     def __init__(self, usage: Callable[[], ProcessUsage]) -> None:
         self._usage = usage
@@ -63,11 +68,17 @@ class GcController:
 
     @property
     def is_freezing(self) -> bool:
-        """Whether the load is so high that new objects should be frozen often."""
+        """Whether the load is so high that new objects should often be frozen.
+
+        Garbage collections skip frozen objects (`gc.freeze`).
+        """
         return self._base is not None
 
     def check(self) -> None:
-        """Starts or stops freezing, and runs a full collection if one is due."""
+        """Starts or stops freezing objects (`gc.freeze`), depending on the process's load.
+
+        Also runs a full garbage collection if one is due.
+        """
         now, base = self._usage(), self._base
         if base is None:
             if now.load >= LOAD_MIN:

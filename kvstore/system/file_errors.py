@@ -1,15 +1,15 @@
-"""Classifies file errors, which determines how the node handles them.
+"""Classifies file errors. The kind of an error determines how the node reacts.
 
-| kind | the operation | the node |
+| kind | what happened to the operation | what the node does |
 | --- | --- | --- |
-| space | was not done, for lack of disk space | refuses writes, and tries again |
-| shortage | was not done, for lack of descriptors or memory | the same |
-| transient | was interrupted | the same |
-| damage | may have been done in part | stops: a restart finds out what is on the disk |
+| space | not done, for lack of disk space | refuses writes, and retries |
+| shortage | not done, for lack of descriptors or memory | refuses writes, and retries |
+| transient | interrupted | refuses writes, and retries |
+| damage | possibly done in part | stops, so that a restart can find out what is on the disk |
 
-A file system that became read-only counts as damaged, since most remount that way after an error.
-A failed sync is damage whatever its error number, since earlier writes may be lost: callers of
-`sync` do not use this module.
+A file system that became read-only counts as damaged, because most file systems remount
+themselves read-only after an error. A failed sync always counts as damage, because earlier
+writes may be lost. Callers of `sync` therefore do not use this module.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ _KINDS: Final = {
     errno.EROFS: FileErrorKind.DAMAGE,
 }
 NO_SPACE_ERRNOS: Final = frozenset(n for n, kind in _KINDS.items() if kind is FileErrorKind.SPACE)
-"""The error numbers of Trouble.SPACE."""
+"""The error numbers of FileErrorKind.SPACE."""
 _REMEDIES: Final = {
     errno.EDQUOT: "raise the quota of the node's user, or remove files of that user",
     errno.EFBIG: "raise the limit of file sizes (ulimit -f, or LimitFSIZE= of the service)",

@@ -57,7 +57,8 @@ def home_folder() -> Path:
 def expand_home(path: Path) -> Path:
     """Expands a leading ~ or $HOME in `path`, unless the literal path exists.
 
-    No shell expands them in a config file, or the ~ in `--data-dir=~/data`.
+    This is needed for paths in config files, which no shell has expanded, and for options
+    such as `--data-dir=~/data`, in which the shell leaves the ~ as it is.
     """
     first = path.parts[0] if path.parts else ""
     if not first.startswith(("~", "$")) or os.path.exists(path):

@@ -166,8 +166,9 @@ class SystemLock(SystemFile):
 class SystemFileSystem:
     """The machine's file system. Files that it creates are readable only by the node's user.
 
-    Recently synced directories stay open. Otherwise, a log that runs out of descriptors while it
-    adds a segment could neither complete nor undo that step.
+    Recently synced directories are kept open, so that syncing them again needs no new file
+    descriptor. Otherwise, if descriptors ran out while the commit log was adding a segment,
+    the log could neither complete nor undo that step.
     """
 
     __slots__ = ("_folders", "_mutex")

@@ -60,8 +60,11 @@ class ReadService:
         return len(self._reads)
 
     def is_idle(self) -> bool:
-        """Returns whether no reads are pending and no read used the lease since the last call. A
-        group that is using its lease must not become quiescent, which would end the lease."""
+        """Returns whether no reads are pending, and none has used the lease since the last call.
+
+        The lease matters because an idle group becomes quiescent, which would end a leader
+        lease that is still in use.
+        """
         was_leased, self._was_leased = self._was_leased, False
         return not (self._reads or self._reads.confirmed or was_leased)
 
@@ -97,11 +100,11 @@ class ReadService:
         return True
 
     def begin_host_round(self) -> int:
-        """Starts a ReadIndex round for which the host asks the peers, so that no heartbeats are
-        sent.
+        """Starts a ReadIndex round in which the host, not a heartbeat, contacts the peers.
 
-        Returns the round's number, or 0 if the host need not ask. Always returns 0 if leases are
-        on, since heartbeats must then carry the round to renew the lease.
+        Returns the round's number, or 0 if the host does not need to contact them. Always
+        returns 0 if leases are on, because the round must then use heartbeats, which renew the
+        lease.
         """
         if self._lease is not None or not self.begin_round():
             return 0
@@ -113,10 +116,10 @@ class ReadService:
         return bool(self._reads.open_round) or self._usable_lease() is not None
 
     def heartbeat_round(self, now_us: int | None) -> int:
-        """Returns the number of the leadership check (ReadIndex round) for outgoing heartbeats.
+        """Returns the number of the ReadIndex round that outgoing heartbeats should carry.
 
-        Returns 0 if there is none. While a lease is usable, every call starts a new round to renew
-        the lease.
+        Returns 0 if no round is awaiting confirmation. While a leader lease can be used, every
+        call starts a new round, so that the responses renew the lease.
         """
         lease = self._usable_lease()
         if lease is None or now_us is None:
@@ -139,10 +142,11 @@ class ReadService:
                 self._confirm()
 
     def on_configuration(self) -> None:
-        """Drops the lease and recounts unconfirmed ReadIndex rounds after a configuration change.
+        """Drops the lease and rechecks pending ReadIndex rounds after a configuration change.
 
-        The new voters have made no lease promise. They may already form a quorum for such a round,
-        in which case no further response would arrive to trigger the check.
+        The lease is dropped because the new voters have not promised to honor it. The rounds
+        are rechecked because the responses already received may form a quorum of the new
+        voters. In that case, no further response would arrive to trigger the check.
         """
         self.drop_lease()
         self._confirm()

@@ -44,14 +44,15 @@ class Replication:
             )
 
     def check_steady_traffic(self) -> bool:
-        """Returns whether replication traffic makes heartbeats redundant, unless reads need them.
+        """Returns whether append traffic is steady enough to make heartbeats unnecessary.
 
-        That is so if, since the last call, each peer was sent a request in every tick and responded
-        at least once.
+        Reads may still need heartbeats. Traffic is steady if, since the last call, each peer
+        was sent an append request in every tick and has responded at least once.
 
-        Requests without responses are not enough. A follower with a stuck disk acknowledges
-        nothing, so the leader would consider it dead. A follower with a full disk drops requests,
-        so it would consider the leader dead. Both still respond to heartbeats immediately.
+        The response is required for two reasons. A follower with a stuck disk acknowledges no
+        appends, so without heartbeats the leader would consider it dead. A follower with a full
+        disk drops appends, so without heartbeats it would consider the leader dead. Both
+        followers still respond to heartbeats immediately.
         """
         ticks = max(_STEADY_TICKS_MIN, self._state.config.heartbeat_ticks)
         is_steady = bool(self.progress)

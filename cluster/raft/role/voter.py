@@ -8,12 +8,12 @@ from kvstore.cluster.raft.state import ReplicaState
 
 
 def protects_leader(state: ReplicaState, request: VoteRequest) -> bool:
-    """Returns whether this replica heard from a leader too recently to help replace it (6.4.1,
-    9.6).
+    """Returns whether `request` must be denied because a leader was heard from recently.
 
-    Two requests are exempt: one that the leader has ordered in a leadership transfer, and the
-    leader's own campaign after a restart. With leases, the protection is also timed by the clock,
-    and lasts across terms and restarts (6.4.1).
+    See the Raft dissertation, 6.4.1 and 9.6. Two kinds of vote request are exempt: a
+    request that the leader has ordered in a leadership transfer, and the leader's own
+    request after it has restarted. If leases are enabled, the period in which requests are
+    denied is also measured by the clock, and continues across terms and restarts (6.4.1).
     """
     if request.handover:
         return False

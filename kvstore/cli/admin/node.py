@@ -123,7 +123,10 @@ def _add_node(parser: Parser) -> None:
 def _run_interruptible(
     options: Options, work: Callable[[AsyncClient], Awaitable[T]], interrupt_message: str
 ) -> T:
-    """Runs `work`. On Ctrl-C, prints `interrupt_message`: what the cluster continues to do."""
+    """Runs `work`, and prints `interrupt_message` if the user presses Ctrl-C.
+
+    The message should say what the cluster keeps doing after the command has exited.
+    """
     try:
         return options.run(work)
     except KeyboardInterrupt:

@@ -153,8 +153,8 @@ def _read_small_file(path: str) -> str:
 def _regular_file(path: str) -> str:
     """Returns `path` with a leading ~ expanded.
 
-    Raises NeedsFullClient unless it is a regular file, because the full CLI could not read a pipe
-    a second time.
+    Raises NeedsFullClient unless the path names a regular file. The fast path must not read
+    a pipe, because the full CLI may still take over and would then find the pipe empty.
     """
     if not os.path.exists(path):
         path = os.path.expanduser(path)

@@ -1,6 +1,7 @@
-"""The few encodings that short_call.py needs, rewritten here because the libraries load slowly.
+"""Minimal copies of the encodings that short_call.py needs.
 
-Tests compare the results of short commands with those of the client.
+They are reimplemented here because the usual libraries load slowly. Tests check that the CLI's
+fast path, which uses them, gives the same results as the full client.
 """
 
 from __future__ import annotations

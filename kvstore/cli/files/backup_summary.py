@@ -9,7 +9,11 @@ from kvstore.backup.file_format import BackupFooter, BackupHeader
 
 
 def describe_scope(header: BackupHeader) -> str:
-    """Returns a phrase that says whether a backup is one cluster-wide snapshot, and has users."""
+    """Returns a phrase that describes a backup's scope.
+
+    The phrase says whether all partitions were captured at the same moment, and whether the
+    backup includes users and roles.
+    """
     moment = "one moment" if header.is_snapshot else "each partition at its own moment"
     return f"{moment}, {'with' if header.has_users else 'no'} users and roles"
 

@@ -74,11 +74,12 @@ class InputFile:
 
 @contextmanager
 def rereadable_file(path: Path, read_all: Callable[[BinaryIO, str], None]) -> Iterator[Path]:
-    """Yields the path of a plain file with the data of `path`, which can be read repeatedly.
+    """Yields the path of an uncompressed, rereadable file with the data of `path`.
 
-    If `path` is compressed or a stream, the file is a temporary copy. `read_all` is called with the
-    data and its name, and only the bytes that it reads are copied, so it can refuse invalid data
-    before the disk fills up. Raises CorruptionError if the compressed data is damaged.
+    If `path` is compressed or is a stream, the file is a temporary copy. To make the copy,
+    this calls `read_all` with a reader of the data and the input's name. Only the bytes
+    that `read_all` reads are copied, so it can reject invalid data before the disk fills
+    up. Raises CorruptionError if the compressed data is damaged.
     """
     with closing(InputFile(path)) as file:
         if path.is_file() and not file.is_compressed:

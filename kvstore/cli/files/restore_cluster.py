@@ -1,7 +1,8 @@
-"""The steps of a restore that concern the cluster rather than its keys: revisions and users.
+"""The steps of a restore that raise the cluster's revisions and add its users.
 
-Restoring keys needs neither admin rights nor a finished upgrade. So a step that the caller or the
-cluster cannot take is skipped with a warning.
+These steps can fail if the caller lacks admin rights, or if the cluster has not finished an
+upgrade. Restoring the keys needs neither. So a step that is refused is skipped with a warning,
+and the restore continues.
 """
 
 from __future__ import annotations
@@ -85,9 +86,10 @@ async def try_restore_users(client: AsyncClient, saved: Access | None) -> Restor
 
 
 async def restore_users(client: AsyncClient, saved: Access) -> RestoredAccess:
-    """Adds the backup's users and roles, except where the cluster has one of the same name.
+    """Adds the backup's users and roles, except those whose names the cluster already has.
 
-    Returns how many were added. Warns of name clashes, and that revoked access is valid again.
+    Returns how many were added. Prints a warning about name clashes. Also warns that any
+    access that was revoked after the backup is now valid again.
     """
     await _require_upgrade(client)
     before = await UserManager(client).restore(saved)

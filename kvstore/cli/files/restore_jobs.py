@@ -183,8 +183,9 @@ async def _load_rows(
 async def _is_origin_in_use(client: AsyncClient, header: BackupHeader) -> bool:
     """Returns whether the backup was taken from this cluster, and the cluster has keys.
 
-    Programs may then hold locks in the cluster, whose fencing tokens must stay valid. If the keys
-    come from an interrupted restore instead, that restore has already raised the revisions.
+    If so, programs may hold locks in the cluster, and their fencing tokens must stay valid.
+    The keys may instead come from an interrupted restore, but such a restore has already
+    raised the revisions.
     """
     is_origin = (await client.cluster_map()).cluster_id == header.cluster_id
     return is_origin and bool([key async for key in client.scan_keys(limit=1)])

@@ -60,9 +60,9 @@ def format_of(path: Path) -> FileFormat | None:
 
 @dataclass(frozen=True, slots=True)
 class FileLayout:
-    """The user's options for an imported or exported file: its format, encoding and fields.
+    """The user's options for an imported or exported file: format, encoding and fields.
 
-    What is not given is detected from the file's name and content.
+    Options that the user omits are detected from the file's name and content.
     """
 
     format: FileFormat | None = None

@@ -37,9 +37,10 @@ _NEEDS_QUOTES: Final = re.compile(r'^([\s\ufeff{\[]|sep=)|[\t\r\n",;|]|\s$', re.
 def row_writer(path: Path, layout: FileLayout = FileLayout()) -> Iterator[RowWriter]:  # noqa: B008 - frozen
     """Yields a RowWriter that exports rows to `path`, as JSON, CSV or TSV.
 
-    A file appears only when complete, and a stream gets each row immediately. The exception is CSV
-    or TSV without a value field: its columns are the fields of all rows, so it is written at the
-    end.
+    If `path` is a regular file, it appears only when it is complete. If it is a stream,
+    such as a pipe, it gets each row immediately. However, CSV or TSV without a designated
+    value field is always written at the end, because its columns depend on the fields of
+    all rows.
     """
     stream_default = FileFormat.CSV if layout.spreadsheet else FileFormat.JSONL
     kind = layout.format or format_of(path) or (stream_default if is_stream(path) else None)

@@ -113,10 +113,11 @@ def _scan(options: Options, args: Namespace) -> None:
 
 
 class ScanPrinter:
-    """Prints the rows of a scan as they arrive. Tables come in parts, to bound memory.
+    """Prints the rows of a scan as they arrive.
 
-    With `is_buffered`, lines are buffered until `drain` is awaited. `drain` does not block the
-    event loop if the reader of a pipe pauses, so the client can keep the scan's snapshot alive.
+    A table is printed in several parts, to limit memory use. With `is_buffered`, lines are
+    held until `drain` is awaited. `drain` does not block the event loop when the output
+    pipe is full, so the client can keep the scan's snapshot alive in the meantime.
     """
 
     def __init__(

@@ -74,8 +74,9 @@ class ReceiptCollector:
     ) -> T:
         """Runs `work` with a client, prints the receipts of its requests, and returns its result.
 
-        A receipt says which node served a request, and from which state. With `in_json` and JSON
-        output, receipts are printed only on failure: the caller adds them to its own result.
+        A receipt says which node served a request, and from which state. If the output format
+        is JSON and `in_json` is set, the caller includes the receipts in its own JSON result,
+        so this method prints them only if `work` fails.
         """
 
         async def run_and_save_token(client: AsyncClient) -> T:

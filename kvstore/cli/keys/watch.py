@@ -171,7 +171,10 @@ def _json_line(change: Change, args: Namespace) -> bytes:
 
 
 def _cancel_on_sigterm() -> None:
-    """Makes SIGTERM cancel this task only once, since `timeout` may send the signal twice."""
+    """Installs a SIGTERM handler that cancels the current task.
+
+    The handler ignores repeated signals, because the `timeout` command may send two.
+    """
     import asyncio  # noqa: PLC0415 - not for --help
 
     task = asyncio.current_task()

@@ -276,7 +276,7 @@ def attach(args: Namespace, show: Callable[[str], None] | None = None) -> local.
 def waiting_for_nodes() -> Iterator[Callable[[str], None]]:
     """Yields a function that shows a status line while the command waits for nodes.
 
-    Cuts an Unavailable error from the block down to its first line.
+    If the `with` block raises Unavailable, only the first line of the message is kept.
     """
     with status_line() as show:
         try:

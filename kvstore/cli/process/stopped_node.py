@@ -57,9 +57,10 @@ class GroupSurvey:
     """The map epoch at which the node last joined the group; None for an initial member."""
 
     def begin_member_epoch(self, member_epoch: MemberEpoch) -> None:
-        """Starts a new period of this node's membership in the group, or ends the current one.
+        """Records that this node has joined or left the group, as stated by `member_epoch`.
 
-        The log and hard state read so far are discarded, unless `member_epoch` is unchanged.
+        If `member_epoch` differs from the current one, the log and hard state read so far are
+        discarded.
         """
         if member_epoch != self.member_epoch:
             self.member_epoch, self.log, self.hard_state = member_epoch, LogStore(0), HardState()
@@ -77,8 +78,10 @@ class GroupSurvey:
 
 
 class StoppedNode:
-    """A read-only view of an unused data directory. It needs as much memory as a starting node: 32
-    bytes for each record of the commit log.
+    """A read-only view of the data directory of a stopped node.
+
+    The view needs as much memory as a starting node: 32 bytes for each record of the commit
+    log.
     """
 
     log_format: Final = FORMAT_VERSION
@@ -114,8 +117,10 @@ class StoppedNode:
             self.notes.append(f"marked as damaged, and not used any more: {damage.reason}")
 
     def check_unused(self) -> None:
-        """Raises ConfigurationError if a node uses the directory, since reads may be
-        inconsistent."""
+        """Raises ConfigurationError if a node is running on the data directory.
+
+        The directory could otherwise change while it is being read.
+        """
         if self._files.is_locked(posixpath.join(self.path, LOCK_NAME)):
             raise ConfigurationError(
                 f"a node runs on {self.path} (process {lock_holder(self._files, self.path)}):"

@@ -151,10 +151,11 @@ def _send(data: bytes) -> None:
 
 
 def _open_terminal() -> int:
-    """Opens the terminal behind standard output, to read keys whatever standard input is.
+    """Opens the terminal that standard output goes to, in order to read key presses.
 
-    A separate descriptor is needed, because the event loop makes it non-blocking, which would break
-    the shell.
+    This works even if standard input is redirected. The terminal is opened anew because the
+    event loop makes the descriptor non-blocking, and doing so to an inherited descriptor
+    would break the user's shell.
     """
     try:
         name = os.ttyname(sys.stdout.fileno())

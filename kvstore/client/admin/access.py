@@ -60,9 +60,9 @@ class UserInfo:
 class UserManager:
     """Manages the users and roles of a client's cluster.
 
-    A change returns once all responding nodes have applied it, or after 2 s if one is cut off from
-    the others. Changes are safe to repeat. All methods raise InvalidArgument if the cluster rejects
-    the request.
+    A method that makes a change returns once all responding nodes have applied the change.
+    If a node is cut off from the others, the method waits 2 s for it. Changes are safe to
+    repeat. All methods raise InvalidArgument if the cluster rejects the request.
     """
 
     def __init__(

@@ -70,9 +70,10 @@ BackupEvent = SectionStart | bytes | PartitionRestart | SectionEnd
 
 @dataclass(frozen=True, slots=True)
 class BackupRestart:
-    """The event that the cluster snapshot was lost, and that all partitions must be discarded.
+    """Signals that a backup must start over, because its cluster snapshot was lost.
 
-    The backup restarts at partition 0 of a newer snapshot.
+    The data received so far must be discarded, for all partitions. The backup restarts at
+    partition 0, from a newer snapshot.
     """
 
     reason: str
@@ -81,10 +82,11 @@ class BackupRestart:
 async def snapshot_events(
     core: ClientCore, timeout_s: float | None = None
 ) -> AsyncGenerator[BackupEvent | BackupRestart, None]:
-    """Yields the data of all partitions in order, as they were at one moment after the call.
+    """Yields the data of all partitions in order, from one snapshot taken during the call.
 
-    `timeout_s` applies to taking the snapshot, and then as in `partition_events`. Raises
-    Unavailable and ResourceExhausted. A cluster below feature level 2 counts as unavailable.
+    `timeout_s` limits the time to take the snapshot, and then applies to each partition as
+    in `partition_events`. Raises Unavailable or ResourceExhausted. Unavailable is also
+    raised if the cluster is below feature level 2.
     """
     for attempt in count(1):
         views = await take_snapshot(core, timeout_s, EXTRA_WAIT_S)
@@ -109,12 +111,14 @@ async def partition_events(
     timeout_s: float | None,
     views: SnapshotViews | None = None,
 ) -> AsyncGenerator[BackupEvent, None]:
-    """Yields the partition's data, including every write that was acknowledged before the call.
+    """Streams a partition's data for a backup.
 
-    `timeout_s` applies to each start of the stream, and to each chunk, which gets at least
-    CHUNK_TIMEOUT_S_MIN. Raises Unavailable, ResourceExhausted and InvalidArgument.
+    The data include every write that was acknowledged before the call. With `views`, they
+    come from that cluster snapshot instead, and the call may raise ScanExpired.
 
-    With `views`, yields the partition as that snapshot shows it, and may raise ScanExpired.
+    `timeout_s` limits each attempt to start the stream, and the wait for each chunk. The
+    timeout for a chunk is at least CHUNK_TIMEOUT_S_MIN. Raises Unavailable,
+    ResourceExhausted and InvalidArgument.
     """
     timeout_s = core.checked_timeout_s(timeout_s)
     dispatcher, _ = await core.begin(timeout_s)

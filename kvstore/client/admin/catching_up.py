@@ -45,9 +45,11 @@ async def wait_caught_up(
 
 
 def lag_reason(before: ClusterStatus, now: ClusterStatus) -> str:
-    """Returns why no node may be stopped `now`; "" if one may.
+    """Returns why it is not yet safe to stop a node, or "" if it is safe.
 
-    All nodes must accept writes, vote, and have applied the entries that were committed `before`.
+    `before` and `now` are an earlier and the current status of the cluster. It is safe once
+    all nodes accept writes, can vote, and have applied every entry that `before` shows as
+    committed.
     """
     if reasons := [reason for node in now.nodes if (reason := _node_reason(now, node))]:
         return "; ".join(reasons)

@@ -61,7 +61,7 @@ class AdminCall:
         newest_map: Callable[[], Awaitable[ClusterMap]],
         deadline_s: float,
     ) -> None:
-        """`deadline_s` is on the event loop's clock."""
+        """Prepares a call that is retried until `deadline_s`, on the event loop's clock."""
         self._connections = connections
         self._newest_map = newest_map
         self._deadline_s = deadline_s
@@ -93,11 +93,12 @@ class AdminCall:
     async def _call_any_node(
         self, method: Method[Q, R], request: Q, cluster_map: ClusterMap
     ) -> R | None:
-        """Returns the first response of any node, or None. Raises InvalidArgument on rejection.
+        """Tries the nodes in turn, and returns the first response, or None if no node responds.
 
-        If a node is slow, the next one is asked without cancelling the first, because all may be
-        slow. So a request may arrive late; the version (epoch) that it carries keeps it from
-        undoing a later change.
+        Raises InvalidArgument if a node rejects the request. If a node is slow, the next node
+        is asked as well. The earlier call is not cancelled, because all nodes may be slow. A
+        request may therefore arrive late, but it cannot undo a later change, because it names
+        the version (epoch) on which it is based.
         """
         responses: list[R] = []
 
@@ -144,7 +145,10 @@ class PreferLeadersCall(AdminCall):
     """One admin call that gathers the partition leaders on a node, or spreads them evenly."""
 
     async def run(self, node_id: str) -> LeaderPlacement:
-        """Makes `node_id` lead all its partitions, or spreads the leaders if it is empty."""
+        """Makes node `node_id` the leader of all partitions that it holds.
+
+        If `node_id` is empty, spreads the leaders evenly over the nodes instead.
+        """
         request = admin_pb2.PreferLeadersRequest(node_id=node_id)
         cluster_map = await self._retry_until_response(partial(self._call_meta_leader, request))
         while True:

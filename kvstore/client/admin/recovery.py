@@ -1,7 +1,11 @@
-"""Recovers a cluster that has lost a majority: surveys, freezes and thaws the surviving nodes.
+"""Recovers a cluster that has lost its majority.
 
-Each run freezes all survivors under a higher attempt number, and plans from what they report then.
-So a run may be interrupted at any point and repeated, and late calls of an earlier run are refused.
+A recovery surveys the surviving nodes, freezes them (takes them out of their Raft groups), and
+then thaws them with a plan for the recovered cluster.
+
+Each run freezes all survivors with a higher attempt number than the previous run, and bases its
+plan on what they report once frozen. So a run may be interrupted at any point and repeated.
+Nodes refuse late calls from an earlier run.
 """
 
 from __future__ import annotations
@@ -332,7 +336,10 @@ def _members(reports: Reports, newest: ClusterMap) -> Reports:
 
 
 def _keep_only_token(access: Access, token_id: str) -> Access:
-    """Returns `access` with all tokens revoked but one, so that the operator is not locked out."""
+    """Returns `access` with all tokens revoked except `token_id`.
+
+    That token is the operator's, and is kept so that the operator is not locked out.
+    """
     users = [
         replace(user, tokens=tuple(token for token in user.tokens if token.id == token_id))
         for user in access.users.values()

@@ -21,7 +21,10 @@ class ReshapeCall(AdminCall):
     """One request to drain or remove a node, or to pause or resume rebalancing."""
 
     async def run(self, change: ShapeChange, node_id: str, *, dry_run: bool) -> bool:
-        """Sends the request. Returns False while other nodes are still taking over partitions."""
+        """Asks the cluster to make `change`, such as draining or removing a node.
+
+        Returns False while other nodes are still taking over the partitions of `node_id`.
+        """
         known = get_args(ShapeChange)
         if change not in known:
             raise InvalidArgument(f"change is {change!r}; it must be one of {known}")

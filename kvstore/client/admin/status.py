@@ -301,9 +301,10 @@ def _slow_nodes(
 def _shape(
     cluster_map: ClusterMap, leaders: Leaders, responses: Sequence[admin_pb2.StatusResponse]
 ) -> Shape | None:
-    """Returns the placement that the meta group's leader reports, or None.
+    """Returns the placement of partitions on nodes, as the meta group's leader reports it.
 
-    That leader may know nodes that `cluster_map` lacks, and vice versa.
+    Returns None if there is no such report. The report may include nodes that `cluster_map`
+    lacks, and vice versa.
     """
     leader = leaders[META_GROUP][0] if META_GROUP in leaders else None
     reported = [
@@ -418,9 +419,11 @@ def _group_statuses(
 def pending_voters(
     cluster_map: ClusterMap, group: GroupId, leader: admin_pb2.ReplicaStatus
 ) -> tuple[ReplicaId, ...]:
-    """Returns the replicas that vote in `group` by the map, but not yet by its leader's status.
+    """Returns the replicas that should be voters of `group`, but are not voters yet.
 
-    During a membership change, all voters count as pending. Release 0.1.0 reports no voters.
+    The cluster map says which replicas should vote, and the status of the `leader` says
+    which do. During a membership change, all voters in the map count as pending. The result
+    is empty for a leader of release 0.1.0, which does not report its voters.
     """
     voters = voters_by_map(cluster_map, group)
     if not leader.voter_ids:

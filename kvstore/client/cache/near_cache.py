@@ -1,17 +1,20 @@
-"""A client-side cache of reads, invalidated by the change stream.
+"""A client-side cache of reads, which a stream of changes from the cluster invalidates.
 
-A session has seen each partition up to a log index, its *floor*. Once the stream has reached the
-floor, the cache returns the same data as a replica that has applied the log exactly up to the
-floor. So reads from the cache and from replicas form one session.
+**Session reads.** The highest log index that a session has seen in a partition is called its
+*floor*. Once the change stream has reached the floor, the cache returns the same data as a
+replica that has applied the log exactly up to the floor. Reads from the cache and reads from
+replicas therefore form one consistent session.
 
-An entry that was read at the floor is fresh enough even before the stream gets there, unless the
-stream is behind the session's writes. Such a write may have prepared a transaction that has since
-committed, and the stream passes a prepare only when its transaction is resolved.
+A cache entry that was read at the floor is fresh enough even before the stream reaches the
+floor. The exception is when the stream has not yet reached the session's own writes. One of
+those writes may have prepared a transaction that has since committed, and the stream moves past
+a prepare only when its transaction is resolved.
 
-The cache also serves stale reads, if the stream has reached a state that the partition had recently
-enough. The stream's progress cannot prove that, because the polled node may lag or may no longer be
-the leader. A stale read from a replica does prove it, because the response states the age of its
-data. So from time to time, one of a partition's stale reads goes to a replica.
+**Stale reads.** The cache serves a stale read if the stream has reached a state that was
+current recently enough. The stream's progress alone cannot prove how recent a state is, because
+the polled node may lag or may no longer be the leader. The response to a stale read from a
+replica does prove it, because it states the age of its data. So from time to time, the client
+sends one of a partition's stale reads to a replica instead of the cache.
 """
 
 from __future__ import annotations
@@ -127,9 +130,10 @@ class NearCache:
         return entry if updates == self.stream.update_count else None
 
     def find_with_receipt(self, key: bytes, level: Level) -> tuple[bytes | None, Receipt] | None:
-        """Returns the cached record of `key` with a receipt, or None if it is too old for `level`.
+        """Returns the cached record of `key` with a receipt, or None on a cache miss.
 
-        The receipt gives the log index and revision of the partition at which the record is valid.
+        A record that is too old for the consistency `level` counts as a miss. The receipt gives
+        the partition's log index and revision as of which the record is valid.
         """
         entry = self.find(key, level)
         if entry is None:

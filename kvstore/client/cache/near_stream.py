@@ -81,7 +81,9 @@ class NearPartition:
                 self.fresh_as_of_s = max(self.fresh_as_of_s, self.next_fresh_as_of[1])
 
     def record_freshness(self, index: int, as_of_s: float) -> None:
-        """Records that the log up to `index` has all writes acknowledged before `as_of_s`."""
+        """Records that every write acknowledged before the time `as_of_s` has a log index of at
+        most `index`.
+        """
         if index <= self.index:
             self.fresh_as_of_s = max(self.fresh_as_of_s, as_of_s)
         elif self.next_fresh_as_of[0] <= self.index:
@@ -92,7 +94,7 @@ class InvalidationStream:
     """Watches the keys that a near cache has read, and invalidates those that change."""
 
     def __init__(self, core: ClientCore, drop: Callable[[bytes], object]) -> None:
-        """`drop` is called for each key that changes."""
+        """Creates the stream. It calls `drop` for each key that changes, to evict that key."""
         self.partitions: list[NearPartition] = []
         """Empty while the stream is not running."""
         self.update_count = 0
@@ -133,10 +135,10 @@ class InvalidationStream:
         return False
 
     def request_progress(self) -> None:
-        """Asks the nodes soon how far their partitions have advanced.
+        """Schedules a request that asks the nodes how far their partitions have advanced.
 
-        Changes to unwatched keys also advance a partition, and nodes do not report such changes
-        immediately.
+        The request is needed because changes to unwatched keys also advance a partition, and
+        nodes do not report that progress immediately.
         """
         now_s = self._clock_s()
         if (

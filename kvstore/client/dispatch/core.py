@@ -82,9 +82,10 @@ class ClientCore:
     ) -> None:
         """Validates and stores the options of AsyncClient, without connecting.
 
-        `after_callers` and `survives_forks` are for `Client`. `after_callers` schedules a
-        function to run after the threads that just got results have made their next calls. With
-        `survives_forks`, a forked child reconnects on a new loop.
+        Only the synchronous `Client` passes `after_callers` and `survives_forks`.
+        `after_callers` defers a function until the threads that have just received results have
+        made their next calls. With `survives_forks`, a forked child process reconnects on a new
+        event loop.
         """
         login = NO_LOGIN if token is None else with_token(token)
         self.endpoints = parsed_endpoints(endpoints)

@@ -1,12 +1,14 @@
 """Enforces deadlines without a timer for each operation.
 
-A single timer is set to the earliest deadline added since it last fired. When it fires, one sweep
-checks all pending operations and sets the timer to the earliest remaining deadline. While
-operations complete in time, there is one sweep per timeout, however many operations there are.
-Sweeps are at least RESOLUTION_S apart, so deadlines are accurate to about that.
+A single timer is set to the earliest deadline added since it last fired. When it fires, one
+sweep checks all pending operations and sets the timer to the earliest remaining deadline. As
+long as operations complete in time, there is one sweep per timeout period, however many
+operations there are. Sweeps are at least RESOLUTION_S apart, so deadlines are accurate to about
+RESOLUTION_S.
 
-A program may block the event loop until long after a deadline, while responses wait in the sockets
-or before anything was sent. So overdue operations get a grace period in which to catch up.
+A program may block the event loop until long after a deadline. The operation's response may
+then be waiting in a socket, or its request may not have been sent yet. So overdue operations
+get a grace period in which to complete.
 """
 
 from __future__ import annotations
@@ -53,7 +55,11 @@ class DeadlineTimer:
             self._timer = None
 
     def _start_grace_period(self) -> None:
-        """Delays the sweep by as long as the timer was late, so that responses are read first."""
+        """Briefly postpones the check for expired deadlines if the timer has fired late.
+
+        The delay equals the timer's lateness, up to GRACE_S_MAX. It lets the event loop first
+        read the responses that arrived in the meantime.
+        """
         # A timer may fire slightly early; its deadline still counts as passed.
         now_s = max(self._loop.time(), self.next_s)
         late_s = now_s - self.next_s
@@ -71,8 +77,8 @@ class DeadlineTimer:
 def timeouts_until(loop: AbstractEventLoop, deadline_s: float) -> Iterator[float]:
     """Yields timeouts for repeated waits until `deadline_s`.
 
-    Each is the time that is left. Once the deadline has passed, yields one short grace period, in
-    case the event loop was blocked, and then always 0.
+    Each timeout is the time that is left. After the deadline, the next timeout is a short
+    grace period, in case the event loop was blocked. All later timeouts are 0.
     """
     while (left_s := deadline_s - loop.time()) > 0:
         yield left_s

@@ -1,12 +1,12 @@
 """The dispatcher, one per client and event loop: queues operations and routes them to nodes.
 
-A pending operation is either in the queue of its partition (`outbox`) or in a call in flight
-(`lane`). Only a write that is resent while its first attempt is unresolved can be in both, or in
-two calls (`write_queue`). So the client always knows whether a write was sent, and its errors say
-so.
+A pending operation is either in its partition's queue (module `outbox`) or in an RPC in flight
+(module `lane`). The one exception is a write that is resent before its first attempt has ended:
+it can be in both places, or in two RPCs (module `write_queue`). So the client always knows
+whether a write was sent, and reports this in its errors.
 
-A non-empty queue is either waiting to be sent to its node, or parked until its backoff ends or
-another leader is known.
+A non-empty queue is either waiting to be sent to its node, or *parked*: set aside until its
+backoff ends or the client learns of another leader.
 """
 
 from __future__ import annotations
@@ -81,7 +81,11 @@ class Dispatcher:
         inherited_session: tuple[str, list[int]] | None,
         after_callers: Schedule | None,
     ) -> None:
-        """`inherited_session` is a cluster id and the log indexes seen there before a fork."""
+        """Creates a dispatcher on the running event loop.
+
+        In a forked child, `inherited_session` holds the cluster's id and the log indexes that
+        the client had seen in that cluster before the fork.
+        """
         self.loop = asyncio.get_running_loop()
         self.after_callers: Schedule = after_callers or self.loop.call_soon
         """Schedules a function to run after the just-woken callers have queued more work."""
@@ -283,9 +287,10 @@ class Dispatcher:
         return lane
 
     def resubmit(self, queue: Queue) -> None:
-        """Hands `queue` to the lane (send queue) of the node that should now serve its partition.
+        """Hands `queue` to the lane (send queue) of the node that now serves its partition.
 
-        The queue may be waiting for a backoff, or be in the lane to another node.
+        If `queue` is backing off, the backoff ends. If `queue` is in the lane of another node,
+        it is removed from there.
         """
         queue.unpark()
         if queue.lane is not None and queue.lane is not self._lane_for(queue):
@@ -331,7 +336,10 @@ class Dispatcher:
         self.resubmit(queue)
 
     def learn_leaders(self, leaders: Mapping[PartitionId, ReplicaId]) -> None:
-        """Records leader hints and reroutes the affected queues, including parked ones."""
+        """Records hints about partition leaders, and reroutes the affected queues.
+
+        This includes queues that are waiting for their backoff to end.
+        """
         for partition in self.routing.learn_leaders(leaders):
             for kind, outbox in self._outboxes.items():
                 queue = outbox.queues[partition]

@@ -16,7 +16,10 @@ from kvstore.cluster.ids import PartitionId
 
 
 class KeyDispatcher(Protocol):
-    """Reads and writes single keys: `Dispatcher` on an event loop, `BlockingCalls` in a thread."""
+    """The interface for reading and writing single keys.
+
+    `Dispatcher` implements it on an event loop, and `BlockingCalls` in a thread.
+    """
 
     routing: Routing
 
@@ -34,9 +37,9 @@ class KeyDispatcher(Protocol):
         deadline_s: float,
         bound: FreshnessBound,
     ) -> Awaitable[Any]:
-        """Reads the key `body` from a replica that is at least as fresh as `bound`.
+        """Reads one key from a replica that is at least as fresh as `bound`.
 
-        `kind` selects the consistency level, and determines the result type.
+        `body` is the key. `kind` selects the consistency level, and determines the result type.
         """
 
     def read(self, key: bytes, deadline_s: float) -> Awaitable[bytes | None]:

@@ -1,12 +1,13 @@
 """A *lane* is a client's send queue to one node, for one kind of operation.
 
-It sends the operations of all partitions in as few calls as possible. An idle lane sends at once,
-and operations accumulate while a call is in flight, so batching needs no delay. A call that carries
-such a batch is a *main* call. A lane has one at a time.
+A lane sends the operations of all partitions in as few calls as possible. An idle lane sends at
+once, and operations accumulate while a call is in flight, so batching adds no delay. A call
+that carries such a batch is a *main* call. A lane has one main call in flight at a time.
 
-If a main call takes longer than usual, one of its partitions may be stuck and delay the results of
-all the others. That call then stops blocking the next main call, and its partitions become
-*suspects*. Each suspect is sent alone, as a *probe*, until a call that carries it completes.
+If a main call takes longer than usual, one of its partitions may be stuck and may be delaying
+the results of all the others. The lane then starts the next main call without waiting, and
+marks the partitions of the slow call as *suspects*. The operations of each suspect are sent in
+a separate call, a *probe*. A partition stays a suspect until a call to it completes.
 """
 
 from __future__ import annotations
@@ -153,9 +154,9 @@ class Lane(ABC):
 
     @abstractmethod
     def _on_slow_call(self, parts: CallSections) -> None:
-        """Reacts to the RPC that carries `parts` having been in flight for SLOW_S.
+        """Called when the RPC that carries the batches `parts` has been in flight for SLOW_S.
 
-        Called repeatedly until the RPC completes.
+        It is then called repeatedly until the RPC completes.
         """
 
     async def close(self) -> None:
@@ -338,7 +339,11 @@ class Lane(ABC):
         return min(OVERDUE_S_MAX, max(OVERDUE_S_MIN, OVERDUE_FACTOR * self._latency_s))
 
     def _check_overdue(self) -> None:
-        """Periodically stops an overdue RPC from blocking the next one, and reports slow RPCs."""
+        """Checks the RPCs in flight for delays. Runs periodically on a timer.
+
+        If the current RPC is overdue, the next RPC no longer has to wait for it. Slow RPCs are
+        reported to `_on_slow_call`.
+        """
         self._overdue_timer = None
         if not self._calls:
             return
@@ -358,7 +363,10 @@ class Lane(ABC):
         self._overdue_timer = self._loop.call_later(max(due_s, 0.001), self._check_overdue)
 
     def _send_probes(self) -> None:
-        """Sends each partition that may be stuck in its own RPC, so that it delays no other."""
+        """Sends a separate RPC for each partition that may be stuck.
+
+        A partition that really is stuck then cannot delay the operations of other partitions.
+        """
         for partition, queue in list(self._queues.items()):
             if len(self._calls) >= CALLS_MAX - 1:
                 return

@@ -1,4 +1,8 @@
-"""Operations that wait to be sent: a queue per partition and kind, bounded over all partitions."""
+"""Queues the operations that are waiting to be sent.
+
+Each partition has one queue for each kind of operation. The queues of one kind share a size
+limit.
+"""
 
 from __future__ import annotations
 
@@ -46,10 +50,11 @@ class QueueState(Enum):
 
 
 class PartitionQueue(Generic[S]):
-    """The operations of one kind on one partition that wait to be sent.
+    """Queues the operations of one kind that wait to be sent to one partition.
 
-    An IDLE queue becomes ON_LANE by `join`, or PARKED by `park`. `leave` and `unpark` make it IDLE
-    again.
+    An empty queue is IDLE. `join` makes it ON_LANE, which means that it will be sent with
+    the next call to a node. `park` makes it PARKED, which means that it waits for a timer.
+    `leave` undoes `join`, and `unpark` undoes `park`.
     """
 
     __slots__ = (
@@ -142,7 +147,9 @@ class PartitionQueue(Generic[S]):
         self.failure = failure
 
     def record_success(self) -> None:
-        """Records a successful attempt: resets the backoff, and raises any batch size limit."""
+        """Records a successful attempt: resets the backoff, and relaxes the limit on the batch
+        size, if there is one.
+        """
         self.failures = 0
         self.failure = None
         if self.operations_max:
@@ -160,7 +167,8 @@ class PartitionQueue(Generic[S]):
     def settle(self, section: S) -> None:
         """Marks the batch `section` as finished, so that it is not resent.
 
-        Its callers have their outcomes. Only write queues need to track that.
+        Called once every operation in the batch has its outcome. Only write queues need to
+        track finished batches.
         """
 
     def expire(self, now_s: float, margin_s: float = 0.0) -> float:

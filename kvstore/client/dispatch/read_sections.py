@@ -78,7 +78,11 @@ class TtlReads(ReceiptReads):
 
 
 class SessionReads(ReceiptReads):
-    """A batch of session reads. `bounds` are minimum log indexes; the request has the highest."""
+    """A batch of session reads.
+
+    `bounds` holds the minimum log index that each read requires. The request carries only
+    the highest of them.
+    """
 
     wire_kind: ClassVar[int] = kv_pb2.SECTION_KIND_READ_SESSION
     timeout_s: ClassVar[float] = 1.0
@@ -118,7 +122,10 @@ class StaleReads(SessionReads):
         return encode_level_read(min(self.bounds), self.keys)
 
     def complete(self, result: bytes) -> Section | None:
-        """Completes the callers' futures with the records; their receipt gets the data's age."""
+        """Completes the callers' futures with the records.
+
+        Also adds the age of the data to the receipt for this read.
+        """
         self.receipt, records = _with_age(self.receipt, result)
         return super().complete(records)
 
@@ -150,9 +157,10 @@ class ScanSection(Section):
 
 
 class IndexScans(ScanSection):
-    """Scans that only learn a partition's current log index and revision.
+    """Scans whose only purpose is to fetch a partition's current log index and revision.
 
-    Unlike other reads, they do not raise the index that later session reads require.
+    Unlike other reads, they do not advance the client's session. Later session reads
+    therefore need not be as recent as these scans.
     """
 
     timeout_s: ClassVar[float] = 2.0
@@ -172,13 +180,20 @@ class SessionScans(ScanSection):
 
 
 class ProvisionalScans(SessionScans):
-    """Scans of the leader's applied state for transactions, which validate them at commit."""
+    """Scans that a transaction makes of the leader's applied state.
+
+    The results may be outdated, so the transaction validates them when it commits.
+    """
 
     allows_any_replica: ClassVar[bool] = False
 
 
 class AheadScans(SessionScans):
-    """Session scans at an index beyond what this client has seen, kept apart from other scans."""
+    """Session scans that require a log index beyond what this client has seen.
+
+    The partition may never reach that index. So these scans are sent separately, and other
+    scans do not wait for them.
+    """
 
 
 class StaleScans(SessionScans):
@@ -191,7 +206,10 @@ class StaleScans(SessionScans):
     level: ClassVar[Consistency] = Consistency.STALE
 
     def complete(self, result: bytes) -> Section | None:
-        """Completes the caller's future with the page; its receipt gets the data's age."""
+        """Completes the caller's future with the page.
+
+        Also adds the age of the data to the receipt for this scan.
+        """
         self.receipt, page = _with_age(self.receipt, result)
         return super().complete(page)
 

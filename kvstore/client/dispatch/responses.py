@@ -1,19 +1,23 @@
 """Decides what a node's response, or its absence, means for the operations that were sent.
 
+The tables say how an operation is retried, and what its caller gets if no retry succeeds.
+"Unknown" means the error OutcomeUnknown.
+
 | what happened | writes | reads |
 | --- | --- | --- |
-| refused, or never sent | retried, then a definite error | retried |
-| no response | retried with the same request id, then unknown | retried elsewhere |
+| refused, or never sent | retried, then fail as not applied | retried |
+| no response | retried with the same request id, then unknown | retried on another node |
 | no space in the response | retried with the same request id, then unknown | retried |
-| invalid, or too large for a proxy | halved, until one fails alone | the same |
+| invalid, or too large for a proxy | batch halved until one operation fails alone | as writes |
 
-If the partition's state machine refuses a write:
+If the partition's state machine refuses a write, it matters whether an earlier attempt of that
+write may have been applied:
 
-| refusal | never in doubt | in doubt: an earlier attempt may have been applied |
+| refusal | no attempt was applied | an earlier attempt may have been applied |
 | --- | --- | --- |
 | session unknown | retried at once in a new session | SessionExpired |
-| window full | retried | retried |
-| forgotten | unknown | unknown |
+| window full (sequence number too far ahead) | retried | retried |
+| forgotten (the stored result is gone) | unknown | unknown |
 """
 
 from __future__ import annotations
@@ -187,7 +191,9 @@ class RetryingLane(Lane):
             self._routing.mark_responsive(self.node.replica)
 
     def _receipts(self, parts: CallSections, response: kv_pb2.BatchResponse) -> list[Receipt]:
-        """Returns which node and state served each of `parts`; empty if the response lacks that."""
+        """Returns a receipt for each of `parts`, which says which node served it and from which
+        state. Returns an empty list if `response` lacks this information.
+        """
         indexes, terms, revisions = response.indexes[:], response.terms[:], response.revisions[:]
         if not len(indexes) == len(terms) == len(revisions) == len(parts):
             return []
@@ -309,7 +315,10 @@ class RetryingLane(Lane):
             self._dispatcher.park(queue)
 
     def _on_command_refused(self, queue: Queue, section: Section, refusal: Refusal) -> None:
-        """Retries or fails a write batch that the state machine refused, on all replicas alike."""
+        """Retries or fails a write batch that the partition's state machine has refused.
+
+        Such a refusal is deterministic, so all replicas have refused the batch.
+        """
         needs_handling = queue.on_attempt_failed(section, None)
         if not isinstance(queue, WriteQueue) or not isinstance(section, WriteSection):
             raise InvariantViolation(f"{section!r} was answered with {refusal}")

@@ -110,7 +110,11 @@ class Routing:
         return None
 
     def _record_foreign_cluster(self, cluster_id: str) -> None:
-        """Records a response from another cluster. After REPLACED_S, ours counts as replaced."""
+        """Records a response from a node of a different cluster.
+
+        Once only such nodes have responded for REPLACED_S, the client concludes that its
+        cluster has been replaced.
+        """
         now_s = self._now_s()
         if self._foreign_since_s is None:
             self._foreign_since_s = now_s
@@ -147,7 +151,10 @@ class Routing:
                 route.leader = None
 
     def raise_floor(self, partition: PartitionId, index: int) -> None:
-        """Raises the highest seen log index of `partition`; session reads see nothing older."""
+        """Records that the client has seen log `index` of `partition`.
+
+        Later session reads see no state that is older than the highest index recorded.
+        """
         if index > self.floors[partition]:
             with self._floors_lock:
                 self.floors[partition] = max(self.floors[partition], index)

@@ -1,11 +1,12 @@
 """Sections: batches of operations of one kind on one partition, stored as columns.
 
-A section is a set of parallel lists rather than a list of objects. Adding an operation takes a few
-appends, and a section is encoded, answered and requeued without an object per operation. A caller
-awaits only its future, and cancelling the caller cancels the future. So a future that is done marks
-an operation that nobody waits for.
+A section is a set of parallel lists rather than a list of objects. Adding an operation takes a
+few appends, and a section is encoded, answered and requeued without an object per operation.
+Each caller awaits only its operation's future, and cancelling the caller cancels that future.
+So if an operation's future is done, nobody is waiting for the operation any more.
 
-A section's class is the kind of its operations. Only sections of the same kind share a call.
+Each kind of operation has its own section class. One RPC carries only sections of the same
+kind.
 """
 
 from __future__ import annotations
@@ -188,8 +189,8 @@ class WriteSection(Section):
     Each caller gets the revision of its write, or 0 for a delete of a missing key. For writes with
     options and for transactions, the caller gets a pair: the revision and the encoded result.
 
-    The batch is *sealed* when it is first sent (`Session.seal`). It then stays unchanged even if
-    callers give up, so that every attempt sends the same command, byte for byte.
+    The batch is *sealed* when it is first sent (`WriteSession.seal`). It then stays unchanged even
+    if callers give up, so that every attempt sends the same command, byte for byte.
     """
 
     wire_kind: ClassVar[int] = kv_pb2.SECTION_KIND_WRITE
@@ -225,7 +226,10 @@ class WriteSection(Section):
 
     @property
     def doubt(self) -> str | None:
-        """Why an earlier attempt of this batch may have been applied, or None if none was."""
+        """The reason why an earlier attempt to send this batch may have been applied.
+
+        None if it is certain that no attempt was applied.
+        """
         return (
             self.resend_reason
             if self.doubt_reason is None and self.attempts_in_flight
@@ -265,10 +269,13 @@ class WriteSection(Section):
         """Completes the callers' futures from the write results in `result`.
 
         If the state machine refused the whole batch, returns the refusal. Otherwise returns the
-        operations that had no effect and must be retried: those whose keys were locked by a
-        prepared transaction, and those refused because earlier operations had reached the command's
-        limit on rewritten or returned bytes. The first operation is never retried for the latter
-        reason, so every command makes progress.
+        operations that had no effect and must be retried, if any. There are two such cases:
+
+        - A prepared transaction had locked the operation's key.
+        - Earlier operations had used up the command's limit on rewritten or returned bytes.
+
+        The first operation is never retried because of that limit, so every command makes
+        progress.
         """
         results = decode_results(result)
         if isinstance(results, Refusal):
@@ -313,7 +320,7 @@ class WriteSection(Section):
     def count_that_fits(self, count_max: int) -> int:
         """Returns how many of the first `count_max` writes fit in one log entry.
 
-        The parts of a transaction count towards the limit too.
+        Each comparison and operation inside a transaction counts towards the entry's limit.
         """
         if len(self.codes) == 1:
             return count_max
@@ -328,10 +335,11 @@ class BackgroundWrites(WriteSection):
 
 
 def _retry_reason(code: int, extra: bytes) -> ChangeStatus | None:
-    """Returns why a write must be retried, given its kind and encoded result, or else None.
+    """Returns why a write must be retried, or None if it needs no retry.
 
-    A step of a two-phase commit is retried only if other operations in the same log entry used up
-    the entry's capacity.
+    `code` is the kind of operation, and `extra` is its encoded result. A step of a
+    two-phase commit is retried only if other operations in the same log entry used up the
+    entry's capacity.
     """
     if code not in STEP_KINDS:
         return retry_reason(code, extra) if extra[:1] in RETRY_FIRST_BYTES else None
@@ -344,8 +352,9 @@ def complete_futures(
 ) -> None:
     """Completes each pending future with its result.
 
-    Callers that asked for it first get the `receipt`: which node answered, from which state. Raises
-    CodecError, and resolves nothing, if the numbers of results and callers differ.
+    First gives `receipt` to the callers that asked for one. A receipt says which node
+    answered, and how up to date its data was. Raises CodecError, and completes nothing, if
+    the numbers of results and futures differ.
     """
     values = list(results)
     if len(values) != len(futures):

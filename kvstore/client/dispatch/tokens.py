@@ -1,8 +1,9 @@
-"""Session tokens, which let another client continue from what a client has seen.
+"""Session tokens, which let one client read at least the state that another client has seen.
 
-Anyone can forge a token, and a token outlives its data if the cluster is restored to an older
-state. So an index in a token is only a claim. Neither reads nor write sessions rely on it until the
-partition has confirmed it.
+A token lists a log index for each partition. These indexes cannot be trusted: anyone can forge
+a token, and a cluster that is restored to an older state no longer has them. So a client uses
+an index from a token, for reads or for writes, only after the partition has confirmed the
+index.
 """
 
 from __future__ import annotations
@@ -62,7 +63,10 @@ async def merge_token(dispatcher: Dispatcher, deadline_s: float, token: object) 
 async def confirm_indexes(
     dispatcher: Dispatcher, claims: Mapping[PartitionId, int], deadline_s: float
 ) -> None:
-    """Adds the log indexes in `claims` to the session, once the partitions confirm them."""
+    """Verifies the log indexes that a session token claims, and adds them to the session.
+
+    Each partition in `claims` must confirm that it has reached its index.
+    """
     now_s = dispatcher.loop.time()
     leaders_deadline_s = min(now_s + LEADERS_ONLY_S_MAX, (now_s + deadline_s) / 2)
     found = await _fetch_indexes(dispatcher, claims, IndexScans, leaders_deadline_s)
@@ -111,9 +115,10 @@ async def _fetch_indexes(
     kind: type[Section],
     deadline_s: float,
 ) -> dict[PartitionId, int | BaseException]:
-    """Asks each partition in `claims` for its log index, with an empty scan of `kind`.
+    """Asks each partition in `claims` for its log index, by scanning an empty range.
 
-    Returns each partition's index, or the error that its request raised.
+    `kind` is the type of scan request to send. Returns each partition's index, or the error
+    that its request raised.
     """
     receipts: dict[PartitionId, list[Receipt]] = {partition: [] for partition in claims}
     pending = [

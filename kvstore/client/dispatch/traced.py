@@ -1,7 +1,8 @@
-"""Tells nodes which operations of a call are traced (docs/traces.md).
+"""Tells nodes which operations in an RPC are traced (docs/traces.md).
 
-A client without tracing uses the plain dispatcher and send queues (lanes), and pays nothing. A
-client with tracing searches a call for traced operations only while some are pending.
+A client without tracing uses the plain dispatcher and send queues (lanes), and has no overhead.
+A client with tracing looks through each RPC for traced operations, but only while it has traced
+operations pending.
 """
 
 from __future__ import annotations

@@ -1,25 +1,25 @@
-"""The queued writes of one partition: new writes, and batches (sections) waiting for a retry.
+"""The queued writes of one partition: new writes, and batches that wait for a retry.
 
-A section is in one of these states, until `settle` ends it:
+A batch is called a *section*. It is in one of these states until `settle` completes it:
 
-| state | request id | may have been applied | drops finished callers |
+| state | has a request id | may have been applied | drops writes whose callers have gone |
 | --- | --- | --- | --- |
 | open: collects operations | no | no | yes |
 | in flight | yes | not known yet | no |
 | retry: definitely refused | yes | no: `doubt` is None | when a caller times out |
-| retry: no response | yes, for good | yes: `doubt` says why | no |
+| retry: no response | yes, permanently | yes: `doubt` says why | no |
 | retry: another attempt in flight | yes | yes, until that attempt is refused | no |
 
-A section that may have been applied keeps its request id and its bytes until it is
-settled: under another id it could be applied twice. A refused section keeps them too, as long as
-all its callers are still waiting. A caller that times out is told that nothing was applied, so its
-operation must not be resent. The section then gives up its id, and the rest continue under a new
-one.
+A section that may have been applied keeps its request id and its bytes until it is completed,
+because under another id it could be applied twice. A refused section keeps them too, as long as
+all its callers are still waiting. If one of them times out, that caller is told that nothing
+was applied, so its operation must not be resent. The section then gives up its id, and the
+remaining operations continue under a new id.
 
 The client's session in the partition ensures that a resent section is applied only once. The
-partition keeps each result under its request id (`codec/command.py`), and returns the same result
-for the same id. So an id never names two commands: a sequence number is never reused, even if its
-command was not applied.
+partition keeps each result under its request id (`codec/command.py`), and returns the same
+result for the same id. An id must therefore never name two different commands. So the sequence
+number in an id is never reused, even if its command was not applied.
 """
 
 from __future__ import annotations
@@ -145,7 +145,11 @@ class WriteQueue(PartitionQueue[WriteSection]):
     # --- sending and requeueing
 
     def min_cost_bytes(self) -> int:
-        """Returns the cost of the oldest retry, or else that of the first new write."""
+        """Returns the minimum size of the next batch to send, as counted against limits.
+
+        This is the size of the oldest batch that awaits a retry or, if there is none, of the
+        first new write.
+        """
         return self.retries[0].cost_bytes() if self.retries else self.section.first_cost_bytes()
 
     def dequeue(self, cost_bytes_max: int, count_max: int) -> WriteSection | None:
@@ -189,9 +193,10 @@ class WriteQueue(PartitionQueue[WriteSection]):
     def _oldest_to_resend(self) -> WriteSection | None:
         """Returns the oldest unfinished batch to resend, or None if it cannot be resent now.
 
-        Used when the session has too many unfinished sequence numbers, so that this batch blocks
-        all new writes. Resending beats waiting, because another partition in the same RPC may be
-        delaying the response.
+        This is called when the session has reached its limit of unfinished sequence numbers, so
+        the oldest batch is blocking all new writes. It is better to resend that batch than to
+        wait for its response, because another partition in the same RPC may be delaying the
+        response.
         """
         self.compact()
         oldest = self.session.oldest
@@ -208,9 +213,9 @@ class WriteQueue(PartitionQueue[WriteSection]):
     def on_attempt_failed(self, section: WriteSection, doubt: str | None) -> bool:
         """Records that an attempt to send the batch `section` has failed.
 
-        Returns True if the batch now has to be retried or failed. Returns False if it is finished,
-        or another attempt is in flight or queued. `doubt` says why the attempt may have been
-        applied.
+        If the attempt may nevertheless have been applied, `doubt` gives the reason. Returns
+        True if the caller must now retry or fail the batch. Returns False if the batch is
+        already finished, or if another attempt is in flight or queued.
         """
         section.attempts_in_flight -= 1
         if doubt is not None:
@@ -261,9 +266,10 @@ class WriteQueue(PartitionQueue[WriteSection]):
             self.lane.add_queue(self)
 
     def renew_session(self, section: WriteSection, index: int) -> None:
-        """Starts a new write session, because the partition has forgotten the one of `section`.
+        """Starts a new write session, because the partition no longer knows the old session.
 
-        `index` is the log index at which the partition said so.
+        `section` is the batch that the partition refused for this reason, and `index` is the
+        log index of the refusal.
         """
         if section.request_id is None or section.request_id.client != self.session.client:
             return
@@ -319,7 +325,10 @@ class WriteQueue(PartitionQueue[WriteSection]):
         self.outbox.cost_bytes -= section.drop_done()
 
     def _unseal_if_refused(self, section: WriteSection) -> None:
-        """Releases the request id of an unapplied batch if the id belongs to a replaced session."""
+        """Releases a batch's request id if the id belongs to a session that has been replaced.
+
+        Does nothing if the batch may have been applied.
+        """
         request_id = section.request_id
         if (
             request_id is not None

@@ -1,4 +1,4 @@
-"""Notifies a lock's waiter of its turn, through the change stream."""
+"""Uses a watch to notify a client that waits for a lock when its turn has come."""
 
 from __future__ import annotations
 
@@ -18,7 +18,10 @@ class HandoverWatch:
     """Watches a waiter's entry in a lock's queue, to learn when the lock is handed to it."""
 
     def __init__(self, queue: LockQueue, on_replaced: Callable[[ClusterReplaced], None]) -> None:
-        """`on_replaced` is called if another cluster has replaced this one."""
+        """Creates a watch for handovers of the lock whose waiters are in `queue`.
+
+        `on_replaced` is called if a different cluster now responds at the client's addresses.
+        """
         self._queue = queue
         self._on_replaced = on_replaced
         self._arrived = asyncio.Event()
@@ -36,10 +39,11 @@ class HandoverWatch:
     async def start(
         self, core: ClientCore, entry_key: bytes, revision: int, timeout_s: float
     ) -> None:
-        """Starts watching the queue entry `entry_key`, and waits up to `timeout_s` for that.
+        """Starts watching the lock queue entry `entry_key`; waits up to `timeout_s` for the start.
 
-        The watch begins at `revision`, or where the client's shared change stream is, if that is
-        later. The waiter's next attempt to take the lock detects anything that happened earlier.
+        The watch begins at `revision` or at the current position of the client's shared change
+        stream, whichever is later. Missing earlier changes is harmless, because the waiter
+        detects them on its next attempt to take the lock.
         """
         if self._subscription is None or self._subscription.is_over:
             dispatcher, _ = await core.begin(timeout_s)

@@ -1,8 +1,9 @@
 """The queue of a lock's waiters: how it is stored, and how the lock is handed over.
 
-Each waiter has an entry: a key next to the lock's, which the waiter renews as a holder
-renews its lock. The value is the TTL in milliseconds that the lock gets when this waiter acquires
-it. A marker key exists while there are waiters, and expires some time after the last one:
+Each waiter has an *entry*: a key that is stored next to the lock's key. The waiter keeps
+renewing its entry, just as a holder renews its lock. The entry's value is the TTL in
+milliseconds that the lock gets when this waiter acquires it. A *marker* key exists while there
+are waiters, and expires some time after the last waiter has left:
 
     nightly                                              the lock
     nightly/queue/{nightly}/                             the marker
@@ -10,19 +11,21 @@ it. A marker key exists while there are waiters, and expires some time after the
     {jobs}nightly/queue/                                 the marker of the lock {jobs}nightly
     {jobs}nightly/queue/0000000000000a2f/8d11…           an entry
 
-Entries sort by the first number: the partition's log index at which the waiter found the lock held.
-The second number is the lock's value while this waiter holds it.
+An entry's key ends in two numbers. The first number orders the queue: it is the partition's log
+index at which the waiter found the lock held. The second number becomes the lock's value while
+this waiter holds the lock.
 
-A release hands the lock to the first waiter in one transaction, so nobody can cut in. The
-transaction sets the entry to "given" and then deletes it. The waiter watches its entry, and so
-learns that it has the lock. The value also lists the next entries, as far as they are known, so the
-new holder need not look them up.
+A holder releases the lock by handing it to the first waiter in one transaction, so nobody can
+jump the queue. The transaction sets the waiter's entry to "given" and then deletes it. The
+waiter watches its entry, and so learns that it has the lock. After "given", the value lists the
+next entries that the old holder knows of, so that the new holder need not look them up.
 
-Clients of release 0.1.0 have no entries and only poll. To give them a turn, one release in four
-frees the lock instead, and notifies the first waiter by appending "free" to its entry. Only the
-first waiter takes a free lock. Any other waiter that finds the lock free hands it to the first.
+Clients of version 0.1.0 create no entries, and only poll the lock. To give them a turn, one
+release in four frees the lock instead of handing it over, and notifies the first waiter by
+appending "free" to its entry. Among the waiters, only the first takes a free lock. Any other
+waiter that finds the lock free hands it to the first.
 
-Clients of different releases share these keys, so never change their meaning.
+Clients of different versions share these keys, so never change their meaning.
 """
 
 from __future__ import annotations
@@ -103,7 +106,11 @@ class LockQueue:
 
     @property
     def is_supported(self) -> bool:
-        """Whether the lock's name allows queue keys in the same partition."""
+        """Whether this lock can have a queue.
+
+        The queue's keys must be in the same partition as the lock's key, and must not exceed
+        the key size limit. Some lock names make that impossible.
+        """
         return bool(self._marker)
 
     # --- for waiters
@@ -122,7 +129,11 @@ class LockQueue:
         return [Compare.mod_revision(self._marker, "==", marker_revision)] if self._marker else []
 
     def get_marker(self) -> list[Operation]:
-        """Returns a Get of the queue's marker key, if there is one. Its version counts renewals."""
+        """Returns a list with a Get of the queue's marker key.
+
+        The marker key exists while the lock has waiters. Its version counts how often it has
+        been renewed. The list is empty if the lock's name does not allow a queue.
+        """
         return [Get(self._marker)] if self._marker else []
 
     def full_key(self, entry_key: bytes) -> bytes:
@@ -182,8 +193,9 @@ class LockQueue:
     ) -> tuple[Compare, list[Operation]]:
         """Builds the transaction that passes the lock to the first waiter in `head`, if any.
 
-        Returns a comparison that holds while `head` is still valid, and the operations. With
-        `is_free`, the waiter is only notified, and takes the lock itself.
+        Returns the transaction's condition, which holds as long as `head` is up to date, and
+        its operations. With `is_free`, the transaction only notifies the waiter that the lock
+        is free, and the waiter must take the lock itself.
         """
         if not head.entries:
             (is_empty,) = self.compare_empty(head.marker_revision)
@@ -202,7 +214,10 @@ class LockQueue:
         return Compare.exists(entry.key), writes
 
     def notice_in(self, change: Change[bytes]) -> HandoverNotice | None:
-        """Returns the notification that a change of a waiter's queue entry carries, or None."""
+        """Returns the notice that the lock was handed over or freed, if `change` has one.
+
+        `change` is a change of a waiter's queue entry. Returns None if it carries no notice.
+        """
         first_word, *words = (change.value or b"").split(b" ")
         if first_word == _GIVEN:
             pairs = zip(words[::2], words[1::2], strict=False)
@@ -218,7 +233,11 @@ def _encode_ttl(ttl_s: float) -> bytes:
 
 
 def _marker_key(prefix: bytes, name: bytes) -> bytes:
-    """Returns the queue's marker key without `prefix`. Empty if the name allows no queue."""
+    """Returns the key that marks that the lock `name` has waiters, without `prefix`.
+
+    Returns empty bytes if the lock cannot have a queue, because the queue's keys would be
+    too long or would belong to another partition than the lock.
+    """
     full = prefix + name
     marker = name + _QUEUE_INFIX
     if routing_key(full) == full:

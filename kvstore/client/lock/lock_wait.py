@@ -1,18 +1,20 @@
 """Acquires a lock, and waits in its queue while the lock is held.
 
-A caller that finds the lock held adds an entry to its queue (lock_queue.py), and watches
-that entry to learn when the lock is handed over. Clients of release 0.1.0 notify nobody when they
-release a lock, and neither do holders that die. So waiters also poll. Any waiter that finds the
-lock free hands it to the first in the queue, so each can poll less often in a long queue.
+A caller that finds the lock held adds an entry to the lock's queue (lock_queue.py). It watches
+that entry to learn when the lock is handed to it. Waiters also poll the lock, because they are
+not notified when a holder dies, or when a client of release 0.1.0 releases the lock. Any waiter
+that finds the lock free hands it to the first waiter in the queue. So the longer the queue, the
+less often each waiter needs to poll.
 
-Entries must be renewed, so only the first few waiters of each client have one. The others wait
-inside the client at no cost. Entries sort by their waiter's first attempt, so no waiter loses its
-turn.
+Queue entries must be renewed periodically, so only the first few waiters of each client have an
+entry. The others wait inside the client, at no cost to the cluster. Entries are ordered by when
+their waiter first tried to get the lock, so a waiter whose entry is added late keeps its turn.
 
-If the cluster keeps no change history, there are no entries and waiters only poll.
+If the cluster keeps no change history, watches do not work. Waiters then add no entries, and
+only poll.
 
-A waiter that gets the lock immediately renews it with its fence. From then on, the lock's partition
-rejects the writes of all former holders.
+A waiter that gets the lock immediately renews it, in a write that carries its fencing token.
+From then on, the lock's partition rejects the writes of all former holders.
 """
 
 from __future__ import annotations
@@ -212,8 +214,9 @@ class LockWaiter:
     async def _on_not_acquired(self, lock: Record | None, marker: Record | None = None) -> int:
         """Decides what to do after an attempt to take the lock has failed.
 
-        `lock` and `marker` are the lock's key and the queue's marker key, as the attempt read them.
-        Returns the fencing token if this waiter holds the lock after all, or else 0.
+        The attempt read two records: `lock` from the lock's key, and `marker` from the key
+        that marks the queue of waiters. Returns the fencing token if this waiter holds the
+        lock after all, or else 0.
         """
         before, self._marker_version = self._marker_version, 0 if marker is None else marker.version
         self._waiters = self._marker_version - before if before else 1
@@ -231,7 +234,10 @@ class LockWaiter:
         return 0
 
     async def _serve_first(self) -> None:
-        """Hands the free lock to the first waiter, or prepares to take it if we are first."""
+        """Hands the free lock to the first waiter in the queue.
+
+        If this waiter is first, or the queue is empty, prepares to take the lock instead.
+        """
         head = await self._queue.head(self._left_s)
         if not head.entries:
             self._take_conditions = self._queue.compare_empty(head.marker_revision)

@@ -1,7 +1,8 @@
 """Counts and deletes ranges of keys, page by page.
 
-Neither is atomic: concurrent readers see a partly deleted range, and a key that is written
-concurrently may or may not be deleted. So a delete with an unknown outcome is simply retried.
+Neither operation is atomic: concurrent readers can see a partly deleted range, and a key that
+is written concurrently may or may not be deleted. Because of this weak guarantee, it is safe
+to retry a delete whose outcome is unknown.
 """
 
 from __future__ import annotations
@@ -83,10 +84,11 @@ async def count_pages(
 
 
 async def all_or_first_error(jobs: Iterable[Coroutine[Any, Any, T]]) -> list[T]:
-    """Runs `jobs` concurrently and returns their results. The first error cancels the others.
+    """Runs `jobs` concurrently and returns their results. The first error cancels the rest.
 
-    Before Python 3.13, a TaskGroup that fails leaves its caller marked as cancelled. An enclosing
-    `asyncio.timeout` would later raise CancelledError instead of TimeoutError.
+    This does not use a TaskGroup because, before Python 3.13, a TaskGroup that fails leaves
+    its caller marked as cancelled. An enclosing `asyncio.timeout` would later raise
+    CancelledError instead of TimeoutError.
     """
     tasks = [asyncio.create_task(job) for job in jobs]
     try:

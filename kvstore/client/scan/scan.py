@@ -90,7 +90,7 @@ class ScanMerger:
         return encode_cursor(replace(self._since, last=last, view=0, revisions={}))
 
     def pin(self) -> str:
-        """Keeps the snapshots open, and returns a cursor that resumes in them."""
+        """Keeps the scan's snapshots open, and returns a cursor for resuming the scan in them."""
         if not self.is_consistent or not self.revisions or self._is_over:
             raise InvalidArgument(
                 "only a consistent scan can be pinned, while it is under way: after its first "
@@ -249,10 +249,11 @@ class AsyncScan(Generic[T]):
         views: Random | None,
         prefix: bytes = b"",
     ) -> None:
-        """`since` is the starting position, and entries omit `prefix` from their keys.
+        """Creates a scan that starts at the cursor `since`, and strips `prefix` from its keys.
 
-        `view_random` generates the snapshot id of a consistent scan. With None, the scan is
-        consistent only if `since` is a pinned cursor.
+        If `views` is given, the scan is consistent, and `views` generates its random snapshot
+        id. If `views` is None, the scan is consistent only if `since` comes from a consistent
+        scan.
         """
         if views is not None and not since.view:
             since = replace(since, view=views.getrandbits(63) + 1)
@@ -295,12 +296,14 @@ class AsyncScan(Generic[T]):
         return self._merge.cursor(self._prefix + key)
 
     def pin(self) -> str:
-        """Returns a cursor with which another scan resumes this one, at the same revisions.
+        """Keeps this scan's snapshot open, and returns a cursor for resuming the scan from it.
 
-        Only for consistent scans, after the first entry and before the end. The nodes keep the
-        snapshot after this scan closes, until the other scan ends or you call `unpin`. It expires
-        after 30 s without use; resuming then raises ScanExpired. Raises InvalidArgument if there is
-        no snapshot to keep.
+        Call this only on a consistent scan, after its first entry and before its end. A second
+        scan that is given the cursor continues at the same revisions.
+
+        The nodes keep the snapshot even after this scan closes, until the second scan ends or
+        you call `unpin`. The snapshot expires after 30 s without use, and resuming then raises
+        ScanExpired. Raises InvalidArgument if there is no snapshot to keep.
         """
         return self._merge.pin()
 
@@ -313,7 +316,8 @@ class AsyncScan(Generic[T]):
     def revisions(self) -> dict[int, int]:
         """The revision at which a consistent scan reads each partition.
 
-        It is known from the first entry on, and empty for other scans.
+        The revisions are available once the scan has yielded its first entry. The dict is empty
+        if the scan is not consistent.
         """
         return dict(self._merge.revisions)
 

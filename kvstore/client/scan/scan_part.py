@@ -77,9 +77,10 @@ class PartitionScan:
         query: Scan,
         revision: int | None,
     ) -> None:
-        """`query` is the request for every page, and `rest` the range that is left to read.
+        """Starts scanning one partition, and requests the first page.
 
-        `revision` is the revision of a snapshot that is already open, or None.
+        `query` is the template for each page request, and `rest` is the key range that remains
+        to be read. `revision` is the revision of a snapshot that is already open, or None.
         """
         self._dispatcher = dispatcher
         self._partition = PartitionId(partition)
@@ -114,8 +115,8 @@ class PartitionScan:
     async def _await_page(self, page: Future[Page]) -> Page:
         """Awaits the prefetched `page`.
 
-        If the request failed and the program has paused since it was sent, requests the page once
-        more with a fresh timeout.
+        If the prefetch failed, and the application has paused in its iteration since the
+        prefetch was sent, requests the page once more with a fresh timeout.
         """
         since_s = self._dispatcher.loop.time()
         try:

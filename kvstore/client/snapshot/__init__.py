@@ -1,5 +1,5 @@
 """Snapshots: reading all partitions as they were at one moment (docs/snapshots.md).
 
-`snapshot` has the public class. `taking` pauses the cluster and opens a point-in-time view of each
-partition, and `views` reads from those views.
+`snapshot.py` defines the public class. `taking.py` pauses the cluster's writes and opens a
+point-in-time view of each partition. `views.py` reads from those views.
 """

@@ -119,7 +119,7 @@ class AsyncSnapshot(Generic[V]):
         return ByKey({key: self._value_of(key, record) for key, record in found.items()})
 
     async def ttl(self, key: bytes | str, *, timeout_s: float | None = None) -> float | None:
-        """Returns the TTL in seconds that `key` had left, or None if the key did not expire.
+        """Returns the TTL in seconds that `key` had left, or None if the key had no TTL.
 
         Returns 0.0 if the key did not exist.
         """

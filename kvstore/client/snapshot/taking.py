@@ -70,7 +70,8 @@ async def take_snapshot(
 async def _check_leaders(views: SnapshotViews, deadline_s: float) -> float:
     """Asks all leaders how long the client must wait before it may pause their writes.
 
-    Returns the longest wait. Awaits every node's response, because each may report leader changes.
+    Returns the longest wait. Even if one node fails, this function awaits the responses of
+    all the others, because any of them may report a leader change.
     """
     checks = [_check_node(views, node, deadline_s) for node in views.partitions]
     waits_s: list[float] = []
@@ -130,7 +131,11 @@ async def _pause_and_open(views: SnapshotViews, deadline_s: float) -> None:
 async def _on_all_nodes(
     views: SnapshotViews, step: pb.SnapshotStep, deadline_s: float, tickets: Mapping[NodeInfo, int]
 ) -> dict[NodeInfo, pb.SnapshotResponse]:
-    """Performs `step` on all nodes. Stops at the first failure, since writes are waiting."""
+    """Performs `step` on all nodes concurrently, and returns their responses.
+
+    Raises the first error without waiting for the other nodes, because the cluster's writes
+    may be paused in the meantime.
+    """
     nodes = views.partitions
     sent = (_send(views, node, step, deadline_s, tickets.get(node, 0)) for node in nodes)
     return dict(zip(nodes, await all_or_first_error(sent), strict=True))

@@ -119,7 +119,10 @@ class SnapshotViews:
     async def records(
         self, partition: PartitionId, keys: Sequence[bytes], deadline_s: float
     ) -> list[bytes | None]:
-        """Returns the stored record of each of `keys`, which belong to `partition`, or None."""
+        """Returns the stored record of each of `keys`, with None for each key that did not exist.
+
+        All keys must belong to `partition`.
+        """
         records: list[bytes | None] = []
         while chunk := keys[len(records) : len(records) + KEYS_AT_ONCE]:
             body = encode_level_read(self.snapshot_id, chunk)

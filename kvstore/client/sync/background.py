@@ -66,7 +66,7 @@ class BackgroundLoop:
         return result
 
     def after_callers(self, function: Callable[[], object]) -> None:
-        """Defers `function` until the threads that just got results could make their next calls.
+        """Defers `function` so that threads that just got results can first submit new calls.
 
         Call this only on the event loop's thread.
         """
@@ -196,10 +196,11 @@ def _new_loop() -> tuple[asyncio.AbstractEventLoop, selectors.BaseSelector]:
 
 
 def collected(keys: Iterable[T]) -> Iterable[T]:
-    """Returns `keys` as a list, read in the calling thread.
+    """Collects `keys` into a list in the calling thread.
 
-    A scan or a generator may block or call the client, so the event loop must not iterate over it.
-    Invalid arguments are returned unchanged, for the call to refuse.
+    `keys` may be a scan or a generator that blocks or calls the client, so the event loop
+    must not iterate over it. An invalid argument is returned unchanged, so that the client
+    method that receives it can reject it.
     """
     given: object = keys
     return (

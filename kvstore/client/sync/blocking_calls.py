@@ -1,14 +1,16 @@
-"""Runs operations on a single key in the calling thread.
+"""Runs the single-key operations of the synchronous `Client` in the calling thread.
 
-`Client` has an event loop in a thread of its own, but callers run the single-key methods of
-AsyncClient themselves: `BlockingCalls` replaces ClientCore and Dispatcher there, and hands
-only the operation over to the event loop.
+`Client` has an event loop in a background thread. However, the calling thread runs the
+single-key methods of AsyncClient itself. In those methods, `BlockingCalls` stands in for
+ClientCore and Dispatcher, and hands only the resulting operation over to the event loop.
 
-A handover wakes two threads, which costs a third of a get. So a thread that calls alone blocks on a
-socket of its own instead (direct.py). All unusual cases are left to the real dispatcher. A write
-that gets no response is passed to the dispatcher with the same request id, so it takes effect once.
+Such a handover wakes two threads, which accounts for a third of the cost of a get. So when only
+one thread is making calls, it skips the handover and blocks on a socket of its own (direct.py).
+All unusual cases are left to the real dispatcher. A write that gets no response is passed to
+the dispatcher with the same request id, so that it takes effect only once.
 
-This module is compiled, so arguments are typed Any: invalid ones must reach their checks.
+Arguments are typed Any because this module is compiled. Compiled code would otherwise reject an
+argument of the wrong type before the client's own validation could.
 """
 
 from __future__ import annotations
@@ -66,7 +68,10 @@ class BlockingCalls:
         self._sessions = {}
 
     def close(self) -> None:
-        """Closes the connections, and leaves the write sessions for the dispatcher to release."""
+        """Closes the connections, and hands the write sessions to the dispatcher.
+
+        The dispatcher later releases those sessions.
+        """
         self._sockets.close()
         dispatcher = self._core.dispatcher
         for partition in list(self._sessions):
@@ -92,9 +97,10 @@ class BlockingCalls:
     # --- KeyCallStarter
 
     def begin_nowait(self, timeout_s: Any) -> tuple[BlockingCalls, float]:
-        """Returns this object, as the dispatcher, and the deadline of the call.
+        """Returns this object and the call's deadline, like `ClientCore.begin_nowait`.
 
-        Raises NeedsEventLoop if the client is not connected.
+        This object stands in for the dispatcher that ClientCore would return. Raises
+        NeedsEventLoop if the client is not connected.
         """
         dispatcher = self._core.dispatcher
         if dispatcher is None or not dispatcher.is_started:
@@ -108,7 +114,11 @@ class BlockingCalls:
         return self, time.monotonic() + effective_timeout_s
 
     async def begin(self, timeout_s: Any) -> tuple[BlockingCalls, float]:
-        """Returns this object, as the dispatcher, and the deadline of the call. Never suspends."""
+        """Returns this object and the call's deadline, like `ClientCore.begin`.
+
+        This object stands in for the dispatcher that ClientCore would return. This coroutine
+        never suspends.
+        """
         return self.begin_nowait(timeout_s)
 
     # --- KeyDispatcher
@@ -159,7 +169,11 @@ class BlockingCalls:
         deadline_s: float,
         receipts: list[Receipt] | None = None,
     ) -> Any:
-        """Implements `KeyDispatcher.write`: directly for a lone thread, else via the event loop."""
+        """Implements `KeyDispatcher.write`, and blocks until the write has a result.
+
+        If only one thread is making calls, that thread sends the write to the node itself.
+        Otherwise the write goes through the event loop.
+        """
         now_s = time.monotonic()
         try:
             if receipts is None and self._try_claim_sockets(now_s):

@@ -1,8 +1,9 @@
-"""Connections on which the threads of a `Client` block directly, without the event loop.
+"""Blocking connections that the threads of a `Client` use directly, without the event loop.
 
-Only one thread at a time may use the connections. They handle only the common case; every other
-case raises NotExecuted or InDoubt, and is left to the dispatcher. An exception such as
-KeyboardInterrupt may come at any moment, and a connection that it interrupts is not used again.
+Only one thread at a time may use the connections. They handle only the common case. In every
+other case they raise NotExecuted or InDoubt, and the client's dispatcher takes over on the
+event loop. An exception such as KeyboardInterrupt may arrive at any moment. If it interrupts a
+call, that connection is never used again.
 """
 
 from __future__ import annotations
@@ -93,7 +94,10 @@ class DirectSockets:
         self.lock.release()
 
     def release_if_held(self) -> None:
-        """Releases the connections if this thread holds them: an interrupt may skip `release`."""
+        """Releases the lock on the connections if this thread still holds it.
+
+        This is needed because an interrupt, such as Ctrl-C, may skip the normal `release`.
+        """
         with suppress(RuntimeError):
             self.lock.release()
 
@@ -106,7 +110,10 @@ class DirectSockets:
         self.lock = RLock()
 
     def close(self) -> None:
-        """Closes all connections. A running call falls back to the event loop, which fails it."""
+        """Closes all connections.
+
+        A call in progress is handed to the client's event loop, where it then fails.
+        """
         self._is_disabled = True
         for connection in list(self._connections.values()):
             connection.interrupt()

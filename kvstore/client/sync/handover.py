@@ -1,16 +1,19 @@
 """Passes calls from threads to an event loop, and the results back.
 
-Thread switches cost the most, because every thread needs the GIL. So when many threads have
-results, each thread wakes the next one. And while others are about to wake, a thread does not wake
-the event loop for its next call: the last thread does that for all, and the client batches the
-calls.
+Thread switches are the main cost, because every thread needs the GIL. Three rules limit that
+cost:
 
-Calls that were queued behind a node's response are sent after the next calls of the threads that
-got this response. If those threads do not call again soon, the loop stops waiting for them.
+- When many threads have results, the event loop wakes only the first, and each wakes the next.
+- A thread that submits a call does not wake the event loop while other threads are still to be
+  woken. The last thread wakes the loop for all of them, so the client can batch their calls.
+- When a node responds, the calls that were waiting for that response are not sent at once. The
+  loop first lets the threads that got results submit their next calls. It stops waiting if
+  those threads do not call again soon.
 
-A signal handler may raise an exception between any two steps of a thread, as Ctrl-C does. That
-thread may then fail to wake the event loop or the next thread. So it wakes the event loop on its
-way out, and no thread waits longer than RECHECK_S without checking for itself.
+A signal handler may raise an exception between any two steps of a thread, as Ctrl-C does. The
+interrupted thread may then fail to wake the event loop or the next thread. So a thread wakes
+the event loop whenever an exception ends its call, and every waiting thread checks for its own
+result at least every RECHECK_S.
 """
 
 from __future__ import annotations
@@ -135,7 +138,11 @@ class CallHandover:
                     self._notify_loop()  # otherwise this thread's next call wakes the loop
 
     def close(self) -> None:
-        """Refuses further calls. The event loop starts the accepted calls before any later work."""
+        """Refuses further calls.
+
+        The event loop still starts the calls that were already accepted, before any work that
+        is scheduled later.
+        """
         with self._lock:
             self._is_closed = True
         self._loop.call_soon_threadsafe(self.start_submitted)
@@ -169,7 +176,8 @@ class CallHandover:
     # --- the event loop
 
     def after_callers(self, function: Callable[[], object]) -> None:
-        """Defers `function` until the threads that just got results could make their next calls."""
+        """Defers `function` so that threads that just got results can make their next calls
+        first."""
         self._loop.call_soon(self._run_or_postpone, function)
 
     def _run_or_postpone(self, function: Callable[[], object]) -> None:
@@ -221,10 +229,10 @@ class CallHandover:
             self._timer = self._loop.call_later(THREAD_WAIT_S, self._on_timer)
 
     def _on_timer(self) -> None:
-        """Keeps calls moving if the threads that were woken with results do not act in time.
+        """Takes over if a thread that was woken with its result does not continue in time.
 
-        Such a thread normally wakes the next thread or the event loop. This timer callback does
-        both in its place.
+        Such a thread normally wakes the next waiting thread, or has the event loop start the
+        submitted calls. This timer callback does both instead, so that no call is stuck.
         """
         self._timer = None
         now_s, since_s = monotonic(), self._awaited_since_s

@@ -57,7 +57,10 @@ class ThreadedLock:
         self._release_if_interrupted(self._lock.release())
 
     def _release_if_interrupted(self, job: Coroutine[Any, Any, T]) -> T:
-        """Runs `job`. After Ctrl-C, releases the lock, which would otherwise be renewed forever."""
+        """Runs `job`, and releases the lock if Ctrl-C interrupts it.
+
+        Otherwise the client would keep renewing the lock forever.
+        """
         try:
             return self._background.run(job)
         except (KVStoreError, RuntimeError):

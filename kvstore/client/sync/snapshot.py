@@ -87,9 +87,9 @@ class SyncSnapshot(Generic[V]):
         return self._background.run(self._source.get_many(collected(keys), timeout_s=timeout_s))
 
     def ttl(self, key: bytes | str, *, timeout_s: float | None = None) -> float | None:
-        """Returns the remaining TTL of `key` in seconds, or None if the key did not expire.
+        """Returns the TTL in seconds that `key` had left when the snapshot was taken.
 
-        Returns 0.0 if the key did not exist.
+        Returns None if the key had no TTL, and 0.0 if the key did not exist.
         """
         return self._background.run(self._source.ttl(key, timeout_s=timeout_s))
 

@@ -130,11 +130,13 @@ class Client(ThreadedClient[V]):
     ) -> Answer:
         """Returns the record of `key` or None, with a receipt: the serving node and log index.
 
-        `consistency` is "linearizable" (served by the leader), "session" or Stale(max_staleness_s)
-        (served by any replica that is recent enough). A session covers this client's reads and
-        writes, and the tokens that it has merged. Programs that track log indexes themselves pass
-        `min_index`, the index that the replica must have applied. `Seen` does the same for several
-        partitions.
+        `consistency` is "linearizable", "session" or Stale(max_staleness_s). The leader serves
+        linearizable reads, and any replica that is recent enough serves the other two levels.
+        A session read is at least as new as this client's earlier reads and writes, and as the
+        session tokens that the client has merged.
+
+        Programs that track log indexes themselves pass `min_index`, the index that the replica
+        must have applied. `Seen` gives such indexes for several partitions.
         """
         return self._background.run(
             self._client.read(

@@ -193,7 +193,10 @@ class ThreadedClient(Generic[V]):
             raise
 
     def _run_key_call(self, job: Callable[[AsyncClient[V]], Coroutine[Any, Any, T]]) -> T:
-        """Runs `job`, an operation on one key, in this thread if possible. Returns its result."""
+        """Runs `job`, an operation on one key, and returns its result.
+
+        The job runs in the calling thread if possible, and otherwise on the event loop.
+        """
         if self._calls is not None:
             try:
                 job(self._inline_client).send(None)

@@ -134,9 +134,10 @@ class NodeConnection:
 
     @property
     def _may_be_wrong_host(self) -> bool:
-        """Whether the node's loopback address may lead to the wrong machine.
+        """Whether the node has a loopback address that may lead to the wrong machine.
 
-        That is possible if the user's endpoints are not the addresses in the cluster map.
+        If the user's endpoints differ from the addresses in the cluster map, the node may be on
+        another machine, while its loopback address leads to the client's own machine.
         """
         return self.address in self._fallback_routes and _LOOPBACK.match(self.address) is not None
 

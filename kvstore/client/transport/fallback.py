@@ -1,12 +1,14 @@
-"""Fallback routes: reach nodes through the user's endpoints if their own addresses do not work.
+"""Fallback routes, which reach nodes through the endpoints that the user configured.
 
-A machine that can reach only published ports, a tunnel or a load balancer cannot use the addresses
-by which the nodes know each other. An endpoint does not reveal which node is behind it, and the
-next connection may reach a different one. So the client asks each connection for its node, and uses
-it for that node for as long as it lasts.
+They are used when the nodes' own addresses do not work. For example, a client that can reach
+only published ports, a tunnel or a load balancer cannot use the addresses by which the nodes
+know each other. An endpoint does not reveal which node is behind it, and each connection may
+reach a different node. So the client asks on each new connection which node it has reached, and
+uses the connection for that node until it closes.
 
-A gRPC proxy instead chooses a node for each call, so each call names its node in a header. A proxy
-can route by that header. Otherwise the wrong nodes refuse the call unread, and it is resent.
+A gRPC proxy chooses a node for each call rather than for each connection. So each call names
+its intended node in a header, by which a proxy can route. If the call reaches another node,
+that node refuses it without reading it, and the client resends it.
 """
 
 from __future__ import annotations
@@ -49,10 +51,17 @@ def is_misrouted(error: CallFailed) -> bool:
 
 
 class FallbackRoute:
-    """A route to one node through an endpoint, valid while the channel's first connection lasts."""
+    """A route to one node through a user-supplied endpoint, such as a load balancer.
+
+    The route is valid only while the channel's first connection lasts, because a new
+    connection may reach a different node.
+    """
 
     def __init__(self, endpoint: str, channel: Channel, node_id: str, nodes: int) -> None:
-        """`channel` is connected and has reached `node_id`. `nodes` is the size of the cluster."""
+        """Creates a route over `channel`, which is connected and has reached node `node_id`.
+
+        `nodes` is the number of nodes in the cluster.
+        """
         self.endpoint = endpoint
         self.channel = channel
         self._node_id = node_id
@@ -128,9 +137,10 @@ class FallbackRoutes:
         return address in self._replaceable
 
     def update_map(self, endpoints: Collection[str], cluster_map: ClusterMap) -> None:
-        """Updates the node addresses from a new cluster map, and drops routes that are outdated.
+        """Updates the node addresses from a new cluster map, and drops outdated routes.
 
-        The `endpoints` that are not in the map are candidates for routes.
+        Those `endpoints` that are not node addresses in the map may be used as fallback routes
+        to the nodes.
         """
         self._cluster_id = cluster_map.cluster_id
         before = self._addresses

@@ -1,5 +1,7 @@
 """Transactions: reads, buffered writes, two-phase commit and retries.
 
-Start with `transaction`, which has AsyncTransaction. `attempts` retries it for `run`, `compare`
-runs compare-then-write transactions across partitions, and `two_phase` commits both kinds.
+Start with transaction.py, which defines AsyncTransaction. attempts.py implements
+`AsyncClient.run`, which retries such a transaction after a conflict. compare.py runs
+compare-then-write transactions across partitions. two_phase.py commits both kinds of
+transaction.
 """

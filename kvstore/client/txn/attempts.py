@@ -66,7 +66,11 @@ class TxnAttempts(Generic[V]):
         return await self._last.__aenter__()
 
     def close(self) -> None:
-        """Ends the last attempt. Queued transactions proceed once its locks are released."""
+        """Ends the last attempt of the transaction.
+
+        Once that attempt's locks are released, this client's other transactions that are queued
+        for the same keys can proceed.
+        """
         if self._count:
             self._last._is_over = True
             self._turn.leave_after(self._last._intents_released)
@@ -112,10 +116,11 @@ class TxnAttempts(Generic[V]):
         return True
 
     async def should_retry(self, problem: Exception) -> bool:
-        """Ends the last attempt, which raised `problem`, and returns whether to retry.
+        """Ends the attempt that raised `problem`, and returns whether to retry.
 
-        Returns True if the attempt's reads were inconsistent. If they cannot be validated, or no
-        time is left, raises an error whose cause is `problem`.
+        Inconsistent reads may have caused `problem`, so this validates the attempt's reads and
+        returns True if they were inconsistent. If the reads cannot be validated, or there is no
+        time for a retry, raises an error whose cause is `problem`.
         """
         if isinstance(problem, Unavailable | OutcomeUnknown | ClientClosed):
             return False  # inconsistent reads cannot cause these errors
@@ -137,8 +142,9 @@ class TxnAttempts(Generic[V]):
     async def _back_off(self, conflict: TransactionConflict) -> None:
         """Backs off before the next attempt, if the conflict was with another client.
 
-        Raises TransactionConflict if another attempt is unlikely to finish before the deadline,
-        because a timeout would leave its outcome unknown.
+        Raises TransactionConflict if the next attempt is unlikely to finish before the
+        deadline. Giving up is better than timing out, which would leave the outcome of the
+        transaction unknown.
         """
         self._keys.update(dict.fromkeys(self._last._keys))
         now_s = asyncio.get_running_loop().time()

@@ -64,8 +64,9 @@ async def transact_across_partitions(
 ) -> TransactionResult:
     """Implements `AsyncClient.transaction` across partitions, and retries on conflicts.
 
-    `branches` are the caller's original operations, which `transaction` encodes. All keys begin
-    with `prefix`, which errors omit.
+    The argument `transaction` holds the encoded operations, and `branches` holds the same
+    operations as the caller passed them. All keys begin with `prefix`, but error messages
+    show the keys without it.
     """
     dispatcher = (await core.begin(None))[0]
     require_two_phase_commit(dispatcher)
@@ -153,8 +154,9 @@ async def _find_last_revision(
 ) -> int:
     """Finds the revision of a transaction's last write in one partition, by rereading keys.
 
-    This is needed if a node, and not this client, completed the commit there. `body` holds the
-    provisional results of the prepare. Returns 0 if no key reveals the revision.
+    This is needed if a node completed the commit in that partition, because this client
+    then never saw the final revisions. `body` holds the provisional results that the
+    prepare returned. Returns 0 if no key reveals the revision.
     """
     provisional = ProvisionalRevisions(part, body)
     try:
@@ -186,9 +188,10 @@ async def read_records(
 
 
 async def read_ttl_ms(dispatcher: Dispatcher, key: bytes, deadline_s: float) -> int:
-    """Returns the remaining TTL in ms of a key that the transaction has read with a TTL.
+    """Returns the remaining TTL of `key` in milliseconds.
 
-    The result is at least 1, even if the key has since been deleted or lost its TTL.
+    The key had a TTL when the transaction read it. The result is therefore at least 1, even
+    if the key has since been deleted or has lost its TTL.
     """
     head, _receipt = (await _read(dispatcher, TtlReads, 0, [key], deadline_s))[key]
     return max(1, 0 if head is None else decode_record(head).expiry_ms)

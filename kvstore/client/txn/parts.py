@@ -85,10 +85,11 @@ def _anchors(partitions: int) -> dict[PartitionId, bytes]:
 
 
 def primary_of(parts: TxnParts) -> PartitionId:
-    """Returns the primary partition, which decides the transaction.
+    """Returns the primary partition, which decides whether the transaction commits.
 
-    It is the highest partition, so transactions that prepare in order cannot block each other
-    forever.
+    The primary is the partition with the highest number. So it comes last when partitions
+    are prepared in ascending order, and transactions that follow this order cannot
+    deadlock.
     """
     return max(parts)
 

@@ -1,7 +1,9 @@
-"""Derives the final revisions of a transaction's part from the records that it wrote.
+"""Derives the final revisions of a transaction's writes in one partition from the written keys.
 
-A prepare assigns provisional revisions. The final revisions are higher by the number of writes that
-the partition applies in between, so one key that is still unchanged reveals all of them.
+The prepare step assigns provisional revisions to the writes. The final revisions are all higher
+by the same amount: the number of other writes that the partition applies between the prepare
+and the commit. So reading one written key that has not changed since the commit reveals all the
+final revisions.
 """
 
 from __future__ import annotations
@@ -15,13 +17,13 @@ from kvstore.codec.results import Results, decode_results
 
 
 class ProvisionalRevisions:
-    """The revisions that a prepare gave to a transaction's writes in one partition.
+    """The revisions assigned to a transaction's writes when one partition prepared them.
 
-    They are provisional: the commit may shift all of them by the same amount.
+    They are provisional, because the commit may shift all of them by the same amount.
     """
 
     def __init__(self, part: TxnPart, body: bytes) -> None:
-        """`body` holds the results that the prepare returned."""
+        """Reads the provisional revisions from `body`, the results of preparing `part`."""
         self.records: dict[bytes, Record] = {}
         """The record that the part wrote, for each key whose last operation is a Get."""
         self._written: list[int] = []
@@ -37,9 +39,10 @@ class ProvisionalRevisions:
                     self.records[key] = record
 
     def last_revision(self, stored: Mapping[bytes, Record]) -> int:
-        """Returns the final revision of the last write, or 0 if `stored` does not determine it.
+        """Returns the revision that the transaction's last write got when it committed.
 
-        `stored` holds the keys of `records` as they were read after the commit.
+        `stored` holds the current records of the keys in `self.records`, read after the commit.
+        Returns 0 if the revision cannot be derived from them.
         """
         for key, now in stored.items():
             record, last = self.records[key], self._written[-1]

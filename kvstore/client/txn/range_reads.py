@@ -96,9 +96,10 @@ def records_in(pages: Sequence[RangePage]) -> Iterator[tuple[bytes, Record]]:
 async def read_pages(
     dispatcher: Dispatcher, key_range: ScanRange, writes: WriteBuffer, deadline_s: float
 ) -> list[RangePage]:
-    """Reads `key_range` in all its partitions. The commit must validate the pages.
+    """Reads `key_range` in all its partitions. The commit must validate the returned pages.
 
-    With a limit, each partition stops after that many keys that `writes` do not affect.
+    If the range has a limit, each partition is read until it has supplied that many keys,
+    not counting the keys that the transaction's buffered `writes` affect.
     """
     reads = [
         _read_partition(dispatcher, PartitionId(number), key_range, writes, deadline_s)

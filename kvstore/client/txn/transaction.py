@@ -72,10 +72,10 @@ class AsyncTransaction(TransactionWrites[V]):
         timeout_s: float | None,
         turn: KeyQueueTurn | None = None,
     ) -> None:
-        """Called by `AsyncClient.begin` and `run`.
+        """Creates a transaction. Called by `AsyncClient.begin` and `AsyncClient.run`.
 
-        `run` passes a `turn`, with which the transaction waits behind this client's other
-        transactions on the same keys.
+        `run` passes `turn`, a place in the client's per-key queues, so that the transaction
+        can wait behind this client's other transactions on the same keys.
         """
         self._client = client
         self._core: ClientCore = client._core

@@ -67,10 +67,10 @@ class TwoPhaseCommit:
         cleanups: set[asyncio.Task[None]],
         prefix_bytes: int = 0,
     ) -> None:
-        """`parts` must have passed `check_limits`.
+        """Prepares to commit `parts`, which must have passed `check_limits`.
 
-        `cleanups` collects the tasks that continue after the decision. Errors omit the first
-        `prefix_bytes` bytes of keys.
+        Tasks that keep running after the transaction is decided are added to `cleanups`. Error
+        messages omit the first `prefix_bytes` bytes of each key.
         """
         self._dispatcher = dispatcher
         self._parts = parts

@@ -21,7 +21,10 @@ class WriteBuffer:
     """Buffered writes, in order and by key. All keys include the client's prefix."""
 
     def __init__(self, fence: Fence | None, prefix_bytes: int) -> None:
-        """`fence` applies to range deletes. Errors omit the first `prefix_bytes` bytes of keys."""
+        """Creates an empty buffer for the writes of a transaction.
+
+        Range deletes use `fence`. Error messages omit the first `prefix_bytes` bytes of a key.
+        """
         self._delete = Mutation(Action.DELETE, fence=fence)
         self._prefix_bytes = prefix_bytes
         self.operations: list[tuple[OperationKind, bytes, bytes]] = []

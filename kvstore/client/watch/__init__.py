@@ -1,6 +1,8 @@
-"""Watches: the changes of keys, polled from the nodes once for all watches of a client.
+"""Watches, which report changes of keys. All watches of a client share their polls of the nodes.
 
-Begin with `watch` (AsyncWatch) and `change`, the public API. `watch_run` starts a watch and has the
-shared change stream (`feed`) fill its `inbox`. The feed long-polls the nodes (`poll`) and routes
-the events to its `subscribers`. `initial_scan` reads the existing keys for `snapshot_and_watch`.
+Begin with the public API in watch.py (AsyncWatch) and change.py. watch_run.py starts a watch
+and subscribes it to the client's shared change stream (feed.py). That stream long-polls the
+nodes (poll.py), and routes the events to its subscribers (subscribers.py). Each watch buffers
+its changes in an inbox (inbox.py). initial_scan.py reads the existing keys for
+`snapshot_and_watch`.
 """

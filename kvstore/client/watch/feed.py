@@ -73,7 +73,11 @@ class FeedSubscription:
             raise Unavailable(f"no changes can be watched yet: {self._feed.problem}")
 
     def check_started(self) -> None:
-        """Ends `wait_started` if all partitions responded, or the subscriber is full or closed."""
+        """Lets `wait_started` return if there is nothing more to wait for.
+
+        That is the case once all partitions have responded, the subscriber's buffer is full, or
+        the subscription has ended.
+        """
         if not self._started.done() and (
             not self.unconfirmed or self.subscriber.is_full or self.is_over
         ):
@@ -139,10 +143,12 @@ class Feed:
     ) -> FeedSubscription:
         """Subscribes to the changes in `ranges` after the revisions in `positions`.
 
-        `positions` names the partitions to follow. With `events_only`, progress without events is
-        not delivered. If the stream cannot continue, `fail` is called once: with HistoryGone if the
-        cluster no longer has the next events, with ClusterReplaced or ClientClosed, or with the
-        error with which a node refused the poll.
+        `positions` also determines which partitions are followed. With `events_only`, `deliver`
+        is not called merely to report progress.
+
+        If the stream cannot continue, `fail` is called once. It receives HistoryGone if the
+        cluster no longer has the next events. Otherwise it receives ClusterReplaced,
+        ClientClosed, or the error from a node that refused the poll.
         """
         ranges_max = self.subscribers.ranges_max
         subscriber = FeedSubscriber(
@@ -158,8 +164,9 @@ class Feed:
     def _join(self, subscription: FeedSubscription) -> None:
         """Adds a subscriber to the shared stream of each partition in which it is not behind.
 
-        A resumed subscriber that is ahead of the stream must first poll on its own, because the
-        partition may have been rolled back.
+        A returning subscriber, which has already had a response for the partition, joins only
+        at exactly the stream's position. If it is ahead, it must first poll on its own, because
+        the partition may have been rolled back.
         """
         subscriber, through = subscription.subscriber, self.subscribers.positions
         for partition in () if subscription.may_be_denied else subscriber.behind & through.keys():
@@ -233,7 +240,10 @@ class Feed:
         response: PartitionResponse,
         deliver: Callable[[PartitionResponse], None],
     ) -> None:
-        """Passes `response` to `deliver`. If it is malformed, another replica is polled next."""
+        """Passes `response`, which came from `replica`, to `deliver`.
+
+        If the response is malformed, it is skipped, and another replica is polled next.
+        """
         try:
             deliver(response)
         except (CodecError, CorruptionError) as problem:
@@ -332,11 +342,12 @@ class Feed:
         return all(target(PartitionId(each)).replica == replica for each in partitions)
 
     def _on_shared_poll_refused(self, partitions: Iterable[int]) -> None:
-        """Finds out which subscribers made a node refuse the poll that they all share.
+        """Handles a node's refusal of the poll that all subscribers share.
 
-        The refusal may concern keys in the gaps between the subscribed ranges, or the keys of one
-        subscriber. So the first refusal only narrows the polled ranges. After another refusal, each
-        subscriber polls alone and gets its own error.
+        The node may have refused one subscriber's keys, or keys that the poll covers only
+        because they lie between the subscribed ranges. So after the first refusal, the poll is
+        narrowed to leave out those gaps. If it is refused again, each subscriber polls
+        separately, so that the error reaches only the subscribers that caused it.
         """
         if self.subscribers.narrow(self._subscriptions):
             self._reconcile_soon()
@@ -349,8 +360,9 @@ class Feed:
     def _detach_all(self, partition: int) -> None:
         """Takes all subscribers off the shared stream of `partition`, so that each polls alone.
 
-        The partition's change history may no longer reach back to the shared position, but still
-        contain a subscriber's own position.
+        This helps when the partition's history of changes no longer reaches back to the
+        position of the shared stream. The history may still reach back to the position of an
+        individual subscriber.
         """
         for subscriber in self.subscribers.up_to_date(partition):
             self.subscribers.leave(subscriber, [partition])

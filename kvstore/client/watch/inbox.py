@@ -1,7 +1,8 @@
 """The bounded buffer of changes that a watch has received and its reader has not yet taken.
 
-The event loop adds changes, and a single reader takes them, possibly on another thread. The
-reader's position travels through the same queue, so it never runs ahead of the changes.
+The event loop adds changes, and a single reader takes them, possibly on another thread. Updates
+of the watch's position pass through the same queue as the changes. So the position never gets
+ahead of the changes that the reader has taken.
 """
 
 from __future__ import annotations
@@ -176,7 +177,10 @@ class WatchInbox:
         self._items.popleft()
 
     def checkpoint(self) -> InboxCheckpoint:
-        """Starts recording the items that the reader takes, for `roll_back` to restore."""
+        """Returns a checkpoint, which records the items that the reader takes from now on.
+
+        `roll_back` uses the checkpoint to put these items back.
+        """
         self._checkpoint = InboxCheckpoint(self.position.copy(), self._taken_bytes)
         return self._checkpoint
 

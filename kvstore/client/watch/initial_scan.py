@@ -1,10 +1,10 @@
 """The first phase of `snapshot_and_watch`: returns all existing keys, in byte order.
 
-The keys returned so far always reflect one revision of each partition. The scan runs in *legs*.
-Each leg continues after the last key of the previous one, at later revisions, and first delivers
-the changes between those revisions to the keys already returned. So the scan may take longer than
-the cluster keeps its history, and an expired point-in-time view of a partition ends only the
-current leg.
+The keys returned so far always reflect one revision of each partition. The scan runs in stages
+called *legs*, each at later revisions than the previous leg. A leg first delivers the changes
+that bring the keys already returned up to its own revisions. Then it continues after the last
+of those keys. So the whole scan may take longer than the cluster keeps its change history. If a
+partition's point-in-time view expires, only the current leg ends.
 """
 
 from __future__ import annotations
@@ -69,9 +69,10 @@ class InitialScan:
         """True until the range turns out to need more than one page per partition."""
 
     async def read(self, timeout_s: float, on_begin: Callable[[], None]) -> dict[int, int]:
-        """Delivers the remaining keys, and returns the revisions after which to watch for changes.
+        """Delivers the remaining keys, and returns the revisions after which the watch continues.
 
-        `timeout_s` applies to the start, until `on_begin` is called, and to each page.
+        Calls `on_begin` once the scan has started. `timeout_s` limits the time until then, and
+        also the time to fetch each page.
         """
         has_begun = False
 
@@ -92,7 +93,10 @@ class InitialScan:
         return self._position.revisions
 
     async def _scan_leg(self, timeout_s: float, on_begin: Callable[[], None]) -> None:
-        """Delivers more keys, all read at one revision per partition, for up to LEG_S."""
+        """Runs one stage (leg) of the scan, which delivers keys for up to LEG_S seconds.
+
+        Within a leg, all keys of a partition are read at the same revision.
+        """
         rest = self._range
         if self._position.covered:
             rest = rest.rest_after(self._position.covered)
@@ -179,7 +183,10 @@ class InitialScan:
     async def _catch_up_to(
         self, revisions: dict[int, int], timeout_s: float, on_begin: Callable[[], None]
     ) -> None:
-        """Delivers the changes up to `revisions` of the keys that were delivered earlier."""
+        """Brings the keys that were already delivered up to date with `revisions`.
+
+        Delivers each change to those keys, up to the given revision of its partition.
+        """
         before, covered = self._position.revisions, self._position.covered
         check_not_rolled_back(before, revisions)
         left = {each for each, at in revisions.items() if covered and before[each] < at}

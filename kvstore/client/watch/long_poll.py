@@ -18,7 +18,11 @@ starve the others.
 
 
 class LongPoll:
-    """Tracks which changes to request from one node, and which the poll in flight requested."""
+    """The state of the long polling of one node.
+
+    It tracks the partitions and key ranges that the next poll should request, and those
+    that the poll in flight has requested.
+    """
 
     def __init__(self) -> None:
         self.partitions: list[int] = []
@@ -44,7 +48,7 @@ class LongPoll:
         return self.ranges
 
     def unanswered_s(self, now_s: float) -> float:
-        """Returns for how long polls have been sent to the node without any of them finishing."""
+        """Returns the number of seconds for which polls of the node have gone unanswered."""
         return 0.0 if self._unanswered_since_s is None else now_s - self._unanswered_since_s
 
     def record_finish(self) -> None:

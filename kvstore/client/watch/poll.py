@@ -97,7 +97,8 @@ class EventPoller:
     ) -> list[PartitionResponse]:
         """Records a failed poll, so that other replicas are tried next.
 
-        If another replica would not help, raises the error or reports that the history is gone.
+        Raises the error if any other replica would refuse the poll too. Returns a response that
+        says "no history" for each partition whose replicas all have watches disabled.
         """
         routing = self._dispatcher.routing
         failure = classify_error(error, address)
@@ -139,7 +140,10 @@ class EventPoller:
     def _record_outcome(
         self, replica: ReplicaId, partition: int, reported: pb.PartitionEvents
     ) -> bool:
-        """Returns whether `replica` served `partition`; records that and its leader hint."""
+        """Returns whether `replica` served the poll of `partition`, and records that outcome.
+
+        Also updates the client's routing if the response names a different leader.
+        """
         dispatcher, sources = self._dispatcher, self.sources
         is_served = reported.status in (_OK, _GONE)
         if not is_served:

@@ -1,8 +1,9 @@
-"""Tracks a change stream's subscribers and positions, and routes events to them. Does no I/O.
+"""Tracks the subscribers of a change stream, and routes events to them. Does no I/O.
 
-The stream (*feed*) reads each partition once for all subscribers that are up to date there. The
-others are *behind* in that partition: the feed reads it separately for each of them until they
-catch up.
+The stream is called a *feed*. It tracks each subscriber's position in each partition. All
+subscribers that are up to date in a partition share one read of that partition. For a
+subscriber that is *behind*, the feed reads the partition separately until the subscriber has
+caught up.
 """
 
 from __future__ import annotations
@@ -38,7 +39,10 @@ _KINDS: Final = {
 
 @dataclass(frozen=True, slots=True)
 class PartitionProgress:
-    """An update from one partition: everything since the previous update, up to a revision."""
+    """An update for a subscriber: one partition's events since the previous update.
+
+    The events are complete up to `through_revision`.
+    """
 
     partition: int
     events: Sequence[Change[Any]]
@@ -150,13 +154,18 @@ class FeedSubscribers:
 
     @property
     def want_progress(self) -> bool:
-        """Whether an up-to-date subscriber wants progress reports while its keys do not change."""
+        """Whether any subscriber that has caught up wants progress reports.
+
+        A progress report says that the revision has advanced although the subscriber's keys
+        have not changed.
+        """
         return bool(self._wanting_progress)
 
     def narrow(self, subscribers: Iterable[FeedSubscriber]) -> bool:
-        """Makes polls stop covering the gaps between subscribed ranges, as far as possible.
+        """Narrows polls to the subscribed key ranges, as far as possible.
 
-        Returns False if that was done before.
+        By default, neighboring ranges may be merged, so that a poll also covers the keys
+        between them. Returns False if the polls were already narrowed.
         """
         if self.ranges_max == NARROW_RANGES_MAX:
             return False
@@ -178,7 +187,10 @@ class FeedSubscribers:
     # --- joining and leaving
 
     def join(self, subscriber: FeedSubscriber, partition: int) -> bool:
-        """Adds a subscriber to the shared stream of `partition`. Returns False if it is behind."""
+        """Adds `subscriber` to the shared stream of `partition`, and returns True.
+
+        Returns False without adding the subscriber if it lags behind the stream.
+        """
         seen = subscriber.seen[partition]
         if seen < self.positions.setdefault(partition, seen):
             return False
@@ -213,9 +225,9 @@ class FeedSubscribers:
                 self._ranges = None
 
     def detach_full(self) -> None:
-        """Removes subscribers with full buffers from the shared stream.
+        """Removes the subscribers whose buffers are full from the shared change stream.
 
-        They catch up after `resume`.
+        Each of them catches up on the missed changes after `resume` is called for it.
         """
         full, self._full = self._full, []
         for subscriber in full:
@@ -224,10 +236,10 @@ class FeedSubscribers:
     def detach_uncovered(
         self, partitions: Iterable[int], ranges: Sequence[KeyRange]
     ) -> list[FeedSubscriber]:
-        """Removes from the shared stream, and returns, the subscribers that a poll did not cover.
+        """Detaches and returns the subscribers whose keys a poll did not cover.
 
-        Their keys are outside the polled `ranges` because they joined after the request was sent,
-        so the response may lack their changes.
+        These subscribers joined the shared stream after the poll was sent, and watch keys
+        outside the polled `ranges`. The response may therefore lack their changes.
         """
         new = [
             subscriber

@@ -1,8 +1,10 @@
-"""Slows polling for changes at the request of nodes that have very many watchers. Does no I/O.
+"""Slows down polling for changes when a node with very many watchers asks for it. Does no I/O.
 
-Such a node suggests a longer wait for polls, so that idle watchers cost it a bounded number of
-calls per second. Events still end a poll at once. When a node fails, all its watchers notice at the
-same moment, so each pauses for a random part of the suggested wait before it turns to other nodes.
+Such a node suggests that long polls wait longer, so that its idle watchers send it a bounded
+number of calls per second. An event still ends a poll at once.
+
+When a node fails, all its watchers notice at the same moment. To spread the load, each watcher
+pauses for a random fraction of the suggested wait before it polls other nodes.
 """
 
 from __future__ import annotations
@@ -48,7 +50,11 @@ class PollThrottle:
         self._suggested_ms = min(suggested_ms, SUGGESTED_MS_MAX)
 
     def wait_ms(self, wait_ms_min: int) -> int:
-        """Returns how long a poll waits for events: about as suggested, at least `wait_ms_min`."""
+        """Returns how long a long poll should wait for events.
+
+        The result is the time that the nodes suggest, shortened by a random amount, but at
+        least `wait_ms_min`.
+        """
         return max(
             wait_ms_min, round(self._suggested_ms * self._random.uniform(_SHORTEST_SHARE, 1))
         )
@@ -56,14 +62,18 @@ class PollThrottle:
     def timeout_s(self, wait_ms: int, *, is_throttled: bool) -> float:
         """Returns the RPC timeout for a poll that waits `wait_ms` for events.
 
-        All polls that follow the nodes' suggested wait (`is_throttled`) get the same timeout, as
-        nodes decode equal headers only once.
+        `is_throttled` says that the poll uses the wait that the nodes have suggested. All such
+        polls get the same timeout. Their request headers are then identical, so a node has to
+        decode them only once.
         """
         longest_ms = max(wait_ms, self._suggested_ms) if is_throttled else wait_ms
         return (longest_ms + self._suggested_ms * _MARGIN_SHARE) / 1000 + TIMEOUT_MARGIN_S
 
     def pause(self, partitions: Iterable[int], now_s: float) -> None:
-        """Pauses `partitions` after a failed poll, if the nodes have very many watchers."""
+        """Pauses the polling of `partitions` for a random time after a failed poll.
+
+        Does so only if the nodes have asked for fewer polls because they have many watchers.
+        """
         if not self.is_active:
             return
         if now_s >= self._paused_until_s:
@@ -73,7 +83,7 @@ class PollThrottle:
         self._paused.update(partitions)
 
     def end_pause(self) -> None:
-        """Lets all partitions be polled at once."""
+        """Ends the pause, so that all partitions may be polled immediately."""
         self._paused_until_s = 0.0
 
     def ready(self, partitions: Iterable[int], now_s: float) -> tuple[Iterable[int], float]:

@@ -114,8 +114,11 @@ class AsyncWatch(Generic[V]):
         return changes
 
     def _next(self, *, is_first: bool = True) -> Change[V] | None:
-        """Returns the next change, or None if none is ready. Errors are raised only if `is_first`,
-        so that the changes already collected for a batch are not lost."""
+        """Returns the next change, or None if none is ready.
+
+        `is_first` says whether this would be the first change of a batch. Errors are raised
+        only in that case, so that the changes already collected for the batch are not lost.
+        """
         if self._run is None:
             return None
         inbox = self._run.inbox
@@ -169,7 +172,9 @@ class AsyncWatch(Generic[V]):
 
     @property
     def is_in_snapshot(self) -> bool:
-        """Whether `snapshot_and_watch` may still return keys that existed when it began."""
+        """Whether a watch from `snapshot_and_watch` is still in its first phase, in which it
+        returns the existing keys.
+        """
         position = self._options.since if self._run is None else self._run.position
         return position.covered is not None
 

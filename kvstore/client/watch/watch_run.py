@@ -161,9 +161,10 @@ class WatchRun:
         return subscription
 
     def _probe(self, feed: Feed, positions: Mapping[int, int]) -> FeedSubscription:
-        """Opens a subscription that discards its events.
+        """Opens a subscription that discards its events, to probe for a change history.
 
-        It checks that the partitions keep a change history, and makes them start one if not.
+        Subscribing checks that the partitions keep a history, and makes them start one if they
+        do not.
         """
         keys = (self._since.start, self._since.end)
         return feed.subscribe([keys], positions, lambda _update: True, lambda _problem: None)
@@ -175,10 +176,11 @@ async def _subscribe_from_now(
     deadline_s: float,
     subscribe: Callable[[Mapping[int, int]], FeedSubscription],
 ) -> FeedSubscription:
-    """Subscribes at the current revisions with `subscribe`, and waits for that to start.
+    """Calls `subscribe` with the current revisions, and waits for the subscription to start.
 
-    A partition begins to keep a history when it is first polled. Writes until then count as
-    preceding the watch.
+    A partition begins to keep a history of changes only when it is first polled. If the
+    history starts after those revisions, this retries with newer revisions. Writes until
+    then count as having happened before the watch.
     """
     loop = asyncio.get_running_loop()
     while True:

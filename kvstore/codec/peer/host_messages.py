@@ -33,8 +33,11 @@ class UnfitToLead:
 
 @dataclass(slots=True)
 class KeepAliveReply:
-    """A keep-alive to a node that monitors the sender, but that the sender does not monitor
-    (cluster/neighbors.py). Unlike any other message, it asks for no keep-alives in return."""
+    """A keep-alive that does not ask for keep-alives in return, as all other messages do.
+
+    It is sent when monitoring is one-way: the receiver monitors the sender, but the sender
+    does not monitor the receiver (cluster/neighbors.py).
+    """
 
     sender: MemberId
     to: MemberId
@@ -186,8 +189,11 @@ class ScrubReply:
 
 @dataclass(slots=True)
 class TracedEntry:
-    """Asks the receiver to record a child span of `span` when it has persisted an entry
-    (replica/traces.py). Only a hint: nodes that do not trace ignore the message."""
+    """Tells the receiver that a log entry belongs to a traced request.
+
+    When the receiver has persisted the entry, it records a child span of `span`
+    (replica/traces.py). The message is only a hint, and nodes that do not trace ignore it.
+    """
 
     sender: MemberId
     to: MemberId

@@ -1,18 +1,19 @@
 """The encoding of a snapshot that a leader streams to a follower.
 
-The stream has one record for each engine key under the replica's prefix, in key order and with the
-prefix removed. It may be split into chunks at any byte.
+The stream has one record for each engine key under the replica's prefix, in key order and with
+the prefix removed. It may be split into chunks at any byte.
 
 ```
-record    u32 key length | u32 value length | key | value                              little-endian
+record    u32 key length | u32 value length | key | value                        little-endian
 ```
 
-A *resumable* stream leaves out the records that the receiver still has from an earlier stream. Its
-first chunk is empty. The receiver responds with an *inventory* of its first records, which covers
-the key range up to its last key. The sender compares that range with its own state. It sends the
-records that are not listed, and then a *range end* with the listed hashes that it did not find. The
-receiver deletes those records, unless they were just replaced, and responds with the inventory of
-the next range. An empty inventory means that the receiver has nothing further.
+A *resumable* stream leaves out the records that the receiver still has from an earlier stream.
+Its first chunk is empty. The receiver responds with an *inventory*: the hashes of its first
+records, and the last key of the range that they cover. The sender compares that range with its
+own state. It sends the records that the inventory lacks. Then it sends a *range end*, which
+lists the inventory's hashes that match none of the sender's records. The receiver deletes the
+records with those hashes, unless they were just replaced, and responds with the inventory of
+the next range. An empty inventory means that the receiver has no more records.
 
 ```
 inventory  u32 key length | last key | 8 bytes of hash for each record
@@ -20,7 +21,8 @@ range end  a record with an empty key, and as its value 8 bytes of hash for each
 hash       XXH3 of the value, seeded with XXH3 of the key, seeded with the number of the stream
 ```
 
-The hash of the whole stream covers each inventory too, at the point where it was requested.
+The checksum of the whole stream also covers each inventory, at the position in the stream where
+that inventory was requested.
 """
 
 from __future__ import annotations

@@ -71,8 +71,11 @@ class Events:
 
 
 def events_of_command(revisions: bytes, command_body: bytes) -> bytes:
-    """Builds the encoded events of a command of puts, deletes and expirations. `revisions` is
-    already encoded, with its count first; `command_body` is what follows the command's header."""
+    """Encodes the events for a command that has only puts, deletes and expirations.
+
+    `revisions` is the encoded number of revisions, followed by the revisions themselves.
+    `command_body` is the encoded command without its header.
+    """
     return _SIMPLE_HEAD + revisions + command_body
 
 

@@ -1,4 +1,4 @@
-"""Formats that control a partition's watch history: retention commands and the metadata record.
+"""The encodings that control a partition's watch history: retention commands and metadata.
 
 ```
 order    u8 format = 1 | u8 flags: 1 = keeps, 2 = previous | u64 trim through
@@ -6,10 +6,11 @@ head     u8 format = 1 | u8 flags: 2 = previous | u32 n | n × point
 point    u64 clock ms | u64 revision | u64 bytes
 ```
 
-An *order* (`RetentionCommand`) is the argument of a HISTORY operation. The *head* is the metadata
-that is stored in the engine. It lists, in order, one or more *points* at which the history can be
-trimmed. The history starts at the first point: the events of later revisions are kept. The clock is
-the partition's clock (storage/state/expiry.py).
+An *order* is a `RetentionCommand`, and is the argument of a HISTORY operation. The *head* is
+the history's metadata, which is stored in the engine. The head lists, in order, one or more
+*points* at which the history can be trimmed. The history starts at the first point, so it has
+the events of all later revisions. A point's time is read from the partition's clock
+(storage/state/expiry.py).
 """
 
 from __future__ import annotations
@@ -54,7 +55,10 @@ class HistoryPoint:
 
 @dataclass(frozen=True, slots=True)
 class HistoryHead:
-    """The stored metadata of a partition's watch history: where it starts and can be trimmed."""
+    """The stored metadata of a partition's watch history.
+
+    It says where the history starts, and lists the points at which it can be trimmed.
+    """
 
     points: tuple[HistoryPoint, ...]
     previous: bool = False

@@ -33,10 +33,13 @@ class Dialer:
         tls: TlsCredentials | None = None,
         is_peer: bool = False,
     ) -> None:
-        """An unused connection is checked every `idle_s`, and one that ignores a ping for
-        `ping_timeout_s` is dropped. Without `tls`, connections are not encrypted. `is_peer` marks
-        connections between nodes, whose TLS handshakes a busy node serves before those of
-        clients."""
+        """Creates a dialer that connects to `address`.
+
+        It checks an unused connection every `idle_s`, and drops a connection that does not
+        answer a ping within `ping_timeout_s`. Without `tls`, connections are not encrypted.
+        `is_peer` marks a connection between nodes. A busy node handles the TLS handshakes of
+        such connections before those of clients.
+        """
         self._address = address
         self._connect = partial(connect, address, connect_timeout_s, tls=tls, is_peer=is_peer)
         self._backoff_s_min = backoff_s_min
@@ -82,8 +85,11 @@ class Dialer:
             keep_alive.wake()
 
     def on_slow_request_sent(self, response: asyncio.Future[Any], timeout_s: float) -> None:
-        """Tells the keep-alive about a request, such as a long poll, whose `response` may take most
-        of `timeout_s`. A connection with only such calls is pinged rarely."""
+        """Records a request, such as a long poll, whose `response` is expected to be slow.
+
+        The response may take most of `timeout_s`. While a connection carries only such calls,
+        it sends keep-alive pings rarely.
+        """
         if self._keep_alive is not None:
             self._keep_alive.add_slow_call(response, timeout_s)
 

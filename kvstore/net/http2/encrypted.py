@@ -1,7 +1,9 @@
-"""A TLS layer between a link and its socket, which the link uses like any transport.
+"""A TLS layer between an HTTP/2 connection (`Link`) and its socket.
 
-The TLS layers of asyncio and uvloop keep queues and states that a link does not need. Here the link
-is connected at once, and data that it writes early are sent when the handshake completes.
+The link uses this layer like any asyncio transport. The TLS layers of asyncio and uvloop are
+not used, because they keep queues and states that a link does not need. With this layer, the
+link counts as connected before the handshake completes. Data that the link writes before then
+are buffered, and sent after the handshake.
 """
 
 from __future__ import annotations

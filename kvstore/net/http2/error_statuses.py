@@ -1,7 +1,7 @@
-"""The status of calls that no node answered, as after a proxy's error page or a stream reset.
+"""Derives a gRPC status for a call that no node answered, but a proxy or a stream reset ended.
 
-Each status says whether the request may have been read. If the request was certainly not read, the
-status has the same trailers as a node's refusal, so a write can safely be retried.
+Each status says whether a node may have read the request. If no node can have read it, the
+status has the same trailers as a refusal by a node, so that a write can safely be retried.
 """
 
 from __future__ import annotations

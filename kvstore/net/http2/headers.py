@@ -1,12 +1,13 @@
-"""Header blocks (HPACK, RFC 7541), and the headers that gRPC uses.
+"""Encodes and decodes HTTP/2 header blocks (HPACK, RFC 7541), and the headers that gRPC uses.
 
-Only literals are written, none of which changes the dynamic table, and the peer is told to keep
-that table empty. So equal bytes always mean equal headers, and decoded blocks can be cached. Single
-fields are cached too, because a timeout or a trace id makes many blocks differ in one field.
+The encoder writes only literals that leave the dynamic table unchanged, and the peer is told to
+keep that table empty too. So the same bytes always decode to the same headers, and decoded
+blocks can be cached. Individual fields are cached as well, because many blocks differ in only
+one field, such as a timeout or a trace id.
 
-A peer that announces a smaller table than the default expects a size update at the start of the
-next block (RFC 7541, 4.2). So every block that opens a request or response begins with that one
-byte.
+A peer that announces a smaller table than the default expects a table size update at the start
+of the next block (RFC 7541, 4.2). So every block that opens a request or a response begins with
+a one-byte size update.
 """
 
 from __future__ import annotations
@@ -112,9 +113,11 @@ def _decode_cached(block: bytes) -> Mapping[str, str]:
 
 
 def _split_fields(block: bytes) -> list[bytes] | None:
-    """Splits a block into its encoded fields (RFC 7541, 6), without a leading NO_TABLE.
+    """Splits an HPACK block into its encoded fields (RFC 7541, 6).
 
-    Returns None if the block is cut short, or has a long string or another size update.
+    Skips a leading NO_TABLE, the size update that sets the dynamic table to 0 bytes.
+    Returns None if the block is truncated, contains any other size update, or contains a
+    string whose length needs more than one byte.
     """
     fields: list[bytes] = []
     start = int(block.startswith(NO_TABLE))

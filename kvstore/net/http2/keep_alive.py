@@ -88,8 +88,14 @@ class KeepAlive:
         self._timer = link.loop.call_later(wait_s, self._check)
 
     def _is_ping_needless(self) -> bool:
-        """Returns whether a ping is pointless: the peer has sent something, or is draining our
-        writes and may be too busy to reply, or its reply would not be read."""
+        """Returns whether a keep-alive ping would be pointless now.
+
+        There are three such cases:
+
+        - The peer has sent something.
+        - The peer is consuming buffered writes, and may be too busy to reply.
+        - This end has paused reading, and so would not see the reply.
+        """
         link = self._link
         before = self._unwritten_bytes
         self._unwritten_bytes = link.transport.get_write_buffer_size()
@@ -97,14 +103,16 @@ class KeepAlive:
 
 
 class ClientKeepAlive(KeepAlive):
-    """The client's keep-alive, which detects a dead connection quickly.
+    """Pings the server from the client's side, to detect a dead connection quickly.
 
-    Firewalls and NATs forget idle connections, and then silently drop their packets. So a ping
-    accompanies the first call after an idle period, and any call that takes a long time.
-    `on_silence` is called before a silent peer is dropped.
+    Firewalls and NATs forget idle connections, and then silently drop their packets. So the
+    client sends a ping with the first call after an idle period, and whenever a call takes
+    a long time. If the server stays silent, `on_silence` is called and the connection is
+    dropped.
 
-    A connection with only *slow* calls, such as long polls, counts as idle and gets just a few
-    pings per call. A node may have too many such clients to answer frequent pings from all of them.
+    Calls that are expected to take long, such as long polls, are called *slow*. A
+    connection with only slow calls counts as idle and gets just a few pings per call,
+    because a node may have too many such clients to answer frequent pings from them all.
     """
 
     __slots__ = (

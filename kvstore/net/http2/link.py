@@ -55,8 +55,11 @@ class Link(asyncio.Protocol):
     """
 
     def __init__(self, *, streams_max: int | None = None, is_direct: bool = True) -> None:
-        """`streams_max` limits the peer's concurrent streams. A link that is not `is_direct` does
-        not identify itself as kvstore's, and is treated like any gRPC client."""
+        """Creates one end of an HTTP/2 connection.
+
+        `streams_max` limits the peer's concurrent streams. If `is_direct` is false, this end
+        does not announce that it is kvstore, so the peer treats it like any other gRPC client.
+        """
         self.loop: Final = asyncio.get_running_loop()
         self.transport: asyncio.Transport
         self.streams: dict[int, Stream] = {}

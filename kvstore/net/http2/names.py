@@ -1,4 +1,7 @@
-"""The host names that a client sends in TLS and HTTP/2, by which proxies route."""
+"""Formats the host names that a client sends in TLS (SNI) and in HTTP/2 (`:authority`).
+
+Proxies use these names to route requests.
+"""
 
 from __future__ import annotations
 
@@ -16,5 +19,8 @@ def authority(host: str, port: int) -> str:
 
 
 def ascii_name(host: str) -> bytes:
-    """Returns the host's DNS name. Only an international name loads the slow IDNA codec."""
+    """Returns `host` as an ASCII DNS name.
+
+    The IDNA codec is slow to load, so it is used only for a name that is not ASCII.
+    """
     return host.encode("ascii" if host.isascii() else "idna")

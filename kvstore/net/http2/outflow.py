@@ -101,11 +101,12 @@ class FlowControlledWriter:
         before: bytes = b"",
         after: bytes = b"",
     ) -> bool:
-        """Writes the encoded frames `before`, then sends `message` on `stream` as soon as flow
-        control allows. `is_last` ends the stream.
+        """Sends `message` on `stream` as soon as flow control allows.
 
-        Returns whether the frames `after` were sent too. If not, `stream.on_sent` must send them.
-        Everything goes in one write if it fits, because each write wakes the peer.
+        `before` and `after` are encoded frames that precede and follow the message. `is_last`
+        ends the stream. If flow control allows, all three parts go out in one write, because
+        each write wakes the peer, and the call returns True. Otherwise it returns False, and
+        `stream.on_sent` must send `after`.
         """
         size = PREFIX_BYTES + len(message)
         stream.is_sending_done = is_last

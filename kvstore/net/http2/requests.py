@@ -26,7 +26,7 @@ class RequestRejected(Exception):
 
 
 def handler_for(headers: Mapping[str, str], methods: Mapping[str, Handler]) -> Handler:
-    """Returns the handler for a request with these headers, or raises Refused.
+    """Returns the handler for a request with these headers, or raises RequestRejected.
 
     A request that is not gRPC gets an HTTP error, because its sender would take 200 for success.
     """

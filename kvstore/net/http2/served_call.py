@@ -389,7 +389,10 @@ class ServedCall(Stream):
             self._on_finished()
 
     def _end_when_sent(self) -> None:
-        """Runs the done callbacks of a call without a task, once its response has been sent."""
+        """Runs this call's done callbacks once its response has been sent.
+
+        Used for calls that are served without an asyncio task.
+        """
         if self._on_done is None:
             return
         if self.unsent or self._link.outflow.is_transport_full:

@@ -90,9 +90,10 @@ class ServerLinkBase(Link):
             self.transport.resume_reading()
 
     def is_reading_paused(self) -> bool:
-        """Returns whether reading is paused because a handler is slow, so that a reply to a ping
-        would not be seen.
+        """Returns whether the server has stopped reading because a handler is slow.
 
-        A pause because the client does not read its responses (stream 0) does not count.
+        During such a pause, the server would not see the reply to a ping. Reading also stops
+        when the client does not read its responses. That kind of pause is recorded under stream
+        0, and does not count.
         """
         return any(self._paused)

@@ -1,4 +1,7 @@
-"""The server's end of a connection: runs the handlers of gRPC services, for any client."""
+"""The server's end of an HTTP/2 connection, which runs the handlers of gRPC services.
+
+It works with any gRPC client, not only with kvstore's own.
+"""
 
 from __future__ import annotations
 
@@ -32,13 +35,15 @@ _HANDSHAKE_TIMEOUT_S: Final = 5.0
 class ServerLink(ServerLinkBase):
     """The server's end of an HTTP/2 connection. It is listed in `links` while it is open.
 
-    With a `refusal` message, the link accepts only client-streaming calls, which other nodes open.
-    Any other call fails with that message, and the connection is closed. If `methods` is also
-    empty, kvstore's own clients are told at once, by a GOAWAY after the settings. Other clients are
-    told when they call, because grpcio reacts to such a GOAWAY by reconnecting until the deadline.
+    If `refusal` is set, the link accepts only client-streaming calls, which come from other
+    nodes. Any other call fails with `refusal` as its message, and the connection is closed.
 
-    `admit` reserves capacity for a large request, or returns False if there is none. `release`
-    frees it when the call ends.
+    If `methods` is empty as well, kvstore's own clients are refused at once, by a GOAWAY
+    frame that follows the SETTINGS frame. Other clients are refused only when they make a
+    call, because grpcio would react to such a GOAWAY by reconnecting until its deadline.
+
+    `admit` reserves capacity for a large request, or returns False if there is none.
+    `release` frees the capacity when the call ends.
     """
 
     def __init__(
@@ -87,8 +92,11 @@ class ServerLink(ServerLinkBase):
     # --- calls
 
     def on_settings(self) -> None:
-        """Ends the handshake timeout. If all calls are refused, sends a GOAWAY to kvstore's own
-        clients."""
+        """Handles the client's SETTINGS frame, which completes the HTTP/2 handshake.
+
+        Normally this cancels the handshake timeout. If the connection refuses all calls and the
+        client is kvstore's own, it sends a GOAWAY instead.
+        """
         if self._refusal:
             if self.is_peer_direct and not self._methods:
                 self.go_away(self._refusal)
@@ -131,7 +139,7 @@ class ServerLink(ServerLinkBase):
             call.on_end()
 
     def _call_for(self, number: int, headers: Mapping[str, str] | HeadersTooLarge) -> ServedCall:
-        """Returns the call that these headers open, or raises Refused."""
+        """Returns the call that these headers open, or raises RequestRejected."""
         if isinstance(headers, HeadersTooLarge):
             status = HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE
             raise RequestRejected(Code.RESOURCE_EXHAUSTED, str(headers), status=status)
@@ -165,8 +173,11 @@ class ServerLink(ServerLinkBase):
             self.outflow.write(frames.goaway(self._last_stream_id, ErrorCode.NO_ERROR, reason))
 
     def close_if_idle(self) -> None:
-        """Closes a connection that has sent nothing in time or is being refused, unless it has open
-        streams."""
+        """Closes the connection unless it has open streams.
+
+        Called when the client has sent nothing in time, or when the server is refusing the
+        connection.
+        """
         if not self.streams:
             reason = self._refusal or f"nothing was received for {_HANDSHAKE_TIMEOUT_S:g} s"
             self.go_away(reason)

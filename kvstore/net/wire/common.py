@@ -1,11 +1,13 @@
-"""Encodes the most frequent Raft messages as rows of numbers: `CommonMessages` in
-proto/cluster/v1/peer.proto.
+"""Encodes the most frequent Raft messages as rows of numbers.
 
-One message batch (round) of a node that leads many groups carries dozens of appends and heartbeats.
-As rows, they cost one list conversion instead of an object and several fields each.
+The format is `CommonMessages` in proto/cluster/v1/peer.proto. A node that leads many groups
+sends dozens of appends and heartbeats in one message batch (a round). As rows, all of them
+together cost one list conversion. As protobuf messages, each would cost an object and several
+field accesses.
 
-Here and on other hot paths, repeated fields are read with a slice. That takes half the time of
-`list()` or a loop, which protobuf ends by raising an error and formatting its text.
+Here and on other hot paths, repeated protobuf fields are read with a slice. A slice takes half
+the time of `list()` or a loop, because protobuf ends every iteration over a field by raising an
+exception and formatting its message.
 """
 
 from __future__ import annotations
@@ -146,12 +148,14 @@ def decode_common(
 def decode_member_epochs(
     sender: ReplicaId, to: ReplicaId, member_epochs: Sequence[int], message_count: int
 ) -> dict[int, tuple[MemberId, MemberId]]:
-    """Returns the Raft member ids of sender and receiver, by message index, for the messages of a
-    batch in which they differ from the plain replica ids.
+    """Decodes the Raft member ids of the sender and receiver for a batch of messages.
 
-    A member id combines a replica id with the map epoch at which the node joined the group.
-    `member_epochs` is a flat list of (message index, sender's epoch, receiver's epoch). Raises
-    CodecError if an index is not below `message_count`.
+    The result maps the index of a message to the two ids. It omits messages whose member
+    ids equal the plain replica ids. A member id combines a replica id with the version
+    (epoch) of the cluster map at which the node joined the group.
+
+    `member_epochs` is a flat list of (message index, sender's epoch, receiver's epoch).
+    Raises CodecError if an index is not below `message_count`.
     """
     if not member_epochs:
         return {}

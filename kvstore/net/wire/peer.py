@@ -96,8 +96,11 @@ def encode_round(
 
 
 def encode_messages(messages: Iterable[GroupMessage]) -> pb.Round:
-    """Returns a batch with only `messages`. Protobuf merges concatenated messages, so its bytes can
-    follow those of a batch that has only the sender, the receiver and the handshake."""
+    """Builds a protobuf batch that holds `messages` and no header fields.
+
+    The header fields (sender, receiver and handshake) can be serialized as a separate
+    batch and placed in front, because protobuf merges concatenated messages into one.
+    """
     # Build everything in place: protobuf would copy separately built messages, payloads included.
     encoded = pb.Round()
     common = CommonMessageEncoder()
@@ -121,8 +124,11 @@ def encode_messages(messages: Iterable[GroupMessage]) -> pb.Round:
 
 
 def matches_handshake(message: pb.Round, known: PeerHandshake) -> bool:
-    """Returns whether the handshake in a message batch still matches `known`: the same cluster,
-    address, and ids of the nodes' data (incarnations)."""
+    """Returns whether the handshake in a message batch still matches `known`.
+
+    Compares the cluster id, the sender's address, and the incarnations of both nodes. An
+    incarnation is the random id of a node's data.
+    """
     encoded_handshake = message.introduction
     return (
         encoded_handshake.life == known.incarnation

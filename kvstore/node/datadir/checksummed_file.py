@@ -30,7 +30,7 @@ def encode_with_checksum(fields: dict[str, object]) -> bytes:
 
 
 def decode_with_checksum(data: bytes) -> dict[str, Any]:
-    """Verifies the checksum of a file's content and returns its fields. Raises Damaged."""
+    """Verifies the checksum of a file's content and returns its fields. Raises DamagedFile."""
     try:
         fields = json.loads(data)
     except (ValueError, RecursionError) as problem:

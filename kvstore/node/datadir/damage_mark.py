@@ -1,7 +1,8 @@
-"""The DAMAGED file: why a node's data must not be used, and the id of their replacement.
+"""The DAMAGED file, which records why a node's data must not be used.
 
-The file exists from the moment damage is found until the node has started over with empty data
-under that id (a new incarnation), across any number of restarts (docs/format-data-directory.md).
+The file also holds the id (incarnation) that the node's new data will get. It is written when
+the damage is found. It remains, across any number of restarts, until the node has started over
+with empty data under that id (docs/format-data-directory.md).
 """
 
 from __future__ import annotations
@@ -27,8 +28,9 @@ _FORMAT: Final = 2
 
 @dataclass(frozen=True, slots=True)
 class DamageMark:
-    """The content of the DAMAGED file: why a node's data must not be used, and what replaces
-    them.
+    """The content of the DAMAGED file, which marks a node's data as unusable.
+
+    It holds the reason, and the id under which the node will start over with empty data.
     """
 
     reason: str

@@ -134,7 +134,7 @@ class DataDirectory:
 
     @property
     def protection_us(self) -> int:
-        """The longest lease that the previous process may have granted to a leader."""
+        """The longest leader lease that this node may have granted before it restarted."""
         return self._identity.protection_us
 
     @property
@@ -205,10 +205,11 @@ class DataDirectory:
         self._identity = identity
 
     def mark_damaged(self, reason: str) -> DamageMark:
-        """Durably records that the data must no longer be used, and returns that record.
+        """Durably marks the data as damaged, so that it is no longer used, and returns the mark.
 
-        The record has the id for the node's next, empty data (incarnation). The first record is
-        kept until the node starts over under that id. Raises ConfigurationError if the write fails.
+        The mark includes a new random id (incarnation) for the empty data with which the node
+        will start over. Until the node has done so, later calls return the same mark. Raises
+        ConfigurationError if the write fails.
         """
         if self._damage is None:
             damage = DamageMark(reason, _new_incarnation(self._random))

@@ -104,7 +104,7 @@ def encode_identity(identity: Identity) -> bytes:
 
 
 def decode_identity(data: bytes) -> Identity:
-    """Parses the content of an identity file. Raises Damaged or NewerFormat."""
+    """Parses the content of an identity file. Raises DamagedFile or NewerFormat."""
     fields = decode_with_checksum(data)
     found = fields.get("format")
     if not isinstance(found, int) or not _FORMAT_WITHOUT_INCARNATION <= found <= FORMAT_NEWEST:

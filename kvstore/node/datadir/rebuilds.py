@@ -22,8 +22,9 @@ _log: Final = structlog.get_logger("kvstore.node")
 
 
 def check_rebuilds(directory: DataDirectory, rebuilds_max: int) -> None:
-    """Raises ConfigurationError if the data are damaged, and damaged data were already replaced
-    `rebuilds_max` times in a row.
+    """Raises ConfigurationError if the node's data are damaged and may not be rebuilt.
+
+    That is the case if they have already been rebuilt `rebuilds_max` times in a row.
     """
     damage, rebuilds = directory.damage, directory.rebuilds
     if damage is None or rebuilds < rebuilds_max:

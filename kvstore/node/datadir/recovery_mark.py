@@ -1,7 +1,8 @@
-"""The RECOVERY file, which keeps a node frozen until a recovery is complete.
+"""The RECOVERY file, which keeps a node frozen (out of Raft) until a disaster recovery ends.
 
-The file exists across any number of restarts: first with the attempt that froze the node, and then
-also with the plan that the node has to carry out (docs/format-data-directory.md).
+The file survives any number of restarts. At first it holds only the id of the recovery attempt
+that froze the node. Later it also holds the plan that the node has to carry out
+(docs/format-data-directory.md).
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Runs a frozen node: it reports its logs, waits for a plan, and carries the plan out."""
+"""Runs a node that `kvstore recover` has frozen (taken out of service).
+
+The node reports the state of its Raft logs, waits for the recovery plan, and carries out that
+plan.
+"""
 
 from __future__ import annotations
 
@@ -128,8 +132,10 @@ class _FrozenNode:
         await self.server.stop(_CALLS_GRACE_S)
 
     async def carry_out_plan(self, storage: NodeStorage, mark: RecoveryMark) -> None:
-        """Rewrites the state of each group, and replaces the commit log, whose entries are all
-        applied."""
+        """Rewrites the state of each group according to the recovery plan in `mark`.
+
+        It also replaces the commit log with a new one. All old entries are already applied.
+        """
         files, directory = self.dependencies.files, storage.directory
         rewrite = RecoveryRewrite.from_plan(recovery_pb2.ThawRequest.FromString(mark.plan))
         me = ReplicaId(directory.replica_id or 0)
@@ -203,8 +209,10 @@ class _FrozenService:
 def _apply_logs(
     storage: NodeStorage, local_member: LocalMember, meta: MetaStateMachine
 ) -> dict[GroupId, Replica]:
-    """Opens all replicas, applies their whole logs, and returns them. Even an entry that is not
-    known to be committed may have been acknowledged to a client.
+    """Opens all replicas, applies their whole logs, and returns the replicas.
+
+    Entries that are not known to be committed are applied too, because they may have been
+    acknowledged to a client.
     """
     factory, engine = storage.replica_factory, storage.engine
     voters = local_member.initial_voters(local_member.founders)

@@ -16,11 +16,12 @@ _READ_BYTES: Final = 1 << 20
 
 
 class LoggedMetaState:
-    """The meta group's state as it will be once a recovery has applied the whole log. Read-only.
+    """A read-only preview of the meta group's state with the node's whole log applied.
 
-    After a crash, a node applies its latest entries only when a leader confirms their commit.
-    Without a majority, its applied state may therefore lack the admin who wants to recover the
-    cluster, or still list an admin who was removed.
+    A disaster recovery will apply the whole log, and so reach this state. The state that is
+    actually applied may be older: after a crash, a node applies its latest entries only
+    when a leader confirms that they are committed, which needs a majority. That older state
+    may lack the admin who wants to recover the cluster, or still list a removed admin.
     """
 
     def __init__(self, meta: MetaStateMachine, log: LogStore) -> None:

@@ -1,4 +1,7 @@
-"""Carries out a recovery plan on the data of a frozen node."""
+"""Rewrites a node's data according to a disaster recovery plan.
+
+The node is frozen meanwhile: it takes no part in its Raft groups.
+"""
 
 from __future__ import annotations
 
@@ -70,7 +73,7 @@ class RecoveryRewrite:
     def check(
         self, directory: DataDirectory, old: ClusterMap | None, replicas: Iterable[Replica]
     ) -> None:
-        """Raises InvalidArgument unless a node with these data can start from the plan."""
+        """Raises InvalidArgument unless the recovery plan is valid for this node's data."""
         new, node = self.map, self.map.node(directory.node_id)
         own = (directory.cluster_id, directory.replica_id, directory.incarnation)
         if node is None or (new.cluster_id, node.replica, node.incarnation) != own:
@@ -112,7 +115,10 @@ class RecoveryRewrite:
         engine.flush()
 
     def log_records(self, me: ReplicaId) -> Iterator[LogRecord]:
-        """Yields the records of a new commit log, in which each group of `me` has no entry yet."""
+        """Yields the initial records of the new commit log of node `me`.
+
+        They give each of the node's Raft groups an empty log that starts at the recovery index.
+        """
         index = Index(self.map.recovery_index)
         groups: list[GroupId] = [META_GROUP, *map(group_of, self.map.partitions_of(me))]
         for group in groups:

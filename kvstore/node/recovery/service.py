@@ -64,8 +64,11 @@ class RecoveryService:
         return interceptor
 
     def handler(self) -> Methods:
-        """Returns the service's methods. Only a frozen node accepts a request as large as a
-        recovery plan."""
+        """Returns the service's RPC handlers.
+
+        If the node is frozen (out of its Raft groups for a recovery), the handlers get a higher
+        request size limit, so that a recovery plan fits.
+        """
         methods = service_methods(RECOVERY, self)
         if self.mark is None:
             return methods

@@ -1,7 +1,8 @@
-"""Finds the number of a scaled Compose container, which replaces {number} in the settings.
+"""Finds this container's number in a scaled Docker Compose service.
 
-All containers of a service have the same settings, and Compose tells them their number only through
-Docker's DNS: the second container is PROJECT_SERVICE_2.NETWORK, or the same with dashes.
+The number replaces {number} in the settings, which are the same for all containers of the
+service. Compose reveals the number only through Docker's DNS. For example, the second container
+is named PROJECT_SERVICE_2.NETWORK or PROJECT-SERVICE-2.NETWORK.
 """
 
 from __future__ import annotations
@@ -20,9 +21,10 @@ _TIMEOUT_S: Final = 20
 
 
 def with_container_number(given: Mapping[str, object]) -> Mapping[str, object]:
-    """Returns the settings with the placeholder replaced, if the node's name has one.
+    """Returns the settings with `{number}` replaced by this Compose container's number.
 
-    Raises ConfigurationError if this is not a numbered container.
+    Changes nothing unless the node's name contains `{number}`. Raises ConfigurationError
+    if a number is needed and this container has none.
     """
     if PLACEHOLDER not in str(given.get("node_id")):
         return given

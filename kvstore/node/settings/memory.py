@@ -60,10 +60,12 @@ def memory_plan(settings: NodeSettings) -> MemoryPlan:
 
 
 def fit_memory(settings: NodeSettings, limit_bytes: int | None) -> NodeSettings:
-    """Returns `settings` with `memory_bytes` set, for a process whose cgroup allows `limit_bytes`.
+    """Returns `settings` with `memory_bytes` set, given the cgroup's memory limit.
 
-    The default leaves a quarter of the limit to the page cache. It does not grow with the limit,
-    which other processes may share. Logs a warning if the memory exceeds the limit.
+    If the user has not set `memory_bytes`, the default is lowered where necessary to leave
+    a quarter of `limit_bytes` to the page cache. A high limit does not raise the default,
+    because other processes may share the cgroup. Logs a warning if `memory_bytes` exceeds
+    the limit.
     """
     total = settings.memory_bytes
     if total is None:

@@ -43,9 +43,10 @@ _log: Final = structlog.get_logger("kvstore.node")
 
 
 async def resolve_auto_join(settings: NodeSettings, dependencies: NodeDependencies) -> NodeSettings:
-    """Returns `settings` with the `join` and `rejoin` that this start needs.
+    """Decides whether this node must found, join or rejoin the cluster, or simply restart.
 
-    Raises ConfigurationError if the data directory cannot be used.
+    Returns `settings` with `join` and `rejoin` set accordingly. Raises ConfigurationError
+    if the data directory cannot be used.
     """
     path = str(settings.data_dir)
     try:
@@ -73,9 +74,11 @@ async def resolve_auto_join(settings: NodeSettings, dependencies: NodeDependenci
 async def join_if_removed(
     refused: NodeSettings, dependencies: NodeDependencies
 ) -> NodeSettings | None:
-    """Returns the settings to join with, if a rejoin was `refused` because the node was removed.
+    """Returns settings for joining as a new node, if the cluster has removed this node.
 
-    That happens if `kvstore recover` removes an empty node while it waits for a majority.
+    `refused` holds the settings with which the node just failed to rejoin. Returns None if
+    a removal was not the cause. Such a removal happens if `kvstore recover` runs while a
+    node without data is waiting for a majority to readmit it.
     """
     if not refused.rejoin:
         return None
@@ -89,8 +92,10 @@ async def join_if_removed(
 async def _resolve_with_data(
     settings: NodeSettings, identity: Identity, dependencies: NodeDependencies
 ) -> NodeSettings:
-    """Returns the settings for a node that has data: those of an ordinary start, or, if the cluster
-    has removed the node and admits it again, those to join with.
+    """Returns the settings with which to start a node that has data.
+
+    These are normally the settings for an ordinary restart. If the cluster has removed the
+    node but now admits it again, they are the settings for joining the cluster.
     """
     cluster_map = await newest_map(
         {*settings.other_addresses, *identity.peers}, dependencies.open_channel
@@ -109,10 +114,11 @@ async def _resolve_with_data(
 
 
 async def _join_again(settings: NodeSettings, dependencies: NodeDependencies) -> bool:
-    """Asks the cluster to admit a removed node as a new one, and returns whether it did.
+    """Asks the cluster to admit this removed node as a new node. Returns whether it did.
 
-    The map that lacked this node may have been stale. The cluster refuses a name that it still
-    lists, so the data are set aside only after the cluster has agreed.
+    The node may still be a member, because the cluster map that showed its removal may have
+    been stale. In that case the cluster refuses the request, since it still lists the
+    node's name. So the old data are set aside only after the cluster has agreed.
     """
     node_id, path = NodeId(settings.node_id), str(settings.data_dir)
     directory = DataDirectory.open(

@@ -1,11 +1,13 @@
-"""Finds out whether the cluster of a node without data exists, or has yet to be founded.
+"""Finds out whether a node without data should join an existing cluster or create a new one.
 
-Silence proves nothing, because a node that does not respond may have data. So a cluster is founded
-only after every node in the settings has said that it has none. That takes two steps:
+A node that does not respond may have data, so its silence proves nothing. A new cluster is
+therefore created only after every node in the settings has reported that it has no data. That
+takes two steps:
 
-1. A node asks the others until it finds a cluster, or until each has reported that it is empty.
-2. An initial node then waits until the other initial nodes have finished step 1. Otherwise a
-   majority could found the cluster first, and a slower node would conclude that it lost its data.
+1. The node asks the other nodes until it finds a cluster, or until all have reported no data.
+2. If it is one of the initial nodes, it then waits until the other initial nodes have finished
+   step 1. Otherwise a majority could create the cluster first, and a slower node would find
+   that cluster and conclude that it had lost its own data.
 
 Meanwhile the node refuses every call, with a message that tells the others which step it is in.
 """

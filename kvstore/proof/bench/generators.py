@@ -109,11 +109,11 @@ class ScrambledZipfian:
 
 
 class KeyCounter:
-    """Tracks which keys exist: those that were preloaded, and those that one client inserted.
+    """Tracks which keys one benchmark client may use: the preloaded keys and its own inserts.
 
-    Each of several client processes inserts every `stride`-th number, so their inserts never
-    collide. Each draws only from the loaded keys and its own. A key may be drawn once its insert
-    and all earlier ones have ended.
+    Keys are numbered. Each client process inserts only every `stride`-th number, so the
+    inserts of different processes never collide. An inserted key may be chosen for other
+    operations once its insert and all earlier inserts have ended.
     """
 
     __slots__ = ("_ended", "_first", "_inserted", "_loaded", "_stride", "count")

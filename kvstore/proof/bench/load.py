@@ -92,7 +92,8 @@ class LoadPlan:
     def values(self) -> list[bytes]:
         """Returns the values to put: random bytes that are determined by the seed.
 
-        Callers put different values, because a node would compress equal ones to almost nothing.
+        The concurrent callers of a benchmark put different values, because a node would
+        compress identical values to almost nothing.
         """
         random = Random(self.seed ^ _VALUES_SEED)
         count = max(1, min(self.callers, _VALUES_BYTES_MAX // max(1, self.value_bytes)))

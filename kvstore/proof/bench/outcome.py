@@ -59,9 +59,10 @@ class LatencyHistogram:
         self.max_ns = max(self.max_ns, other.max_ns)
 
     def quantile_ns(self, fraction: float) -> int:
-        """Returns the smallest latency that at least `fraction` of all do not exceed; 0 if empty.
+        """Returns the latency at the quantile `fraction`, or 0 if the histogram is empty.
 
-        The result is rounded up to the end of its bucket, but never exceeds the largest latency.
+        At least `fraction` of all latencies are at or below the result. The result is rounded
+        up to the end of its bucket, but never exceeds the largest latency.
         """
         wanted = max(1, -int(-fraction * self.count // 1))
         for latency_ns, seen in self.cumulative_counts():

@@ -57,7 +57,8 @@ def plot(title: str, note: str, outcome: LoadResult) -> str:
 def percentiles(histogram: LatencyHistogram) -> list[tuple[float, int]]:
     """Returns the points of the latency curve, as (1 / (1 - quantile), latency in ns).
 
-    So 50% is at 2, 99% at 100, and 99.9% at 1,000. The first coordinate is at most the count.
+    The median is thus at x = 2, the 99th percentile at 100, and the 99.9th at 1,000. The x
+    coordinate is capped at the number of samples, so that the maximum is not at infinity.
     """
     total = histogram.count
     points = []

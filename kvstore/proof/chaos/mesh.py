@@ -111,7 +111,10 @@ class ProxyMesh(Mesh):
         }
 
     async def cut(self, pairs: Sequence[SenderReceiver]) -> None:
-        """Blocks these directions. The proxy buffers the bytes until they are cleared."""
+        """Blocks the traffic from the sender to the receiver of each pair.
+
+        The proxy holds the bytes back until the fault is cleared.
+        """
         for pair in pairs:
             self.directions[pair].cut()
 

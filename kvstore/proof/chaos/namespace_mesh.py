@@ -1,7 +1,8 @@
-"""A mesh with each node in its own network namespace, and faults injected by iptables.
+"""A test network that puts each node in its own namespace, and injects faults with iptables.
 
-A cut drops packets, while the proxy buffers them. TCP acknowledgements in the cut direction are
-dropped too, so the opposite direction stalls after its first bytes.
+Cutting a link here drops its packets, whereas the proxy-based network buffers them. TCP
+acknowledgements that travel in the cut direction are dropped too. So even a one-way cut stalls
+the opposite direction after its first bytes.
 """
 
 from __future__ import annotations

@@ -95,17 +95,18 @@ class NetworkPlan:
         yield ("ip", "link", "set", self.link, "up")
 
     def drop_rules(self, pairs: Iterable[SenderReceiver]) -> list[IptablesRule]:
-        """Returns the rules that drop packets in these directions.
+        """Returns the iptables rules that drop packets from sender to receiver for each pair.
 
-        Packets are dropped at the receiver. Packets to the clients are dropped at the sender, so
-        that the tool's own namespace needs no rules.
+        Packets are normally dropped at the receiver. Packets to the clients are dropped at the
+        sender instead, so that the chaos tool's own namespace needs no rules.
         """
         return [self._rule(pair, _DROP) for pair in pairs]
 
     def reset_rules(self, one: str, other: str) -> list[IptablesRule]:
-        """Returns the rule that answers packets between the two sides with a TCP reset.
+        """Returns the iptables rule that resets TCP connections between `one` and `other`.
 
-        One rule on one node is enough, because the other side's kernel does the rest.
+        A single rule on one node is enough: it answers packets with a TCP reset, and the kernel
+        on the other side then closes its end.
         """
         pair = (one, other) if other != CLIENTS else (other, one)
         return [self._rule(pair, _RESET)]
@@ -115,7 +116,10 @@ class NetworkPlan:
         return self._iptables("-A", rule_group)
 
     def delete_command(self, rule_group: Sequence[IptablesRule]) -> CommandLine:
-        """Returns the iptables command that deletes rules that differ only in their address."""
+        """Returns the iptables command that deletes the rules in `rule_group`.
+
+        The rules must be identical except for their address.
+        """
         return self._iptables("-D", rule_group)
 
     def _rule(self, pair: SenderReceiver, action: tuple[str, ...]) -> IptablesRule:

@@ -222,7 +222,7 @@ class ProxyLink:
     def __init__(
         self, address: Callable[[], str], forward: LinkDirection, backward: LinkDirection
     ) -> None:
-        """`address` is called for each new connection, and returns the target's address."""
+        """Creates a proxy that calls `address` to get the target of each new connection."""
         self._address = address
         self._forward = forward
         self._backward = backward

@@ -82,9 +82,10 @@ class ProcessTarget(ChaosTarget):
 
 
 class RunningTarget(ProcessTarget):
-    """An existing cluster that the run does not own. Faults need the user's explicit permission.
+    """An existing cluster that the chaos run did not start.
 
-    Its processes are known only if `kvstore local` runs it.
+    The run injects faults only with the user's explicit permission. It can find the
+    cluster's processes only if `kvstore local` started them.
     """
 
     name = "running"

@@ -21,7 +21,10 @@ ELECTION_TIMEOUT_MS_DEFAULT: Final = 1200
 
 @unique
 class ClusterPart(Enum):
-    """A part of a cluster that a kind of fault breaks, and that a target may support or not."""
+    """A part of a cluster that faults can break, such as its disks or its clocks.
+
+    A given cluster under test may support faults in only some of these parts.
+    """
 
     PROCESSES = auto()
     NODE_CONNECTIVITY = auto()

@@ -130,7 +130,11 @@ class HealthCheck:
 
 
 class RecoveryTimer:
-    """Times a recovery: until every partition acknowledges a write that began after `since_ns`."""
+    """Measures how long the cluster takes to recover from a fault.
+
+    The cluster has recovered once every partition has acknowledged a write that began after
+    `since_ns`.
+    """
 
     __slots__ = ("_waiting", "done", "since_ns")
 
@@ -141,7 +145,10 @@ class RecoveryTimer:
         """Resolves to the elapsed time in milliseconds."""
 
     def on_written(self, partition: int, invoked_ns: int) -> None:
-        """Records that `partition` acknowledged a write. The last partition resolves `done`."""
+        """Records that `partition` acknowledged a write.
+
+        The future `done` completes once every partition has acknowledged one.
+        """
         if invoked_ns >= self.since_ns:
             self._waiting.discard(partition)
             if not self._waiting and not self.done.done():
@@ -149,14 +156,14 @@ class RecoveryTimer:
 
 
 class RecoveryProber:
-    """Writes one key per partition continuously, to measure recovery times.
+    """Keeps writing one key per partition, to measure how fast the cluster recovers.
 
-    The recovery time after an event lasts until every partition has acknowledged a write that began
-    after the event.
+    The recovery time is measured from an event, such as a fault, until every partition has
+    acknowledged a write that began after the event.
     """
 
     def __init__(self, client: AsyncClient, keys: list[bytes]) -> None:
-        """`keys` holds one key per partition."""
+        """Creates a prober that writes to `keys`, which must hold one key per partition."""
         self._loop = asyncio.get_running_loop()
         self._client = client
         self._keys = keys

@@ -1,9 +1,11 @@
-"""Judges banks: transfers between accounts must neither create nor destroy money.
+"""Checks the histories of the bank workload, whose transfers must not create or destroy money.
 
-Every read of a bank must add up to the initial total. If the transfers record what they moved, each
-account is also checked against them. An account's initial balance is unknown, but each read bounds
-it: the balance read, minus what had been transferred by then. The bounds from any two reads must be
-compatible.
+In every read of a bank, the balances must add up to the initial total.
+
+If the transfers record their amounts, each account is also checked against the transfers. An
+account's initial balance is unknown, but each read gives bounds for it: the balance that was
+read, minus what may have been transferred to the account by then. The bounds from any two reads
+must overlap.
 """
 
 from __future__ import annotations

@@ -34,11 +34,12 @@ _EXPLAINED_MAX: Final = 10
 def explain_read(
     read: OperationAmount, reads: Sequence[OperationAmount], increments: Sequence[OperationAmount]
 ) -> Finding | None:
-    """Returns a short proof that a counter `read` is wrong, or None if there is no such proof.
+    """Returns a short proof that a counter `read` is wrong, or None if none is found.
 
-    The proof compares `read` with the last of `reads` that ended before it. All amounts must be
-    positive. The general bounds depend on all increments, which makes a poor explanation. Most
-    wrong reads also contradict a recent read, and then a handful of operations shows the error.
+    The general check of a read depends on all increments, so it makes a poor explanation.
+    But most wrong reads also contradict a recent read, and then a handful of operations
+    shows the error. This function therefore compares `read` with the last of `reads` that
+    ended before `read` began. The amounts of all increments must be positive.
     """
     operation, found = read
     earlier = max(

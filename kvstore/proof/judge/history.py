@@ -254,10 +254,11 @@ def horizon_ns(operations: Iterable[Operation], clients: int) -> int:
 
 
 def as_of_horizon(horizon_ns: int, operations: Sequence[Operation]) -> list[Operation]:
-    """Returns `operations` as they were known at `horizon_ns`, to check a truncated history.
+    """Returns `operations` as they were known at the time `horizon_ns`.
 
-    Operations that began later are dropped. Those still in flight then get an unknown outcome, or
-    are dropped if they cannot have written anything.
+    This lets a truncated history be checked. Operations that began after that time are
+    dropped. Operations that were in flight at that time get an unknown outcome, or are
+    dropped if they cannot have written anything.
     """
     return [known for each in operations if (known := _as_of_horizon(horizon_ns, each)) is not None]
 

@@ -1,8 +1,11 @@
 """The history checker's entry point: checks each key against its guarantee, and checks sessions.
 
-The operations on a key determine what kind of *object* it is, such as a register, a counter or a
-list. Registers are decided by proof or by a search, which may run out of time, and the smallest bad
-registers are explained. All other checks are fast. Scans are first split into reads of single keys.
+The operations on a key determine what kind of *object* it is, such as a register, a counter or
+a list. Scans are first split into reads of single keys.
+
+A register is checked for linearizability either by a direct proof or by a search, which may run
+out of time. Among the registers that fail, those with the smallest histories get a detailed
+explanation. All other checks are fast.
 """
 
 from __future__ import annotations
@@ -100,7 +103,11 @@ class _HistoryJudge:
         horizon_ns: int | None,
         progress: JudgeProgress | None,
     ) -> None:
-        """`horizon_ns` is the time before which nothing is missing; None for a complete history."""
+        """Prepares to check one history.
+
+        If the history was cut short, `horizon_ns` is the time up to which it is known to be
+        complete. For a complete history, `horizon_ns` is None.
+        """
         self._limits = limits
         self._bank_total = bank_total
         self._horizon_ns = horizon_ns

@@ -111,7 +111,10 @@ def _judge_elements(
 def _judge_append_offsets(
     read: Operation, content: bytes, appends: dict[bytes, Operation]
 ) -> list[Finding]:
-    """Returns findings for elements that do not end at the length that their append returned."""
+    """Returns a finding for each element of a list that is at the wrong byte offset.
+
+    An append returns the new length of the list, so its element must end at that offset.
+    """
     findings, end = [], 0
     for element in elements_of(content):
         end += len(element) + len(SEPARATOR)

@@ -33,9 +33,10 @@ class RevisionBounds:
         return known.highest_before[position - 1] if known is not None and position else 0
 
     def at_most(self, partition: int, at_ns: int) -> float:
-        """Returns the lowest revision of `partition` given to a request after `at_ns`, or inf.
+        """Returns an upper bound on the revision that `partition` had at `at_ns`.
 
-        The partition had at most this revision at `at_ns`.
+        The bound is the lowest revision reported to any request that began after `at_ns`, or
+        inf if there was no such request.
         """
         known = self._partitions.get(partition)
         position = 0 if known is None else bisect_right(known.began_ns, at_ns)

@@ -30,11 +30,15 @@ EQUALS = b"="
 class ScanIndex:
     """The successful scans of one prefix, indexed by their start and end times.
 
-    Many scans of many short-lived keys imply too many reads of absent keys to judge, and nearly all
-    of them are redundant. Between two operations on a key, nothing is known to change it. Of the
-    scans that fall entirely within such a gap and missed the key, the first to end is enough: any
-    order that explains it can place the others right next to it. A write of unknown outcome between
-    them can just as well take effect after them.
+    A scan that did not return a key counts as a read that found the key absent. With many
+    scans and many short-lived keys, there are too many such reads to check, and nearly all
+    of them are redundant.
+
+    In the gap between two operations on a key, nothing is known to change the key. Among
+    the scans that lie entirely within such a gap and did not return the key, only the first
+    to end needs checking. Any order that explains this scan can place the other scans right
+    next to it. If a write of unknown outcome falls between the scans, it can just as well
+    take effect after all of them.
     """
 
     def __init__(self, scans: Iterable[Operation]) -> None:

@@ -169,9 +169,10 @@ def _judge_present(
 def _judge_absent(
     read: Operation, counts: Counter[bytes], expected: dict[bytes, _PresenceInterval]
 ) -> list[Finding]:
-    """Returns findings for lost elements.
+    """Returns findings for the elements that `read` should have seen in the set but did not.
 
-    Drops from `expected` the elements that were reported, or may have been removed by now.
+    Removes those elements from `expected`, so that each is reported only once. Also removes
+    the absent elements that may have been deleted before the read began.
     """
     findings = []
     for interval in [interval for value, interval in expected.items() if value not in counts]:

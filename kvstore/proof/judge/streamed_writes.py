@@ -1,10 +1,12 @@
-"""Checks that each streamed change comes from one write, and that each write has its change.
+"""Checks that the changes that watches delivered match the clients' writes one to one.
 
-Clients learn the revisions of some writes. For the others, the responses before and after bound the
-revision. So changes have revisions, and writes have intervals of revisions. Each change needs its
-own write, and each acknowledged write needs a change if a stream covers its interval. If both
-matchings exist separately, one matching satisfies both (Mendelsohn and Dulmage, "Some
-generalizations of the problem of distinct representatives", 1958).
+Every change has a revision. Clients learn the revisions of only some writes. For any other
+write, the responses before and after it give an interval of possible revisions.
+
+There are two requirements. Each change must match a write of its own. Each acknowledged write
+must match a change of its own, if a watch stream covers the write's interval. If each
+requirement can be met by a separate matching, then a single matching meets both (Mendelsohn and
+Dulmage, "Some generalizations of the problem of distinct representatives", 1958).
 """
 
 from __future__ import annotations
@@ -222,9 +224,10 @@ def _match_changes(
 def _unexplained_change_finding(
     change: RecordedChange, by_effect: dict[WriteEffect, list[_CandidateWrite]]
 ) -> Finding:
-    """Returns the finding for a delivered change that no write explains.
+    """Returns the finding for a change that a watch delivered but no write explains.
 
-    It shows the writes that would match, but already explain other changes.
+    The finding lists writes that have the same effect but are already matched to other
+    changes.
     """
     kind = ChangeKind.DELETE if change.kind is ChangeKind.EXPIRY else change.kind
     candidates = [each.operation for each in by_effect.get((kind, change.value), ())]

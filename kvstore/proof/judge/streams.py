@@ -231,12 +231,13 @@ def _judge_snapshot(
     coverage: StreamCoverage,
     expiring: Container[bytes],
 ) -> Iterator[Finding]:
-    """Checks that a stream that began with a snapshot missed no known change of `partition`.
+    """Checks that a watch with an initial snapshot missed no known change of `partition`.
 
-    A key missing from the snapshot did not exist then, so its last undelivered change must have
-    removed it. If that change is a put, either the snapshot lacks the key or the stream lacks its
-    removal. Keys in `expiring`, which may expire, are exempt: a store may hide an expired key
-    before removing it.
+    If a key is missing from the snapshot, the key did not exist when the snapshot was
+    taken. So the last change to it that the watch did not deliver must be a removal. If
+    that change is a put instead, then either the snapshot wrongly lacks the key, or the
+    watch missed its removal. The keys in `expiring` have a TTL and are exempt, because a
+    store may hide an expired key before it removes the key.
     """
     operation, stream = part
     delivered, through = _delivered_revisions(stream, partition), stream.through[partition]
@@ -268,7 +269,10 @@ def _delivered_revisions(stream: RecordedStream, partition: int) -> set[int]:
 
 
 def _may_be_expiry(operation: Operation) -> bool:
-    """Returns whether this is a delete of unknown outcome, which may stand for an expiry."""
+    """Returns whether `operation` is a delete of unknown outcome.
+
+    A history may use such a delete to represent the expiry of a key.
+    """
     return operation.op is OpKind.DELETE and operation.outcome is OpOutcome.UNKNOWN
 
 
@@ -300,7 +304,10 @@ def _format_change(change: RecordedChange) -> str:
 
 
 def _finding(change: RecordedChange, detail: str, *operations: Operation) -> Finding:
-    """Returns a finding about `change` that shows only the nearby changes of each stream."""
+    """Returns a finding about `change`.
+
+    The finding shows only an excerpt of each watch's stream, around that change.
+    """
     shown = [
         replace(each, stream=each.stream.excerpt_around(change.partition, change.revision))
         if each.stream is not None

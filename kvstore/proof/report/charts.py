@@ -171,7 +171,11 @@ def _draw_latency(canvas: _Canvas, series: Series) -> None:
 
 
 def _draw_errors(canvas: _Canvas, series: Series) -> None:
-    """Draws the errors per second or, without error events, the operations that did not succeed."""
+    """Draws the number of errors per second.
+
+    If the run recorded no error events, draws the operations that failed or had an unknown
+    outcome instead.
+    """
     has_error_events = any(bucket.errors for bucket in series.buckets)
 
     def errors_per_s(bucket: Bucket) -> float:

@@ -1,4 +1,8 @@
-"""The rest of the page: timeline, recovery, promises, errors, and how to repeat the run."""
+"""Renders the detailed sections of a chaos run's HTML report.
+
+These are the timeline, the recovery times, the guarantees that were checked, the errors, and
+the command that repeats the run.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
 """A simulated connection for backups.
 
-The client opens its backup connection directly, not through a channel. A run substitutes this
-connection, so that the real client and node code make the backup. All chunks arrive together.
+The client opens its backup connection directly, and so bypasses the simulated channels. The
+simulation replaces that connection with this one, so that the backup still runs the real client
+and node code. This connection delivers all chunks of a stream at once.
 """
 
 from __future__ import annotations

@@ -228,10 +228,11 @@ def with_lease_reads(config: RunConfig, random: Random) -> RunConfig:
 
 
 def _for_shared_keys(random: Random, config: RunConfig) -> RunConfig:
-    """Returns `config` shortened for workloads in which all guest clients use the same keys.
+    """Adapts `config` to workloads in which all clients use the same keys.
 
-    The history checker needs the whole change stream, so the cluster retains it, and any majority
-    of the nodes serves all partitions.
+    The run becomes shorter. The cluster retains its whole change stream, because the
+    history checker needs all of it. Partitions are replicated so that any majority of the
+    nodes can serve all of them.
     """
     settings = {
         "partitions": random.choice((1, 2, 3, 3, 4, 4)),

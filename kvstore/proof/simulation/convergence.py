@@ -79,8 +79,9 @@ class ConvergenceCheck:
     def _may_wait(self, cluster_map: ClusterMap, intact: set[str]) -> bool:
         """Returns whether the cluster has a good reason not to finish rebalancing.
 
-        Good reasons are too few healthy nodes, a lost partition, or several unhealthy nodes that
-        hold replicas. `intact` names the nodes that are up and have intact data.
+        It has one if too few nodes are healthy, if a partition is lost, or if more than one
+        node that holds replicas is unhealthy. `intact` names the healthy nodes: those that are
+        up and have intact data.
         """
         active = [node for node in cluster_map.nodes if not node.is_draining]
         unavailable = [

@@ -24,7 +24,11 @@ class CopiedNode(SimulatedNode):
     def __init__(
         self, cluster: ClusterMachines, original: SimulatedNode, *, is_clone: bool
     ) -> None:
-        """With `is_clone`, the copy advertises the original's address; otherwise, its own."""
+        """Creates a node that runs on a copy of the data of `original`.
+
+        With `is_clone`, the copy advertises the original's address. Otherwise it advertises its
+        own address.
+        """
         name = f"{original.name}-copy-{len(cluster.copies) + 1}"
         changes: dict[str, object] = {"listen": f"{name}:{_PORT}"}
         if is_clone:

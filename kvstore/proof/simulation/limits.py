@@ -1,8 +1,9 @@
-"""Lowers, for some seeds, limits that a short run would never reach.
+"""Lowers size and time limits for some seeds, because a short run would never reach the defaults.
 
-Then readers fall behind, a watch's initial scan is read in several parts, and responses are
-partial. Nodes abort transactions that are still in flight, and forget those aborts early. The
-limits must not be `Final`, because compiled modules would ignore the change.
+With lower limits, readers fall behind, a watch's initial scan is read in several parts, and
+responses are partial. Nodes also abort transactions that are still in flight, and forget those
+aborts early. The constants that define these limits must not be `Final`, because compiled
+modules would then ignore the new values.
 """
 
 from __future__ import annotations

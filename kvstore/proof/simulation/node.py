@@ -315,7 +315,7 @@ class SimulatedNode(SimulatedMachine):
         return True
 
     def exit(self, loop: ProcessLoop) -> None:
-        """Cleans up after the process on `loop` has exited by itself, and schedules a restart."""
+        """Cleans up after the process on `loop` has exited on its own, and schedules a restart."""
         if self.loop is loop and self.state is MachineState.RUNNING:
             self.record_state_change("exit")
             self.end_process()

@@ -61,10 +61,10 @@ class StepDownChecker:
             )
 
     def _may_be_network_noise(self, group: GroupId) -> bool:
-        """Returns whether network noise alone could explain an election in `group`.
+        """Returns whether late or duplicate messages could explain an election in `group`.
 
-        Idle groups stop their heartbeats. If a late or duplicate message wakes a follower of such a
-        group, that follower hears from no leader.
+        The leader of an idle group stops sending heartbeats. If such a message wakes a
+        follower, the follower hears nothing from its leader and may start an election.
         """
         shape = self._cluster.config
         is_busy = shape.load.is_open_loop and self._cluster.now_s < shape.fault_phase_s
@@ -157,7 +157,11 @@ def schedule_read_check(node: SimulatedNode, engine: SimulatedEngine) -> None:
 def _check_reads(
     node: SimulatedNode, engine: SimulatedEngine, refusals: int, changed_ns: int
 ) -> None:
-    """Fails the run if reads that could be served still wait, unless a new fault hit the node."""
+    """Fails the run if `node` has not served its waiting reads after a write stall.
+
+    Only reads that are ready to be served count. The check is skipped if another fault has
+    hit the node in the meantime.
+    """
     if node.changed_ns != changed_ns or engine.refusals != refusals or not node.is_up:
         return  # Another fault has hit the node since.
     if node.host.is_stopped:

@@ -114,8 +114,8 @@ class NodeEnvironment:
     def _on_caught_up(self) -> None:
         """Runs the checkers after the node has applied writes that a stalled engine had refused.
 
-        That happens on a timer tick, outside the processing rounds after which checkers normally
-        run.
+        The checkers normally run after each iteration of the host's main loop. They need this
+        extra run because the node applies such writes on a timer tick, outside that loop.
         """
         machine = self._machine
         if machine.is_up:
@@ -217,10 +217,10 @@ class NodeEnvironment:
                     self._repair_damage()
 
     def _repair_damage(self) -> None:
-        """Repairs a damaged replica that became leader.
+        """Undoes the injected damage to a replica's data, because the replica became leader.
 
-        Otherwise the replica could spread the damage in a snapshot, and a scrub could then blame no
-        single replica.
+        Otherwise the leader could copy the damage to a follower in a snapshot. A comparison of
+        the replicas (scrub) could then no longer single out one damaged replica.
         """
         machine = self._machine
         if machine.damage is not None:
@@ -240,7 +240,10 @@ class NodeEnvironment:
             machine.notify_checkers("on_persisted")
 
     def _on_flushed(self) -> None:
-        """Cuts the power, if requested, between an engine flush and the node learning of it."""
+        """Cuts the machine's power after an engine flush, if a fault has requested that.
+
+        The power fails before the node learns that the flush has finished.
+        """
         machine = self._machine
         if machine.crashes_after_flush:
             machine.crashes_after_flush = False

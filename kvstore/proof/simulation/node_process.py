@@ -81,7 +81,7 @@ class NodeProcess:
         return False
 
     async def _find_address(self, node: Node) -> None:
-        """Runs the node's check of its own address, and fails the run if that is refused."""
+        """Has the node confirm its own address, and fails the run if the node cannot."""
         machine = self._machine
         try:
             await node.confirm_address()

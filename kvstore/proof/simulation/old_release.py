@@ -1,7 +1,7 @@
-"""Emulates nodes of older releases with today's code.
+"""Emulates nodes of older releases, using the current code.
 
-Such a node announces the older feature level, and must receive nothing that its release cannot
-read. `make test-upgrade` tests against the actual releases.
+An emulated node announces the feature level of its release. The run fails if the node is sent
+anything that its release could not read. `make test-upgrade` tests the actual releases.
 """
 
 from __future__ import annotations
@@ -35,7 +35,10 @@ _FIELD_NUMBERS_MAX: Final = {pb.Round: 6, pb.CommonMessages: 4, pb.Message: 19}
 
 
 class OldReleaseServer(SimulatedServer):
-    """The server of a node of an older release, which fails the run on input it could not read."""
+    """The server of a simulated node that stands in for an older release.
+
+    It fails the simulation if it receives input that the older release could not read.
+    """
 
     def __init__(self, loop: ProcessLoop, machine: str, level: int) -> None:
         super().__init__(loop, machine)
@@ -108,7 +111,9 @@ def _unknown_in_entry(entry: Entry, *, is_meta: bool) -> Iterator[str]:
 
 
 def _unknown_in_members(configuration: bytes) -> Iterator[str]:
-    """Yields a description of an encoded Raft configuration if 0.1.0 could not read its ids."""
+    """Yields a description of the members in an encoded Raft `configuration`, if any member
+    id is too large for release 0.1.0 to read.
+    """
     members = decode_configuration(configuration).members
     if any(member > REPLICA_MAX for member in members):
         yield f"the members {sorted(members)}"

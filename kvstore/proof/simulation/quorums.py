@@ -72,7 +72,10 @@ class QuorumTracker:
         return dict.fromkeys((*lost, *self.rebuilding))
 
     def may_lose_data(self, name: str) -> bool:
-        """Returns whether a majority remains if node `name` loses its data too."""
+        """Returns whether a majority of intact nodes remains if node `name` loses its data.
+
+        Nodes that are already impaired do not count as intact.
+        """
         impaired = self.impaired_nodes()
         gone = {*impaired, name}
         return (
@@ -94,16 +97,17 @@ class QuorumTracker:
 
     @property
     def _staying_names(self) -> frozenset[str]:
-        """The members that are not being drained, and so may be voters in the end."""
+        """The names of the nodes that are not being drained, and so may end up as voters."""
         nodes = () if self._cluster.map is None else self._cluster.map.nodes
         staying = self.member_names - {node.node_id for node in nodes if node.is_draining}
         return frozenset(name for name in staying if not self._operator.is_about_to_drain(name))
 
     @property
     def needs_all_nodes(self) -> bool:
-        """Whether the run cannot spare any node yet.
+        """Whether the simulation still needs every node to be up.
 
-        With auth on, users can be created only after every node has announced its feature level.
+        With auth on, users can be created only after every node has announced its feature
+        level, which says what its release supports.
         """
         level = 0 if self._cluster.map is None else self._cluster.map.level
         return self._cluster.config.has_auth and level < ELASTIC
@@ -149,9 +153,9 @@ class QuorumTracker:
     def is_rebuild_blocked(self, name: str) -> bool:
         """Returns whether a stuck partition move delays the rebuilding of node `name`.
 
-        That is so if the node's old replica id is still a voter in a partition that is moving to a
-        node that is down. The planner cancels such a move only once it declares the target node
-        silent.
+        A move is stuck if its target node is down, because the planner cancels the move only
+        after it has declared that node silent. The move delays the rebuilding if the old
+        replica id of node `name` is still a voter in that partition.
         """
         cluster_map = self._cluster.newest_map()
         if cluster_map is None:
@@ -169,7 +173,10 @@ class QuorumTracker:
         self.rebuilding[name] = self._cluster.machines[name].replica_id
 
     def is_incarnation_recorded(self, name: str) -> bool:
-        """Returns whether all other nodes have durably recorded the incarnation of node `name`."""
+        """Returns whether all other nodes have durably recorded the incarnation of node `name`.
+
+        An incarnation is the random id of a node's data.
+        """
         me = self._cluster.machines[name].replica_id
         others = [node for each, node in self._cluster.machines.items() if each != name]
         for node in others:
@@ -214,9 +221,11 @@ class QuorumTracker:
         replica: ReplicaId,
         wanted: Iterable[ReplicaId],
     ) -> bool:
-        """Returns whether a group has finished replacing a rebuilt node's old replica by `replica`.
+        """Returns whether a Raft group has finished replacing a rebuilt node's old id.
 
-        All `voters` must be in the cluster map, and must include `replica` if it is in `wanted`.
+        `replica` is the node's new replica id. The replacement is finished when all of the
+        group's `voters` are in the cluster map. If `replica` is in `wanted`, it must also have
+        become a voter.
         """
         is_settled = bool(voters) and all(cluster_map.replica(each) for each in voters)
         return is_settled and (replica in voters or replica not in wanted)

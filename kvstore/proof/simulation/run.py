@@ -352,9 +352,10 @@ def logs_to_trace(kernel: Kernel) -> Iterator[None]:
 
 @contextmanager
 def deferred_gc() -> Iterator[None]:
-    """Defers garbage collection until after the run, when nothing references it any more.
+    """Defers garbage collection until the simulation run in the `with` block has ended.
 
-    This is faster, and finalizers run at a known time.
+    By then the run's objects are no longer referenced. Collecting them all at once is
+    faster, and makes their finalizers run at a known time.
     """
     was_enabled = gc.isenabled()
     gc.disable()

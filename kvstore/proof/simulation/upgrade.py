@@ -70,9 +70,10 @@ class RollingUpgrade:
             self._cluster.kernel.schedule_after(self._random.uniform(*_DOWN_S), node.start)
 
     def pending(self, healthy: list[str]) -> list[str]:
-        """Lists the newest feature level if the cluster has yet to reach it, or else nothing.
+        """Returns a list that names the newest feature level, if it has yet to be reached.
 
-        The level must rise only if all nodes are among the `healthy` ones and have intact data.
+        The cluster is expected to reach that level only if all its nodes are in `healthy` and
+        have intact data. The list is empty otherwise, and once the level is reached.
         """
         cluster_map = self._cluster.newest_map()
         quorums = self._cluster.quorums

@@ -1,4 +1,4 @@
-"""Lists: each element is appended once, and every read shows the order of the appends."""
+"""A workload that appends unique elements to lists, so that each read shows their order."""
 
 from __future__ import annotations
 

@@ -1,8 +1,9 @@
-"""Locks with fences: a read-modify-write under the lock never overwrites another's write.
+"""A workload that checks that a fenced read-modify-write never overwrites another client's write.
 
-A holder first writes with its fence, which locks out all earlier holders. It then reads and writes.
-That write succeeds only if nobody has written since the read, so the history records it as a `cas`.
-Some holders lose the lock before they write, and the fence must refuse them once another holder has
+A lock holder first writes with its fencing token, which shuts out all earlier holders. It then
+reads the guarded key and writes it. This second write must succeed only if nobody has written
+the key since the read, so the history records it as a compare-and-set (`cas`). Some holders
+lose the lock before the second write, which must then be refused if a later holder has already
 written.
 """
 

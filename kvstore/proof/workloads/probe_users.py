@@ -1,8 +1,9 @@
-"""Probe users, who check that changes to their permissions are enforced while they work.
+"""Test users (probe users) that check that permission changes are enforced while they work.
 
-An operator revokes or restores a probe user's permission through its role, the role's keys, its
-token or the user itself. Every node must enforce the change within `PROPAGATION_S` of its
-acknowledgement. Like sessions, probe users work with any clock.
+An operator revokes or restores a probe user's permission by changing the user's role, the keys
+that the role covers, the user's token or the user itself. Every node must enforce the change
+within `PROPAGATION_S` after it was acknowledged. Like workload sessions, probe users work with
+a real or a simulated clock.
 """
 
 from __future__ import annotations
@@ -133,10 +134,11 @@ async def check_access(
     must_know: MustKnowChange,
     propagation_s: float = PROPAGATION_S,
 ) -> None:
-    """Reads or writes a key as `user`, and raises Violation if the permission is not enforced.
+    """Reads or writes a key as `user`, and checks that its permission is enforced.
 
-    A change need not be enforced until `propagation_s` after its acknowledgement, nor by a node for
-    which `must_know` returns False.
+    Raises Violation if it is not. A change of the permission need not be enforced until
+    `propagation_s` after the change was acknowledged. A node for which `must_know` returns
+    False need not enforce a revocation.
     """
     now_s, is_allowed, since_s = asyncio.get_running_loop().time, user.is_allowed, user.since_s
     if now_s() - since_s < propagation_s:

@@ -1,4 +1,7 @@
-"""Scans over keys that come and go in all partitions. Each key is read linearizably."""
+"""A workload that scans keys in all partitions while they are being put and deleted.
+
+A scan must read each individual key linearizably.
+"""
 
 from __future__ import annotations
 

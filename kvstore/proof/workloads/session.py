@@ -137,11 +137,13 @@ class WorkloadSession:
         steps: Sequence[TxnStep] | None = None,
         call: MixedCall | None = None,
     ) -> Iterator[RecordedResult]:
-        """Records the operation that the block performs. The block fills in the yielded result.
+        """Records the operation that the `with` block performs.
 
-        A failed condition is the normal response to a `cas`. Other store errors propagate, and mean
-        that the operation failed or has an unknown outcome. The block adds the `steps` of a `txn`
-        as it goes, and fills in the `call` of a `mixed` operation.
+        The block fills in the yielded result. For a `txn` operation, the block also adds to
+        `steps` as it goes. For a `mixed` operation, it fills in `call`.
+
+        For a `cas`, ConditionFailed is recorded as a normal response. Other kvstore errors
+        propagate, and the operation is recorded as failed or as having an unknown outcome.
         """
         result, began_ns = RecordedResult(), self.journal.now_ns()
         operation = Operation(
@@ -204,8 +206,8 @@ class WorkloadSession:
     async def put(self, key: bytes, value: bytes, **conditions: Any) -> Receipt | None:
         """Puts a key, and returns a `Receipt` that has exactly the revision of that write.
 
-        The receipt from AsyncClient has the partition's revision at the time of the response
-        instead. That may include later writes by others, which a session read need not see.
+        AsyncClient's own receipt has the partition's revision at the time of the response. That
+        revision may include later writes by other clients, which a session read need not see.
         """
         receipts: list[Receipt] = []
         revision = await self.client.put(key, value, receipts=receipts, **conditions)

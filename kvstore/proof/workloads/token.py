@@ -27,7 +27,10 @@ class SessionTokenWorkload(Workload):
     objects = 2
 
     async def step(self, session: WorkloadSession, random: Random) -> None:
-        """Hands the session to another client and back, or tries a forged token."""
+        """Passes a session token to another client and back, with session reads on both.
+
+        Sometimes it tries a forged token instead.
+        """
         key = self.draw_object(random)
         if random.random() < 0.2:
             await _check_forged_token(session, random)

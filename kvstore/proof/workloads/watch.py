@@ -121,9 +121,10 @@ class WatchWorkload(Workload):
         watch: AsyncWatch[bytes],
         batches: Batches,
     ) -> None:
-        """Records everything that `watch` delivers, and leaves a bookmark where it ends.
+        """Records everything that `watch` delivers, and saves its final position as a bookmark.
 
-        If the cluster has already discarded the next changes, the starting bookmark is dropped.
+        A later watch can resume from a bookmark. If the cluster has already discarded the
+        changes that `watch` needs, the bookmark `start` is dropped.
         """
         bookmarks = self._bookmarks.setdefault(prefix, [])
         try:
@@ -180,8 +181,9 @@ async def _record_batches(
 ) -> Bookmark | None:
     """Records the changes in `batches` in the history, and returns where the watch stopped.
 
-    Returns None if the watch cannot be resumed. A snapshot that is read in several parts is
-    recorded with the last part.
+    Returns None if the watch cannot be resumed. A watch may begin with a snapshot of the
+    existing keys. If it stops within that snapshot, the keys read so far are carried over
+    in the bookmark, and are recorded once the snapshot is complete.
     """
     began_in_snapshot = is_in_snapshot(watch)
     after = watch.progress if start is None else start.position
@@ -229,10 +231,11 @@ def recorded_change(change: Change[bytes]) -> stream.RecordedChange:
 
 
 async def _wait_for_revision(client: AsyncClient, key: bytes) -> None:
-    """Waits until a cross-partition transaction's write to `key` has got its revision.
+    """Waits until a cross-partition transaction's write to `key` has been assigned a revision.
 
-    Reading the key has that effect. The transaction returns earlier, and the partition could
-    meanwhile give the next revision to another key.
+    The transaction may return before that happens, and the partition could then give the
+    next revision to a write of another key. This function reads `key`, because a read waits
+    for the write to be applied.
     """
     try:
         await client.get(key)

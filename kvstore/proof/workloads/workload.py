@@ -17,10 +17,11 @@ READ_BACK_S: Final = 10.0
 
 
 class Workload(ABC):
-    """A load that all clients share, on one kind of checked *object*, such as a key or a lock.
+    """The base class of workloads. All clients run a workload together on shared *objects*.
 
-    Each object is replaced after a fixed number of operations, so that the history checker has few
-    operations to consider at a time.
+    An object is the unit whose history is checked, such as a key or a lock. The objects are
+    replaced by new ones after a fixed number of operations, so that the history checker has
+    few operations to consider at a time.
     """
 
     name: ClassVar[str]

@@ -1,4 +1,7 @@
-"""SORT, which orders the members of a list, set or sorted set by themselves or by other keys."""
+"""The SORT command, which sorts the members of a list, set or sorted set.
+
+Members are compared by their own values, or by the values of other keys (BY).
+"""
 
 from __future__ import annotations
 

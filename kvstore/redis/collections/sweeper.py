@@ -76,8 +76,8 @@ async def sweep(kv: AsyncClient, database: bytes) -> bool:
 async def _may_be_garbage(kv: AsyncClient, database: bytes, record: bytes, value: bytes) -> bool:
     """Returns whether the bookkeeping key `record` may point to pages that can be deleted.
 
-    That is so for a list of discarded pages, and for the registry entry of a collection whose key
-    no longer seems to hold it.
+    That is true of every list of discarded pages. It is also true of a collection's
+    registry entry, if the Redis key in that entry no longer seems to hold the collection.
     """
     if not record.startswith(database + layout.REGISTRY):
         return record.startswith(database + layout.GARBAGE)
@@ -128,9 +128,10 @@ def _holds_collection(stored: bytes | None, collection_id: bytes) -> bool:
 
 
 async def _sweep_garbage_list(kv: AsyncClient, database: bytes, record: bytes) -> None:
-    """Deletes the pages that the garbage list `record` names, and then the list.
+    """Deletes the unused pages that are listed under the key `record`, and then the list.
 
-    Does nothing while the list has a lease: a transaction may then still put these pages to use.
+    Does nothing while the list has a lease, because the transaction that wrote the pages
+    may still commit and use them.
     """
     name = record.removeprefix(database + layout.GARBAGE)
     lease = database + layout.LEASES + name

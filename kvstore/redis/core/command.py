@@ -12,7 +12,7 @@ from kvstore.redis.core.transaction import RedisTransaction
 from kvstore.redis.tree.errors import CollectionError
 
 C = TypeVar("C")
-"""The context in which a command's function runs: a Transaction, or a connection."""
+"""The context in which a command's function runs: a RedisTransaction, or a connection."""
 CommandHandler = Callable[[C, list[bytes]], Awaitable[Reply]]
 """A command's function. It takes the arguments after the name, and must not modify that list."""
 KeySpec = slice | Callable[[list[bytes]], Sequence[bytes]]
@@ -122,7 +122,11 @@ class CommandTable:
     """Looks up Redis commands by name, and checks the arity of requests."""
 
     def __init__(self, groups: Iterable[CommandGroup[Any]], unsupported: dict[str, str]) -> None:
-        """`unsupported` maps each Redis command that the gateway lacks to its topic."""
+        """Builds the table from the commands in `groups`.
+
+        `unsupported` maps each Redis command that the gateway lacks to the name of the missing
+        feature, for the error message.
+        """
         self._commands = {row.name.encode(): row for group in groups for row in group.commands}
         self._parent_commands = {name.split()[0] for name in self._commands if b" " in name}
         self._unsupported = unsupported

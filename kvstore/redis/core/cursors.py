@@ -1,7 +1,8 @@
 """The numeric cursors of SCAN, HSCAN, SSCAN and ZSCAN.
 
-Clients parse a cursor as a number, which cannot hold a key. So a cursor is the hash of its
-position, and the position is stored in the cluster, where every gateway finds it.
+Redis clients parse a cursor as a number, which is too small to hold the key at which the scan
+resumes. So the cursor is a hash of that key. The key itself is stored in the cluster under the
+hash, where every gateway can find it.
 """
 
 from __future__ import annotations

@@ -114,11 +114,11 @@ class RedisTransaction:
         otherwise: Reply = NULL_ARRAY,
         arguments: list[bytes] | None = None,
     ) -> Reply:
-        """Makes the command wait for `keys`. Use it as `return txn.block(...)`.
+        """Blocks the Redis command until one of `keys` changes. Use as `return txn.block(...)`.
 
-        The command runs again whenever one of the keys changes, with `arguments` if they are given.
-        After `timeout_s` the client gets a null array. Where commands do not block, the call
-        returns `otherwise`.
+        The command runs again after each such change, with `arguments` if they are given. After
+        `timeout_s`, the client gets a null array. In contexts where Redis commands may not
+        block, this method returns `otherwise` instead.
         """
         if not self.may_block:
             return otherwise

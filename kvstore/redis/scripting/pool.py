@@ -121,7 +121,7 @@ class ScriptWorkerPool:
         self._busy: dict[ScriptWorker, UserStore] = {}
         self._slots = asyncio.Semaphore(limits.WORKERS_MAX)
         self._slots_of: WeakKeyDictionary[AsyncClient, asyncio.Semaphore] = WeakKeyDictionary()
-        """The slots of each user, by client: a compiled Store allows no weak references."""
+        """The slots of each user, by client: a compiled UserStore allows no weak references."""
 
     @asynccontextmanager
     async def borrow_worker(self, user: UserStore) -> AsyncIterator[ScriptWorker]:

@@ -136,10 +136,10 @@ class BlockedCommands:
             self._remove(waiter)
 
     def wake(self, keys: Iterable[bytes]) -> None:
-        """Wakes the waiters of the stored `keys`.
+        """Wakes the commands that are blocked on `keys`, which are given as stored in the cluster.
 
-        If some waiters have an attempt in progress, the others wait for it to finish, so that no
-        waiter overtakes an earlier one.
+        If any command blocked on a key is already being retried, the wake-up for that key is
+        delayed until the retry finishes, so that no command overtakes an earlier one.
         """
         if not self._keys:
             return

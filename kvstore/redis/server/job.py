@@ -51,7 +51,7 @@ class NeedsMoreTime(Exception):
 
 
 JobResult = JobReplies | Exception
-"""A job's result, including Blocked and WatchedKeyChanged. Other exceptions are failures."""
+"""A job's result, including CommandBlocked and WatchedKeyChanged. Other exceptions are failures."""
 
 
 class CommandJob:
@@ -94,8 +94,9 @@ class CommandJob:
         )
 
     def _add_call(self, call: CommandCall, layout: KeyLayout) -> None:
-        """Adds the keys and size of `call` to the job's, and decides whether the job must run
-        alone.
+        """Adds the keys of `call` to the job's keys, and its size to the job's size.
+
+        Also decides whether the job must run alone, without sharing a transaction.
         """
         flags = call.command.flags
         is_read = CommandFlag.NO_PREFETCH not in flags

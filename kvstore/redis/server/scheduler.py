@@ -1,11 +1,12 @@
-"""Runs the jobs of one user, so that they do not conflict with each other.
+"""Schedules the jobs (batches of Redis commands) of one user, so that they do not conflict.
 
-A job begins at once unless a running transaction uses one of its keys. Jobs that have waited for
-the same key share the next transaction, so a busy key costs one commit for many commands. Jobs that
-arrive while that transaction reads its keys still join it.
+A job begins at once unless a running transaction uses one of its keys. All jobs that wait for
+the same key then run together in the next transaction, so many commands on a busy key need only
+one commit. Jobs that arrive while that transaction is reading its keys can still join it.
 
-Conflicts with other gateways remain. The loser retries at once, and the winner pauses before its
-next transaction on those keys, so that gateways take turns.
+Transactions can still conflict with those of other Redis gateways. The gateway that loses such
+a conflict retries at once. The one that wins pauses before its next transaction on those keys,
+so that the gateways take turns.
 """
 
 from __future__ import annotations
@@ -40,7 +41,10 @@ _PAUSE_S_MAX: Final = 0.05
 
 
 class _JobBatch:
-    """The jobs (commands of one connection each) that share a transaction, with their keys."""
+    """The jobs that share one transaction, and the keys that they use.
+
+    A job is a sequence of commands from one connection.
+    """
 
     def __init__(self, first: CommandJob) -> None:
         self.jobs: list[CommandJob] = []
@@ -220,9 +224,10 @@ class JobScheduler:
         return results
 
     async def _run_commands(self, buffer: TransactionBuffer, batch: _JobBatch) -> list[JobResult]:
-        """Runs the commands of `batch` in `buffer`, up to the commit, and returns their results.
+        """Runs the commands of `batch` in `buffer` without committing, and returns their results.
 
-        Raises TooSlowToShare or NeedsMoreTime if they may have left too little time for the commit.
+        Raises TooSlowToShare or NeedsMoreTime if the commands took so long that the transaction
+        might time out before it commits.
         """
         clock, jobs = self._loop.time, batch.jobs
         if len(batch.reads) == 1 and all(job.is_read_only for job in jobs):
@@ -269,7 +274,11 @@ class JobScheduler:
         return to_retry
 
     def _after_failure(self, jobs: list[CommandJob], problem: Exception) -> list[CommandJob]:
-        """Fails the jobs. If just one job of several may be the cause, retries each separately."""
+        """Handles `problem`, which ended an attempt to run `jobs`; returns the jobs to retry.
+
+        If there are several jobs and a single one may have caused the problem, each job is
+        retried separately. Otherwise all jobs fail.
+        """
         if (
             len(jobs) > 1
             and not isinstance(problem, Unavailable)

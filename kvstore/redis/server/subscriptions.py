@@ -48,10 +48,11 @@ class Subscriptions:
 
     @asynccontextmanager
     async def subscribing(self) -> AsyncIterator[int]:
-        """Returns a context in which to `add` subscriptions, and starts the watch that receives the
-        messages of all channels if needed.
+        """Returns a context manager within which the caller may `add` subscriptions.
 
-        The context yields the current revision. A new subscriber gets the messages after it.
+        One watch receives the messages of all channels, and entering the context starts that
+        watch if necessary. The context yields the current revision. A new subscriber gets the
+        messages that are published after this revision.
         """
         self._subscribing_count += 1
         try:

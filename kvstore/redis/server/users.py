@@ -1,4 +1,8 @@
-"""Authenticates connections. Each token gets its own client, so nodes check every command."""
+"""Authenticates Redis connections.
+
+The gateway opens a separate kvstore client for each login token, so that the nodes check the
+user's permissions for every command.
+"""
 
 from __future__ import annotations
 

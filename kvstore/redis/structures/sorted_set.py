@@ -20,7 +20,11 @@ ScoredMember = tuple[bytes, float]
 
 
 class SortedSet(MapCollection):
-    """A sorted set. The entries of its second tree are a score followed by a member."""
+    """A sorted set, stored as two B+ trees.
+
+    The first tree maps members to scores. The second keeps the members in score order: each
+    of its entries is a score followed by a member.
+    """
 
     KIND: ClassVar[ValueType] = ValueType.ZSET
     SEPARATOR_BYTES: ClassVar[tuple[int, ...]] = (HASH_BYTES, _SCORE_BYTES + 24)

@@ -1,6 +1,7 @@
-"""The buffered changes to the pages (stored tree nodes) of one collection, and their commit.
+"""Buffers and commits the changes to the pages (stored tree nodes) of one collection.
 
-A few pages are written within the transaction; many pages are written ahead of it.
+If only a few pages have changed, they are written as part of the transaction. Otherwise they
+are written before the transaction commits.
 """
 
 from __future__ import annotations
@@ -66,12 +67,14 @@ class CollectionChanges:
     async def write_before_commit(
         self, kv: AsyncClient[bytes], txn: AsyncTransaction[bytes]
     ) -> None:
-        """Writes the changed pages before the commit, because they are too many for `txn`.
+        """Writes the changed pages ahead of the commit, because there are too many for `txn`.
 
-        The pages get new numbers, and the root in `payload` is updated to refer to them. They are
-        first listed as garbage, under a lease that keeps the sweeper away for now. `txn` deletes
-        these lists, and lists the old pages instead. So the sweeper deletes the right pages whether
-        or not `txn` commits.
+        The pages get new numbers, and the root in `payload` is updated to refer to them.
+
+        The new pages are first listed as garbage, with a lease that keeps the garbage collector
+        (the sweeper) from deleting them for now. `txn` deletes these lists, and lists the old
+        pages as garbage instead. So the sweeper deletes the old pages if `txn` commits, and the
+        new pages if it does not.
         """
         self._update_registry(txn)
         database = self.location.database
@@ -111,8 +114,7 @@ class CollectionChanges:
     def _renumber(self) -> None:
         """Gives each changed page a new number, and updates the links to it, up to the root.
 
-        This relies on the parent of a changed page always being among the changed pages, or the
-        root.
+        Assumes that the parent of every changed page is either the root or a changed page.
         """
         old, self.written = self.written, {}
 

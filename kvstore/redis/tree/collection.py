@@ -29,9 +29,10 @@ class StoredCollection:
         payload: bytes | None,
         separator_bytes: Sequence[int],
     ) -> None:
-        """Opens the collection whose encoded root is `payload`, or a new one if that is None.
+        """Opens the collection whose encoded root is `payload`; None creates a collection.
 
-        `separator_bytes` has, for each tree, how many leading bytes of an entry its branches store.
+        `separator_bytes` has one number for each tree of the collection: the length of the
+        entry prefix that the tree's branch nodes store as a separator.
         """
         root = (
             decode_root(payload)

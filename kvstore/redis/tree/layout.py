@@ -1,4 +1,8 @@
-"""The keys of pages and of the collection registry, in the reserved range of each database."""
+"""The cluster keys under which Redis collections store their pages and bookkeeping data.
+
+Pages are the stored nodes of a collection's tree. The bookkeeping data includes a registry of
+all collections. These keys lie in a reserved key range of each Redis database.
+"""
 
 from __future__ import annotations
 
@@ -32,19 +36,21 @@ class RootLocation(NamedTuple):
 
 
 def is_sweeper_key(key: bytes) -> bool:
-    """Returns whether `key` is a bookkeeping key by which the sweeper finds unused pages.
+    """Returns whether the sweeper uses `key` to find unused pages, which it deletes.
 
-    These are the registry entries and garbage lists, under any prefix. A copy of a database must
-    write them last, or a sweeper would act on half of the data.
+    Such keys are the entries of the collection registry and the lists of garbage pages,
+    under any prefix. A tool that copies a database must write these keys last. Otherwise a
+    sweeper could act on a copy that is still incomplete.
     """
     return _SWEEPER_KEY.search(key) is not None
 
 
 def new_collection_id(location: RootLocation) -> bytes:
-    """Returns a unique id for a new collection, which becomes part of the keys of its pages.
+    """Returns a unique id for a new collection. The id becomes part of its pages' keys.
 
-    The id has a hash tag that puts the pages in the same partition as the collection's own key. If
-    no tag can do that, the pages at least share a partition with each other.
+    The id contains a hash tag (a `{...}` part that determines a key's partition), which
+    puts the pages in the same partition as the collection's own key. If that key cannot be
+    expressed as a tag, a random tag at least keeps all pages in one partition.
     """
     unique = _random_hex()
     stored = location.database + location.key
@@ -66,12 +72,18 @@ def page_key(database: bytes, collection_id: bytes, page: int) -> bytes:
 
 
 def new_garbage_list_name(collection_id: bytes) -> bytes:
-    """Returns a unique name for a list of pages to delete. The list's lease has the same name."""
+    """Returns a unique name for a garbage list, which lists pages to delete.
+
+    The list's lease, which keeps the sweeper from deleting those pages, has the same name.
+    """
     return collection_id + _random_hex()
 
 
 def garbage_list_owner(name: bytes) -> bytes:
-    """Returns the id of the collection whose pages the garbage list `name` contains."""
+    """Returns the id of the collection that the garbage list `name` belongs to.
+
+    A garbage list names pages of a collection that are waiting to be deleted.
+    """
     return name[: -2 * _RANDOM_BYTES]
 
 

@@ -41,11 +41,11 @@ class RootUpdate(NamedTuple):
 
 
 class PageBuffer:
-    """Reads the pages (stored tree nodes) of collections, and buffers changes until `flush`.
+    """Reads the pages (stored tree nodes) of collections; buffers changes until `flush`.
 
-    Pages are read outside the transaction, so its commit validates only the root of each
-    collection. That is safe because every change rewrites the root, and each node holds the
-    checksums of its children.
+    Pages are read outside the transaction, so the commit validates only the root of each
+    collection's tree. That is enough, because every change rewrites the root, and each tree
+    node holds the checksums of its children.
     """
 
     def __init__(self, kv: AsyncClient[bytes], cache: PageCache, value_bytes_max: int) -> None:
@@ -113,7 +113,11 @@ class PageBuffer:
             self.write(CollectionEdit(collection_id, source, target, payload, {}, ()))
 
     async def copy(self, payload: bytes, source: RootLocation, target: RootLocation) -> bytes:
-        """Copies the pages of the root `payload`, and returns the root to store at `target`."""
+        """Copies the pages of the collection at `source` to a new collection at `target`.
+
+        `payload` is the collection's encoded root. Returns the encoded root of the copy, which
+        the caller must store at `target`.
+        """
         root = decode_root(payload)
         if not root.id:
             return payload
@@ -131,8 +135,9 @@ class PageBuffer:
     async def flush(self, txn: AsyncTransaction[bytes]) -> list[RootUpdate]:
         """Adds the buffered page changes to `txn`, and returns the roots that must be replaced.
 
-        If there are too many pages for one commit, they are written beforehand under new numbers.
-        Only then does the root of a collection change here.
+        If a collection has too many changed pages for one commit, they are written before the
+        commit, under new page numbers. Its root must then be replaced to point to those pages.
+        In all other cases, flushing leaves the root unchanged.
         """
         edits_by_id: dict[bytes, list[CollectionEdit]] = {}
         for edit in self.edits:

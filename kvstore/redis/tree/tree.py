@@ -252,9 +252,10 @@ class CountedTree:
 
 
 def _children_between(branch: TreeNode, start: int, stop: int) -> tuple[int, int, int]:
-    """Returns the first and last child of `branch` with entries from `start` to `stop`.
+    """Finds the children of `branch` that hold the entries from `start` to `stop`.
 
-    The third result is the position of the first of these children's first entry.
+    Returns the index of the first such child, the index of the last, and the position
+    within `branch` at which the entries of the first child begin.
     """
     ends = list(accumulate(branch.counts))
     first = min(bisect_right(ends, start), len(ends) - 1)

@@ -168,8 +168,9 @@ def decode_member_epoch(payload: bytes) -> MemberEpoch:
 def member_epoch_records(group: GroupId, member_epoch: MemberEpoch) -> list[LogRecord]:
     """Returns the log records that start or end this node's membership in `group`.
 
-    They include an empty hard state and an empty compaction point. Otherwise each new segment would
-    repeat the values of the previous membership.
+    They include an empty hard state and an empty compaction point. Every new log segment
+    repeats the latest record of these two kinds, so without the empty records it would
+    repeat the values from the previous membership.
     """
     return [
         LogRecord(group, RecordKind.HARD_STATE, b""),

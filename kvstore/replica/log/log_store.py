@@ -149,10 +149,11 @@ class LogStore:
         self._last_index = entries[-1].index
 
     def on_persisted(self, entries: Sequence[Entry], position: LogPosition) -> None:
-        """Records the position of `entries` in the commit log. Must be called in write order.
+        """Records where in the commit log the record with `entries` was written.
 
-        Ignores a record whose first entry has since been replaced, because the rest was replaced
-        too. If only its tail was replaced, the record with the new entries is reported later.
+        Calls must be made in write order. The record is ignored if its first entry has since
+        been overwritten, because then all its other entries were overwritten too. If only its
+        last entries were overwritten, a later call reports the record that replaces them.
         """
         first = entries[0].index
         if self._first_index <= first <= self._last_index and self.term(first) == entries[0].term:

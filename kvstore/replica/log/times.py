@@ -78,9 +78,10 @@ class TimedLog:
 
     @property
     def slowest_s(self) -> float:
-        """The longest write, in seconds, of the last 30 to 60 s in which there were writes.
+        """The duration in seconds of the slowest recent write.
 
-        A write in progress counts with its duration so far.
+        Recent means the last 30 to 60 s of write activity. A write in progress counts with its
+        duration so far.
         """
         began_s = self._began_s
         in_flight_s = 0.0 if began_s is None else self._monotonic_s() - began_s

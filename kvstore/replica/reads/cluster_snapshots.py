@@ -54,8 +54,11 @@ _GONE: Final = (
 
 
 class LocalSnapshot:
-    """This node's part of a cluster-wide snapshot: first a write pause of some partitions, then
-    their point-in-time views."""
+    """This node's part of a cluster-wide snapshot.
+
+    The node first pauses writes to some of its partitions. It then holds a point-in-time
+    view of each of these partitions.
+    """
 
     def __init__(self, user: str, ticket: int, replicas: Sequence[Replica], now_s: float) -> None:
         self.user: Final = user
@@ -95,7 +98,10 @@ class ClusterSnapshots(HostPart):
     # Taking a snapshot
 
     def cooldown_s(self, user: str) -> float:
-        """Returns how long `user` should wait before a snapshot pauses writes again."""
+        """Returns how long `user` should wait before taking another snapshot.
+
+        Each snapshot pauses writes, so writes need time to run freely between snapshots.
+        """
         now_s, own = self._monotonic_s(), self._user_budgets.get(user)
         return max(self._budget.cooldown_s(now_s), 0.0 if own is None else own.cooldown_s(now_s))
 
@@ -117,8 +123,9 @@ class ClusterSnapshots(HostPart):
     ) -> LocalSnapshot:
         """Starts this node's part of a cluster-wide snapshot by pausing the writes of `groups`.
 
-        `ticket` tells this pause from a duplicate with the same id. Raises Unavailable if this node
-        does not lead all groups or the id is in use, and ResourceExhausted if a limit is reached.
+        `ticket` identifies this pause, because a delayed copy of the request could start
+        another pause with the same `snapshot_id`. Raises Unavailable if this node does not lead
+        all of `groups` or if the id is in use. Raises ResourceExhausted if a limit is reached.
         """
         replicas = [self._leader_replica(group) for group in groups]
         if (user, snapshot_id) in self._snapshots:

@@ -1,16 +1,17 @@
 """Session reads and stale reads, which any replica may serve from its applied state.
 
-A *session read* names an index, and is served once that index is applied. A *stale read* names a
-maximum age, and is served if the replica has applied a recent enough read index (read_index.py). If
-a replica cannot serve a read at once, it asks the leader for a read index, with one request for all
-waiting reads. After a few ticks it refuses them as BEHIND, so that clients try another replica.
+A *session read* names a log index, and is served once the replica has applied that index. A
+*stale read* names a maximum age, and is served if the replica has applied a recent enough read
+index (read_index.py). If a replica cannot serve a read at once, it asks the leader for a read
+index, with one request for all waiting reads. If the reads still wait after a few ticks, the
+replica refuses them as BEHIND, so that the clients try another replica.
 
-The age of a stale read is measured at its arrival. A read that waits for a read index requested
-after its arrival therefore has age 0, and every bound can be met.
+The age of a stale read is measured at the moment the read arrives. If the replica requests a
+read index after that moment and waits for it, the age is 0. So any maximum age can be met.
 
-A multi-partition transaction that holds a key may already have committed. If a read would have to
-see that write, a follower waits until the transaction's outcome is applied here, and the leader
-reads linearizably.
+A key may be locked by a multi-partition transaction that has already committed in another
+partition. If a read would have to see that transaction's write, a follower waits until it has
+applied the transaction's outcome. A leader serves such a read as a linearizable read instead.
 """
 
 from __future__ import annotations
@@ -68,17 +69,17 @@ class _AsLinearizable:
         self._request = request
 
     def read(self) -> ReadRequest:
-        """Returns a linearizable read of the same keys or range.
+        """Returns a linearizable read that replaces this session read or stale read.
 
-        Like the session or stale read that it replaces, a scan need not show a single point in
-        time.
+        It reads the same keys or range. If it is a scan, it need not show a single point in
+        time, because the original request did not require that either.
         """
         read = ReadRequest(self, 0, self._request.scan or self._request.keys)
         read.is_atomic = False
         return read
 
     def settle(self, slot: int, result: SectionResult) -> None:
-        """Implements `Reply.settle`: passes the response on to the original read."""
+        """Implements `ResponseSink.settle`: passes the response on to the original read."""
         if result.status is Status.NOT_LEADER:
             result = _KEY_LOCKED
         elif result.status is Status.OK and isinstance(self._request, StaleRead):
@@ -140,7 +141,7 @@ class _ReplicaReader:
         request.settle(SectionResult(Status.BEHIND, detail=f"this replica {has}; {problem}"))
 
     def _age_s(self, request: StaleRead) -> float:
-        """Returns an upper bound on the state's age when `request` arrived."""
+        """Returns an upper bound on how stale the replica's state was when `request` arrived."""
         as_of_s = self.freshness.as_of_s(Index(self.state.applied_index))
         return math.inf if as_of_s is None else max(0.0, request.arrived_s - as_of_s)
 
@@ -155,9 +156,11 @@ class FollowerReads(HostPart):
         read: SubmitRead,
         catch_up: Callable[[GroupId], None],
     ) -> None:
-        """`read` submits a linearizable read, to answer the read index requests of peers.
+        """Prepares to serve reads from any replica on this node.
 
-        `catch_up` applies committed entries that were delayed.
+        `read` submits a linearizable read, which this class uses to answer the read index
+        requests of peers. `catch_up` applies a group's committed entries whose application was
+        postponed.
         """
         self._read = read
         self._catch_up = catch_up

@@ -1,14 +1,18 @@
-"""Reads of keys on which a multi-partition transaction has a pending write (intent).
+"""Serves reads of keys on which a multi-partition transaction has a pending write (intent).
 
-An intent is a write that is prepared but not yet applied. Only the transaction's primary partition
-knows whether the transaction has committed, so such a read waits for a status check there. If it
-has committed, its intent is resolved (applied) here first. Otherwise the current value is correct,
-provided that the intent still exists after this node has confirmed its leadership again: the
-primary forgets a transaction only when none of its intents is left.
+An intent is a write that is prepared but not yet applied. Only the transaction's primary
+partition knows whether the transaction has committed, so the read waits for a status check in
+that partition:
 
-That suffices for single keys. A scan must show one point in time, so its status checks are valid
-only while nothing is written here: a write may have been caused by a transaction that committed
-after its check. If something was written, the scan pauses writes and checks again.
+- If the transaction has committed, the intent is resolved (applied) before the read is served.
+- Otherwise the key's current value is correct, provided that the intent still exists after this
+  node has confirmed its leadership again. The intent's existence proves that the primary had
+  not simply forgotten the transaction, which it does only when none of its intents is left.
+
+That suffices for single keys. A scan must also show one point in time. A write to this
+partition may have been caused by a transaction that committed after the scan checked its
+status. So any write invalidates the scan's checks, and the scan then pauses writes and checks
+again.
 """
 
 from __future__ import annotations
@@ -43,7 +47,10 @@ class IntentReads:
     def defer_if_blocked(
         self, replica: Replica, state: PartitionState, request: ReadRequest
     ) -> bool:
-        """Defers `request` if it needs a transaction status check, and returns whether it did."""
+        """Defers `request` if it must first learn whether a prepared transaction has committed.
+
+        Returns whether the request was deferred.
+        """
         if request.view is not None:
             return False  # it reads from a view opened earlier
         blocking = blocking_intents(state, request)
@@ -109,9 +116,10 @@ class IntentReads:
 def blocking_intents(state: PartitionState, request: ReadRequest) -> list[Intent]:
     """Returns the pending transaction writes (intents) that `request` may have to see.
 
-    Session and stale reads ignore intents logged after their minimum index. A session that has not
-    seen the intent's entry has not seen its transaction commit either. A stale read may miss such a
-    transaction, because it is newer than the age that the read reports.
+    Session reads and stale reads ignore intents that were logged after the read's minimum
+    index. This is safe for a session, because a session that has not seen the intent's log
+    entry has not seen the transaction commit either. It is safe for a stale read, because
+    the transaction is more recent than the staleness that the read reports.
     """
     intents = state.intents
     if request.scan is not None:

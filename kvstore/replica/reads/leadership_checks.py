@@ -1,15 +1,16 @@
 """Confirms that this node still leads the groups that have waiting reads.
 
-The check runs at most once per turn of the event loop, for all groups together, and asks only as
-many peers as a majority needs.
+The check runs at most once per turn of the event loop, for all groups together, and asks only
+as many peers as a majority needs.
 
 ```
  reads ─▶ core.begin_read_round ──▶ request ──▶ peer: core.confirm ─┐
  reads ◀─ core.take_read_states ◀── core.on_confirmed ◀── response ◀┘
 ```
 
-The check needs no `Ready`, no per-group message and no extra turn. If a request or its response is
-lost, or the peer does not follow this leader, the group's next heartbeat settles the matter.
+The check needs no Raft `Ready`, no per-group message and no extra turn of the event loop. If a
+request or its response is lost, or the peer does not follow this leader, the reads wait for the
+group's next Raft heartbeat to check the leadership instead.
 """
 
 from __future__ import annotations
@@ -36,7 +37,9 @@ class LeadershipChecks:
     """Sends and answers the batched leadership checks that linearizable reads wait for."""
 
     def __init__(self, shared: HostContext, serve: Callable[[Replica], None]) -> None:
-        """`serve` answers the reads that have been confirmed."""
+        """Sets up the leadership checks. `serve` is called to answer a replica's waiting reads
+        once its leadership is confirmed.
+        """
         self._serve = serve
         self._fastest = FastestPeers(shared.me, shared.contacts, shared.monotonic_s)
         self._me = member_of(shared.me, 0)

@@ -18,22 +18,24 @@ class PauseBudget:
     """
 
     def __init__(self, cooldown_factor: int) -> None:
-        """Each second of a pause requires `cooldown_factor` seconds without a pause."""
+        """Writes must run for `cooldown_factor` seconds for each second they were paused."""
         self._cooldown_factor = cooldown_factor
         self._pauses = 0
         self._cooldown_s = 0.0
         self._as_of_s = 0.0
 
     def cooldown_s(self, now_s: float) -> float:
-        """Returns how long after `now_s` writes must still run freely, counting any
-        current pause."""
+        """Returns how long after `now_s` writes must run unpaused to make up for snapshots.
+
+        If writes are paused now, that pause counts with its duration so far.
+        """
         passed_s = now_s - self._as_of_s
         if self._pauses:
             return min(COOLDOWN_S_MAX, self._cooldown_s + passed_s * self._cooldown_factor)
         return max(0.0, self._cooldown_s - passed_s)
 
     def is_idle(self, now_s: float) -> bool:
-        """Whether no pause is in progress, and the break that earlier pauses require is over."""
+        """Whether writes are not paused, and the cooldown after earlier pauses is over."""
         return not self._pauses and not self.cooldown_s(now_s)
 
     def begin(self, now_s: float) -> None:

@@ -1,16 +1,17 @@
 """Bounds the staleness of a replica's state by requesting a read index from the leader.
 
 ```
- replica   at time s ── request ──▶ leader: ReadIndex ── index ──▶ applied ≥ index: fresh as of s
+ replica  at time s ── request ──▶ leader: ReadIndex ── index ──▶ applied ≥ index: fresh as of s
 ```
 
-The leader confirms its leadership after the request arrives, so everything committed before s is at
-or below the index. Once the replica has applied that index, its state is no older than the time
-since s. A single node's clock measures that time, so clocks need not agree and messages need not be
-fast.
+The leader confirms its leadership after the request arrives, so every entry that was committed
+before time s is at or below the returned index. Once the replica has applied that index, its
+staleness is at most the time elapsed since s. The replica measures this time on its own clock,
+so the bound holds even if clocks disagree or messages are slow.
 
-A replica sends requests only while reads need them. The same request serves session reads that wait
-for an index, because ReadIndex makes the leader announce its commit index.
+A replica sends requests only while reads need them. A request also helps session reads that are
+waiting for the replica to reach some index, because ReadIndex makes the leader announce its
+commit index.
 """
 
 from __future__ import annotations
@@ -57,7 +58,10 @@ class FreshnessTracker:
         return bool(self._pending) and tick - self._requested_tick < RESEND_TICKS
 
     def record_request(self, number: int, now_s: float, tick: int) -> None:
-        """Records read index request `number`, which must be sent after `now_s`."""
+        """Records that the read index request with this `number` is about to be sent.
+
+        The caller must read the time `now_s` before it sends the request.
+        """
         self._pending[number] = now_s
         self._requested_tick = tick
         if len(self._pending) > REQUESTS_MAX:
@@ -83,7 +87,7 @@ class FreshnessTracker:
     def advance(self, applied: Index) -> None:
         """Updates how fresh the replica is known to be, now that it has applied index `applied`.
 
-        Of the read indexes at or below `applied`, the most recently requested one counts.
+        The replica is up to date as of the latest request whose read index it has applied.
         """
         waiting: deque[tuple[float, Index]] = deque()
         for requested_s, index in self._unapplied:
@@ -116,7 +120,11 @@ class ReadIndexExchange:
         response_ticks: int,
         on_response: Callable[[GroupId, ReadIndexResponse], None],
     ) -> None:
-        """`response_ticks` is how long a leader tries to confirm its leadership."""
+        """Creates the exchange for one node.
+
+        When this node gets a request as a leader, it tries for up to `response_ticks` to
+        confirm its leadership.
+        """
         self._admission = shared.admission
         self._replicas = shared.replicas
         self._random = random
@@ -171,7 +179,7 @@ class ReadIndexExchange:
         self._read(group, ReadRequest(self, self._slot, []), self._response_ticks)
 
     def settle(self, slot: int, result: SectionResult) -> None:
-        """Implements `Reply.settle`: answers a read index request once its read completes.
+        """Implements `ResponseSink.settle`: answers a read index request once its read completes.
 
         The read's index covers everything that was committed when the request arrived.
         """

@@ -3,9 +3,10 @@
 Linearizable reads arrive here once leadership is confirmed and their read index is applied.
 
 A consistent scan reads from one *view* per partition: a snapshot taken when the scan began. The
-client picks a random id for the view, so a retry after a lost response finds the view that it
-opened. The node closes a view on request, or after an idle timeout, since clients may vanish. A
-view survives a loss of leadership, but clients that look for the leader then go to another node.
+client picks a random id for the view, so that a retry after a lost response finds the view that
+the first attempt opened. The node closes a view when the client asks, or after an idle timeout,
+because clients may vanish. A view stays open if the node loses leadership, but clients that
+follow the leader will then go to another node.
 """
 
 from __future__ import annotations
@@ -51,9 +52,11 @@ ReadMany = Callable[[Sequence[bytes]], list[bytes | None]]
 
 
 def read_result(state: PartitionState, request: ReadRequest) -> bytes:
-    """Returns the encoded result of `request`: a page, or as many of its first records as fit.
+    """Returns the encoded result of `request`.
 
-    Omits keys that have expired by the partition's clock, which is recorded in its Raft log.
+    For a scan, that is one page. For a list of keys, it is the records of as many of the
+    first keys as fit in a response. Omits keys that have expired according to the
+    partition's clock, which is recorded in its Raft log.
     """
     if request.scan is not None:
         return encode_page(state.scan(request.scan))
@@ -143,8 +146,8 @@ class ScanViews(HostPart):
     def serve(self, group: GroupId, scan: Scan) -> SectionResult:
         """Serves `scan` from an engine snapshot (view) that was opened earlier.
 
-        A follower without that view redirects to the leader: a failed call may have sent the client
-        to the wrong node.
+        If this node is a follower and lacks the view, it redirects the client to the leader.
+        The view may still exist there, because a client tries other nodes after a failed call.
         """
         key = (group, scan.view)
         found = self._views.pop(key, None)

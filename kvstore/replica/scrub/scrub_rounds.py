@@ -1,12 +1,15 @@
-"""The leader's part of a scrub: logs a marker entry, and compares the members' hashes at it.
+"""The leader's part of a scrub, in which a group's members compare hashes of their states.
+
+The leader appends a marker entry (mark) to the log. Each member hashes its state as of that
+entry, and the leader compares the hashes.
 
 ```
  due, or requested ──▶ mark proposed ──▶ hashes of all reachable members, ──▶ verdict
                                          or a timeout
 ```
 
-One such comparison (a round) ends without a verdict if its leader loses leadership. The next leader
-schedules its rounds from the last verdict that it has received.
+One such comparison (a round) ends without a verdict if its leader loses leadership. The next
+leader schedules its rounds based on the last verdict that it has received.
 """
 
 from __future__ import annotations
@@ -233,7 +236,11 @@ class ScrubRounds:
             self._reply(group, message, Outcome.FORGOTTEN)
 
     def _reply(self, group: GroupId, message: ScrubHash, outcome: Outcome) -> None:
-        """Replies to a member's hash when the scrub's result is still pending or is forgotten."""
+        """Replies without a verdict to a member that has reported its state hash.
+
+        `outcome` says why: the scrub (replica comparison) is still running, or this node no
+        longer knows its result.
+        """
         me, to, term, index = message.to, message.sender, message.term, message.index
         self._post(group, ScrubReply(me, to, term, index, outcome, None, is_suspect=False))
 

@@ -133,8 +133,11 @@ class Scrubber(HostPart):
         self.rounds.drop(group)
 
     def on_applied(self, replica: Replica, entry: Entry) -> None:
-        """Starts hashing the state if `entry`, the last applied entry, starts a scrub (is a
-        *mark*)."""
+        """Starts hashing the replica's state if `entry` is a scrub *mark*.
+
+        `entry` is the last entry that the replica has applied. A mark is a log entry
+        that tells the replicas to hash their state at its index.
+        """
         if is_mark(entry):
             self._start_hashing(replica, entry)
 

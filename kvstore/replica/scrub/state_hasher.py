@@ -1,7 +1,8 @@
-"""Hashes states page by page, at a rate that leaves the node's capacity to clients.
+"""Hashes the state of replicas page by page, for scrubs, which compare replicas with each other.
 
-Pages are small because reading one blocks the event loop. One state is read at a time, and
-requested scrubs, which run at the full rate, go first.
+The rate is limited so that clients keep most of the node's capacity. Pages are small because
+reading one blocks the event loop. Only one replica's state is read at a time. Scrubs that were
+explicitly requested go first, and run at the maximum rate.
 """
 
 from __future__ import annotations
@@ -85,14 +86,18 @@ class HashJob:
 
 
 class ScrubThrottle:
-    """Limits the bytes that scrubs read per tick.
+    """Limits how many bytes scrubs (replica consistency checks) read per tick.
 
-    The size of a state is unknown in advance, and the engine snapshot that a scrub reads pins old
-    engine files. So a long-running scrub speeds up, until it reaches the full rate.
+    A scrub starts slowly, and speeds up over time until it reaches the full rate. The
+    reason is that a scrub must not take too long: it reads an engine snapshot, which keeps
+    old engine files on disk, and the amount of data to read is unknown in advance.
     """
 
     def __init__(self, bytes_per_tick: int, full_bytes_per_tick: int, speedup_ticks: int) -> None:
-        """The read rate of a scrub doubles every `speedup_ticks`."""
+        """Creates a throttle that lets a scrub read `bytes_per_tick` at first.
+
+        The rate doubles every `speedup_ticks`, up to `full_bytes_per_tick`.
+        """
         self._bytes_per_tick = bytes_per_tick
         self._full_bytes_per_tick = max(full_bytes_per_tick, bytes_per_tick)
         self._speedup_ticks = speedup_ticks

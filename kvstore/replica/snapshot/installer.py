@@ -2,14 +2,16 @@
 
 ```
  term and vote ──▶ generation switched ──▶ engine.flush ──▶ bounds, with the rest  ──▶ installed
- persisted         in one engine batch                      of the bundle, persisted
+ persisted         in one engine batch                      of the Ready, persisted
 ```
 
-Any later `Ready` of the group waits meanwhile. A *generation* is one copy of a group's state in the
-engine. The state and the log are stored separately, so they cannot change atomically. The
-generation therefore records the snapshot that it came from. If a restart finds the generation
-switched but the log's new compaction point (bounds) not yet written, it completes the installation
-(replica/recovery.py). If the generation is not switched, nothing has changed.
+A *generation* is one copy of a group's state in the engine. The *bounds* are the log's
+compaction point. Any later `Ready` of the group waits until the installation is complete.
+
+The state and the log are stored separately, so they cannot change atomically. Each generation
+therefore records the snapshot that it came from. If a restarted node finds that the generation
+was switched but the new bounds were not written, it completes the installation
+(replica/recovery.py). If the generation was not switched, the old state is still in effect.
 """
 
 from __future__ import annotations
@@ -103,9 +105,10 @@ class SnapshotInstaller(HostPart):
 
 
 def drop_other_generations(engine: Engine, group: GroupId, current: int) -> None:
-    """Deletes all copies (generations) of a group's state but `current` and the next.
+    """Deletes all copies of a group's state except numbers `current` and `current + 1`.
 
-    The next one may be a partly received snapshot.
+    Each copy has a generation number. Generation `current + 1` is kept because it may hold
+    a partly received snapshot.
     """
     batch = engine.new_batch()
     for start, end in (

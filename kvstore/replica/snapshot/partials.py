@@ -1,8 +1,9 @@
-"""Keeps what interrupted snapshots have written, for as long as another snapshot may reuse it.
+"""Keeps the data of interrupted snapshot transfers for as long as a later transfer may reuse it.
 
-A *partial snapshot* is the content of the copy (generation) of a group's state that follows the
-current one. It has no record of its own: the next stream verifies each key (writer.py). A node has
-at most one for each group.
+A snapshot is received into a new copy (generation) of the group's state, next to the current
+copy. If the transfer stops, the incomplete copy is called a *partial snapshot*. No metadata
+describes it, because the next transfer verifies each key anyway (writer.py). A node has at most
+one partial snapshot for each group.
 """
 
 from __future__ import annotations
@@ -41,7 +42,10 @@ class PartialSnapshots:
         return len(self._kept)
 
     def find(self, group: GroupId) -> bool:
-        """Looks for a partial snapshot of `group` in the engine, and returns whether it is kept."""
+        """Looks in the engine for a partly received snapshot of `group`, and keeps it if found.
+
+        Returns whether such a snapshot was kept. A corrupt one is discarded.
+        """
         start, end = self._range(group)
         try:
             if self._engine.scan(start, end, limit=1, bytes_max=0, keys_only=True).keys:
@@ -62,10 +66,11 @@ class PartialSnapshots:
             self._delete(group)
 
     def claim(self, group: GroupId, *, can_resume: bool) -> bool:
-        """Hands the next copy (generation) of a group's state to a new snapshot stream.
+        """Lets a new snapshot stream take over the place where a group's snapshot is written.
 
-        Returns whether the copy has records to reuse. Otherwise it is emptied first, which may
-        raise ResourceExhausted.
+        That place is the next copy (generation) of the group's state. Returns True if it holds
+        records from an interrupted transfer that the stream can reuse. Otherwise empties it,
+        which may raise ResourceExhausted, and returns False.
         """
         partial = self._kept.get(group)
         if can_resume and partial is not None and partial.ticks_left > 0:

@@ -28,8 +28,12 @@ class SnapshotChunkReader:
     def __init__(
         self, view: EngineView, prefix: bytes, chunk_bytes: int, resumable_stream: int | None = None
     ) -> None:
-        """`resumable_stream` is the stream's id if the receiver may list the records that it
-        already has (in *inventories*), so that they are skipped; otherwise None."""
+        """Creates a reader for the keys with `prefix` in `view`.
+
+        In a resumable transfer, the receiver lists the records that it already has, and the
+        reader skips them. These lists are called *inventories*. `resumable_stream` is the id of
+        the snapshot stream if the transfer is resumable, and None otherwise.
+        """
         self._pages = ViewPages(view, prefix, _PAGE_KEYS_MAX)
         self._chunk_bytes = chunk_bytes
         self._seed = resumable_stream or 0
@@ -65,9 +69,10 @@ class SnapshotChunkReader:
         return data, self._digest.intdigest() if self._pages.is_exhausted and is_page_sent else None
 
     def load_inventory(self, encoded: bytes) -> None:
-        """Loads the receiver's next inventory: the hashes of records that need not be sent again.
+        """Loads the receiver's next inventory, which lists records that need not be resent.
 
-        It is empty if the receiver has no further records. Raises CodecError if it is malformed.
+        An inventory holds the hashes of records that the receiver already has. `encoded` is
+        empty if the receiver has no further records. Raises CodecError if it is malformed.
         """
         self._digest.update(encoded)
         self._expects_inventory = self.needs_inventory = False
@@ -88,10 +93,11 @@ class SnapshotChunkReader:
         return data
 
     def _read_differences(self) -> bytes:
-        """Reads a page of the key range that the receiver last listed (its inventory), and encodes
-        the records that the receiver lacks.
+        """Reads the next page of records, and encodes those that the receiver lacks.
 
-        The page may be twice as large as the inventory's, so that it usually covers the range.
+        The page comes from the key range of the receiver's latest inventory, which lists the
+        records that the receiver already has. The page may be twice as large as an inventory,
+        so that one page usually covers the whole range.
         """
         page = self._pages.next_before(
             self._range_end, 2 * INVENTORY_KEYS_MAX, 2 * self._chunk_bytes

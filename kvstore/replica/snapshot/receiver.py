@@ -1,8 +1,9 @@
-"""Receives a snapshot into a new copy (generation) of a group's state, next to the current copy.
+"""Receives a snapshot into a new copy (generation) of a group's state, beside the current copy.
 
-The new state is not read until it is installed (installer.py). Each chunk is one engine write. If a
-stream breaks off, its keys stay for the next stream to reuse (partials.py). The engine is flushed
-during a transfer, so that most of them also survive a crash.
+The new copy is not read until it is installed (installer.py). Each chunk takes one engine
+write. If a stream breaks off, the keys received so far are kept for the next stream to reuse
+(partials.py). The engine is flushed from time to time during a transfer, so that most of these
+keys also survive a crash.
 """
 
 from __future__ import annotations

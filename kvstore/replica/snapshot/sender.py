@@ -1,15 +1,15 @@
 """Sends snapshots to followers that need compacted entries (Raft dissertation, 5.3).
 
 A snapshot is read from a point-in-time view of the engine, chunk by chunk, as the receiver
-acknowledges them. A few chunks are in flight at a time (`SendWindow`). They are kept until
-acknowledged, and resent after a short silence. After a long silence the sender reports a failure to
-the core, which starts a new snapshot.
+acknowledges the chunks. A few chunks are in flight at a time (`SendWindow`). They are kept
+until acknowledged, and resent if the receiver is briefly silent. If it stays silent for long,
+the sender reports a failure to the Raft core, which starts a new snapshot.
 
-The sender keeps nothing of a failed stream: neither its view nor the log after its index. A new
-stream, from any leader and at any index, resumes the transfer by leaving out the records that the
-receiver has (reader.py).
+When a stream fails, the sender stops holding on to both the view and the log entries after the
+snapshot's index. The transfer can still resume: a new stream, from any leader and at any index,
+leaves out the records that the receiver already has (reader.py).
 
-All streams share one rate limit, because others use the disks and the network too.
+All streams share one rate limit, because other work needs the disks and the network too.
 """
 
 from __future__ import annotations

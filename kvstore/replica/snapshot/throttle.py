@@ -12,17 +12,19 @@ GROWTH_TICKS: Final = 1200
 
 
 class SendWindow:
-    """The number of unacknowledged chunks that one stream may have in flight.
+    """The number of unacknowledged chunks that one snapshot stream may have in flight.
 
-    While acknowledgements are prompt, the stream continues at once, and the next chunk is read
-    while one is written. After a late acknowledgement the stream pauses until the next tick, and
-    then sends one chunk. So an idle machine copies at full speed, and a busy machine copies slowly.
+    While acknowledgements are prompt, the stream sends without pausing, so the sender reads
+    the next chunk while the receiver writes the previous one. After a late acknowledgement
+    the stream pauses until the next tick, and then sends one chunk. So an idle machine
+    copies at full speed, and a busy machine copies slowly.
 
-    For each minute that a snapshot takes, the stream sends one more chunk after a pause. The log
-    cannot be compacted until the transfer ends, so the transfer must not drag on. After
-    `expedite`, the stream no longer pauses.
+    The transfer must not drag on, because the log cannot be compacted until it ends. So the
+    number of chunks sent after a pause grows by one for each minute of the transfer. After
+    a call to `expedite`, the stream no longer pauses.
 
-    A distant node makes all acknowledgements equally slow, so none of them counts as late.
+    An acknowledgement is late only relative to the fastest one so far. So a distant node,
+    whose acknowledgements are all equally slow, causes no pauses.
     """
 
     def __init__(self) -> None:

@@ -1,8 +1,8 @@
-"""Writes a snapshot's stream to the engine, on top of the records that an earlier stream left.
+"""Writes an incoming snapshot to the engine, reusing records left by an interrupted transfer.
 
-Nothing is assumed about those records: they may come from any leader and index, be incomplete
-after a crash, or be damaged. Each is kept only if the sender has the same key and value.
-codec/peer/snapshot.py describes the stream, and reader.py is its other end.
+The leftover records are not trusted: they may come from any leader and log index, be incomplete
+after a crash, or be damaged. A record is kept only if the sender has the same key and value.
+codec/peer/snapshot.py describes the snapshot stream, and reader.py produces it.
 """
 
 from __future__ import annotations
@@ -53,11 +53,11 @@ class SnapshotChunkWriter:
         """The approximate size of the records that were received or listed."""
 
     def build_first_inventory(self) -> None:
-        """Sets `inventory` to the hashes of the first records that an interrupted transfer left, so
-        that the sender can skip them.
+        """Sets `inventory` to the hashes of the first records left by an interrupted transfer.
 
-        Call this for the first chunk of a resumable stream. Without this call, the copy that is
-        being written must be empty.
+        The sender uses the hashes to skip records that are already here. Call this method for
+        the first chunk of a resumable stream. If it is not called, the copy of the state that
+        is being written must start out empty.
         """
         self._build_inventory(self._read_from(self._prefix))
 
@@ -84,15 +84,22 @@ class SnapshotChunkWriter:
             self.inventory = b""
 
     def check(self, state_hash: int) -> None:
-        """Raises CorruptionError unless the stream is complete, and both ends have seen the same
-        chunks and inventories."""
+        """Raises CorruptionError unless the snapshot stream is complete and undamaged.
+
+        `state_hash` is the sender's hash of the chunks that it sent, and of the lists of
+        existing records (inventories) that it received. This side's hash must be equal.
+        """
         is_complete = not self.unfinished and self._range_end is None
         if not is_complete or self._digest.intdigest() != state_hash:
             raise CorruptionError("a snapshot was corrupted in transit")
 
     def _write_records(self, keys: list[bytes], values: list[bytes]) -> EnginePage | None:
-        """Writes the records in one batch. If they end a key range that was being compared with the
-        sender, returns the next page of existing records to compare."""
+        """Writes the received records to the engine in one batch.
+
+        A resumed transfer compares the existing records with the sender's, one key range at a
+        time. If `keys` include the marker that ends such a range, returns the next page of
+        existing records to compare. Otherwise returns None.
+        """
         batch = self._engine.new_batch()
         put, prefix, listed = batch.put, self._prefix, self._listed
         following = None

@@ -115,9 +115,10 @@ class EventsCall:
         return result
 
     def add_events(self, group: GroupId, events: bytes, start: int) -> None:
-        """Adds encoded `events` to the response, or marks it as truncated if they do not fit.
+        """Adds the encoded `events` of `group` to the response, if they fit.
 
-        The watcher must already have, or be getting, every event up to revision `start`.
+        Otherwise marks the group's result as truncated. Every event up to revision `start` must
+        already have been delivered to the watcher, or be in this response.
         """
         result = self.result_for(group)
         if result.is_truncated:
@@ -159,8 +160,11 @@ class EventsCall:
         return sum(map(len, page.records))
 
     def finish_result(self, replica: Replica, through: int, index: int) -> EventsResult:
-        """Returns one partition's part of the response, marked as complete up to revision `through`
-        and log index `index` unless it was truncated."""
+        """Completes and returns the part of the response for the partition of `replica`.
+
+        Unless its events were truncated, the part states that it has all events up to revision
+        `through` and log index `index`.
+        """
         result = self.result_for(replica.group)
         if not result.is_truncated:
             result.through, result.index = max(self.after[replica.group], through), index

@@ -57,7 +57,10 @@ class PartitionFeed:
         return [*self._unfiltered, *self._filtered]
 
     def add(self, call: EventsCall) -> None:
-        """Makes the long poll `call` wait for new events. It must have all events so far."""
+        """Makes the long poll `call` wait for new events.
+
+        The caller of the poll must already have all earlier events.
+        """
         (self._unfiltered if call.is_unfiltered else self._filtered)[call] = None
 
     def remove(self, call: EventsCall) -> None:

@@ -1,15 +1,16 @@
-"""Serves long polls for events: at once if there are events, or else as soon as one arrives.
+"""Serves long polls for watch events: at once if there are events, or else when one arrives.
 
 ```
- poll ──▶ read the history after the caller's revisions ──▶ events, or an error: answer
-                                                       └──▶ none: parked
- applied ──▶ after the round's other answers: read once for all parked calls ──▶ answer matches
+ new poll ──▶ read the history after the caller's revisions ──▶ events or an error: answer
+                                                           └──▶ no events: the poll waits
+ entries applied ──▶ read the new events once for all waiting polls ──▶ answer those that match
  timeout, leader change, replica closed or node stopping ──▶ answer
 ```
 
-A *round* is one iteration of the host's main loop. Every response states the revision up to which
-it is complete. An event costs only the calls that want it. Whatever concerns all parked calls is
-spread over several turns or ticks.
+New events are delivered only after the other responses from the same iteration of the host's
+main loop. Every response states the revision up to which it is complete. An event causes work
+only for the polls that want it. Work that affects all waiting polls is spread over several
+event loop iterations or ticks.
 """
 
 from __future__ import annotations
@@ -57,8 +58,10 @@ _PEAK_DECAY: Final = 256
 
 
 class PartitionFeeds(HostPart):
-    """Serves a node's long polls for watch events. A partition on which none waits costs
-    nothing."""
+    """Serves the long polls with which watchers ask this node for events.
+
+    A partition costs nothing while no poll is waiting for its events.
+    """
 
     def __init__(
         self,
@@ -67,8 +70,11 @@ class PartitionFeeds(HostPart):
         catch_up: Callable[[GroupId], None],
         histories: HistoryRetention,
     ) -> None:
-        """`call_soon` runs a function later in this turn of the event loop, or in the next one.
-        `catch_up` applies committed entries that were delayed."""
+        """Prepares to serve the long polls of watchers.
+
+        `call_soon` runs a function later in this turn of the event loop, or in the next turn.
+        `catch_up` applies a group's committed entries whose application was postponed.
+        """
         self._replicas = shared.replicas
         self._guard = shared.guard
         self._call_soon = call_soon
@@ -272,8 +278,11 @@ class PartitionFeeds(HostPart):
             self._respond_soon(feed.calls())
 
     def tick(self) -> None:
-        """Answers the long polls that have timed out, and a limited number of those whose partition
-        has a new leader."""
+        """Answers the long polls that have timed out.
+
+        Also answers long polls whose partition has a new leader, but only a limited number of
+        them per tick.
+        """
         self._ticks += 1
         self._peak = max(len(self), self._peak - self._peak // _PEAK_DECAY - 1)
         self.recent.tick()

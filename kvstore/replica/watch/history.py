@@ -1,12 +1,12 @@
-"""History retention: leaders decide which changes a partition keeps, through log entries
-(*orders*).
+"""Decides, on a partition's leader, how much history of changes the partition keeps for watches.
 
-A partition starts recording changes when a client asks for them. It stops when no client has asked
-for a whole retention period: a client that returned later would not find its changes anyway. So
-writers pay for the history only while it is watched.
+A partition starts recording changes when a client asks for them. It stops when no client has
+asked for a whole retention period, because a client that returned later would not find its
+changes anyway. Writes therefore pay for the history only while someone watches it.
 
-Orders are rare. Each one also records the current end of the history, as a point up to which a
-later order can trim it. A partition without writes gets no orders.
+The leader proposes each decision as a log entry, which is called an *order*. Orders are rare,
+and a partition without writes gets none. Each order also marks the current end of the history,
+so that a later order can trim the history up to that mark.
 """
 
 from __future__ import annotations
@@ -99,8 +99,10 @@ def _oldest_to_keep(
 
 @dataclass(slots=True)
 class _TermDemand:
-    """The client demand for a partition's history during one term of this node's leadership. Times
-    use the partition clock."""
+    """Records when clients last asked for a partition's change history.
+
+    It covers one term in which this node leads. Times are on the partition's clock.
+    """
 
     term: Term
     requested_ms: int | None
@@ -132,11 +134,12 @@ class HistoryRetention(HostPart):
         self._ticks = 0
 
     def record_demand(self, replica: Replica, *, previous: bool) -> bool:
-        """Records that a watcher wants the changes of `replica` and, with `previous`, the replaced
-        values.
+        """Records that a watcher wants the change history of the partition of `replica`.
 
-        If the partition does not record them yet, its leader starts that at once. Returns False if
-        the partition has no history and is not about to get one.
+        With `previous`, the watcher also wants the values that the changes replaced. If the
+        partition does not keep these data yet and `replica` is its leader, the replica at once
+        proposes to start keeping them. Returns False if the partition has no history and is
+        not about to get one.
         """
         state = replica.state
         if state is None or not replica.is_leader:
@@ -169,11 +172,11 @@ class HistoryRetention(HostPart):
                 self._propose_if_needed(replica)
 
     def kept_ms(self, *, previous: bool) -> int:
-        """Returns roughly how long a watcher may stay away and still resume, in the partitions led
-        here.
+        """Returns roughly how long a watcher may be disconnected and still resume.
 
-        After that time its changes may have been dropped or, if it wants `previous` values, those
-        may no longer be recorded.
+        This applies to the partitions that this node leads. After that time, the changes that
+        the watcher missed may have been dropped. If the watcher wants `previous` values, the
+        time may be shorter, because the partition may stop recording those values.
         """
         return min(self._kept_ms, PREVIOUS_MS) if previous else self._kept_ms
 
@@ -182,10 +185,10 @@ class HistoryRetention(HostPart):
         self._leader_terms.pop(group, None)
 
     def _leader_term(self, replica: Replica) -> _TermDemand:
-        """Returns the client demand for the history of `replica` in the current term.
+        """Returns when clients last asked for the history of `replica` in the current term.
 
-        A new leader does not know which requests the previous leader received, so it assumes that
-        whatever is being recorded was just requested.
+        A new leader does not know which requests the previous leader received. So it assumes
+        that clients have just asked for everything that the history currently records.
         """
         leader_term = self._leader_terms.get(replica.group)
         if leader_term is None or leader_term.term != replica.core.term:

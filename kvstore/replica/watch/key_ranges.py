@@ -1,10 +1,10 @@
-"""The key ranges that watchers' long polls want, and an index from keys to those polls.
+"""Indexes the long polls of watchers by the key ranges that they watch.
 
-Each range is indexed by the common prefix of its keys, so a key finds its few candidate ranges
-quickly, regardless of the total number of ranges.
+Each range is indexed by the common prefix of its keys. So the few ranges that may contain a
+given key are found quickly, regardless of the total number of ranges.
 
-A poll ends after each event, so this index is built for fast insertion and removal. The client's
-index (client/watch/key_index.py) is built for fast lookups instead.
+A long poll ends as soon as it has an event, so this index is built for fast insertion and
+removal. The client's index (client/watch/key_index.py) is built for fast lookups instead.
 """
 
 from __future__ import annotations

@@ -1,11 +1,12 @@
 """An index of recently changed keys, which lets a watcher skip history that has none of its keys.
 
-An idle watcher's position is as old as its last response. When a node fails, all its watchers ask
-other nodes for the changes since then. Without the index, each of these requests would decode every
-event of that time.
+An idle watcher's position advances only when it gets a response, so the position may be old.
+When a node fails, all its watchers ask other nodes for the changes since their positions.
+Without the index, each of these requests would decode every event after its position.
 
-The index is only a cache of the history. A partition gets one only while watchers keep asking for
-the same events, so a few watchers of a busy partition hardly pay for it.
+The index is only a cache of the history. A partition has an index only while watchers keep
+asking for the same events. So the index costs almost nothing if a busy partition has only a few
+watchers.
 """
 
 from __future__ import annotations
@@ -68,7 +69,7 @@ class _ChangedKeys:
         return sum(map(len, page.records))
 
     def unchanged_through(self, ranges: Sequence[KeyRange], after: int) -> int:
-        """Returns a revision up to which no key in `ranges` has changed since `after`."""
+        """Returns a revision R such that no key in `ranges` changed in (`after`, R]."""
         if not self.start <= after < self.through:
             return after
         changes, through = self.changes, self.through
@@ -89,7 +90,11 @@ class RecentChanges:
     """Indexes each partition's recently changed keys, so that watchers can skip other changes."""
 
     def __init__(self, replicas: Sized) -> None:
-        """`replicas` are those of the node, which share the memory for indexes equally."""
+        """Starts with no indexes of changed keys.
+
+        `replicas` holds the node's replicas. The memory for the indexes is divided equally
+        among them.
+        """
         self._replicas = replicas
         self._indexes: dict[GroupId, _ChangedKeys] = {}
         self._ticks = 0
@@ -124,7 +129,7 @@ class RecentChanges:
         return index.unchanged_through(ranges, after)
 
     def tick(self) -> None:
-        """Renews the budget for indexing, and discards unused indexes."""
+        """Resets the limit on history indexed per tick, and discards unused indexes."""
         self._ticks += 1
         self._budget = TICK_BYTES
         if self._ticks % UNUSED_TICKS == 0:

@@ -1,7 +1,8 @@
 """Lists and changes the cluster's users and roles (Admin.GetAccess, Admin.ChangeAccess).
 
-The leader of the meta group decides. A proposal takes effect only if nothing else has changed since
-it was made, so two leaders cannot undo each other's changes.
+The leader of the meta group serves both RPCs. A change takes effect only if the users and roles
+are still as they were when it was proposed, so an old and a new leader cannot undo each other's
+changes.
 """
 
 from __future__ import annotations

@@ -59,8 +59,11 @@ class AdminService:
         data_bytes: Callable[[], int] = lambda: 0,
         opener_for_user: Callable[[str], OpenChannel] | None = None,
     ) -> None:
-        """`data_bytes` estimates the size of the engine's data. `opener_for_user` returns a
-        function that opens channels for calls that are forwarded on behalf of the given user."""
+        """Creates the admin service of a node.
+
+        `data_bytes` estimates the size of the engine's data. `opener_for_user(user)` returns a
+        channel opener, which this node uses to forward calls on behalf of that user.
+        """
         self._view = view
         self._data_bytes = data_bytes
         self.meta_calls: Final = MetaCalls(view, open_channel, tick_s, opener_for_user)

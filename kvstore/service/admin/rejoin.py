@@ -80,8 +80,7 @@ class RejoinService:
         self._calls = calls
 
     async def rejoin(self, request: pb.RejoinRequest, _context: Context) -> pb.RejoinResponse:
-        """Replaces the calling node's replica id with a new one, and returns it with the cluster
-        map."""
+        """Gives the calling node a new replica id, and returns the id and the cluster map."""
         return await self._calls.run_on_leader(REJOIN, request, self._replace_replica)
 
     async def _replace_replica(
@@ -157,11 +156,11 @@ class RejoinService:
                 raise Unavailable(f"{name} is changing its members")
 
     async def _undo_voter_promotion(self, cluster_map: ClusterMap, replica: ReplicaId) -> None:
-        """Undoes an unfinished promotion of `replica` to meta group voter, and tells the node to
-        retry.
+        """Undoes an unfinished promotion of `replica` to voter in the meta group.
 
-        This applies if the cluster map lists `replica` as a voter but the Raft configuration does
-        not. Without its data, the replica could never complete the promotion.
+        A promotion is unfinished if the cluster map lists `replica` as a voter, but the Raft
+        configuration does not. The replica has lost its data, so it could never complete the
+        promotion. After undoing it, raises Unavailable so that the rejoining node retries.
         """
         if not cluster_map.level or replica not in cluster_map.voters:
             return

@@ -42,8 +42,10 @@ class StatusReports:
         return True
 
     async def refresh(self) -> None:
-        """Polls all nodes for their status, and waits for the responses. A poll that is already
-        running does not count."""
+        """Polls all nodes for their status, and waits for the responses.
+
+        If a poll is already running, waits for it to finish and then starts a new poll.
+        """
         is_new = False
         while not is_new:
             is_new = self.start_poll()

@@ -120,11 +120,11 @@ class ReshapeService:
         return _DONE
 
     def _may_vote(self, cluster_map: ClusterMap, replica: ReplicaId) -> bool:
-        """Returns whether a node may be a voter of the meta group, by the map or the Raft
-        configuration.
+        """Returns whether the node `replica` might still be a voter of the meta group.
 
-        Such a node must not be removed from the cluster yet: the group would still count on its
-        vote, but ignore its messages.
+        Checks both the cluster map and the Raft configuration. Such a node must not be removed
+        from the cluster yet, because the group would ignore its messages while still counting
+        on its vote.
         """
         core = self._view.host.replicas[META_GROUP].core
         voters = map(replica_of, core.configuration.voters)

@@ -1,8 +1,8 @@
 """Raises the revisions of partitions, so that fencing tokens keep growing after a restore.
 
-Skipping revisions loses no change, so running watches continue. Only an admin may skip past the
-clock (cluster/revisions.py): other callers can neither exhaust the revisions nor spoil a later
-restore.
+Skipping revisions loses no change, so running watches continue. Only an admin may raise a
+revision above the current time in microseconds (cluster/revisions.py). This limit keeps other
+callers from exhausting the revisions or spoiling a later restore.
 """
 
 from __future__ import annotations

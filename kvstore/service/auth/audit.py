@@ -92,7 +92,10 @@ def log_refusal(caller_context: CallerContext, call: str, reason: str, **more: s
 
 
 def flush_refusals() -> None:
-    """Logs the counts of repeated refusals that are due. Call this regularly."""
+    """Logs how often each refusal was repeated, once its reporting interval has passed.
+
+    Call this regularly.
+    """
     now_s = time.monotonic()
     while _repeats and now_s - next(iter(_repeats.values())).since_s >= _REPEAT_INTERVAL_S:
         repeat_key, repeats = _repeats.popitem(last=False)

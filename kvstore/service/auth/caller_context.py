@@ -20,8 +20,11 @@ ACCESS_STALENESS_S_MAX: Final = 1.0
 
 @dataclass(frozen=True, slots=True)
 class CallerContext:
-    """A caller's identity and rights, as of one version of the users and roles and of the cluster
-    map."""
+    """A caller's identity and rights.
+
+    They are computed from one version of the users and roles, and one version of the
+    cluster map.
+    """
 
     caller: Caller
     access: Access

@@ -1,11 +1,12 @@
-"""Authenticates the caller of each RPC and checks it against `permissions.py`.
+"""Authenticates the caller of each RPC, and checks its rights against `permissions.py`.
 
-A caller's rights are looked up once per connection, token and version of the users and roles.
-Long-running calls are checked again when that version changes.
+A caller's rights are cached per connection and token until the users or roles change. After
+such a change, long-running calls are checked again too.
 
-A node that is cut off from the others may not know the latest users. Instead of refusing a caller,
-it answers Unavailable, because another node may allow the call. A node that has just started serves
-no keys until it has caught up.
+A node that is cut off from the others may not know the latest users. Where it would refuse a
+caller, it answers Unavailable instead, because another node may allow the call. A node that has
+just started serves no keys until it has caught up with the users and roles, but waits at most
+_CATCHING_UP_S_MAX for that.
 """
 
 from __future__ import annotations
@@ -76,9 +77,12 @@ class AuthInterceptor:
         *,
         is_on: bool,
     ) -> None:
-        """`meta` has the latest users and nodes that this node knows. `is_meta_fresh_as_of` returns
-        whether `meta` includes all changes up to a given time. If `is_on` is false, every call is
-        allowed, but forwarded calls still name their user."""
+        """Creates an interceptor that checks calls against the users and nodes in `meta`.
+
+        `meta` is the latest state of the meta group that this node knows. `is_meta_fresh_as_of`
+        returns whether `meta` includes all changes up to a given time. If `is_on` is false,
+        every call is allowed, but forwarded calls still identify their user.
+        """
         self._meta = meta
         self._now_s = now_s
         self._is_meta_fresh_as_of = is_meta_fresh_as_of
@@ -261,8 +265,11 @@ class AuthInterceptor:
     async def _delay_refusal(
         self, path: str, caller_context: CallerContext, left_s: float | None
     ) -> None:
-        """Delays the refusal of a wrong token, longer each time. The delay is at most half of
-        `left_s`, the time left for the call, so that a revoked caller learns why it is refused."""
+        """Waits before a wrong token is refused, longer for each attempt from the same address.
+
+        The delay is at most half of `left_s`, the time until the call's deadline. A caller
+        whose token was revoked therefore gets the reason for the refusal, not a timeout.
+        """
         address = caller_context.caller.peer.rpartition(":")[0]
         count = self._wrong_tokens.record(address, self._now_s())
         audit.log_wrong_token(caller_context, path, count)
@@ -300,7 +307,8 @@ class AuthInterceptor:
     def _refresh_access(self) -> None:
         """Checks in the background that this node's copy of the users and roles is up to date.
 
-        An RPC is denied only on an up-to-date copy, and so need not wait for this check.
+        The node denies an RPC only if it knows that its copy is up to date. Checking ahead of
+        time means that the RPC need not wait for the check.
         """
         now_s = self._now_s()
         self._is_meta_fresh_as_of(now_s - ACCESS_STALENESS_S_MAX / 2)

@@ -1,7 +1,8 @@
 """Checks the keys of a request against the caller's read and write permissions.
 
-Only callers with restricted rights are checked. A write that reveals a value or depends on it also
-needs read permission. Such a write returns the previous record, increments a value, or compares it.
+Only callers with restricted rights are checked. A write also needs read permission if it
+reveals the stored value or depends on it: that is, if it returns the previous record,
+increments the value or compares the value.
 """
 
 from __future__ import annotations
@@ -68,10 +69,11 @@ def denied_operations(command: Command, rights: Rights) -> dict[int, MissingPerm
 
 
 def raise_if_denied(command: Command, denied: Mapping[int, MissingPermission]) -> None:
-    """Raises Denied for the operations of `command` in `denied`, if there are any.
+    """Raises OperationsDenied if `denied` lists any operations of `command`.
 
-    The message has a line for each denied operation, and its last line applies to all further ones.
-    If a line ends in "this key", the client appends the operation's key.
+    The message has one line per denied operation, in order. If there are fewer lines than
+    denied operations, the last line applies to all the remaining ones. If a line ends in
+    "this key", the client appends the operation's key.
     """
     if not denied:
         return
@@ -127,8 +129,11 @@ def _check_read(key: bytes, _argument: bytes, rights: Rights) -> MissingPermissi
 
 
 def _check_change(key: bytes, argument: bytes, rights: Rights) -> MissingPermission | None:
-    """Returns the missing permission for a conditional write, increment or similar operation, or
-    None. It needs read permission too if it reveals the key's value."""
+    """Checks the permissions for a conditional write, an increment or a similar operation.
+
+    Returns the missing permission, or None. If the operation reveals the key's value, it
+    needs read permission as well as write permission.
+    """
     change = decode_change(argument)
     if not rights.writes.has(key):
         return MissingPermission("write key", key)
@@ -155,8 +160,9 @@ def _check_end(key: bytes, _argument: bytes, rights: Rights) -> MissingPermissio
 def _check_cleanup(key: bytes, argument: bytes, rights: Rights) -> MissingPermission | None:
     """Checks the permission for a request that cleans up after a multi-partition transaction.
 
-    The user needs read or write permission for the key, unless it is an anchor key: a made-up key
-    that names a partition in which the transaction only read ranges.
+    The user needs read or write permission for `key`, unless it is an anchor key. An anchor
+    key is a made-up key that only identifies a partition. A transaction uses one for a
+    partition in which it has only read ranges.
     """
     return None if key.startswith(ANCHOR_PREFIX) else _check_end(key, argument, rights)
 

@@ -27,7 +27,7 @@ class _UserClient:
 
     @property
     def is_idle(self) -> bool:
-        """Whether no call uses the client: neither a task, nor an operation without a task."""
+        """Whether no RPC task uses the client, and the client has no operations in flight."""
         dispatcher = started_dispatcher(self.client)
         return not self.calls and (dispatcher is None or not dispatcher.is_busy())
 

@@ -79,11 +79,12 @@ def _reserve_unlimited(_size: int) -> bool:
 
 
 class BatchReply:
-    """Collects the per-partition results of one `Batch` call; `done` completes with the last one.
+    """Collects the per-partition results of one `Batch` call.
 
-    A result is dropped if the response is full, or if too many responses are waiting to be read.
-    The client then retries: a write gets its stored result (docs/exactly-once.md), and a read runs
-    again.
+    The future `done` completes when the last result has arrived. A result is dropped if the
+    response is full, or if too many responses are waiting for clients to read them. The
+    client then retries the request. A retried write gets its stored result
+    (docs/exactly-once.md), and a retried read runs again.
     """
 
     __slots__ = ("_available_bytes", "_missing", "_reservable_bytes", "_reserve", "done", "results")
@@ -91,8 +92,11 @@ class BatchReply:
     def __init__(
         self, done: Future[None], sections: int, reserve: Callable[[int], bool] = _reserve_unlimited
     ) -> None:
-        """`sections` is the number of results to expect. `reserve(size)` reserves `size` bytes of
-        the node's response quota, or returns False."""
+        """Creates a reply that expects `sections` results, one for each per-partition request.
+
+        `reserve(size)` reserves `size` bytes of the node's quota for responses, and returns
+        False if the quota is exhausted.
+        """
         self.results: list[SectionResult | None] = [None] * sections
         self.done = done
         self._missing = sections
@@ -234,8 +238,11 @@ def error_result(host: Host, problem: Exception) -> SectionResult:
 
 
 def _denial_result(host: Host, denial: OperationsDenied) -> SectionResult:
-    """Logs a denial and returns its result. If this node's copy of the users may be stale, returns
-    UNAVAILABLE instead, since another node may allow the request."""
+    """Logs that operations were denied, and returns the DENIED result for the client.
+
+    If this node's copy of the users and roles may be stale, returns UNAVAILABLE instead,
+    because another node may allow the request.
+    """
     if not host.follower_reads.has_map_as_of(host.monotonic_s() - ACCESS_STALENESS_S_MAX):
         return _ACCESS_MAY_BE_STALE
     audit.log_key_denial(str(denial), denial.key)

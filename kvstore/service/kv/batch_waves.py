@@ -1,8 +1,9 @@
-"""Hands a large `Batch` call to the host in waves, so that the event loop never stalls for long.
+"""Submits a large `Batch` RPC to the host in parts, so that the event loop never stalls for long.
 
-A wave is about as much work as the client library puts into one call, with one command for each
-partition. The next wave starts when the previous one is answered. A heavy command is checked in
-slices, and other tasks run between them.
+Each part, a *wave*, is about as much work as the client library puts into one RPC, with
+one command for each partition. The next wave starts when the previous wave has been
+answered. A command that is expensive to validate is validated in slices, and other tasks run
+between them.
 """
 
 from __future__ import annotations
@@ -137,8 +138,8 @@ class WaveSubmitter:
                 await self._yield_if_due(len(body) // _REFUSED_BYTES_PER_WEIGHT + 1)
 
     def settle(self, slot: int, result: SectionResult) -> None:
-        """Implements `Reply.settle`: forwards one partition's result to the reply for the whole
-        batch."""
+        """Implements `ResponseSink.settle`: forwards one partition's result to the reply for the
+        whole batch."""
         self._reply.settle(slot, result)
         stored = self._reply.results[slot]
         if stored is not None and stored.status is Status.NO_ROOM:
@@ -148,8 +149,10 @@ class WaveSubmitter:
         self._answered.set()
 
     async def _end_wave(self, still_open: int = 0) -> None:
-        """Waits until at most `still_open` submitted requests lack a result, and starts a new
-        wave."""
+        """Waits until at most `still_open` submitted requests lack a result.
+
+        Then starts a new wave, which is the next portion of the batch to be submitted.
+        """
         await asyncio.sleep(0)
         while self._unanswered > still_open:
             self._answered.clear()

@@ -1,4 +1,7 @@
-"""The gateway calls: one operation per RPC, served by any node, for grpcurl and any language."""
+"""Serves the gateway RPCs, each of which performs one operation.
+
+Any node serves them, so that grpcurl and plain gRPC stubs in any language need no routing.
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
-"""The gateway calls `Get` and plain `Put`, which usually need no task.
+"""A fast path that serves the gateway's `Get` and plain `Put` RPCs without an asyncio task.
 
-A task and its coroutines would take a fifth of a get's CPU time. `GatewayCalls` serves the calls
-that must first wait for the cluster map or for quota, puts with options, and invalid requests.
+A task and its coroutines would take a fifth of a get's CPU time. The remaining cases are left
+to `GatewayCalls`: RPCs that must first wait for the cluster map or for response memory (quota),
+puts with options, and invalid requests.
 """
 
 from __future__ import annotations
@@ -47,7 +48,7 @@ def queue_get(dispatcher: Dispatcher, request: pb.GetRequest, deadline_s: float)
 
 
 def get_response(key: bytes, stored: bytes | None, receipt: Receipt) -> pb.GetResponse:
-    """Returns the response to a get that has found the record `stored`, or None."""
+    """Builds the response to a Get RPC. `stored` is the key's record, or None if it is absent."""
     response = pb.GetResponse()
     set_receipt(response.receipt, receipt)
     if stored is not None:
@@ -63,8 +64,10 @@ def get_response(key: bytes, stored: bytes | None, receipt: Receipt) -> pb.GetRe
 
 
 class GetPutCalls:
-    """The fast path (`Handler.begin`) for gets of small values and for puts without options, which
-    serves them without creating an asyncio task."""
+    """Serves simple Get and Put RPCs without creating an asyncio task.
+
+    This fast path (`Handler.begin`) covers gets of small values, and puts without options.
+    """
 
     __slots__ = ("_caller_client", "_quota")
 

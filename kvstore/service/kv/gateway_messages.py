@@ -76,7 +76,8 @@ _LEVELS: Final = {
 def write_of(request: Any) -> tuple[Any, dict[str, Any]]:
     """Returns the class of the write operation that `request` describes, and its arguments.
 
-    The client's method of the same name takes the same arguments, and also the `fence`.
+    The client has a method named after that class, which takes the same arguments. The
+    arguments may include a `fence`, which only the method accepts.
     """
     kind, defaults = _OPERATIONS[type(request)]
     arguments = defaults.copy()

@@ -1,7 +1,7 @@
-"""The gateway call `Watch`: a stream of changes, served by any node, for any language.
+"""Serves the gateway's `Watch` RPC, which streams changes to plain gRPC clients from any node.
 
-For a caller that stops reading, the node keeps only the unread message and its cursor. The node
-closes the underlying watch, and opens a new watch at that cursor when the caller reads again.
+If a caller stops reading, the node closes the underlying watch, and keeps only the unread
+message and its cursor. When the caller reads again, the node opens a new watch at that cursor.
 """
 
 from __future__ import annotations
@@ -97,8 +97,10 @@ class WatchCalls:
         )
 
     async def _stream(self, watch: AsyncWatch[bytes], context: Context) -> tuple[str, int]:
-        """Sends the changes of `watch` until the caller falls behind. Returns the cursor and the
-        size of the message that the caller has not read."""
+        """Sends the changes of `watch` to the caller, until the caller falls behind.
+
+        Returns the cursor and the size in bytes of the message that the caller has not read.
+        """
         self._open[watch] = None
         try:
             async with watch:

@@ -36,7 +36,7 @@ from kvstore.service.rpc.handlers import (
 
 
 class KVService:
-    """Serves `Batch`, and bundles it with the other RPCs of the KV service."""
+    """Serves the `Batch` RPC, and collects the handlers of the KV service's other RPCs."""
 
     def __init__(
         self,
@@ -45,10 +45,13 @@ class KVService:
         tick_ms: int,
         responses_bytes: int = MESSAGE_BYTES_MAX,
     ) -> None:
-        """`caller_client` returns the client that forwards the current gateway call.
+        """Creates the service.
 
-        `responses_bytes` limits the large responses to `Batch` and `Events` that callers have not
-        read yet, and separately the messages of `Watch` streams. Gateway calls get half as much.
+        `caller_client` returns the client through which the current gateway RPC is forwarded.
+
+        `responses_bytes` limits the total size of the large `Batch` and `Events` responses that
+        callers have not read yet. Unread messages of `Watch` streams have a separate limit of
+        the same size. The responses of gateway RPCs have a separate limit of half that size.
         """
         self._view = view
         self._tick_s = tick_ms / 1000

@@ -24,10 +24,11 @@ _UNREPEATABLE_ESTIMATE_BYTES: Final = 1 << 20
 
 
 class FairShareBudget:
-    """A memory budget in which no caller may hold more than remains free for others.
+    """A shared memory budget, in which no caller may hold more than it leaves free.
 
-    As in kvstore/replica/admission.py, one greedy caller gets half and two get a third each, with
-    an equal share left for the next caller.
+    A single greedy caller gets half of the budget, and two greedy callers get a third each.
+    An equal share thus remains free for the next caller. kvstore/replica/admission.py uses
+    the same rule.
     """
 
     __slots__ = ("_by_caller", "bytes", "bytes_max")
@@ -128,12 +129,15 @@ class ResponseQuota:
 
     @property
     def expects_small(self) -> bool:
-        """Whether recent responses with one key were too small to need quota."""
+        """Whether single-key responses have recently been small enough to skip the quota."""
         return self._expected_bytes_per_key <= SMALL_BYTES
 
     def record_response(self, size: int, keys: int = 1) -> bool:
-        """Updates the expected response size with a response of `size` bytes for `keys` keys.
-        Returns whether that response is small enough to need no quota."""
+        """Updates the expected response size per key, after a response of `size` bytes for `keys`
+        keys.
+
+        Returns whether that response is small enough to need no quota.
+        """
         per_key = size // keys
         self._expected_bytes_per_key = (
             per_key
@@ -166,12 +170,11 @@ class ResponseQuota:
         *,
         keys: int = 1,
     ) -> R:
-        """Runs the read `serve` once there is memory quota for its response, and returns the
-        response.
+        """Runs the read `serve` once memory for its response is reserved; returns the response.
 
-        The quota is estimated from typical responses to `keys` keys. If the response turns out
-        larger and does not fit, it is dropped, and the read is repeated when there is space. Raises
-        ResourceExhausted.
+        The reservation is estimated from the typical size of a response for `keys` keys. If the
+        response turns out larger and exceeds the quota, it is dropped, and the read is repeated
+        when there is enough memory. Raises ResourceExhausted.
         """
         expected = min(self._expected_bytes_per_key * keys, self._budget.bytes_max // 4)
         reservation = None
@@ -200,10 +203,10 @@ class ResponseQuota:
     async def run_once(
         self, serve: Callable[[Any, float], Awaitable[R]], request: Any, context: Context
     ) -> R:
-        """Runs `serve`, which returns values and cannot be repeated, once there is memory quota
-        for its response.
+        """Waits for response memory quota, then runs `serve` once and returns its response.
 
-        The response is kept even if it exceeds the quota. Raises ResourceExhausted only before
+        Use this for calls that return stored values and are not safe to repeat. Their response
+        is therefore kept even if it exceeds the quota. ResourceExhausted is raised only before
         `serve` has started.
         """
         reservation = self._new_reservation(context, quota_owner(context))
@@ -226,11 +229,12 @@ class ResponseQuota:
     async def _wait_and_reserve(
         self, reservation: _QuotaReservation, size: int, context: Context, certainty: _SizeCertainty
     ) -> None:
-        """Waits until `size` bytes of response quota are free, and reserves them in `reservation`.
+        """Waits until `size` bytes of response quota are free, and adds them to `reservation`.
 
-        If `size` is an estimate, the RPC queues behind the same client's other RPCs.
-        An exact size comes from a read whose first response was dropped as too large, and that
-        retry goes to the front. Raises ResourceExhausted at the RPC's deadline.
+        If `size` is an estimate, the RPC queues behind the same client's other RPCs. If `size`
+        is exact, the RPC goes to the front of that queue, because it is a retry: the read has
+        already run once, and its response was dropped as too large. Raises ResourceExhausted at
+        the RPC's deadline.
         """
         if reservation.caller not in self._waiting and self._try_fill(reservation, size, certainty):
             return
@@ -252,12 +256,12 @@ class ResponseQuota:
     def _try_fill(
         self, reservation: _QuotaReservation, size: int, certainty: _SizeCertainty
     ) -> bool:
-        """Tries to reserve `size` bytes of response quota in `reservation`, and returns whether it
-        did.
+        """Tries to reserve `size` bytes of response quota, and returns whether it succeeded.
 
-        If `size` is an estimate and the client has nothing reserved, whatever is free suffices,
-        since the response may be smaller. A read needs nothing free: its response may be small
-        enough to need no quota, and is dropped otherwise.
+        The bytes are recorded in `reservation`. If `size` is only an estimate and the client
+        has no other reservation, any amount of free quota suffices, because the response may be
+        smaller. If the request is also a read, it succeeds even when no quota is free. Its
+        response may be small enough to need no quota, and can be dropped if it is not.
         """
         is_first_estimate = (
             certainty is not _SizeCertainty.EXACT
@@ -273,8 +277,10 @@ class ResponseQuota:
         return True
 
     async def _wait_in_queue(self, caller: str, *, is_next: bool) -> None:
-        """Queues behind the other waiting RPCs of `caller`, or before them with `is_next`, and
-        returns when quota may have been freed."""
+        """Waits in the queue of `caller`'s RPCs, and returns when quota may have been freed.
+
+        The RPC joins the end of the queue, or the front if `is_next` is true.
+        """
         turn = asyncio.get_running_loop().create_future()
         turns = self._waiting.setdefault(caller, deque())
         if is_next:

@@ -19,13 +19,13 @@ _WAIT_TICKS: Final = 20
 
 
 class _FutureReply:
-    """A `Reply` that delivers the result of one read through a future."""
+    """A `ResponseSink` that delivers the result of one read through a future."""
 
     def __init__(self) -> None:
         self.result: asyncio.Future[SectionResult] = asyncio.get_running_loop().create_future()
 
     def settle(self, slot: int, result: SectionResult) -> None:
-        """Implements `Reply.settle`: completes the future with the result."""
+        """Implements `ResponseSink.settle`: completes the future with the result."""
         if not self.result.done():
             self.result.set_result(result)
 
@@ -33,11 +33,11 @@ class _FutureReply:
 async def find_positions_ahead(
     host: Host, positions: Mapping[GroupId, int]
 ) -> dict[GroupId, EventsResult]:
-    """Finds the partitions whose revision is below a watch's revision in `positions`, and returns
-    an error result for each.
+    """Returns an error result for each partition in which a watch is ahead of the data.
 
-    The status is GONE (with the partition's revision) if the leader confirms that the watch is
-    ahead, or ELSEWHERE if this node cannot find out.
+    A watch is ahead if its revision in `positions` is above the partition's revision. If
+    the leader confirms this, the result has the status GONE and the partition's revision.
+    If this node cannot get an answer from the leader, the status is ELSEWHERE.
     """
     local_revisions = host.feeds.revisions(positions)
     replies = {

@@ -12,15 +12,16 @@ from kvstore.service.kv.quotas import SMALL_BYTES, FairShareBudget
 
 
 class UnreadMessages:
-    """Limits the memory of unread `Watch` messages with two quotas: one for messages that are being
-    sent, and one for those of callers that stopped reading.
+    """Limits the memory that unread `Watch` messages take, by means of two quotas.
 
-    A message waits for the first quota, which each message holds only briefly. A stream that does
-    not fit into the second quota is ended, so that it cannot block other streams.
+    The first quota is for messages that are being sent. A message holds this quota only
+    briefly, so other messages wait for their turn. The second quota is for messages whose
+    callers have stopped reading. If such a message does not fit, its stream is ended, so
+    that it cannot block other streams.
     """
 
     def __init__(self, bytes_max: int) -> None:
-        """Each quota gets half of `bytes_max`."""
+        """Splits `bytes_max` evenly between messages being sent and those of stalled callers."""
         self._sending = FairShareBudget(bytes_max // 2)
         self._stalled = FairShareBudget(bytes_max // 2)
         self._queues: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
@@ -42,8 +43,11 @@ class UnreadMessages:
 
     @contextmanager
     def stalled(self, caller: str, size: int) -> Iterator[None]:
-        """Reserves `size` bytes during the `with` block, for a message that `caller` has stopped
-        reading. Raises ResourceExhausted if the quota is used up."""
+        """Reserves `size` bytes during the `with` block, for a message that cannot be sent.
+
+        The message is stuck because `caller` has stopped reading its stream. Raises
+        ResourceExhausted if the quota for such messages is used up.
+        """
         if size <= SMALL_BYTES:
             yield
             return

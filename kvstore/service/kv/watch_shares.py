@@ -15,12 +15,18 @@ CALL_BYTES: Final = 4 << 10
 
 
 class WatchLimiter:
-    """Limits the calls that wait for changes, with a fair share for each user, or for each
-    connection if auth is off."""
+    """Limits the number of RPCs that are waiting for changes.
+
+    Each user gets a fair share of the limit. If authentication is off, each connection
+    does.
+    """
 
     def __init__(self, calls_max: int, description: str) -> None:
-        """`description` follows the number of calls in error messages, such as "watches are
-        open"."""
+        """Creates a limiter that admits at most `calls_max` calls at a time.
+
+        `description` is the text after the count in error messages, such as "watches are open"
+        in "100 watches are open".
+        """
         self._budget = FairShareBudget(calls_max)
         self._description = description
 

@@ -59,11 +59,12 @@ class PeerHandshakes:
         has_recent_contact: Callable[[ReplicaId], bool],
         on_incarnation_mismatch: Callable[[str], None],
     ) -> None:
-        """`incarnation` is the random id of this node's data, and `process` that of this process.
+        """Prepares to build this node's handshakes and to check those of its peers.
 
-        `has_recent_contact` returns whether a peer has sent a message recently.
-        `on_incarnation_mismatch` is called if a peer has recorded another incarnation for this
-        node.
+        `incarnation` is the random id of this node's data, and `process` is the random id of
+        this process. `has_recent_contact` returns whether a peer has sent a message recently.
+        `on_incarnation_mismatch` is called if a peer has recorded a different incarnation for
+        this node.
         """
         self._me = me
         self._incarnation = incarnation
@@ -150,8 +151,11 @@ class PeerHandshakes:
         return self._check_incarnation(sender, handshake) or self._check_process(sender, handshake)
 
     def check_own_incarnation(self) -> str | None:
-        """Returns an error message if the cluster map shows that this node's replica was replaced,
-        or records another id (incarnation) for its data. Returns None otherwise."""
+        """Returns an error message if the cluster map no longer recognizes this node.
+
+        That is the case if the node's replica id was replaced, or if the map records a
+        different incarnation (the random id of the node's data). Otherwise returns None.
+        """
         own = self.handshake_for(self._me)
         rejection = self._check_incarnation(self._me, own)
         return None if rejection is None else rejection.message

@@ -1,7 +1,8 @@
-"""The streams to other nodes: one writer per peer, which batches what was queued since it last
-wrote.
+"""The outgoing streams of Raft messages to other nodes.
 
-Raft recovers from lost messages, so an unreachable peer costs no more than its bounded queue.
+Each peer has one writer, which sends everything queued since its last write as one batch. The
+queue is bounded, so an unreachable peer takes only limited memory. Dropping messages is safe,
+because Raft recovers from their loss.
 """
 
 from __future__ import annotations
@@ -115,9 +116,10 @@ class PeerStream:
             backoff_s = min(2 * backoff_s, _BACKOFF_S_MAX)
 
     async def _stream_to(self, address: str) -> bool:
-        """Sends batches to `address`, reconnecting until an attempt fails or a stream ends at once.
+        """Streams message batches to `address`, and reconnects whenever the stream ends.
 
-        Returns whether any stream stayed up for a while.
+        Gives up when a connection attempt fails, or when a stream ends right after it was
+        opened. Returns whether any stream stayed up for a while.
         """
         dialer = self._dialer = Dialer(
             address,
@@ -148,8 +150,11 @@ class PeerStream:
         self.queued_bytes = 0
 
     async def _run_stream(self, link: ClientLink) -> bool:
-        """Writes batches until the stream breaks. Returns whether the stream stayed up for a while:
-        a peer that refuses a stream ends it at once."""
+        """Writes batches until the stream breaks, and returns whether it stayed up for a while.
+
+        The result shows whether the peer accepted the stream, because a peer ends a refused
+        stream at once.
+        """
         loop = asyncio.get_running_loop()
         closed: asyncio.Future[tuple[Code, str]] = loop.create_future()
 

@@ -144,8 +144,11 @@ def service_methods(descriptor: ServiceDescriptor, *implementations: object) -> 
 
 
 def with_begin_hooks(methods: Methods, **begins: Any) -> Methods:
-    """Returns `methods` with fast paths that need no task (`Handler.begin`). The keywords in
-    `begins` are RPC names, such as `Get`."""
+    """Returns `methods` with fast paths (`Handler.begin`), which serve an RPC without creating
+    an asyncio task.
+
+    `begins` maps RPC names, such as `Get`, to their fast paths.
+    """
     return {
         path: replace(handler, begin=begins.get(path.rpartition("/")[2]))
         for path, handler in methods.items()
@@ -191,8 +194,11 @@ def _status_of(problem: KVStoreError) -> tuple[Code, Metadata]:
 
 
 def require_cluster(own: str, requested: str) -> None:
-    """Raises Refusal unless the cluster id `requested` by a call is empty or equals this node's
-    `own`."""
+    """Raises Refusal if a call is meant for a different cluster.
+
+    `requested` is the cluster id in the call, and `own` is this node's cluster id. An empty
+    `requested` matches any cluster.
+    """
     if requested and requested != own:
         raise Refusal(
             Code.FAILED_PRECONDITION, f"this node belongs to cluster {own}, not {requested}"
@@ -200,15 +206,20 @@ def require_cluster(own: str, requested: str) -> None:
 
 
 def require_recovered(own_epoch: int, client_epoch: int) -> None:
-    """Raises Unavailable if the client's cluster map is from after a disaster recovery that this
-    node missed."""
+    """Raises Unavailable if this node has missed a disaster recovery.
+
+    The epoch of the client's cluster map shows whether the client has seen such a
+    recovery.
+    """
     if has_missed_recovery(own_epoch, client_epoch):
         raise Unavailable("this node's data are from before the cluster was recovered")
 
 
 def time_left_s(context: Context) -> float:
-    """Returns the seconds left to respond, with a margin so that the caller still learns the
-    outcome. Never 0, since an expired deadline is not an invalid argument.
+    """Returns the seconds left to serve the call, minus a margin for sending the response.
+
+    The result is never 0. A timeout of 0 would be rejected as an invalid argument, which is
+    the wrong error for an expired deadline.
     """
     left = context.time_remaining()
     if left is None:

@@ -16,8 +16,11 @@ WAIT_S_MAX: Final = 5.0
 
 
 class TlsHandshakeQueue:
-    """A lock that serializes TLS handshakes. It serves other nodes before clients, and the newest
-    connection first."""
+    """A lock that lets one TLS handshake run at a time.
+
+    Connections from other nodes get the lock before connections from clients. Within each
+    of these two classes, the newest connection goes first.
+    """
 
     def __init__(self) -> None:
         self._is_busy = False
@@ -36,8 +39,10 @@ class TlsHandshakeQueue:
         return await turn
 
     def release(self) -> None:
-        """Releases the lock, drops connections that have waited too long, and wakes the next
-        one."""
+        """Ends the current TLS handshake's turn, and lets the next connection start its own.
+
+        First drops the connections that have waited too long.
+        """
         too_old_s = asyncio.get_running_loop().time() - WAIT_S_MAX
         for waiting in (self._peers, self._clients):
             while waiting and waiting[0][0] < too_old_s:

@@ -137,14 +137,20 @@ def _reserved_descriptors() -> int:
 
 
 def can_accept_client(descriptor: int) -> bool:
-    """Returns whether enough file descriptors remain to keep a client's new connection. Its
-    `descriptor` number shows how many are in use."""
+    """Returns whether enough file descriptors remain to keep a client's new connection.
+
+    `descriptor` is the connection's file descriptor. The system assigns the lowest free
+    number, so that number shows how many descriptors are in use.
+    """
     return descriptor < files_max() - _reserved_descriptors()
 
 
 def can_accept_peer(descriptor: int) -> bool:
-    """Returns whether enough file descriptors remain to keep a new connection from another node.
-    Peers may use half of the descriptors that clients may not; the rest is for files."""
+    """Returns whether enough file descriptors remain to accept a connection from another node.
+
+    Some descriptors are reserved, and clients may not use them. Peers may use half of this
+    reserve, and the other half is kept for files.
+    """
     return descriptor < files_max() - _reserved_descriptors() // 2
 
 

@@ -166,7 +166,10 @@ def latest_configuration(entries: Sequence[Entry]) -> bytes | None:
 
 
 def _plan(work: RoundWork) -> list[_PartitionBatch]:
-    """Decodes the commands, checks their indexes, and chooses each partition's apply path."""
+    """Decodes the commands in `work`, and checks that their log indexes are consecutive.
+
+    Also chooses whether each partition is applied on the fast path or the general path.
+    """
     if len({state.group for state, _ in work}) != len(work):
         raise InvariantViolation("a partition appears twice in one round")
     parts: list[_PartitionBatch] = []

@@ -146,12 +146,15 @@ class PartitionChanges:
         return encode_results(revisions, extras if any(extras) else None)
 
     def events(self, command: Command, data: bytes, result: bytes) -> bytes:
-        """Returns the watch events of the last command, given its bytes (`data`) and `result`.
+        """Returns the encoded watch events of the command that was applied last.
 
-        For plain puts and deletes the bytes must equal those of the fast apply path, since other
-        replicas may have taken that path. A write to a key that a transaction has locked is exempt:
-        no replica takes the fast path for it. A command that only skipped revisions yields no
-        bytes.
+        `data` is the encoded command, and `result` is its encoded result.
+
+        For plain puts and deletes, the encoding must be identical to what the fast apply path
+        produces, because other replicas may have taken that path. This rule does not apply to a
+        write whose key is locked by a transaction, since no replica takes the fast path for it.
+
+        Returns empty bytes for a command that only advanced the revision.
         """
         if not len(self._journal):
             return b""
@@ -281,11 +284,12 @@ class PartitionChanges:
             self._journal.record(self.revision, kind, key, b"", stored)
 
     def _expire_named_keys(self, command: Command) -> None:
-        """Removes the expired keys that `command` names. Readers may already have seen them as
-        absent.
+        """Removes the keys that `command` uses if they have expired.
 
-        The leader has proposed an expiry for each TTL that it knew of. But an entry that was still
-        in flight, such as a resolve, may have set a TTL that has run out by now.
+        Readers may already have seen these keys as absent. Normally they are gone by now,
+        because the leader first proposes the expiry of every key that it knows to be due. But
+        the leader cannot know a TTL that is set by an entry still in flight, such as one that
+        applies a prepared transaction's writes.
         """
         if not self._has_set_ttl and not self._state.expiries.may_be_due(self.clock_ms):
             return
@@ -451,7 +455,8 @@ class PartitionChanges:
     def _attempt(self, transaction: Transaction, mode: RunMode, clock_ms: int) -> StepResult:
         """Runs this partition's share of a transaction at the time `clock_ms`.
 
-        Implements `two_phase.Attempt`. The writes are kept only for a commit or a resolve.
+        Implements `two_phase.Attempt`. The writes are kept only if `mode` is COMMIT or RESOLVE.
+        Any other mode is a dry run.
         """
         is_prepared = mode is RunMode.REPEAT or mode is RunMode.RESOLVE
         keep_changes = mode is RunMode.COMMIT or mode is RunMode.RESOLVE

@@ -1,8 +1,9 @@
-"""A bounded cache of record headers, which saves many writes a read.
+"""A bounded cache of record headers, so that many writes need not read the old record.
 
-A `PackedHeader` is one integer with what a write must know about the record that it replaces:
-version, create revision and expiry time. The cache holds hundreds of thousands of them. An integer
-takes a third of a tuple's memory, and the garbage collector need not trace it.
+A `PackedHeader` is one integer that holds what a write must know about the record that it
+replaces: the version, the create revision and the expiry time. Headers are packed because the
+cache holds hundreds of thousands of them. An integer takes a third of the memory of a tuple,
+and the garbage collector need not trace it.
 """
 
 from __future__ import annotations
@@ -53,14 +54,16 @@ def header_after_put(header: PackedHeader, revision: int) -> tuple[int, int, int
 
 
 class HeaderCache:
-    """The headers of recently written keys, by full engine key.
+    """Caches the record headers of recently written keys, indexed by full engine key.
 
-    The cache stays correct because only the applier writes data: it updates the headers together
-    with the records, and clears the cache if applying a batch fails. A new copy of a partition
-    (generation) uses different keys.
+    The cache stays correct because only the code that applies log entries writes data. That
+    code updates the headers together with the records, and clears the cache if applying a
+    batch fails. A new copy (generation) of a partition has different engine keys, so it
+    never finds the old copy's headers.
 
-    Two halves are cheaper than an exact LRU order. When the young half is full, it replaces the old
-    half. A key that is written in between moves back to the young half.
+    The cache is split into a young and an old half, which is cheaper than exact LRU order.
+    When the young half is full, the old half is dropped and the young half becomes the old
+    one. Writing a key in the old half moves it back to the young half.
     """
 
     def __init__(self, bytes_max: int = HEADER_CACHE_BYTES_DEFAULT) -> None:
@@ -74,12 +77,13 @@ class HeaderCache:
         return len(self.young.keys() | self._old.keys())
 
     def load(self, keys: list[bytes]) -> list[bytes]:
-        """Moves the cached headers of `keys` into `young`, and returns the keys that are not
-        cached.
+        """Moves the cached headers of `keys` into `young`, and returns the uncached keys.
 
-        Those keys are entered as ABSENT, and the caller must correct the entries of the keys that
-        exist. Caching absent keys saves their next write an engine read, which releases the GIL and
-        must wait to get it back.
+        `young` is the newer of the cache's two generations. Each uncached key is entered there
+        as ABSENT, so the caller must correct the entry if the key does exist.
+
+        Absent keys are cached so that a later write to them needs no engine read. Such a read
+        is costly because it releases the GIL, and must then wait to reacquire it.
         """
         young, old = self.young, self._old
         unknown: list[bytes] = []
@@ -95,15 +99,18 @@ class HeaderCache:
         return unknown
 
     def trim(self) -> None:
-        """Evicts the old half of the cache if the young half is full.
+        """Evicts the older of the cache's two generations if the newer one is full.
 
-        Call after each applied batch.
+        The newer generation then becomes the older one. Call this after each applied batch.
         """
         if self._young_bytes > self._half_bytes_max:
             self._old, self.young, self._young_bytes = self.young, {}, 0
 
     def forget(self, keys: Iterable[bytes]) -> None:
-        """Evicts `keys`, whose records the general apply path has changed."""
+        """Evicts `keys` from the cache, because their records have changed.
+
+        This is needed after writes on the general apply path, which bypasses the cache.
+        """
         for key in keys:
             if self.young.pop(key, None) is not None:
                 self._young_bytes -= _ENTRY_BYTES + len(key)

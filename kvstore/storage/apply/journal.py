@@ -1,4 +1,7 @@
-"""Records the events of one command on the general apply path, change by change."""
+"""Collects the watch events of one command while the command is applied.
+
+Only the general apply path (changes.py) uses this module. The fast path does not.
+"""
 
 from __future__ import annotations
 

@@ -30,7 +30,10 @@ class Overlay(Generic[T]):
             before.update(zip(chunk, self._read(chunk), strict=True))
 
     def preload(self, keys: Sequence[bytes], values: Sequence[T]) -> None:
-        """Caches the underlying `values` that the caller has already read, in place of `fetch`."""
+        """Caches the stored `values` of `keys`, which the caller has already read.
+
+        These keys then need no `fetch`.
+        """
         self._before.update(zip(keys, values, strict=True))
 
     def get(self, key: bytes) -> T | None:

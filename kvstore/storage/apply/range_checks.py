@@ -53,8 +53,9 @@ class RangeChecker:
     ) -> int | None:
         """Returns the index of the first of `checks` that fails or exceeds `budget`, or None.
 
-        Also removes the expired keys in the checked ranges. Scans hide those keys, but would show
-        them again once the transaction locks their range, since locked keys do not expire.
+        Also removes the expired keys in the checked ranges. Scans normally hide expired keys,
+        but locked keys do not expire. Without the removal, the keys would therefore reappear
+        once the transaction locked their range.
         """
         self._remember(self.created)
         self.created.clear()

@@ -43,9 +43,10 @@ class SimpleWrites:
         engine_keys: list[list[bytes]],
         headers: dict[bytes, PackedHeader],
     ) -> None:
-        """`engine_keys` holds the keys of each entry in the batch that is being applied.
+        """Prepares to apply a run of log entries, and to write their changes to `batch`.
 
-        `headers` holds their headers, and is updated in place.
+        `engine_keys` has one list of engine keys per entry. `headers` maps each of these keys
+        to the header of its current record, and is updated in place.
         """
         self._batch = batch
         self._engine_keys = engine_keys

@@ -41,7 +41,10 @@ from kvstore.storage.state.intents import (
 
 
 class RunMode(Enum):
-    """Why a partition runs its part of a two-phase commit, which decides if changes are kept."""
+    """The purpose for which a partition runs its part of a two-phase commit.
+
+    The purpose determines whether the changes are kept or rolled back.
+    """
 
     PREPARE = 1
     """Checks everything, and rolls the changes back."""
@@ -156,10 +159,11 @@ class TwoPhaseApplier:
         return StepResult(StepStatus.DONE, index, writes, step.id, result.rest)
 
     def _resolve(self, argument: bytes, rules: int) -> StepResult:
-        """Ends a prepared transaction here: releases its locks (intent), and applies its writes if
-        it committed.
+        """Ends a prepared transaction in this partition, and releases its locks (its intent).
 
-        The writes are discarded if the commit names a different prepare of the transaction.
+        Applies the prepared writes if the transaction committed. A transaction may be prepared
+        more than once. If the commit refers to a different prepare than the one stored here,
+        the writes are discarded.
         """
         step = decode_resolve(argument)
         intent = self._intents.get(step.id)

@@ -15,9 +15,10 @@ from kvstore.errors import KVStoreError
 
 
 class EngineStopped(KVStoreError):
-    """The engine refuses writes until it is reopened, and reopening would succeed now.
+    """Raised when the engine refuses all writes until it is reopened.
 
-    Nothing is lost: the commit log has everything that the engine had in memory.
+    It is raised only once reopening can succeed. Reopening loses nothing, because the
+    commit log has everything that the engine held in memory.
     """
 
 

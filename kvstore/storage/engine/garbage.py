@@ -1,8 +1,8 @@
 """Estimates where deleted keys still take space in the engine's files, and what to compact next.
 
-RocksDB compacts when new data arrive, so deletes alone give no space back. This module only
-decides; `reclaimer.py` acts. Most data are in the files of the deepest level. Those files cover
-disjoint key ranges, so deletes are counted per file.
+RocksDB compacts only when new data arrive, so deletes alone free no space. This module chooses
+what to compact, and `reclaimer.py` runs the compactions. Deletes are counted per file of the
+deepest level, because those files hold most of the data and cover disjoint key ranges.
 """
 
 from __future__ import annotations
@@ -116,8 +116,10 @@ class GarbageTracker:
             self._deletes[position] = share if known is None else known.merged(share)
 
     def add_keys(self, deleted: Sequence[bytes]) -> None:
-        """Counts the `deleted` keys toward the files that hold them. A key may be given by a
-        prefix."""
+        """Attributes each of the `deleted` keys to the table file whose range contains it.
+
+        An item of `deleted` may be just a prefix of the deleted key.
+        """
         keys = sorted(deleted)
         at = 0
         while at < len(keys):
@@ -137,10 +139,11 @@ class GarbageTracker:
             self.add(PendingDeletes(low, high, count, count))
 
     def take_profitable(self, bytes_max: int, *, needs_space: bool) -> PendingDeletes | None:
-        """Removes and returns the next range that is worth compacting; None if there is none.
+        """Removes and returns the next key range that is worth compacting, or None.
 
-        The range spans neighboring files with at most about `bytes_max` of live data. If the disk
-        `needs_space`, or much of the engine is garbage, any deleted value is worth a compaction.
+        The range covers adjacent table files that together hold at most about `bytes_max` of
+        live data. If `needs_space` is true, or much of the engine's data is garbage, then even
+        a single deleted value makes a file worth compacting.
         """
         takes_all = needs_space or self._is_full_compaction_profitable()
         taken: PendingDeletes | None = None

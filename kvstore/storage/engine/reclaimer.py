@@ -69,7 +69,11 @@ class Reclaimer:
         reserve_bytes: int,
         monotonic_s: Callable[[], float] = time.monotonic,
     ) -> None:
-        """`free_bytes` measures the disk, of which the node keeps `reserve_bytes` free."""
+        """Creates a reclaimer for `engine`.
+
+        `free_bytes` returns the free space on the disk. The node keeps at least `reserve_bytes`
+        of the disk free.
+        """
         self._engine = engine
         self._free_bytes = free_bytes
         self._reserve_bytes = reserve_bytes

@@ -117,7 +117,7 @@ class RocksBatch:
             self.put = _recording_put(native.put, self.put_keys.append)
 
     def delete(self, key: bytes, /) -> None:
-        """Removes `key` if it exists, and lists it for the reclaimer."""
+        """Removes `key` if it exists, and records it so that its space can be reclaimed."""
         self.native.delete(key)
         self.deleted_keys.append(key)
 
@@ -293,7 +293,10 @@ class RocksEngine:
         yield self._database.iter(options)
 
     def view(self, start: bytes, end: bytes) -> RocksView:
-        """Opens a point-in-time view of start ≤ key < end, without the known empty ranges."""
+        """Opens a point-in-time view of the keys with start ≤ key < end.
+
+        The view skips the key ranges that are known to be empty.
+        """
         # A view cannot record the tombstones that it meets, so scans look for those at its ends.
         with contextlib.suppress(CorruptionError):  # the view raises it when it gets that far
             self.scan(start, end, limit=1, bytes_max=0, keys_only=True)
@@ -332,9 +335,10 @@ class RocksEngine:
             self._find_tombstones()
 
     def _find_tombstones(self) -> None:
-        """Scans where many keys were just deleted, to record the runs of tombstones early.
+        """Scans the key ranges in which many keys were just deleted, to find runs of tombstones.
 
-        This spares the first reader after a large deletion from walking over all of them.
+        The scan records those runs, so that the first reader after a large deletion does not
+        have to step over every tombstone.
         """
         deleted, self._deleted = sorted(filter(is_data_key, self._deleted)), []
         for prefix, group in groupby(deleted, keyspace_prefix_of):
@@ -427,7 +431,10 @@ class RocksEngine:
             raise self.translate_error(problem) from problem
 
     def _write_error(self, problem: Exception) -> Exception:
-        """Translates an exception from a rocksdict write; to EngineStopped if reopening helps."""
+        """Translates an exception from a rocksdict write into a kvstore error.
+
+        Returns EngineStopped if reopening the engine would let writes succeed again.
+        """
         error = self.translate_error(problem)
         if isinstance(error, ResourceExhausted) and self._recovery.should_reopen(str(problem)):
             return EngineStopped(

@@ -23,11 +23,14 @@ _log = structlog.get_logger("kvstore.node")
 
 
 class EngineRecovery:
-    """Detects when an engine that refuses writes would accept them again if it were reopened."""
+    """Decides when to reopen an engine that refuses writes: once reopening would help."""
 
     def __init__(self, path: str, table_bytes: int, write_table: Callable[[str], None]) -> None:
-        """To test for space, a probe allocates `table_bytes` and calls `write_table` to write a
-        small table."""
+        """Creates a detector for the engine at `path`.
+
+        To test whether the disk has space again, the detector allocates a file of `table_bytes`
+        bytes, and then calls `write_table` to write a small table file.
+        """
         self._path = path
         self._table_bytes = table_bytes
         self._write_table = write_table

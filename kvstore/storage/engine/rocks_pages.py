@@ -172,9 +172,10 @@ def _seek_first(
 def _seek_last(
     iterator: RocksIterator, start: bytes, end: bytes | None
 ) -> tuple[bool, bytes | None]:
-    """Seeks to the last key of the range. Returns whether the range has keys, and its first key.
+    """Positions `iterator` at the last key of the range, for a reverse scan.
 
-    The caller must stop at the first key: one step further may cross any number of tombstones.
+    Returns whether the range has any keys, and its lowest key. The reverse scan must stop
+    at that lowest key, because one more step may cross any number of tombstones.
     """
     iterator.seek(start)
     final = iterator.key() if iterator.valid() else None

@@ -4,17 +4,20 @@
 key      keyspace prefix | u64 expiry ms, big-endian | the user's key          value: empty
 ```
 
-Each partition has its own clock, in milliseconds, which is recorded in its log. The leader advances
-it from the last logged time by the node's monotonic clock, and puts the time into entries that set
-a TTL or expire a key. So the clock never goes back, and no wall clock is used. While a partition
-has no leader its clock stands still, so keys may live longer than their TTL, but never shorter.
+Each partition has its own clock, in milliseconds, which is recorded in its log. The leader
+takes the last logged time and adds the time that has since passed on its monotonic clock. It
+writes the result into each entry that sets a TTL or expires a key. So the partition's clock
+never goes back, and no wall clock is used. The clock stands still while the partition has no
+leader, so keys may live longer than their TTL, but never shorter.
 
-A key that a multi-partition transaction holds does not expire until the transaction releases it.
+A key that is locked by a multi-partition transaction does not expire until it is unlocked.
 
-Readers never see a key that has expired by this clock. Since the clock is in the log, no replica
-later shows a key that another has hidden. A log entry eventually removes the key. Until then,
-applied writes still see it, on every replica alike, so a leader expires the keys that a write
-depends on before it proposes the write (replica/expiry.py).
+Readers never see a key that has expired by the partition's clock. Because that clock is in the
+log, a key that one replica has hidden is never shown later by another replica.
+
+An expired key stays in storage until a log entry removes it. A write that is applied before
+that entry still sees the key, on every replica alike. So before a leader proposes a write, it
+proposes the removal of the expired keys that the write depends on (replica/expiry.py).
 """
 
 from __future__ import annotations

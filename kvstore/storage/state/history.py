@@ -1,14 +1,17 @@
 """The history of a partition: the events of its latest log entries, for watches.
 
 ```
-keyspace prefix                                                 the head (codec/watch/history.py)
-keyspace prefix | u64 revision | u64 bytes, big-endian          the events of one log entry
+keyspace prefix                                             the head (codec/watch/history.py)
+keyspace prefix | u64 revision | u64 bytes, big-endian      the events of one log entry
 ```
 
-The keyspace prefix starts all engine keys of this history. `revision` is the entry's last revision,
-and `bytes` is the size of all events before it. Apply writes both kinds of record, so the history
-is the same on all replicas and is part of snapshots. Leaders decide through log entries how far
-back it goes (replica/watch/history.py).
+All engine keys of a history begin with its keyspace prefix. The head record says where the
+history starts and where it can be trimmed. In the key of an event record, `revision` is the log
+entry's last revision, and `bytes` is the total size of all earlier events.
+
+Both kinds of record are written when log entries are applied, so the history is the same on all
+replicas and is part of snapshots. The leader decides how much history is kept, and replicates
+that decision through the log (replica/watch/history.py).
 """
 
 from __future__ import annotations
@@ -126,7 +129,10 @@ class History:
 
 
 class HistoryChanges:
-    """The changes that a batch of applied entries makes to a history, in the same engine write."""
+    """The changes that a batch of log entries makes to a partition's watch history.
+
+    They go into the same engine write as the entries' changes to the keys.
+    """
 
     __slots__ = ("_batch", "_end", "_prefix", "added", "added_after", "bytes", "head")
 
@@ -172,9 +178,10 @@ class HistoryChanges:
         self._batch.put(self._prefix, encode_head(self.head))
 
     def _trimmed(self, points: tuple[HistoryPoint, ...], through: int) -> tuple[HistoryPoint, ...]:
-        """Deletes the events up to the trim point at revision `through`, if there is such a point.
+        """Deletes the events up to revision `through`, if that revision is one of `points`.
 
-        Returns the remaining trim points.
+        `points` are the recorded positions at which the history can be trimmed. Returns the
+        points that remain.
         """
         for position, point in enumerate(points):
             if position and point.revision == through:

@@ -1,9 +1,9 @@
 """One partition's records of multi-partition transactions (docs/transactions.md).
 
-An *intent* locks keys for a transaction that this partition has prepared: shared for the keys that
-it has read, exclusive for those that it will write. It also holds the ranges that the transaction
-has read, with every key that may be created in them. A *transaction status* records the outcome of
-a transaction that this partition has decided.
+An *intent* holds the locks of a transaction that this partition has prepared: shared locks on
+the keys that the transaction has read, and exclusive locks on the keys that it will write. It
+also locks the key ranges that the transaction has read, including keys that do not exist yet. A
+*transaction status* records the outcome of a transaction that this partition has decided.
 
 ```
 intents  keyspace prefix | 16 bytes id     u64 index | u64 clock ms | argument of the prepare
@@ -11,8 +11,8 @@ statuses keyspace prefix | 16 bytes id     codec/steps.py
          keyspace prefix | floor           also a status: its index is the floor
 ```
 
-The *floor* is the index of the latest abort that has been forgotten. A transaction that may be
-older than the floor may have been aborted, so it cannot commit.
+The *floor* is the log index of the latest abort whose status has been deleted. A transaction
+that may have begun before the floor is not allowed to commit, because it may have been aborted.
 """
 
 from __future__ import annotations
@@ -103,8 +103,11 @@ class Intent:
 
 
 def must_refuse_for_intent(intents: Intents, command: Command) -> bool:
-    """Whether `command` must be refused as a whole, because it needs a key or fence that a
-    transaction has locked and its client is too old to retry single operations."""
+    """Returns whether `command` must be refused as a whole because of a prepared transaction.
+
+    That is the case if the command needs a key or fence that the transaction has locked,
+    and the client that sent the command is too old to retry individual operations.
+    """
     if command.knows_intents:
         return False
     if any(key in intents for key in keys_of(command)):
@@ -233,19 +236,19 @@ class Intents(StagedTable[Intent]):
         return min([intent.index for intent in self._writers.values()], default=0)
 
     def is_fenced(self, lock: bytes, token: int) -> bool:
-        """Whether a prepared transaction will write under a fencing token of `lock` older than
-        `token`.
+        """Returns whether a prepared transaction will write under an older fencing token.
 
-        Like release 0.2.0, this checks only the last token of each transaction.
+        A token counts if it belongs to `lock` and is lower than `token`. As in release 0.2.0,
+        only each transaction's last token for `lock` is checked.
         """
         return any(tokens[-1] < token for tokens in self._fenced.get(lock, {}).values())
 
     def has_other_token(self, lock: bytes, token: int) -> bool:
-        """Whether a write under the fencing `token` must wait for a prepared transaction that has a
-        different token of the same `lock`.
+        """Whether a prepared transaction is fenced by `lock` with a token other than `token`.
 
-        A transaction with an older token must write first, and one with a newer token may already
-        have committed.
+        If so, a write with `token` must wait for that transaction. If the transaction's token
+        is older, the transaction must write first. If its token is newer, the transaction may
+        already have committed.
         """
         return any(
             other != token for tokens in self._fenced.get(lock, {}).values() for other in tokens
@@ -334,15 +337,19 @@ class TxnStatuses(StagedTable[TxnStatus]):
 
     @property
     def floor(self) -> int:
-        """The index of the latest abort whose status was deleted. Older transactions
-        cannot commit."""
+        """The log index of the latest abort whose status record has been deleted.
+
+        A transaction that began to commit before this index is refused, because it may be one
+        of the aborted transactions that the partition has forgotten.
+        """
         txn_status = self.get(_FLOOR)
         return 0 if txn_status is None else txn_status.index
 
     def make_space(self, limit: int) -> bool:
-        """Evicts the oldest abort if there are already `limit` statuses, so that another one fits.
+        """Makes room for one more transaction status, and returns whether there is room.
 
-        Returns whether another status fits.
+        If there are already `limit` statuses, evicts the status of the oldest aborted
+        transaction.
         """
         if len(self) < limit:
             return True
@@ -354,8 +361,11 @@ class TxnStatuses(StagedTable[TxnStatus]):
         return False
 
     def forget(self, name: bytes, index: int) -> None:
-        """Deletes the status of transaction `name` if it was decided at `index`. Deleting an abort
-        advances `floor`, so that the transaction still cannot commit."""
+        """Deletes the status of transaction `name` if it was decided at log index `index`.
+
+        If the transaction was aborted, raises `floor` to `index`. Transactions that began
+        before `floor` cannot commit, so the abort stays in effect without its status.
+        """
         txn_status = self.get(name)
         if txn_status is None or txn_status.index != index:
             return
@@ -364,7 +374,7 @@ class TxnStatuses(StagedTable[TxnStatus]):
             self.set_floor(index)
 
     def set_floor(self, index: int) -> None:
-        """Keeps all transactions that began before `index` from committing."""
+        """Prevents all transactions that began before log index `index` from committing."""
         self.set(_FLOOR, TxnStatus(TxnStatusKind.ABORTED, index))
 
     def _is_abort(self, name: bytes, index: int) -> bool:

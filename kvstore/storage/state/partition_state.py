@@ -75,10 +75,11 @@ class PartitionState:
 
     @property
     def settled_index(self) -> Index:
-        """The index up to which this state is certain to have every committed write.
+        """The log index up to which this state is certain to contain every committed write.
 
-        That is the applied index, or the index before the oldest prepared write (intent) if that is
-        lower. Such a write's transaction may already have committed in another partition.
+        Normally that is the applied index. But a write that is only prepared here (an intent)
+        may belong to a transaction that has already committed in another partition. So if there
+        are such writes, the result is at most the index just before the oldest one.
         """
         first = self.intents.oldest_writer_index if len(self.intents) else 0
         return min(self.applied_index, Index(first - 1)) if first else self.applied_index
@@ -103,7 +104,10 @@ class PartitionState:
 
     @property
     def forgotten_through(self) -> Index:
-        """The last index at which any evicted session has written (sessions.py)."""
+        """The highest log index written by any client session that has since been evicted.
+
+        See sessions.py.
+        """
         sessions = self._sessions
         return self._forgotten_through if sessions is None else sessions.forgotten_through
 
@@ -115,7 +119,10 @@ class PartitionState:
         self.txn_statuses.write(batch)
 
     def commit_tables(self) -> None:
-        """Keeps the pending changes of sessions and transactions once the engine wrote them."""
+        """Makes the pending in-memory changes to client sessions and transactions final.
+
+        Call this after the engine has written those changes.
+        """
         if self._sessions is not None:
             self._sessions.commit()
         self.intents.commit()
@@ -225,6 +232,9 @@ class PartitionState:
         )
 
     def _expiry_clock_ms(self) -> int:
-        """Returns the partition clock if expired keys await removal; else 0, which skips TTL
-        checks."""
+        """Returns the time against which reads must check TTLs, or 0 to skip the checks.
+
+        The time is the partition's clock. The checks are needed only while expired keys are
+        waiting to be removed.
+        """
         return self.clock_ms if self.expiries.due(self.clock_ms, 1) else 0

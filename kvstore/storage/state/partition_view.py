@@ -43,13 +43,17 @@ def read_page(
     revision: int = 0,
     skipped_max: int | None = None,
 ) -> Page:
-    """Returns the page for `scan` from `source`, where user keys follow `prefix` up to `end`.
+    """Reads one page of `scan` from `source`.
 
-    Omits keys that have expired by the partition time `expiry_clock_ms`, unless a transaction has
-    locked them (`locked`); a time of 0 means that no key has expired. A page never exceeds
-    PAGE_KEYS_MAX keys or PAGE_BYTES_MAX bytes, and is empty only if the range is. Raises
-    ExpiredRunTooLong after `skipped_max` expired keys, unless that is None. A counting scan instead
-    returns the key that it has reached.
+    In `source`, each key is `prefix` plus a user key, and the range stops at `end`. A page
+    never exceeds PAGE_KEYS_MAX keys or PAGE_BYTES_MAX bytes, and is empty only if the range
+    is empty.
+
+    Keys that have expired by the partition's time `expiry_clock_ms` are skipped, unless a
+    transaction has locked them (`locked`). A time of 0 means that no key has expired. After
+    skipping `skipped_max` expired keys (None for no limit), the call raises
+    ExpiredRunTooLong. A scan that only counts keys does not raise this error, but returns
+    the last key that it skipped.
     """
     start, prefix_length = prefix + scan.start, len(prefix)
     limit = read_max = min(scan.limit or PAGE_KEYS_MAX, PAGE_KEYS_MAX)
@@ -103,8 +107,9 @@ class PartitionView:
     ) -> None:
         """Wraps the engine snapshot `view`, which covers the keys with `prefix`.
 
-        Reads hide the keys that have expired at `expiry_clock_ms`, except those that a transaction
-        has locked (`locked`). That time equals `clock_ms`, or is 0 if no key had expired.
+        Reads hide the keys that have expired at `expiry_clock_ms`, except those that a
+        transaction has locked (`locked`). `expiry_clock_ms` equals `clock_ms`, or is 0 if no
+        key had expired when the snapshot was taken.
         """
         self._view = view
         self._expiry_clock_ms = expiry_clock_ms

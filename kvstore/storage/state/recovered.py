@@ -25,10 +25,13 @@ def fast_forward_partition(
 ) -> None:
     """Advances a partition's log index and revision to `index`, in one engine write.
 
-    Anything that refers to an earlier position then fails, instead of silently missing the lost
-    writes: watch cursors find no history, and commits are too old. A prepared transaction is kept
-    only if its public name is in `committed`. Client sessions are kept, because they record exactly
-    the writes that survived. `state` must not be used afterwards.
+    Anything that refers to an earlier position then fails, instead of silently missing the
+    writes that were lost: a watch cursor finds no history, and a transaction that began
+    earlier is too old to commit.
+
+    A prepared transaction is kept only if its name (`public_txn_name`) is in `committed`.
+    Client sessions are kept, because they record exactly the writes that survived. `state`
+    must not be used afterwards.
     """
     batch = state.engine.new_batch()
     batch.delete_range(state.history.prefix, state.history.end)

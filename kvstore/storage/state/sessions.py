@@ -5,18 +5,19 @@ key      keyspace prefix | 16 bytes client id | u64 sequence, big-endian
 value    u64 index | u64 lowest | result                                        little-endian
 ```
 
-A session consists of all records of one client (Raft dissertation, 6.3; docs/exactly-once.md). Each
-result is kept until the client says that it will not retry that command. When there are too many
-sessions, the least recently written one is evicted. This depends only on the log and the stored
-state, so a restarted replica decides the same.
+A session consists of all stored results of one client (Raft dissertation, 6.3;
+docs/exactly-once.md). Each result is kept until the client says that it will not retry that
+command. When there are too many sessions, the least recently written one is evicted. Eviction
+depends only on the log and the stored state, so a restarted replica evicts the same sessions.
 
-A command from an unknown session may be the session's first, or a retry of one that was applied
-before the session was evicted. `forgotten_through` tells them apart: no evicted session has written
-after that index. If the client already knew that index or a later one when it opened its session,
-the session cannot have been evicted.
+A command from an unknown session is either the first command of a new session, or a retry from
+an evicted session that may have been applied already. The log index `forgotten_through` tells
+the two cases apart: no evicted session has written after this index. If the client had already
+seen this index or a later one when it opened its session, the session cannot have been evicted.
 
-A leader can log an entry that replaces the large results of idle sessions with the refusal
-FORGOTTEN (replica/old_results.py). The session stays, so the command is still not applied twice.
+A leader can log an entry that replaces the large results of idle sessions with the error result
+FORGOTTEN (replica/old_results.py). The session itself remains, so a retried command is still
+not applied twice.
 """
 
 from __future__ import annotations
@@ -119,11 +120,13 @@ class SessionTable:
         self.commit()
 
     def lookup(self, request_id: RequestId, applied: Index) -> bytes | None:
-        """Looks up a request id to detect a retry. Returns its stored result, a refusal, or None if
-        the command is new and must be applied.
+        """Checks whether the command with `request_id` is a retry of an earlier command.
 
-        `applied` is the index before the command. The lookup changes nothing: a command that is not
-        applied stores nothing, so a restarted replica could not repeat such a change.
+        Returns the stored result of the earlier command, an encoded refusal, or None if the
+        command is new and must be applied. `applied` is the log index before the command.
+
+        The lookup must not change any state. Nothing is written to disk for a command that is
+        not applied, so a replica that restarts would lose such a change.
         """
         session = self._sessions.get(request_id.client)
         if session is None:

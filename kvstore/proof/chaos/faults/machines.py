@@ -30,9 +30,10 @@ class DiskFull(Fault):
 
 
 class MovedClocks(Fault):
-    """The clocks of one or all nodes jump or run at a different rate.
+    """A fault that makes the clocks of one or all nodes jump or run at a different rate.
 
-    `heal` restores the rate and the wall clock. The monotonic clock stays ahead.
+    `heal` restores the rate and the wall clock. The monotonic clock cannot go back, so it
+    stays ahead.
     """
 
     name = "clock"

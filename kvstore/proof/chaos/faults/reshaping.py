@@ -1,7 +1,7 @@
 """Membership faults: nodes join, are drained, or die and are replaced.
 
-Each fault first adds a new node, which leaves at the end. Otherwise a cluster of three could not
-spare a node.
+Each fault begins by adding a new node, and removes that node again at the end. Without the
+extra node, a three-node cluster would have no node to spare.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
-"""Matches single deletes and touches to their change events, which do not identify a call.
+"""Matches calls that consist of one delete or touch to their events in the change stream.
 
-Each change needs its own call, and each call that reported finding its key needs its own change. If
-a matching exists for each requirement separately, one matching satisfies both (Mendelsohn and
-Dulmage).
+Such a call writes no unique value, so its event does not identify the call. The matching has
+two requirements. Each event must be matched to a different call. Each call that reported that
+its key existed must be matched to a different event. The requirements are checked separately:
+if each can be met, a single matching meets both (the Mendelsohn-Dulmage theorem).
 """
 
 from __future__ import annotations
@@ -37,10 +38,11 @@ def is_anonymous(call: MixedCall) -> bool:
 def match_anonymous(
     calls: Sequence[RecordedCall], writes: WriteTimelines, reference: ReferenceStream
 ) -> dict[int, KeyState]:
-    """Matches single deletes and touches with the changes that identify no call.
+    """Matches single-key deletes and touches to the change events that they caused.
 
-    Returns, by `id` of the call, the earliest key state that each acknowledged one may have
-    produced. Raises Contradiction if calls and changes cannot be matched.
+    These events are *anonymous*: nothing in them identifies the call. The result maps the
+    `id()` of each acknowledged call to the earliest key state that the call may have
+    produced. Raises Contradiction if the calls and events cannot be matched.
     """
     authors: dict[KeyState, list[int]] = {
         state: []

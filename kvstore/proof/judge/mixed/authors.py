@@ -1,9 +1,10 @@
-"""Finds the call that made each change.
+"""Finds the client call that made each change in the change stream.
 
 The workload never repeats the value of a put, the suffix of an append or the amount of an
-increment, so such a change identifies its call. Each transaction contains such a write, and the
-stream links its other changes to that one. `anonymous.py` handles single deletes and touches, which
-identify no call.
+increment, so each of these writes identifies its call. Every transaction contains such a write.
+That also identifies the transaction's other changes, because the stream says which changes
+belong to the same transaction. A delete or touch outside a transaction identifies no call, and
+is handled by `anonymous.py`.
 """
 
 from __future__ import annotations
@@ -58,7 +59,10 @@ def effects_of(reference: ReferenceStream, calls: Sequence[RecordedCall]) -> lis
 
 
 def _signatures(change: RecordedChange, before: bytes | None) -> Iterator[_Signature]:
-    """Yields the writes that can turn `before` into the value of `change`."""
+    """Yields each write that could have changed a key from `before` to its new value.
+
+    `change` holds the key and the new value. The write may be a put, append or increment.
+    """
     key, value = change.key, change.value
     if value is None or value == before:
         return
@@ -71,7 +75,11 @@ def _signatures(change: RecordedChange, before: bytes | None) -> Iterator[_Signa
 
 
 def _check_authors(effects: Sequence[AtomicEffect]) -> None:
-    """Raises Contradiction if a call took effect twice, or although it failed or was refused."""
+    """Raises Contradiction if a call took effect when it should not have.
+
+    No call may take effect twice. A call that failed or was refused may not take effect at
+    all.
+    """
     first: dict[int, RecordedChange] = {}
     for effect in effects:
         if effect.author is None:

@@ -1,13 +1,15 @@
 """Checks that the recorded change stream explains every result of the mixed workload.
 
-That stream is the *reference*. It gives each key a timeline of states (writes.py). Each call takes
-effect at a linearization point between its start and its end. Timelines, reads (reads.py) and
-fences (fences.py) put these points into an order, which must agree with real time (schedule.py).
-Session reads, stale reads and watches are then compared with the timelines.
+That stream is called the *reference*. It gives each key a timeline of states (writes.py). Each
+call takes effect at a linearization point between its start and its end. The timelines, the
+reads (reads.py) and the fencing tokens (fences.py) constrain the order of these points, and
+that order must agree with real time (schedule.py). Session reads, stale reads and watches are
+then compared with the timelines.
 
-A call is a list of accesses, and its scope says which of them share a linearization point. A scan
-is a get of every key in its range. So a range read in a transaction, or a snapshot of the whole
-cluster, needs no new rule: it is such a list with the scope of the whole call.
+A call is modeled as a list of reads and writes of single keys, plus a *scope* that says which
+of them take effect atomically. A scan is modeled as a get of every key in its range. So a range
+read in a transaction, or a snapshot of the whole cluster, needs no special rule: it is a list
+of gets that all share one linearization point.
 """
 
 from __future__ import annotations
@@ -143,10 +145,10 @@ class _MixedJudge:
     def _linearizable_reads(
         self, operation: Operation, call: MixedCall
     ) -> list[tuple[KeyRead, LinearizationPoint]]:
-        """Returns the reads of `call` that must be linearizable, each with its linearization point.
+        """Returns the reads of `call` that must be linearizable, with linearization points.
 
-        An acknowledged write that is missing from the change stream counts as a read that matches
-        no state of its key.
+        If `call` is an acknowledged write that is missing from the change stream, it is
+        returned as a read that matches no state of its key, so that the check fails.
         """
         placed = self._writes.effect_of(call)
         if placed is not None:

@@ -53,10 +53,10 @@ class KeyRead:
     def contradiction(
         self, positions: range, period: str, *also: Operation | None
     ) -> Contradiction:
-        """Returns the error for a response that matches none of the key states at `positions`.
+        """Returns the error for a response that matches none of the key's states at `positions`.
 
-        `period` names their period in the message, such as "during the call". `also` has further
-        operations to show.
+        `period` tells the reader of the message when the key had these states, such as "during
+        the call". `also` lists further operations to show with the error.
         """
         states = [self.timeline.states[each] for each in islice(positions, _SHOWN_MAX)]
         key = to_cell(self.accesses[0].key)

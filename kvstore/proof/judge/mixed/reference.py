@@ -1,4 +1,7 @@
-"""The reference: the recorded change stream of the shared keys, ordered within each partition."""
+"""The recorded change stream of the mixed workload's keys, ordered within each partition.
+
+It is the reference against which the workload's calls are checked.
+"""
 
 from __future__ import annotations
 
@@ -25,9 +28,10 @@ class ReferenceEntry:
 
 
 class ReferenceStream:
-    """All changes of the mixed workload's keys, by partition, against which calls are checked.
+    """The complete change stream of the mixed workload's keys, by partition.
 
-    It is joined from the parts of the change stream that the workload recorded.
+    The history checker compares each call with this stream. The workload records the stream
+    in parts, which this class joins.
     """
 
     def __init__(self, calls: Sequence[RecordedCall]) -> None:

@@ -1,8 +1,9 @@
 """The linearization points of calls, and the constraints on their order.
 
-Each point lies between two times, and some points must precede others. These constraints can be
-satisfied if and only if the order has no cycle, and no chain leads from a point to one whose time
-range ended earlier.
+Each point must lie within a time range, and some points must precede others. These constraints
+can be satisfied if and only if two conditions hold. First, the "must precede" relation has no
+cycle. Second, no point must precede, directly or indirectly, a point whose time range ends
+before its own range begins.
 """
 
 from __future__ import annotations

@@ -33,8 +33,10 @@ def check_sessions(
 ) -> None:
     """Checks that no read returns older data than its client had already written or read.
 
-    `calls` are the acknowledged calls, in order of invocation. `anonymous` has the key state that
-    each single delete or touch produced, by `id` of the call. Raises Contradiction.
+    `calls` are the acknowledged calls, in order of invocation. `anonymous` covers the calls
+    that consist of one delete or touch, and so write no value that identifies them. It maps
+    the `id()` of each such call to the key state that the call produced. Raises
+    Contradiction.
     """
     floors: dict[int, dict[_PartitionOrKey, _Floor]] = defaultdict(lambda: defaultdict(_Floor))
     in_flight: list[tuple[int, int, list[tuple[_PartitionOrKey, int]]]] = []

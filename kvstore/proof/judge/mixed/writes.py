@@ -69,7 +69,7 @@ class WriteTimelines:
         return self._timelines[key]
 
     def effect_of(self, call: MixedCall) -> CallEffect | None:
-        """Returns the changes that `call` made, or None if no change identifies the call."""
+        """Returns the changes that `call` made, or None if no change can be attributed to it."""
         return self._call_effects.get(id(call))
 
     def _moment_of(self, effect: AtomicEffect) -> LinearizationPoint:
@@ -108,7 +108,10 @@ class WriteTimelines:
         moment: LinearizationPoint,
         changes: Sequence[RecordedChange],
     ) -> None:
-        """Checks that the call `author` explains the `changes` of one key, and adds the state."""
+        """Checks that the call `author` explains `changes`, which all belong to one key.
+
+        Then appends the key's resulting state to `timeline`.
+        """
         (operation, call), before, last = author, timeline.states[-1], changes[-1]
         accesses = [each for each in call.accesses if each.key == last.key]
         values = [each.value for each in changes]

@@ -22,13 +22,15 @@ def find_counterexample(
 ) -> tuple[tuple[Operation, ...], int]:
     """Returns a small counterexample from the `operations` of a non-linearizable register.
 
-    Also returns the earliest time by which the responses conflict. Operations that had not returned
-    by then count as unknown.
+    Also returns the earliest time by which the responses conflict. Operations that had not
+    returned by then are treated as having an unknown outcome.
 
-    The counterexample is sorted by invocation. It has no valid order, but would have one without
-    any of its operations, unless the effort limit was reached. For a `cas` or delete, only its
-    write may matter, not its condition. Once `should_stop` returns True, the result so far is
-    returned, which may be larger than necessary.
+    The counterexample is sorted by invocation time. It is minimal: it has no valid order,
+    but removing any one operation would allow a valid order. A `cas` or delete may be
+    included only because of its write, and not because of its condition.
+
+    The result may be larger than necessary if the search reaches its effort limit, or if
+    `should_stop` returns True, which ends the search early.
     """
     bounds = SearchLimits(_POSITIONS_MAX, should_stop)
     until_ns = _earliest_violation_ns(operations, bounds)
@@ -97,14 +99,18 @@ def _ends_by(operation: Operation, moment_ns: int) -> bool:
 
 
 class _Shrinker:
-    """Removes operations, large chunks first, as long as the remaining history stays invalid.
+    """Removes operations, large chunks first, as long as the history stays non-linearizable.
 
-    A read can always be removed: a history that is valid with it is valid without it. A write can
-    be removed only if no remaining operation can have seen its value or avoids any value. It then
-    leaves no trace in a valid order, so if the rest is invalid without it, it was invalid with it.
+    Each removal must be sound: if the smaller history is invalid, the original must be too.
 
-    To reduce such dependencies, the shrinker first drops conditions: that a delete found its key,
-    and what a `cas` expected. A history that is invalid with fewer conditions is invalid with more.
+    A read can always be removed, because a valid history stays valid without it. A write
+    can be removed only if no remaining operation can have seen its value, and no remaining
+    operation requires the key to differ from some value, as a failed `cas` does. Such a
+    write has no visible effect in a valid order, so that order stays valid without it.
+
+    To make more writes removable, the shrinker first drops the conditions of operations:
+    that a delete found its key, and the value that a `cas` expected. This is sound too,
+    because a history that is invalid with fewer conditions is also invalid with more.
     """
 
     def __init__(
@@ -198,13 +204,13 @@ class _Shrinker:
         effects: Sequence[RegisterEffect],
         removing: Collection[int],
     ) -> bool:
-        """Returns whether the write at `position` can be removed without removing its value's
-        readers.
+        """Returns whether the write at `position` can be removed while its readers are kept.
 
-        `dependents` lists the operations that require the value. None of them can have read this
-        write if each ended before the write, or follows a later write that is kept. The last
-        remaining write of a value is never removed alone, so that the counterexample shows where
-        the value came from.
+        `dependents` lists those readers: the operations that require the written value. The
+        write can be removed if none of them can have read from it. That is so if each reader
+        ended before the write began, or began after a later write that is kept. The last
+        remaining write of a value is never removed without its readers, so that the
+        counterexample shows where the value came from.
         """
         write, value = self._kept[position], effects[position].writes
         if write.returned_ns is None or len(dependents) > _DEPENDENTS_MAX:
@@ -229,9 +235,10 @@ class _Shrinker:
         return True
 
     def _without(self, positions: Sequence[int]) -> list[Operation]:
-        """Returns the kept operations without those at `positions` and those that depend on them.
+        """Returns the kept operations, minus those at `positions` and their dependents.
 
-        Returns all kept operations if the removal could make a valid history look invalid.
+        An operation depends on another if it requires the value that the other wrote. Nothing
+        is removed if the removal could make a valid history look invalid.
         """
         effects = self._effects()
         by_need: dict[object, list[int]] = {}

@@ -20,18 +20,25 @@ _POLL_EVERY = 256
 
 
 def is_refuted_by_zones(steps: RegisterSteps) -> bool:
-    """Returns whether two groups of operations (clusters) prove that there is no valid order.
+    """Returns whether two groups of operations prove that `steps` are not linearizable.
 
-    A *step* is an operation on the register. If a value has a single writer, that write and the
-    steps that require the value form a *cluster*, which is contiguous in any valid order. Any other
-    write is a cluster of its own. Let `first_end` be the earliest deadline in a cluster, and
-    `last_start` the latest invocation. A step that ends before another begins must precede it. So
-    some step of cluster A must precede some step of B exactly if `A.first_end < B.last_start`.
+    A *step* is an operation on the register. If a value has a single writer, that write and
+    the steps that observe the value form a *cluster*. The steps of a cluster are contiguous
+    in any valid order. Every other write is a cluster by itself.
 
-    If that holds both ways, there is no order: A can be neither before nor after B. (A `cas`
-    belongs to two clusters, as the last step of one and the first of the next. Then one of the two
-    ways is impossible anyway.) At least one cluster of such a pair is *forward*, meaning `first_end
-    < last_start`. Forward clusters without conflicts do not overlap, so sorting finds the pairs.
+    In a cluster, let `first_end` be the earliest time at which a step ends, and
+    `last_start` the latest time at which a step begins. A step that ends before another
+    step begins must precede that step. So some step of cluster A must precede some step of
+    cluster B if and only if `A.first_end < B.last_start`.
+
+    If also `B.first_end < A.last_start`, then A and B conflict: neither can come first, so
+    there is no valid order. (A compare-and-swap belongs to two clusters, as the last step
+    of one and the first step of the next. The argument still holds, because the order of
+    those two clusters is already fixed.)
+
+    Call a cluster *forward* if its `first_end < last_start`. In every conflicting pair, at
+    least one cluster is forward. Forward clusters that do not conflict do not overlap in
+    time, so the conflicts can be found by sorting.
     """
     clusters = _clusters(steps)
     if clusters is None:
@@ -50,17 +57,20 @@ def is_refuted_by_zones(steps: RegisterSteps) -> bool:
 
 
 def is_decided_by_zones(steps: RegisterSteps) -> bool:
-    """Returns whether `steps` are linearizable whenever `is_refuted_by_zones` finds no conflict.
+    """Returns whether `is_refuted_by_zones` alone decides if `steps` are linearizable.
 
-    A *cluster* is a write and the reads of its value. If writes are unconditional and every
-    required value has a single writer, a history without a conflicting pair of clusters has an
-    order (Gibbons and Korach, "Testing Shared Memories", 1997).
+    A *cluster* is a write together with the reads of its value. Two clusters conflict if
+    each must precede the other. Suppose that all writes are unconditional, and that every
+    value read has a single writer. Then a history without conflicting clusters is
+    linearizable (Gibbons and Korach, "Testing Shared Memories", 1997).
 
-    Say that A must precede B if `A.first_end < B.last_start`. This relation has no cycle. Take a
-    shortest one, which is longer than a pair. Let A be its cluster with the earliest `first_end`, P
-    the one before A, and Q the one before P. Since `A.first_end ≤ Q.first_end < P.last_start`, A
-    must precede P and P must precede A, which is a pair after all. So the clusters can be ordered,
-    each with its write first.
+    Proof: cluster A must precede cluster B if A's earliest end is before B's latest start,
+    that is, `A.first_end < B.last_start`. Assume that this relation has a cycle, and take a
+    shortest one. It has at least three clusters, because no two conflict. Let A be the
+    cluster in the cycle with the earliest `first_end`, let P come just before A, and let Q
+    come just before P. Then `A.first_end ≤ Q.first_end < P.last_start`, so A must precede
+    P. But P must also precede A, so A and P conflict, which is a contradiction. Hence there
+    is no cycle, and the clusters can be put in order, each with its write first.
     """
     if steps.certain_count < len(steps) or any(avoids >= 0 for avoids in steps.avoids):
         return False

@@ -45,9 +45,10 @@ _NEVER_NS: Final = 1 << 80
 
 @dataclass(frozen=True, slots=True)
 class RegisterEffect:
-    """The value that an operation requires its register to have, not to have, and then writes.
+    """What an operation requires of a register, and what it writes there.
 
-    Each field is None if it does not apply.
+    The register must hold the value `requires`, and must not hold the value `avoids`. The
+    operation then stores `writes`. A field is None if it does not apply.
     """
 
     requires: RegisterValue | None = None
@@ -173,9 +174,11 @@ class _StepsBuilder:
         )
 
     def _bind_readers_to_writers(self) -> None:
-        """Tightens the time bounds of each value's only writer and its readers, to a fixed point.
+        """Narrows the time intervals of reads and writes until no interval changes.
 
-        The write precedes the end of every read of its value, and no such read precedes its start.
+        This applies to each value that only one operation writes. That write must take effect
+        before any read of the value ends, and no such read can take effect before the write
+        starts.
         """
         changed = list(range(len(self._values)))
         while changed:
@@ -219,7 +222,11 @@ class _StepsBuilder:
                     unneeded.extend(waiting.get(step.requires, ()))
 
     def _merge_values(self) -> None:
-        """Merges the values that no operation requires or avoids into the value number 0."""
+        """Renumbers the register's values, so that all irrelevant values become 0.
+
+        A value is irrelevant if no operation requires the register to have it, or not to have
+        it.
+        """
         kept = [step for step in self._steps if not step.is_dropped]
         seen = sorted({value for s in kept for value in (s.requires, s.avoids) if value >= 0})
         number = {value: position for position, value in enumerate(seen, 1)}

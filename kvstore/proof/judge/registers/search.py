@@ -1,21 +1,24 @@
 """The search for a valid order of the operations (*steps*) on a register.
 
 This is the algorithm of Wing and Gong (1993) with Lowe's memoization ("Testing for
-linearizability", 2017), as in Porcupine. It places one step at a time, choosing among those that
-began before any unplaced step ended, and backtracks when none fits. It never searches twice from
-the same *position*: the set of placed steps and the value. It keeps its own stack and counts
-positions, so that a limit has the same effect in every run.
+linearizability", 2017), as in Porcupine. It *places* one step at a time at the end of the
+order, choosing among those that began before any unplaced step ended, and backtracks when none
+fits. It never searches twice from the same *position*: the set of placed steps and the
+register's value. It keeps its own stack and counts positions, so that a limit on the search has
+the same effect in every run. A step of unknown outcome is *optional*: it never ends, and need
+not be placed.
 
 Registers allow further pruning. None of these rules changes the verdict:
 
-- **A step that changes nothing is placed as soon as it fits.** Moving it to the front of a valid
-  order affects no other step.
+- **A step that changes nothing is placed as soon as it fits.** Moving it to the front of a
+  valid order affects no other step.
 - **A value that is still needed, and that no unplaced step writes, is not overwritten.**
-- **Of steps with the same effect, only the one that ends first is tried.** For optional steps,
-  which never end, it is the one that began first. Any other could be swapped with it.
+- **Of steps with the same effect, only the one that ends first is tried.** Among optional
+  steps, only the one that began first is tried. Any other step could be swapped with the chosen
+  one.
 - **A write that obstructs nothing is placed without trying others** (`_is_safe_to_place`).
-- **Used optional steps are a cost.** If a position failed with some of them used, it also fails
-  with more of them used (`_VisitedStates`).
+- **Using up optional steps never helps.** If a position failed after some optional steps were
+  placed, it also fails after those and further ones were placed (`_VisitedStates`).
 """
 
 from __future__ import annotations
@@ -54,7 +57,11 @@ class SearchResult:
 
 
 class _VisitedStates:
-    """Search states that lead to no valid order, with the unknown-outcome operations they used."""
+    """The search states that are known to lead to no valid order.
+
+    Each state is stored with the set of operations of unknown outcome that the search had
+    included in the order when it reached that state.
+    """
 
     __slots__ = ("_used",)
 
@@ -90,8 +97,9 @@ class _SearchFrame:
 class LinearizationSearch:
     """One search for a valid order of the operations (steps) on a register.
 
-    Steps that certainly took effect are numbered by invocation. All below `base` are placed, and so
-    are those whose bit, counted from `base`, is set in `bits`.
+    The steps that certainly took effect are numbered in order of invocation. Two fields
+    record which of them the search has placed in the order so far: all steps below `base`,
+    and each step `base + i` for which bit i of `bits` is set.
     """
 
     __slots__ = (
@@ -204,7 +212,11 @@ class LinearizationSearch:
             self._used |= 1 << (step - self._certain_count)
 
     def _update_counts(self, step: int, delta: int) -> None:
-        """Adjusts the counts of unplaced steps that require, avoid or write `step`'s values."""
+        """Adds `delta` to the counters for the values that `step` requires, avoids or writes.
+
+        For each register value, these counters say how many operations (steps) that are not yet
+        placed in the order require, avoid or write it.
+        """
         steps = self._steps
         requires, avoids, writes = steps.requires[step], steps.avoids[step], steps.writes[step]
         if requires >= 0:
@@ -221,10 +233,11 @@ class LinearizationSearch:
         return step < self._base or bool(self._bits >> (step - self._base) & 1)
 
     def _place_matching_reads(self) -> list[int] | None:
-        """Appends to the order all operations that write nothing and fit the current value.
+        """Appends to the linearization every eligible read that matches the current value.
 
-        Returns the operations that certainly took effect and may come next, or None if all such
-        operations are already in the order.
+        Any operation that writes nothing counts as a read. Returns the candidates for the next
+        position, among the operations that are known to have taken effect. Returns None if all
+        operations known to have taken effect are already in the linearization.
         """
         steps = self._steps
         while True:
@@ -290,10 +303,10 @@ class LinearizationSearch:
         return [*reversed(optional), *certain]
 
     def _may_overwrite(self, step: int) -> bool:
-        """Returns whether the write `step` may come next without destroying a value still needed.
+        """Returns whether the write `step` may come next without destroying a needed value.
 
-        That is so if no other remaining operation needs the current value, or if it can be written
-        again.
+        It may come next if no other remaining operation needs the register's current value, or
+        if a remaining write can restore that value.
         """
         value, writes = self._value, self._steps.writes[step]
         if writes == value or self._writers[value]:
@@ -329,9 +342,10 @@ class LinearizationSearch:
         return True
 
     def _optional_candidates(self, until: int) -> Iterator[int]:
-        """Yields the unknown-outcome operations that are worth trying next, if begun by `until`.
+        """Yields the operations with an unknown outcome that are worth trying next.
 
-        Of several such operations with the same effect, only the first unused one is considered.
+        Only operations that began by the time `until` qualify. If several operations have the
+        same effect, only the first one that is not yet in the order is considered.
         """
         steps = self._steps
         for (requires, avoids, writes), members in self._optional_by_effect.items():

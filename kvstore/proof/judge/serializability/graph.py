@@ -1,10 +1,13 @@
 """The dependency graph of transactions, and the search for cycles in it.
 
-A cycle proves that there is no valid order. Real time counts too: a transaction that ended before
-another began comes first. The graph has no edges for that, because a cycle never needs more than
-one such step. If A ended before B began, and C before D, then A ended before D began or C before B,
-so the cycle can be shortened. What remains is a path back in time, from a transaction to one that
-ended before it began. A single pass finds these paths by propagating the earliest reachable end.
+A cycle proves that the transactions have no valid order. Real time also orders them: a
+transaction that ended before another began must come first.
+
+The graph needs no edges for real time, because any cycle can be shortened until it has at most
+one real-time step. (If A ended before B began, and C ended before D began, then A ended before
+D began or C ended before B began.) The rest of such a cycle is a path of dependencies that
+leads back in time, from a transaction T to a transaction that ended before T began. A single
+pass finds these paths, by computing the earliest end time reachable from each transaction.
 """
 
 from __future__ import annotations
@@ -52,7 +55,10 @@ class CycleLink(NamedTuple):
 
 
 class DependencyGraph:
-    """The dependencies between transactions, which are numbered, with their start and end times."""
+    """A graph of the dependencies between transactions.
+
+    Each transaction is identified by a number, and has a start time and an end time.
+    """
 
     def __init__(self, begun_ns: Sequence[int], ended_ns: Sequence[float]) -> None:
         """A transaction without a response has the end time `inf`."""
@@ -71,10 +77,14 @@ class DependencyGraph:
     def add_all_pairs(
         self, before: Iterable[tuple[int, int]], after: Collection[int], key: bytes
     ) -> None:
-        """Records that each (transaction, edge kind) in `before` precedes each one in `after`.
+        """Records that every transaction in `before` precedes every transaction in `after`.
 
-        To save edges, they are linked through a junction: a node that begins before all others and
-        never ends. Transactions on both sides get direct edges, so there should be few of them.
+        Each item of `before` is a pair of a transaction and an edge kind.
+
+        To avoid an edge per pair, the two sets are linked through a junction: an extra graph
+        node that counts as beginning before all transactions and never ending. A transaction
+        that is in both sets gets direct edges instead, so there should be few such
+        transactions.
         """
         if len(after) < 2:
             for transaction, kind in before:
@@ -94,9 +104,11 @@ class DependencyGraph:
                 self.add(transaction, each, kind, key)
 
     def cycles(self) -> Iterator[list[CycleLink]]:
-        """Yields a short cycle for each strongly connected component, or path back in time.
+        """Yields short cycles, each of which proves that there is no valid order.
 
-        Yields nothing if the edges allow a valid order.
+        There is a cycle for each strongly connected component. There is also one for each path
+        that contradicts real time, by leading from a transaction to another that ended before
+        the first began. Yields nothing if the edges allow a valid order.
         """
         edges = dict(enumerate(self._edges))
         earliest_ns = [inf] * len(edges)
@@ -188,9 +200,11 @@ class DependencyGraph:
         is_end: IsEnd,
         shorter_than: float,
     ) -> tuple[list[CycleLink], int]:
-        """Returns the shortest path from `start` to an end, and the number of nodes visited.
+        """Returns the shortest path from `start` to a node for which `is_end` is true.
 
-        The path is empty unless it has fewer than `shorter_than` links. Junctions do not count.
+        Also returns the number of nodes visited. The path is empty if none has fewer than
+        `shorter_than` links. Helper nodes that only bundle edges (junctions) add nothing to a
+        path's length.
         """
         came_from: dict[int, tuple[int, Edge]] = {}
         waiting = deque([(start, 1)])

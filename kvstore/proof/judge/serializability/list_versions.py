@@ -127,9 +127,10 @@ def _order_after_version(
 def _unread_appends(
     key_uses: KeyUses, known: Container[bytes], reads: Sequence[KeyUse]
 ) -> tuple[list[KeyUse], list[Finding]]:
-    """Returns the transactions with an unread element, and findings for lost elements.
+    """Returns the appends whose elements no read saw, and findings for those that are lost.
 
-    An element is lost if a read began after its transaction had ended.
+    An unseen element is lost if some read began after the appending transaction had ended.
+    Such an append is returned only as a finding.
     """
     unread, lost = [], []
     latest = max(

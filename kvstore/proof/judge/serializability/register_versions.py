@@ -1,9 +1,11 @@
 """Orders the versions of a register that transactions write, as far as possible.
 
-Values are unique, so each read identifies its writer. A transaction that read one version and wrote
-another replaced the first with the second. Only real time orders the other versions. The writer and
-readers of a version all come before the next write. So a version precedes another if any of its
-transactions ended before any of the other's began.
+Values are unique, so each read identifies its writer. If a transaction read one version and
+wrote another, the version that it wrote directly follows the version that it read.
+
+All other versions can be ordered only by real time. The writer and the readers of a version all
+come before the next write. So version A precedes version B if a transaction that wrote or read
+A ended before the start of a transaction that wrote or read B.
 """
 
 from __future__ import annotations

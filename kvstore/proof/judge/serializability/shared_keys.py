@@ -23,10 +23,13 @@ _ALLOWED_WRITE_KINDS: Final = (
 def merge_single_operations(
     transactions: Sequence[Operation], objects: dict[bytes, list[Operation]]
 ) -> tuple[list[Operation], dict[bytes, set[OpKind]]]:
-    """Turns the single operations on the transactions' keys into transactions of one step.
+    """Turns standalone operations on keys that transactions use into one-step transactions.
 
-    Removes these keys from `objects`, the operations by key. Returns all transactions, and the keys
-    that are neither registers nor lists and so cannot be checked, with the kinds of their
+    `objects` maps each key to its standalone operations. The keys that transactions use are
+    removed from it.
+
+    Returns a pair: all transactions, and the keys that cannot be checked because they are
+    used neither as registers nor as lists. Each such key is mapped to the kinds of its
     operations.
     """
     kinds: dict[bytes, set[OpKind]] = {}

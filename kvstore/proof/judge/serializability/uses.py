@@ -1,7 +1,8 @@
-"""The external view of transactions: what each read from a key, and what it left there.
+"""Summarizes each transaction by key: which value it found there, and which value it left.
 
-A transaction reads its own writes. Anything else that it reads is a state left by others. If its
-reads contradict its own writes or each other, it is internally inconsistent.
+A transaction sees its own writes. Any other value that it reads was left by other transactions.
+If a transaction's reads contradict each other or its own writes, the transaction is internally
+inconsistent.
 """
 
 from __future__ import annotations
@@ -124,8 +125,9 @@ class KeyUses:
     ) -> tuple[list[KeyUse], list[Finding]]:
         """Checks the `readers` of the version `value` for intermediate reads and lost updates.
 
-        Returns the readers that precede the next version, and the findings. Readers that a finding
-        explains are left out, so that each anomaly is reported once.
+        Returns the readers that must be ordered before the key's next version, and the
+        findings. Readers whose anomaly is already covered by a finding are left out, so that
+        each anomaly is reported once.
         """
         writer = None if value is None else self.writer_of(value)
         if value is not None and writer is not None and value != writer.written[-1]:

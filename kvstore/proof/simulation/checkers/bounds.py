@@ -83,10 +83,12 @@ class BoundedHosts(Checker):
 
 
 class BoundedReplicas(ReplicaChecker):
-    """Checks a replica's bounds on proposals, unacknowledged appends, reads and uncommitted data.
+    """Checks that a replica stays within the limits on its pending work.
 
-    A small run never reaches high bounds. So this also checks that each count returns to zero when
-    nothing is left to count: a count that leaks is a queue that will one day stay full.
+    The limits apply to proposals, unacknowledged appends, reads and uncommitted data. A
+    small simulation never reaches a high limit, so this checker also verifies that each
+    counter returns to zero when nothing is pending. A counter that leaks would eventually
+    make its queue look permanently full.
     """
 
     def __init__(self) -> None:

@@ -236,10 +236,11 @@ def is_sole_voter(replica: Replica) -> bool:
 
 
 class CheckerHooks:
-    """Calls the hooks of the checkers. An exception from a hook ends the run.
+    """Calls the hooks of the invariant checkers. An exception from a hook ends the run.
 
-    Hooks run in the middle of the node's own work, and the node must not mistake their exceptions
-    for its own. So the exceptions go to the kernel.
+    Hooks run in the middle of a node's own work, and the node must not handle a hook's
+    exception as if its own code had raised it. This class therefore catches such exceptions
+    and reports them to the simulation kernel.
     """
 
     __slots__ = ("_hooks", "_kernel")

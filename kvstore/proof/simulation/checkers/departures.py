@@ -21,7 +21,7 @@ class RemovedBeforeDeleted(ReplicaChecker):
         self._held: dict[ReplicaId, dict[GroupId, MemberId]] = {}
 
     def on_change(self, change: ReplicaChange) -> None:
-        """Records the members that a leader has committed."""
+        """Records the group's committed membership, as its leader sees it."""
         if change.now.is_leader:
             term, _ = self._members.get(change.group, (Term(0), None))
             core = change.replica.core

@@ -104,8 +104,9 @@ class _RecordingLog:
 class DiskLogTracker(Checker):
     """Tracks which log entries each replica has on disk, even while its node is down.
 
-    The core trusts what its host says about the disk, and the host trusts its own bookkeeping. So
-    other checkers consult this one, which reads the records that the commit log wrote and synced.
+    Other checkers get this information here, because the code under test may be wrong about
+    it: the Raft core trusts its host, and the host trusts its own bookkeeping. This checker
+    instead reads the records that the commit log actually wrote and synced.
     """
 
     def __init__(self) -> None:
@@ -230,16 +231,18 @@ def _is_current_ack(message: AppendResponse, state: HardState) -> bool:
 
 
 class PersistedBeforeSent(Checker):
-    """Checks that a message's claims are on the sender's disk first (dissertation 3.8, 10.2.1).
+    """Checks that a node sends a message only after persisting the state it relies on.
 
-    | message | claims |
+    See the dissertation, 3.8 and 10.2.1.
+
+    | message | what must be on the sender's disk |
     | --- | --- |
-    | VoteRequest; VoteResponse, granted; not of a pre-vote | the term, and the vote in it |
-    | AppendResponse, accepted | the term, and the entries up to `index` as they are in its log |
-    | VoteRequest, VoteResponse granted, of a pre-vote | nothing: nobody is in that term yet |
+    | VoteRequest or granted VoteResponse, real election | the term, and the vote |
+    | VoteRequest or granted VoteResponse, pre-vote | nothing: the term has not begun |
+    | accepted AppendResponse | the term, and the sender's log entries up to `index` |
     | LeadershipRequest, LeadershipResponse | the term of each group |
-    | UnfitToLead, KeepAliveReply | nothing: they concern the node |
-    | ReadIndexRequest, ReadIndexResponse | nothing: what is committed is on other disks, too |
+    | UnfitToLead, KeepAliveReply | nothing: they concern the node, not a group |
+    | ReadIndexRequest, ReadIndexResponse | nothing: other disks have what is committed |
     | all others | the term |
     """
 

@@ -85,7 +85,10 @@ class LogMatching(ReplicaChecker):
 
 @dataclass(slots=True)
 class _CommitHistory:
-    """The terms of one group's committed entries, and how far each term advanced the commit."""
+    """The history of one group's commits.
+
+    It has the term of each committed entry, and the commit index reached in each term.
+    """
 
     terms: array[int] = field(default_factory=lambda: array("Q"))
     """By index - 1: the term of the entry."""
@@ -110,11 +113,12 @@ class _CommitHistory:
 
 
 class LeaderCompleteness(ReplicaChecker):
-    """Checks leader completeness (dissertation 3.2), and that replicas agree on what is committed.
+    """Checks leader completeness (dissertation 3.2), and that replicas agree on commits.
 
-    An entry committed in one term must be in the logs of the leaders of all later terms. An entry
-    counts as committed in the current term of the first replica that says so. By log matching,
-    which has its own checker, the last committed entry stands for all earlier ones.
+    An entry that is committed in one term must be in the logs of the leaders of all later
+    terms. The commit is attributed to the current term of the first replica that reports
+    it. It is enough to look for the last committed entry, because log matching, which has
+    its own checker, then guarantees all earlier entries.
     """
 
     def __init__(self) -> None:

@@ -1,9 +1,9 @@
-"""Checks that terms and commit, applied and match indexes never decrease.
+"""Checks that a replica's term, commit index, applied index and match indexes never decrease.
 
-While a node runs, this holds for all of them, and the vote of a term never changes. After a crash,
-the term must not fall below the one on disk, and a vote on disk must not change. The applied index
-may fall back to what the engine had flushed, and the commit index to what the log last recorded:
-both are recovered.
+While a node runs, none of them may decrease, and its vote within a term must not change. After
+a crash, the term must not fall below the term on disk, and a vote on disk must not change. The
+applied index may fall back to what the engine had flushed, and the commit index to what the log
+last recorded, because the replica catches up on both after the restart.
 """
 
 from __future__ import annotations

@@ -29,11 +29,13 @@ ENTRIES_BETWEEN_FINGERPRINTS: Final = 50
 
 
 class StateMachineSafety(ReplicaChecker):
-    """Checks state machine safety (dissertation 3.2), and that equal logs produce equal states.
+    """Checks state machine safety (dissertation 3.2), and that equal logs give equal states.
 
-    Entries are compared as they are applied. States are compared by fingerprint, which reads the
-    whole state: occasionally when a replica has nothing left to apply, and at the end. States that
-    were damaged on purpose are left to the scrub.
+    Entries are compared as they are applied. States are compared by their fingerprints.
+    Computing a fingerprint reads the whole state, so it is done only occasionally, when a
+    replica has nothing left to apply, and at the end of the run. States that the simulation
+    has damaged on purpose are skipped, because the store's own replica comparison (the
+    scrub) must detect them.
     """
 
     def __init__(self) -> None:
@@ -104,10 +106,14 @@ class StateMachineSafety(ReplicaChecker):
 class AppliedBeforeAcknowledged(ReplicaChecker):
     """Checks that some replica has applied each write before the write is acknowledged.
 
-    A write also counts as applied if it is prepared as part of a transaction. A leader responds
-    only after it has applied the entry, so the entry is seen before the response. The history alone
-    reveals a lost acknowledged write only if someone reads the key before the next write. Writes
-    must be unique: clients write each value once.
+    A write also counts as applied if it is prepared as part of a transaction. A leader
+    responds only after it has applied the entry, so this checker sees the entry before the
+    client sees the response.
+
+    The history checker alone is not enough: it notices that an acknowledged write was lost
+    only if someone reads the key before the next write.
+
+    Writes are identified by key and value, so clients must write each value only once.
     """
 
     def __init__(self) -> None:

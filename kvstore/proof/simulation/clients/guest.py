@@ -161,9 +161,10 @@ def draw_guests(
 
 
 def _draw_guest_settings(cluster: SimulatedCluster, random: Random) -> tuple[int, GuestSettings]:
-    """Draws the number of guests and their settings.
+    """Draws the number of guests (clients that run workloads) and their settings.
 
-    A seed runs a few workloads often, rather than all of them once.
+    Each seed picks only a few workloads, so that each of them runs many times instead of
+    once.
     """
     guests, sessions = random.randint(1, 4), random.randint(1, 3)
     others = [name for name in WORKLOADS if name not in (WatchWorkload.name, MixedWorkload.name)]

@@ -30,9 +30,10 @@ ClockJumps = Sequence[tuple[int, float]]
 
 
 class FreshnessChecker:
-    """Checks that the state that served a read is fresh enough for the read's consistency level.
+    """Checks that each read was served from a state fresh enough for its consistency level.
 
-    `clock_rate_min` is the rate of the slowest clock, which understates the age of a read the most.
+    `clock_rate_min` is the rate of the slowest clock in the run. The check allows for it,
+    because a slow clock makes a stale read report too low an age.
     """
 
     def __init__(self, clock_rate_min: float) -> None:
@@ -163,10 +164,11 @@ def expiry_deletes(
 
 
 def _possibly_last_writes(ttls: Sequence[TtlWrite]) -> list[TtlWrite]:
-    """Returns the writes of one value whose TTL may have been the last to be set.
+    """Returns the writes that may have been the last to set the TTL of one value.
 
-    A write is ruled out if a successful renewal is known to follow it. A renewal always follows the
-    put of its value.
+    `ttls` has the put of that value and the renewals of its TTL. A write is ruled out if a
+    successful renewal is known to have come after it. Every renewal is known to have come
+    after the put.
     """
     renewals = [each for each, _ttl_s in ttls if each.op is OpKind.CAS and each.applied]
     return [

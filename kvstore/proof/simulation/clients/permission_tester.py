@@ -84,7 +84,10 @@ class PermissionTester(SimulatedMachine):
         )
 
     async def _manage_user(self, users: UserManager, user: ProbeUser) -> None:
-        """Creates `user`, starts its requests, and keeps revoking and restoring its permission."""
+        """Creates `user`, and then keeps revoking and restoring its permission.
+
+        Also starts a task that sends requests as `user` to check that each change is enforced.
+        """
         await retry_until_acknowledged(partial(create_user, users, user))
         self._record_change(user)
         if self.loop is not None:

@@ -16,9 +16,11 @@ _POLL_S: Final = 0.05
 
 @fault("copied data", "crashes", duration=2.0, weight=0.5)
 def copied_data(context: FaultContext) -> Undo | None:
-    """Starts a copy of a node, which must exit or be refused while all peers hear the original.
+    """Starts a second node from a copy of a running node's data.
 
-    The copy is killed before it could take the place of an original that has gone silent.
+    As long as the original is in contact with all its peers, the copy must exit or be
+    refused. If the original loses contact, the copy is killed before it can take the
+    original's place.
     """
     originals = [
         node
@@ -62,7 +64,8 @@ def _can_be_copied(node: SimulatedNode) -> bool:
 def _is_in_contact_with_all(context: FaultContext, original: SimulatedNode) -> bool:
     """Returns whether every node has heard from `original` within half an election timeout.
 
-    After a longer silence, a peer may soon accept another process in its place.
+    If a peer has not heard from `original` for longer, it may soon accept another process
+    as that node.
     """
     settings = original.settings
     silence_ticks_max = settings.election_timeout_ms_min / settings.tick_ms / 2

@@ -162,9 +162,10 @@ class FaultInjector:
 
     @staticmethod
     def _expose_bit_rot(node: SimulatedNode) -> None:
-        """Kills a node with bit rot, so that its restart detects any rot in the log.
+        """Kills `node` if it has bit rot, so that the restart detects any rot in its log.
 
-        Rot in the engine could stay hidden for long, so it is repaired.
+        Rot in the storage engine could go undetected for a long time, so this function repairs
+        it instead.
         """
         if node.has_bit_rot:
             node.engine.repair()

@@ -175,7 +175,7 @@ def stalled_followers(context: FaultContext) -> Undo | None:
 
 @fault("full followers", "disk", duration=6.0)
 def full_followers(context: FaultContext) -> Undo | None:
-    """Fills the disks of all nodes but one leader."""
+    """Fills the disks of all nodes except one, which is a leader."""
     undo = [_fill_disk(context, node) for node in _followers(context) if _is_member(node)]
 
     def free_space() -> None:

@@ -134,8 +134,9 @@ def sleeping_leader(context: FaultContext) -> Undo | None:
 def deposed_leader(context: FaultContext) -> Undo | None:
     """Cuts a leader off from its peers while clients write to it.
 
-    The links heal about when a new leader has written entries that replace the old leader's.
-    Clients still waiting at the old leader must not be told that their writes succeeded.
+    The links heal at about the time when a new leader has written entries that replace
+    those of the old leader. Clients that are still waiting for the old leader must not be
+    told that their writes succeeded.
     """
     node = context.random_leader()
     if node is None:

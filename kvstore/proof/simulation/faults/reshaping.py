@@ -59,7 +59,10 @@ def drain(context: FaultContext) -> Undo | None:
 
 @fault("remove", "elastic", weight=2.0)
 def remove(context: FaultContext) -> Undo | None:
-    """Drains and removes a node, which must be refused when it restarts."""
+    """Drains a node and removes it from the cluster.
+
+    If the node restarts afterwards, the cluster must refuse it.
+    """
     node = _random_member(context)
     if node is None or not context.cluster.quorums.may_drain(node.name):
         return None

@@ -1,6 +1,6 @@
-"""The profile `recovery`: a cluster loses a majority or is rolled back, and is then recovered.
+"""The simulation profile `recovery`: a cluster is recovered after a lost majority or a rollback.
 
-A recovery breaks Raft's invariants on purpose, so the checkers of the other profiles do not apply.
-`driver.py` runs the cluster and the command, `ledger.py` writes keys and checks them, and `run.py`
-draws the scenario of a seed.
+A recovery breaks Raft's invariants on purpose, so the checkers of the other profiles do not
+apply. `driver.py` runs the cluster and the recovery command. `ledger.py` writes keys and checks
+which of them survive. `run.py` generates a random scenario from a seed.
 """

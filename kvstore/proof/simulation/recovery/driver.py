@@ -157,9 +157,10 @@ class ClusterDriver:
     # The operator
 
     def begin_recovery(self, lost: Collection[str]) -> asyncio.Task[KVStoreError | None]:
-        """Starts `kvstore recover --yes` in a new process: with --rolled-back if nothing is `lost`.
+        """Starts `kvstore recover --yes` in a new process, and returns its task.
 
-        The task returns the error with which the command ends, if any.
+        If `lost` names no nodes, the command also gets --rolled-back. The task's result is the
+        error with which the command failed, or None.
         """
         self.operator.end_process()
         loop = self.operator.new_process()

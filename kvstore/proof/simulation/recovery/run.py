@@ -144,9 +144,9 @@ class RecoveryRun:
         ledger.disasters += 1
 
     def _lose_nodes(self, stale_client: _StaleClient) -> None:
-        """Destroys enough nodes to stop a group.
+        """Destroys so many nodes that some Raft group loses its majority.
 
-        They may first commit writes that the others lack.
+        Before they are destroyed, these nodes may commit writes that the survivors lack.
         """
         driver, random, names = self._driver, self._random, list(self._config.settings)
         cluster_map = driver.cluster.newest_map()
@@ -186,7 +186,10 @@ class RecoveryRun:
     # The recovery
 
     def _recover(self) -> None:
-        """Kills the command and the survivors a few times, and then lets the command finish."""
+        """Runs the recovery command, killing it a few times before letting it finish.
+
+        Surviving nodes are sometimes crashed during the interrupted attempts.
+        """
         driver, random = self._driver, self._random
         survivors = driver.nodes(name for name in self._config.settings if name not in self._lost)
         for _ in range(random.randint(0, _INTERRUPTIONS_MAX)):
@@ -209,7 +212,7 @@ class RecoveryRun:
         return driver.recover(self._lost)
 
     def _cut_power_while_writing(self, node: SimulatedNode, is_over: Callable[[], bool]) -> None:
-        """Cuts the power of `node` between two of its next disk operations, and restarts it."""
+        """Cuts the power of `node` after a random number of disk operations, and restarts it."""
         node.start()
         node.may_fail = True
         node.files.fail_all_after(self._random.randrange(60))
@@ -230,7 +233,10 @@ class RecoveryRun:
     # The aftermath
 
     def _replace_lost_nodes(self) -> None:
-        """Starts the lost nodes, which must be refused, and adds nodes to restore the replicas."""
+        """Checks that the recovered cluster refuses the lost nodes, and then replaces them.
+
+        New nodes are added until the partitions are fully replicated again.
+        """
         driver = self._driver
         if driver.plans:
             lost = driver.nodes(self._lost)
@@ -279,7 +285,10 @@ class _StaleClient:
         self._driver.run_in_app(save)
 
     def cache_doomed_write(self) -> None:
-        """Caches a write that may reach only the nodes that are about to be lost."""
+        """Puts a key and reads it into the client's cache, just before the disaster.
+
+        The write may reach only the nodes that are about to be lost.
+        """
         self._driver.run_in_app(lambda: self._put_and_cache(b"new", 0.5))
 
     async def _put_and_cache(self, value: bytes, timeout_s: float) -> None:

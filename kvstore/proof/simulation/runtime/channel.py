@@ -130,7 +130,10 @@ class SimulatedChannel:
         self._loop.call_later(CONNECT_TIMEOUT_S, self._on_connect_failed, attempt)
 
     def _on_connect_request(self, attempt: int) -> None:
-        """Accepts or refuses a connection at the target, whose OS accepts even during a pause."""
+        """Accepts or refuses a connection request that has reached the target machine.
+
+        The connection is accepted even if the server's process is paused, as a real OS does.
+        """
         if not self._directory.has_power(self._target):
             return  # A machine without power does not reply.
         server = self._directory.server_on(self._target)
@@ -238,7 +241,7 @@ class SimulatedChannel:
         )
 
     def _send_back(self, deliver: Callback) -> None:
-        """Sends `deliver` from the target machine to this process."""
+        """Simulates a reply packet, and runs `deliver` in this process when it arrives."""
         self._network.send_on_stream(
             self._target, self._machine, lambda: self._loop.deliver(deliver)
         )

@@ -58,12 +58,12 @@ class SimulatedEngine(MemoryEngine):
 
 
 class SilentDamage:
-    """A record in one replica's state that was changed without any error being reported.
+    """A simulated corruption of one record in one replica, which raises no error.
 
-    The damage gives a key without a TTL an expiry time, which is stored only in its record. Clients
-    still see what they wrote, so any other anomaly they see is still a bug. Keys that get a TTL
-    later are spared. The change history may hold copies of the damaged record, as the previous
-    value of a write.
+    The damage adds an expiry time to the record of a key that has no TTL, and changes
+    nothing else. Clients therefore still read what they wrote, and any anomaly that they
+    see is still a bug. Keys that will get a TTL later are never damaged. The watch history
+    may hold copies of the damaged record, as the previous value of a write.
     """
 
     __slots__ = ("_generation", "_key", "group")
@@ -110,7 +110,10 @@ class SilentDamage:
         self._set_expiry(engine, 0)
 
     def _copies(self, engine: SimulatedEngine) -> dict[bytes, Events]:
-        """Returns the change history entries with a copy of the damaged record, by engine key."""
+        """Returns the watch history entries that contain a copy of the damaged record.
+
+        The result is indexed by engine key.
+        """
         start, end = _bounds(self.group, self._generation, Keyspace.EVENTS)
         page = engine.scan(start + b"\0", end, limit=1 << 20, bytes_max=1 << 30)
         entries = zip(page.keys, map(decode_events, page.values), strict=True)

@@ -25,7 +25,7 @@ Callback = Callable[[], object]
 
 
 class SimulatedProcess(Protocol):
-    """A simulated process, whose clock may jump and which is ended with the run."""
+    """A simulated process. Its clock may jump, and it is disposed of when the run ends."""
 
     def dispose(self) -> None:
         """Ends the process, and cleans up whatever the process left behind."""

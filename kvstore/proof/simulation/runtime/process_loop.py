@@ -103,9 +103,10 @@ class ProcessLoop:
             _set_running_loop(None)
 
     def deliver(self, callback: Callable[[], object]) -> None:
-        """Runs a callback for an external event at once, or keeps it if the process is paused.
+        """Runs the callback for an external event at once, unless the process is paused.
 
-        Nothing else is due while an external event happens, so the callback need not be queued.
+        A paused process runs the callback when it resumes. Otherwise the callback can bypass
+        the queue, because no other callback is due when an external event happens.
         """
         if self.is_dead:
             return
@@ -219,7 +220,11 @@ class ProcessLoop:
         return task
 
     def _prune(self) -> None:
-        """Drops finished tasks. An exception that can no longer be retrieved counts as a bug."""
+        """Drops finished tasks.
+
+        If a task failed, and nothing is left that could retrieve its exception, the exception
+        is reported as a bug.
+        """
         left: list[asyncio.Task[Any]] = []
         unseen: list[asyncio.Task[Any]] = []
         for task in self._tasks:
@@ -266,9 +271,10 @@ class ProcessLoop:
 
 
 class _Handle(ScheduledEvent):
-    """A scheduled callback of a process, which serves asyncio as a TimerHandle.
+    """A scheduled callback of a simulated process. Stands in for asyncio's TimerHandle.
 
-    Handles do not run in a contextvars context: that is slow, and nothing here uses one.
+    The callback does not run in a contextvars context, because entering a context is slow
+    and no simulated code uses one.
     """
 
     __slots__ = ("_args", "_callback", "_loop", "due_ns")
@@ -295,7 +301,11 @@ class _Handle(ScheduledEvent):
         return self._loop is process
 
     def run(self) -> None:
-        """Runs the callback, keeps it if the process is paused, or drops it if that is dead."""
+        """Runs the callback, unless its process is paused or dead.
+
+        If the process is paused, the callback is deferred until it resumes. If the process is
+        dead, the callback is dropped.
+        """
         loop, callback = self._loop, self._callback
         if callback is None or loop.is_dead:
             return
@@ -318,7 +328,10 @@ class _Handle(ScheduledEvent):
 
 @contextlib.contextmanager
 def unraisable_errors_ignored() -> Iterator[None]:
-    """Silences the errors of generators that are closed midway, which no longer matter."""
+    """Ignores unraisable exceptions (`sys.unraisablehook`) during the `with` block.
+
+    Generators raise them when they are closed midway, and by then they no longer matter.
+    """
     hook = sys.unraisablehook
     sys.unraisablehook = lambda _problem: None
     try:

@@ -93,10 +93,11 @@ class SimulatedCallContext:
 
 
 class PeerStreamContext(SimulatedCallContext):
-    """The context of a peer's stream, which passes each message batch (round) to the handler.
+    """The call context of a peer's stream. Passes each message batch to the handler.
 
-    Batches are the most frequent event, so their handler has no task. Its coroutine is resumed only
-    when the stream ends.
+    Batches (rounds) are the simulation's most frequent event, so they are delivered through
+    a plain callback, without an asyncio task. The handler's coroutine is resumed only when
+    the stream ends.
     """
 
     __slots__ = ("_data", "_decode", "_handler", "_message", "_on_batch", "_problem")

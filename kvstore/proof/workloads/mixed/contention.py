@@ -1,6 +1,7 @@
-"""The contention workload: a crowd of clients keeps one key busy, and others must not starve.
+"""The contention workload: many clients keep one key busy, and other clients must not starve.
 
-The limits hold only on a healthy cluster with idle processors, so this load runs in simulation.
+The workload checks that operations finish within a time limit. That limit holds only on a
+healthy cluster with idle processors, so the workload runs in simulation.
 """
 
 from __future__ import annotations
@@ -96,7 +97,7 @@ async def _put_and_scan(probe: Actor) -> None:
 
 
 async def _await_expiry(probe: Actor, put: KeyAccess) -> None:
-    """Waits until the value of `put` has expired, or a member of the crowd has replaced it."""
+    """Waits until the value of `put` has expired, or a competing client has replaced it."""
     await asyncio.sleep(_TTL_S)
     with probe.recording(MixedCall((Feature.TTL,))):
         await probe.client.wait_for(put.key, "changed", revision=put.revision, timeout_s=_TIMEOUT_S)

@@ -119,7 +119,7 @@ async def _run_attempt(
 ) -> None:
     """Runs `steps` as one attempt of a transaction, and records its accesses in `call`.
 
-    If the attempt does not reach its end, `call` has only the planned writes.
+    If the attempt ends early, `call` lists all the writes in `steps`, and no reads.
     """
     call.accesses, accesses = _writes_in(steps), []
     miscounts.clear()

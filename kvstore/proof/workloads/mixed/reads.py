@@ -1,4 +1,4 @@
-"""Reads at every level, scans and backups."""
+"""The mixed workload's reads at every consistency level, and its scans and backups."""
 
 from __future__ import annotations
 

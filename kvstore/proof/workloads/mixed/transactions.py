@@ -41,9 +41,10 @@ async def transact(actor: Actor, feature: Feature) -> None:
 
 
 async def _race_with_commit(actor: Actor, key: bytes, feature: Feature) -> None:
-    """Writes another key in the partition of `key`, racing a transaction that just committed.
+    """Writes another key in the partition of `key`, right after a transaction has committed.
 
-    That partition may not have applied the transaction's prepared writes yet.
+    This tests a race, because the partition may not have applied the transaction's prepared
+    writes yet.
     """
     access = draw_write(actor, Action.PUT, actor.random.choice(actor.shared.sibling_keys(key)))
     if feature is Feature.FENCED_TRANSACTION and Feature.FENCE in actor.features:
@@ -92,7 +93,10 @@ def _draw_keys(actor: Actor, feature: Feature) -> list[bytes]:
 
 
 def _draw_accesses(actor: Actor, keys: Sequence[bytes]) -> list[KeyAccess]:
-    """Reads some keys, writes some, and reads a few of its own writes."""
+    """Returns random reads and writes of `keys` for one transaction.
+
+    A few of the reads follow the transaction's own write to the same key.
+    """
     random, accesses = actor.random, []
     for position, key in enumerate(keys):
         is_written = position == 0 or random.random() < 0.6

@@ -65,10 +65,10 @@ async def _collect_changes(changes: AsyncWatch[bytes], seconds: float) -> list[C
 
 
 class ReferenceRecorder:
-    """Records the complete change stream, against which the history checker verifies all calls.
+    """Records the complete change stream, which the history checker compares with all calls.
 
-    It is recorded in parts. Any client can record the next part, so the recording continues when a
-    client dies.
+    The stream is recorded in parts. Any client can record the next part, so the recording
+    continues even if a client dies.
     """
 
     def __init__(self, shared: MixedState) -> None:

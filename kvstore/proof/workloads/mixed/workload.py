@@ -1,8 +1,9 @@
 """The mixed workload: all features on the same twenty keys, at the same time.
 
-The workload runs in phases. Each phase enables a random subset of the features and has a few hot
-keys, because rare pairs of features collide more often in small subsets. All clients begin their
-bursts of calls (steps) at the same instants, and each burst runs several actors at once.
+The workload runs in phases. Each phase has a few hot keys, and enables only a random subset of
+the features, because two rarely used features interact more often when few others are enabled.
+Clients make their calls in bursts (steps), which all clients begin at the same instants. In
+each burst, a client runs several tasks (actors) at once.
 """
 
 from __future__ import annotations
@@ -35,8 +36,8 @@ from kvstore.proof.workloads.workload import Workload
 async def _read_through_near_cache(actor: Actor) -> None:
     """Tests that the near cache serves no outdated value right after another kind of call.
 
-    One task uses a random feature and then reads the key, while a second task keeps rereading the
-    key so that it stays cached.
+    One task makes a call with a randomly chosen kvstore feature, and then reads the actor's
+    key. Meanwhile, a second task keeps rereading that key so that it stays cached.
     """
     others = [each for each in actor.features if each is not Feature.NEAR_CACHE]
 
@@ -144,7 +145,10 @@ class MixedWorkload(Workload):
                 raise Unavailable(f"the changes of {key!r} did not come in time")
 
     async def _is_ready(self, session: WorkloadSession) -> bool:
-        """Returns whether the change stream is being recorded. Release 0.1.0 has no such stream."""
+        """Starts recording the change stream if possible, and returns whether it has begun.
+
+        Release 0.1.0 has no change stream, so recording must wait for the cluster's upgrade.
+        """
         shared = self._shared
         if shared.feature_level < levels.LEVEL:
             cluster_map = await session.client.cluster_map()

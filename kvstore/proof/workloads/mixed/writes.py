@@ -160,7 +160,7 @@ async def write_with_ttl(actor: Actor) -> None:
 
 
 async def write_fenced(actor: Actor) -> None:
-    """Writes with the fence of the current or a former holder of the lock."""
+    """Makes a write that carries the fencing token of a lock's current or former holder."""
     fence = await draw_fence(actor)
     await write(actor, draw_write(actor, draw_action(actor, is_unique=True), actor.key), fence)
 
