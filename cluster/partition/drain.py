@@ -11,7 +11,7 @@ from kvstore.cluster.partition.meta import Effect, SetDraining, apply, why_data_
 from kvstore.cluster.partition.outlook import (
     SILENT_AFTER_S,
     GroupReport,
-    NodeReport,
+    NodeObservation,
     PlannerSettings,
 )
 
@@ -19,7 +19,7 @@ from kvstore.cluster.partition.outlook import (
 def check_drain(
     cluster_map: ClusterMap,
     node_id: NodeId,
-    nodes: Mapping[ReplicaId, NodeReport],
+    nodes: Mapping[ReplicaId, NodeObservation],
     groups: Mapping[GroupId, GroupReport],
     settings: PlannerSettings,
 ) -> str:
@@ -49,7 +49,7 @@ def leaderless_partition(
 
 def _why_no_space(
     state: ClusterMap,
-    nodes: Mapping[ReplicaId, NodeReport],
+    nodes: Mapping[ReplicaId, NodeObservation],
     groups: Mapping[GroupId, GroupReport],
     settings: PlannerSettings,
 ) -> str:

@@ -22,7 +22,7 @@ WHOLE_CLUSTER: Final = replica_of(NO_MEMBER)
 
 
 @dataclass(frozen=True, slots=True)
-class NodeReport:
+class NodeObservation:
     """The state of a node, as the leader of the meta group knows it."""
 
     silent_s: float
@@ -64,7 +64,7 @@ class PlannerState:
     def __init__(
         self,
         cluster_map: ClusterMap,
-        nodes: Mapping[ReplicaId, NodeReport],
+        nodes: Mapping[ReplicaId, NodeObservation],
         groups: Mapping[GroupId, GroupReport],
         settings: PlannerSettings,
         hash64: Callable[[bytes], int],

@@ -30,7 +30,7 @@ from kvstore.cluster.partition.moves import NO_MEMBER, CancelMove, Move
 from kvstore.cluster.partition.outlook import (
     WHOLE_CLUSTER,
     GroupReport,
-    NodeReport,
+    NodeObservation,
     PlannerSettings,
     PlannerState,
 )
@@ -49,7 +49,7 @@ class Plan:
 
 def plan(
     cluster_map: ClusterMap,
-    nodes: Mapping[ReplicaId, NodeReport],
+    nodes: Mapping[ReplicaId, NodeObservation],
     groups: Mapping[GroupId, GroupReport],
     settings: PlannerSettings,
     hash64: Callable[[bytes], int],
@@ -83,7 +83,7 @@ def plan(
 
 
 def _zone_and_weight_updates(
-    cluster_map: ClusterMap, nodes: Mapping[ReplicaId, NodeReport]
+    cluster_map: ClusterMap, nodes: Mapping[ReplicaId, NodeObservation]
 ) -> Iterator[DescribeNode]:
     """Yields a command for each node whose configured zone or weight the cluster map lacks."""
     for node in cluster_map.nodes:

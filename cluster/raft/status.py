@@ -34,7 +34,7 @@ class PeerStatus:
 
 
 @dataclass(slots=True, unsafe_hash=True)  # not frozen for the reason given in messages.py
-class Status:
+class RaftStatus:
     """The state of one replica at one moment."""
 
     replica: MemberId
@@ -61,10 +61,10 @@ class Status:
     """Empty unless this replica leads."""
 
 
-def status_of(state: ReplicaState, leader: Leader | None) -> Status:
+def status_of(state: ReplicaState, leader: Leader | None) -> RaftStatus:
     """Returns the status of the replica with `state`. `leader` is None unless it leads."""
     log = state.log
-    return Status(
+    return RaftStatus(
         replica=state.replica,
         role=state.role,
         term=state.term,

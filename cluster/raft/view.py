@@ -8,7 +8,7 @@ from kvstore.cluster.raft.log import RaftLog
 from kvstore.cluster.raft.ready import Role
 from kvstore.cluster.raft.role.transitions import Roles
 from kvstore.cluster.raft.state import ReplicaState
-from kvstore.cluster.raft.status import Status, status_of
+from kvstore.cluster.raft.status import RaftStatus, status_of
 
 
 class ReplicaView:
@@ -87,6 +87,6 @@ class ReplicaView:
         state, log = self._state, self._log
         return state.role, state.term, state.vote, log.commit, log.applied
 
-    def status(self) -> Status:
+    def status(self) -> RaftStatus:
         """Returns the full status, for operators."""
         return status_of(self._state, self._roles.leader)

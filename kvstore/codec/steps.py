@@ -35,7 +35,7 @@ from typing import Any, Final
 from kvstore.codec.byteslist import CodecError, decode_list, encode_list, u64s
 from kvstore.codec.change import needs_clock
 from kvstore.codec.command import OPERATIONS, TRANSACTION_KINDS, ClockUsage, Command, OperationKind
-from kvstore.codec.transaction import Transaction, decode_transaction, encode_transaction
+from kvstore.codec.transaction import PartitionTransaction, decode_transaction, encode_transaction
 
 STEP_FORMAT: Final = 1
 ID_BYTES: Final = 16
@@ -65,14 +65,14 @@ class Prepare:
     """The time after which others may abort the transaction."""
     primary: bytes
     """A key in the primary partition, which decides the transaction."""
-    transaction: Transaction
+    transaction: PartitionTransaction
 
     def __init__(
         self,
         id: bytes,
         timeout_ms: int,
         primary: bytes,
-        transaction: Transaction,
+        transaction: PartitionTransaction,
     ) -> None:
         self.id = id
         self.timeout_ms = timeout_ms
@@ -93,7 +93,7 @@ class Commit:
     """The log index of the intent in each prepared partition."""
     keys: Sequence[bytes]
     """A key in each prepared partition, parallel to `intents`."""
-    transaction: Transaction
+    transaction: PartitionTransaction
 
     def __init__(
         self,
@@ -102,7 +102,7 @@ class Commit:
         writes: int,
         intents: Sequence[int],
         keys: Sequence[bytes],
-        transaction: Transaction,
+        transaction: PartitionTransaction,
     ) -> None:
         self.id = id
         self.ticket = ticket
@@ -329,7 +329,7 @@ def keys_of(command: Command) -> list[bytes]:
     return list(keys)
 
 
-def transaction_in(kind: int, argument: bytes) -> Transaction | None:
+def transaction_in(kind: int, argument: bytes) -> PartitionTransaction | None:
     """Returns the transaction in a TRANSACTION, PREPARE or COMMIT operation; otherwise None."""
     if kind not in TRANSACTION_KINDS:
         return None
@@ -409,7 +409,7 @@ def _decode_participants(
     return u64s(count).unpack_from(data, at), keys, end
 
 
-def _decode_without_else(data: bytes) -> Transaction:
+def _decode_without_else(data: bytes) -> PartitionTransaction:
     transaction = decode_transaction(data)
     if transaction.otherwise.kinds:
         raise CodecError("a step has no operations for when its comparisons do not hold")

@@ -153,7 +153,7 @@ class Operations:
 
 
 @dataclass(init=False, slots=True, unsafe_hash=True)  # as in cluster.raft.messages
-class Transaction:
+class PartitionTransaction:
     """Runs `then` atomically if all `comparisons` hold, and `otherwise` if any does not."""
 
     comparisons: Sequence[Comparison]
@@ -214,7 +214,7 @@ def number_operand(number: int) -> bytes:
     return _U64.pack(number)
 
 
-def encode_transaction(transaction: Transaction) -> bytes:
+def encode_transaction(transaction: PartitionTransaction) -> bytes:
     """Encodes `transaction` as the argument of an operation."""
     ranges = transaction.ranges
     parts = [
@@ -239,7 +239,7 @@ def encode_transaction(transaction: Transaction) -> bytes:
     return b"".join(parts)
 
 
-def decode_transaction(data: bytes) -> Transaction:
+def decode_transaction(data: bytes) -> PartitionTransaction:
     """Decodes a transaction and validates all changes in it. Raises CodecError."""
     try:
         return _decode(data)
@@ -249,7 +249,7 @@ def decode_transaction(data: bytes) -> Transaction:
         raise CodecError(f"a transaction of {len(data)} bytes is malformed: {problem}") from None
 
 
-def _decode(data: bytes) -> Transaction:
+def _decode(data: bytes) -> PartitionTransaction:
     transaction_format, count = _HEAD.unpack_from(data)
     if transaction_format not in (TRANSACTION_FORMAT, RANGES_FORMAT):
         raise CodecError(f"transactions of format {transaction_format} are not known here")
@@ -266,7 +266,7 @@ def _decode(data: bytes) -> Transaction:
         ranges, at = _decode_ranges(data, at)
     if at != len(data):
         raise CodecError("a transaction is followed by more bytes")
-    return Transaction(comparisons, then, otherwise, ranges)
+    return PartitionTransaction(comparisons, then, otherwise, ranges)
 
 
 def _decode_ranges(data: bytes, at: int) -> tuple[Sequence[RangeCheck], int]:

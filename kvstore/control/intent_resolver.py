@@ -34,7 +34,7 @@ from kvstore.codec.steps import (
 from kvstore.errors import KVStoreError, Unavailable
 from kvstore.replica.host import Host
 from kvstore.replica.replica import Replica
-from kvstore.replica.requests import SectionResult, Status
+from kvstore.replica.requests import SectionResult, SectionStatus
 from kvstore.storage.state.intents import Intent
 
 ABANDONED_AFTER_MS = 500
@@ -48,7 +48,8 @@ _TASKS_MAX: Final = 256
 
 
 _CANNOT_RESOLVE: Final = SectionResult(
-    Status.UNAVAILABLE, detail="a committed transaction on the key cannot be applied here now"
+    SectionStatus.UNAVAILABLE,
+    detail="a committed transaction on the key cannot be applied here now",
 )
 
 
@@ -168,7 +169,7 @@ class IntentResolver:
             detail = (
                 f"a transaction holds the key, and its primary partition does not answer: {problem}"
             )
-            return SectionResult(Status.UNAVAILABLE, detail=detail), Index(0)
+            return SectionResult(SectionStatus.UNAVAILABLE, detail=detail), Index(0)
         if txn_status is None:
             return None, Index(0)
         if txn_status.kind is TxnStatusKind.COMMITTED:

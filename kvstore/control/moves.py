@@ -21,7 +21,7 @@ from kvstore.cluster.partition.map import PartitionInfo
 from kvstore.cluster.partition.meta import EndMove
 from kvstore.replica.host import Host
 from kvstore.replica.replica import Replica
-from kvstore.replica.requests import ReadRequest, SectionResult, Status
+from kvstore.replica.requests import ReadRequest, SectionResult, SectionStatus
 
 
 class MoveTracker:
@@ -111,5 +111,5 @@ class _LeadershipCheck:
         """Implements `ResponseSink.settle`: reports the partition move as finished if the read
         succeeded, which confirms that this node is still the leader.
         """
-        if result.status is Status.OK:
+        if result.status is SectionStatus.OK:
             self.moves.on_confirmed(self.replica, self.term, self.info)

@@ -18,7 +18,7 @@ from kvstore.cluster.partition.map import ClusterMap
 from kvstore.cluster.partition.outlook import (
     SILENT_AFTER_S,
     GroupReport,
-    NodeReport,
+    NodeObservation,
     PlannerSettings,
 )
 from kvstore.cluster.partition.planner import Plan, plan
@@ -51,7 +51,7 @@ class ReportPoller(Protocol):
         """Starts polling all nodes for their status; returns False if a poll is still running."""
         ...
 
-    def nodes(self) -> Mapping[ReplicaId, NodeReport]:
+    def nodes(self) -> Mapping[ReplicaId, NodeObservation]:
         """Returns the report of each node."""
         ...
 

@@ -16,7 +16,7 @@ from typing import Final
 
 from kvstore.errors import ConfigurationError
 from kvstore.local.certs import is_secure, user_given_settings
-from kvstore.local.state import LocalClusterState, LocalNode, Place, Shape
+from kvstore.local.state import LocalClusterConfig, LocalClusterState, LocalNode, Place
 
 _EPHEMERAL: Final = Path("/proc/sys/net/ipv4/ip_local_port_range")
 FREE_PORT_MIN: Final = 10_000
@@ -102,7 +102,7 @@ class LaunchPlan:
         Raises ConfigurationError if ports are unavailable, or `node_settings` has an unknown node.
         """
         count = self.nodes or 3
-        shape = Shape(
+        shape = LocalClusterConfig(
             partitions=16 if self.partitions is None else self.partitions,
             replicas=min(3, count) if self.replicas is None else self.replicas,
             settings=stringify_settings(self.settings),

@@ -32,7 +32,7 @@ DATA_FOLDER: Final = "data"
 
 
 @dataclass(frozen=True, slots=True)
-class Shape:
+class LocalClusterConfig:
     """The configuration that a local cluster is created and restarted with."""
 
     partitions: int
@@ -75,7 +75,7 @@ class LocalNode:
 class LocalClusterState:
     """The configuration and nodes of a local cluster, as stored in its file cluster.json."""
 
-    shape: Shape
+    shape: LocalClusterConfig
     nodes: dict[str, LocalNode]
     removed: dict[str, str] = field(default_factory=dict)
     """The last addresses of removed initial nodes, by name. The remaining initial nodes still list
@@ -108,7 +108,9 @@ def read_state(folder: Path) -> LocalClusterState:
                 f"{path} has format {found['format']}; this version of kvstore reads {_FORMAT}"
             )
         nodes = dict(map(_parse_node, found["nodes"]))
-        return LocalClusterState(Shape(**found["shape"]), nodes, found.get("removed", {}))
+        return LocalClusterState(
+            LocalClusterConfig(**found["shape"]), nodes, found.get("removed", {})
+        )
     except FileNotFoundError:
         raise ConfigurationError(
             f"there is no local cluster in {folder}: make one with `kvstore local up`"

@@ -16,7 +16,7 @@ from kvstore.metrics import process
 from kvstore.metrics.families import MetricFamily
 from kvstore.metrics.sources import MetricSources
 from kvstore.replica.replica import Replica
-from kvstore.replica.requests import Status
+from kvstore.replica.requests import SectionStatus
 from kvstore.replica.space import Space
 from kvstore.system.exposition import Labels, MetricKind, MetricValue
 
@@ -38,7 +38,7 @@ def _refusals(sources: MetricSources) -> dict[Labels, MetricValue]:
     found: dict[Labels, MetricValue] = {
         (status.name.lower(),): count
         for status, count in load.refused.items()
-        if status is not Status.OK
+        if status is not SectionStatus.OK
     }
     return {**found, ("queue_full",): load.rejected_calls}
 

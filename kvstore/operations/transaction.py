@@ -17,9 +17,9 @@ from kvstore.codec.transaction import (
     Branch,
     Comparison,
     Operations,
+    PartitionTransaction,
     Relation,
     Subject,
-    Transaction,
     decode_branch_result,
     number_operand,
 )
@@ -109,7 +109,7 @@ def checked_transaction(
     otherwise: Sequence[Operation],
     fence: Fence | None,
     limits: Limits,
-) -> Transaction:
+) -> PartitionTransaction:
     """Validates a transaction and returns its wire form, with `prefix` prepended to all keys.
 
     Raises InvalidArgument that names the invalid comparison or operation, without the prefix.
@@ -126,7 +126,9 @@ def checked_transaction(
     comparisons = _encode_each(
         "compare", compare, lambda each: _encode_comparison(prefix, each, limits)
     )
-    transaction = Transaction(comparisons, branch("then", then), branch("otherwise", otherwise))
+    transaction = PartitionTransaction(
+        comparisons, branch("then", then), branch("otherwise", otherwise)
+    )
     if next(transaction.keys(), None) is None:
         raise InvalidArgument("the transaction names no key; give it an operation or a comparison")
     return transaction

@@ -20,7 +20,7 @@ from kvstore.cluster.membership import PeerContacts
 from kvstore.cluster.raft.config import RaftConfig
 from kvstore.cluster.raft.quorum import is_majority
 from kvstore.replica.replica import NO_REPLICA, OUTCOME_UNKNOWN, Replica
-from kvstore.replica.requests import Request, SectionResult, Status, WriteRequest
+from kvstore.replica.requests import Request, SectionResult, SectionStatus, WriteRequest
 
 DRAIN_TICKS_MAX: Final = 20
 """The longest retry delay that a refused caller is given."""
@@ -29,7 +29,9 @@ PARTITION_REQUESTS_MIN: Final = 64
 _RATE_WEIGHT: Final = 1 / 8
 """The weight of the last tick in the moving average of the completion rate."""
 
-STOPPED: Final = SectionResult(Status.UNAVAILABLE, detail="this node has stopped participating")
+STOPPED: Final = SectionResult(
+    SectionStatus.UNAVAILABLE, detail="this node has stopped participating"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -154,7 +156,7 @@ class Admission:
                 request.settle(OUTCOME_UNKNOWN)
             else:
                 request.settle(
-                    SectionResult(Status.UNAVAILABLE, detail="no majority answered in time")
+                    SectionResult(SectionStatus.UNAVAILABLE, detail="no majority answered in time")
                 )
 
     def not_leader_result(self, replica: Replica | None) -> SectionResult:
@@ -166,7 +168,7 @@ class Admission:
             return NO_REPLICA
         leader = replica.leader
         if leader is not None and not self.is_silent(leader):
-            return SectionResult(Status.NOT_LEADER, leader=leader)
+            return SectionResult(SectionStatus.NOT_LEADER, leader=leader)
         voters = replica.voters
         reached = self._contacts.count_reachable(
             map(replica_of, voters), self._silence_ticks_max + 1
@@ -175,7 +177,7 @@ class Admission:
         detail = f"{name} has no leader; {reached} of {len(voters)} replicas answer"
         if 0 < 2 * reached <= len(voters):
             detail += f": {NO_MAJORITY_ADVICE}"
-        return SectionResult(Status.UNAVAILABLE, detail=detail)
+        return SectionResult(SectionStatus.UNAVAILABLE, detail=detail)
 
     def silence_ticks(self, peer: ReplicaId) -> int:
         """Returns the ticks since `peer` was last heard from; 0 for this node."""
@@ -211,7 +213,7 @@ class Admission:
         voters = replica.voters
         full = sum(not self._contacts.accepts_entries(replica_of(voter)) for voter in voters)
         return SectionResult(
-            Status.OVERLOADED,
+            SectionStatus.OVERLOADED,
             detail=f"this partition is short of space: {full} of its {len(voters)} replicas are on"
             " disks that are full or hung, and too few of the others respond to form a majority;"
             " free some space or start the missing nodes (see kvstore status); reads continue",

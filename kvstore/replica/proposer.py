@@ -17,7 +17,7 @@ from kvstore.replica.heavy_resolves import resolves_ahead
 from kvstore.replica.part import HostPart
 from kvstore.replica.reads.leadership_checks import LeadershipChecks
 from kvstore.replica.replica import Replica
-from kvstore.replica.requests import ReadRequest, SectionResult, Status, WriteRequest
+from kvstore.replica.requests import ReadRequest, SectionResult, SectionStatus, WriteRequest
 from kvstore.replica.reservations import Reservations
 
 
@@ -155,9 +155,9 @@ class Proposer(HostPart):
             return None
         if self._admission.exceeds_share(replica):
             detail = f"{replica.requests} requests for this partition are under way: try again"
-            request.settle(SectionResult(Status.OVERLOADED, detail=detail))
+            request.settle(SectionResult(SectionStatus.OVERLOADED, detail=detail))
             return None
         return replica
 
     def _out_of_space(self) -> SectionResult:
-        return SectionResult(Status.OVERLOADED, detail=self._space.reason)
+        return SectionResult(SectionStatus.OVERLOADED, detail=self._space.reason)

@@ -11,14 +11,23 @@ from kvstore.cluster.raft.core import Raft
 from kvstore.cluster.raft.messages import Entry
 from kvstore.cluster.raft.ready import ReadState, Ready, Role
 from kvstore.replica.log.log_store import LogStore
-from kvstore.replica.requests import FollowerRead, ReadRequest, SectionResult, Status, WriteRequest
+from kvstore.replica.requests import (
+    FollowerRead,
+    ReadRequest,
+    SectionResult,
+    SectionStatus,
+    WriteRequest,
+)
 from kvstore.storage.state.partition_state import PartitionState
 
 OUTCOME_UNKNOWN = SectionResult(
-    Status.UNKNOWN, detail="leadership changed while the write was under way: it may be applied"
+    SectionStatus.UNKNOWN,
+    detail="leadership changed while the write was under way: it may be applied",
 )
 
-NO_REPLICA = SectionResult(Status.NOT_LEADER, detail="this node has no replica of the partition")
+NO_REPLICA = SectionResult(
+    SectionStatus.NOT_LEADER, detail="this node has no replica of the partition"
+)
 
 
 class Replica:
@@ -150,9 +159,9 @@ class Replica:
         try:
             self.core.read_index(context, now_us)
         except NotLeader:
-            self._refuse(reads, SectionResult(Status.NOT_LEADER, leader=self.leader))
+            self._refuse(reads, SectionResult(SectionStatus.NOT_LEADER, leader=self.leader))
         except ProposalRefused as refusal:
-            self._refuse(reads, SectionResult(Status.OVERLOADED, detail=str(refusal)))
+            self._refuse(reads, SectionResult(SectionStatus.OVERLOADED, detail=str(refusal)))
         else:
             self._unconfirmed_reads[context] = reads
             self._unconfirmed_count += len(reads)
@@ -177,7 +186,7 @@ class Replica:
         lost, self._was_leader_in = self._was_leader_in is not None, leads_in
         if not lost:
             return []
-        self.refuse_waiting(SectionResult(Status.NOT_LEADER, leader=self.leader))
+        self.refuse_waiting(SectionResult(SectionStatus.NOT_LEADER, leader=self.leader))
         return [request for _term, request in self._proposed.values()]
 
     def refuse_writes(self, response: SectionResult) -> None:
@@ -205,7 +214,7 @@ class Replica:
         self.refuse_waiting(NO_REPLICA)
         for _index, reads in self.confirmed_reads:
             self._refuse(reads, NO_REPLICA)
-        gone = SectionResult(Status.UNAVAILABLE, detail=NO_REPLICA.detail)
+        gone = SectionResult(SectionStatus.UNAVAILABLE, detail=NO_REPLICA.detail)
         self._refuse([request for _tick, request in self.follower_reads], gone)
         self._refuse([request for _term, request in self._proposed.values()], OUTCOME_UNKNOWN)
         self.confirmed_reads.clear()
@@ -220,10 +229,12 @@ class Replica:
         term, request = proposed
         if term == entry.term:
             revision = 0 if self.state is None else self.state.revision
-            request.settle(SectionResult(Status.OK, result, "", None, entry.index, term, revision))
+            request.settle(
+                SectionResult(SectionStatus.OK, result, "", None, entry.index, term, revision)
+            )
         else:
             # Another leader's entry committed at this index, so ours never will.
-            request.settle(SectionResult(Status.NOT_LEADER, leader=self.leader))
+            request.settle(SectionResult(SectionStatus.NOT_LEADER, leader=self.leader))
 
     def on_snapshot_installed(self, index: Index) -> None:
         """Reloads the state after a snapshot at `index`. Proposed writes that the snapshot covers

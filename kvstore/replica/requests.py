@@ -12,7 +12,7 @@ from kvstore.storage.state.partition_view import PartitionView
 
 
 @unique
-class Status(IntEnum):
+class SectionStatus(IntEnum):
     """The outcome of a request to one partition. The numbers match SectionStatus in proto/.
 
     A *definite* status guarantees that the request had no effect.
@@ -43,7 +43,7 @@ class Status(IntEnum):
 class SectionResult:
     """The response to one section: the part of a client's call that concerns one partition."""
 
-    status: Status
+    status: SectionStatus
     result: bytes = b""
     detail: str = ""
     leader: ReplicaId | None = None
@@ -57,7 +57,7 @@ class SectionResult:
 
     def __init__(
         self,
-        status: Status,
+        status: SectionStatus,
         result: bytes = b"",
         detail: str = "",
         leader: ReplicaId | None = None,

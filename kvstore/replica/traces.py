@@ -17,7 +17,7 @@ from kvstore.cluster.raft.messages import Entry
 from kvstore.codec.peer.host_messages import TracedEntry
 from kvstore.replica.log.log_pipeline import PendingReady
 from kvstore.replica.replica import Replica
-from kvstore.replica.requests import Request, SectionResult, Status, WriteRequest
+from kvstore.replica.requests import Request, SectionResult, SectionStatus, WriteRequest
 from kvstore.storage.apply.applier import RoundWork
 
 OPEN_MAX: Final = 1024
@@ -131,7 +131,7 @@ class RequestTracer:
         elif traced in self._waiting:
             self._waiting.remove(traced)
         problem = "ABANDONED" if response is None else response.status.name
-        if response is not None and response.status == Status.OK:
+        if response is not None and response.status == SectionStatus.OK:
             problem = ""
         if traced.commit is not None:
             traced.commit.end(now_s, problem or "UNKNOWN")

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from kvstore.cluster.ids import GroupId
 from kvstore.codec.scan import Scan
 from kvstore.errors import ResourceExhausted, Unavailable
-from kvstore.replica.requests import ReadRequest, SectionResult, Status
+from kvstore.replica.requests import ReadRequest, SectionResult, SectionStatus
 from kvstore.service.node_view import NodeView
 
 
@@ -32,7 +32,7 @@ class _Confirmation:
         if self.done.done():
             return
         try:
-            if result.status is not Status.OK:
+            if result.status is not SectionStatus.OK:
                 raise Unavailable(_failure_message(result))
             if self._action is not None:
                 self._action()
@@ -66,6 +66,6 @@ async def confirm_leadership(
 
 
 def _failure_message(answer: SectionResult) -> str:
-    if answer.status is Status.NOT_LEADER:
+    if answer.status is SectionStatus.NOT_LEADER:
         return "this node does not lead the group"
     return answer.detail or answer.status.name

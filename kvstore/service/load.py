@@ -23,7 +23,7 @@ from kvstore.codec.byteslist import ABSENT, length_at, string_at
 from kvstore.codec.command import BODY_AT
 from kvstore.codec.results import REVISIONS_AT
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
-from kvstore.replica.requests import SectionResult, Status
+from kvstore.replica.requests import SectionResult, SectionStatus
 from kvstore.service.hot_keys import HotKeySketch, counter_indexes
 from kvstore.system.histogram import Histogram
 
@@ -38,7 +38,7 @@ _ADAPT_INTERVAL_S: Final = 0.5
 """The interval at which the stride adapts to the rate of operations."""
 _SAMPLES_PER_INTERVAL: Final = int(SAMPLES_PER_S_MIN * _ADAPT_INTERVAL_S)
 
-_OK: Final = Status.OK
+_OK: Final = SectionStatus.OK
 _WRITE: Final = int(pb.SECTION_KIND_WRITE)
 _COUNT_AT: Final[dict[int, int]] = {
     pb.SECTION_KIND_WRITE: REVISIONS_AT,
@@ -68,7 +68,7 @@ class HotBy(StrEnum):
     BYTES = "bytes"
 
 
-class HotKey(NamedTuple):
+class KeyLoad(NamedTuple):
     """A key and its estimated load."""
 
     key: bytes
@@ -100,7 +100,7 @@ class LoadTracker:
     def __init__(self) -> None:
         self.latencies: Final = [Histogram() for _ in pb.SectionKind.values()]
         """The latencies of successful operations, by SectionKind."""
-        self.refused: Final = dict.fromkeys(Status, 0)
+        self.refused: Final = dict.fromkeys(SectionStatus, 0)
         """The number of failed sections, by status."""
         self.rejected_calls = 0
         """The number of calls that admission control refused."""
@@ -240,7 +240,7 @@ class LoadTracker:
         more = sum(self._totals[position]) - sum(first.totals[position])
         return more / max(1.0, now_s - first.began_s)
 
-    def hottest(self, by: HotBy, count: int, now_s: float) -> list[HotKey]:
+    def hottest(self, by: HotBy, count: int, now_s: float) -> list[KeyLoad]:
         """Returns the `count` keys, or fewer, with the most recent reads, writes or bytes, as
         chosen by `by`. The hottest comes first."""
         self._update_windows(now_s)
@@ -251,7 +251,7 @@ class LoadTracker:
             weights[key] = sum(ranking.weight(indexes) for ranking in rankings)
         span_s = max(1.0, now_s - self._windows[0].began_s)
         hottest = sorted(weights, key=lambda key: (-weights[key], key))[:count]
-        return [HotKey(key, weights[key] / span_s) for key in hottest]
+        return [KeyLoad(key, weights[key] / span_s) for key in hottest]
 
 
 def _sample_write(body: bytes, count: int, position: int) -> tuple[bytes, int]:

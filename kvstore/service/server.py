@@ -28,9 +28,9 @@ from kvstore.service.rpc.handlers import (
     KV,
     PEER,
     RECOVERY,
+    CallRefused,
     Context,
     Methods,
-    Refusal,
     service_methods,
 )
 from kvstore.service.rpc.handshakes import TlsHandshakeQueue
@@ -245,7 +245,7 @@ class HealthService:
         """Returns whether the node is serving. Fails with NOT_FOUND for an unknown service name."""
         status = self._status(request.service)
         if status == health_pb2.HealthCheckResponse.SERVICE_UNKNOWN:
-            raise Refusal(Code.NOT_FOUND, f"there is no service {request.service!r} here")
+            raise CallRefused(Code.NOT_FOUND, f"there is no service {request.service!r} here")
         return health_pb2.HealthCheckResponse(status=status)
 
     async def watch(self, request: health_pb2.HealthCheckRequest, context: Context) -> None:

@@ -79,7 +79,7 @@ class File(Protocol):
         """Closes the file."""
 
 
-class Lock(Protocol):
+class FileLock(Protocol):
     """A held file lock. It is released at the latest when the process exits."""
 
     def release(self) -> None:
@@ -118,7 +118,7 @@ class FileSystem(Protocol):
     def free_bytes(self, path: str) -> int:
         """Returns the space available to this user on the file system that holds `path`."""
 
-    def lock(self, path: str, holder: bytes) -> Lock:
+    def lock(self, path: str, holder: bytes) -> FileLock:
         """Locks the file at `path` exclusively, creating it if necessary.
 
         Writes `holder` into the file for other processes to read, unless the disk is full. Raises

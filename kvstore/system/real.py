@@ -21,7 +21,7 @@ from threading import Thread
 from typing import Final, TypeVar
 
 from kvstore.system.boot_time import boot_time
-from kvstore.system.environment import File, Lock
+from kvstore.system.environment import File, FileLock
 from kvstore.system.file_errors import FileErrorKind, classify_error
 
 T = TypeVar("T")
@@ -250,7 +250,7 @@ class SystemFileSystem:
         # some file systems report only one
         return found.f_bavail * (found.f_frsize or found.f_bsize)
 
-    def lock(self, path: str, holder: bytes) -> Lock:
+    def lock(self, path: str, holder: bytes) -> FileLock:
         """Locks the file at `path` and writes `holder` to it. Raises BlockingIOError if held."""
         descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, _FILE_MODE)
         try:

@@ -26,7 +26,13 @@ from kvstore.codec.limits import Limits
 from kvstore.codec.range_check import RangeCheck, encode_range_check
 from kvstore.codec.read_level import encode_level_read
 from kvstore.codec.record import encode_record
-from kvstore.codec.transaction import Comparison, Operations, Relation, Subject, Transaction
+from kvstore.codec.transaction import (
+    Comparison,
+    Operations,
+    PartitionTransaction,
+    Relation,
+    Subject,
+)
 from kvstore.codec.watch import events, history
 from kvstore.errors import InvalidArgument
 from kvstore.service.kv.validate import check_command
@@ -48,13 +54,13 @@ CHANGES = [
         Mutation(Action.DELETE, if_value=b"old", returns_previous=True),
     )
 ]
-TRANSACTION = Transaction(
+TRANSACTION = PartitionTransaction(
     [Comparison(b"a", Subject.VERSION, Relation.LESS, bytes(8))],
     Operations(b"\1\3\5", [b"a", b"b", b"c"], [b"v", CHANGES[0], b""]),
     Operations(),
 )
 RANGE = RangeCheck(b"a", b"b", 1, 2)
-WITH_RANGE = Transaction([], TRANSACTION.then, Operations(), [RANGE])
+WITH_RANGE = PartitionTransaction([], TRANSACTION.then, Operations(), [RANGE])
 ARGUMENTS = [
     (OperationKind.CHANGE, CHANGES[0]),
     (OperationKind.TRANSACTION, transaction.encode_transaction(TRANSACTION)),

@@ -18,9 +18,9 @@ from kvstore.codec.transaction import (
     BranchResult,
     Comparison,
     Operations,
+    PartitionTransaction,
     Relation,
     Subject,
-    Transaction,
     decode_branch_result,
     decode_transaction,
     encode_branch_result,
@@ -66,11 +66,11 @@ def some_operations(draw: st.DrawFn) -> Operations:
 
 
 transactions = st.builds(
-    Transaction, st.lists(comparisons, max_size=4), some_operations(), some_operations()
+    PartitionTransaction, st.lists(comparisons, max_size=4), some_operations(), some_operations()
 )
 
 NOTHING = Operations(b"", [], [])
-TRANSACTION = Transaction(
+TRANSACTION = PartitionTransaction(
     [
         Comparison(b"a", Subject.VALUE, Relation.EQUAL, b"x"),
         Comparison(b"a", Subject.MOD_REVISION, Relation.LESS, number_operand(9)),
@@ -129,13 +129,13 @@ def test_the_numbers_of_subjects_relations_and_branches_are_stable() -> None:
 
 
 @given(transactions)
-def test_a_transaction_round_trips(transaction: Transaction) -> None:
+def test_a_transaction_round_trips(transaction: PartitionTransaction) -> None:
     assert decode_transaction(encode_transaction(transaction)) == transaction
 
 
 @given(transactions)
 def test_a_transaction_lists_the_keys_of_its_comparisons_and_both_branches(
-    transaction: Transaction,
+    transaction: PartitionTransaction,
 ) -> None:
     named = [each.key for each in transaction.comparisons]
     named += [*transaction.then.keys, *transaction.otherwise.keys]
@@ -151,11 +151,11 @@ def test_a_transaction_is_timed_if_either_branch_sets_a_ttl(
     # A put whose value looks like such a change sets no TTL.
     some = Operations(bytes((PUT, CHANGE)), [b"k", b"k"], [b"\5\x08", change])
     branches = (some, NOTHING) if taken else (NOTHING, some)
-    assert Transaction([], *branches).is_timed is (ttl_ms is not None)
+    assert PartitionTransaction([], *branches).is_timed is (ttl_ms is not None)
 
 
 @given(transactions)
-def test_truncations_and_trailing_bytes_are_refused(transaction: Transaction) -> None:
+def test_truncations_and_trailing_bytes_are_refused(transaction: PartitionTransaction) -> None:
     assert_every_truncation_is_refused(decode_transaction, encode_transaction(transaction))
     assert_trailing_bytes_are_refused(decode_transaction, encode_transaction(transaction))
 
@@ -175,7 +175,7 @@ def test_arbitrary_bytes_raise_only_codec_error(data: bytes, head: bytes) -> Non
 
 def with_operation(kind: int, argument: bytes) -> bytes:
     operations = Operations(bytes((kind,)), [b"k"], [argument])
-    return encode_transaction(Transaction([], operations, NOTHING))
+    return encode_transaction(PartitionTransaction([], operations, NOTHING))
 
 
 @pytest.mark.parametrize(
@@ -210,7 +210,7 @@ def test_a_truncated_result_or_one_with_an_unknown_branch_is_refused() -> None:
 def test_the_maximum_number_of_operations_is_accepted_and_one_more_is_refused() -> None:
     def of(count: int) -> bytes:
         gets = Operations(bytes((GET,)) * count, [b"k"] * count, [b""] * count)
-        return encode_transaction(Transaction([], gets, NOTHING))
+        return encode_transaction(PartitionTransaction([], gets, NOTHING))
 
     assert len(decode_transaction(of(OPERATIONS_MAX)).then.keys) == OPERATIONS_MAX
     with pytest.raises(CodecError, match=f"the limit is {OPERATIONS_MAX}"):

@@ -11,14 +11,14 @@ from kvstore.codec.steps import Commit, Prepare, encode_commit, encode_prepare
 from kvstore.codec.transaction import (
     Comparison,
     Operations,
+    PartitionTransaction,
     Relation,
     Subject,
-    Transaction,
     encode_transaction,
 )
 from kvstore.codec.weight import COMPLEX_WEIGHT_MAX, count_that_fits, weight_bound, weight_of
 
-SMALLEST = Transaction(
+SMALLEST = PartitionTransaction(
     [Comparison(b"", Subject.VALUE, Relation.EQUAL, b"")] * 1000,
     Operations(bytes([OperationKind.DELETE]) * 23, [b""] * 23, [b""] * 23),
     Operations(),

@@ -7,7 +7,7 @@ import pytest
 from kvstore.cluster.ids import GroupId, PartitionId, ReplicaId, group_of
 from kvstore.cluster.raft.messages import AppendResponse
 from kvstore.control.compactor import CompactionPolicy
-from kvstore.replica.requests import Status
+from kvstore.replica.requests import SectionStatus
 from kvstore.system.environment import GroupMessage
 from tests.replica.world import LONG_TICKS, Member, RecordedReply, World
 
@@ -43,7 +43,7 @@ def load(world: World, puts: int) -> None:
     for _ in range(puts):
         written = put(world, BUSY)
         world.tick()
-        assert written.status is Status.OK
+        assert written.status is SectionStatus.OK
 
 
 def hold_back(world: World, group: GroupId) -> None:
@@ -73,7 +73,7 @@ def test_entries_applied_during_an_engine_flush_stay_in_the_log(world: World) ->
     applied_before = late.core.applied
     assert applied_before < late.core.last_index
     world.deliver = deliver  # type: ignore[method-assign]
-    world.until(lambda: open_write.status is Status.OK)
+    world.until(lambda: open_write.status is SectionStatus.OK)
     member.flush_worker.release()
     member.flush_worker.is_holding = True
     world.run()

@@ -13,7 +13,7 @@ from kvstore.control.compactor import CompactionPolicy
 from kvstore.errors import CorruptionError, ResourceExhausted
 from kvstore.proof.simulation.fingerprint import fingerprint
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
-from kvstore.replica.requests import Status
+from kvstore.replica.requests import SectionStatus
 from kvstore.replica.space import Space
 from kvstore.storage.state.position import load_position
 from tests.replica.world import LONG_TICKS, Member, World, value_of
@@ -37,7 +37,7 @@ def load(world: World, rounds: int, keys: int = 10) -> None:
         world.until(lambda key=key: leads(world, key))  # type: ignore[misc]
         written = world.put(key, VALUE + b"%d" % number)
         world.until(lambda written=written: written.status is not None)  # type: ignore[misc]
-        assert written.status is Status.OK
+        assert written.status is SectionStatus.OK
 
 
 def write_until_failure(world: World, member: Member) -> None:

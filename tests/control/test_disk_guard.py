@@ -13,7 +13,7 @@ from kvstore.commitlog.commit_log import CommitLogFailed
 from kvstore.errors import ResourceExhausted
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
 from kvstore.replica.host import Host
-from kvstore.replica.requests import Status
+from kvstore.replica.requests import SectionStatus
 from kvstore.replica.space import Space
 from kvstore.storage.engine.engine import WriteBatch
 from tests.replica.world import RAFT, Member, World, value_of
@@ -52,7 +52,9 @@ def leader(world: World) -> ReplicaId:
     return found
 
 
-def put(world: World, key: bytes, value: bytes, at: ReplicaId | None = None) -> Status | None:
+def put(
+    world: World, key: bytes, value: bytes, at: ReplicaId | None = None
+) -> SectionStatus | None:
     """Writes a key, and returns the status after five ticks (None if it is still pending)."""
     written = world.put(key, value, at)
     for _ in range(5):
@@ -83,12 +85,12 @@ def empty(*members: Member) -> None:
 def test_a_leader_short_of_space_transfers_leadership_and_writes_continue(world: World) -> None:
     old = leader(world)
     member = world.members[old]
-    assert put(world, b"k", b"1") is Status.OK
+    assert put(world, b"k", b"1") is SectionStatus.OK
     fill(member)
     world.until(lambda: member.host.space.space is Space.NONE)
     world.until(lambda: leader(world) != old)
     for number in range(20):
-        assert put(world, b"k", b"%d" % number) is Status.OK
+        assert put(world, b"k", b"%d" % number) is SectionStatus.OK
     # It is the preferred leader, but does not regain leadership while its disk is full.
     world.tick(10 * RAFT.election_ticks_max)
     assert not any(replica.is_leader for replica in member.host.replicas.values())
@@ -109,10 +111,10 @@ def test_a_node_without_descriptors_refuses_writes_and_recovers_automatically(
         for member in members:
             patch.setattr(member.files, "open", no_file)
         value = b"x" * (world.segment_bytes // 8)
-        world.until(lambda: put(world, b"k", value) is not Status.OK)
+        world.until(lambda: put(world, b"k", value) is not SectionStatus.OK)
         assert "ulimit -n" in world.members[leader(world)].host.space.reason
         assert get(world, b"k") == value
-    world.until(lambda: put(world, b"k", b"again") is Status.OK)
+    world.until(lambda: put(world, b"k", b"again") is SectionStatus.OK)
     assert world.problems() == []
 
 
@@ -125,7 +127,7 @@ def test_a_follower_with_a_full_disk_acknowledges_nothing_and_catches_up_later(
     world.until(lambda: follower.host.space.space is Space.NONE)
     before = follower.host.replicas[GROUP].core.last_index
     for number in range(20):
-        assert put(world, b"k", b"%d" % number, at) is Status.OK
+        assert put(world, b"k", b"%d" % number, at) is SectionStatus.OK
     assert follower.host.replicas[GROUP].core.last_index == before
     assert leader(world) == at
     empty(follower)
@@ -135,12 +137,12 @@ def test_a_follower_with_a_full_disk_acknowledges_nothing_and_catches_up_later(
 
 
 def test_with_all_disks_full_writes_fail_definitely_and_reads_continue(world: World) -> None:
-    assert put(world, b"k", b"1") is Status.OK
+    assert put(world, b"k", b"1") is SectionStatus.OK
     fill(*world.nodes)
     world.until(lambda: all(m.host.space.space is Space.NONE for m in world.nodes))
     last = world.members[leader(world)].host.replicas[GROUP].core.last_index
     refused = world.put(b"k", b"2")
-    assert refused.status is Status.OVERLOADED, "at once"
+    assert refused.status is SectionStatus.OVERLOADED, "at once"
     assert refused.response is not None
     assert f"n{leader(world)}" in refused.response.detail
     assert "free some space" in refused.response.detail
@@ -148,10 +150,10 @@ def test_with_all_disks_full_writes_fail_definitely_and_reads_continue(world: Wo
     world.crash(leader(world))  # forces an election, and the new leader's first entry
     world.until(lambda: world.leader_of(GROUP) is not None)
     assert get(world, b"k") == b"1"
-    assert put(world, b"k", b"3") is Status.OVERLOADED
+    assert put(world, b"k", b"3") is SectionStatus.OVERLOADED
     assert world.members[leader(world)].host.replicas[GROUP].core.last_index <= last + 2
     empty(*world.nodes)
-    world.until(lambda: put(world, b"k", b"4") is Status.OK)
+    world.until(lambda: put(world, b"k", b"4") is SectionStatus.OK)
     assert get(world, b"k") == b"4"
     assert world.problems() == []
 
@@ -167,7 +169,7 @@ def test_writes_that_were_not_proposed_are_refused_when_space_runs_short(world: 
     assert waiting.status is None
     member.host.space.record_measurement(0, log_has_space=True)
     world.tick()
-    assert waiting.status is Status.OVERLOADED
+    assert waiting.status is SectionStatus.OVERLOADED
 
 
 @pytest.mark.parametrize("size", [1, 3])
@@ -196,8 +198,8 @@ def test_a_log_that_ran_out_of_space_resumes_without_leaving_a_hole(
     empty(*world.nodes)
     world.until(lambda: not any(member.host.pipeline.is_refused for member in world.nodes))
     world.until(lambda: world.leader_of(GROUP) is not None)
-    world.until(lambda: put(world, b"last", b"x") is Status.OK)
-    acknowledged = [n for n, each in enumerate(answers) if each.status is Status.OK]
+    world.until(lambda: put(world, b"last", b"x") is SectionStatus.OK)
+    acknowledged = [n for n, each in enumerate(answers) if each.status is SectionStatus.OK]
     assert len(acknowledged) >= 3
     assert world.problems() == []
     for me in world.members_ids:
@@ -222,12 +224,12 @@ def test_entries_that_a_full_engine_refuses_are_applied_later_in_order() -> None
     assert space_of(host) is Space.ENOUGH, "the engine may just be falling behind"
     world.tick(20)
     assert space_of(host) is Space.NONE
-    assert world.put(b"k", b"refused").status is Status.OVERLOADED
+    assert world.put(b"k", b"refused").status is SectionStatus.OVERLOADED
     engine.is_full = False
     world.tick(2)
-    assert [each.status for each in answers] == [Status.OK] * 5
+    assert [each.status for each in answers] == [SectionStatus.OK] * 5
     assert get(world, b"k") == b"4"
-    world.until(lambda: put(world, b"k", b"again") is Status.OK)
+    world.until(lambda: put(world, b"k", b"again") is SectionStatus.OK)
     assert world.problems() == []
 
 
@@ -291,7 +293,7 @@ def test_a_leader_with_a_stuck_disk_steps_down_if_no_transfer_is_possible(world:
 
 def test_a_stuck_leader_that_no_node_could_replace_keeps_serving_reads(world: World) -> None:
     at = leader(world)
-    assert put(world, b"k", b"1") is Status.OK
+    assert put(world, b"k", b"1") is SectionStatus.OK
     down = next(me for me in world.members_ids if me != at)
     world.crash(down)
     member = world.members[at]

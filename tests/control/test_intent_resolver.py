@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from kvstore.codec.steps import INTENT_MS_MAX, Prepare, TxnStatus, TxnStatusKind
-from kvstore.codec.transaction import Operations, Transaction
+from kvstore.codec.transaction import Operations, PartitionTransaction
 from kvstore.control import intent_resolver as open_transactions
 from kvstore.control.intent_resolver import IntentResolver
 from kvstore.errors import Unavailable
@@ -64,7 +64,7 @@ async def test_a_transaction_is_aborted_at_the_intent_age_limit_despite_a_longer
     monkeypatch.setattr(open_transactions, "abort", abort)
     resolver: Any = IntentResolver.__new__(IntentResolver)
     resolver._client, resolver._host = None, SimpleNamespace(clock_ms=lambda _replica: age_ms)
-    part = Transaction([], Operations(), Operations())
+    part = PartitionTransaction([], Operations(), Operations())
     intent = Intent(1, 0, Prepare(b"T" * 16, 3_600_000, b"home", part), claims_of(part))
     await resolver._check_and_resolve(SimpleNamespace(is_leader=True), intent)
     assert aborted == aborts

@@ -31,7 +31,7 @@ from kvstore.proof.simulation.checkers import all_checkers
 from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
 from kvstore.replica.log.log_records import RecordKind, decode_member_epoch
-from kvstore.replica.requests import Status
+from kvstore.replica.requests import SectionStatus
 from kvstore.replica.snapshot import partials
 from kvstore.storage.engine.keys import replica_prefix
 from kvstore.system.environment import GroupMessage
@@ -127,7 +127,7 @@ class MovingWorld(World):
         for _ in range(10):
             asked = {key: ask(key) for key in KEYS if key not in done}
             self.until(lambda asked=asked: all(each.status for each in asked.values()))
-            done |= {key: each for key, each in asked.items() if each.status is Status.OK}
+            done |= {key: each for key, each in asked.items() if each.status is SectionStatus.OK}
             if len(done) == len(KEYS):
                 return done
             self.tick()
@@ -336,8 +336,8 @@ def test_removing_a_replica_completes_its_pending_requests(world: MovingWorld) -
     host = world.members[leader].host
     host.remove_replica(host.replicas[GROUP])
     written, *reads = [each.status for each in waiting]
-    assert written is Status.UNKNOWN, "other replicas may have the entry"
-    assert reads == [Status.NOT_LEADER, Status.BEHIND, Status.BEHIND]
+    assert written is SectionStatus.UNKNOWN, "other replicas may have the entry"
+    assert reads == [SectionStatus.NOT_LEADER, SectionStatus.BEHIND, SectionStatus.BEHIND]
     host.tick()
     world.run()
     assert world.problems() == []

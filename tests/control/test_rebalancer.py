@@ -13,7 +13,7 @@ from kvstore.cluster.errors import ProposalRefused
 from kvstore.cluster.ids import META_GROUP, GroupId, ReplicaId
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.cluster.partition.meta import MetaCommand
-from kvstore.cluster.partition.outlook import GroupReport, NodeReport
+from kvstore.cluster.partition.outlook import GroupReport, NodeObservation
 from kvstore.control.rebalancer import Rebalancer
 from kvstore.replica.host import Host
 from tests.partition.elastic import SETTINGS, ElasticCluster, elastic, loads, settled
@@ -59,7 +59,7 @@ class Leader:
         self.count += 1
         return True
 
-    def nodes(self) -> Mapping[ReplicaId, NodeReport]:
+    def nodes(self) -> Mapping[ReplicaId, NodeObservation]:
         return self.cluster.node_reports()
 
     def groups(self) -> Mapping[GroupId, GroupReport]:

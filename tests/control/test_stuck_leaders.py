@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from kvstore.cluster.disk_watch import DiskTimeout
 from kvstore.cluster.ids import GroupId, ReplicaId
-from kvstore.replica.requests import Status
+from kvstore.replica.requests import SectionStatus
 from tests.replica.world import RAFT, World
 
 GROUP = GroupId(1)
@@ -34,7 +34,7 @@ def assert_reads_are_served(world: World, leader: ReplicaId) -> None:
     assert world.leader_of(GROUP) == leader
     read = world.get(b"key")
     world.run()
-    assert read.status is Status.OK
+    assert read.status is SectionStatus.OK
 
 
 def test_a_stuck_leader_serves_reads_if_a_follower_is_down() -> None:

@@ -13,10 +13,10 @@ from random import Random
 
 from kvstore.proof.judge.history import History
 from kvstore.proof.judge.operation import Operation, OpKind, OpOutcome, RecordedReceipt
-from kvstore.proof.judge.stream import ChangeKind, RecordedChange, RecordedStream
+from kvstore.proof.judge.stream import RecordedChange, RecordedChangeKind, RecordedStream
 
 PREFIX = b"w/"
-PUT, DELETE, EXPIRY = ChangeKind.PUT, ChangeKind.DELETE, ChangeKind.EXPIRY
+PUT, DELETE, EXPIRY = RecordedChangeKind.PUT, RecordedChangeKind.DELETE, RecordedChangeKind.EXPIRY
 
 
 @dataclass(frozen=True)
@@ -92,7 +92,7 @@ class Store:
         self.history.add(operation)
 
     def _append_change(
-        self, partition: int, kind: ChangeKind, key: bytes, value: bytes | None
+        self, partition: int, kind: RecordedChangeKind, key: bytes, value: bytes | None
     ) -> int:
         log = self.logs[partition]
         change = RecordedChange(partition, len(log) + 1, kind, key, value)
@@ -160,7 +160,7 @@ Plant = Callable[[Random, History], None]
 
 
 def _part(
-    random: Random, history: History, kind: ChangeKind = PUT
+    random: Random, history: History, kind: RecordedChangeKind = PUT
 ) -> tuple[Operation, RecordedChange]:
     """Picks a stream that resumes from a cursor, and a change in it."""
     parts = [each for each in history.operations if each.stream and each.stream.after]
@@ -183,7 +183,7 @@ def _changes(part: Operation) -> list[RecordedChange]:
     return list(part.stream.changes)
 
 
-def miss_a(kind: ChangeKind) -> Plant:
+def miss_a(kind: RecordedChangeKind) -> Plant:
     """One stream skips a change."""
 
     def plant(random: Random, history: History) -> None:

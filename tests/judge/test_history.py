@@ -11,7 +11,7 @@ import pytest
 from kvstore.errors import ConfigurationError
 from kvstore.proof.judge.history import History
 from kvstore.proof.judge.operation import Operation, OpKind, OpOutcome, RecordedReceipt, TxnStep
-from kvstore.proof.judge.stream import ChangeKind, RecordedChange, RecordedStream
+from kvstore.proof.judge.stream import RecordedChange, RecordedChangeKind, RecordedStream
 from tests.judge.histories import RegisterHistoryConfig, good_history
 
 LINE: dict[str, object] = {
@@ -65,9 +65,11 @@ def test_a_history_round_trips_through_a_file(tmp_path: Path) -> None:
             receipt=RecordedReceipt(4, 1, "linearizable"),
         )
     )
-    change = RecordedChange(2, 7, ChangeKind.PUT, b"\xff", b"v", (5, b"\xfe"), is_snapshot=True)
+    change = RecordedChange(
+        2, 7, RecordedChangeKind.PUT, b"\xff", b"v", (5, b"\xfe"), is_snapshot=True
+    )
     stream = RecordedStream(
-        {2: 4}, {2: 9, 3: 1}, (change, RecordedChange(2, 8, ChangeKind.EXPIRY, b"k"))
+        {2: 4}, {2: 9, 3: 1}, (change, RecordedChange(2, 8, RecordedChangeKind.EXPIRY, b"k"))
     )
     history.add(Operation(1, OpKind.WATCH, b"", 1, OpOutcome.OK, 2, stream=stream))
     steps = (

@@ -11,7 +11,7 @@ import pytest
 from kvstore.codec.change import Fence
 from kvstore.errors import ConfigurationError
 from kvstore.proof.judge.call import (
-    Action,
+    AccessAction,
     AtomicScope,
     Feature,
     KeyAccess,
@@ -23,7 +23,7 @@ from kvstore.proof.judge.judge import judge
 from kvstore.proof.judge.judgement import Verdict
 from kvstore.proof.judge.mixed.feature_pairs import count_feature_pairs
 from kvstore.proof.judge.operation import Operation, OpKind, OpOutcome
-from kvstore.proof.judge.stream import ChangeKind, RecordedChange, RecordedStream
+from kvstore.proof.judge.stream import RecordedChange, RecordedChangeKind, RecordedStream
 
 A, B, FAR = b"a", b"b", b"far"
 PARTITIONS = {A: 0, B: 0, FAR: 1}
@@ -32,11 +32,11 @@ END = 1000
 
 
 def put(key: bytes, value: bytes, **more: Any) -> KeyAccess:
-    return KeyAccess(Action.PUT, key, value, **more)
+    return KeyAccess(AccessAction.PUT, key, value, **more)
 
 
 def get(key: bytes, value: bytes | None) -> KeyAccess:
-    return KeyAccess(Action.GET, key, value)
+    return KeyAccess(AccessAction.GET, key, value)
 
 
 class HistoryBuilder:
@@ -69,7 +69,13 @@ class HistoryBuilder:
         self, key: bytes, value: bytes | None, transaction: str | None = None, expires: bool = False
     ) -> None:
         """Records the next change in the partition of `key`."""
-        kind = ChangeKind.EXPIRY if expires else ChangeKind.PUT if value else ChangeKind.DELETE
+        kind = (
+            RecordedChangeKind.EXPIRY
+            if expires
+            else RecordedChangeKind.PUT
+            if value
+            else RecordedChangeKind.DELETE
+        )
         partition = PARTITIONS[key]
         self.revisions[partition] += 1
         revision = self.revisions[partition]
@@ -106,15 +112,15 @@ def story() -> HistoryBuilder:
 
 
 def test_all_kinds_of_writes_on_one_key_are_explained(story: HistoryBuilder) -> None:
-    story.call(2, 3, KeyAccess(Action.INCREMENT, A, b"5", result=6))
+    story.call(2, 3, KeyAccess(AccessAction.INCREMENT, A, b"5", result=6))
     story.change(A, b"6")
-    story.call(4, None, KeyAccess(Action.APPEND, A, b"+7"))
+    story.call(4, None, KeyAccess(AccessAction.APPEND, A, b"+7"))
     story.change(A, b"6+7")
-    story.call(5, 6, KeyAccess(Action.INCREMENT, A, b"8"), refusal=RefusalReason.NOT_A_NUMBER)
-    story.call(7, 8, KeyAccess(Action.TOUCH, A, ttl_s=1.0, result=1))
+    story.call(5, 6, KeyAccess(AccessAction.INCREMENT, A, b"8"), refusal=RefusalReason.NOT_A_NUMBER)
+    story.call(7, 8, KeyAccess(AccessAction.TOUCH, A, ttl_s=1.0, result=1))
     story.change(A, b"6+7")
     story.change(A, None, expires=True)
-    story.call(10, 11, KeyAccess(Action.DELETE, A, result=0))
+    story.call(10, 11, KeyAccess(AccessAction.DELETE, A, result=0))
     story.call(10, 11, put(A, b"09", if_value=b"6+7"), refusal=RefusalReason.CONDITION)
     story.call(12, None, put(A, b"010"))
     assert story.finding() == ""
@@ -136,7 +142,7 @@ def test_a_failed_call_that_changed_a_key_is_found(story: HistoryBuilder) -> Non
 
 
 def test_a_call_that_took_effect_twice_is_found(story: HistoryBuilder) -> None:
-    story.call(2, 3, KeyAccess(Action.INCREMENT, A, b"5"))
+    story.call(2, 3, KeyAccess(AccessAction.INCREMENT, A, b"5"))
     story.change(A, b"6")
     story.change(A, b"11")
     assert "took effect twice" in story.finding()
@@ -147,14 +153,14 @@ def test_a_call_that_took_effect_twice_is_found(story: HistoryBuilder) -> None:
     [
         put(A, b"02", if_revision=0),
         put(A, b"02", revision=7),
-        KeyAccess(Action.INCREMENT, A, b"1", result=3),
+        KeyAccess(AccessAction.INCREMENT, A, b"1", result=3),
     ],
 )
 def test_conditions_and_results_must_fit_the_state_before(
     story: HistoryBuilder, access: KeyAccess
 ) -> None:
     story.call(2, 3, access)
-    story.change(A, b"02" if access.action is Action.PUT else b"2")
+    story.change(A, b"02" if access.action is AccessAction.PUT else b"2")
     assert "do not explain" in story.finding()
 
 
@@ -166,7 +172,7 @@ def test_a_refusal_although_the_condition_held_is_found(story: HistoryBuilder) -
 @pytest.mark.parametrize(("changes", "found"), [(1, "no change of its own"), (2, ""), (3, "left")])
 def test_each_delete_has_one_change(story: HistoryBuilder, changes: int, found: str) -> None:
     for _ in range(2):
-        story.call(2, 9, KeyAccess(Action.DELETE, A, result=1))
+        story.call(2, 9, KeyAccess(AccessAction.DELETE, A, result=1))
     for number in range(changes):
         story.change(A, None)
         story.write(2, 9, A, b"0%d" % (2 + number))
@@ -317,7 +323,7 @@ def test_a_watch_delivers_each_change_once_and_in_order(
     story.write(3, 4, A, b"02")
     story.write(5, 6, A, b"03")
     stream = RecordedStream({0: after}, {0: 3}, tuple(story.changes[each] for each in given))
-    story.call(2, 7, KeyAccess(Action.WATCH, A), stream=stream)
+    story.call(2, 7, KeyAccess(AccessAction.WATCH, A), stream=stream)
     finding = story.finding()
     assert found in finding
     assert bool(finding) == bool(found)
@@ -326,7 +332,9 @@ def test_a_watch_delivers_each_change_once_and_in_order(
 def test_a_watch_gives_the_right_previous_record(story: HistoryBuilder) -> None:
     story.write(3, 4, A, b"02")
     wrong = replace(story.changes[1], previous=(1, b"00"))
-    story.call(2, 7, KeyAccess(Action.WATCH, A), stream=RecordedStream({0: 1}, {0: 2}, (wrong,)))
+    story.call(
+        2, 7, KeyAccess(AccessAction.WATCH, A), stream=RecordedStream({0: 1}, {0: 2}, (wrong,))
+    )
     assert "wrong previous record" in story.finding()
 
 

@@ -11,7 +11,7 @@ from kvstore.proof.judge.history import History
 from kvstore.proof.judge.judge import judge
 from kvstore.proof.judge.judgement import Guarantee, Judgement, Verdict
 from kvstore.proof.judge.operation import Operation, OpKind, OpOutcome, RecordedReceipt
-from kvstore.proof.judge.stream import ChangeKind, RecordedChange, RecordedStream
+from kvstore.proof.judge.stream import RecordedChange, RecordedChangeKind, RecordedStream
 from tests.judge.streamed import PLANTS, Plant, StreamHistoryConfig, good_streams
 
 
@@ -43,7 +43,7 @@ def test_planted_bugs_are_found(plant: Plant, seed: int) -> None:
 
 
 def put(revision: int, key: bytes, value: bytes | None) -> RecordedChange:
-    return RecordedChange(0, revision, ChangeKind.PUT, key, value)
+    return RecordedChange(0, revision, RecordedChangeKind.PUT, key, value)
 
 
 def wrote(at_ns: int, key: bytes, value: bytes, revision: int | None = None) -> Operation:

@@ -32,7 +32,7 @@ from kvstore.cluster.partition.meta import (
     SetDraining,
     apply,
 )
-from kvstore.cluster.partition.outlook import GroupReport, NodeReport, PlannerSettings
+from kvstore.cluster.partition.outlook import GroupReport, NodeObservation, PlannerSettings
 from kvstore.cluster.partition.planner import Plan, plan
 from kvstore.cluster.partition.regrouping import Members, next_membership
 from kvstore.codec.routing import hash64
@@ -127,9 +127,9 @@ class ElasticCluster:
         assert node is not None
         return node.node_id
 
-    def node_reports(self) -> dict[ReplicaId, NodeReport]:
+    def node_reports(self) -> dict[ReplicaId, NodeObservation]:
         return {
-            node.replica: NodeReport(
+            node.replica: NodeObservation(
                 self.silent_s[node.replica],
                 self.free_bytes.get(node.replica, 1 << 50),
                 *self.node_settings.get(node.replica, (None, None)),

@@ -7,7 +7,7 @@ import pytest
 from kvstore.cluster.ids import NodeId, ReplicaId
 from kvstore.cluster.partition.drain import check_drain, leaderless_partition
 from kvstore.cluster.partition.meta import RemoveNode
-from kvstore.cluster.partition.outlook import NodeReport
+from kvstore.cluster.partition.outlook import NodeObservation
 from tests.partition.elastic import MIB, SETTINGS, elastic, loads, settled
 
 ONE, TWO, THREE = map(ReplicaId, (1, 2, 3))
@@ -114,6 +114,7 @@ def test_a_node_that_has_not_reported_its_free_space_does_not_block_a_drain() ->
     cluster = settled(elastic(3))
     cluster.join("newcomer")
     nodes = {
-        replica: NodeReport(known.silent_s) for replica, known in cluster.node_reports().items()
+        replica: NodeObservation(known.silent_s)
+        for replica, known in cluster.node_reports().items()
     }
     assert not check_drain(cluster.map, NodeId("n2"), nodes, cluster.group_reports(), SETTINGS)

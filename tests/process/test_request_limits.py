@@ -39,7 +39,7 @@ from kvstore.codec.tokens import CURSOR_CHARACTERS_MAX
 from kvstore.codec.transaction import (
     OPERATIONS_MAX,
     Operations,
-    Transaction,
+    PartitionTransaction,
     encode_transaction,
     retry_reason,
 )
@@ -342,7 +342,7 @@ def command(kind: OperationKind, argument: bytes, count: int) -> tuple[int, byte
 
 def transactions(count: int, parts: int) -> tuple[int, bytes]:
     then = Operations(bytes([OperationKind.CHANGE]) * parts, [KEY] * parts, [CHANGE] * parts)
-    argument = encode_transaction(Transaction([], then, Operations()))
+    argument = encode_transaction(PartitionTransaction([], then, Operations()))
     return command(OperationKind.TRANSACTION, argument, count)
 
 
@@ -387,7 +387,7 @@ def test_transactions_past_the_limit_of_a_section_are_postponed(nodes: Nodes) ->
 
 def test_a_list_of_a_million_entries_is_refused_by_its_count(nodes: Nodes) -> None:
     million = encode_list([b""] * 1_000_000)
-    empty = encode_transaction(Transaction([], Operations(), Operations()))
+    empty = encode_transaction(PartitionTransaction([], Operations(), Operations()))
     hidden = empty[:7] + million  # in place of the keys of its first branch
     bodies = [
         command(OperationKind.TRANSACTION, hidden, 1),

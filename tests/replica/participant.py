@@ -16,8 +16,8 @@ from kvstore.codec.steps import (
     encode_resolve,
     is_timed_operation,
 )
-from kvstore.codec.transaction import Operations, Transaction
-from kvstore.replica.requests import Status
+from kvstore.codec.transaction import Operations, PartitionTransaction
+from kvstore.replica.requests import SectionStatus
 from tests.replica.world import LONG_TICKS, RAFT, RecordedReply, World
 from tests.storage.apply.test_changes import operations
 
@@ -25,7 +25,7 @@ GROUP = group_of(PartitionId(0))
 
 
 def prepare(name, *steps, ranges=()):
-    part = Transaction([], operations(*steps), Operations(), ranges)
+    part = PartitionTransaction([], operations(*steps), Operations(), ranges)
     step = Prepare(name.ljust(16), 1000, b"home", part)
     return OperationKind.PREPARE, b"any", encode_prepare(step)
 
@@ -70,7 +70,7 @@ class Participant(World):
     def do(self, *steps):
         """Applies a command and returns the extras of its results."""
         reply = self.send(*steps)
-        assert reply.status is Status.OK
+        assert reply.status is SectionStatus.OK
         return decode_results(reply.response.result).extras or [None] * len(steps)
 
     def step(self, step):

@@ -17,7 +17,7 @@ from kvstore.replica.admission import (
     AdmissionLimits,
 )
 from kvstore.replica.replica import Replica
-from kvstore.replica.requests import ReadRequest, SectionResult, Status, WriteRequest
+from kvstore.replica.requests import ReadRequest, SectionResult, SectionStatus, WriteRequest
 from tests.replica.world import RecordedReply
 
 ME, PEER = ReplicaId(1), ReplicaId(2)
@@ -139,7 +139,7 @@ def test_a_request_times_out_at_its_deadline_and_not_before() -> None:
     controller.tick()
     assert reply.status is None
     controller.tick()
-    assert reply.status is Status.UNAVAILABLE
+    assert reply.status is SectionStatus.UNAVAILABLE
 
 
 def test_a_write_that_times_out_is_unavailable_unless_it_was_already_proposed() -> None:
@@ -150,8 +150,8 @@ def test_a_write_that_times_out_is_unavailable_unless_it_was_already_proposed() 
     request.is_proposed = True
     controller.expire_in(request, 1)
     controller.tick()
-    assert waiting.status is Status.UNAVAILABLE
-    assert proposed.status is Status.UNKNOWN
+    assert waiting.status is SectionStatus.UNAVAILABLE
+    assert proposed.status is SectionStatus.UNKNOWN
 
 
 def test_a_settled_request_gets_no_second_response_and_drops_its_payload() -> None:
@@ -159,15 +159,15 @@ def test_a_settled_request_gets_no_second_response_and_drops_its_payload() -> No
     reply = RecordedReply()
     request = WriteRequest(reply, 0, b"command")
     controller.expire_in(request, 1)
-    request.settle(SectionResult(Status.OK, b"result"))
+    request.settle(SectionResult(SectionStatus.OK, b"result"))
     assert request.command == b""
     controller.tick()
-    assert reply.status is Status.OK
+    assert reply.status is SectionStatus.OK
 
 
 def test_an_abandoned_request_gets_no_response() -> None:
     reply = RecordedReply()
     request = WriteRequest(reply, 0, b"command")
     request.abandon()
-    request.settle(SectionResult(Status.OK))
+    request.settle(SectionResult(SectionStatus.OK))
     assert reply.response is None

@@ -20,7 +20,7 @@ from kvstore.codec.watch.history import RetentionCommand, encode_retention
 from kvstore.commitlog.commit_log import LogPosition, LogRecord
 from kvstore.net.wire.peer import PeerHandshake, encode_round
 from kvstore.replica.log.log_pipeline import AppendLog
-from kvstore.replica.requests import ReadRequest, Status
+from kvstore.replica.requests import ReadRequest, SectionStatus
 from tests.replica.world import LONG_TICKS, RecordedReply, World
 
 BATCHES = 50
@@ -83,7 +83,7 @@ def measure(batch: Callable[[World, int], RecordedReply], partitions: int) -> Co
         for number in numbers:
             reply = batch(world, number)
             world.run()
-            assert reply.status is Status.OK
+            assert reply.status is SectionStatus.OK
 
     run(range(BATCHES))
     world.deliver = count_bytes  # type: ignore[method-assign]

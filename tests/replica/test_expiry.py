@@ -11,7 +11,7 @@ from kvstore.codec.change import Action, Mutation, encode_change
 from kvstore.codec.command import OperationKind, encode_command
 from kvstore.proof.simulation.fingerprint import fingerprint
 from kvstore.replica.expiry import CLOCK_BEHIND_MS_MAX, EXPIRED_PER_TICK_MAX
-from kvstore.replica.requests import Status
+from kvstore.replica.requests import SectionStatus
 from kvstore.storage.state.partition_state import PartitionState
 from tests.replica.world import RAFT, TICK_MS, TICK_S, World, value_of
 
@@ -42,7 +42,7 @@ def put(world: World, keys: list[bytes], ttl_ms: int) -> None:
     assert at is not None
     written = world.write(group, command, at)
     world.run()
-    assert written.status is Status.OK
+    assert written.status is SectionStatus.OK
 
 
 def read(world: World, key: bytes = KEY) -> bytes | None:
@@ -163,7 +163,7 @@ def test_mass_expiry_does_not_block_writes(world: World) -> None:
     for number in range(4):
         written = world.put(b"w%d" % number, b"")
         world.tick()
-        assert written.status is Status.OK
+        assert written.status is SectionStatus.OK
         group = group_of(world.partition_of(KEY))
         replica = world.members[leader(world)].host.replicas[group]
         assert replica.core.last_index == replica.core.applied

@@ -7,7 +7,7 @@ import pytest
 from kvstore.cluster.levels import ELASTIC, LEVEL
 from kvstore.codec.results import decode_results
 from kvstore.replica import heavy_resolves
-from kvstore.replica.requests import Status
+from kvstore.replica.requests import SectionStatus
 from kvstore.storage.apply import applier
 from kvstore.storage.apply.range_checks import KEY_COST_BYTES
 from tests.replica.participant import GROUP, Participant, command_of, prepare, resolve
@@ -32,7 +32,7 @@ def test_no_turn_applies_more_resolves_than_the_weight_limit(monkeypatch, level)
     reply = world.write(GROUP, command_of(*prepared(world)), world.leader)
     while step(world):
         rounds.setdefault(state.revision, world.host.rounds)
-    assert (reply.status, list(rounds)) == (Status.OK, [0, 4, 8, 12])
+    assert (reply.status, list(rounds)) == (SectionStatus.OK, [0, 4, 8, 12])
     assert are_apart(list(rounds.values())[1:])
     world.tick(20)
     assert {member.host.replicas[GROUP].state.revision for member in world.nodes} == {12}

@@ -14,7 +14,7 @@ from kvstore.commitlog.commit_log import CommitLogFailed
 from kvstore.proof.simulation.fingerprint import fingerprint
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
 from kvstore.replica.admission import AdmissionLimits
-from kvstore.replica.requests import Status
+from kvstore.replica.requests import SectionStatus
 from kvstore.storage.apply.applier import RoundWork
 from kvstore.system.environment import GroupMessage
 from tests.replica.world import LONG_TICKS, RAFT, World, value_of
@@ -56,7 +56,7 @@ def test_a_cluster_of_any_size_serves(size: int) -> None:
     world.until(world.serves)
     written = world.put(KEY, b"value")
     world.run()
-    assert written.status is Status.OK
+    assert written.status is SectionStatus.OK
 
 
 def test_leadership_settles_on_the_preferred_leaders(world: World) -> None:
@@ -80,7 +80,7 @@ def test_a_write_is_acknowledged_when_a_majority_has_persisted_it(world: World) 
     assert written.status is None
     world.members[follower(world)].worker.release()
     world.run()
-    assert written.status is Status.OK
+    assert written.status is SectionStatus.OK
 
 
 def test_the_leader_sends_before_its_own_write_is_synced(world: World) -> None:
@@ -95,7 +95,7 @@ def test_the_leader_sends_before_its_own_write_is_synced(world: World) -> None:
     assert written.status is None  # nothing is applied before it is persisted here too
     member.worker.release()
     world.run()
-    assert written.status is Status.OK
+    assert written.status is SectionStatus.OK
 
 
 def test_writes_that_arrive_during_a_log_write_share_the_next_sync(world: World) -> None:
@@ -109,8 +109,8 @@ def test_writes_that_arrive_during_a_log_write_share_the_next_sync(world: World)
     member.worker.is_holding = False
     member.worker.release()
     world.run()
-    assert first.status is Status.OK
-    assert all(other.status is Status.OK for other in others)
+    assert first.status is SectionStatus.OK
+    assert all(other.status is SectionStatus.OK for other in others)
     assert member.host.pipeline.syncs == before + 1
 
 
@@ -132,7 +132,7 @@ def test_writes_to_several_groups_travel_in_one_message_per_peer() -> None:
     world.deliver = watch  # type: ignore[method-assign]
     replies = [world.put(key, b"value") for key in led]
     world.run()
-    assert all(answer.status is Status.OK for answer in replies)
+    assert all(answer.status is SectionStatus.OK for answer in replies)
     assert len(rounds) == 2  # one for each of the two peers
 
 
@@ -150,7 +150,7 @@ def test_a_read_sees_every_write_acknowledged_before_it(world: World) -> None:
     for number in range(20):
         written = world.put(KEY, b"%d" % number)
         world.run()
-        assert written.status is Status.OK
+        assert written.status is SectionStatus.OK
         read = world.get(KEY)
         world.run()
         assert value_of(read) == b"%d" % number
@@ -161,13 +161,13 @@ def test_a_read_needs_a_majority(world: World) -> None:
     world.isolate(me)
     read = world.get(KEY, at=me)
     world.until(lambda: read.status is not None)
-    assert read.status in (Status.NOT_LEADER, Status.UNAVAILABLE)
+    assert read.status in (SectionStatus.NOT_LEADER, SectionStatus.UNAVAILABLE)
 
 
 def test_a_follower_rejects_a_write_and_names_the_leader(world: World) -> None:
     refused = world.put(KEY, b"value", at=follower(world))
     assert refused.response is not None
-    assert refused.status is Status.NOT_LEADER
+    assert refused.status is SectionStatus.NOT_LEADER
     assert refused.response.leader == leader(world)
 
 
@@ -177,7 +177,7 @@ def test_a_replica_without_a_leader_responds_unavailable(world: World) -> None:
     world.tick(2 * RAFT.election_ticks_max)
     refused = world.put(KEY, b"value", at=me)
     assert refused.response is not None
-    assert refused.status is Status.UNAVAILABLE
+    assert refused.status is SectionStatus.UNAVAILABLE
     assert "1 of 3 replicas answer" in refused.response.detail
 
 
@@ -188,7 +188,7 @@ def test_a_write_without_a_majority_in_reach_is_never_proposed(world: World) -> 
     before = world.members[me].host.replicas[group_of_key(world)].core.last_index
     written = world.put(KEY, b"value", at=me)
     world.until(lambda: written.status is not None)
-    assert written.status in (Status.NOT_LEADER, Status.UNAVAILABLE)
+    assert written.status in (SectionStatus.NOT_LEADER, SectionStatus.UNAVAILABLE)
     assert world.members[me].host.replicas[group_of_key(world)].core.last_index == before
 
 
@@ -206,7 +206,7 @@ def test_a_partition_without_a_quorum_uses_at_most_half_of_the_admission_limit(
         waiting.append(world.put(KEY, b"value", at=me))
     assert host.admission.admit("one more", 1, 0) is None
     refused, read = world.put(KEY, b"value", at=me), world.get(KEY, at=me)
-    assert refused.status is read.status is Status.OVERLOADED
+    assert refused.status is read.status is SectionStatus.OVERLOADED
     assert {each.status for each in waiting} == {None}
 
 
@@ -220,7 +220,7 @@ def test_a_deposed_leader_s_write_fails_definitely_once_its_entry_is_overwritten
     world.until(lambda: world.leader_of(group_of_key(world)) not in (None, me))
     world.heal()
     world.until(lambda: written.status is not None)
-    assert written.status is Status.NOT_LEADER
+    assert written.status is SectionStatus.NOT_LEADER
     read = world.get(KEY)
     world.run()
     assert value_of(read) is None
@@ -231,7 +231,7 @@ def test_a_write_that_never_commits_times_out_as_unknown(world: World) -> None:
     world.isolate(me)
     written = world.put(KEY, b"open", at=me)
     world.until(lambda: written.status is not None, ticks=2 * LONG_TICKS)
-    assert written.status is Status.UNKNOWN
+    assert written.status is SectionStatus.UNKNOWN
 
 
 def test_acknowledged_writes_survive_the_crash_of_all_nodes(world: World) -> None:
@@ -239,7 +239,7 @@ def test_acknowledged_writes_survive_the_crash_of_all_nodes(world: World) -> Non
         b"%d" % number: world.put(b"%d" % number, b"value %d" % number) for number in range(40)
     }
     world.run()
-    assert all(reply.status is Status.OK for reply in written.values())
+    assert all(reply.status is SectionStatus.OK for reply in written.values())
     crashed = {me: world.crash(me) for me in list(world.members)}
     world.soon.clear()
     for me, member in crashed.items():
@@ -318,7 +318,7 @@ def test_a_quiet_group_gets_a_new_leader_when_its_leader_dies(world: World) -> N
     )
     written = world.put(KEY, b"value")
     world.run()
-    assert written.status is Status.OK
+    assert written.status is SectionStatus.OK
 
 
 def test_a_restarted_node_learns_the_leader_of_a_quiet_group_at_once(world: World) -> None:
@@ -395,12 +395,12 @@ def test_a_failing_disk_stops_the_node_and_not_the_cluster(world: World, operati
     written = world.put(KEY, b"value")
     world.run()
     assert isinstance(world.members[me].problem, CommitLogFailed)
-    assert written.status is not Status.UNAVAILABLE
+    assert written.status is not SectionStatus.UNAVAILABLE
     world.crash(me)
     world.until(lambda: world.leader_of(group_of_key(world)) is not None)
     again = world.put(KEY, b"again")
     world.run()
-    assert again.status is Status.OK
+    assert again.status is SectionStatus.OK
 
 
 def test_the_meta_group_is_led_by_one_of_the_nodes(world: World) -> None:

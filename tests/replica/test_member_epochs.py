@@ -32,7 +32,7 @@ from kvstore.codec.peer.host_messages import (
     SnapshotChunk,
 )
 from kvstore.proof.simulation.checkers import all_checkers
-from kvstore.replica.requests import Status
+from kvstore.replica.requests import SectionStatus
 from kvstore.system.environment import PeerMessage
 from tests.replica.world import LONG_TICKS, NetworkTap, World, value_of
 
@@ -58,11 +58,11 @@ def member(me: ReplicaId) -> MemberId:
 def test_members_that_joined_by_moves_serve_like_any_others(world: World) -> None:
     wire = NetworkTap(world)
     written = world.put(KEY, b"value")
-    world.until(lambda: written.status is Status.OK)
+    world.until(lambda: written.status is SectionStatus.OK)
     linearizable, stale = world.get(KEY), world.stale_get(KEY, THREE, 0.001)
     world.until(lambda: None not in (linearizable.status, stale.status))
     assert value_of(linearizable) == b"value"
-    assert stale.status is Status.OK
+    assert stale.status is SectionStatus.OK
     assert wire.messages_of(LeadershipResponse)
     leader = world.members[ONE].host
     leader.scrubber.rounds.request(GROUP)
@@ -81,7 +81,7 @@ def test_a_member_that_joined_by_a_move_can_lead(world: World) -> None:
     assert refused.response is not None
     assert refused.response.leader == THREE, "clients know nodes, not member epochs"
     written = world.put(KEY, b"value")
-    world.until(lambda: written.status is Status.OK)
+    world.until(lambda: written.status is SectionStatus.OK)
 
 
 MessageFactory = Callable[[MemberId, MemberId, Term], PeerMessage]
@@ -175,7 +175,7 @@ def test_an_acknowledgement_from_an_earlier_member_epoch_commits_nothing(cut_off
     world.run()
     assert written.status is None
     world.heal()
-    world.until(lambda: written.status is Status.OK)
+    world.until(lambda: written.status is SectionStatus.OK)
 
 
 def test_an_earlier_member_epoch_cannot_confirm_leadership(cut_off: World) -> None:

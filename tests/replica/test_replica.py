@@ -8,7 +8,7 @@ from kvstore.cluster.raft.messages import Message
 from kvstore.cluster.raft.ready import Ready
 from kvstore.replica.log.log_store import LogStore
 from kvstore.replica.replica import Replica
-from kvstore.replica.requests import ReadRequest, Status, WriteRequest
+from kvstore.replica.requests import ReadRequest, SectionStatus, WriteRequest
 from tests.raft.solo import THREE, TWO, Solo
 from tests.replica.world import RAFT, RecordedReply, World
 
@@ -26,7 +26,7 @@ def test_a_pending_write_becomes_unknown_an_election_timeout_after_leadership_is
     world.until(lambda: not world.members[me].host.replicas[group].is_leader)
     assert written.status is None
     world.tick(RAFT.election_ticks_max + 1)
-    assert written.status is Status.UNKNOWN
+    assert written.status is SectionStatus.UNKNOWN
 
 
 class Leader:
@@ -61,13 +61,13 @@ def test_a_write_whose_index_is_reused_by_another_proposal_is_unknown() -> None:
     assert leader.solo.raft.last_index == 1
     leader.lead()
     leader.write()
-    assert under_a_proposal.status is Status.UNKNOWN
+    assert under_a_proposal.status is SectionStatus.UNKNOWN
     assert under_a_first_entry.status is None
     last = leader.solo.raft.last_index
     leader.step(leader.solo.accepts(last, THREE))
     for entry in leader.solo.bundles[-1].committed:
         leader.replica.settle_applied(entry, b"")
-    assert under_a_first_entry.status is Status.NOT_LEADER
+    assert under_a_first_entry.status is SectionStatus.NOT_LEADER
 
 
 KEY = b"key"
@@ -83,7 +83,7 @@ def test_concurrent_reads_from_two_rounds_both_succeed() -> None:
     assert world.soon, "the first read is in flight"
     second = world.get(KEY)
     world.run()
-    assert (first.status, second.status) == (Status.OK, Status.OK)
+    assert (first.status, second.status) == (SectionStatus.OK, SectionStatus.OK)
 
 
 class SingleReplica:

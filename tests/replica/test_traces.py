@@ -10,7 +10,7 @@ from kvstore.cluster.raft.messages import Entry, EntryKind
 from kvstore.codec.peer.host_messages import TracedEntry
 from kvstore.replica import traces as module
 from kvstore.replica.log.log_pipeline import PendingReady
-from kvstore.replica.requests import SectionResult, Status, WriteRequest
+from kvstore.replica.requests import SectionResult, SectionStatus, WriteRequest
 from kvstore.replica.traces import RequestTracer
 from kvstore.service.kv.batch import BatchReply
 
@@ -107,8 +107,8 @@ def test_traces_over_the_limit_are_dropped_and_counted(
 @pytest.mark.parametrize(
     ("answer", "told"),
     [
-        (SectionResult(Status.OK), "write"),
-        (SectionResult(Status.NOT_LEADER), "write NOT_LEADER"),
+        (SectionResult(SectionStatus.OK), "write"),
+        (SectionResult(SectionStatus.NOT_LEADER), "write NOT_LEADER"),
         (None, "write ABANDONED"),
     ],
 )

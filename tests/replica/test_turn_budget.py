@@ -12,7 +12,7 @@ from kvstore.codec.command import OperationKind, encode_command
 from kvstore.replica.apply_queue import DELAY_TICKS, TURN_BYTES_MAX
 from kvstore.replica.host import Host
 from kvstore.replica.reads.read_server import TURN_READ_BYTES_MAX
-from kvstore.replica.requests import Status
+from kvstore.replica.requests import SectionStatus
 from kvstore.replica.turn_budget import PAUSE_ROUNDS
 from kvstore.storage.apply import applier
 from tests.replica.world import World, value_of
@@ -67,7 +67,7 @@ def test_every_node_applies_one_heavy_command_per_turn_and_keeps_up(world: World
                 rounds[host] += [host.rounds] * (host.applies.entries_applied - applied[host])
                 applied[host] = host.applies.entries_applied
                 assert host.applies._bytes < 2 * world.partitions * len(HEAVY)
-        assert {put.status for put in puts} == {Status.OK}, "no tick is needed"
+        assert {put.status for put in puts} == {SectionStatus.OK}, "no tick is needed"
         world.tick_without_running()
     for host in hosts:
         assert len(rounds[host]) == len(puts)
@@ -81,7 +81,7 @@ def test_a_read_behind_postponed_commands_is_served_without_a_tick(world: World)
         assert step(world)
     gets = [world.get(key, LEADER) for key in keys]
     world.run()
-    assert [get.status for get in gets] == [Status.OK] * len(keys)
+    assert [get.status for get in gets] == [SectionStatus.OK] * len(keys)
 
 
 def test_one_heavy_read_is_served_per_turn(world: World) -> None:
@@ -115,6 +115,8 @@ def test_small_commands_that_rewrite_large_values_take_several_turns(
     ]
     rounds: list[int] = []
     while step(world):
-        rounds += [host.rounds] * (sum(each.status is Status.OK for each in touches) - len(rounds))
+        rounds += [host.rounds] * (
+            sum(each.status is SectionStatus.OK for each in touches) - len(rounds)
+        )
     assert len(rounds) == len(keys)
     assert are_apart(rounds)

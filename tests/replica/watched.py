@@ -8,7 +8,7 @@ from kvstore.cluster.ids import ReplicaId, group_of
 from kvstore.codec.command import OperationKind, encode_command
 from kvstore.codec.watch.events import decode_events
 from kvstore.codec.watch.history import RetentionCommand, encode_retention
-from kvstore.replica.requests import Status
+from kvstore.replica.requests import SectionStatus
 from kvstore.replica.watch.events_call import EventsCall, EventsResult
 from kvstore.replica.watch.key_ranges import WatchedRanges
 from tests.replica.world import LONG_TICKS, World
@@ -42,7 +42,7 @@ class WatchWorld(World):
         for _ in range(20):
             reply = self.write(self.group, command, self.leader)
             self.until(lambda reply=reply: reply.response is not None)  # type: ignore[misc]
-            if reply.status is Status.OK:
+            if reply.status is SectionStatus.OK:
                 return
             self.tick()
         raise AssertionError("no write is taken")

@@ -54,9 +54,9 @@ from kvstore.replica.recovery import RecoveredLogs, ReplicaFactory
 from kvstore.replica.requests import (
     ReadRequest,
     SectionResult,
+    SectionStatus,
     SessionRead,
     StaleRead,
-    Status,
     WriteRequest,
 )
 from kvstore.replica.scrub.scrubber import ScrubPolicy
@@ -85,7 +85,7 @@ class RecordedReply:
         self.response = result
 
     @property
-    def status(self) -> Status | None:
+    def status(self) -> SectionStatus | None:
         return None if self.response is None else self.response.status
 
 
@@ -475,7 +475,7 @@ class NetworkTap:
 def stale_value_of(reply: RecordedReply) -> tuple[float, bytes | None]:
     """The age that a stale read states, in seconds, and the value that it found."""
     assert reply.response is not None
-    assert reply.response.status is Status.OK
+    assert reply.response.status is SectionStatus.OK
     age_ms, encoded = split_bound(reply.response.result)
     records, _end = decode_optional_list(encoded)
     return age_ms / 1000, None if records[0] is None else record_value(records[0])
@@ -484,6 +484,6 @@ def stale_value_of(reply: RecordedReply) -> tuple[float, bytes | None]:
 def value_of(reply: RecordedReply) -> bytes | None:
     """The value that a read found."""
     assert reply.response is not None
-    assert reply.response.status is Status.OK
+    assert reply.response.status is SectionStatus.OK
     records, _end = decode_optional_list(reply.response.result)
     return None if records[0] is None else record_value(records[0])

@@ -13,7 +13,7 @@ from kvstore.cluster.raft.configuration import Configuration
 from kvstore.codec.limits import Limits
 from kvstore.net.status import CallFailed
 from kvstore.net.wire.map import map_to_wire
-from kvstore.replica.requests import ReadRequest, SectionResult, Status
+from kvstore.replica.requests import ReadRequest, SectionResult, SectionStatus
 from kvstore.service.admin.meta_calls import MetaCalls
 from kvstore.service.node_view import NodeView
 from kvstore.service.rpc.handlers import with_error_status
@@ -54,7 +54,9 @@ class MetaLeader:
         return self
 
     def _read(self, _group: GroupId, request: ReadRequest, _ticks: int) -> None:
-        request.settle(SectionResult(Status.NOT_LEADER if self.was_deposed else Status.OK))
+        request.settle(
+            SectionResult(SectionStatus.NOT_LEADER if self.was_deposed else SectionStatus.OK)
+        )
 
     def _propose(self, command: MetaCommand) -> None:
         self.proposed.append(command)

@@ -11,7 +11,7 @@ from kvstore.codec.byteslist import encode_list, encode_optional_list
 from kvstore.codec.routing import key_hash
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.proof.bench.generators import Zipfian
-from kvstore.replica.requests import SectionResult, Status
+from kvstore.replica.requests import SectionResult, SectionStatus
 from kvstore.service.hot_keys import TOP_KEYS_MAX, HotKeySketch, counter_indexes
 from kvstore.service.load import HotBy, LoadTracker
 
@@ -28,7 +28,7 @@ def test_the_ten_hottest_of_a_million_keys_are_found() -> None:
     loads = [LoadTracker() for _ in range(NODES)]
     asked: list[list[bytes]] = [[] for _ in loads]
     found: list[SectionResult | None] = [
-        SectionResult(Status.OK, encode_optional_list([b"value"] * PER_CALL))
+        SectionResult(SectionStatus.OK, encode_optional_list([b"value"] * PER_CALL))
     ]
     now_s = 1000.0
     for _ in range(SECONDS * READS_PER_S):

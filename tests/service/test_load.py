@@ -12,7 +12,7 @@ from kvstore.codec.command import OperationKind, encode_command
 from kvstore.codec.read_level import encode_level_read, with_bound
 from kvstore.codec.results import CommandOutcome, encode_refusal, encode_results
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
-from kvstore.replica.requests import SectionResult, Status
+from kvstore.replica.requests import SectionResult, SectionStatus
 from kvstore.service.load import WINDOW_S, HotBy, LoadTracker
 
 NOW_S = 1000.0
@@ -30,7 +30,7 @@ def puts(keys: Sequence[bytes], value: bytes = b"value") -> bytes:
 
 
 def done(result: bytes) -> list[SectionResult | None]:
-    return [SectionResult(Status.OK, result)]
+    return [SectionResult(SectionStatus.OK, result)]
 
 
 def test_each_write_counts_for_its_partition_its_key_and_the_latencies() -> None:
@@ -72,11 +72,11 @@ def test_reads_of_all_consistency_levels_count_with_their_result_sizes(
 def test_a_refused_request_counts_only_as_a_refusal() -> None:
     load = LoadTracker()
     request = call(pb.SECTION_KIND_WRITE, puts(KEYS))
-    load.record_batch(request, [SectionResult(Status.OVERLOADED)], NOW_S, NOW_S)
+    load.record_batch(request, [SectionResult(SectionStatus.OVERLOADED)], NOW_S, NOW_S)
     load.record_batch(
         request, done(encode_refusal(CommandOutcome.SESSION_UNKNOWN, 1 << 20)), NOW_S, NOW_S
     )
-    assert load.refused[Status.OVERLOADED] == 1
+    assert load.refused[SectionStatus.OVERLOADED] == 1
     assert not any(load.writes)
 
 

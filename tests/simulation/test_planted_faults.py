@@ -22,7 +22,7 @@ from kvstore.proof.simulation.runtime.trace import RunFailure
 from kvstore.replica.host import Host
 from kvstore.replica.proposer import Proposer
 from kvstore.replica.replica import Replica
-from kvstore.replica.requests import ReadRequest, SectionResult, Status
+from kvstore.replica.requests import ReadRequest, SectionResult, SectionStatus
 from kvstore.replica.scrub import scrub_rounds
 from tests.replica.world import World
 
@@ -62,7 +62,7 @@ def test_acknowledging_a_write_whose_log_entry_was_overwritten_is_found(
     def settle_applied(replica: Replica, entry: Entry, result: bytes) -> None:
         proposed = replica._proposed.pop(entry.index, None)
         if proposed is not None:
-            proposed[1].settle(SectionResult(Status.OK, result))
+            proposed[1].settle(SectionResult(SectionStatus.OK, result))
 
     check_write_to_deposed_leader()
     monkeypatch.setattr(Replica, "settle_applied", settle_applied)
@@ -90,7 +90,7 @@ def check_write_to_deposed_leader() -> None:
     world.heal()
     world.until(lambda: lost.response is not None)
     assert lost.response is not None
-    if lost.response.status is Status.OK:
+    if lost.response.status is SectionStatus.OK:
         for checker in checkers:
             checker.on_done(b"key", b"lost")
 

@@ -13,7 +13,7 @@ from kvstore.errors import HistoryGone
 from kvstore.proof.simulation.campaign import Task, run_task
 from kvstore.replica.replica import Replica
 from kvstore.replica.watch.events_call import EventsCall, EventsResult
-from kvstore.storage.state.history import History, HistoryPage
+from kvstore.storage.state.history import ChangeHistory, HistoryPage
 
 Plant = Callable[[pytest.MonkeyPatch], None]
 
@@ -32,9 +32,9 @@ def a_cursor_stays_where_its_watch_began(patch: pytest.MonkeyPatch) -> None:
 
 def compacted_history_is_skipped_silently(patch: pytest.MonkeyPatch) -> None:
     """etcd#18089, etcd#19179"""
-    read = History.read
+    read = ChangeHistory.read
 
-    def read_what_there_is(history: History, after: int, bytes_max: int) -> HistoryPage:
+    def read_what_there_is(history: ChangeHistory, after: int, bytes_max: int) -> HistoryPage:
         try:
             return read(history, after, bytes_max)
         except HistoryGone:
@@ -42,7 +42,7 @@ def compacted_history_is_skipped_silently(patch: pytest.MonkeyPatch) -> None:
                 raise
             return read(history, history.since, bytes_max)
 
-    patch.setattr(History, "read", read_what_there_is)
+    patch.setattr(ChangeHistory, "read", read_what_there_is)
 
 
 def progress_is_ahead_of_what_is_applied(patch: pytest.MonkeyPatch) -> None:

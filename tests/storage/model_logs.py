@@ -18,9 +18,9 @@ from kvstore.codec.floors import Floors, encode_floors
 from kvstore.codec.range_check import KEYS_END, RangeCheck
 from kvstore.codec.transaction import (
     Comparison,
+    PartitionTransaction,
     Relation,
     Subject,
-    Transaction,
     encode_transaction,
     number_operand,
 )
@@ -152,7 +152,7 @@ class OperationGenerator:
 
 def _transaction(part):
     branches = [operations(*map(encoded, each)) for each in (part.then, part.otherwise)]
-    return Transaction(part.comparisons, *branches, part.ranges)
+    return PartitionTransaction(part.comparisons, *branches, part.ranges)
 
 
 def _write(key, change):

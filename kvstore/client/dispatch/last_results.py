@@ -15,9 +15,9 @@ from kvstore.codec.command import OperationKind
 from kvstore.codec.transaction import (
     Comparison,
     Operations,
+    PartitionTransaction,
     Relation,
     Subject,
-    Transaction,
     encode_transaction,
     number_operand,
 )
@@ -40,7 +40,7 @@ def releasing_write(session: WriteSession, loop: AbstractEventLoop) -> WriteSect
     section.keys.append(key)
     section.codes.append(OperationKind.TRANSACTION)
     section.arguments.append(
-        encode_transaction(Transaction([comparison], Operations(), Operations()))
+        encode_transaction(PartitionTransaction([comparison], Operations(), Operations()))
     )
     section.deadlines.append(loop.time() + RELEASE_TIMEOUT_S)
     section.futures.append(loop.create_future())

@@ -28,9 +28,9 @@ from kvstore.codec.record import Record, decode_record
 from kvstore.codec.transaction import (
     Comparison,
     Operations,
+    PartitionTransaction,
     Relation,
     Subject,
-    Transaction,
     number_operand,
 )
 from kvstore.errors import (
@@ -57,7 +57,7 @@ REJECTION_ERRORS: Final = (ConditionFailed, CounterOverflow, Fenced, InvalidArgu
 async def transact_across_partitions(
     core: ClientCore,
     prefix: bytes,
-    transaction: Transaction,
+    transaction: PartitionTransaction,
     branches: tuple[Sequence[Operation], Sequence[Operation]],
     deadline_s: float,
     receipts: list[Receipt] | None,

@@ -18,7 +18,7 @@ from kvstore.codec.transaction import (
     OPERATIONS_MAX,
     Comparison,
     Operations,
-    Transaction,
+    PartitionTransaction,
     encode_transaction,
 )
 from kvstore.errors import InvalidArgument
@@ -54,10 +54,10 @@ class TxnPart:
         return self.keys[position] if self.keys else self.key
 
     @property
-    def transaction(self) -> Transaction:
+    def transaction(self) -> PartitionTransaction:
         """This partition's conditions and operations, as the transaction to encode and send."""
         operations = Operations(bytes(self.kinds), self.keys, self.arguments)
-        return Transaction(self.comparisons, operations, Operations(), self.ranges)
+        return PartitionTransaction(self.comparisons, operations, Operations(), self.ranges)
 
     def add(self, kind: int, key: bytes, argument: bytes) -> None:
         """Adds an operation."""

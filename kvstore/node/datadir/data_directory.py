@@ -33,7 +33,7 @@ from kvstore.node.datadir.identity import (
     encode_identity,
 )
 from kvstore.security.requirements import SecurityRequirements
-from kvstore.system.environment import FileSystem, Lock
+from kvstore.system.environment import FileLock, FileSystem
 from kvstore.system.file_errors import FileErrorKind, classify_error
 
 _PEERS_MAX: Final = 64
@@ -43,7 +43,7 @@ class DataDirectory:
     """An open data directory, locked until `close`. Not thread-safe."""
 
     def __init__(
-        self, files: FileSystem, path: str, lock: Lock, identity: Identity, random: Random
+        self, files: FileSystem, path: str, lock: FileLock, identity: Identity, random: Random
     ) -> None:
         self._files = files
         self._lock = lock

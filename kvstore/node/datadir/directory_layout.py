@@ -32,7 +32,7 @@ from kvstore.node.datadir.identity import (
     newer_format_error,
 )
 from kvstore.node.datadir.recovery_mark import RECOVERY_NAME
-from kvstore.system.environment import FileSystem, Lock
+from kvstore.system.environment import FileLock, FileSystem
 from kvstore.system.file_errors import FileErrorKind, classify_error
 
 LOCK_NAME: Final = "LOCK"
@@ -119,7 +119,7 @@ def read_and_check_identity(
     return identity
 
 
-def lock_directory(files: FileSystem, path: str, process_id: int) -> Lock:
+def lock_directory(files: FileSystem, path: str, process_id: int) -> FileLock:
     """Locks the directory. Raises ConfigurationError if another process holds the lock."""
     lock_path = posixpath.join(path, LOCK_NAME)
     try:

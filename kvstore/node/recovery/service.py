@@ -27,7 +27,7 @@ from kvstore.security.access_format import encode_access
 from kvstore.security.login import TOKEN_HEADER, parse_bearer_token
 from kvstore.service.auth.caller_context import current_restricted_rights
 from kvstore.service.auth.interceptor import AuthInterceptor
-from kvstore.service.rpc.handlers import RECOVERY, Context, Methods, Refusal, service_methods
+from kvstore.service.rpc.handlers import RECOVERY, CallRefused, Context, Methods, service_methods
 from kvstore.storage.state.partition_state import PartitionState
 from kvstore.system.environment import FileSystem
 
@@ -110,9 +110,9 @@ class RecoveryService:
         if (request.cluster_id, request.replica_id) != (directory.cluster_id, directory.replica_id):
             raise InvalidArgument(f"node {directory.node_id} is not the replica that was surveyed")
         if cluster_map is not None and request.attempt <= cluster_map.recovery_index:
-            raise Refusal(Code.FAILED_PRECONDITION, _SUPERSEDED)
+            raise CallRefused(Code.FAILED_PRECONDITION, _SUPERSEDED)
         if mark is not None and request.attempt < mark.attempt:
-            raise Refusal(Code.FAILED_PRECONDITION, _SUPERSEDED)
+            raise CallRefused(Code.FAILED_PRECONDITION, _SUPERSEDED)
         if mark is not None and mark.plan:
             raise Unavailable("this node is still carrying out an earlier plan")
         # Earlier releases would overlook the mark, so they must refuse the directory.
@@ -123,7 +123,7 @@ class RecoveryService:
     async def thaw(self, request: pb.ThawRequest, _context: Context) -> pb.ThawResponse:
         """Accepts the plan of the recovery attempt that has frozen the node."""
         if self.mark is None or request.attempt != self.mark.attempt:
-            raise Refusal(Code.FAILED_PRECONDITION, _SUPERSEDED)
+            raise CallRefused(Code.FAILED_PRECONDITION, _SUPERSEDED)
         if not self.mark.plan:
             RecoveryRewrite.from_plan(request).check(
                 self.directory, self.meta.map, self.replicas.values()

@@ -51,7 +51,7 @@ class Feature(StrEnum):
 
 
 @unique
-class Action(StrEnum):
+class AccessAction(StrEnum):
     """What a call does with one key. The values appear in history files."""
 
     GET = "get"
@@ -66,7 +66,11 @@ class Action(StrEnum):
     """Watches the key. The changes are recorded in the call's stream."""
 
 
-WRITE_ACTIONS: Final = frozenset(Action) - {Action.GET, Action.COMPARE, Action.WATCH}
+WRITE_ACTIONS: Final = frozenset(AccessAction) - {
+    AccessAction.GET,
+    AccessAction.COMPARE,
+    AccessAction.WATCH,
+}
 
 
 @unique
@@ -91,7 +95,7 @@ class RefusalReason(StrEnum):
 class KeyAccess:
     """What a call of the mixed workload did with one key, and the result if the caller got one."""
 
-    action: Action
+    action: AccessAction
     key: bytes
     value: bytes | None = None
     """The value read (None: absent) or put, the suffix appended, or the number added."""
@@ -238,7 +242,7 @@ def _parse_fence(record: JsonObject, name: str) -> Fence:
 
 _FENCE_READERS: Final[_FieldParsers] = {"lock": _parse_bytes, "token": fields.integer}
 _ACCESS_READERS: Final[_FieldParsers] = {
-    "action": partial(fields.enum_member, kind=Action),
+    "action": partial(fields.enum_member, kind=AccessAction),
     "key": _parse_bytes,
     "value": _parse_bytes,
     "ttl_s": fields.number,

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from kvstore.codec.text import to_cell
-from kvstore.proof.judge.call import Action, KeyAccess, MixedCall
+from kvstore.proof.judge.call import AccessAction, KeyAccess, MixedCall
 from kvstore.proof.judge.operation import Operation, OpKind, OpOutcome, TxnStep
 from kvstore.proof.judge.stream import RecordedStream
 
@@ -77,7 +77,7 @@ def _format_call(call: MixedCall) -> str:
 
 def _format_access(access: KeyAccess) -> str:
     words = [access.action.value, _format_value(access.key)]
-    if access.action is Action.GET:
+    if access.action is AccessAction.GET:
         words.append(f"= {_format_value(access.value)}")
     elif access.value is not None:
         words.append(_format_value(access.value))

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import Enum, unique
 
-from kvstore.proof.judge.call import Action, Feature, MixedCall
+from kvstore.proof.judge.call import AccessAction, Feature, MixedCall
 from kvstore.proof.judge.stream import RecordedStream
 
 SEPARATOR = b";"
@@ -150,7 +150,7 @@ class Operation:
     def is_read(self) -> bool:
         """Whether the operation only reads keys. A watch does not count as a read."""
         if self.call is not None:
-            return {each.action for each in self.call.accesses} == {Action.GET}
+            return {each.action for each in self.call.accesses} == {AccessAction.GET}
         return self.op in READ_KINDS
 
     @property

@@ -19,7 +19,7 @@ _SHOWN_EACH_SIDE: Final = 2
 
 
 @unique
-class ChangeKind(Enum):
+class RecordedChangeKind(Enum):
     """The kind of a change. The values appear in history files."""
 
     PUT = "put"
@@ -35,7 +35,7 @@ class RecordedChange:
 
     partition: int
     revision: int
-    kind: ChangeKind
+    kind: RecordedChangeKind
     key: bytes
     value: bytes | None = None
     """The value of a put; None if the watcher did not ask for values."""
@@ -130,7 +130,7 @@ def _parse_change(value: object) -> RecordedChange:
     return RecordedChange(
         partition=fields.integer(value, "partition"),
         revision=fields.integer(value, "revision"),
-        kind=fields.enum_member(value, "kind", ChangeKind),
+        kind=fields.enum_member(value, "kind", RecordedChangeKind),
         key=_parse_bytes(value, "key"),
         value=fields.optional(_parse_bytes, value, "value"),
         previous=fields.optional(_parse_previous, value, "previous"),

@@ -22,12 +22,12 @@ from kvstore.proof.judge.finding import Finding
 from kvstore.proof.judge.operation import Operation, OpKind, OpOutcome
 from kvstore.proof.judge.registers.decide import interruptible, never_stop
 from kvstore.proof.judge.revisions import RevisionBounds
-from kvstore.proof.judge.stream import ChangeKind, RecordedChange
+from kvstore.proof.judge.stream import RecordedChange, RecordedChangeKind
 
 _GUARANTEE: Final = "stream"
 IsCovered = Callable[[int, bytes, int, float], bool]
 """Returns whether some stream delivered every change of a key between two revisions."""
-WriteEffect = tuple[ChangeKind, bytes | None]
+WriteEffect = tuple[RecordedChangeKind, bytes | None]
 """The kind of change that a write makes, and the new value. For a put, None means unknown."""
 
 
@@ -57,15 +57,15 @@ def _effect_of(write: Operation) -> WriteEffect | None:
     effect: WriteEffect | None = None
     match write.op:
         case OpKind.PUT:
-            effect = (ChangeKind.PUT, write.input)
+            effect = (RecordedChangeKind.PUT, write.input)
         case OpKind.CAS if write.input is not None:
-            effect = (ChangeKind.PUT, write.input)
+            effect = (RecordedChangeKind.PUT, write.input)
         case OpKind.DELETE | OpKind.CAS:
-            effect = (ChangeKind.DELETE, None)
+            effect = (RecordedChangeKind.DELETE, None)
         case OpKind.INCREMENT:
-            effect = (ChangeKind.PUT, write.output)
+            effect = (RecordedChangeKind.PUT, write.output)
         case OpKind.APPEND:
-            effect = (ChangeKind.PUT, None)
+            effect = (RecordedChangeKind.PUT, None)
     return effect
 
 
@@ -135,19 +135,22 @@ def _judge_unexplained_changes(
     """
     left: list[RecordedChange] = []
     for effect, of_effect in _changes_by_effect(changes).items():
-        if effect == (ChangeKind.PUT, None):
+        if effect == (RecordedChangeKind.PUT, None):
             continue  # the watcher did not ask for values
         kind, value = effect
-        if kind is ChangeKind.EXPIRY:
-            deletes = by_effect.get((ChangeKind.DELETE, None), [])
+        if kind is RecordedChangeKind.EXPIRY:
+            deletes = by_effect.get((RecordedChangeKind.DELETE, None), [])
             candidates = [each for each in deletes if each.operation.outcome is OpOutcome.UNKNOWN]
         else:
             candidates = by_effect.get((kind, value), [])
         left.extend(_match_changes(of_effect, candidates)[0])
-    puts = [each for each in left if each.kind is ChangeKind.PUT]
-    others = [each for each in left if each.kind is not ChangeKind.PUT]
+    puts = [each for each in left if each.kind is RecordedChangeKind.PUT]
+    others = [each for each in left if each.kind is not RecordedChangeKind.PUT]
     puts.sort(key=lambda each: each.revision)
-    unexplained = [*others, *_match_changes(puts, by_effect.get((ChangeKind.PUT, None), []))[0]]
+    unexplained = [
+        *others,
+        *_match_changes(puts, by_effect.get((RecordedChangeKind.PUT, None), []))[0],
+    ]
     return [_unexplained_change_finding(each, by_effect) for each in unexplained]
 
 
@@ -161,12 +164,12 @@ def _judge_lost_writes(
 
     Writes with a known revision are skipped, because `streams.py` checks them.
     """
-    if any(each.kind is ChangeKind.PUT and each.value is None for each in changes):
+    if any(each.kind is RecordedChangeKind.PUT and each.value is None for each in changes):
         return []
     grouped = _changes_by_effect(changes)
     findings = []
     for (kind, value), writes in by_effect.items():
-        if kind is ChangeKind.PUT and value is None:
+        if kind is RecordedChangeKind.PUT and value is None:
             continue
         known_revisions = {each.through for each in writes if each.operation.receipt is not None}
         left = [
@@ -229,7 +232,7 @@ def _unexplained_change_finding(
     The finding lists writes that have the same effect but are already matched to other
     changes.
     """
-    kind = ChangeKind.DELETE if change.kind is ChangeKind.EXPIRY else change.kind
+    kind = RecordedChangeKind.DELETE if change.kind is RecordedChangeKind.EXPIRY else change.kind
     candidates = [each.operation for each in by_effect.get((kind, change.value), ())]
     value = "" if change.value is None else f' "{to_cell(change.value)}"'
     detail = (

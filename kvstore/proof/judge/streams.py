@@ -24,7 +24,7 @@ from kvstore.proof.judge.finding import Finding
 from kvstore.proof.judge.operation import Operation, OpKind, OpOutcome
 from kvstore.proof.judge.registers.decide import interruptible, never_stop
 from kvstore.proof.judge.revisions import RevisionBounds
-from kvstore.proof.judge.stream import ChangeKind, RecordedChange, RecordedStream
+from kvstore.proof.judge.stream import RecordedChange, RecordedChangeKind, RecordedStream
 from kvstore.proof.judge.streamed_writes import change_of, judge_writes
 
 StreamPart = tuple[Operation, RecordedStream]
@@ -255,7 +255,7 @@ def _judge_snapshot(
             last_before[key] = reported
     for key, reported in last_before.items():
         until = first_delivered.get(key, through + 1) - 1
-        if reported.change.kind is ChangeKind.PUT and coverage.covers(
+        if reported.change.kind is RecordedChangeKind.PUT and coverage.covers(
             partition, key, reported.change.revision, until
         ):
             detail = f"the key is missing from a snapshot, and was not removed up to {until}"
@@ -283,7 +283,9 @@ def _judge_previous(part: StreamPart, known: _KnownChanges) -> Iterator[Finding]
         if change.previous is None:
             continue
         revision, value = change.previous
-        put = replace(change, revision=revision, kind=ChangeKind.PUT, value=value, previous=None)
+        put = replace(
+            change, revision=revision, kind=RecordedChangeKind.PUT, value=value, previous=None
+        )
         since = known.between(change.partition, revision - 1, change.revision - 1, change.key)
         for reported in since:
             if reported.change.key == change.key and not _agree(reported.change, put):

@@ -221,7 +221,7 @@ def recorded_change(change: Change[bytes]) -> stream.RecordedChange:
     return stream.RecordedChange(
         change.partition,
         change.revision,
-        stream.ChangeKind(change.kind.value),
+        stream.RecordedChangeKind(change.kind.value),
         change.key,
         change.value,
         None if previous is None else (previous.mod_revision, previous.value),

@@ -23,7 +23,7 @@ from kvstore.replica.part import HostPart
 from kvstore.replica.reads.pause_budget import PauseBudget
 from kvstore.replica.reads.read_server import encode_until_full, read_until_full
 from kvstore.replica.replica import Replica
-from kvstore.replica.requests import ReadRequest, SectionResult, SnapshotRead, Status
+from kvstore.replica.requests import ReadRequest, SectionResult, SectionStatus, SnapshotRead
 from kvstore.storage.state.partition_view import PartitionView
 
 PAUSE_S_MAX: Final = 0.5
@@ -168,7 +168,7 @@ class ClusterSnapshots(HostPart):
         The request reads no keys, and only serves to wait.
         """
         if index <= replica.core.applied:
-            request.settle(SectionResult(Status.OK))
+            request.settle(SectionResult(SectionStatus.OK))
             return
         self._shared.admission.expire_in(request, expires_in_ticks)
         replica.defer_read(index, request)
@@ -230,11 +230,11 @@ class ClusterSnapshots(HostPart):
             else:
                 result = encode_page(view.scan(request.scan))
         except SnapshotExpired as problem:
-            return SectionResult(Status.EXPIRED, detail=str(problem))
+            return SectionResult(SectionStatus.EXPIRED, detail=str(problem))
         except ResourceExhausted as problem:
-            return SectionResult(Status.OVERLOADED, detail=str(problem))
+            return SectionResult(SectionStatus.OVERLOADED, detail=str(problem))
         return SectionResult(
-            Status.OK, result, "", None, view.applied_index, view.term, view.revision
+            SectionStatus.OK, result, "", None, view.applied_index, view.term, view.revision
         )
 
     # Closing

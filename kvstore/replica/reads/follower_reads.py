@@ -38,9 +38,9 @@ from kvstore.replica.requests import (
     FollowerRead,
     ReadRequest,
     SectionResult,
+    SectionStatus,
     SessionRead,
     StaleRead,
-    Status,
 )
 from kvstore.storage.state.partition_state import PartitionState
 
@@ -48,16 +48,16 @@ EXTRA_WAIT_TICKS: Final = 1
 """A read waits at most one heartbeat interval plus this many ticks."""
 
 _NO_REPLICA: Final = SectionResult(
-    Status.UNAVAILABLE, detail="this node has no replica of the partition"
+    SectionStatus.UNAVAILABLE, detail="this node has no replica of the partition"
 )
 _NOT_A_MEMBER: Final = SectionResult(
-    Status.UNAVAILABLE, detail="this node's replica is not a member of the partition's group"
+    SectionStatus.UNAVAILABLE, detail="this node's replica is not a member of the partition's group"
 )
 _INSTALLING: Final = SectionResult(
-    Status.UNAVAILABLE, detail="this replica is installing a snapshot"
+    SectionStatus.UNAVAILABLE, detail="this replica is installing a snapshot"
 )
 _KEY_LOCKED: Final = SectionResult(
-    Status.BEHIND,
+    SectionStatus.BEHIND,
     detail="a transaction over several partitions holds a key, and its outcome is not known here",
 )
 
@@ -80,9 +80,9 @@ class _AsLinearizable:
 
     def settle(self, slot: int, result: SectionResult) -> None:
         """Implements `ResponseSink.settle`: passes the response on to the original read."""
-        if result.status is Status.NOT_LEADER:
+        if result.status is SectionStatus.NOT_LEADER:
             result = _KEY_LOCKED
-        elif result.status is Status.OK and isinstance(self._request, StaleRead):
+        elif result.status is SectionStatus.OK and isinstance(self._request, StaleRead):
             result = replace(result, result=with_bound(0, result.result))
         self._request.settle(result)
 
@@ -103,11 +103,11 @@ class _ReplicaReader:
         try:
             result = read_result(state, request)
         except ResourceExhausted as problem:
-            request.settle(SectionResult(Status.OVERLOADED, detail=str(problem)))
+            request.settle(SectionResult(SectionStatus.OVERLOADED, detail=str(problem)))
             return True
         payload = with_bound(request.age_ms, result) if isinstance(request, StaleRead) else result
         where = state.applied_index, state.term, state.revision
-        request.settle(SectionResult(Status.OK, payload, "", None, *where))
+        request.settle(SectionResult(SectionStatus.OK, payload, "", None, *where))
         return True
 
     def is_blocked_by_intent(self, request: FollowerRead) -> bool:
@@ -138,7 +138,7 @@ class _ReplicaReader:
             age_s = self._age_s(request)
             age = "of unknown age" if math.isinf(age_s) else f"up to {age_s:.3f} s old"
             has = f"has a state {age}, but the read allows at most {request.max_staleness_s:g} s"
-        request.settle(SectionResult(Status.BEHIND, detail=f"this replica {has}; {problem}"))
+        request.settle(SectionResult(SectionStatus.BEHIND, detail=f"this replica {has}; {problem}"))
 
     def _age_s(self, request: StaleRead) -> float:
         """Returns an upper bound on how stale the replica's state was when `request` arrived."""

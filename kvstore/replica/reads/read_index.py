@@ -26,7 +26,7 @@ from kvstore.cluster.ids import GroupId, Index
 from kvstore.codec.peer.host_messages import ReadIndexRequest, ReadIndexResponse
 from kvstore.replica.context import HostContext
 from kvstore.replica.replica import Replica
-from kvstore.replica.requests import ReadRequest, SectionResult, Status
+from kvstore.replica.requests import ReadRequest, SectionResult, SectionStatus
 
 RESEND_TICKS: Final = 2
 """After this many ticks without a response, the replica repeats its request."""
@@ -184,7 +184,7 @@ class ReadIndexExchange:
         The read's index covers everything that was committed when the request arrived.
         """
         group, request = self._open.pop(slot)
-        index = Index(result.index) if result.status is Status.OK else None
+        index = Index(result.index) if result.status is SectionStatus.OK else None
         self._respond(group, request, index)
 
     def _respond(self, group: GroupId, request: ReadIndexRequest, index: Index | None) -> None:

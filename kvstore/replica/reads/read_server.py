@@ -24,7 +24,7 @@ from kvstore.replica.expiry import KeyExpirer
 from kvstore.replica.part import HostPart
 from kvstore.replica.reads.intent_reads import IntentReads
 from kvstore.replica.replica import Replica
-from kvstore.replica.requests import ReadRequest, SectionResult, Status, TransactionsRead
+from kvstore.replica.requests import ReadRequest, SectionResult, SectionStatus, TransactionsRead
 from kvstore.replica.turn_budget import TurnBudget
 from kvstore.storage.state.partition_state import PartitionState
 from kvstore.storage.state.partition_view import (
@@ -101,12 +101,12 @@ IDLE_TICKS_MAX: Final = 600
 """A view is closed after this many idle ticks: 30 s at the usual tick of 50 ms."""
 
 VIEW_GONE: Final = SectionResult(
-    Status.EXPIRED,
+    SectionStatus.EXPIRED,
     detail="the view that the scan reads from is gone: it was idle for too long, the node "
     "restarted, or another one leads now. Restart the scan",
 )
 _EMPTY_PAGE: Final = Page((), (), more=False)
-VIEW_CLOSED: Final = SectionResult(Status.OK, encode_page(_EMPTY_PAGE))
+VIEW_CLOSED: Final = SectionResult(SectionStatus.OK, encode_page(_EMPTY_PAGE))
 
 
 class ScanViews(HostPart):
@@ -139,7 +139,9 @@ class ScanViews(HostPart):
                 count = own if own >= views_max else len(self._views)
                 whose = f" of user {user}" if user and own >= views_max else ""
                 detail = f"{count} views are being read from this node by scans{whose} already"
-                return SectionResult(Status.OVERLOADED, detail=f"{detail}: finish or close some")
+                return SectionResult(
+                    SectionStatus.OVERLOADED, detail=f"{detail}: finish or close some"
+                )
             self._views[group, scan.view] = state.view(scan.start, scan.end), self._ticks, user
         return self.serve(group, scan)
 
@@ -165,7 +167,7 @@ class ScanViews(HostPart):
         page = _EMPTY_PAGE if scan.view_action is ViewAction.KEEP else view.scan(scan)
         # The index lets the client's session continue from what the view has shown.
         where = view.applied_index, view.term, view.revision
-        return SectionResult(Status.OK, encode_page(page), "", None, *where)
+        return SectionResult(SectionStatus.OK, encode_page(page), "", None, *where)
 
     def drop(self, group: GroupId) -> None:
         """Closes the scans' engine snapshots (views) of `group`, whose replica has closed."""
@@ -208,7 +210,7 @@ class ReadServer:
         if replica.state is None:
             # In the meta group, reads only serve read index requests.
             for request in requests:
-                request.settle(SectionResult(Status.OK, index=replica.core.applied))
+                request.settle(SectionResult(SectionStatus.OK, index=replica.core.applied))
             return
         if len(replica.state.intents):
             intent_reads, state = self._intent_reads, replica.state
@@ -219,7 +221,7 @@ class ReadServer:
             self._serve_requests(replica, replica.state, requests)
         except ResourceExhausted as problem:
             for request in requests:
-                request.settle(SectionResult(Status.OVERLOADED, detail=str(problem)))
+                request.settle(SectionResult(SectionStatus.OVERLOADED, detail=str(problem)))
 
     def _serve_requests(
         self, replica: Replica, state: PartitionState, requests: Sequence[ReadRequest]
@@ -253,7 +255,9 @@ class ReadServer:
                 own = read_until_full(state.get_many, request.keys)
             if not own and isinstance(request, TransactionsRead):
                 found = self._read_transactions(replica, state, request)
-                request.settle(SectionResult(Status.OK, encode_until_full(found), "", None, *where))
+                request.settle(
+                    SectionResult(SectionStatus.OK, encode_until_full(found), "", None, *where)
+                )
                 continue
             visible = (
                 expirer.filter_expired(replica, request, own, expiry_clock_ms)
@@ -265,7 +269,7 @@ class ReadServer:
             if visible is not None:
                 result = encode_until_full(visible)
                 budget.spend(len(result))
-                request.settle(SectionResult(Status.OK, result, "", None, *where))
+                request.settle(SectionResult(SectionStatus.OK, result, "", None, *where))
 
     def _serve_scan(
         self, replica: Replica, state: PartitionState, request: ReadRequest, scan: Scan
@@ -311,4 +315,4 @@ def _scan(
         replica.defer_read(state.applied_index, request)
         return None
     where = source.applied_index, source.term, source.revision
-    return SectionResult(Status.OK, encode_page(replace(page, revision=0)), "", None, *where)
+    return SectionResult(SectionStatus.OK, encode_page(replace(page, revision=0)), "", None, *where)

@@ -31,7 +31,7 @@ from kvstore.net.status import Code
 from kvstore.service.auth.caller_context import CALLER_CONTEXT, current_user
 from kvstore.service.leadership import confirm_leadership
 from kvstore.service.node_view import NodeView
-from kvstore.service.rpc.handlers import ADMIN, Context, Methods, Refusal, service_methods
+from kvstore.service.rpc.handlers import ADMIN, CallRefused, Context, Methods, service_methods
 from kvstore.storage.state.partition_view import PartitionView
 
 BACKUPS_PER_USER_MAX: Final = 2
@@ -81,7 +81,7 @@ class BackupService:
             raise Unavailable("the cluster is still starting")
         if request.cluster_id not in ("", view.cluster_id):
             message = f"this node belongs to cluster {view.cluster_id}, not {request.cluster_id}"
-            raise Refusal(Code.FAILED_PRECONDITION, message)
+            raise CallRefused(Code.FAILED_PRECONDITION, message)
         if request.partition_id >= view.partitions:
             raise InvalidArgument(
                 f"partition is {request.partition_id}; there are {view.partitions}"
@@ -96,9 +96,9 @@ class BackupService:
                         await context.write(chunk)
         except TimeoutError:
             message = f"the client read no chunk for {self._silence_s_max:g} s"
-            raise Refusal(Code.ABORTED, message) from None
+            raise CallRefused(Code.ABORTED, message) from None
         except SnapshotExpired as problem:
-            raise Refusal(Code.NOT_FOUND, str(problem)) from None
+            raise CallRefused(Code.NOT_FOUND, str(problem)) from None
 
     async def _chunks(self, group: GroupId) -> AsyncGenerator[pb.BackupChunk, None]:
         """Confirms leadership, and then yields the current data of a partition as backup chunks.

@@ -25,7 +25,7 @@ from kvstore.security.access import AccessChange
 from kvstore.service.auth.caller_context import CALLER_CONTEXT
 from kvstore.service.leadership import confirm_leadership
 from kvstore.service.node_view import NodeView
-from kvstore.service.rpc.handlers import Refusal
+from kvstore.service.rpc.handlers import CallRefused
 
 DECISION_TIMEOUT_S: Final = 3.0
 _CONFIRM_TIMEOUT_S: Final = 2.0
@@ -107,7 +107,7 @@ class MetaCalls:
             return await call_once(channel, method, forwarded, DECISION_TIMEOUT_S)
         except CallFailed as error:
             if error.code in _RELAYED_CODES:
-                raise Refusal(error.code, error.details) from None
+                raise CallRefused(error.code, error.details) from None
             if error.code is Code.UNIMPLEMENTED:
                 raise permanent_refusal(
                     f"node {node.node_id} runs an older release: upgrade it first"
@@ -170,7 +170,7 @@ def require_feature_level(cluster_map: ClusterMap, level: int) -> None:
         )
 
 
-def permanent_refusal(reason: str) -> Refusal:
+def permanent_refusal(reason: str) -> CallRefused:
     """Returns a FAILED_PRECONDITION error, which tells the caller that retrying is useless. If a
     retry may succeed, raise Unavailable instead."""
-    return Refusal(Code.FAILED_PRECONDITION, reason)
+    return CallRefused(Code.FAILED_PRECONDITION, reason)

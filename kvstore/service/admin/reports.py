@@ -11,7 +11,7 @@ from collections.abc import Callable
 from kvstore.client.admin.status import leaders_in
 from kvstore.client.transport.channel import STATUS, OpenChannel, try_call_nodes
 from kvstore.cluster.ids import GroupId, MemberId, ReplicaId
-from kvstore.cluster.partition.outlook import GroupReport, NodeReport
+from kvstore.cluster.partition.outlook import GroupReport, NodeObservation
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.service.node_view import NodeView
 
@@ -66,7 +66,7 @@ class StatusReports:
         }
         self.count += 1
 
-    def nodes(self) -> dict[ReplicaId, NodeReport]:
+    def nodes(self) -> dict[ReplicaId, NodeObservation]:
         """Returns, for each node, the time since its last message, and its free space, zone and
         weight as of the last poll."""
         cluster_map = self._view.host.meta.map
@@ -75,11 +75,11 @@ class StatusReports:
             for node in (() if cluster_map is None else cluster_map.nodes)
         }
 
-    def _node_report(self, replica: ReplicaId) -> NodeReport:
+    def _node_report(self, replica: ReplicaId) -> NodeObservation:
         silent_s, status = self.silent_s(replica), self._statuses.get(replica)
         if status is None:
-            return NodeReport(silent_s)
-        return NodeReport(
+            return NodeObservation(silent_s)
+        return NodeObservation(
             silent_s,
             status.free_bytes or None,
             status.zone if status.HasField("zone") else None,

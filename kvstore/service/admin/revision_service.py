@@ -16,7 +16,7 @@ from kvstore.codec.command import OPERATIONS, OperationKind, encode_command
 from kvstore.codec.floors import Floors, encode_floors
 from kvstore.errors import InvalidArgument, PermissionDenied, ResourceExhausted, Unavailable
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
-from kvstore.replica.requests import Status, WriteRequest
+from kvstore.replica.requests import SectionStatus, WriteRequest
 from kvstore.security.access import Rights
 from kvstore.service.admin.meta_calls import permanent_refusal
 from kvstore.service.auth import audit
@@ -89,7 +89,7 @@ class RevisionService:
             view.host.write(group_of(partition), WriteRequest(reply, slot, command), ticks)
         await reply.done
         answers = zip(led, reply.results, strict=True)
-        return [each for each, answer in answers if answer and answer.status is Status.OK]
+        return [each for each, answer in answers if answer and answer.status is SectionStatus.OK]
 
 
 def denial_reason(request: pb.RaiseRevisionsRequest, rights: Rights, wall_ms: int) -> str:

@@ -16,7 +16,7 @@ from kvstore.codec.command import OPERATIONS, SIMPLE_KINDS, Command, RequiredPer
 from kvstore.codec.routing import ANCHOR_PREFIX
 from kvstore.codec.scan import Scan, ViewAction
 from kvstore.codec.steps import transaction_in
-from kvstore.codec.transaction import Transaction
+from kvstore.codec.transaction import PartitionTransaction
 from kvstore.security.access import Rights
 from kvstore.service.auth.caller_context import describe_range
 
@@ -167,7 +167,9 @@ def _check_cleanup(key: bytes, argument: bytes, rights: Rights) -> MissingPermis
     return None if key.startswith(ANCHOR_PREFIX) else _check_end(key, argument, rights)
 
 
-def _check_transaction(transaction: Transaction, rights: Rights) -> MissingPermission | None:
+def _check_transaction(
+    transaction: PartitionTransaction, rights: Rights
+) -> MissingPermission | None:
     for comparison in transaction.comparisons:
         if missing := _check_read(comparison.key, b"", rights):
             return missing

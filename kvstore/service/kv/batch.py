@@ -22,10 +22,10 @@ from kvstore.replica.requests import (
     Request,
     ResponseSink,
     SectionResult,
+    SectionStatus,
     SessionRead,
     SnapshotRead,
     StaleRead,
-    Status,
     TransactionsRead,
     WriteRequest,
 )
@@ -67,7 +67,7 @@ _SNAPSHOT_KINDS: Final = frozenset((pb.SECTION_KIND_SNAPSHOT_READ, pb.SECTION_KI
 _STEP_BYTES: Final = 64 << 10
 
 _ACCESS_MAY_BE_STALE: Final = SectionResult(
-    Status.UNAVAILABLE, detail="this node may not know the cluster's newest users"
+    SectionStatus.UNAVAILABLE, detail="this node may not know the cluster's newest users"
 )
 _RESPONSE_FULL: Final = (
     "the node has no memory for this result, or the response is full; retry later"
@@ -110,7 +110,7 @@ class BatchReply:
         if len(result.result) > self._available_bytes and not self._reserve_more(
             len(result.result)
         ):
-            result = SectionResult(Status.NO_ROOM, detail=_RESPONSE_FULL)
+            result = SectionResult(SectionStatus.NO_ROOM, detail=_RESPONSE_FULL)
         self._available_bytes -= len(result.result)
         self.results[slot] = result
         self._missing -= 1
@@ -233,7 +233,9 @@ def error_result(host: Host, problem: Exception) -> SectionResult:
     """Returns the result for a per-partition request whose validation raised `problem`."""
     if isinstance(problem, OperationsDenied):
         return _denial_result(host, problem)
-    status = Status.UNAVAILABLE if isinstance(problem, Unavailable) else Status.INVALID
+    status = (
+        SectionStatus.UNAVAILABLE if isinstance(problem, Unavailable) else SectionStatus.INVALID
+    )
     return SectionResult(status, detail=str(problem))
 
 
@@ -246,7 +248,7 @@ def _denial_result(host: Host, denial: OperationsDenied) -> SectionResult:
     if not host.follower_reads.has_map_as_of(host.monotonic_s() - ACCESS_STALENESS_S_MAX):
         return _ACCESS_MAY_BE_STALE
     audit.log_key_denial(str(denial), denial.key)
-    return SectionResult(Status.DENIED, denial.encoded_positions, str(denial))
+    return SectionResult(SectionStatus.DENIED, denial.encoded_positions, str(denial))
 
 
 def start_traces(
@@ -313,7 +315,7 @@ def response_of(reply: BatchReply) -> pb.BatchResponse:
         terms=[result.term for result in results],
         revisions=[result.revision for result in results],
     )
-    if any(status != Status.OK for status in statuses):
+    if any(status != SectionStatus.OK for status in statuses):
         response.details.extend([result.detail for result in results])
         response.leaders.extend([result.leader or 0 for result in results])
     return response

@@ -23,7 +23,7 @@ from kvstore.replica.requests import (
     ReadRequest,
     Request,
     SectionResult,
-    Status,
+    SectionStatus,
     TransactionsRead,
     WriteRequest,
 )
@@ -58,7 +58,7 @@ _REFUSED_BYTES_PER_WEIGHT: Final = 64
 _RESULT_BYTES_PER_WEIGHT: Final = 2048
 
 _TIMED_OUT: Final = SectionResult(
-    Status.UNAVAILABLE, detail="earlier sections of the call used up its timeout"
+    SectionStatus.UNAVAILABLE, detail="earlier sections of the call used up its timeout"
 )
 
 
@@ -142,7 +142,7 @@ class WaveSubmitter:
         whole batch."""
         self._reply.settle(slot, result)
         stored = self._reply.results[slot]
-        if stored is not None and stored.status is Status.NO_ROOM:
+        if stored is not None and stored.status is SectionStatus.NO_ROOM:
             self._response_full = stored
         self._work_until_yield -= len(result.result) // _RESULT_BYTES_PER_WEIGHT
         self._unanswered -= 1

@@ -26,8 +26,8 @@ from kvstore.service.kv.turnstile import PerTurnLimiter
 from kvstore.service.kv.watch_shares import CALL_BYTES, WatchLimiter
 from kvstore.service.node_view import NodeView
 from kvstore.service.rpc.handlers import (
+    CallRefused,
     Context,
-    Refusal,
     require_cluster,
     require_recovered,
     time_left_s,
@@ -129,7 +129,7 @@ def _require_history(view: NodeView) -> None:
         reason = "some nodes run an older release, which keeps no changes: upgrade all of them"
     else:
         return
-    raise Refusal(Code.FAILED_PRECONDITION, f"{WATCHES_DISABLED}; {reason}")
+    raise CallRefused(Code.FAILED_PRECONDITION, f"{WATCHES_DISABLED}; {reason}")
 
 
 def _groups(partition_ids: Sequence[int], partitions: int) -> list[GroupId]:

@@ -23,9 +23,9 @@ from kvstore.service.kv.quotas import ResponseQuota
 from kvstore.service.node_view import NodeView
 from kvstore.service.rpc.handlers import (
     KV,
+    CallRefused,
     Context,
     Methods,
-    Refusal,
     as_status,
     require_cluster,
     require_recovered,
@@ -150,7 +150,7 @@ class KVService:
             self._view.load.rejected_calls += 1
             retry_after_ms = round(admission.drains_in_ticks() * self._tick_s * 1000)
             hint = ((PUSHBACK_KEY, str(retry_after_ms)),)
-            raise Refusal(Code.RESOURCE_EXHAUSTED, rejection, hint)
+            raise CallRefused(Code.RESOURCE_EXHAUSTED, rejection, hint)
         return BatchCall(self._view, request, peer, size, self._quota.reserver_for(context))
 
     def _submit(self, call: BatchCall, request: pb.BatchRequest, context: Context) -> None:

@@ -12,7 +12,7 @@ from typing import Final
 
 from kvstore.cluster.ids import GroupId
 from kvstore.replica.host import Host
-from kvstore.replica.requests import SectionResult, StaleRead, Status
+from kvstore.replica.requests import SectionResult, SectionStatus, StaleRead
 from kvstore.replica.watch.events_call import EventsResult, EventsStatus
 
 _WAIT_TICKS: Final = 20
@@ -50,7 +50,7 @@ async def find_positions_ahead(
     found: dict[GroupId, EventsResult] = {}
     for group, reply in replies.items():
         answer = await reply.result
-        if answer.status is not Status.OK:
+        if answer.status is not SectionStatus.OK:
             found[group] = EventsResult(EventsStatus.ELSEWHERE)
         elif answer.revision < positions[group]:
             found[group] = EventsResult(EventsStatus.GONE, through=answer.revision)

@@ -17,7 +17,7 @@ from kvstore.control.intent_resolver import IntentResolver
 from kvstore.errors import InvalidArgument, PermissionDenied, Unavailable
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.replica.reads.cluster_snapshots import PAUSE_S_MAX, LocalSnapshot
-from kvstore.replica.requests import ReadRequest, SectionResult, Status
+from kvstore.replica.requests import ReadRequest, SectionResult, SectionStatus
 from kvstore.service.auth.caller_context import current_restricted_rights, current_user
 from kvstore.service.kv.batch import BatchReply, validate_partition
 from kvstore.service.node_view import NodeView
@@ -75,7 +75,9 @@ class SnapshotCalls:
         results = await self._confirm_leaderships(groups, left_s)
         me = self._view.me
         return pb.SnapshotResponse(
-            leaders=[me if each.status is Status.OK else each.leader or 0 for each in results],
+            leaders=[
+                me if each.status is SectionStatus.OK else each.leader or 0 for each in results
+            ],
             problem=_first_problem(results),
             wait_ms=math.ceil(self._snapshots.cooldown_s(user) * 1000),
         )
@@ -150,7 +152,7 @@ async def _run_empty_reads(
 
 
 def _first_problem(results: Sequence[SectionResult]) -> str:
-    refusals = (each for each in results if each.status is not Status.OK)
+    refusals = (each for each in results if each.status is not SectionStatus.OK)
     return next((each.detail or "a partition has another leader now" for each in refusals), "")
 
 

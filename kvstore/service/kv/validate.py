@@ -39,7 +39,7 @@ from kvstore.codec.steps import (
     decode_resolve,
     is_timed_operation,
 )
-from kvstore.codec.transaction import Subject, Transaction, decode_transaction
+from kvstore.codec.transaction import PartitionTransaction, Subject, decode_transaction
 from kvstore.errors import InvalidArgument
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 
@@ -173,7 +173,7 @@ def _check_step(
     _check_transaction(transaction, limits)
 
 
-def _check_transaction(transaction: Transaction, limits: Limits) -> bool:
+def _check_transaction(transaction: PartitionTransaction, limits: Limits) -> bool:
     """Checks the values in a transaction against `limits`, and returns whether it needs the
     leader's clock."""
     for comparison in transaction.comparisons:

@@ -13,7 +13,7 @@ from kvstore.net.methods import Method
 from kvstore.net.status import Code
 from kvstore.net.wire.peer import PeerHandshake, decode_handshake, decode_round, matches_handshake
 from kvstore.service.peer.handshake import PeerHandshakes
-from kvstore.service.rpc.handlers import PEER, Context, Methods, Refusal, service_methods
+from kvstore.service.rpc.handlers import PEER, CallRefused, Context, Methods, service_methods
 from kvstore.system.environment import GroupMessage
 
 ROUNDS: Final = Method(pb.Round, pb.RoundsSummary)
@@ -75,7 +75,7 @@ class PeerService:
             sender, ReplicaId(message.receiver_replica_id), handshake
         )
         if rejection is not None:
-            raise Refusal(
+            raise CallRefused(
                 REFUSED_PERMANENTLY if rejection.is_permanent else _REFUSED, rejection.message
             )
         if before is None or (sender, handshake.address) != (before[0], before[1].address):

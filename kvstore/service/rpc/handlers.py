@@ -116,7 +116,7 @@ class Context(Protocol):
     async def write(self, message: Any, /) -> None: ...  # noqa: D102
 
 
-class Refusal(KVStoreError):
+class CallRefused(KVStoreError):
     """A call was refused, without any effect, with a specific gRPC status code."""
 
     def __init__(self, code: Code, message: str, metadata: Metadata = ()) -> None:
@@ -180,7 +180,7 @@ def _status_of(problem: KVStoreError) -> tuple[Code, Metadata]:
     """Returns the status code of `problem`, and metadata with a machine-readable reason."""
     code = next(code for kind, code in _CODES if isinstance(problem, kind))
     match problem:
-        case Refusal():
+        case CallRefused():
             return problem.code, problem.metadata
         case ConditionFailed():
             return code, ((REASON_KEY, "condition-failed"), (NUMBER_KEY, str(problem.revision)))
@@ -200,7 +200,7 @@ def require_cluster(own: str, requested: str) -> None:
     `requested` matches any cluster.
     """
     if requested and requested != own:
-        raise Refusal(
+        raise CallRefused(
             Code.FAILED_PRECONDITION, f"this node belongs to cluster {own}, not {requested}"
         )
 

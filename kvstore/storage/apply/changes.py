@@ -49,7 +49,7 @@ from kvstore.codec.transaction import (
     Branch,
     BranchResult,
     Operations,
-    Transaction,
+    PartitionTransaction,
     decode_transaction,
     encode_branch_result,
 )
@@ -408,7 +408,7 @@ class PartitionChanges:
             result = BranchResult(Branch.FAILED, len(revisions), encode_change_result(failure))
         return encode_branch_result(result)
 
-    def _check_ranges(self, transaction: Transaction) -> StepResult | None:
+    def _check_ranges(self, transaction: PartitionTransaction) -> StepResult | None:
         """Returns a failure if a range that `transaction` has read has changed, or is too costly to
         check.
 
@@ -452,7 +452,9 @@ class PartitionChanges:
             self._journal.truncate_from(events)
         return revisions, extras, failure
 
-    def _attempt(self, transaction: Transaction, mode: RunMode, clock_ms: int) -> StepResult:
+    def _attempt(
+        self, transaction: PartitionTransaction, mode: RunMode, clock_ms: int
+    ) -> StepResult:
         """Runs this partition's share of a transaction at the time `clock_ms`.
 
         Implements `two_phase.Attempt`. The writes are kept only if `mode` is COMMIT or RESOLVE.

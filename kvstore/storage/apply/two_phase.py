@@ -25,7 +25,7 @@ from kvstore.codec.steps import (
     encode_txn_status,
     public_txn_name,
 )
-from kvstore.codec.transaction import Transaction
+from kvstore.codec.transaction import PartitionTransaction
 from kvstore.errors import InvariantViolation
 from kvstore.storage.apply.journal import EventJournal
 from kvstore.storage.state.intents import (
@@ -57,9 +57,9 @@ class RunMode(Enum):
     applied their parts. The prepare already checked its comparisons, conditions and fences."""
 
 
-RunTransaction = Callable[[Transaction, RunMode, int], StepResult]
+RunTransaction = Callable[[PartitionTransaction, RunMode, int], StepResult]
 """Runs a transaction's part with the partition clock at the given milliseconds."""
-CheckRanges = Callable[[Transaction], StepResult | None]
+CheckRanges = Callable[[PartitionTransaction], StepResult | None]
 """Returns the response for a part whose range checks fail, or None if they hold."""
 
 

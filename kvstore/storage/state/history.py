@@ -58,7 +58,7 @@ class HistoryPage:
     """Whether later events follow."""
 
 
-class History:
+class ChangeHistory:
     """A partition's stored history of changes (events), from which watches are served."""
 
     def __init__(self, engine: Engine, group: GroupId, generation: int) -> None:
@@ -136,7 +136,7 @@ class HistoryChanges:
 
     __slots__ = ("_batch", "_end", "_prefix", "added", "added_after", "bytes", "head")
 
-    def __init__(self, history: History, batch: WriteBatch) -> None:
+    def __init__(self, history: ChangeHistory, batch: WriteBatch) -> None:
         self._batch = batch
         self._prefix = history.prefix
         self._end = history.end

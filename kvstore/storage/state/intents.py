@@ -40,7 +40,7 @@ from kvstore.codec.steps import (
     keys_of,
     transaction_in,
 )
-from kvstore.codec.transaction import Operations, Transaction
+from kvstore.codec.transaction import Operations, PartitionTransaction
 from kvstore.storage.engine.engine import Engine
 from kvstore.storage.engine.keys import Keyspace
 from kvstore.storage.state.locked_ranges import LockedKeys, LockedRanges, first_key_in_ranges
@@ -133,7 +133,7 @@ def claims_in(command: Command) -> list[KeyClaims]:
     return found
 
 
-def claims_of(transaction: Transaction) -> KeyClaims:
+def claims_of(transaction: PartitionTransaction) -> KeyClaims:
     """Returns the keys that `transaction` may read and write, without duplicates."""
     compared = [each.key for each in transaction.comparisons]
     claims = _claims(compared, [transaction.then, transaction.otherwise])

@@ -21,7 +21,7 @@ from kvstore.errors import CorruptionError
 from kvstore.storage.engine.engine import Engine, WriteBatch
 from kvstore.storage.engine.keys import Keyspace, keyspace_end, keyspace_prefix
 from kvstore.storage.state.expiry import ExpiryIndex, unexpired_records
-from kvstore.storage.state.history import History
+from kvstore.storage.state.history import ChangeHistory
 from kvstore.storage.state.intents import Intents, TxnStatuses
 from kvstore.storage.state.partition_view import PartitionView, read_page
 from kvstore.storage.state.position import load_position
@@ -61,7 +61,7 @@ class PartitionState:
         self._forgotten_through = position.forgotten_through
         self._sessions: SessionTable | None = None
         self.expiries = ExpiryIndex(self.engine, group, position.generation)
-        self.history = History(self.engine, group, position.generation)
+        self.history = ChangeHistory(self.engine, group, position.generation)
         """The recent changes, for watchers."""
         self.intents = Intents(self.engine, group, position.generation)
         """The multi-partition transactions that hold keys in this partition."""

@@ -6,7 +6,7 @@ import pytest
 
 from kvstore.cluster.ids import ReplicaId
 from kvstore.cluster.partition.meta import Move
-from kvstore.cluster.partition.outlook import NodeReport
+from kvstore.cluster.partition.outlook import NodeObservation
 from kvstore.cluster.partition.planner import plan
 from kvstore.codec.routing import hash64
 from tests.partition.elastic import SETTINGS, elastic, loads, settled
@@ -80,7 +80,7 @@ def test_the_plan_reports_when_no_node_can_take_a_replica() -> None:
 def test_a_node_that_has_not_reported_its_free_space_gets_nothing_yet() -> None:
     cluster = settled(elastic(4))
     cluster.drain(TWO)
-    nodes = {replica: NodeReport(0) for replica in cluster.map.members}
+    nodes = {replica: NodeObservation(0) for replica in cluster.map.members}
     planned = plan(cluster.map, nodes, cluster.group_reports(), SETTINGS, hash64)
     assert not [command for command in planned.commands if isinstance(command, Move)]
     assert planned.waiting[TWO].startswith("no other node has reported free space for partition")

@@ -26,7 +26,7 @@ from kvstore.client.admin.access import UserManager
 from kvstore.client.txn.resolve import holder_of
 from kvstore.codec.command import OperationKind
 from kvstore.codec.steps import Prepare, encode_prepare
-from kvstore.codec.transaction import Operations, Transaction
+from kvstore.codec.transaction import Operations, PartitionTransaction
 from kvstore.generated.kvstore.v1 import kv_pb2
 from kvstore.net.http2.connecting import connect
 from kvstore.net.status import CallFailed, Code
@@ -167,7 +167,7 @@ async def test_an_intent_does_not_reveal_the_other_keys_of_its_transaction(
 ) -> None:
     """Alice may not read the primary key of this cross-partition transaction."""
     put = Operations(bytes((OperationKind.PUT,)), [b"app/1"], [b"x"])
-    step = Prepare(bytes(16), 30_000, b"secret/home", Transaction([], put, Operations()))
+    step = Prepare(bytes(16), 30_000, b"secret/home", PartitionTransaction([], put, Operations()))
     async with own_cluster.client("root") as root, own_cluster.client("alice") as alice:
         dispatcher, deadline_s = await root._core.begin(None)
         await dispatcher.write(OperationKind.PREPARE, b"app/1", encode_prepare(step), deadline_s)
@@ -180,7 +180,7 @@ async def test_an_intent_does_not_reveal_the_other_keys_of_its_transaction(
 
 async def test_nodes_abort_a_transaction_that_its_client_abandoned(cluster: AuthCluster) -> None:
     put = Operations(bytes((OperationKind.PUT,)), [b"app/1"], [b"lost"])
-    step = Prepare(bytes(16), 100, b"secret/home", Transaction([], put, Operations()))
+    step = Prepare(bytes(16), 100, b"secret/home", PartitionTransaction([], put, Operations()))
     async with cluster.client("root") as root, cluster.client("alice") as alice:
         await root.put("app/1", "kept")
         dispatcher, deadline_s = await root._core.begin(None)

@@ -23,7 +23,7 @@ from kvstore.cluster.raft.messages import (
 )
 from kvstore.cluster.raft.ready import HardState, Ready, Role
 from kvstore.cluster.raft.snapshot import SnapshotMeta
-from kvstore.cluster.raft.status import PeerStatus, Status
+from kvstore.cluster.raft.status import PeerStatus, RaftStatus
 
 DATA_SHOWN_MAX = 12
 
@@ -195,7 +195,7 @@ def status_lines(raft: Raft, began_with: Configuration) -> Iterator[str]:
         yield from _leader_lines(status)
 
 
-def _leader_lines(status: Status) -> Iterator[str]:
+def _leader_lines(status: RaftStatus) -> Iterator[str]:
     waiting = [
         f"handing over to {status.transfer_to}" if status.transfer_to else "",
         f"{status.uncommitted_bytes} bytes uncommitted" if status.uncommitted_bytes else "",

@@ -21,9 +21,9 @@ from kvstore.codec.transaction import (
     Branch,
     Comparison,
     Operations,
+    PartitionTransaction,
     Relation,
     Subject,
-    Transaction,
     decode_branch_result,
     encode_transaction,
     number_operand,
@@ -31,7 +31,7 @@ from kvstore.codec.transaction import (
 from kvstore.replica import expiry as expirer
 from kvstore.replica.expiry import LATE_MS
 from kvstore.replica.reads import read_server
-from kvstore.replica.requests import ReadRequest, Status
+from kvstore.replica.requests import ReadRequest, SectionStatus
 from kvstore.storage.state import partition_view
 from kvstore.storage.state.partition_state import PartitionState
 from tests.replica.world import LONG_TICKS, RAFT, TICK_MS, TICK_S, RecordedReply, World, value_of
@@ -80,7 +80,7 @@ def write(world: World, kind: OperationKind, keys: list[bytes], argument: bytes 
     written = world.write(GROUP, command, leader(world))
     world.run()
     assert written.response is not None
-    assert written.response.status is Status.OK
+    assert written.response.status is SectionStatus.OK
     results = decode_results(written.response.result)
     assert isinstance(results, Results)
     return results
@@ -160,7 +160,7 @@ def test_a_delete_does_not_count_an_expired_key(world: World) -> None:
 def test_a_transaction_does_not_find_an_expired_key(world: World) -> None:
     absent = Comparison(LATE, Subject.VERSION, Relation.EQUAL, number_operand(0))
     then = Operations(bytes([OperationKind.PUT]), [b"other"], [b"done"])
-    argument = encode_transaction(Transaction([absent], then, Operations()))
+    argument = encode_transaction(PartitionTransaction([absent], then, Operations()))
     (answer,) = write(world, OperationKind.TRANSACTION, [b"other"], argument).extras or ()
     assert decode_branch_result(answer or b"").branch is Branch.THEN
 
@@ -192,7 +192,7 @@ def test_a_scan_over_many_expired_keys_spans_turns_and_stays_consistent(
         world.soon.popleft()()
     written = [world.put(key, b"since then") for key in (b" first", b"last")]
     world.run()
-    assert {each.status for each in written} == {Status.OK}
+    assert {each.status for each in written} == {SectionStatus.OK}
     assert asked.response is not None
     assert decode_page(asked.response.result).keys == found
 
@@ -230,7 +230,7 @@ def test_a_read_that_waits_for_a_key_s_removal_fails_when_leadership_is_lost(wor
     world.soon.popleft()()
     world.isolate(old)
     world.until(lambda: asked.response is not None)
-    assert asked.status is Status.NOT_LEADER
+    assert asked.status is SectionStatus.NOT_LEADER
 
 
 def test_reads_continue_and_hide_expired_keys_on_a_full_disk(world: World) -> None:

@@ -6,7 +6,7 @@ from __future__ import annotations
 import pytest
 
 from kvstore.cluster.ids import GroupId, ReplicaId, Term, group_of
-from kvstore.replica.requests import Status
+from kvstore.replica.requests import SectionStatus
 from kvstore.replica.space import Space
 from tests.replica.world import RAFT, TICK_MS, RecordedReply, World
 
@@ -103,7 +103,7 @@ def test_leaders_stay_while_the_disks_of_their_followers_hang(
     load.run(40)
     assert leaders_and_terms(world) == before
     assert load.ticks_without_leader == 0
-    assert {reply.status for reply in load.writes + load.reads} == {Status.OK}
+    assert {reply.status for reply in load.writes + load.reads} == {SectionStatus.OK}
 
 
 @LOADS
@@ -123,7 +123,7 @@ def test_leaders_stay_while_the_disks_of_their_followers_are_full(
     assert [world.members[me].host.space.space for me in filled] == [Space.NONE] * full
     assert leaders_and_terms(world) == before
     assert load.ticks_without_leader == 0
-    assert {reply.status for reply in load.reads} <= {Status.OK}
+    assert {reply.status for reply in load.reads} <= {SectionStatus.OK}
 
 
 def test_writes_that_a_majority_could_not_store_are_refused_at_once_with_the_reason() -> None:
@@ -137,7 +137,7 @@ def test_writes_that_a_majority_could_not_store_are_refused_at_once_with_the_rea
     refused = world.put(KEYS[0], b"value")
     world.run()
     assert refused.response is not None
-    assert refused.status is Status.OVERLOADED
+    assert refused.status is SectionStatus.OVERLOADED
     assert (
         "is short of space: 2 of its 3 replicas are on disks that are full"
         in refused.response.detail
@@ -154,7 +154,7 @@ def test_writes_are_accepted_again_once_a_majority_has_disk_space() -> None:
     world.tick(SPACE_NOTICED_TICKS)
     load = Load(world, writes=1, reads=1)
     load.run(40)
-    assert {reply.status for reply in load.writes + load.reads} == {Status.OK}
+    assert {reply.status for reply in load.writes + load.reads} == {SectionStatus.OK}
     assert leaders_and_terms(world) == before
 
 
@@ -167,4 +167,4 @@ def test_a_full_disk_and_a_node_that_is_down_leave_no_majority_to_store_writes()
     world.tick(RAFT.election_ticks_min)
     refused = world.put(KEYS[0], b"value")
     world.run()
-    assert refused.status is Status.OVERLOADED
+    assert refused.status is SectionStatus.OVERLOADED

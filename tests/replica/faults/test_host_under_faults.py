@@ -11,7 +11,7 @@ import pytest
 from kvstore.cluster.ids import GroupId, ReplicaId, group_of
 from kvstore.control.compactor import CompactionPolicy
 from kvstore.proof.simulation.checkers import all_checkers
-from kvstore.replica.requests import Status
+from kvstore.replica.requests import SectionStatus
 from tests.raft.election_monitor import DISK_TICKS_MAX
 from tests.replica.needless_elections import NeedlessElectionChecker
 from tests.replica.world import Member, RecordedReply, World, value_of
@@ -36,11 +36,11 @@ class Register:
     def settle(self) -> None:
         if self.write is not None and self.write[1].response is not None:
             number, reply = self.write
-            if reply.status is Status.OK:
+            if reply.status is SectionStatus.OK:
                 self.acknowledged = number
             self.write = None
         for floor, reply in self.reads:
-            if reply.status is Status.OK:
+            if reply.status is SectionStatus.OK:
                 found = int(value_of(reply) or b"0")
                 assert floor <= found <= self.highest_sent, f"read {found} after {floor}"
         self.reads = [(floor, reply) for floor, reply in self.reads if reply.response is None]
@@ -223,7 +223,7 @@ def try_to_read(world: World, register: Register) -> bool:
     world.until(lambda: read.response is not None)
     register.reads.append((register.acknowledged, read))
     register.settle()
-    return read.status is Status.OK
+    return read.status is SectionStatus.OK
 
 
 def abandon_lost(world: World, registers: list[Register]) -> None:

@@ -10,7 +10,7 @@ import pytest
 from kvstore.cluster.ids import GroupId, ReplicaId
 from kvstore.codec.scan import Scan, ViewAction
 from kvstore.errors import ResourceExhausted
-from kvstore.replica.requests import ReadRequest, Status
+from kvstore.replica.requests import ReadRequest, SectionStatus
 from tests.replica.world import LONG_TICKS, RecordedReply, World
 
 GROUP = GroupId(1)
@@ -59,4 +59,4 @@ def test_waiting_requests_complete_once_the_engine_accepts_writes_again(
         world.tick(REFUSED_TICKS)
         assert written.status is pending.status is None
     world.tick(1 if kind != "put" else 2)  # puts are proposed only then
-    assert written.status is pending.status is Status.OK
+    assert written.status is pending.status is SectionStatus.OK

@@ -8,8 +8,8 @@ from kvstore.cluster.ids import GroupId
 from kvstore.codec.change import Action, Mutation, encode_change
 from kvstore.codec.command import OperationKind, encode_command
 from kvstore.codec.steps import Prepare, encode_abort, encode_prepare
-from kvstore.codec.transaction import Operations, Transaction, encode_transaction
-from kvstore.replica.requests import Status
+from kvstore.codec.transaction import Operations, PartitionTransaction, encode_transaction
+from kvstore.replica.requests import SectionStatus
 from kvstore.replica.space import Space
 from tests.replica.world import World, value_of
 from tests.storage.commands import Operation, delete, put
@@ -29,16 +29,18 @@ def branch(operation: Operation) -> Operations:
 
 
 def transaction(then: Operation, otherwise: Operation) -> Operation:
-    argument = encode_transaction(Transaction([], branch(then), branch(otherwise)))
+    argument = encode_transaction(PartitionTransaction([], branch(then), branch(otherwise)))
     return OperationKind.TRANSACTION, KEY, argument
 
 
 def prepare(operation: Operation) -> Operation:
-    step = Prepare(b"t" * 16, 1000, b"home", Transaction([], branch(operation), Operations()))
+    step = Prepare(
+        b"t" * 16, 1000, b"home", PartitionTransaction([], branch(operation), Operations())
+    )
     return OperationKind.PREPARE, KEY, encode_prepare(step)
 
 
-def write(world: World, *operations: Operation) -> Status | None:
+def write(world: World, *operations: Operation) -> SectionStatus | None:
     kinds, keys, arguments = zip(*operations, strict=True)
     leader = world.leader_of(GROUP)
     assert leader is not None
@@ -58,7 +60,7 @@ def leave_free(world: World, free_bytes: int, space: Space) -> None:
 def world() -> World:
     world = World(partitions=1, disk_reserve_bytes=RESERVE_BYTES)
     world.until(world.serves)
-    assert write(world, put(KEY, b"old")) is Status.OK
+    assert write(world, put(KEY, b"old")) is SectionStatus.OK
     return world
 
 
@@ -69,7 +71,7 @@ def world() -> World:
 )
 def test_deletes_are_applied_while_space_is_short(world: World, deletion: Operation) -> None:
     leave_free(world, RESERVE_BYTES * 3 // 4, Space.SHORT)
-    assert write(world, deletion) is Status.OK
+    assert write(world, deletion) is SectionStatus.OK
     found = world.get(KEY)
     world.run()
     assert value_of(found) is None
@@ -77,8 +79,8 @@ def test_deletes_are_applied_while_space_is_short(world: World, deletion: Operat
 
 def test_a_transaction_over_partitions_may_prepare_deletes_and_abort(world: World) -> None:
     leave_free(world, RESERVE_BYTES * 3 // 4, Space.SHORT)
-    assert write(world, prepare(delete(KEY))) is Status.OK
-    assert write(world, (OperationKind.ABORT, KEY, encode_abort(b"t" * 16))) is Status.OK
+    assert write(world, prepare(delete(KEY))) is SectionStatus.OK
+    assert write(world, (OperationKind.ABORT, KEY, encode_abort(b"t" * 16))) is SectionStatus.OK
 
 
 def test_a_command_that_stores_a_value_is_rejected_even_if_it_also_deletes(world: World) -> None:
@@ -90,11 +92,11 @@ def test_a_command_that_stores_a_value_is_rejected_even_if_it_also_deletes(world
         transaction(change(Action.PUT, b"new"), delete(KEY)),
         prepare(put(KEY)),
     ):
-        assert write(world, delete(b"other"), storing) is Status.OVERLOADED
+        assert write(world, delete(b"other"), storing) is SectionStatus.OVERLOADED
 
 
 def test_keys_still_expire_while_space_is_short(world: World) -> None:
-    assert write(world, change(Action.PUT, b"new", ttl_ms=8000)) is Status.OK
+    assert write(world, change(Action.PUT, b"new", ttl_ms=8000)) is SectionStatus.OK
     leave_free(world, RESERVE_BYTES * 3 // 4, Space.SHORT)
     state = world.nodes[0].host.replicas[GROUP].state
     assert state is not None
@@ -112,4 +114,4 @@ def test_the_engine_is_flushed_although_nothing_is_written(world: World, eighths
 
 def test_below_half_of_the_reserve_deletes_are_refused_too(world: World) -> None:
     leave_free(world, RESERVE_BYTES // 4, Space.NONE)
-    assert write(world, delete(KEY)) is Status.OVERLOADED
+    assert write(world, delete(KEY)) is SectionStatus.OVERLOADED

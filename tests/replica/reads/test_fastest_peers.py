@@ -9,7 +9,7 @@ from kvstore.cluster.membership import PeerContacts
 from kvstore.cluster.raft.configuration import Configuration
 from kvstore.codec.peer.host_messages import LeadershipRequest, LeadershipResponse
 from kvstore.replica.reads.fastest_peers import FastestPeers
-from kvstore.replica.requests import Status
+from kvstore.replica.requests import SectionStatus
 from tests.replica.world import NetworkTap, World
 
 ME, ALL_EVERY = ReplicaId(2), 64
@@ -101,7 +101,9 @@ def test_learners_are_never_chosen_and_joint_consensus_chooses_all_voters(
     assert asking.run_check() == expected
 
 
-def reads_and_requests(lose_responses: bool) -> tuple[list[tuple[Status, bytes] | None], int]:
+def reads_and_requests(
+    lose_responses: bool,
+) -> tuple[list[tuple[SectionStatus, bytes] | None], int]:
     """Overwrites and reads a key repeatedly. Returns the reads' results, and the requests sent."""
     world = World(partitions=2)
     world.until(world.serves)

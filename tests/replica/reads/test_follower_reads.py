@@ -8,7 +8,7 @@ import pytest
 
 from kvstore.cluster.ids import GroupId, ReplicaId, group_of
 from kvstore.codec.peer.host_messages import ReadIndexRequest, ReadIndexResponse
-from kvstore.replica.requests import Status
+from kvstore.replica.requests import SectionStatus
 from kvstore.system.environment import GroupMessage
 from tests.replica.world import (
     LONG_TICKS,
@@ -49,14 +49,14 @@ def put(world: World, value: bytes) -> int:
     """Writes `value` and returns the index of its log entry."""
     reply = world.put(KEY, value)
     world.until(lambda: reply.response is not None)
-    assert reply.status is Status.OK
+    assert reply.status is SectionStatus.OK
     assert reply.response is not None
     return reply.response.index
 
 
 def index_of(reply: RecordedReply) -> int:
     assert reply.response is not None
-    assert reply.response.status is Status.OK
+    assert reply.response.status is SectionStatus.OK
     return reply.response.index
 
 
@@ -138,7 +138,7 @@ def test_a_replica_that_cannot_catch_up_in_time_responds_behind(world: World) ->
     follower = followers(world)[0]
     read = world.session_get(KEY, follower, 1000)
     world.tick(WAIT_TICKS)
-    assert read.status is Status.BEHIND
+    assert read.status is SectionStatus.BEHIND
     assert read.response is not None
     assert "needs entry 1000" in read.response.detail
 
@@ -150,7 +150,7 @@ def test_a_replica_without_a_leader_responds_behind_at_once(world: World) -> Non
     world.isolate(follower)
     world.tick(LONG_TICKS // 4)
     late = world.session_get(KEY, follower, 1000)
-    assert late.status is Status.BEHIND
+    assert late.status is SectionStatus.BEHIND
     assert value_of(world.session_get(KEY, follower, index)) == b"one", "it has applied this index"
 
 
@@ -160,7 +160,7 @@ def test_a_replica_that_has_applied_nothing_serves_no_session_read() -> None:
     replica = world.members[ReplicaId(1)].host.replicas[group(world)]
     assert replica.core.applied == 0
     read = world.session_get(KEY, ReplicaId(1))
-    assert read.status in (None, Status.BEHIND)
+    assert read.status in (None, SectionStatus.BEHIND)
 
 
 def test_no_read_is_served_during_a_snapshot_install_or_after_the_host_stops(
@@ -171,14 +171,14 @@ def test_no_read_is_served_during_a_snapshot_install_or_after_the_host_stops(
     world.until(lambda: applied(world, follower) >= index)
     replica = world.members[follower].host.replicas[group(world)]
     replica.is_installing = True
-    assert world.session_get(KEY, follower, index).status is Status.UNAVAILABLE
-    assert world.stale_get(KEY, follower, 60.0).status is Status.UNAVAILABLE
+    assert world.session_get(KEY, follower, index).status is SectionStatus.UNAVAILABLE
+    assert world.stale_get(KEY, follower, 60.0).status is SectionStatus.UNAVAILABLE
     replica.is_installing = False
     assert value_of(world.session_get(KEY, follower, index)) == b"one"
     waiting = world.session_get(KEY, follower, 1000)
     world.members[follower].host.stop()
-    assert waiting.status is Status.UNAVAILABLE
-    assert world.session_get(KEY, follower, index).status is Status.UNAVAILABLE
+    assert waiting.status is SectionStatus.UNAVAILABLE
+    assert world.session_get(KEY, follower, index).status is SectionStatus.UNAVAILABLE
 
 
 # --- stale reads
@@ -246,7 +246,7 @@ def test_a_cut_off_follower_serves_until_its_state_is_too_old(world: World) -> N
     world.tick(100)
     late = world.stale_get(KEY, follower, 10.0)
     world.tick(WAIT_TICKS)
-    assert late.status is Status.BEHIND
+    assert late.status is SectionStatus.BEHIND
     assert late.response is not None
     assert "allows at most 10 s" in late.response.detail
 
@@ -261,7 +261,7 @@ def test_the_leader_serves_a_stale_read_only_after_confirming_its_leadership(wor
     world.isolate(old)
     deposed = world.stale_get(KEY, old, 0.0)
     world.tick(WAIT_TICKS)
-    assert deposed.status is Status.BEHIND
+    assert deposed.status is SectionStatus.BEHIND
 
 
 def test_a_read_does_not_use_a_read_index_requested_before_it_arrived(world: World) -> None:
@@ -317,4 +317,4 @@ def test_a_read_index_response_from_before_a_restart_is_ignored(world: World) ->
     for sender, to, messages in kept:
         world.members[to].host.receive(sender, messages)
     world.tick(WAIT_TICKS)
-    assert read.status is Status.BEHIND
+    assert read.status is SectionStatus.BEHIND

@@ -7,7 +7,7 @@ import pytest
 from kvstore.cluster.ids import GroupId, Index, ReplicaId, group_of
 from kvstore.codec.read_level import split_bound
 from kvstore.codec.scan import Page, Scan, decode_page
-from kvstore.replica.requests import FollowerRead, SessionRead, StaleRead, Status
+from kvstore.replica.requests import FollowerRead, SectionStatus, SessionRead, StaleRead
 from tests.replica.world import LONG_TICKS, RAFT, RecordedReply, World
 
 KEYS = [b"{t}%d" % number for number in range(5)]
@@ -53,7 +53,7 @@ def session_scan(world: World, me: ReplicaId, min_index: int, scan: Scan = ALL) 
 
 def page_of(reply: RecordedReply) -> Page:
     assert reply.response is not None
-    assert reply.response.status is Status.OK
+    assert reply.response.status is SectionStatus.OK
     return decode_page(reply.response.result)
 
 
@@ -75,7 +75,7 @@ def test_a_replica_that_lags_the_session_soon_responds_behind(world: World) -> N
     world.isolate(me)
     reply = session_scan(world, me, 1000)
     world.tick(WAIT_TICKS)
-    assert reply.status is Status.BEHIND
+    assert reply.status is SectionStatus.BEHIND
     assert reply.response is not None
     assert "needs entry 1000" in reply.response.detail
 
@@ -94,4 +94,4 @@ def test_a_stale_scan_reports_its_age_and_fails_if_the_replica_is_too_stale(worl
     world.tick(3)
     send_read(world, me, StaleRead(late, 0, ALL, 0.01))
     world.tick(WAIT_TICKS)
-    assert late.status is Status.BEHIND
+    assert late.status is SectionStatus.BEHIND

@@ -11,7 +11,7 @@ from kvstore.codec.read_level import split_bound
 from kvstore.codec.record import record_value
 from kvstore.codec.scan import Scan, ViewAction, decode_page
 from kvstore.replica.reads.write_pauses import PAUSE_S_MAX
-from kvstore.replica.requests import ReadRequest, SessionRead, StaleRead, Status
+from kvstore.replica.requests import ReadRequest, SectionStatus, SessionRead, StaleRead
 from tests.replica.participant import Participant, prepare
 from tests.replica.world import RAFT, TICK_S, stale_value_of, value_of
 from tests.storage.apply.test_changes import put
@@ -67,15 +67,15 @@ def test_writes_are_paused_while_a_scan_rechecks_txn_status(world):
     assert written.status is None
     world.report_txn_status(b"T", committed=False)
     assert rows(scanned.response.result) == {b"data": b"old", b"flag": b"1"}
-    assert written.status is Status.OK
+    assert written.status is SectionStatus.OK
 
 
 def test_a_write_pause_times_out_and_then_writers_have_their_turn(world):
     scanned, written = paused_by_a_scan(world)
     world.tick(math.ceil(PAUSE_S_MAX / TICK_S) + 1)
-    assert written.status is Status.OK
+    assert written.status is SectionStatus.OK
     world.report_txn_status(b"T", committed=False)
-    assert world.send(put(b"flag", b"3")).status is Status.OK
+    assert world.send(put(b"flag", b"3")).status is SectionStatus.OK
     assert scanned.status is None
 
 
@@ -93,7 +93,7 @@ def stale(world, at, query, within_s=5.0):
 def test_a_stale_scan_ignores_intents_that_are_newer_than_its_reported_age():
     world = Participant()
     world.do(put(b"data", b"old"))
-    assert stale(world, world.follower, PAGE).status is Status.OK
+    assert stale(world, world.follower, PAGE).status is SectionStatus.OK
     world.step(prepare(b"T", put(b"data", b"new")))
     world.tick(10)
     age_ms, page = split_bound(stale(world, world.follower, PAGE).response.result)
@@ -104,7 +104,7 @@ def test_a_stale_scan_ignores_intents_that_are_newer_than_its_reported_age():
 def test_a_follower_reports_that_a_transaction_blocks_a_stale_read(world):
     found = stale(world, world.follower, [b"data"])
     world.tick(RAFT.heartbeat_ticks + 2)
-    assert found.status is Status.BEHIND
+    assert found.status is SectionStatus.BEHIND
     assert "transaction" in found.response.detail
     assert "leader" not in found.response.detail
 

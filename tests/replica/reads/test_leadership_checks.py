@@ -12,7 +12,7 @@ from kvstore.codec.peer.host_messages import (
     LeadershipResponse,
 )
 from kvstore.proof.simulation.checkers.checker import leadership_rows
-from kvstore.replica.requests import Status
+from kvstore.replica.requests import SectionStatus
 from kvstore.system.environment import PeerMessage
 from tests.replica.world import RAFT, NetworkTap, RecordedReply, World
 
@@ -37,7 +37,7 @@ def led_by(world: World, me: ReplicaId) -> list[GroupId]:
     return sorted(each.group for each in replicas if each.is_leader and each.group != META_GROUP)
 
 
-def statuses(reads: list[RecordedReply]) -> set[Status | None]:
+def statuses(reads: list[RecordedReply]) -> set[SectionStatus | None]:
     return {read.status for read in reads}
 
 
@@ -46,7 +46,7 @@ def test_concurrent_reads_of_all_groups_share_one_leadership_request_per_peer(
 ) -> None:
     reads = [world.get(key) for key in KEYS]
     world.run()
-    assert statuses(reads) == {Status.OK}
+    assert statuses(reads) == {SectionStatus.OK}
     asked = {(each.sender, each.to) for each in wire.messages_of(LeadershipRequest)}
     leaders = [me for me in world.members_ids if led_by(world, me)]
     assert asked == {(me, peer) for me in leaders for peer in world.members_ids if peer != me}
@@ -73,7 +73,7 @@ def test_a_heartbeat_retries_a_lost_leadership_check(
     wire.should_drop = lambda message: isinstance(message, lost)
     reads = [world.get(key) for key in KEYS]
     world.tick(2 * RAFT.heartbeat_ticks)
-    assert statuses(reads) == {Status.OK}
+    assert statuses(reads) == {SectionStatus.OK}
     assert any(isinstance(each, HeartbeatRequest) and each.read_round for each in wire.messages)
 
 
@@ -83,7 +83,7 @@ def test_one_of_two_peers_is_enough_to_confirm_leadership(world: World, wire: Ne
     wire.should_drop = lambda message: silent in (message.sender, message.to)
     reads = [world.get(key) for key in keys]
     world.run()
-    assert statuses(reads) == {Status.OK}
+    assert statuses(reads) == {SectionStatus.OK}
 
 
 def test_a_peer_confirms_only_groups_whose_leader_and_term_match(
@@ -131,7 +131,7 @@ def test_a_response_for_an_unknown_group_or_one_led_elsewhere_is_ignored(
     assert not world.problems()
     reads = [world.get(key) for key in KEYS]
     world.run()
-    assert statuses(reads) == {Status.OK}
+    assert statuses(reads) == {SectionStatus.OK}
 
 
 def test_a_single_node_sends_no_leadership_requests() -> None:
@@ -140,5 +140,5 @@ def test_a_single_node_sends_no_leadership_requests() -> None:
     wire = NetworkTap(world)
     reads = [world.get(key) for key in KEYS]
     world.run()
-    assert statuses(reads) == {Status.OK}
+    assert statuses(reads) == {SectionStatus.OK}
     assert wire.messages == []

@@ -10,7 +10,7 @@ from kvstore.codec.scan import Page, Scan, ViewAction, decode_page
 from kvstore.errors import CorruptionError
 from kvstore.replica.reads import read_server
 from kvstore.replica.reads.read_server import IDLE_TICKS_MAX, VIEW_SHARES, VIEWS_MAX
-from kvstore.replica.requests import ReadRequest, Status
+from kvstore.replica.requests import ReadRequest, SectionStatus
 from tests.replica.world import LONG_TICKS, RecordedReply, World, value_of
 
 U32_MAX = 2**32 - 1
@@ -37,7 +37,7 @@ class ViewHarness:
     def put(self, key: bytes, value: bytes) -> None:
         answer = self.world.put(key, value)
         self.world.until(lambda: answer.response is not None)
-        assert answer.status is Status.OK
+        assert answer.status is SectionStatus.OK
 
     def fill(self, value: bytes) -> None:
         for key in self.keys:
@@ -67,7 +67,7 @@ class ViewHarness:
     def page(self, action: ViewAction, start: bytes = b"", **more: int) -> Page:
         reply = self.call(action, start, **more)
         assert reply.response is not None
-        assert reply.status is Status.OK, reply.response
+        assert reply.status is SectionStatus.OK, reply.response
         return decode_page(reply.response.result)
 
     def read_all(self, view: int = 1) -> dict[bytes, bytes]:
@@ -110,7 +110,7 @@ def test_a_leader_that_is_cut_off_opens_no_view(stage: ViewHarness) -> None:
     stage.world.run()
     assert asked.response is None
     stage.world.until(lambda: asked.response is not None)
-    assert asked.status is not Status.OK
+    assert asked.status is not SectionStatus.OK
     assert stage.views == 0
 
 
@@ -142,7 +142,7 @@ def test_a_view_is_not_found_under_another_partition_or_id(stage: ViewHarness) -
         stage.call(ViewAction.KEEP, view=2),
     ):
         assert reply.response is not None
-        assert reply.status is Status.EXPIRED
+        assert reply.status is SectionStatus.EXPIRED
         assert "Restart the scan" in reply.response.detail
 
 
@@ -152,7 +152,7 @@ def test_a_follower_without_the_view_redirects_to_the_leader(stage: ViewHarness)
     other = next(me for me in stage.world.members_ids if me != stage.leader)
     reply = stage.call(ViewAction.READ, at=other)
     assert reply.response is not None
-    assert (reply.status, reply.response.leader) == (Status.NOT_LEADER, stage.leader)
+    assert (reply.status, reply.response.leader) == (SectionStatus.NOT_LEADER, stage.leader)
 
 
 def test_a_new_leader_has_no_view(stage: ViewHarness) -> None:
@@ -162,7 +162,7 @@ def test_a_new_leader_has_no_view(stage: ViewHarness) -> None:
     stage.world.until(lambda: stage.world.leader_of(GROUP) != stage.leader)
     new = stage.world.leader_of(GROUP)
     assert new is not None
-    assert stage.call(ViewAction.READ, at=new).status is Status.EXPIRED
+    assert stage.call(ViewAction.READ, at=new).status is SectionStatus.EXPIRED
 
 
 def test_a_view_that_is_closed_is_gone(stage: ViewHarness) -> None:
@@ -172,7 +172,7 @@ def test_a_view_that_is_closed_is_gone(stage: ViewHarness) -> None:
     for _twice in range(2):
         assert stage.page(ViewAction.CLOSE) == Page([], [], more=False)
     assert stage.views == 0
-    assert stage.call(ViewAction.READ).status is Status.EXPIRED
+    assert stage.call(ViewAction.READ).status is SectionStatus.EXPIRED
 
 
 def test_an_idle_view_expires(stage: ViewHarness) -> None:
@@ -185,7 +185,7 @@ def test_an_idle_view_expires(stage: ViewHarness) -> None:
     assert stage.page(ViewAction.READ, view=3).keys
     stage.world.tick(21)
     assert stage.views == 2
-    assert stage.call(ViewAction.READ, view=1).status is Status.EXPIRED
+    assert stage.call(ViewAction.READ, view=1).status is SectionStatus.EXPIRED
     stage.world.tick(IDLE_TICKS_MAX + 1)
     assert stage.views == 0
 
@@ -196,7 +196,7 @@ def test_open_views_are_limited_and_closing_one_frees_a_slot(stage: ViewHarness)
         stage.page(ViewAction.OPEN, view=view)
     refused = stage.call(ViewAction.OPEN, view=VIEWS_MAX + 1)
     assert refused.response is not None
-    assert refused.status is Status.OVERLOADED
+    assert refused.status is SectionStatus.OVERLOADED
     assert f"{VIEWS_MAX} views are being read" in refused.response.detail
     assert stage.views == VIEWS_MAX
     stage.page(ViewAction.OPEN, view=1)
@@ -212,7 +212,7 @@ def test_the_view_limit_allows_two_scans_of_all_partitions(
     groups = len(stage.world.members[stage.leader].host.replicas)
     for view in range(2 * groups):
         stage.page(ViewAction.OPEN, view=view)
-    assert stage.call(ViewAction.OPEN, view=2 * groups).status is Status.OVERLOADED
+    assert stage.call(ViewAction.OPEN, view=2 * groups).status is SectionStatus.OVERLOADED
 
 
 def test_a_node_that_stops_releases_its_views_and_rejects_scans(stage: ViewHarness) -> None:
@@ -220,7 +220,7 @@ def test_a_node_that_stops_releases_its_views_and_rejects_scans(stage: ViewHarne
     stage.page(ViewAction.OPEN)
     stage.world.members[stage.leader].host.stop()
     assert stage.views == 0
-    assert stage.send(ViewAction.READ).status is Status.UNAVAILABLE
+    assert stage.send(ViewAction.READ).status is SectionStatus.UNAVAILABLE
 
 
 def test_corruption_found_in_a_view_stops_the_node(
@@ -233,7 +233,7 @@ def test_corruption_found_in_a_view_stops_the_node(
         raise CorruptionError("a block does not match its checksum")
 
     monkeypatch.setattr("kvstore.proof.simulation.runtime.memory_engine.MemoryView.scan", damaged)
-    assert stage.send(ViewAction.READ).status is Status.UNAVAILABLE
+    assert stage.send(ViewAction.READ).status is SectionStatus.UNAVAILABLE
     (problem,) = stage.world.problems()
     assert isinstance(problem, CorruptionError)
     assert stage.views == 0
@@ -256,7 +256,7 @@ def test_views_are_limited_per_user_and_in_total() -> None:
 
     def opens(user: str) -> bool:
         scan = Scan(b"", None, 10, U32_MAX, view_action=ViewAction.OPEN, view=next(numbers))
-        return host.scan_views.open(GROUP, state, scan, user).status is Status.OK
+        return host.scan_views.open(GROUP, state, scan, user).status is SectionStatus.OK
 
     for user in range(VIEW_SHARES):
         assert [opens(f"user{user}") for _ in range(VIEWS_MAX + 1)] == [True] * VIEWS_MAX + [False]

@@ -15,7 +15,7 @@ from kvstore.codec.peer.scrub import is_mark
 from kvstore.codec.record import HEADER_BYTES
 from kvstore.errors import CorruptionError, ResourceExhausted
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine, MemoryView
-from kvstore.replica.requests import Status
+from kvstore.replica.requests import SectionStatus
 from kvstore.replica.scrub import scrub_rounds, scrubber
 from kvstore.replica.scrub.scrub_rounds import ScrubResult
 from kvstore.replica.scrub.scrubber import ScrubPolicy
@@ -39,7 +39,7 @@ def a_world(size: int = 3, policy: ScrubPolicy = MANUAL_ONLY, partitions: int = 
     world = World(size=size, partitions=partitions, scrub=policy)
     world.until(world.serves)
     replies = [world.put(key, b"value of " + key) for key in KEYS]
-    world.until(lambda: all(each.status is Status.OK for each in replies))
+    world.until(lambda: all(each.status is SectionStatus.OK for each in replies))
     world.tick(LONG_TICKS)
     return world
 
@@ -223,8 +223,8 @@ def test_a_replica_found_corrupt_stops_serving_and_replicating_at_once() -> None
     reads.append(world.get(KEYS[0], at=damaged.replica_id))
     writes = world.put(KEYS[0], b"new", at=damaged.replica_id)
     world.tick(3)
-    assert reads[1].status is Status.UNAVAILABLE
-    assert writes.status is Status.UNAVAILABLE
+    assert reads[1].status is SectionStatus.UNAVAILABLE
+    assert writes.status is SectionStatus.UNAVAILABLE
     later = [message for _group, message in sent if not isinstance(message, ScrubReply | ScrubHash)]
     assert later == []
     assert not any(isinstance(message, SnapshotRequest) for message in later)

@@ -16,7 +16,7 @@ from kvstore.codec.peer.host_messages import SnapshotChunk
 from kvstore.control.compactor import CompactionPolicy
 from kvstore.errors import CorruptionError
 from kvstore.proof.simulation.checkers import all_checkers
-from kvstore.replica.requests import Status
+from kvstore.replica.requests import SectionStatus
 from kvstore.replica.snapshot import partials, receiver, sender
 from kvstore.replica.snapshot.writer import SnapshotChunkWriter
 from kvstore.storage.engine.keys import Keyspace, keyspace_prefix
@@ -84,7 +84,7 @@ class Transfer:
         command = encode_command(bytes([kind]) * len(keys), keys, [value] * len(keys))
         written = self.world.write(GROUP, command, self.leader.replica_id)
         self.world.tick()
-        self.world.until(lambda: written.status is Status.OK)
+        self.world.until(lambda: written.status is SectionStatus.OK)
 
     def kill(self, me: ReplicaId) -> None:
         self.killed = self.world.crash(me)

@@ -12,7 +12,7 @@ from kvstore.control.compactor import CompactionPolicy
 from kvstore.replica.requests import SectionResult, WriteRequest
 from kvstore.replica.watch.events_call import EventsCall, EventsStatus
 from kvstore.replica.watch.key_ranges import WatchedRanges
-from kvstore.storage.state.history import History, HistoryPage
+from kvstore.storage.state.history import ChangeHistory, HistoryPage
 from tests.replica.watched import KEY, PUT, Ranges, WatchWorld
 from tests.replica.world import LONG_TICKS, RAFT
 
@@ -112,13 +112,13 @@ def test_new_events_are_read_once_for_all_parked_calls(
 ) -> None:
     calls = [world.poll(None, (key, key + b"\0")) for key in (b"a", b"b", b"c")]
     reads: list[int] = []
-    read = History.read
+    read = ChangeHistory.read
 
-    def counted(self: History, after: int, bytes_max: int) -> HistoryPage:
+    def counted(self: ChangeHistory, after: int, bytes_max: int) -> HistoryPage:
         reads.append(after)
         return read(self, after, bytes_max)
 
-    monkeypatch.setattr(History, "read", counted)
+    monkeypatch.setattr(ChangeHistory, "read", counted)
     world.put(b"a", b"b", b"c")
     world.run()
     assert [call.keys for call in calls] == [[b"a"], [b"b"], [b"c"]]

@@ -21,7 +21,7 @@ from kvstore.errors import CorruptionError
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.net.status import CallFailed, Code
 from kvstore.replica.log.times import TickTimes
-from kvstore.replica.requests import Status
+from kvstore.replica.requests import SectionStatus
 from kvstore.security import caller as identity
 from kvstore.security.access import NO_RIGHTS, Access
 from kvstore.service.admin import backup_service
@@ -111,7 +111,7 @@ class BackupCluster:
         """Writes a key and returns the revision of the write."""
         written = self.world.put(key, value)
         self.world.until(lambda: written.response is not None)
-        assert written.status is Status.OK
+        assert written.status is SectionStatus.OK
         return self.revision
 
     @property

@@ -18,7 +18,7 @@ from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.net.methods import Method
 from kvstore.net.status import CallFailed
 from kvstore.net.wire.map import map_to_wire
-from kvstore.replica.requests import SectionResult, Status
+from kvstore.replica.requests import SectionResult, SectionStatus
 from kvstore.service.admin.meta_calls import MetaCalls
 from kvstore.service.admin.rejoin import REJOIN, RejoinService
 from kvstore.service.node_view import NodeView
@@ -62,7 +62,7 @@ class Leader:
                 is_silent=lambda replica: self.silence.get(replica, 0) > 12,
             ),
             propose_meta=self.propose_meta,
-            read=lambda _group, request, _ticks: request.settle(SectionResult(Status.OK)),
+            read=lambda _group, request, _ticks: request.settle(SectionResult(SectionStatus.OK)),
         )
         view = SimpleNamespace(host=host, me=ReplicaId(1), tick_ms=50, map_message=self.map_message)
         self.applied = self.last_index = 7

@@ -8,7 +8,7 @@ from typing import Any, cast
 
 from kvstore.client.transport.channel import Channel
 from kvstore.cluster.ids import GroupId, ReplicaId, member_of
-from kvstore.cluster.partition.outlook import GroupReport, NodeReport
+from kvstore.cluster.partition.outlook import GroupReport, NodeObservation
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.net.status import CallFailed, Code
 from kvstore.service.admin.reports import StatusReports
@@ -77,9 +77,9 @@ async def test_all_other_nodes_are_polled_with_one_poll_in_flight_at_a_time() ->
     assert reports.count == 2, "the poll in flight began too early for the refresh"
     assert cluster.polled == cluster.addresses[1:] * 2
     assert reports.nodes() == {
-        1: NodeReport(0, 1000),
-        2: NodeReport(0, 2000),
-        3: NodeReport(2, None),
+        1: NodeObservation(0, 1000),
+        2: NodeObservation(0, 2000),
+        3: NodeObservation(2, None),
     }
     voters, ready = frozenset({1, MOVED_MEMBER}), frozenset({1})
     assert reports.groups() == {

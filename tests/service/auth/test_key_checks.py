@@ -20,9 +20,9 @@ from kvstore.codec.scan import Scan, ViewAction
 from kvstore.codec.transaction import (
     Comparison,
     Operations,
+    PartitionTransaction,
     Relation,
     Subject,
-    Transaction,
     encode_transaction,
 )
 from kvstore.security.access import Rights
@@ -77,7 +77,7 @@ def test_a_write_that_reveals_the_value_needs_read_permission(change: Mutation) 
 
 def test_a_transaction_may_check_only_ranges_that_its_user_may_read() -> None:
     def allows_range(start: bytes, end: bytes) -> bool:
-        part = Transaction([], Operations(), Operations(), [RangeCheck(start, end, 0, 0)])
+        part = PartitionTransaction([], Operations(), Operations(), [RangeCheck(start, end, 0, 0)])
         return allows(OperationKind.TRANSACTION, ANCHOR_PREFIX, encode_transaction(part))
 
     assert allows_range(READ, b"read0")
@@ -126,7 +126,7 @@ def test_every_part_of_a_transaction_must_be_allowed(
     comparison = Comparison(compared, Subject.VALUE, Relation.EQUAL, b"x")
     branch = Operations(bytes((kind,)), [key], [b""])
     for branches in ((branch, Operations()), (Operations(), branch)):
-        argument = encode_transaction(Transaction([comparison], *branches))
+        argument = encode_transaction(PartitionTransaction([comparison], *branches))
         assert allows(OperationKind.TRANSACTION, BOTH, argument) is is_allowed
 
 
@@ -139,7 +139,11 @@ def denial_of(*operations: tuple[int, bytes, bytes]) -> OperationsDenied:
 
 def transaction_that_puts(key: bytes) -> tuple[int, bytes, bytes]:
     puts = Operations(bytes((PUT, PUT)), [BOTH, key], [b"", b""])
-    return OperationKind.TRANSACTION, BOTH, encode_transaction(Transaction([], puts, Operations()))
+    return (
+        OperationKind.TRANSACTION,
+        BOTH,
+        encode_transaction(PartitionTransaction([], puts, Operations())),
+    )
 
 
 def test_a_denial_names_the_forbidden_key_or_lock_of_each_operation() -> None:

@@ -16,11 +16,16 @@ from kvstore.codec.change import Action, ChangeStatus, Mutation, encode_change
 from kvstore.codec.command import OperationKind, encode_command
 from kvstore.codec.results import decode_results
 from kvstore.codec.scan import Scan, encode_scan
-from kvstore.codec.transaction import Operations, Transaction, encode_transaction, retry_reason
+from kvstore.codec.transaction import (
+    Operations,
+    PartitionTransaction,
+    encode_transaction,
+    retry_reason,
+)
 from kvstore.codec.weight import COMPLEX_WEIGHT_MAX
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.replica import rounds
-from kvstore.replica.requests import Request, SectionResult, Status
+from kvstore.replica.requests import Request, SectionResult, SectionStatus
 from kvstore.security.access import Access, Rights, Role, User
 from kvstore.service.kv.batch import BatchReply, submit_sections
 from kvstore.service.kv.batch_waves import WaveSubmitter
@@ -79,14 +84,14 @@ async def test_commands_for_one_partition_are_submitted_one_by_one_in_order(worl
 
 async def test_scans_are_submitted_a_few_at_a_time(world: World) -> None:
     answers, turns = await submit_in_waves(world, SCAN, [PAGE] * 200)
-    assert {answer.status for answer in answers} == {Status.OK}
+    assert {answer.status for answer in answers} == {SectionStatus.OK}
     assert max(turns) <= 20
 
 
 async def test_later_waves_are_not_submitted_after_the_deadline(world: World) -> None:
     answers, turns = await submit_in_waves(world, SCAN, [PAGE] * 200, ticks_left=lambda: 0)
     assert sum(turns) <= 20
-    assert {answer.status for answer in answers[sum(turns) :]} == {Status.UNAVAILABLE}
+    assert {answer.status for answer in answers[sum(turns) :]} == {SectionStatus.UNAVAILABLE}
 
 
 async def test_a_denial_names_positions_in_the_whole_command(world: World) -> None:
@@ -97,7 +102,7 @@ async def test_a_denial_names_positions_in_the_whole_command(world: World) -> No
     world.members[ME].host.follower_reads.has_map_as_of(world.now_s())
     world.tick(2)
     (answer,), turns = await submit_in_waves(world, WRITE, [body], access.rights_of("ada"))
-    assert (answer.status, decode_positions(answer.result)) == (Status.DENIED, (3, 2900))
+    assert (answer.status, decode_positions(answer.result)) == (SectionStatus.DENIED, (3, 2900))
     assert len(turns) > 5, "other tasks ran between the slices"
 
 
@@ -112,7 +117,7 @@ async def test_transactions_beyond_the_weight_limit_of_a_command_get_status_busy
     world.until(lambda: host.meta.map.level == level)
     keys = keys_of(world, 0, 1)
     then = Operations(bytes([OperationKind.DELETE]) * 1024, keys * 1024, [b""] * 1024)
-    argument = encode_transaction(Transaction([], then, Operations()))
+    argument = encode_transaction(PartitionTransaction([], then, Operations()))
     kinds = bytes([OperationKind.TRANSACTION] * 20 + [OperationKind.PUT])
     body = encode_command(kinds, keys * 21, [argument] * 20 + [b"v"])
     (answer,), _turns = await submit_in_waves(world, WRITE, [body])
@@ -145,7 +150,7 @@ async def test_large_reads_of_one_partition_take_several_rounds(world: World) ->
     before = host.rounds
     submit_sections(view_of(world), call, reply, LONG_TICKS)
     world.run()
-    assert [answer and answer.status for answer in reply.results] == [Status.OK] * 6
+    assert [answer and answer.status for answer in reply.results] == [SectionStatus.OK] * 6
     assert host.rounds - before >= 3
 
 
@@ -157,5 +162,5 @@ def test_a_round_that_is_out_of_time_leaves_reads_to_the_next(
     before = host.rounds
     gets = [world.get(keys_of(world, PartitionId(each), 1)[0]) for each in range(2)]
     world.run()
-    assert [each.status for each in gets] == [Status.OK] * 2
+    assert [each.status for each in gets] == [SectionStatus.OK] * 2
     assert host.rounds - before == 2

@@ -18,7 +18,7 @@ from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.net.status import CallFailed, Code
 from kvstore.replica.admission import AdmissionLimits
 from kvstore.replica.log.times import TickTimes
-from kvstore.replica.requests import Status
+from kvstore.replica.requests import SectionStatus
 from kvstore.service.kv.batch import BatchReply, response_of, submit_sections
 from kvstore.service.kv.kv_service import KVService
 from kvstore.service.node_view import NodeView
@@ -84,7 +84,7 @@ async def test_a_key_is_accepted_only_by_its_own_partition(world: World) -> None
         (answer,) = reply.results
         assert answer is not None
         own = partition == world.partition_of(KEY)
-        assert answer.status is (Status.OK if own else Status.INVALID)
+        assert answer.status is (SectionStatus.OK if own else SectionStatus.INVALID)
 
 
 async def submit_section(world: World, partition: int, kind: int, body: bytes) -> pb.BatchResponse:

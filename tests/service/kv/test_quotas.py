@@ -13,7 +13,7 @@ from kvstore.errors import ResourceExhausted
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.net.http2 import frames
 from kvstore.net.http2.handler import Handler
-from kvstore.replica.requests import SectionResult, Status
+from kvstore.replica.requests import SectionResult, SectionStatus
 from kvstore.security.access import Access, Rights
 from kvstore.security.caller import Caller
 from kvstore.service.auth.caller_context import CALLER_CONTEXT, CallerContext
@@ -226,10 +226,10 @@ async def test_a_section_that_exceeds_the_quota_gets_status_no_room() -> None:
     done = asyncio.get_running_loop().create_future()
     reply = BatchReply(done, 3, lambda size: quota.try_reserve(call.context, size))
     for slot, size in enumerate((3 * MIB, 3 * MIB, 100)):
-        reply.settle(slot, SectionResult(Status.OK, bytes(size)))
+        reply.settle(slot, SectionResult(SectionStatus.OK, bytes(size)))
     await done
     statuses = [each.status for each in reply.results if each]
-    assert statuses == [Status.OK, Status.NO_ROOM, Status.OK]
+    assert statuses == [SectionStatus.OK, SectionStatus.NO_ROOM, SectionStatus.OK]
 
 
 async def test_all_connections_of_a_user_have_one_share() -> None:

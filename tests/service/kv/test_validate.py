@@ -25,9 +25,9 @@ from kvstore.codec.routing import key_hash
 from kvstore.codec.transaction import (
     Comparison,
     Operations,
+    PartitionTransaction,
     Relation,
     Subject,
-    Transaction,
     encode_transaction,
     number_operand,
 )
@@ -72,7 +72,7 @@ def transaction(
     key: bytes = KEY,
     timed: bool = False,
 ) -> bytes:
-    argument = encode_transaction(Transaction(comparisons, then, otherwise))
+    argument = encode_transaction(PartitionTransaction(comparisons, then, otherwise))
     return encode_command(bytes((TRANSACTION,)), [key], [argument], timed=timed)
 
 
@@ -102,7 +102,7 @@ ACCEPTED = {
             b"value",
             b"",
             encode_change(TOUCH_WITH_TTL),
-            encode_transaction(Transaction([value(b"x")], NOTHING, NOTHING)),
+            encode_transaction(PartitionTransaction([value(b"x")], NOTHING, NOTHING)),
         ],
         timed=True,
     ),
@@ -247,7 +247,7 @@ def test_keep_ttl_waits_until_all_nodes_can_read_it() -> None:
 
 
 def with_ranges(*ranges: RangeCheck, timed: bool = True) -> bytes:
-    part = encode_transaction(Transaction([], Operations(), Operations(), ranges))
+    part = encode_transaction(PartitionTransaction([], Operations(), Operations(), ranges))
     return encode_command(bytes([TRANSACTION]), [KEY], [part], timed=timed)
 
 

@@ -13,7 +13,7 @@ from kvstore.cluster.raft.configuration import Configuration
 from kvstore.cluster.raft.messages import Entry, EntryKind
 from kvstore.cluster.raft.progress import ProgressState
 from kvstore.cluster.raft.ready import HardState, Role
-from kvstore.cluster.raft.status import PeerStatus, Status
+from kvstore.cluster.raft.status import PeerStatus, RaftStatus
 from kvstore.commitlog.commit_log import LogPosition, LogRecord
 from kvstore.proof.simulation.checkers.checker import RaftState, ReplicaChange
 from kvstore.replica.admission import Admission, AdmissionLimits
@@ -31,9 +31,9 @@ def entry(index: int, term: int, data: bytes = b"") -> Entry:
     return Entry(Index(index), Term(term), EntryKind.NORMAL, data)
 
 
-def status(**changes: object) -> Status:
+def status(**changes: object) -> RaftStatus:
     """Returns the status of an idle leader, with `changes` applied."""
-    rest = Status(
+    rest = RaftStatus(
         replica=ONE,
         role=Role.LEADER,
         term=Term(1),
@@ -92,12 +92,12 @@ class FakeCore:
     commit: Index = Index(0)
     applied: Index = Index(0)
     configuration: Configuration = ALL_VOTERS
-    reported_status: Status = field(default_factory=status)
+    reported_status: RaftStatus = field(default_factory=status)
 
     def basic_status(self) -> tuple[Role, Term, ReplicaId | None, Index, Index]:
         return self.role, self.term, self.vote, self.commit, self.applied
 
-    def status(self) -> Status:
+    def status(self) -> RaftStatus:
         return self.reported_status
 
 

@@ -41,7 +41,7 @@ from kvstore.codec.steps import (
     encode_prepare,
     encode_resolve,
 )
-from kvstore.codec.transaction import Operations, Transaction
+from kvstore.codec.transaction import Operations, PartitionTransaction
 from kvstore.generated.kvstore.v1 import kv_pb2
 from kvstore.generated.kvstore.v1 import recovery_pb2 as pb
 from kvstore.net.methods import Method
@@ -144,9 +144,9 @@ def step(
     return stage.run_in_app(send)
 
 
-def writing(key: bytes) -> Transaction:
+def writing(key: bytes) -> PartitionTransaction:
     put = Operations(bytes([OperationKind.PUT]), [key], [b"new"])
-    return Transaction([], put, Operations(b"", [], []))
+    return PartitionTransaction([], put, Operations(b"", [], []))
 
 
 def prepare(stage: ClusterDriver, kv: AsyncClient[bytes]) -> int:

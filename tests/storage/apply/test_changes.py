@@ -29,9 +29,9 @@ from kvstore.codec.transaction import (
     BranchResult,
     Comparison,
     Operations,
+    PartitionTransaction,
     Relation,
     Subject,
-    Transaction,
     decode_branch_result,
     encode_transaction,
     number_operand,
@@ -88,7 +88,7 @@ def transaction(
     comparisons: list[Comparison], then: list[Step], otherwise: list[Step] | None = None
 ) -> Step:
     encoded = encode_transaction(
-        Transaction(comparisons, operations(*then), operations(*(otherwise or [])))
+        PartitionTransaction(comparisons, operations(*then), operations(*(otherwise or [])))
     )
     return OperationKind.TRANSACTION, K, encoded
 

@@ -21,9 +21,9 @@ from kvstore.codec.command import OperationKind, RequestId, encode_command, with
 from kvstore.codec.transaction import (
     Comparison,
     Operations,
+    PartitionTransaction,
     Relation,
     Subject,
-    Transaction,
     encode_transaction,
 )
 from kvstore.codec.watch.history import RetentionCommand, encode_retention
@@ -87,7 +87,7 @@ def transactions(draw: st.DrawFn) -> Step:
     comparison = Comparison(
         draw(keys), Subject.VALUE, draw(st.sampled_from(Relation)), draw(values)
     )
-    made = Transaction(
+    made = PartitionTransaction(
         [comparison], Operations(*columns(draw(steps))), Operations(*columns(draw(steps)))
     )
     return OperationKind.TRANSACTION, comparison.key, encode_transaction(made)

@@ -11,7 +11,7 @@ from kvstore.codec.command import OperationKind
 from kvstore.codec.range_check import KEYS_END, RangeCheck
 from kvstore.codec.scan import Scan
 from kvstore.codec.steps import Prepare, StepResult, StepStatus, decode_step_result, encode_prepare
-from kvstore.codec.transaction import Operations, Transaction
+from kvstore.codec.transaction import Operations, PartitionTransaction
 from kvstore.storage.apply import changes, range_checks, two_phase
 from kvstore.storage.state.partition_state import PartitionState
 from tests.storage.apply.test_changes import GROUP, K, Step, change, delete, expire, put
@@ -22,7 +22,7 @@ ALL = Scan(b"r/", b"r0", 0, 1 << 20)
 
 
 def prepare(*ranges: RangeCheck, name: bytes = T) -> Step:
-    part = Transaction([], Operations(), Operations(), ranges)
+    part = PartitionTransaction([], Operations(), Operations(), ranges)
     return OperationKind.PREPARE, K, encode_prepare(Prepare(name, 1000, b"primary", part))
 
 

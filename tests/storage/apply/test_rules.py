@@ -16,7 +16,7 @@ from kvstore.codec.steps import (
     encode_commit,
     encode_resolve,
 )
-from kvstore.codec.transaction import Operations, Transaction
+from kvstore.codec.transaction import Operations, PartitionTransaction
 from kvstore.storage.apply import changes
 from kvstore.storage.apply import two_phase as steps
 from kvstore.storage.state.intents import TxnStatuses
@@ -183,7 +183,7 @@ def test_commits_and_resolves_do_not_reset_the_byte_budget_of_a_command(
     intent = old.prepare(get(K), put(b"prepared", b"v")).number
 
     def commit(name: bytes) -> Step:
-        part = Transaction([], operations(get(K)), Operations())
+        part = PartitionTransaction([], operations(get(K)), Operations())
         return OperationKind.COMMIT, K, encode_commit(Commit(name, 1 << 40, 0, [], [], part))
 
     resolve = OperationKind.RESOLVE, K, encode_resolve(Resolve(T, intent, 1))

@@ -30,9 +30,9 @@ from kvstore.codec.steps import (
 from kvstore.codec.transaction import (
     Comparison,
     Operations,
+    PartitionTransaction,
     Relation,
     Subject,
-    Transaction,
     number_operand,
 )
 from kvstore.codec.watch.events import decode_events
@@ -83,7 +83,7 @@ class Participant(Partition):
         reads: tuple[Comparison, ...] = (),
         clock_ms: int = 1000,
     ) -> StepResult:
-        transaction = Transaction(reads, operations(*steps), Operations())
+        transaction = PartitionTransaction(reads, operations(*steps), Operations())
         step = Prepare(name, 1000, PRIMARY, transaction)
         return self.step(OperationKind.PREPARE, encode_prepare(step), clock_ms)
 
@@ -95,7 +95,7 @@ class Participant(Partition):
         reads: tuple[Comparison, ...] = (),
         writes: int = 1,
     ) -> StepResult:
-        transaction = Transaction(reads, operations(*steps), Operations())
+        transaction = PartitionTransaction(reads, operations(*steps), Operations())
         step = Commit(name, ticket, writes, [7], [b"elsewhere"], transaction)
         return self.step(OperationKind.COMMIT, encode_commit(step), 1000)
 

@@ -8,7 +8,7 @@ from kvstore.cluster.ids import GroupId
 from kvstore.codec.change import Action, Mutation, encode_change
 from kvstore.codec.command import OperationKind, RequestId, encode_command
 from kvstore.codec.record import record_value
-from kvstore.codec.transaction import Operations, Transaction, encode_transaction
+from kvstore.codec.transaction import Operations, PartitionTransaction, encode_transaction
 from kvstore.codec.watch.events import Events, decode_events
 from kvstore.codec.watch.history import RetentionCommand, encode_retention
 from kvstore.errors import HistoryGone, ResourceExhausted
@@ -58,7 +58,7 @@ def transaction(
 ) -> bytes:
     """A command with a transaction, which has no conditions, and then other operations."""
     then = Operations(kinds, keys, arguments)
-    body = encode_transaction(Transaction([], then, Operations(b"", [], [])))
+    body = encode_transaction(PartitionTransaction([], then, Operations(b"", [], [])))
     return command([(OperationKind.TRANSACTION, keys[0], body), *others])
 
 

@@ -12,7 +12,7 @@ from collections.abc import Hashable, Mapping, Sequence
 from math import inf
 from typing import TypeVar
 
-from kvstore.proof.judge.call import Action, MixedCall
+from kvstore.proof.judge.call import AccessAction, MixedCall
 from kvstore.proof.judge.mixed.model import replay
 from kvstore.proof.judge.mixed.reference import RecordedCall, ReferenceStream
 from kvstore.proof.judge.mixed.schedule import Contradiction
@@ -32,7 +32,7 @@ def is_anonymous(call: MixedCall) -> bool:
     if len(call.accesses) != 1 or call.refusal is not None:
         return False
     (access,) = call.accesses
-    return access.action in (Action.DELETE, Action.TOUCH) and access.result != 0
+    return access.action in (AccessAction.DELETE, AccessAction.TOUCH) and access.result != 0
 
 
 def match_anonymous(

@@ -13,14 +13,14 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 
 from kvstore.codec.text import to_cell
-from kvstore.proof.judge.call import Action
+from kvstore.proof.judge.call import AccessAction
 from kvstore.proof.judge.mixed.model import counter_value
 from kvstore.proof.judge.mixed.reference import RecordedCall, ReferenceEntry, ReferenceStream
 from kvstore.proof.judge.mixed.schedule import Contradiction
 from kvstore.proof.judge.operation import OpOutcome
 from kvstore.proof.judge.stream import RecordedChange
 
-_Signature = tuple[Action, bytes, bytes | None]
+_Signature = tuple[AccessAction, bytes, bytes | None]
 """What identifies a write: its action, its key, and its unique value, suffix or amount."""
 
 
@@ -66,12 +66,12 @@ def _signatures(change: RecordedChange, before: bytes | None) -> Iterator[_Signa
     key, value = change.key, change.value
     if value is None or value == before:
         return
-    yield Action.PUT, key, value
+    yield AccessAction.PUT, key, value
     if value.startswith(before or b""):
-        yield Action.APPEND, key, value[len(before or b"") :]
+        yield AccessAction.APPEND, key, value[len(before or b"") :]
     old, new = counter_value(before), counter_value(value)
     if old is not None and new is not None:
-        yield Action.INCREMENT, key, b"%d" % (new - old)
+        yield AccessAction.INCREMENT, key, b"%d" % (new - old)
 
 
 def _check_authors(effects: Sequence[AtomicEffect]) -> None:

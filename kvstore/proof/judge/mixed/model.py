@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
-from kvstore.proof.judge.call import Action, KeyAccess, RefusalReason
+from kvstore.proof.judge.call import AccessAction, KeyAccess, RefusalReason
 
 _NEW_REVISION: Final = -1
 """A placeholder for the revision of a call's own write, which no condition can match."""
@@ -31,14 +31,14 @@ def replay(accesses: Sequence[KeyAccess], value: bytes | None, revision: int) ->
         if access.if_revision not in (None, revision) or access.if_value not in (None, value):
             replayed.refusal = RefusalReason.CONDITION
             break
-        if access.action is Action.GET:
+        if access.action is AccessAction.GET:
             # After the call's own write, the revision is not known before the commit.
             is_same_record = bool(replayed.values) or access.revision in (None, revision)
             replayed.results_match &= access.value == value and is_same_record
-        elif access.action is Action.INCREMENT and counter_value(value) is None:
+        elif access.action is AccessAction.INCREMENT and counter_value(value) is None:
             replayed.refusal = RefusalReason.NOT_A_NUMBER
             break
-        elif access.action is not Action.COMPARE:
+        elif access.action is not AccessAction.COMPARE:
             after, result = _write(access, value)
             replayed.results_match &= access.result in (None, result)
             if value is not None or after is not None:
@@ -51,15 +51,15 @@ def replay(accesses: Sequence[KeyAccess], value: bytes | None, revision: int) ->
 def _write(access: KeyAccess, value: bytes | None) -> tuple[bytes | None, int | None]:
     """Returns the value after a write, and the write's result."""
     match access.action:
-        case Action.INCREMENT:
+        case AccessAction.INCREMENT:
             total = (counter_value(value) or 0) + (counter_value(access.value) or 0)
             return b"%d" % total, total
-        case Action.APPEND:
+        case AccessAction.APPEND:
             longer = (value or b"") + (access.value or b"")
             return longer, len(longer)
-        case Action.DELETE:
+        case AccessAction.DELETE:
             return None, int(value is not None)
-        case Action.TOUCH:
+        case AccessAction.TOUCH:
             return value, int(value is not None)
     return access.value, None
 

@@ -7,14 +7,14 @@ from dataclasses import dataclass
 from itertools import groupby
 from math import inf
 
-from kvstore.proof.judge.call import WRITE_ACTIONS, Action, KeyAccess, MixedCall
+from kvstore.proof.judge.call import WRITE_ACTIONS, AccessAction, KeyAccess, MixedCall
 from kvstore.proof.judge.mixed.authors import AtomicEffect, describe_change, effects_of
 from kvstore.proof.judge.mixed.model import replay
 from kvstore.proof.judge.mixed.reference import RecordedCall, ReferenceStream
 from kvstore.proof.judge.mixed.schedule import Contradiction, LinearizationPoint, OrderConstraints
 from kvstore.proof.judge.mixed.timeline import KeyState, KeyTimeline
 from kvstore.proof.judge.operation import Operation
-from kvstore.proof.judge.stream import ChangeKind, RecordedChange
+from kvstore.proof.judge.stream import RecordedChange, RecordedChangeKind
 
 EarliestExpiry = Callable[[Operation, float], int]
 """Returns the earliest time at which a TTL (in seconds) set by the operation can expire."""
@@ -93,7 +93,7 @@ class WriteTimelines:
             timeline.partition = of_key[0].partition
             if effect.author is not None:
                 self._apply_identified(timeline, effect.author, moment, of_key)
-            elif of_key[0].kind is ChangeKind.EXPIRY:
+            elif of_key[0].kind is RecordedChangeKind.EXPIRY:
                 self._apply_expiry(timeline, moment, of_key[0])
             else:
                 change = of_key[-1]
@@ -116,13 +116,13 @@ class WriteTimelines:
         accesses = [each for each in call.accesses if each.key == last.key]
         values = [each.value for each in changes]
         replayed = replay(accesses, before.value, before.mod_revision)
-        revisions = {each.revision for each in accesses if each.action is Action.PUT} - {None}
+        revisions = {each.revision for each in accesses if each.action is AccessAction.PUT} - {None}
         results_match = replayed.results_match and revisions <= {each.revision for each in changes}
         if replayed.refusal is not None or replayed.values != values or not results_match:
             found = "no key" if before.change is None else describe_change(before.change)
             detail = f"a call and its results do not explain {describe_change(last)}, after {found}"
             raise Contradiction(detail, before.moment.operation, operation)
-        if accesses[0].action is Action.PUT and replay(accesses, None, 0).values == values:
+        if accesses[0].action is AccessAction.PUT and replay(accesses, None, 0).values == values:
             self._append_expired_state(timeline)
         expires_ns = inf if last.value is None else self._expiry(operation, accesses, before)
         timeline.append(KeyState(last.value, last.revision, moment, last, expires_ns))
@@ -137,7 +137,7 @@ class WriteTimelines:
                 new_ns = self._earliest_expiry(operation, access.ttl_s)
                 expires_ns = min(expires_ns, new_ns) if access.keep_ttl else new_ns
             elif (
-                access.action in WRITE_ACTIONS - {Action.INCREMENT, Action.APPEND}
+                access.action in WRITE_ACTIONS - {AccessAction.INCREMENT, AccessAction.APPEND}
                 and not access.keep_ttl
             ):
                 expires_ns = inf

@@ -6,7 +6,7 @@ from typing import Final
 
 from kvstore.cluster.ids import GroupId, MemberId
 from kvstore.cluster.raft.config import RaftConfig
-from kvstore.cluster.raft.status import PeerStatus, Status
+from kvstore.cluster.raft.status import PeerStatus, RaftStatus
 from kvstore.proof.judge.finding import Violation
 from kvstore.proof.simulation.checkers.checker import (
     Checker,
@@ -119,7 +119,7 @@ class BoundedReplicas(ReplicaChecker):
             if problem is not None:
                 raise Violation("bounded replicas", f"{change.location}, leader: {problem}")
 
-    def _problem_of_leader(self, status: Status) -> str | None:
+    def _problem_of_leader(self, status: RaftStatus) -> str | None:
         config = self._config
         # Use only the status: `now` may predate the latest proposal.
         if status.applied == status.last_index and status.uncommitted_bytes:
@@ -132,7 +132,7 @@ class BoundedReplicas(ReplicaChecker):
                 return f"{problem} to {peer.replica}"
         return None
 
-    def _problem_of_peer(self, status: Status, peer: PeerStatus) -> str | None:
+    def _problem_of_peer(self, status: RaftStatus, peer: PeerStatus) -> str | None:
         config = self._config
         count, size = peer.inflight_messages, peer.inflight_bytes
         if count > config.inflight_messages_max:

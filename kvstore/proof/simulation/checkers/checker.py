@@ -10,7 +10,7 @@ from typing import Any, Final, NamedTuple, Protocol
 from kvstore.cluster.ids import GroupId, Index, MemberId, ReplicaId, Term
 from kvstore.cluster.raft.messages import Entry
 from kvstore.cluster.raft.ready import Role
-from kvstore.cluster.raft.status import Status
+from kvstore.cluster.raft.status import RaftStatus
 from kvstore.codec.peer.host_messages import ROW_LENGTH, LeadershipRequest, LeadershipResponse
 from kvstore.commitlog.commit_log import CommitLog
 from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
@@ -129,10 +129,10 @@ class ReplicaChange:
     """The index up to which the log is unchanged since it was last seen, even across a restart."""
     entries: Sequence[Entry]
     """The entries after `unchanged_index`, whether appended or replacing earlier entries."""
-    _status: Status | None = None
+    _status: RaftStatus | None = None
 
     @property
-    def status(self) -> Status:
+    def status(self) -> RaftStatus:
         """The current status of the Raft core, fetched once for all checkers."""
         if self._status is None:
             self._status = self.replica.core.status()

@@ -13,7 +13,7 @@ from kvstore.client import AsyncClient
 from kvstore.codec.change import Fence
 from kvstore.codec.record import Record
 from kvstore.errors import ConditionFailed, Fenced, KVStoreError, NotANumber
-from kvstore.proof.judge.call import Action, Feature, KeyAccess, MixedCall, RefusalReason
+from kvstore.proof.judge.call import AccessAction, Feature, KeyAccess, MixedCall, RefusalReason
 from kvstore.proof.judge.finding import Violation
 from kvstore.proof.judge.operation import OpKind
 from kvstore.proof.workloads.mixed.state import MixedState
@@ -97,7 +97,7 @@ class Actor:
         for key in dict.fromkeys([*keys, *records]):
             record = records.get(key)
             value, revision = (None, 0) if record is None else (record.value, record.mod_revision)
-            self.last_reads[key] = KeyAccess(Action.GET, key, value, revision=revision)
+            self.last_reads[key] = KeyAccess(AccessAction.GET, key, value, revision=revision)
             reads.append(self.last_reads[key])
         return reads
 

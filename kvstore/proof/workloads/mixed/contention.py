@@ -15,7 +15,7 @@ from random import Random
 from typing import Final
 
 from kvstore.errors import KVStoreError
-from kvstore.proof.judge.call import Action, Feature, KeyAccess, MixedCall
+from kvstore.proof.judge.call import AccessAction, Feature, KeyAccess, MixedCall
 from kvstore.proof.workloads.mixed import range_transactions, transactions, writes
 from kvstore.proof.workloads.mixed.actor import Actor, run_all
 from kvstore.proof.workloads.mixed.workload import FEATURE_ACTIONS, MixedWorkload
@@ -47,7 +47,7 @@ class ContentionWorkload(MixedWorkload):
         key = random.choice(shared.keys)
         ttl_key = random.choice(shared.sibling_keys(key))
         probe = Actor(session, shared, random, (), [key], key, limit_s=LIMIT_S)
-        access = writes.draw_write(probe, Action.PUT, ttl_key)
+        access = writes.draw_write(probe, AccessAction.PUT, ttl_key)
         access.ttl_s = _TTL_S
         await writes.write(probe, access)
         action = self._draw_action(random, ttl_key)
@@ -81,9 +81,9 @@ async def _read_and_write_elsewhere(member: Actor, ttl_key: bytes) -> None:
     others = [key for key in shared.keys if key not in (member.key, ttl_key)]
     elsewhere = [key for key in others if shared.spans_partitions([key, ttl_key])] or others
     accesses = [
-        KeyAccess(Action.GET, member.key),
-        KeyAccess(Action.GET, ttl_key),
-        writes.draw_write(member, Action.PUT, member.random.choice(elsewhere)),
+        KeyAccess(AccessAction.GET, member.key),
+        KeyAccess(AccessAction.GET, ttl_key),
+        writes.draw_write(member, AccessAction.PUT, member.random.choice(elsewhere)),
     ]
     await transactions.run_accesses(member, Feature.CROSS_PARTITION, accesses)
 

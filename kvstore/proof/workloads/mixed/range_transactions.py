@@ -11,7 +11,7 @@ from functools import partial
 
 from kvstore.client.txn.transaction import AsyncTransaction
 from kvstore.cluster import levels
-from kvstore.proof.judge.call import Action, Feature, KeyAccess, MixedCall
+from kvstore.proof.judge.call import AccessAction, Feature, KeyAccess, MixedCall
 from kvstore.proof.judge.finding import Violation
 from kvstore.proof.workloads.mixed import reads
 from kvstore.proof.workloads.mixed.actor import Actor
@@ -108,7 +108,7 @@ def _writes_in(steps: list[_Step]) -> list[KeyAccess]:
     writes: list[KeyAccess] = []
     for step in steps:
         if isinstance(step, _DeleteRange):
-            writes += [KeyAccess(Action.DELETE, key) for key in step.keys]
+            writes += [KeyAccess(AccessAction.DELETE, key) for key in step.keys]
         elif isinstance(step, KeyAccess):
             writes.append(step)
     return writes
@@ -147,4 +147,4 @@ async def _scan(
         del keys[keys.index(rows[-1][0]) + 1 :]
     if scan.counts and (count := await transaction.count(prefix=scan.prefix)) != len(rows):
         miscounts.append(f"a scan gave {len(rows)} keys, and a count of its range {count}")
-    return [KeyAccess(Action.GET, key, values.get(key)) for key in keys]
+    return [KeyAccess(AccessAction.GET, key, values.get(key)) for key in keys]

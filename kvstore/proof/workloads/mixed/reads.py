@@ -10,7 +10,7 @@ from kvstore.client import Consistency, Stale
 from kvstore.client.consistency import Level
 from kvstore.codec.backup import SectionStart, decode_rows
 from kvstore.codec.record import Record, decode_record
-from kvstore.proof.judge.call import Action, AtomicScope, Feature, KeyAccess, MixedCall
+from kvstore.proof.judge.call import AccessAction, AtomicScope, Feature, KeyAccess, MixedCall
 from kvstore.proof.judge.finding import Violation
 from kvstore.proof.workloads.mixed.actor import Actor
 from kvstore.proof.workloads.mixed.state import tag_prefix
@@ -61,7 +61,9 @@ async def read_key(
     call = _new_read_call(level, *extra_features)
     with actor.recording(call):
         if draw < 0.3:
-            call.accesses = [KeyAccess(Action.GET, key, await client.get(key, consistency=level))]
+            call.accesses = [
+                KeyAccess(AccessAction.GET, key, await client.get(key, consistency=level))
+            ]
         elif draw < 0.7:
             result = await client.read(key, consistency=level)
             call.accesses = actor.record_reads([key], {key: result.record})

@@ -10,7 +10,7 @@ from kvstore.client.txn.transaction import AsyncTransaction
 from kvstore.codec.record import Record
 from kvstore.errors import ConditionFailed, InvalidArgument, NotANumber, TransactionConflict
 from kvstore.operations import Compare, Get
-from kvstore.proof.judge.call import Action, Feature, KeyAccess, MixedCall, RefusalReason
+from kvstore.proof.judge.call import AccessAction, Feature, KeyAccess, MixedCall, RefusalReason
 from kvstore.proof.workloads.mixed.actor import Actor
 from kvstore.proof.workloads.mixed.writes import (
     add_condition,
@@ -32,7 +32,7 @@ async def transact(actor: Actor, feature: Feature) -> None:
     """Runs a transaction on the actor's key and some others. `feature` says which kind."""
     keys = _draw_keys(actor, feature)
     if feature is Feature.READ_ONLY_TRANSACTION:
-        accesses = [KeyAccess(Action.GET, key) for key in keys]
+        accesses = [KeyAccess(AccessAction.GET, key) for key in keys]
     else:
         accesses = _draw_accesses(actor, keys)
     await run_accesses(actor, feature, accesses)
@@ -46,7 +46,9 @@ async def _race_with_commit(actor: Actor, key: bytes, feature: Feature) -> None:
     This tests a race, because the partition may not have applied the transaction's prepared
     writes yet.
     """
-    access = draw_write(actor, Action.PUT, actor.random.choice(actor.shared.sibling_keys(key)))
+    access = draw_write(
+        actor, AccessAction.PUT, actor.random.choice(actor.shared.sibling_keys(key))
+    )
     if feature is Feature.FENCED_TRANSACTION and Feature.FENCE in actor.features:
         await write(actor, access, actor.random.choice(actor.shared.fences))
     elif Feature.PUT in actor.features:
@@ -101,11 +103,11 @@ def _draw_accesses(actor: Actor, keys: Sequence[bytes]) -> list[KeyAccess]:
     for position, key in enumerate(keys):
         is_written = position == 0 or random.random() < 0.6
         if not is_written or random.random() < 0.4:
-            accesses.append(KeyAccess(Action.GET, key))
+            accesses.append(KeyAccess(AccessAction.GET, key))
         if is_written:
             accesses.append(draw_write(actor, draw_action(actor, is_unique=position == 0), key))
             if random.random() < 0.15:
-                accesses.append(KeyAccess(Action.GET, key))
+                accesses.append(KeyAccess(AccessAction.GET, key))
     return accesses
 
 
@@ -115,7 +117,7 @@ async def _run_attempt(call: MixedCall, transaction: AsyncTransaction[bytes]) ->
     Every attempt makes the same writes, and `call` keeps the values that the last attempt read.
     """
     for access in call.accesses:
-        if access.action is Action.GET:
+        if access.action is AccessAction.GET:
             access.value = await transaction.get(access.key)
         else:
             transaction.do(operation_of(access))
@@ -150,19 +152,22 @@ async def _run_compare_and_do(actor: Actor, call: MixedCall) -> None:
     accesses = list(call.accesses)
     compare = []
     if actor.draw_feature(Feature.CONDITION, 0.5):
-        guard = KeyAccess(Action.COMPARE, accesses[0].key)
+        guard = KeyAccess(AccessAction.COMPARE, accesses[0].key)
         add_condition(actor, guard)
         call.accesses.insert(0, guard)
         compare.append(_comparison(guard))
-    then = [Get(each.key) if each.action is Action.GET else operation_of(each) for each in accesses]
+    then = [
+        Get(each.key) if each.action is AccessAction.GET else operation_of(each)
+        for each in accesses
+    ]
     # The caller learns these reads only with the result, which may never come.
-    call.accesses = [each for each in call.accesses if each.action is not Action.GET]
+    call.accesses = [each for each in call.accesses if each.action is not AccessAction.GET]
     done = await actor.client.transaction(compare, then, fence=call.fence)
     if not done.succeeded:
         call.refusal = RefusalReason.CONDITION
         return
     for access, result in zip(accesses, done.results, strict=True):
-        if access.action is not Action.GET:
+        if access.action is not AccessAction.GET:
             record_result(access, result)
         elif isinstance(result, Record):
             access.value, access.revision = result.value, result.mod_revision

@@ -10,7 +10,7 @@ from kvstore.client import Receipt
 from kvstore.client.watch.change import Change
 from kvstore.client.watch.watch import AsyncWatch
 from kvstore.errors import HistoryGone
-from kvstore.proof.judge.call import Action, AtomicScope, Feature, KeyAccess, MixedCall
+from kvstore.proof.judge.call import AccessAction, AtomicScope, Feature, KeyAccess, MixedCall
 from kvstore.proof.judge.operation import OpKind
 from kvstore.proof.judge.stream import RecordedStream
 from kvstore.proof.workloads.mixed.actor import Actor
@@ -31,7 +31,7 @@ async def watch(actor: Actor) -> None:
     if random.random() < 0.3:
         await _mirror(actor, prefix, seconds)
         return
-    call = MixedCall((Feature.WATCH,), [KeyAccess(Action.WATCH, key) for key in keys])
+    call = MixedCall((Feature.WATCH,), [KeyAccess(AccessAction.WATCH, key) for key in keys])
     async with actor.client.watch(prefix=prefix, previous=random.random() < 0.3) as changes:
         with actor.recording(call):
             after = changes.progress
@@ -52,7 +52,7 @@ async def _mirror(actor: Actor, prefix: bytes, seconds: float) -> None:
             copy = {each.key: each.value for each in await _collect_changes(changes, seconds)}
             if not is_in_snapshot(changes):
                 keys = dict.fromkeys([*actor.shared.keys_under(prefix), *copy])
-                call.accesses = [KeyAccess(Action.GET, key, copy.get(key)) for key in keys]
+                call.accesses = [KeyAccess(AccessAction.GET, key, copy.get(key)) for key in keys]
                 call.revisions = changes.progress
 
 

@@ -18,7 +18,7 @@ from typing import Final
 
 from kvstore.cluster import levels
 from kvstore.errors import Unavailable
-from kvstore.proof.judge.call import Action, Feature
+from kvstore.proof.judge.call import AccessAction, Feature
 from kvstore.proof.workloads.mixed import (
     range_transactions,
     reads,
@@ -57,10 +57,10 @@ _TRANSACTIONS: Final = (
     Feature.EXPLICIT_COMMIT,
 )
 FEATURE_ACTIONS: Final[dict[Feature, Callable[[Actor], Awaitable[None]]]] = {
-    Feature.PUT: partial(writes.write_key, action=Action.PUT),
-    Feature.DELETE: partial(writes.write_key, action=Action.DELETE),
-    Feature.COUNTER: partial(writes.write_key, action=Action.INCREMENT),
-    Feature.APPEND: partial(writes.write_key, action=Action.APPEND),
+    Feature.PUT: partial(writes.write_key, action=AccessAction.PUT),
+    Feature.DELETE: partial(writes.write_key, action=AccessAction.DELETE),
+    Feature.COUNTER: partial(writes.write_key, action=AccessAction.INCREMENT),
+    Feature.APPEND: partial(writes.write_key, action=AccessAction.APPEND),
     Feature.CONDITION: writes.write_conditionally,
     Feature.TTL: writes.write_with_ttl,
     Feature.FENCE: writes.write_fenced,

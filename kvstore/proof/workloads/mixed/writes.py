@@ -12,7 +12,7 @@ from kvstore.cluster import levels
 from kvstore.codec.change import Fence
 from kvstore.operations import Append, Delete, Increment, Put, Touch
 from kvstore.operations.operation import Write
-from kvstore.proof.judge.call import Action, Feature, KeyAccess, MixedCall
+from kvstore.proof.judge.call import AccessAction, Feature, KeyAccess, MixedCall
 from kvstore.proof.workloads.mixed.actor import Actor
 from kvstore.proof.workloads.mixed.reads import read_key
 
@@ -21,13 +21,17 @@ _LOCK_TTL_S: Final = 0.5
 _LOCK_TIMEOUT_S: Final = 0.5
 _PAUSE_S_MEAN: Final = 0.02
 _FEATURES: Final = {
-    Action.PUT: Feature.PUT,
-    Action.DELETE: Feature.DELETE,
-    Action.INCREMENT: Feature.COUNTER,
-    Action.APPEND: Feature.APPEND,
-    Action.TOUCH: Feature.TTL,
+    AccessAction.PUT: Feature.PUT,
+    AccessAction.DELETE: Feature.DELETE,
+    AccessAction.INCREMENT: Feature.COUNTER,
+    AccessAction.APPEND: Feature.APPEND,
+    AccessAction.TOUCH: Feature.TTL,
 }
-_OPERANDS: Final = {Action.PUT: b"0%d", Action.INCREMENT: b"%d", Action.APPEND: b"+%d"}
+_OPERANDS: Final = {
+    AccessAction.PUT: b"0%d",
+    AccessAction.INCREMENT: b"%d",
+    AccessAction.APPEND: b"+%d",
+}
 """The operand format of each write.
 
 A put writes a number too, so that increments can continue from it. Its leading zero distinguishes
@@ -35,7 +39,7 @@ it from any sum.
 """
 
 
-def draw_action(actor: Actor, *, is_unique: bool = False) -> Action:
+def draw_action(actor: Actor, *, is_unique: bool = False) -> AccessAction:
     """Draws one of the enabled kinds of write.
 
     With `is_unique`, draws only kinds with a unique operand, so that the change stream reveals
@@ -46,24 +50,24 @@ def draw_action(actor: Actor, *, is_unique: bool = False) -> Action:
         for action, feature in _FEATURES.items()
         if feature in actor.features and (action in _OPERANDS or not is_unique)
     ]
-    return actor.random.choice([Action.PUT, *actions])
+    return actor.random.choice([AccessAction.PUT, *actions])
 
 
-def draw_write(actor: Actor, action: Action, key: bytes) -> KeyAccess:
+def draw_write(actor: Actor, action: AccessAction, key: bytes) -> KeyAccess:
     """Draws a write with a unique operand, and perhaps with a TTL or a condition."""
     access = KeyAccess(action, key)
     if action in _OPERANDS:
         access.value = _OPERANDS[action] % actor.shared.unique_number()
-    if action is not Action.DELETE and actor.draw_feature(Feature.TTL, 0.3):
+    if action is not AccessAction.DELETE and actor.draw_feature(Feature.TTL, 0.3):
         access.ttl_s = actor.random.choice(_TTLS_S)
     is_upgraded = actor.shared.feature_level >= levels.VERSIONED_RULES
     if (
-        action in (Action.PUT, Action.INCREMENT)
+        action in (AccessAction.PUT, AccessAction.INCREMENT)
         and is_upgraded
         and actor.draw_feature(Feature.TTL, 0.15)
     ):
         access.keep_ttl = True
-    if action not in (Action.INCREMENT, Action.APPEND) and actor.draw_feature(
+    if action not in (AccessAction.INCREMENT, AccessAction.APPEND) and actor.draw_feature(
         Feature.CONDITION, 0.15
     ):
         add_condition(actor, access)
@@ -100,13 +104,13 @@ def operation_of(access: KeyAccess) -> Put | Delete | Increment | Append | Touch
     keep_ttl = bool(access.keep_ttl)
     conditions: dict[str, Any] = {"if_revision": access.if_revision, "if_value": access.if_value}
     match access.action:
-        case Action.DELETE:
+        case AccessAction.DELETE:
             return Delete(key, **conditions)
-        case Action.INCREMENT:
+        case AccessAction.INCREMENT:
             return Increment(key, int(value), ttl=ttl_s, keep_ttl=keep_ttl)
-        case Action.APPEND:
+        case AccessAction.APPEND:
             return Append(key, value, ttl_s)
-        case Action.TOUCH:
+        case AccessAction.TOUCH:
             return Touch(key, ttl_s, **conditions)
     if access.if_revision == 0:
         return Put(key, value, ttl_s, keep_ttl=keep_ttl, if_absent=True)
@@ -116,7 +120,7 @@ def operation_of(access: KeyAccess) -> Put | Delete | Increment | Append | Touch
 def record_result(access: KeyAccess, result: object) -> None:
     """Records what the client returned for a write."""
     if isinstance(result, int):
-        if access.action is Action.PUT:
+        if access.action is AccessAction.PUT:
             access.revision = result
         else:
             access.result = int(result)
@@ -138,7 +142,7 @@ async def write(
         record_result(access, await actor.client.apply(operation, fence=fence))
 
 
-async def write_key(actor: Actor, action: Action) -> None:
+async def write_key(actor: Actor, action: AccessAction) -> None:
     """Applies a write of the kind `action` to the actor's key."""
     await write(actor, draw_write(actor, action, actor.key))
 
@@ -146,7 +150,9 @@ async def write_key(actor: Actor, action: Action) -> None:
 async def write_conditionally(actor: Actor) -> None:
     """Reads the actor's key, and writes it if no other client has written it since."""
     await read_key(actor)
-    action = actor.random.choice((Action.PUT, Action.PUT, Action.DELETE, Action.TOUCH))
+    action = actor.random.choice(
+        (AccessAction.PUT, AccessAction.PUT, AccessAction.DELETE, AccessAction.TOUCH)
+    )
     access = draw_write(actor, action, actor.key)
     add_condition(actor, access)
     await write(actor, access)
@@ -154,7 +160,9 @@ async def write_conditionally(actor: Actor) -> None:
 
 async def write_with_ttl(actor: Actor) -> None:
     """Gives the actor's key a TTL."""
-    access = draw_write(actor, actor.random.choice((Action.PUT, Action.TOUCH)), actor.key)
+    access = draw_write(
+        actor, actor.random.choice((AccessAction.PUT, AccessAction.TOUCH)), actor.key
+    )
     access.ttl_s = actor.random.choice(_TTLS_S)
     await write(actor, access)
 
