@@ -233,7 +233,7 @@ def _describe_callers(plan: LoadPlan) -> str:
 
 
 def _describe_latency_start(plan: LoadPlan) -> str:
-    return "from when it was issued" if plan.rate_per_s is None else "from when it was due"
+    return f"from when each operation was {'issued' if plan.rate_per_s is None else 'due'}"
 
 
 def _report(output: Output | None, plan: LoadPlan, outcome: LoadResult) -> None:

@@ -272,8 +272,8 @@ class _HistoryJudge:
         checker = partial(judge_bank, total=total or 0)
         if self._horizon_ns is not None:
             # A missing transfer can explain the balance of an account, but not a wrong total.
-            reads = [each for each in of_key if each.op is not OpKind.TRANSFER]
-            if wrong_totals := checker(reads):
+            bank_reads = [each for each in of_key if each.op is not OpKind.TRANSFER]
+            if wrong_totals := checker(bank_reads):
                 self._add_findings(Guarantee.BANKS, key, wrong_totals)
                 return
         self._run_checker(checker, Guarantee.BANKS, key, of_key)

@@ -286,7 +286,7 @@ def test_bench_reports_consistent_figures_for_each_workload(
         assert found["latency_since"] == ("due" if found["rate"] else "asked")
     assert picture.read_text().startswith("<svg")
     assert "\nscan calls=" in at_cluster("bench", "ycsb-e", *short[:-2]).out.decode()
-    assert "asked" in at_cluster("bench", "put", *short[:-1], "table").out.decode()
+    assert "issued" in at_cluster("bench", "put", *short[:-1], "table").out.decode()
 
 
 def test_keys_survive_the_death_of_their_leader(at_cluster: Command, cluster: LocalCluster) -> None:
