@@ -2,6 +2,6 @@
 
 Read in this order: `ranges` divides the hash space, `ring` maps ranges to nodes, `map` defines the
 agreed cluster map, `placement` builds the first map and plans leadership transfers, `meta` is the
-state machine that produces every later map, `regrouping` makes each group's membership follow the
-map, and `planner` chooses which partitions move next.
+state machine that produces every later map, `membership_changes` makes each group's membership
+follow the map, and `planner` chooses which partitions move next.
 """

@@ -11,7 +11,7 @@ from typing import Final
 from kvstore.cluster.ids import MemberId, PartitionId, ReplicaId, replica_of
 from kvstore.cluster.partition.map import PartitionInfo
 from kvstore.cluster.partition.moves import NO_MEMBER, Move
-from kvstore.cluster.partition.outlook import PlannerState
+from kvstore.cluster.partition.planner_state import PlannerState
 from kvstore.cluster.partition.zones import zone_swaps
 
 _GAP_MIN: Final = 1.99

@@ -8,7 +8,7 @@ from math import inf
 from kvstore.cluster.ids import GroupId, NodeId, PartitionId, ReplicaId, group_of
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.cluster.partition.meta import Effect, SetDraining, apply, why_data_is_needed
-from kvstore.cluster.partition.outlook import (
+from kvstore.cluster.partition.planner_state import (
     SILENT_AFTER_S,
     GroupReport,
     NodeObservation,

@@ -6,7 +6,7 @@ from typing import Final
 
 from kvstore.cluster.ids import META_GROUP, ReplicaId, replica_of
 from kvstore.cluster.partition.meta import SetMetaVoters
-from kvstore.cluster.partition.outlook import PlannerState
+from kvstore.cluster.partition.planner_state import PlannerState
 
 _SIZES: Final = (5, 3)
 

@@ -27,7 +27,7 @@ from kvstore.cluster.partition.map import ClusterMap, NodeInfo
 from kvstore.cluster.partition.meta import DescribeNode, MetaCommand
 from kvstore.cluster.partition.meta_voters import next_voter_change
 from kvstore.cluster.partition.moves import NO_MEMBER, CancelMove, Move
-from kvstore.cluster.partition.outlook import (
+from kvstore.cluster.partition.planner_state import (
     WHOLE_CLUSTER,
     GroupReport,
     NodeObservation,

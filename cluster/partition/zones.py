@@ -17,7 +17,7 @@ from typing import Final
 from kvstore.cluster.ids import PartitionId, ReplicaId
 from kvstore.cluster.partition.map import PartitionInfo
 from kvstore.cluster.partition.moves import Move
-from kvstore.cluster.partition.outlook import PlannerState, Zone
+from kvstore.cluster.partition.planner_state import PlannerState, Zone
 
 _TRIED_MAX: Final = 1000
 """The maximum number of partition pairs to try per zone. Usually the first pair can swap."""

@@ -1,7 +1,7 @@
 """Reconciles the membership of the groups led here with the cluster map.
 
-cluster/partition/regrouping.py decides each membership change. If the core refuses one, because
-another change is in progress or a learner is not ready, a later tick retries it.
+cluster/partition/membership_changes.py decides each membership change. If the core refuses one,
+because another change is in progress or a learner is not ready, a later tick retries it.
 """
 
 from __future__ import annotations
@@ -13,7 +13,11 @@ import structlog
 
 from kvstore.cluster.errors import ProposalRefused
 from kvstore.cluster.ids import META_GROUP, MemberId, ReplicaId, member_of, partition_of, replica_of
-from kvstore.cluster.partition.regrouping import Members, next_membership, next_meta_membership
+from kvstore.cluster.partition.membership_changes import (
+    Members,
+    next_membership,
+    next_meta_membership,
+)
 from kvstore.cluster.raft.configuration import MembershipChange
 from kvstore.replica.host import Host
 from kvstore.replica.replica import Replica

@@ -15,13 +15,13 @@ import structlog
 from kvstore.cluster.errors import ProposalRefused
 from kvstore.cluster.ids import META_GROUP, GroupId, MemberId, ReplicaId
 from kvstore.cluster.partition.map import ClusterMap
-from kvstore.cluster.partition.outlook import (
+from kvstore.cluster.partition.planner import Plan, plan
+from kvstore.cluster.partition.planner_state import (
     SILENT_AFTER_S,
     GroupReport,
     NodeObservation,
     PlannerSettings,
 )
-from kvstore.cluster.partition.planner import Plan, plan
 from kvstore.codec.routing import hash64
 from kvstore.control.leader_balancer import applied_map
 from kvstore.control.membership import reachable_lags

@@ -10,7 +10,7 @@ from kvstore.client import AsyncClient
 from kvstore.client.dispatch.core import ENDPOINTS_MAX
 from kvstore.client.transport.channel import OpenChannel
 from kvstore.cluster.ids import META_GROUP, ReplicaId
-from kvstore.cluster.partition.outlook import PlannerSettings
+from kvstore.cluster.partition.planner_state import PlannerSettings
 from kvstore.control.intent_resolver import IntentResolver
 from kvstore.control.rebalancer import Rebalancer
 from kvstore.metrics.calls import MetricsCalls

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from benchmarks.support.simulated import VOTERS, idle_cluster
-from kvstore.cluster.partition.outlook import SILENT_AFTER_S
+from kvstore.cluster.partition.planner_state import SILENT_AFTER_S
 from tests.simulation.stage import Stage
 
 pytestmark = [pytest.mark.chaos, pytest.mark.timeout(900)]

@@ -13,7 +13,7 @@ from kvstore.cluster.errors import ProposalRefused
 from kvstore.cluster.ids import META_GROUP, GroupId, ReplicaId
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.cluster.partition.meta import MetaCommand
-from kvstore.cluster.partition.outlook import GroupReport, NodeObservation
+from kvstore.cluster.partition.planner_state import GroupReport, NodeObservation
 from kvstore.control.rebalancer import Rebalancer
 from kvstore.replica.host import Host
 from tests.partition.elastic import SETTINGS, ElasticCluster, elastic, loads, settled

@@ -21,6 +21,7 @@ from kvstore.cluster.ids import (
 )
 from kvstore.cluster.partition.drain import check_drain
 from kvstore.cluster.partition.map import ClusterMap, PartitionInfo
+from kvstore.cluster.partition.membership_changes import Members, next_membership
 from kvstore.cluster.partition.meta import (
     AddNode,
     Effect,
@@ -32,9 +33,8 @@ from kvstore.cluster.partition.meta import (
     SetDraining,
     apply,
 )
-from kvstore.cluster.partition.outlook import GroupReport, NodeObservation, PlannerSettings
 from kvstore.cluster.partition.planner import Plan, plan
-from kvstore.cluster.partition.regrouping import Members, next_membership
+from kvstore.cluster.partition.planner_state import GroupReport, NodeObservation, PlannerSettings
 from kvstore.codec.routing import hash64
 from tests.partition.maps import levelled, map_of
 

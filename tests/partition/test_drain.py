@@ -7,7 +7,7 @@ import pytest
 from kvstore.cluster.ids import NodeId, ReplicaId
 from kvstore.cluster.partition.drain import check_drain, leaderless_partition
 from kvstore.cluster.partition.meta import RemoveNode
-from kvstore.cluster.partition.outlook import NodeObservation
+from kvstore.cluster.partition.planner_state import NodeObservation
 from tests.partition.elastic import MIB, SETTINGS, elastic, loads, settled
 
 ONE, TWO, THREE = map(ReplicaId, (1, 2, 3))

@@ -17,7 +17,7 @@ from typing import Final
 
 from kvstore.client.dispatch.core import ClientCore
 from kvstore.client.dispatch.dispatcher import Dispatcher
-from kvstore.client.snapshot.taking import take_snapshot
+from kvstore.client.snapshot.coordinator import take_snapshot
 from kvstore.client.snapshot.views import SnapshotViews
 from kvstore.client.transport.channel import (
     CONNECT_TIMEOUT_S,

@@ -12,7 +12,7 @@ from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.scan.range_ops import all_or_first_error, count_pages
 from kvstore.client.scan.ranges import ScanRange, parse_range, parse_scan_arguments
 from kvstore.client.scan.scan import AsyncScan, only_key
-from kvstore.client.snapshot.taking import take_snapshot
+from kvstore.client.snapshot.coordinator import take_snapshot
 from kvstore.client.snapshot.views import SnapshotViews
 from kvstore.client.values import ByKey, Codec, V, record_of
 from kvstore.cluster.ids import PartitionId

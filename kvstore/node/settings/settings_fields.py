@@ -21,7 +21,7 @@ from pydantic import (
 )
 
 from kvstore.cluster.partition.map import NAME_LENGTH_MAX, WEIGHT_MAX
-from kvstore.cluster.partition.outlook import SILENT_AFTER_S
+from kvstore.cluster.partition.planner_state import SILENT_AFTER_S
 from kvstore.codec.limits import VALUE_BYTES_MAX_CEILING, VALUE_BYTES_MAX_DEFAULT, Limits
 from kvstore.security.tls import Tls
 from kvstore.spelling.values import checked_address, parse_duration, parse_size, split_list

@@ -11,7 +11,7 @@ from typing import Final
 
 from kvstore.client.admin.draining import DrainProgress
 from kvstore.client.transport.channel import Channel, DirectChannel, OpenChannel
-from kvstore.cluster.partition.outlook import SILENT_AFTER_S
+from kvstore.cluster.partition.planner_state import SILENT_AFTER_S
 from kvstore.errors import Unavailable
 from kvstore.local import LocalCluster
 from kvstore.local.certs import FOLDER as CERTS

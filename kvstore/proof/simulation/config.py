@@ -10,7 +10,7 @@ from pathlib import Path
 from random import Random
 from typing import Final
 
-from kvstore.cluster.partition.outlook import SILENT_AFTER_S
+from kvstore.cluster.partition.planner_state import SILENT_AFTER_S
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.proof.simulation.runtime.network import LinkKey, NetworkConditions
 

@@ -8,7 +8,7 @@ from enum import IntEnum, unique
 from typing import Final
 
 from kvstore.cluster.ids import GroupId, ReplicaId
-from kvstore.codec.watch.event_choice import encode_selected_events
+from kvstore.codec.watch.event_selection import encode_selected_events
 from kvstore.codec.watch.events import Events, decode_events
 from kvstore.errors import HistoryGone
 from kvstore.replica.replica import Replica

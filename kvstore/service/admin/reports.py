@@ -11,7 +11,7 @@ from collections.abc import Callable
 from kvstore.client.admin.status import leaders_in
 from kvstore.client.transport.channel import STATUS, OpenChannel, try_call_nodes
 from kvstore.cluster.ids import GroupId, MemberId, ReplicaId
-from kvstore.cluster.partition.outlook import GroupReport, NodeObservation
+from kvstore.cluster.partition.planner_state import GroupReport, NodeObservation
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.service.node_view import NodeView
 

@@ -16,7 +16,7 @@ from kvstore.cluster.ids import META_GROUP, NodeId, ReplicaId, replica_of
 from kvstore.cluster.partition.drain import check_drain, leaderless_partition
 from kvstore.cluster.partition.map import ClusterMap, NodeInfo
 from kvstore.cluster.partition.meta import MetaCommand, PauseBalance, RemoveNode, SetDraining
-from kvstore.cluster.partition.outlook import WHOLE_CLUSTER
+from kvstore.cluster.partition.planner_state import WHOLE_CLUSTER
 from kvstore.control.rebalancer import Rebalancer
 from kvstore.errors import InvalidArgument
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb

@@ -31,7 +31,7 @@ from kvstore.net.status import CallFailed, Code
 from kvstore.security.access import NO_RIGHTS, NODE_RIGHTS, Access, Rights
 from kvstore.security.caller import Caller
 from kvstore.security.login import TOKEN_HEADER, USER_HEADER, parse_bearer_token
-from kvstore.security.slowdown import WrongTokenCounter, delay_s
+from kvstore.security.wrong_tokens import WrongTokenCounter, delay_s
 from kvstore.service.auth import audit
 from kvstore.service.auth.caller_context import (
     ACCESS_STALENESS_S_MAX,

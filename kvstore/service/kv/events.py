@@ -20,9 +20,9 @@ from kvstore.replica.watch.events_call import EventsCall, EventsResult
 from kvstore.replica.watch.feeds import WAIT_MS_MAX
 from kvstore.replica.watch.key_ranges import WatchedRanges
 from kvstore.service.auth.caller_context import require_readable_ranges
+from kvstore.service.kv.per_turn_limiter import PerTurnLimiter
 from kvstore.service.kv.quotas import SMALL_BYTES, ResponseQuota
 from kvstore.service.kv.rollbacks import find_positions_ahead
-from kvstore.service.kv.turnstile import PerTurnLimiter
 from kvstore.service.kv.watch_shares import CALL_BYTES, WatchLimiter
 from kvstore.service.node_view import NodeView
 from kvstore.service.rpc.handlers import (

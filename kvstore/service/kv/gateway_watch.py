@@ -17,8 +17,8 @@ from kvstore.codec.limits import MESSAGE_BYTES_MAX
 from kvstore.errors import Unavailable
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.service.kv.gateway_messages import record_message
+from kvstore.service.kv.per_turn_limiter import PerTurnLimiter
 from kvstore.service.kv.quotas import SMALL_BYTES, quota_owner
-from kvstore.service.kv.turnstile import PerTurnLimiter
 from kvstore.service.kv.watch_messages import UnreadMessages
 from kvstore.service.kv.watch_shares import WatchLimiter
 from kvstore.service.rpc.handlers import Context, time_left_s

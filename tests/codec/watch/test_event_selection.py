@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from kvstore.codec.command import OperationKind
-from kvstore.codec.watch.event_choice import encode_selected_events
+from kvstore.codec.watch.event_selection import encode_selected_events
 from kvstore.codec.watch.events import Events, TransactionEvents, decode_events
 
 PUT, DELETE = OperationKind.PUT, OperationKind.DELETE

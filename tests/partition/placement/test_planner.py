@@ -11,8 +11,8 @@ from hypothesis import strategies as st
 
 from kvstore.cluster.ids import MemberId, PartitionId, ReplicaId, replica_of
 from kvstore.cluster.partition.meta import CancelMove, Move, PauseBalance
-from kvstore.cluster.partition.outlook import WHOLE_CLUSTER
 from kvstore.cluster.partition.planner import plan
+from kvstore.cluster.partition.planner_state import WHOLE_CLUSTER
 from kvstore.codec.meta import decode_map, encode_map
 from kvstore.codec.routing import hash64
 from tests.partition.elastic import MIB, SETTINGS, ElasticCluster, elastic, loads, settled

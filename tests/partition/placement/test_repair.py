@@ -6,8 +6,8 @@ import pytest
 
 from kvstore.cluster.ids import ReplicaId
 from kvstore.cluster.partition.meta import Move
-from kvstore.cluster.partition.outlook import NodeObservation
 from kvstore.cluster.partition.planner import plan
+from kvstore.cluster.partition.planner_state import NodeObservation
 from kvstore.codec.routing import hash64
 from tests.partition.elastic import SETTINGS, elastic, loads, settled
 

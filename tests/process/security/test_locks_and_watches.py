@@ -10,7 +10,7 @@ import pytest
 
 from kvstore import Fenced, Unauthenticated
 from kvstore.client.admin.access import UserManager
-from kvstore.security import slowdown
+from kvstore.security import wrong_tokens
 from kvstore.security.access import Role
 from tests.support.guarded import AuthCluster, auth_cluster
 
@@ -45,7 +45,7 @@ async def test_the_permissions_for_a_lock_suffice_to_wait_for_it_and_to_fence(
 async def test_waiting_calls_with_a_revoked_token_fail_as_unauthenticated_despite_throttling(
     cluster: AuthCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(slowdown, "DELAY_S_MIN", slowdown.DELAY_S_MAX)
+    monkeypatch.setattr(wrong_tokens, "DELAY_S_MIN", wrong_tokens.DELAY_S_MAX)
     await cluster.create_user("root", Role("admin", is_admin=True))
     async with (
         cluster.client("root") as root,

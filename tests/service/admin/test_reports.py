@@ -8,7 +8,7 @@ from typing import Any, cast
 
 from kvstore.client.transport.channel import Channel
 from kvstore.cluster.ids import GroupId, ReplicaId, member_of
-from kvstore.cluster.partition.outlook import GroupReport, NodeObservation
+from kvstore.cluster.partition.planner_state import GroupReport, NodeObservation
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.net.status import CallFailed, Code
 from kvstore.service.admin.reports import StatusReports

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
-from kvstore.service.kv.turnstile import PerTurnLimiter
+from kvstore.service.kv.per_turn_limiter import PerTurnLimiter
 
 
 async def test_calls_are_admitted_in_order_and_a_cancelled_one_takes_no_slot() -> None:

@@ -9,7 +9,6 @@ from __future__ import annotations
 from kvstore.proof.judge.finding import Violation
 from kvstore.proof.simulation.checkers.bounds import BoundedHosts, BoundedReplicas, BoundedSessions
 from kvstore.proof.simulation.checkers.checker import Checker, ReplicaChangeDetector, ReplicaChecker
-from kvstore.proof.simulation.checkers.departures import RemovedBeforeDeleted
 from kvstore.proof.simulation.checkers.disks import (
     CommittedOnDisks,
     DiskLogTracker,
@@ -23,6 +22,7 @@ from kvstore.proof.simulation.checkers.elections import (
 )
 from kvstore.proof.simulation.checkers.logs import LeaderAppendOnly, LeaderCompleteness, LogMatching
 from kvstore.proof.simulation.checkers.monotonicity import Monotonicity
+from kvstore.proof.simulation.checkers.replica_removal import RemovedBeforeDeleted
 from kvstore.proof.simulation.checkers.states import AppliedBeforeAcknowledged, StateMachineSafety
 
 __all__ = ["Checker", "Violation", "all_checkers"]

@@ -9,7 +9,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvstore.cluster.ids import MemberId, ReplicaId, member_of
-from kvstore.cluster.partition.regrouping import Members, next_membership, next_meta_membership
+from kvstore.cluster.partition.membership_changes import (
+    Members,
+    next_membership,
+    next_meta_membership,
+)
 
 LAG_MAX = 10
 

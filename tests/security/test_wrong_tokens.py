@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from kvstore.security import slowdown
-from kvstore.security.slowdown import DELAY_S_MAX, RESET_AFTER_S, WrongTokenCounter, delay_s
+from kvstore.security import wrong_tokens
+from kvstore.security.wrong_tokens import DELAY_S_MAX, RESET_AFTER_S, WrongTokenCounter, delay_s
 
 
 def test_each_consecutive_wrong_token_doubles_the_delay_up_to_a_limit() -> None:
@@ -30,6 +30,6 @@ def test_the_count_of_wrong_tokens_resets_after_a_quiet_period() -> None:
 
 def test_the_number_of_tracked_addresses_is_bounded() -> None:
     counts = WrongTokenCounter()
-    for number in range(slowdown.ADDRESSES_MAX + 10):
+    for number in range(wrong_tokens.ADDRESSES_MAX + 10):
         counts.record(str(number), 0)
-    assert len(counts._wrong) == slowdown.ADDRESSES_MAX
+    assert len(counts._wrong) == wrong_tokens.ADDRESSES_MAX
