@@ -115,11 +115,8 @@ def _print_status_json(status: ClusterStatus) -> None:
 
 
 def _print_status(options: Options, status: ClusterStatus) -> None:
-    health = "healthy"
-    if not all(node.is_reachable for node in status.nodes):
-        health = "not all nodes respond"
-    elif not status.is_healthy:
-        health = "not all Raft groups have a leader"
+    # Scripts may match this line. The notes below it name the nodes.
+    health = "healthy" if status.is_healthy else "not all nodes answer or not all partitions serve"
     write_line(
         f"cluster {status.cluster_id}, map epoch {status.epoch}, level {status.level}: {health}"
     )

@@ -164,7 +164,7 @@ def _status(options: Options, _args: Namespace) -> int:
         write_json(_rebalance_record(placement))
     else:
         state = "settled" if placement.is_settled else f"moves under way: {placement.moves}"
-        write_line(f"{state}{'; rebalancing is paused' if placement.is_paused else ''}")
+        write_line(f"{state}{'; balance is paused' if placement.is_paused else ''}")
         for reason in waiting_reasons(placement):
             write_line(f"waiting: {reason}")
     return ExitCode.DONE if placement.is_settled else ExitCode.NO

@@ -10,7 +10,11 @@ from kvstore.commitlog.commit_log import LogPosition
 
 
 class RunIndex:
-    """Finds log entries on disk. Keeps 32 bytes for each *run*: the entries of one log record."""
+    """Maps Raft log indexes to positions in the commit log.
+
+    One record of the commit log holds several consecutive Raft entries, called a *run*. The index
+    uses 32 bytes of memory per run.
+    """
 
     def __init__(self) -> None:
         self._firsts = array("Q")

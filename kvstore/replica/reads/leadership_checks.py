@@ -50,7 +50,7 @@ class LeadershipChecks:
         """The requests to send at the end of this round, by node."""
 
     def begin(self, replica: Replica) -> None:
-        """Adds the group of `replica`, which has new reads, to the next leadership check."""
+        """Includes the group of `replica` in the next leadership check, for its new reads."""
         core, me = replica.core, replica.me
         read_round = core.begin_read_round()
         if read_round:

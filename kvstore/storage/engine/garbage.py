@@ -88,7 +88,10 @@ class GarbageTracker:
         return len(self._deletes)
 
     def set_files(self, files: Sequence[TableFile]) -> None:
-        """Updates the list of files, and reassigns the deletes to them."""
+        """Updates the list of the engine's files, as after a flush or a compaction.
+
+        Deleted keys are counted per file, so the counts move to the files that now cover the keys.
+        """
         files = _with_entries(files)
         self._all_bytes = sum([file.size for file in files])
         self._all_values = sum([file.entries - file.tombstones for file in files])

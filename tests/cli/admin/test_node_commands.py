@@ -87,6 +87,6 @@ def test_nodes_reports_an_unresponsive_node_without_hanging(
 
 def test_rebalancing_is_paused_and_resumed(kvstore: Command) -> None:
     assert error_line(kvstore("rebalance", "pause")) == "rebalancing is paused"
-    assert wait_until_settled(kvstore) == b"settled; rebalancing is paused\n"
+    assert wait_until_settled(kvstore) == b"settled; balance is paused\n"
     assert error_line(kvstore("rebalance", "resume")) == "rebalancing has resumed"
     assert wait_until_settled(kvstore) == b"settled\n"

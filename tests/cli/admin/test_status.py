@@ -65,7 +65,7 @@ def test_scripts_get_a_line_for_each_node_and_partition(status: Status) -> None:
     found = cluster_of(partitions=1, down="n2")
     piped = status(found).out
     first, *lines = piped.decode().splitlines()
-    assert first.startswith("cluster a-cluster, map epoch 1, level 1: not all nodes respond")
+    assert first.startswith("cluster a-cluster, map epoch 1, level 1: not all nodes answer")
     kinds = [line.split()[0] for line in lines]
     assert kinds == [*["node"] * 3, "security:", "note:", *["partition"] * 2]
     assert status(found, "--check").out == piped
