@@ -128,7 +128,7 @@ $(COMPILED_READY): pyproject.toml $(SOURCES) | $(READY_DEV)
 	tools/build_wheel.sh $(COMPILED)/dist $(BIN)/python
 	$(BIN)/python -m venv $(COMPILED)/venv
 	$(COMPILED_PYTHON) -m pip install --quiet "$$(ls $(COMPILED)/dist/*.whl)[dev]"
-	ln -s ../../benchmarks ../../examples ../../monitoring $(COMPILED)
+	ln -s ../../benchmarks ../../docs ../../examples ../../monitoring $(COMPILED)
 	@touch $@
 
 test-compiled: $(COMPILED_READY) ## Compare compiled and interpreted simulations, and run the process tests compiled (10 minutes)
