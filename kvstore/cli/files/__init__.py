@@ -1,5 +1,5 @@
-"""Commands that import, export, back up and restore.
+"""Commands that import, export and mirror.
 
-`transfer.py` and `backup.py` define the commands. `row_reader.py` and `row_writer.py` handle the
+`transfer.py` and `mirror.py` define the commands. `row_reader.py` and `row_writer.py` handle the
 file formats, and `importer.py` writes rows to the cluster.
 """

@@ -12,8 +12,8 @@ import pytest
 
 from kvstore import PermissionDenied, TransactionConflict, Unavailable
 from kvstore.backup.reader import BackupReader
+from kvstore.cli.backups.restore_jobs import backup_rows
 from kvstore.cli.files.importer import Importer
-from kvstore.cli.files.restore_jobs import backup_rows
 from kvstore.mirror.sides import STATE_KEY_SUFFIX
 from kvstore.redis.collections import sweeper
 from kvstore.redis.core.buffer import TransactionBuffer

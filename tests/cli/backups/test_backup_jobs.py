@@ -12,15 +12,15 @@ from hypothesis import strategies as st
 
 from kvstore.backup.reader import BackupReader
 from kvstore.backup.writer import BackupWriter
-from kvstore.cli.files.backup_jobs import write_backup
-from kvstore.cli.files.importer import Importer
-from kvstore.cli.files.restore_jobs import (
+from kvstore.cli.backups.backup_jobs import write_backup
+from kvstore.cli.backups.restore_jobs import (
     backup_rows,
     check_backup,
     chunks_present,
     require_empty_cluster,
     summarize_cluster,
 )
+from kvstore.cli.files.importer import Importer
 from kvstore.client import AsyncClient
 from kvstore.cluster.partition.map import ClusterSettings
 from kvstore.codec.record import decode_record

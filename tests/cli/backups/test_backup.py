@@ -17,7 +17,7 @@ import pytest
 
 from kvstore import AsyncClient, Client, LocalCluster
 from kvstore.backup.writer import BackupWriter
-from kvstore.cli.files.backup_jobs import write_backup
+from kvstore.cli.backups.backup_jobs import write_backup
 from kvstore.cli.files.importer import Importer
 from kvstore.cli.files.transfer import TtlReader
 from kvstore.errors import Unavailable

@@ -13,7 +13,7 @@ from typing import Final
 from kvstore.backup.file_format import BackupFooter, BackupHeader
 from kvstore.backup.file_io import errors_with_path, is_standard_output, is_stream
 from kvstore.backup.writer import BackupWriter
-from kvstore.cli.files.backup_summary import backup_record, describe_scope, format_mib
+from kvstore.cli.backups.backup_summary import backup_record, describe_scope, format_mib
 from kvstore.cli.options import Options
 from kvstore.cli.printing import print_message, reporting_applied_write
 from kvstore.cli.progress import progress

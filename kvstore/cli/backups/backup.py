@@ -39,7 +39,7 @@ def add_backup(parser: Parser) -> None:
 
 
 def _backup(options: Options, args: Namespace) -> None:
-    from kvstore.cli.files.backup_jobs import back_up  # noqa: PLC0415 - not for --help
+    from kvstore.cli.backups.backup_jobs import back_up  # noqa: PLC0415 - not for --help
 
     back_up(options, args)
 
@@ -97,7 +97,7 @@ def _parse_partitions(text: str) -> frozenset[int]:
 
 
 def _restore(options: Options, args: Namespace) -> int:
-    from kvstore.cli.files.restore_jobs import restore  # noqa: PLC0415 - not for --help
+    from kvstore.cli.backups.restore_jobs import restore  # noqa: PLC0415 - not for --help
 
     is_for_keys = args.resume or args.verify or args.accept_old_fences
     if args.check and (is_for_keys or args.users_only):

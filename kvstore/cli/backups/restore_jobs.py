@@ -11,12 +11,12 @@ from typing import BinaryIO
 from kvstore.backup.contents import ContentsChecksum
 from kvstore.backup.file_format import BackupHeader
 from kvstore.backup.reader import BackupReader, Chunk
+from kvstore.cli.backups.backup_summary import backup_record, describe_scope, format_mib, hex_hash
+from kvstore.cli.backups.restore_cluster import continue_revisions, restore_users, try_restore_users
+from kvstore.cli.backups.restore_missing import put_missing
 from kvstore.cli.exits import ExitCode
-from kvstore.cli.files.backup_summary import backup_record, describe_scope, format_mib, hex_hash
 from kvstore.cli.files.importer import Importer, Row, describe_speed
 from kvstore.cli.files.input_file import rereadable_file
-from kvstore.cli.files.restore_cluster import continue_revisions, restore_users, try_restore_users
-from kvstore.cli.files.restore_missing import put_missing
 from kvstore.cli.options import Options
 from kvstore.cli.printing import print_message, reporting_applied_write, shortened
 from kvstore.cli.progress import progress
