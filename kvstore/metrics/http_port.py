@@ -1,4 +1,4 @@
-"""The HTTP port of `--metrics-listen`, for nodes and Redis gateways."""
+"""The HTTP port of `--metrics-listen`, for nodes and long-running commands."""
 
 from __future__ import annotations
 
@@ -44,7 +44,8 @@ class HttpPort(ABC):
         )
         self._server = await site.listen_on(self._socket)
         host, port, *_ = self._socket.getsockname()
-        _log.info("metrics are served", host=host, port=port)
+        if structlog.is_configured():  # otherwise the line would land among a command's results
+            _log.info("metrics are served", host=host, port=port)
         return self
 
     async def __aexit__(self, *_exception: object) -> None:

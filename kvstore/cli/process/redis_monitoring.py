@@ -3,12 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from http import HTTPStatus
 from typing import Final
 
 from kvstore.errors import KVStoreError
-from kvstore.metrics.http_port import METRICS_TYPE, HttpPort, probe_response, text_response
-from kvstore.net.http1 import HttpResponse
 from kvstore.redis.server.gateway import RedisGateway
 from kvstore.system.exposition import MetricKind, MetricValue, metric_lines
 from kvstore.system.histogram import Histogram
@@ -28,28 +25,16 @@ METRICS: Final = {
 """The gateway's metrics. Each name begins with `kvstore_redis_`."""
 
 
-class GatewayHttpPort(HttpPort):
-    """The HTTP server for a Redis gateway's /metrics, /healthz and /readyz."""
+class GatewayMonitor:
+    """Reads a Redis gateway's metrics and readiness."""
 
-    def __init__(self, listen: str, gateway: RedisGateway) -> None:
-        super().__init__(listen)
+    def __init__(self, gateway: RedisGateway) -> None:
         self._gateway = gateway
         self._durations = Histogram()
         gateway.shared.statistics.observe = self._durations.observe
 
-    async def page(self, path: str) -> HttpResponse:
-        """Returns the HTTP response for `path`: the metrics, a health probe's result, or 404."""
-        match path:
-            case "/healthz":
-                return probe_response("alive", "")
-            case "/readyz":
-                return probe_response("ready", await self._outage_reason())
-            case "/metrics":
-                text = "".join(f"{line}\n" for line in self._lines())
-                return text_response(HTTPStatus.OK, text, METRICS_TYPE)
-        return text_response(HTTPStatus.NOT_FOUND, "there are /metrics, /healthz and /readyz\n")
-
-    async def _outage_reason(self) -> str:
+    async def outage_reason(self) -> str:
+        """Returns why the gateway is not ready; empty if it is."""
         if not self._gateway.is_listening:
             return "starting"
         try:
@@ -58,7 +43,8 @@ class GatewayHttpPort(HttpPort):
             return f"the cluster does not answer: {problem}"
         return ""
 
-    def _lines(self) -> Iterator[str]:
+    def lines(self) -> Iterator[str]:
+        """Yields the metrics in the Prometheus text format."""
         shared, statistics = self._gateway.shared, self._gateway.shared.statistics
         gauge, counter = MetricKind.GAUGE, MetricKind.COUNTER
         yield from _metric_lines("connections", gauge, len(shared.sessions))

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import ipaddress
-import signal
 import socket
 import ssl
 from argparse import Namespace
@@ -16,7 +15,8 @@ from typing import Final
 import structlog
 
 from kvstore.cli.options import DEFAULT_ENDPOINTS, DEFAULT_TIMEOUT_S, Options
-from kvstore.cli.process.redis_monitoring import GatewayHttpPort
+from kvstore.cli.process.redis_monitoring import GatewayMonitor
+from kvstore.cli.service import ServicePort, stop_on_sigterm
 from kvstore.client import AsyncClient
 from kvstore.errors import ConfigurationError, Unavailable
 from kvstore.node.logs import configure_logging
@@ -39,7 +39,7 @@ def run_gateway(options: Options, args: Namespace) -> None:
     tune_for_serving()
     with (
         bind(args.listen) as bound,
-        suppress(KeyboardInterrupt, asyncio.CancelledError),
+        suppress(KeyboardInterrupt),
         asyncio.Runner(loop_factory=new_event_loop) as runner,
     ):
         runner.run(_serve(replace(options, token_file=None, client_id=None), args, bound, tls))
@@ -60,13 +60,14 @@ async def _serve(
     def connect(token: str | None) -> AsyncClient:
         return replace(options, token=token).client()
 
-    if task := asyncio.current_task():
-        with suppress(NotImplementedError):  # Windows has only Ctrl-C
-            asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
     async with AsyncExitStack() as stack:
+        stack.enter_context(stop_on_sigterm())
         gateway = await stack.enter_async_context(RedisGateway(connect, settings))
         if args.metrics_listen:
-            await stack.enter_async_context(GatewayHttpPort(args.metrics_listen, gateway))
+            monitor = GatewayMonitor(gateway)
+            await stack.enter_async_context(
+                ServicePort(args.metrics_listen, monitor.lines, monitor.outage_reason)
+            )
         is_open = await _wait_for_cluster(gateway, options.endpoints or DEFAULT_ENDPOINTS)
         if is_open and not settings.allows_anonymous:
             raise ConfigurationError(

@@ -1,0 +1,111 @@
+"""What a long-running command needs to be a service: metrics, probes and a clean end on SIGTERM."""
+
+from __future__ import annotations
+
+import asyncio
+import signal
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
+from contextlib import asynccontextmanager, contextmanager, nullcontext, suppress
+from http import HTTPStatus
+from typing import Final
+
+from kvstore.errors import ConfigurationError
+from kvstore.metrics.http_port import METRICS_TYPE, HttpPort, probe_response, text_response
+from kvstore.metrics.services import ServiceMetrics
+from kvstore.net.http1 import HttpResponse
+
+_EXIT_TERMINATED: Final = 128 + signal.SIGTERM
+
+
+@asynccontextmanager
+async def as_service(
+    listen: str | None, metrics: Callable[[], ServiceMetrics]
+) -> AsyncIterator[None]:
+    """Runs the block as a service. SIGTERM cancels the block, and the code after it continues.
+
+    If `listen` ("host:port") is given, serves /healthz there, and /metrics with what `metrics`
+    returns at each scrape. Raises ConfigurationError if it cannot listen.
+    """
+    started_s = time.monotonic()
+
+    def lines() -> Iterator[str]:
+        return metrics().lines(uptime_s=time.monotonic() - started_s)
+
+    with stop_on_sigterm():
+        async with ServicePort(listen, lines) if listen else nullcontext():
+            yield
+
+
+@contextmanager
+def stop_on_sigterm() -> Iterator[asyncio.Event]:
+    """Makes SIGTERM cancel the block, as Ctrl-C does; the code after the block then continues.
+
+    Use it in a task. It yields an event that SIGTERM sets. Repeated signals are ignored, because
+    the `timeout` command may send two.
+    """
+    loop, task = asyncio.get_running_loop(), asyncio.current_task()
+    if task is None:
+        raise RuntimeError("stop_on_sigterm needs a task to cancel")
+    terminated = asyncio.Event()
+
+    def terminate() -> None:
+        if not terminated.is_set():
+            terminated.set()
+            task.cancel()
+
+    no_signals = suppress(RuntimeError, ValueError)  # on Windows, or outside the main thread
+    with no_signals:
+        loop.add_signal_handler(signal.SIGTERM, terminate)
+    try:
+        yield terminated
+    except asyncio.CancelledError:
+        if not terminated.is_set() or task.uncancel():
+            raise
+    finally:
+        if not terminated.is_set():
+            with no_signals:
+                loop.remove_signal_handler(signal.SIGTERM)
+
+
+@contextmanager
+def abort_on_sigterm() -> Iterator[None]:
+    """Makes SIGTERM cancel the block, and then exit with code 143: the work is incomplete."""
+    with stop_on_sigterm() as terminated:
+        yield
+    if terminated.is_set():
+        raise SystemExit(_EXIT_TERMINATED)
+
+
+class ServicePort(HttpPort):
+    """The HTTP server for a command's /metrics and /healthz. Use it with `async with`."""
+
+    def __init__(
+        self,
+        listen: str,
+        lines: Callable[[], Iterable[str]],
+        outage_reason: Callable[[], Awaitable[str]] | None = None,
+    ) -> None:
+        """Binds `listen` ("host:port"). Raises ConfigurationError on failure.
+
+        `lines` returns the metrics in the Prometheus text format. If `outage_reason` is given, the
+        server also has /readyz, which succeeds while that function returns an empty string.
+        """
+        if ":" not in listen:
+            raise ConfigurationError(f"--metrics-listen takes HOST:PORT, not {listen!r}")
+        super().__init__(listen)
+        self._lines = lines
+        self._outage_reason = outage_reason
+
+    async def page(self, path: str) -> HttpResponse:
+        """Returns the response for `path`: the metrics, the result of a health probe, or 404."""
+        match path:
+            case "/healthz":
+                return probe_response("alive", "")
+            case "/readyz" if self._outage_reason:
+                return probe_response("ready", await self._outage_reason())
+            case "/metrics":
+                text = "".join(f"{line}\n" for line in self._lines())
+                return text_response(HTTPStatus.OK, text, METRICS_TYPE)
+        probes = ", /healthz and /readyz" if self._outage_reason else " and /healthz"
+        return text_response(HTTPStatus.NOT_FOUND, f"there are /metrics{probes}\n")

@@ -1,0 +1,89 @@
+"""Long-running commands as services: their metrics, and their end on SIGTERM."""
+
+import asyncio
+import signal
+import socket
+from urllib.error import HTTPError
+from urllib.request import urlopen
+
+import pytest
+
+from kvstore.cli.service import abort_on_sigterm, as_service
+from kvstore.errors import ConfigurationError
+from kvstore.metrics.services import MirrorMetrics
+
+
+def copying():
+    return MirrorMetrics(lag_seconds=None, changes_total=7, failures_total=0, consistent=False)
+
+
+@pytest.fixture
+def address():
+    with socket.create_server(("127.0.0.1", 0)) as probe:
+        return f"127.0.0.1:{probe.getsockname()[1]}"
+
+
+async def page(address, path):
+    def fetch():
+        with urlopen(f"http://{address}{path}", timeout=30) as response:
+            return response.read().decode()
+
+    return await asyncio.to_thread(fetch)
+
+
+async def metrics(address):
+    lines = (await page(address, "/metrics")).splitlines()
+    return {name: float(value) for name, value in (e.split() for e in lines if e[0] != "#")}
+
+
+async def test_a_service_serves_its_metrics_and_a_probe(address):
+    async with as_service(address, copying):
+        assert await page(address, "/healthz") == "alive\n"
+        found = await metrics(address)
+        assert found["kvstore_mirror_changes_total"] == 7
+        assert found["kvstore_mirror_consistent"] == 0
+        with pytest.raises(HTTPError, match="404") as refusal:
+            await page(address, "/readyz")
+        refusal.value.close()
+
+
+async def test_an_unknown_lag_grows_from_the_start(address):
+    async with as_service(address, copying):
+        lags = [(await metrics(address))["kvstore_mirror_lag_seconds"] for _ in range(2)]
+    assert 0 < lags[0] < lags[1]
+
+
+async def test_an_address_needs_a_port():
+    with pytest.raises(ConfigurationError, match="HOST:PORT"):
+        async with as_service("9121", copying):
+            pass
+
+
+async def test_sigterm_ends_a_service_after_its_cleanup_even_if_it_is_sent_twice():
+    cleaned = False
+    async with as_service(None, copying):
+        try:
+            signal.raise_signal(signal.SIGTERM)
+            await asyncio.Event().wait()
+        finally:
+            signal.raise_signal(signal.SIGTERM)
+            await asyncio.sleep(0.01)
+            cleaned = True
+    assert cleaned
+
+
+async def test_another_cancellation_passes_through_a_service():
+    with pytest.raises(TimeoutError):
+        async with asyncio.timeout(0), as_service(None, copying):
+            await asyncio.Event().wait()
+    assert signal.getsignal(signal.SIGTERM) is signal.SIG_DFL
+
+
+async def test_sigterm_fails_a_command_whose_work_is_incomplete():
+    async def work():
+        with abort_on_sigterm():
+            signal.raise_signal(signal.SIGTERM)
+            await asyncio.Event().wait()
+
+    with pytest.raises(SystemExit, match="143"):
+        await work()
