@@ -10,10 +10,11 @@ from collections.abc import Iterator
 from typing import Any, Final
 
 from kvstore.cluster.ids import META_GROUP, REPLICA_MAX
+from kvstore.cluster.levels import VERSIONED_RULES
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.cluster.raft.configuration_format import decode_configuration
 from kvstore.cluster.raft.messages import AppendRequest, Entry, EntryKind
-from kvstore.codec.command import decode_command
+from kvstore.codec.command import OPERATIONS, decode_command
 from kvstore.codec.meta import decode_meta_command, encode_meta_command
 from kvstore.codec.peer.host_messages import KeepAliveReply
 from kvstore.codec.peer.scrub import is_mark
@@ -51,7 +52,7 @@ class OldReleaseServer(SimulatedServer):
             self._checked_batches.add(data)
             message = pb.Round.FromString(data)
             for unknown in [
-                *_unknown_before_level_2(message),
+                *_unknown_at_level(message, self._level),
                 *(() if self._level else _unknown_at_level_0(message)),
             ]:
                 self.loop.kernel.fail(
@@ -65,16 +66,25 @@ class OldReleaseServer(SimulatedServer):
             raise Violation("old nodes understand", f"{self.machine} has a map of a later level")
 
 
-def _unknown_before_level_2(message: pb.Round) -> Iterator[str]:
-    """Yields the parts of a peer's batch that releases before feature level 2 cannot read."""
+def _unknown_at_level(message: pb.Round, level: int) -> Iterator[str]:
+    """Yields the parts of a peer's batch that came with a higher feature level than `level`."""
     for group, decoded in decode_round(message):
-        if isinstance(decoded, KeepAliveReply):
+        if isinstance(decoded, KeepAliveReply) and level < VERSIONED_RULES:
             yield "a reply to a keep-alive"
         if group != META_GROUP and isinstance(decoded, AppendRequest):
             for entry in decoded.entries:
-                is_command = entry.kind is EntryKind.NORMAL and entry.data and not is_mark(entry)
-                if is_command and decode_command(entry.data).rules:
-                    yield "a command with versioned rules"
+                if entry.kind is EntryKind.NORMAL and entry.data and not is_mark(entry):
+                    yield from _unknown_in_command(entry.data, level)
+
+
+def _unknown_in_command(data: bytes, level: int) -> Iterator[str]:
+    """Yields the parts of an encoded command that came with a higher feature level than `level`."""
+    command = decode_command(data)
+    if command.rules and level < VERSIONED_RULES:
+        yield "a command with versioned rules"
+    for kind in sorted(set(command.kinds)):
+        if OPERATIONS[kind].level > level:
+            yield f"an operation of kind {kind}"
 
 
 def _unknown_at_level_0(message: pb.Round) -> Iterator[str]:

@@ -29,6 +29,8 @@ def test_the_feature_level_is_persisted_once_the_disk_has_space_again() -> None:
         node.start()
     assert kernel.run_until(10 * NS_PER_S, lambda: has_level(0))
     full = nodes[-1]
+    # The entries that raise the level must still fit in the node's log.
+    assert kernel.run_until(20 * NS_PER_S, lambda: written_level(nodes[0]) > 0)
     full.files.capacity_bytes = full.files.used_bytes
     assert kernel.run_until(20 * NS_PER_S, lambda: has_level(LEVEL))
     assert [written_level(node) for node in nodes] == [LEVEL, LEVEL, 0]

@@ -356,7 +356,7 @@ def test_a_recovery_completes_an_upgrade_that_lost_nodes_held_up(stage: ClusterD
     stage.lose(LOST)
     stage.recover(LOST)
 
-    assert stage.run_in_app(lambda: kv.status(timeout_s=LONG_S)).level == VERSIONED_RULES
+    assert stage.run_in_app(lambda: kv.status(timeout_s=LONG_S)).level >= VERSIONED_RULES
     assert values(stage, kv) == [b"old", None]
 
 
