@@ -1,4 +1,5 @@
-"""Lists the public API: Python names, commands, settings, protobuf messages and metrics.
+"""Lists the public API: Python names, commands, settings, protobuf messages, metrics, Redis
+commands and the values of the Helm chart.
 
 `python -m tools.public_surface` prints it as JSON. tests/compat has such a file for each release,
 and `breaks` compares it with the current code.
@@ -16,17 +17,25 @@ from collections.abc import Callable, Iterator
 from enum import Enum
 from importlib import import_module
 from itertools import chain, pairwise
+from pathlib import Path
 from typing import Any, Final
+
+import yaml  # type: ignore[import-untyped]
 
 import kvstore
 import kvstore.local
 from kvstore.cli.commands import is_group, parser_of, subcommands
 from kvstore.metrics.catalogue import FAMILIES
 from kvstore.node.settings.settings import NodeSettings
+from kvstore.redis.server.gateway import ALL_COMMANDS
 
 Surface = dict[str, Any]
 
-_MESSAGES: Final = ("kvstore.v1.kv", "kvstore.v1.map", "kvstore.v1.admin", "cluster.v1.peer")
+_MESSAGES: Final = (
+    *(f"kvstore.v1.{name}" for name in ("kv", "map", "admin", "recovery")),
+    "cluster.v1.peer",
+)
+_CHART: Final = Path(__file__).parent.parent / "deploy" / "helm" / "kvstore"
 _FIXTURES: Final = ("kvstore.testing.plugin", "kvstore.testing.asyncio_fixtures")
 _PROTOCOLS: Final = frozenset(
     f"__{name}__"
@@ -54,6 +63,8 @@ def surface() -> Surface:
         "settings": _settings(),
         "messages": {name: _of_messages(name) for name in _MESSAGES},
         "metrics": dict(_metrics()),
+        "redis": {command.name: {"arity": command.arity} for command in ALL_COMMANDS},
+        "chart": _chart(),
     }
 
 
@@ -215,6 +226,21 @@ def _metrics() -> Iterator[tuple[str, Surface]]:
         yield name, {"kind": kind}
 
 
+# --- the Helm chart
+
+
+def _chart() -> Surface:
+    """Returns the default of each value of the chart, and the names that its schema accepts."""
+    return {
+        "defaults": yaml.safe_load((_CHART / "values.yaml").read_text()),
+        "accepted": _accepted(json.loads((_CHART / "values.schema.json").read_text())),
+    }
+
+
+def _accepted(schema: Surface) -> Surface:
+    return {name: _accepted(inner) for name, inner in schema.get("properties", {}).items()}
+
+
 # --- breaking changes
 
 
@@ -238,6 +264,8 @@ def _breaks(place: str, before: Any, now: Any) -> Iterator[str]:
         yield from (f"{place}: {name} is gone" for name in before if name not in now)
     elif place.endswith(" arguments") and before and now == [*before[:-1], before[-1] | _MANY]:
         return  # the last argument may now be repeated
+    elif place.endswith(" arity") and 0 < -now <= abs(before):
+        return  # the Redis command has new optional arguments
     elif before not in (now, _ATTRIBUTE):  # an attribute that holds a function may become a method
         yield f"{place}: {before!r} became {now!r}"
 

@@ -65,7 +65,8 @@ class Release:
 
 V0_1: Final = Release("0.1.0", "f8b6424", level=0)
 V0_2: Final = Release("0.2.0", "6831d8e8", level=1)
-RELEASES: Final = (V0_1, V0_2)
+V0_3: Final = Release("0.3.0", "c03620b7", level=2)
+RELEASES: Final = (V0_1, V0_2, V0_3)
 
 for_each_release: Final = pytest.mark.parametrize(
     "release", RELEASES, ids=lambda release: release.version

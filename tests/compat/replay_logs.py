@@ -1,6 +1,6 @@
 """Applies logs with whichever release is installed, and prints digests of results and state.
 
-`6831d8e8/logs.json.xz` is what this program printed with release 0.2.0, for logs that
+`logs.json.xz` in the folder of a release is what this program printed with it, for logs that
 tests/storage/apply/test_model.py drew. It reads the logs as JSON: lists of commands in hex.
 """
 

@@ -32,6 +32,9 @@ def test_additions_are_not_reported_as_breaking_changes(today: dict[str, Any]) -
     later["commands"]["kvstore put"]["options"]["--colour"] = {"takes": 1, "required": False}
     later["commands"]["kvstore hot"]["options"]["--by"]["choices"].append("colour")
     later["python"]["Transaction"]["members"]["put"] = {"await": False, "call": put}
+    later["redis"]["PAINT"] = {"arity": 2}
+    later["redis"]["GET"]["arity"] = -2
+    later["chart"]["defaults"]["redis"]["colour"] = "red"
     assert list(breaks(today, later)) == []
 
 
@@ -57,6 +60,11 @@ def test_additions_are_not_reported_as_breaking_changes(today: dict[str, Any]) -
             {"takes": 1, "required": True},
             "--colour is new and required",
         ),
+        (("redis", "LPUSH"), None, "redis: LPUSH is gone"),
+        (("redis", "SET", "arity"), 3, "SET arity: -3 became 3"),
+        (("redis", "GET", "arity"), -3, "GET arity: 2 became -3"),
+        (("chart", "defaults", "backup", "keep"), 3, "backup keep: 7 became 3"),
+        (("chart", "accepted", "redis", "port"), None, "accepted redis: port is gone"),
         (("settings", "flags"), [], "flags: --partitions is gone"),
         (("settings", "fields", "partitions"), "8", "'16' became '8'"),
         (

@@ -5,16 +5,19 @@ from __future__ import annotations
 import json
 import time
 from collections.abc import Callable
+from hashlib import sha256
 from itertools import islice
 from pathlib import Path
 
 import pytest
+from redis import Redis
 
 from kvstore import Client, LocalCluster, ScrubVerdict
 from kvstore.cluster.levels import LEVEL
 from tests.compat import released
-from tests.compat.released import V0_2, Release, for_each_release
+from tests.compat.released import V0_2, V0_3, Release, for_each_release
 from tests.conftest import Command
+from tests.redis.test_process import gateway
 
 pytestmark = [pytest.mark.process, pytest.mark.usefixtures("cold_nodes")]
 
@@ -51,9 +54,12 @@ def test_a_cluster_stored_by_a_release_serves_all_its_data(
         assert kv.get("after-n3") == b"n3 has this"
 
 
-def test_cursors_users_and_roles_of_a_release_still_work(tmp_path: Path, command: Command) -> None:
-    stored = V0_2.read("more")
-    with V0_2.cluster(tmp_path) as cluster, Client(cluster.endpoints, timeout_s=30) as kv:
+@pytest.mark.parametrize("release", [V0_2, V0_3], ids=lambda release: release.version)
+def test_cursors_users_and_roles_of_a_release_still_work(
+    release: Release, tmp_path: Path, command: Command
+) -> None:
+    stored = release.read("more")
+    with release.cluster(tmp_path) as cluster, Client(cluster.endpoints, timeout_s=30) as kv:
         keys = kv.scan_keys(cursor=stored["scan_cursor"])
         assert [key.decode() for key in keys] == stored["keys_after_scan_cursor"]
 
@@ -69,6 +75,40 @@ def test_cursors_users_and_roles_of_a_release_still_work(tmp_path: Path, command
         assert {user["user"]: user["roles"] for user in users} == stored["users"]
         roles = json.loads(command("role", "list", *at).out)["roles"]
         assert roles == [{"role": "app", "read": ["app/"], "write": ["app/"], "admin": False}]
+
+
+def _as_listed(redis: Redis, key: str) -> list[object]:
+    """Returns a Redis key as in redis.json: its type, a digest, and whether it has a TTL."""
+    kind = redis.type(key).decode()
+    match kind:
+        case "string":
+            content = redis.get(key)
+        case "hash":
+            content = sorted(redis.hgetall(key).items())
+        case "set":
+            content = sorted(redis.smembers(key))
+        case "list":
+            content = redis.lrange(key, 0, -1)
+        case "zset":
+            content = list(map(tuple, redis.zrange(key, 0, -1, withscores=True)))
+        case _:
+            content = [(name, list(fields.items())) for name, fields in redis.xrange(key)]
+    return [kind, sha256(repr(content).encode()).hexdigest(), redis.pttl(key) > 0]
+
+
+def test_redis_data_of_a_release_can_be_read_and_changed(tmp_path: Path) -> None:
+    stored = V0_3.read("redis")
+    with (
+        V0_3.cluster(tmp_path) as cluster,
+        gateway("--endpoints", cluster.endpoints, "--listen", "127.0.0.1:0") as (_, port),
+        Redis(port=port, host="127.0.0.1", socket_timeout=60) as redis,
+    ):
+        assert {key.decode(): _as_listed(redis, key) for key in redis.scan_iter()} == stored["keys"]
+        assert redis.evalsha(stored["script"], 1, "number") == 42
+        assert redis.hset("hash:large", "new", 1) == redis.sadd("set:large", "new") == 1
+        assert redis.zadd("zset:large", {"new": 1}) == 1
+        assert redis.rpush("{list}:large", "last") == 3301
+        assert redis.xadd("stream:large", {"n": 1}, id="9000-0") == b"9000-0"
 
 
 def test_a_cluster_that_crashed_on_fenced_transactions_starts_again(tmp_path: Path) -> None:
