@@ -5,6 +5,7 @@ KVStoreError
 ├── InvalidArgument        the call breaks a rule or a limit            exit 5 / usage 2
 ├── Unauthenticated        credentials are missing or invalid           exit 5
 ├── PermissionDenied       the user's roles do not allow the call       exit 5
+├── ReadOnly               the key has a read-only prefix               exit 5
 ├── Unavailable            no majority, no leader, no connection        exit 3
 │   ├── DeadlineExceeded   the call timed out, nothing was applied      exit 3
 │   └── ClusterReplaced    another cluster answers at the addresses     exit 3
@@ -58,6 +59,7 @@ __all__ = [
     "Outcome",
     "OutcomeUnknown",
     "PermissionDenied",
+    "ReadOnly",
     "ResourceExhausted",
     "ScanExpired",
     "SessionExpired",
@@ -94,6 +96,14 @@ class Unauthenticated(KVStoreError):
 
 class PermissionDenied(KVStoreError):
     """None of the user's roles allows the call. Nothing was applied."""
+
+
+class ReadOnly(KVStoreError):
+    """The key has a read-only prefix, as after a switchover or during `kvstore restore --replace`.
+
+    Nothing was applied, and the client does not retry. The message gives the reason, such as the
+    endpoints of the cluster that has taken over.
+    """
 
 
 class Unavailable(KVStoreError):

@@ -25,6 +25,7 @@ from kvstore.errors import (
     NotANumber,
     Outcome,
     PermissionDenied,
+    ReadOnly,
     ResourceExhausted,
     Unauthenticated,
 )
@@ -67,7 +68,7 @@ def exit_code_of(problem: KVStoreError) -> ExitCode:
             return ExitCode.USAGE
         case InvalidArgument() | ResourceExhausted() | NotANumber() | CounterOverflow():
             return ExitCode.REFUSED
-        case Unauthenticated() | PermissionDenied():
+        case Unauthenticated() | PermissionDenied() | ReadOnly():
             return ExitCode.REFUSED
     return ExitCode.UNAVAILABLE
 

@@ -29,7 +29,7 @@ from enum import Enum, IntEnum, auto, unique
 from struct import Struct
 from typing import Final
 
-from kvstore.cluster.levels import ELASTIC, VERSIONED_RULES
+from kvstore.cluster.levels import ELASTIC, READ_ONLY_PREFIXES, VERSIONED_RULES
 from kvstore.codec.byteslist import ABSENT, CodecError, decode_list, encode_list
 
 COMMAND_FORMAT: Final = 3
@@ -90,6 +90,9 @@ class OperationKind(IntEnum):
     RAISE_FLOORS = 20
     """argument: a revision and a fencing token (codec/floors.py); the key is empty. Skips to that
     revision, and refuses lower tokens from now on. Leaders only, from rules version 1 on."""
+    READ_ONLY = 21
+    """argument: a prefix to make read-only or to lift (codec/read_only.py); the key is empty.
+    Leaders only, from feature level 3 on."""
 
 
 class Origin(Enum):
@@ -198,6 +201,9 @@ OPERATIONS: Final[dict[int, OperationTraits]] = {
     ),
     OperationKind.RAISE_FLOORS: OperationTraits(
         Origin.LEADER, VERSIONED_RULES, KeyUsage.NONE, RequiredPermission.NOBODY
+    ),
+    OperationKind.READ_ONLY: OperationTraits(
+        Origin.LEADER, READ_ONLY_PREFIXES, KeyUsage.NONE, RequiredPermission.NOBODY
     ),
 }
 """What validation, permissions, clients and leaders need to know about each operation.

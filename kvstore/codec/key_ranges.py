@@ -96,6 +96,10 @@ class KeyRangeSet:
             return True
         return are_within([(start, end)], self._ranges)
 
+    def has_any_with(self, prefix: bytes) -> bool:
+        """Returns whether the set has a key that starts with `prefix`."""
+        return self.has(prefix) or any(start.startswith(prefix) for start in self._starts)
+
     def _has_between(self, least: bytes, greatest: bytes) -> bool:
         """Returns whether the set covers least ≤ key ≤ greatest."""
         index = bisect_right(self._starts, least) - 1

@@ -4,7 +4,7 @@
 u8 format = 2 | u8 outcome
 outcome 0, done:    u8 flags: 1 = extras | u32 n | n × u64 revision
                     with extras: a list of n, absent where an operation has none
-other outcomes:     u64 index
+outcomes 1 to 3:    u64 index
 ```
 
 Each revision is that of the write, or 0 if it changed nothing. An *extra* is the detailed result of
@@ -45,6 +45,9 @@ class CommandOutcome(IntEnum):
     """The result is gone: the client had released it, or it was large and the client was idle."""
     WINDOW_FULL = 3
     """The command's sequence number is too far above the session's `lowest`."""
+    READ_ONLY = 4
+    """The command writes read-only keys. This result has its own layout (codec/read_only.py), and
+    never reaches a client: the node reports it as the status of the section."""
 
 
 @dataclass(init=False, slots=True, unsafe_hash=True)  # as in cluster.raft.messages

@@ -10,6 +10,7 @@ from kvstore.cluster.ids import GroupId, Index, MemberId, ReplicaId, Term, repli
 from kvstore.cluster.raft.core import Raft
 from kvstore.cluster.raft.messages import Entry
 from kvstore.cluster.raft.ready import ReadState, Ready, Role
+from kvstore.codec.read_only import decode_read_only_refusal, is_read_only_refusal
 from kvstore.replica.log.log_store import LogStore
 from kvstore.replica.requests import (
     FollowerRead,
@@ -227,14 +228,18 @@ class Replica:
         if proposed is None:
             return
         term, request = proposed
-        if term == entry.term:
+        if term != entry.term:
+            # Another leader's entry committed at this index, so ours never will.
+            request.settle(SectionResult(SectionStatus.NOT_LEADER, leader=self.leader))
+        elif is_read_only_refusal(result):
+            positions, reason = decode_read_only_refusal(result)
+            detail = f"the key is read-only, and nothing was changed: {reason}"
+            request.settle(SectionResult(SectionStatus.READ_ONLY, positions, detail))
+        else:
             revision = 0 if self.state is None else self.state.revision
             request.settle(
                 SectionResult(SectionStatus.OK, result, "", None, entry.index, term, revision)
             )
-        else:
-            # Another leader's entry committed at this index, so ours never will.
-            request.settle(SectionResult(SectionStatus.NOT_LEADER, leader=self.leader))
 
     def on_snapshot_installed(self, index: Index) -> None:
         """Reloads the state after a snapshot at `index`. Proposed writes that the snapshot covers

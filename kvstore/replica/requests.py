@@ -37,6 +37,9 @@ class SectionStatus(IntEnum):
     """The request succeeded, but its response did not fit in the message. The client must retry."""
     DENIED = 10
     """Definite: the user lacks a permission, which the result names."""
+    READ_ONLY = 11
+    """Definite: the operations that the result names write read-only keys. Sent as DENIED with a
+    flag, because clients before release 0.4.0 would retry after an unknown status."""
 
 
 @dataclass(init=False, slots=True, unsafe_hash=True)  # as in cluster.raft.messages

@@ -120,6 +120,7 @@ def test_the_numbers_of_operations_are_stable() -> None:
         "DROP_RESULTS": 14,
         "POSTPONE": 15,
         "RAISE_FLOORS": 20,
+        "READ_ONLY": 21,
     }
 
 

@@ -78,6 +78,13 @@ class RaiseFloors(NamedTuple):
     token: int
 
 
+class SetReadOnly(NamedTuple):
+    version: int
+    prefix: bytes
+    owner: bytes | None
+    """None lifts the prefix."""
+
+
 def writes_in(operation):
     """All writes that `operation` names."""
     if isinstance(operation, Prepare | Commit):
@@ -117,6 +124,9 @@ class Partition:
     fences: dict[bytes, int] = field(default_factory=dict)
     intents: dict[bytes, Intent] = field(default_factory=dict)
     txn_statuses: dict[bytes, tuple[StepStatus, int]] = field(default_factory=dict)
+    owners: dict[bytes, bytes] = field(default_factory=dict)
+    """The owner of each read-only prefix."""
+    read_only_version: int = 0
     made: list[tuple] = field(default_factory=list)
     """Every write that took effect, as key, value, expiry and fence. Without a key, it was a
     touch or delete that found nothing."""
@@ -144,6 +154,29 @@ class Partition:
         keys = keys_in(operation) if isinstance(operation, Part) else {operation.key}
         fences = fences_in(operation) if self.rules else []
         return any(map(self._is_held, keys)) or any(map(self._waits, fences))
+
+    def read_only_positions(self, operations):
+        """The operations for which a command is refused: those that the first prefix forbids."""
+        for prefix, owner in sorted(self.owners.items()):
+            positions = [
+                position
+                for position, operation in enumerate(operations)
+                if any(
+                    key.startswith(prefix) and not (change.fence and change.fence.lock == owner)
+                    for key, change in writes_in(operation)
+                )
+            ]
+            if positions:
+                return positions
+        return []
+
+    def _setreadonly(self, version, prefix, owner):
+        if version == self.read_only_version:
+            self.read_only_version += 1
+            self.owners = {**self.owners, prefix: owner}
+            if owner is None:
+                del self.owners[prefix]
+        return DONE
 
     def _is_held(self, key):
         parts = [intent.part for intent in self.intents.values()]

@@ -16,6 +16,7 @@ from kvstore.codec.change import (
 from kvstore.codec.command import OperationKind
 from kvstore.codec.floors import Floors, encode_floors
 from kvstore.codec.range_check import KEYS_END, RangeCheck
+from kvstore.codec.read_only import ReadOnlyChange, ReadOnlyPrefix, encode_read_only_change
 from kvstore.codec.transaction import (
     Comparison,
     PartitionTransaction,
@@ -32,7 +33,7 @@ LOCKS = [b"lock", b"lock", b"lock", b"other lock"]
 NAMES = [letter * 16 for letter in (b"T", b"U", b"V")]
 VALUES = [b"", b"1", b"-9", b"x"]
 FEATURES = ["conditions", "counters", "TTLs", "fences", "transactions", "commits", "comparisons"]
-FEATURES += ["restores", "ranges"]
+FEATURES += ["restores", "ranges", "read-only"]
 
 
 class OperationGenerator:
@@ -127,6 +128,12 @@ class OperationGenerator:
         revision = max(0, partition.revision + choice([-1, 0, 1, 1000]))
         return model.RaiseFloors(revision, choice([0, 1, partition.fences.get(LOCKS[0], 1) + 1]))
 
+    def _read_only(self):
+        choice, partition = self._random.choice, self._partition
+        version = max(0, partition.read_only_version + choice([0, 0, 0, -1, 1]))
+        prefix = choice([b"", b"a", b"b", b"bb", *partition.owners])
+        return model.SetReadOnly(version, prefix, choice([None, None, LOCKS[0], b""]))
+
     def of_any_client(self):
         """An operation that release 0.1.0 has, too."""
         if self._uses("transactions", 0.4):
@@ -147,6 +154,8 @@ class OperationGenerator:
             makers.append(lambda: model.Yield(KEYS[0]))
         if self._partition.rules and self._uses("restores", 0.5):
             makers.append(self._floors)
+        if self._partition.rules and self._uses("read-only"):
+            makers.append(self._read_only)
         return self._random.choice(makers)()
 
 
@@ -188,6 +197,9 @@ def encoded(operation):
             return OperationKind.EXPIRE, key, pack("<Q", expiry_ms)
         case model.RaiseFloors(revision, token):
             return OperationKind.RAISE_FLOORS, b"", encode_floors(Floors(revision, token))
+        case model.SetReadOnly(version, prefix, owner):
+            change = ReadOnlyChange(version, ReadOnlyPrefix(prefix, owner or b""), owner is None)
+            return OperationKind.READ_ONLY, b"", encode_read_only_change(change)
         case model.Part(_, then):
             argument = encode_transaction(_transaction(operation))
             return OperationKind.TRANSACTION, then[0].key, argument

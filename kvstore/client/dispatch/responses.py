@@ -18,6 +18,7 @@ write may have been applied:
 | session unknown | retried at once in a new session | SessionExpired |
 | window full (sequence number too far ahead) | retried | retried |
 | forgotten (the stored result is gone) | unknown | unknown |
+| some keys are read-only | ReadOnly for those; the other writes are retried | the same |
 """
 
 from __future__ import annotations
@@ -44,6 +45,7 @@ from kvstore.errors import (
     KVStoreError,
     OutcomeUnknown,
     PermissionDenied,
+    ReadOnly,
     SessionExpired,
 )
 from kvstore.generated.kvstore.v1 import kv_pb2
@@ -217,7 +219,9 @@ class RetryingLane(Lane):
         detail = response.details[number] if number < len(response.details) else ""
         where = f"{self.name}, partition {queue.partition}"
         message = f"{where}: {detail or 'no details'}"
-        if status == kv_pb2.SECTION_STATUS_DENIED:
+        if status == kv_pb2.SECTION_STATUS_DENIED and number in response.read_only_sections:
+            self._on_read_only(queue, section, response.results[number], detail)
+        elif status == kv_pb2.SECTION_STATUS_DENIED:
             # A line for each denied operation; the last line applies to all further ones.
             reasons = [f"{where}: {line}" for line in detail.splitlines()] or [message]
             self._on_section_denied(queue, section, response.results[number], reasons)
@@ -291,6 +295,34 @@ class RetryingLane(Lane):
             queue.settle(section)
             queue.requeue(section.without(denied))
             self._dispatcher.resubmit(queue)
+
+    def _on_read_only(self, queue: Queue, section: Section, result: bytes, message: str) -> None:
+        """Fails the writes of a batch that name read-only keys with ReadOnly, and resends the rest.
+
+        The partition has stored its refusal under the request id, so no other attempt of the batch
+        was or will be applied.
+        """
+        if not isinstance(queue, WriteQueue) or not isinstance(section, WriteSection):
+            raise InvariantViolation(f"{section!r} was refused as a write")
+        if section.is_settled:
+            return
+        positions = frozenset(decode_positions(result))
+        refused = [position in positions for position in range(len(section))]
+        for future in compress(section.futures, refused):
+            if not future.done():
+                future.set_exception(ReadOnly(message))
+        queue.record_success()
+        queue.settle(section)
+        rest = section.without(refused)
+        rest.drop_done()
+        if not len(rest):
+            return
+        if queue.session.has_capacity():
+            # A request id keeps newer writes out of the batch, which could get it refused again.
+            rest.order, rest.knows_intents = section.order, section.knows_intents
+            queue.session.seal(rest, self._routing.floors[queue.partition])
+        queue.requeue(rest)
+        self._dispatcher.resubmit(queue)
 
     def _on_not_leader(self, queue: Queue, section: Section, leader: ReplicaId) -> None:
         """Retries a batch that reached a non-leader. `leader` is that node's hint, or 0."""

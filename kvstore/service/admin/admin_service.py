@@ -28,6 +28,7 @@ from kvstore.replica.replica import Replica
 from kvstore.replica.scrub.scrub_rounds import ScrubResult
 from kvstore.replica.space import Space
 from kvstore.service.admin.meta_calls import MetaCalls
+from kvstore.service.admin.read_only_service import ReadOnlyService, led_states, visible_prefixes
 from kvstore.service.admin.rejoin import RejoinService
 from kvstore.service.node_view import NodeView
 from kvstore.service.rpc.handlers import ADMIN, Context, Methods, service_methods
@@ -73,7 +74,9 @@ class AdminService:
 
     def handler(self, *others: object) -> Methods:
         """Returns the RPC handlers. `others` implement the remaining Admin methods."""
-        return service_methods(ADMIN, self, self._rejoin_service, *others)
+        return service_methods(
+            ADMIN, self, self._rejoin_service, ReadOnlyService(self._view), *others
+        )
 
     def set_shape_source(self, shape: Callable[[], pb.Shape | None]) -> None:
         """Sets the callback that supplies the `shape` field of the node's status: the placement of
@@ -82,7 +85,9 @@ class AdminService:
 
     async def status(self, _request: pb.StatusRequest, _context: Context) -> pb.StatusResponse:
         """Returns the status of this node and its replicas."""
-        return self.own_status()
+        status = self.own_status()
+        status.read_only.extend(visible_prefixes(led_states(self._view.host.replicas.values())))
+        return status
 
     def own_status(self) -> pb.StatusResponse:
         """Builds the status of this node and its replicas, without an RPC."""

@@ -25,7 +25,8 @@ logged at once."""
 _REPEATS_TRACKED_MAX: Final = 1024
 _TEXT_MAX: Final = 100
 _NOT_LOGGED: Final = frozenset(
-    {"token_hash", "token_hashes", "is_passed_on", "seen_epoch", "omit_prefixes", "access"}
+    {"token_hash", "token_hashes", "access"}
+    | {"is_passed_on", "seen_epoch", "omit_prefixes", "versions"}
 )
 """Request fields that are omitted from the log."""
 

@@ -318,4 +318,8 @@ def response_of(reply: BatchReply) -> pb.BatchResponse:
     if any(status != SectionStatus.OK for status in statuses):
         response.details.extend([result.detail for result in results])
         response.leaders.extend([result.leader or 0 for result in results])
+        for slot, result in enumerate(results):
+            if result.status is SectionStatus.READ_ONLY:
+                response.statuses[slot] = pb.SECTION_STATUS_DENIED
+                response.read_only_sections.append(slot)
     return response

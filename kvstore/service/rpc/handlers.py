@@ -27,6 +27,7 @@ from kvstore.errors import (
     NotANumber,
     OutcomeUnknown,
     PermissionDenied,
+    ReadOnly,
     ResourceExhausted,
     ScanExpired,
     Unauthenticated,
@@ -72,6 +73,7 @@ _CODES: Final[tuple[tuple[type[KVStoreError], Code], ...]] = (
     (ResourceExhausted, Code.RESOURCE_EXHAUSTED),
     (ConditionFailed, Code.FAILED_PRECONDITION),
     (Fenced, Code.FAILED_PRECONDITION),
+    (ReadOnly, Code.FAILED_PRECONDITION),
     (NotANumber, Code.FAILED_PRECONDITION),
     (CounterOverflow, Code.OUT_OF_RANGE),
     (HistoryGone, Code.OUT_OF_RANGE),
@@ -80,6 +82,7 @@ _CODES: Final[tuple[tuple[type[KVStoreError], Code], ...]] = (
 )
 _REASONS: Final[Mapping[type[KVStoreError], str]] = {
     NotANumber: "not-a-number",
+    ReadOnly: "read-only",
     Unauthenticated: UNAUTHENTICATED_REASON,
     PermissionDenied: PERMISSION_DENIED_REASON,
 }
@@ -186,7 +189,7 @@ def _status_of(problem: KVStoreError) -> tuple[Code, Metadata]:
             return code, ((REASON_KEY, "condition-failed"), (NUMBER_KEY, str(problem.revision)))
         case Fenced():
             return code, ((REASON_KEY, "fenced"), (NUMBER_KEY, str(problem.token)))
-        case NotANumber() | Unauthenticated() | PermissionDenied():
+        case NotANumber() | ReadOnly() | Unauthenticated() | PermissionDenied():
             return code, ((REASON_KEY, _REASONS[type(problem)]),)
         case CounterOverflow():
             return code, ((REASON_KEY, "overflow"), (NUMBER_KEY, str(problem.number)))

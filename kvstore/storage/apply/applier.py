@@ -261,7 +261,10 @@ def _apply_entries(
                 results.append(known)
                 continue
         before = path.revision
-        result = path.apply(command, entry.index)
+        # The session stores this refusal, so that no late copy is applied after a lift.
+        result = state.read_only.refusal(command) if state.read_only.entries else None
+        if result is None:
+            result = path.apply(command, entry.index)
         if history is not None and history.head is not None and path.revision != before:
             history.add(before, path.revision, path.events(command, entry.data, result))
         if request_id is not None:

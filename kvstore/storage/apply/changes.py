@@ -36,6 +36,7 @@ from kvstore.codec.command import (
     OperationKind,
 )
 from kvstore.codec.floors import ALL_LOCKS, Floors, decode_floors
+from kvstore.codec.read_only import decode_read_only_change
 from kvstore.codec.record import (
     Record,
     decode_record,
@@ -251,6 +252,8 @@ class PartitionChanges:
             self._state.sessions.drop_large_results(Index(_U64.unpack(argument)[0]))
         elif kind == OperationKind.RAISE_FLOORS:
             self._raise_floors(decode_floors(argument))
+        elif kind == OperationKind.READ_ONLY:
+            self._state.read_only.apply(decode_read_only_change(argument))
         elif kind == OperationKind.HISTORY:
             self._history.apply_retention(decode_retention(argument), self.revision, self.clock_ms)
         else:

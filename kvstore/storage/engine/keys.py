@@ -57,6 +57,8 @@ class Keyspace(IntEnum):
     """One record per multi-partition transaction that holds keys in this partition."""
     TXN_STATUSES = 9
     """One record per multi-partition transaction that this partition has decided."""
+    READ_ONLY = 10
+    """At most one record: the read-only prefixes."""
 
 
 def generation_key(group: GroupId) -> bytes:

@@ -25,6 +25,7 @@ from kvstore.storage.state.history import ChangeHistory
 from kvstore.storage.state.intents import Intents, TxnStatuses
 from kvstore.storage.state.partition_view import PartitionView, read_page
 from kvstore.storage.state.position import load_position
+from kvstore.storage.state.read_only import ReadOnlyPrefixes
 from kvstore.storage.state.sessions import SESSIONS_MAX, SessionTable
 
 _TOKEN: Final = Struct("<Q")
@@ -67,6 +68,7 @@ class PartitionState:
         """The multi-partition transactions that hold keys in this partition."""
         self.txn_statuses = TxnStatuses(self.engine, group, position.generation)
         """The outcomes of the multi-partition transactions that this partition has decided."""
+        self.read_only = ReadOnlyPrefixes(self.engine, group, position.generation)
         self._fence_prefix = keyspace_prefix(group, position.generation, Keyspace.FENCES)
         self.state_key = keyspace_prefix(group, position.generation, Keyspace.STATE)
         self.configuration_key = keyspace_prefix(group, position.generation, Keyspace.CONFIGURATION)
@@ -112,14 +114,15 @@ class PartitionState:
         return self._forgotten_through if sessions is None else sessions.forgotten_through
 
     def write_tables(self, batch: WriteBatch) -> None:
-        """Adds the pending changes of sessions, transaction locks and statuses to `batch`."""
+        """Adds the pending changes of sessions, transactions and read-only prefixes to `batch`."""
         if self._sessions is not None:
             self._sessions.write(batch)
         self.intents.write(batch)
         self.txn_statuses.write(batch)
+        self.read_only.write(batch)
 
     def commit_tables(self) -> None:
-        """Makes the pending in-memory changes to client sessions and transactions final.
+        """Makes the pending changes of sessions, transactions and read-only prefixes final.
 
         Call this after the engine has written those changes.
         """
@@ -127,13 +130,15 @@ class PartitionState:
             self._sessions.commit()
         self.intents.commit()
         self.txn_statuses.commit()
+        self.read_only.commit()
 
     def roll_back(self) -> None:
-        """Undoes the pending changes of sessions and transactions after a failure."""
+        """Undoes the pending changes of sessions, transactions and read-only prefixes."""
         if self._sessions is not None:
             self._sessions.rollback()
         self.intents.rollback()
         self.txn_statuses.rollback()
+        self.read_only.rollback()
 
     def fence_key(self, lock: bytes) -> bytes:
         """Returns the engine key of the highest fencing token seen for `lock`."""

@@ -22,6 +22,7 @@ from kvstore.codec.command import (
     with_clock,
     with_rules,
 )
+from kvstore.codec.read_only import encode_read_only_refusal
 from kvstore.codec.record import decode_record
 from kvstore.codec.results import CommandOutcome, decode_results
 from kvstore.codec.steps import StepStatus, decode_step_result, keys_of
@@ -84,17 +85,20 @@ class ReplicaWithModel:
         data = with_clock(data, self.model.clock_ms)
         data = with_rules(data) if self.model.rules else data
         result = self.append(data)
-        found = decode_results(result)
         if not knows_intents and any(map(self.model.is_blocked, drawn)):
-            assert found.outcome is CommandOutcome.WINDOW_FULL
+            assert decode_results(result).outcome is CommandOutcome.WINDOW_FULL
             return
+        if in_session:
+            self.applied.append((drawn, data, result))
+        if positions := self.model.read_only_positions(drawn):
+            assert result == encode_read_only_refusal(positions, "")
+            return
+        found = decode_results(result)
         if self.model.rules and set(parts.kinds) != {OperationKind.PUT}:
             self.model.expire_all(keys_of(decode_command(data)))
         for place, operation in enumerate(drawn):
             extra = found.extras and found.extras[place]
             self._check_result(operation, found.revisions[place], extra)
-        if in_session:
-            self.applied.append((drawn, data, result))
 
     def _check_result(self, operation, revision, extra):
         before = self.model.revision
@@ -137,6 +141,7 @@ class ReplicaWithModel:
             name for name, _ in state.txn_statuses.transactions()
         } == expected.txn_statuses.keys()
         assert (state.revision, state.txn_statuses.floor) == (expected.revision, expected.floor)
+        assert {each.prefix: each.owner for each in state.read_only.entries} == expected.owners
         expiring = {(key, each.expiry_ms) for key, each in expected.records.items()}
         assert set(state.expiries.due(1 << 40, 100)) == {each for each in expiring if each[1]}
 

@@ -43,6 +43,7 @@ def test_the_numbers_of_node_records_and_keyspaces_never_change() -> None:
         "FENCES": 7,
         "INTENTS": 8,
         "TXN_STATUSES": 9,
+        "READ_ONLY": 10,
     }
 
 

@@ -85,6 +85,55 @@ class RaiseRevisionsResponse(_message.Message):
     partition_ids: _containers.RepeatedScalarFieldContainer[int]
     def __init__(self, partition_ids: _Optional[_Iterable[int]] = ...) -> None: ...
 
+class ReadOnlyPrefix(_message.Message):
+    __slots__ = ("prefix", "owner", "reason")
+    PREFIX_FIELD_NUMBER: _ClassVar[int]
+    OWNER_FIELD_NUMBER: _ClassVar[int]
+    REASON_FIELD_NUMBER: _ClassVar[int]
+    prefix: bytes
+    owner: bytes
+    reason: str
+    def __init__(self, prefix: _Optional[bytes] = ..., owner: _Optional[bytes] = ..., reason: _Optional[str] = ...) -> None: ...
+
+class ReadOnlyRequest(_message.Message):
+    __slots__ = ("change", "lift", "versions")
+    class VersionsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: int
+        value: int
+        def __init__(self, key: _Optional[int] = ..., value: _Optional[int] = ...) -> None: ...
+    CHANGE_FIELD_NUMBER: _ClassVar[int]
+    LIFT_FIELD_NUMBER: _ClassVar[int]
+    VERSIONS_FIELD_NUMBER: _ClassVar[int]
+    change: ReadOnlyPrefix
+    lift: bool
+    versions: _containers.ScalarMap[int, int]
+    def __init__(self, change: _Optional[_Union[ReadOnlyPrefix, _Mapping]] = ..., lift: bool = ..., versions: _Optional[_Mapping[int, int]] = ...) -> None: ...
+
+class ReadOnlyPartition(_message.Message):
+    __slots__ = ("partition_id", "version", "has_change", "has_earlier_writers")
+    PARTITION_ID_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    HAS_CHANGE_FIELD_NUMBER: _ClassVar[int]
+    HAS_EARLIER_WRITERS_FIELD_NUMBER: _ClassVar[int]
+    partition_id: int
+    version: int
+    has_change: bool
+    has_earlier_writers: bool
+    def __init__(self, partition_id: _Optional[int] = ..., version: _Optional[int] = ..., has_change: bool = ..., has_earlier_writers: bool = ...) -> None: ...
+
+class ReadOnlyResponse(_message.Message):
+    __slots__ = ("partitions", "prefixes", "problem")
+    PARTITIONS_FIELD_NUMBER: _ClassVar[int]
+    PREFIXES_FIELD_NUMBER: _ClassVar[int]
+    PROBLEM_FIELD_NUMBER: _ClassVar[int]
+    partitions: _containers.RepeatedCompositeFieldContainer[ReadOnlyPartition]
+    prefixes: _containers.RepeatedCompositeFieldContainer[ReadOnlyPrefix]
+    problem: str
+    def __init__(self, partitions: _Optional[_Iterable[_Union[ReadOnlyPartition, _Mapping]]] = ..., prefixes: _Optional[_Iterable[_Union[ReadOnlyPrefix, _Mapping]]] = ..., problem: _Optional[str] = ...) -> None: ...
+
 class MetricsRequest(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...
@@ -350,7 +399,7 @@ class ReplicaLag(_message.Message):
     def __init__(self, replica_id: _Optional[int] = ..., entries: _Optional[int] = ...) -> None: ...
 
 class StatusResponse(_message.Message):
-    __slots__ = ("node_id", "replica_id", "cluster_id", "version", "map_epoch", "uptime_s", "replicas", "rounds", "log_syncs", "messages_sent", "log_bytes", "short_of_space", "free_bytes", "loop_lag_ms_p99", "loop_lag_ms_max", "round_ms_p99", "round_ms_max", "log_write_ms_max", "unfit_reason", "scrubs", "scrub_mismatches", "scrub_age_s", "scrubbed_replicas", "rebuilds", "level", "cluster_level", "data_bytes", "shape", "zone", "weight", "warnings", "access_epoch", "open_transactions", "form", "tls", "auth")
+    __slots__ = ("node_id", "replica_id", "cluster_id", "version", "map_epoch", "uptime_s", "replicas", "rounds", "log_syncs", "messages_sent", "log_bytes", "short_of_space", "free_bytes", "loop_lag_ms_p99", "loop_lag_ms_max", "round_ms_p99", "round_ms_max", "log_write_ms_max", "unfit_reason", "scrubs", "scrub_mismatches", "scrub_age_s", "scrubbed_replicas", "rebuilds", "level", "cluster_level", "data_bytes", "shape", "zone", "weight", "warnings", "access_epoch", "open_transactions", "form", "tls", "auth", "read_only")
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
     REPLICA_ID_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
@@ -387,6 +436,7 @@ class StatusResponse(_message.Message):
     FORM_FIELD_NUMBER: _ClassVar[int]
     TLS_FIELD_NUMBER: _ClassVar[int]
     AUTH_FIELD_NUMBER: _ClassVar[int]
+    READ_ONLY_FIELD_NUMBER: _ClassVar[int]
     node_id: str
     replica_id: int
     cluster_id: str
@@ -423,7 +473,8 @@ class StatusResponse(_message.Message):
     form: str
     tls: str
     auth: str
-    def __init__(self, node_id: _Optional[str] = ..., replica_id: _Optional[int] = ..., cluster_id: _Optional[str] = ..., version: _Optional[str] = ..., map_epoch: _Optional[int] = ..., uptime_s: _Optional[float] = ..., replicas: _Optional[_Iterable[_Union[ReplicaStatus, _Mapping]]] = ..., rounds: _Optional[int] = ..., log_syncs: _Optional[int] = ..., messages_sent: _Optional[int] = ..., log_bytes: _Optional[int] = ..., short_of_space: bool = ..., free_bytes: _Optional[int] = ..., loop_lag_ms_p99: _Optional[float] = ..., loop_lag_ms_max: _Optional[float] = ..., round_ms_p99: _Optional[float] = ..., round_ms_max: _Optional[float] = ..., log_write_ms_max: _Optional[float] = ..., unfit_reason: _Optional[str] = ..., scrubs: _Optional[int] = ..., scrub_mismatches: _Optional[int] = ..., scrub_age_s: _Optional[float] = ..., scrubbed_replicas: _Optional[int] = ..., rebuilds: _Optional[int] = ..., level: _Optional[int] = ..., cluster_level: _Optional[int] = ..., data_bytes: _Optional[int] = ..., shape: _Optional[_Union[Shape, _Mapping]] = ..., zone: _Optional[str] = ..., weight: _Optional[int] = ..., warnings: _Optional[_Iterable[str]] = ..., access_epoch: _Optional[int] = ..., open_transactions: _Optional[int] = ..., form: _Optional[str] = ..., tls: _Optional[str] = ..., auth: _Optional[str] = ...) -> None: ...
+    read_only: _containers.RepeatedCompositeFieldContainer[ReadOnlyPrefix]
+    def __init__(self, node_id: _Optional[str] = ..., replica_id: _Optional[int] = ..., cluster_id: _Optional[str] = ..., version: _Optional[str] = ..., map_epoch: _Optional[int] = ..., uptime_s: _Optional[float] = ..., replicas: _Optional[_Iterable[_Union[ReplicaStatus, _Mapping]]] = ..., rounds: _Optional[int] = ..., log_syncs: _Optional[int] = ..., messages_sent: _Optional[int] = ..., log_bytes: _Optional[int] = ..., short_of_space: bool = ..., free_bytes: _Optional[int] = ..., loop_lag_ms_p99: _Optional[float] = ..., loop_lag_ms_max: _Optional[float] = ..., round_ms_p99: _Optional[float] = ..., round_ms_max: _Optional[float] = ..., log_write_ms_max: _Optional[float] = ..., unfit_reason: _Optional[str] = ..., scrubs: _Optional[int] = ..., scrub_mismatches: _Optional[int] = ..., scrub_age_s: _Optional[float] = ..., scrubbed_replicas: _Optional[int] = ..., rebuilds: _Optional[int] = ..., level: _Optional[int] = ..., cluster_level: _Optional[int] = ..., data_bytes: _Optional[int] = ..., shape: _Optional[_Union[Shape, _Mapping]] = ..., zone: _Optional[str] = ..., weight: _Optional[int] = ..., warnings: _Optional[_Iterable[str]] = ..., access_epoch: _Optional[int] = ..., open_transactions: _Optional[int] = ..., form: _Optional[str] = ..., tls: _Optional[str] = ..., auth: _Optional[str] = ..., read_only: _Optional[_Iterable[_Union[ReadOnlyPrefix, _Mapping]]] = ...) -> None: ...
 
 class Shape(_message.Message):
     __slots__ = ("nodes", "is_paused", "moves", "is_settled", "waiting", "replication_factor")

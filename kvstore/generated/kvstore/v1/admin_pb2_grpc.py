@@ -54,6 +54,11 @@ class AdminStub(object):
                 request_serializer=kvstore_dot_v1_dot_admin__pb2.RaiseRevisionsRequest.SerializeToString,
                 response_deserializer=kvstore_dot_v1_dot_admin__pb2.RaiseRevisionsResponse.FromString,
                 _registered_method=True)
+        self.ReadOnly = channel.unary_unary(
+                '/kvstore.v1.Admin/ReadOnly',
+                request_serializer=kvstore_dot_v1_dot_admin__pb2.ReadOnlyRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_admin__pb2.ReadOnlyResponse.FromString,
+                _registered_method=True)
         self.Scrub = channel.unary_unary(
                 '/kvstore.v1.Admin/Scrub',
                 request_serializer=kvstore_dot_v1_dot_admin__pb2.ScrubRequest.SerializeToString,
@@ -135,6 +140,15 @@ class AdminServicer(object):
         """Makes the partitions that this node leads skip revisions, as a restore does. Send it to all
         nodes, until every partition has appeared in a response. FAILED_PRECONDITION: the cluster is
         below feature level 2.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ReadOnly(self, request, context):
+        """Sets, lifts or lists the read-only prefixes of the partitions that this node leads. Send it to
+        all nodes, first without `versions`, and then with those that they report. Needs feature
+        level 3.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -241,6 +255,11 @@ def add_AdminServicer_to_server(servicer, server):
                     servicer.RaiseRevisions,
                     request_deserializer=kvstore_dot_v1_dot_admin__pb2.RaiseRevisionsRequest.FromString,
                     response_serializer=kvstore_dot_v1_dot_admin__pb2.RaiseRevisionsResponse.SerializeToString,
+            ),
+            'ReadOnly': grpc.unary_unary_rpc_method_handler(
+                    servicer.ReadOnly,
+                    request_deserializer=kvstore_dot_v1_dot_admin__pb2.ReadOnlyRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_admin__pb2.ReadOnlyResponse.SerializeToString,
             ),
             'Scrub': grpc.unary_unary_rpc_method_handler(
                     servicer.Scrub,
@@ -401,6 +420,33 @@ class Admin(object):
             '/kvstore.v1.Admin/RaiseRevisions',
             kvstore_dot_v1_dot_admin__pb2.RaiseRevisionsRequest.SerializeToString,
             kvstore_dot_v1_dot_admin__pb2.RaiseRevisionsResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ReadOnly(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/kvstore.v1.Admin/ReadOnly',
+            kvstore_dot_v1_dot_admin__pb2.ReadOnlyRequest.SerializeToString,
+            kvstore_dot_v1_dot_admin__pb2.ReadOnlyResponse.FromString,
             options,
             channel_credentials,
             insecure,

@@ -115,7 +115,7 @@ class Traced(_message.Message):
     def __init__(self, section: _Optional[int] = ..., span: _Optional[bytes] = ...) -> None: ...
 
 class BatchResponse(_message.Message):
-    __slots__ = ("statuses", "results", "details", "leaders", "map", "indexes", "terms", "revisions")
+    __slots__ = ("statuses", "results", "details", "leaders", "map", "indexes", "terms", "revisions", "read_only_sections")
     STATUSES_FIELD_NUMBER: _ClassVar[int]
     RESULTS_FIELD_NUMBER: _ClassVar[int]
     DETAILS_FIELD_NUMBER: _ClassVar[int]
@@ -124,6 +124,7 @@ class BatchResponse(_message.Message):
     INDEXES_FIELD_NUMBER: _ClassVar[int]
     TERMS_FIELD_NUMBER: _ClassVar[int]
     REVISIONS_FIELD_NUMBER: _ClassVar[int]
+    READ_ONLY_SECTIONS_FIELD_NUMBER: _ClassVar[int]
     statuses: _containers.RepeatedScalarFieldContainer[SectionStatus]
     results: _containers.RepeatedScalarFieldContainer[bytes]
     details: _containers.RepeatedScalarFieldContainer[str]
@@ -132,7 +133,8 @@ class BatchResponse(_message.Message):
     indexes: _containers.RepeatedScalarFieldContainer[int]
     terms: _containers.RepeatedScalarFieldContainer[int]
     revisions: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, statuses: _Optional[_Iterable[_Union[SectionStatus, str]]] = ..., results: _Optional[_Iterable[bytes]] = ..., details: _Optional[_Iterable[str]] = ..., leaders: _Optional[_Iterable[int]] = ..., map: _Optional[_Union[_map_pb2.ClusterMap, _Mapping]] = ..., indexes: _Optional[_Iterable[int]] = ..., terms: _Optional[_Iterable[int]] = ..., revisions: _Optional[_Iterable[int]] = ...) -> None: ...
+    read_only_sections: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, statuses: _Optional[_Iterable[_Union[SectionStatus, str]]] = ..., results: _Optional[_Iterable[bytes]] = ..., details: _Optional[_Iterable[str]] = ..., leaders: _Optional[_Iterable[int]] = ..., map: _Optional[_Union[_map_pb2.ClusterMap, _Mapping]] = ..., indexes: _Optional[_Iterable[int]] = ..., terms: _Optional[_Iterable[int]] = ..., revisions: _Optional[_Iterable[int]] = ..., read_only_sections: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class Record(_message.Message):
     __slots__ = ("key", "value", "version", "create_revision", "mod_revision", "expiry_ms")
