@@ -1,0 +1,241 @@
+"""Reads the differences between successive states of a cluster, for mirrors and backups.
+
+A *mark* is a snapshot of the whole cluster. The *increment* of a mark has each key that changed
+since the previous mark, once, with its record at the mark or its absence. Applied to a copy of the
+previous mark, or of any state between the two, in any order and any number of times, the increment
+gives the state at the mark. The exception is a key whose TTL has ended: a snapshot hides such a key
+before the log removes it, so its absence comes with a later increment.
+
+```python
+increments = Increments(client)
+await increments.start(saved_position)
+while True:
+    if await increments.has_changes():
+        async with increments.mark() as mark:
+            async for entries in mark.changes():
+                ...
+            save(mark.position)
+            increments.advance(mark)
+```
+
+After Unavailable, ResourceExhausted or SnapshotExpired, take another mark: the keys stay noted.
+After HistoryGone, call `restart`, and compare or copy all keys. SourceWentBack is final.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Mapping, Sequence
+from contextlib import aclosing, asynccontextmanager
+from dataclasses import replace
+from itertools import islice
+from typing import NamedTuple
+
+from kvstore.client.admin.changed_keys import ChangedKeys
+from kvstore.client.admin.positions import WITNESSES_MAX, Position, SourceWentBack, Witness
+from kvstore.client.async_reader import AsyncReader
+from kvstore.client.dispatch.core import ClientCore
+from kvstore.client.scan.range_ops import all_or_first_error
+from kvstore.client.snapshot.coordinator import take_snapshot
+from kvstore.client.snapshot.snapshot import AsyncSnapshot
+from kvstore.client.snapshot.views import CALLS_MAX, KEYS_AT_ONCE, SnapshotViews
+from kvstore.client.values import value_of
+from kvstore.cluster.ids import PartitionId
+from kvstore.cluster.partition.map import ClusterMap
+from kvstore.codec.byteslist import decode_optional_list
+from kvstore.codec.read_level import encode_level_read
+from kvstore.codec.record import Record, decode_record
+from kvstore.errors import HistoryGone
+from kvstore.generated.kvstore.v1 import kv_pb2 as pb
+
+
+class Entry(NamedTuple):
+    """A key at a mark."""
+
+    key: bytes
+    partition: int
+    record: Record | None
+    """None if the key is absent. As in a backup, `expiry_ms` is the TTL that remains."""
+
+
+class Mark:
+    """A snapshot of a cluster, with the keys that have changed since the previous mark."""
+
+    def __init__(
+        self,
+        core: ClientCore,
+        views: SnapshotViews,
+        prefix: bytes,
+        since: Position,
+        changed: ChangedKeys,
+    ) -> None:
+        self.revisions = {partition: views.revisions[partition] for partition in since.revisions}
+        self.clocks_ms: Mapping[int, int] = views.clocks_ms
+        """The clock of each partition, by which TTLs are measured."""
+        self._core = core
+        self._views = views
+        self._prefix = prefix
+        self._since = since
+        self._changed = changed
+        self._witnesses = {each.key: each for each in since.witnesses}
+
+    @property
+    def position(self) -> Position:
+        """The position of a copy that has applied this mark. Read it after the changes."""
+        witnesses = tuple(self._witnesses.values())
+        return replace(self._since, revisions=self.revisions, witnesses=witnesses)
+
+    async def changes(self, more_keys: Iterable[bytes] = ()) -> AsyncGenerator[list[Entry], None]:
+        """Yields the increment, and the entries of `more_keys`, in batches of bounded size."""
+        wanted = {each: dict.fromkeys(keys) for each, keys in self._changed.by_partition.items()}
+        for key in more_keys:
+            wanted.setdefault(self._views.dispatcher.partition_of(key), {})[key] = None
+        left = {partition: list(keys) for partition, keys in wanted.items() if keys}
+        while left:
+            reads = [self._read_some(*each) for each in islice(left.items(), CALLS_MAX)]
+            entries = [entry for found in await all_or_first_error(reads) for entry in found]
+            left = {partition: keys for partition, keys in left.items() if keys}
+            self._choose_witnesses(entries)
+            yield entries
+
+    async def scan(self, start: bytes = b"") -> AsyncGenerator[Entry, None]:
+        """Yields all keys with the prefix from `start` on, in order."""
+        snapshot = AsyncSnapshot(self._core, b"", value_of, None, self._views)
+        partition_of = self._views.dispatcher.partition_of
+        async with aclosing(snapshot.scan_records(prefix=self._prefix, start=start)) as rows:
+            async for key, record in rows:
+                yield self._entry(key, partition_of(key), record)
+
+    async def _read_witnesses(self) -> list[Entry]:
+        partition_of = self._views.dispatcher.partition_of
+        reads = (self._read_some(partition_of(key), [key]) for key in self._witnesses)
+        return [entry for (entry,) in await all_or_first_error(reads)]
+
+    async def _read_some(self, partition: int, keys: list[bytes]) -> list[Entry]:
+        """Reads as many of `keys` as fit into one response, and removes them from the list."""
+        asked = keys[: -KEYS_AT_ONCE - 1 : -1]
+        _dispatcher, deadline_s = await self._core.begin(None)
+        body = encode_level_read(self._views.snapshot_id, asked)
+        kind = pb.SECTION_KIND_SNAPSHOT_READ
+        result = await self._views._read(PartitionId(partition), kind, body, deadline_s)
+        records = decode_optional_list(result)[0]
+        del keys[len(keys) - len(records) :]
+        return [
+            self._entry(key, partition, None if record is None else decode_record(record))
+            for key, record in zip(asked, records, strict=False)
+        ]
+
+    def _entry(self, key: bytes, partition: int, record: Record | None) -> Entry:
+        if record is not None and record.expiry_ms:
+            record = replace(record, expiry_ms=max(1, record.expiry_ms - self.clocks_ms[partition]))
+        return Entry(key, partition, record)
+
+    def _choose_witnesses(self, entries: Sequence[Entry]) -> None:
+        """Replaces the oldest witnesses by new keys, which are the least likely to change again."""
+        created: dict[bytes, Witness] = {}
+        changed: dict[bytes, Witness] = {}
+        for key, _partition, record in entries:
+            self._witnesses.pop(key, None)
+            if record is not None and Witness.is_suitable(key, record):
+                chosen = created if record.version == 1 else changed
+                if len(chosen) < WITNESSES_MAX // 2:
+                    chosen[key] = Witness(key, record.mod_revision)
+        self._witnesses = dict(islice((created | changed | self._witnesses).items(), WITNESSES_MAX))
+
+
+class Increments:
+    """Follows the keys with one prefix from mark to mark. Call `start`, and finally `close`."""
+
+    def __init__(self, client: AsyncReader[bytes], prefix: bytes = b"") -> None:
+        self.position: Position
+        """The position from which the next increment starts."""
+        self._client = client
+        self._core = client._core
+        self._prefix = prefix
+        self._changed = ChangedKeys(client, prefix)
+
+    async def start(self, since: Position | None = None) -> None:
+        """Begins to note the changes after the position `since`, or from now on."""
+        if since is None:
+            cluster = await self._cluster_map()
+            self.position = Position(cluster.cluster_id, cluster.recovery_index, {})
+            await self.restart()
+        else:
+            self.position = since
+            await self._require_same_history()
+            await self._changed.start(since.revisions)
+
+    async def restart(self, since: Position | None = None) -> None:
+        """Skips the changes from `since`, by default the current position, until now.
+
+        Raises SourceWentBack if the cluster may have lost writes from before that position.
+        """
+        self.position = since or self.position
+        try:
+            revisions = await self._changed.start(None)
+            self.position.require_same_cluster(await self._cluster_map())
+            self.position.require_reached(revisions)
+            for witness in self.position.witnesses:
+                record = await self._client.get_record(witness.key)
+                witness.require_intact(record, may_have_changed=True)
+        except BaseException:
+            self.close()  # the noted keys no longer follow from the position
+            raise
+        self.position = replace(self.position, revisions=revisions, witnesses=())
+
+    def close(self) -> None:
+        """Stops watching the cluster."""
+        self._changed.close()
+
+    async def wait_for_change(self) -> None:
+        """Waits until the next mark is known to have changes, or to raise an error."""
+        await self._changed.wait_for_change()
+
+    async def has_changes(self) -> bool:
+        """Returns whether a key has changed since `position`. Pauses no writes.
+
+        If none has, `position` advances to the present, so that the history reaches back to it.
+        """
+        if not self._changed:
+            revisions = await self._changed.current_revisions()
+            await self._catch_up(revisions)
+            if not self._changed:
+                self.position = replace(self.position, revisions=revisions)
+        return bool(self._changed)
+
+    @asynccontextmanager
+    async def mark(self) -> AsyncIterator[Mark]:
+        """Takes a mark, which can be read until the end of the block."""
+        views = await take_snapshot(self._core, None)
+        try:
+            mark = Mark(self._core, views, self._prefix, self.position, self._changed)
+            await self._catch_up(mark.revisions)
+            found = await mark._read_witnesses()
+            for witness, entry in zip(self.position.witnesses, found, strict=True):
+                witness.require_intact(entry.record, may_have_changed=witness.key in self._changed)
+            yield mark
+        finally:
+            await views.close()
+
+    def advance(self, mark: Mark) -> None:
+        """Makes the next increment start at `mark`. Call it once the mark's increment is stored."""
+        self.position = mark.position
+        self._changed.forget(mark.revisions)
+
+    async def _catch_up(self, revisions: Mapping[int, int]) -> None:
+        self.position.require_reached(revisions)
+        try:
+            await self._changed.catch_up(revisions)
+        except HistoryGone as problem:
+            await self._require_same_history()
+            reason = str(problem).removesuffix(". Begin again with snapshot_and_watch")
+            if reason.endswith("rolled back"):  # new writes may have hidden that by now
+                raise SourceWentBack(f"the source was rolled back: {reason}") from None
+            raise HistoryGone(reason) from None
+
+    async def _require_same_history(self) -> None:
+        self.position.require_same_cluster(await self._cluster_map())
+        self.position.require_reached(await self._changed.current_revisions())
+
+    async def _cluster_map(self) -> ClusterMap:
+        dispatcher, _deadline_s = await self._core.begin_with_fresh_map(None)
+        return dispatcher.routing.map
