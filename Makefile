@@ -27,9 +27,9 @@ COMPILED_PYTHON := $(CURDIR)/$(COMPILED)/venv/bin/python
 RUN_COMPILED := cd $(COMPILED) && $(COMPILED_PYTHON) -m
 SOURCES := $(shell find cluster kvstore -name '*.py')
 
-# The earlier release that current nodes must work with, as a commit of this repository: 0.2.0.
-# For 0.1.0: make test-upgrade RELEASE=f8b6424
-RELEASE := 6831d8e8
+# The earlier release that current nodes must work with, as a commit of this repository: 0.3.0.
+# For 0.2.0: make test-upgrade RELEASE=6831d8e8
+RELEASE := c03620b7
 RELEASED := build/released-$(RELEASE)
 RELEASED_PYTHON := $(CURDIR)/$(RELEASED)/venv/bin/python
 
