@@ -76,7 +76,7 @@ SECTIONS: Final[tuple[tuple[str, str, tuple[str, ...]], ...]] = (
             *("KVStoreError", "Outcome", "InvalidArgument", "Unavailable", "DeadlineExceeded"),
             *("OutcomeUnknown", "SessionExpired", "ScanExpired", "HistoryGone", "ClusterReplaced"),
             *("Unauthenticated", "PermissionDenied", "TransactionConflict", "SnapshotExpired"),
-            *("ResourceExhausted", "ConditionFailed", "Fenced", "NotANumber"),
+            *("ResourceExhausted", "ConditionFailed", "Fenced", "NotANumber", "ReadOnly"),
             *("CounterOverflow", "BatchFailed", "LockTimeout", "LockLost", "ClientClosed"),
         ),
     ),
