@@ -8,8 +8,10 @@ from types import SimpleNamespace
 from typing import Any, Self
 
 from kvstore import Change, ChangeKind, ConditionFailed, Record, TransactionConflict
+from kvstore.codec.routing import partition_for
 
 VALUE_BYTES_MAX = 1 << 20
+PARTITIONS = 1024
 
 
 class MemoryClient:
@@ -25,6 +27,13 @@ class MemoryClient:
         self.outdated: dict[bytes, Record] | None = None
         """What the next read of a transaction sees, as from a leader that has been replaced."""
         self.watches: list[MemoryWatch] = []
+        self.recovery_index = 0
+
+    def recover(self, lost: Iterable[bytes] = ()) -> None:
+        """Loses the keys `lost`, and makes the revisions jump."""
+        for key in lost:
+            del self.records[key]
+        self.revision = self.recovery_index = self.revision + 1000
 
     def advance(self, seconds: float) -> None:
         self.now_ms += round(seconds * 1000)
@@ -56,7 +65,8 @@ class MemoryClient:
         pass
 
     async def cluster_map(self) -> Any:
-        return SimpleNamespace(settings=SimpleNamespace(value_bytes_max=VALUE_BYTES_MAX))
+        settings = SimpleNamespace(value_bytes_max=VALUE_BYTES_MAX)
+        return SimpleNamespace(settings=settings, recovery_index=self.recovery_index)
 
     async def get(self, key: bytes, **_options: Any) -> bytes | None:
         return (await self.get_many([key])).get(key)
@@ -73,7 +83,8 @@ class MemoryClient:
 
     async def read(self, key: bytes) -> Any:
         await self.round_trip()
-        return SimpleNamespace(receipt=SimpleNamespace(revision=self.revision))
+        receipt = SimpleNamespace(revision=self.revision, partition=partition_for(key, PARTITIONS))
+        return SimpleNamespace(receipt=receipt)
 
     async def ttl(self, key: bytes) -> float | None:
         await self.round_trip()
@@ -121,6 +132,11 @@ class MemoryClient:
         await self.round_trip()
         keys = self._keys(**bounds)[:: -1 if reverse else 1][:limit]
         for entry in [(key, self.records[key].value) for key in keys]:
+            yield entry
+
+    async def scan_records(self, **bounds: Any) -> AsyncIterator[tuple[bytes, Record]]:
+        await self.round_trip()
+        for entry in [(key, self.records[key]) for key in self._keys(**bounds)]:
             yield entry
 
     async def scan_keys(self, **options: Any) -> AsyncIterator[bytes]:

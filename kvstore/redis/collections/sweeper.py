@@ -1,18 +1,28 @@
 """Deletes the pages that no collection refers to any more.
 
 Any number of gateways may sweep at the same time, and a sweep may be interrupted at any point.
+Restores and mirrors bring deleted collections back, so each delete is part of a transaction that
+checks again that the pages are unused.
 """
 
 from __future__ import annotations
 
 import asyncio
 import itertools
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import aclosing, suppress
 from typing import Final
 
 import structlog
 
-from kvstore import AsyncClient, AsyncTransaction, KVStoreError, PermissionDenied
+from kvstore import (
+    AsyncClient,
+    AsyncTransaction,
+    KVStoreError,
+    PermissionDenied,
+    Record,
+    TransactionConflict,
+)
 from kvstore.redis.core.layout import DATABASES, ValueType, unpack_value
 from kvstore.redis.core.store import UserStore
 from kvstore.redis.tree import layout
@@ -27,6 +37,8 @@ MIRROR_STATE_NAME: Final = b".kvstore-mirror"
 _PAUSE_FACTOR: Final = 4
 """The pause lasts at least this many times as long as the round before it."""
 _DELETES_PER_STEP: Final = 256
+
+_Check = Callable[[AsyncTransaction], Awaitable[bool]]
 
 _log: Final = structlog.get_logger("kvstore.redis")
 
@@ -55,68 +67,150 @@ async def sweep_forever(store: UserStore) -> None:
 
 async def sweep(kv: AsyncClient, database: bytes) -> bool:
     """Deletes the unused pages in one database. Returns whether to sweep it again soon."""
-    has_pages = may_delete = False
-    records = kv.scan(start=database + layout.GARBAGE, end=database + layout.PAGES)
-    async with aclosing(records):
-        async for record, value in records:
-            has_pages = True
-            if not await _may_be_garbage(kv, database, record, value):
-                continue
-            if not may_delete and (state := await _mirror_state_key(kv, database)):
-                _log.info("a mirror's target is not swept", database=database, state_key=state)
+    try:
+        return await _DatabaseSweep(kv, database, (await kv.cluster_map()).recovery_index).run()
+    except _MirrorTarget as found:
+        _log.info("a mirror's target is not swept", database=database, state_key=found.args[0])
+        return False
+
+
+class _MirrorTarget(Exception):
+    """A mirror writes to the database. The argument is the key of the mirror's state.
+
+    A mirror delivers keys in any order, so pages that look unused may belong to a collection whose
+    root has yet to arrive.
+    """
+
+
+class _DatabaseSweep:
+    """One pass over the garbage lists and the registry of a database."""
+
+    def __init__(self, kv: AsyncClient, database: bytes, recovery: int) -> None:
+        self._kv = kv
+        self._database = database
+        self._recovery = recovery
+        """The revision at which the cluster continued after its last recovery, or 0."""
+        self._state_keys: list[bytes] | None = None
+        """The keys that would hold a mirror's state, as far as the user may read them."""
+
+    async def run(self) -> bool:
+        """Deletes the unused pages, and returns whether the database had any pages."""
+        kv, database = self._kv, self._database
+        has_pages = False
+        records = kv.scan_records(start=database + layout.GARBAGE, end=database + layout.PAGES)
+        async with aclosing(records):
+            async for key, record in records:
+                has_pages = True
+                with suppress(TransactionConflict):  # one busy key must not hold up the others
+                    if key.startswith(database + layout.GARBAGE):
+                        await self._sweep_garbage_list(key, record)
+                    elif key.startswith(database + layout.REGISTRY):
+                        await self._sweep_collection(key, record)
+        return has_pages
+
+    async def _sweep_collection(self, key: bytes, entry: Record) -> None:
+        """Deletes all pages of a collection, if the collection was deleted or overwritten.
+
+        `entry` is the collection's registry entry, stored under `key`.
+        """
+        collection_id = key.removeprefix(self._database + layout.REGISTRY)
+        root_key = self._database + entry.value
+
+        async def is_abandoned(txn: AsyncTransaction) -> bool:
+            # RENAME changes the root and its registry entry atomically, so both must be read.
+            found = await txn.get_many_records([key, root_key])
+            root = found[root_key].value if root_key in found else None
+            return found.get(key) == entry and not _holds_collection(root, collection_id)
+
+        is_live = _holds_collection(await self._kv.get(root_key), collection_id)
+        # A recovery may have lost the root's partition, or half of a RENAME. Only within one
+        # partition does an entry that survived prove that its root would have survived, too.
+        if entry.mod_revision <= self._recovery and not await self._share_partition(key, root_key):
+            if is_live:
+                await self._renew_entry(key, entry, root_key)
+        elif not is_live:
+            prefix = self._database + layout.PAGES + collection_id
+            await self._delete_prefix(prefix, key, is_abandoned)
+
+    async def _renew_entry(self, key: bytes, entry: Record, root_key: bytes) -> None:
+        """Rewrites a registry entry, to record that its root has existed since the recovery."""
+        collection_id = key.removeprefix(self._database + layout.REGISTRY)
+        await self._readable_state_keys()  # only a mirror writes to its target
+        async with self._kv.begin() as txn:
+            found = await txn.get_many([key, root_key])
+            if found.get(key) == entry.value and _holds_collection(
+                found.get(root_key), collection_id
+            ):
+                txn.put(key, entry.value)
+
+    async def _sweep_garbage_list(self, key: bytes, garbage: Record) -> None:
+        """Deletes the unused pages on the list `garbage`, and then the list, stored under `key`.
+
+        Does nothing while the list has a lease, because the transaction that wrote the pages may
+        still commit and use them. Nor does it trust a list that predates a recovery, which may
+        have kept only half of that transaction.
+        """
+        name = key.removeprefix(self._database + layout.GARBAGE)
+        lease = self._database + layout.LEASES + name
+
+        async def is_unleased(txn: AsyncTransaction) -> bool:
+            # A commit deletes the lease and the list together, so both must be read together.
+            found = await txn.get_many_records([key, lease])
+            return lease not in found and found.get(key) == garbage
+
+        if garbage.mod_revision <= self._recovery:
+            return
+        owner = layout.garbage_list_owner(name)
+        pages = layout.decode_garbage_list(garbage.value)
+        keys = [*(layout.page_key(self._database, owner, page) for page in pages), key]
+        for start in range(0, len(keys), _DELETES_PER_STEP):
+            if not await self._delete_if(is_unleased, keys[start : start + _DELETES_PER_STEP]):
+                return
+
+    async def _delete_prefix(self, prefix: bytes, last: bytes, is_unused: _Check) -> None:
+        """Deletes the keys with `prefix` and then the key `last`, as long as `is_unused`."""
+        step: list[bytes] = []
+        async with aclosing(self._kv.scan_keys(prefix=prefix)) as keys:
+            async for key in keys:
+                step.append(key)
+                if len(step) == _DELETES_PER_STEP:
+                    if not await self._delete_if(is_unused, step):
+                        return
+                    step = []
+        await self._delete_if(is_unused, [*step, last])
+
+    async def _delete_if(self, is_unused: _Check, keys: Sequence[bytes]) -> bool:
+        """Deletes `keys` in a transaction that checks `is_unused`. Returns whether it did."""
+        state_keys = await self._readable_state_keys()
+        if (await self._kv.cluster_map()).recovery_index != self._recovery:
+            return False  # what this sweep has found missing may have been lost
+
+        async def delete(txn: AsyncTransaction) -> bool:
+            if states := await txn.get_many(state_keys):
+                raise _MirrorTarget(min(states))
+            if not await is_unused(txn):
                 return False
-            may_delete = True
-            if record.startswith(database + layout.GARBAGE):
-                await _sweep_garbage_list(kv, database, record)
-            else:
-                await _sweep_collection(kv, database, record)
-    return has_pages
+            for key in keys:
+                txn.delete(key)
+            return True
 
+        return await self._kv.run(delete)
 
-async def _may_be_garbage(kv: AsyncClient, database: bytes, record: bytes, value: bytes) -> bool:
-    """Returns whether the bookkeeping key `record` may point to pages that can be deleted.
+    async def _readable_state_keys(self) -> list[bytes]:
+        """Returns the keys that would hold a mirror's state. Raises _MirrorTarget if one does."""
+        if self._state_keys is None:
+            self._state_keys = []
+            for length in range(len(self._database) + 1):
+                key = self._database[:length] + MIRROR_STATE_NAME
+                with suppress(PermissionDenied):
+                    if await self._kv.get(key) is not None:
+                        raise _MirrorTarget(key)
+                    self._state_keys.append(key)
+        return self._state_keys
 
-    That is true of every list of discarded pages. It is also true of a collection's
-    registry entry, if the Redis key in that entry no longer seems to hold the collection.
-    """
-    if not record.startswith(database + layout.REGISTRY):
-        return record.startswith(database + layout.GARBAGE)
-    collection_id = record.removeprefix(database + layout.REGISTRY)
-    return not _holds_collection(await kv.get(database + value), collection_id)
-
-
-async def _mirror_state_key(kv: AsyncClient, database: bytes) -> bytes | None:
-    """Returns the progress key of a `kvstore mirror` that writes to the database, or None.
-
-    Only keys that the user may read are found. A mirror delivers keys in any order, so pages that
-    look unused may belong to a collection whose own key has yet to arrive.
-    """
-    for length in range(len(database) + 1):
-        key = database[:length] + MIRROR_STATE_NAME
-        with suppress(PermissionDenied):
-            if await kv.get(key) is not None:
-                return key
-    return None
-
-
-async def _sweep_collection(kv: AsyncClient, database: bytes, record: bytes) -> None:
-    """Deletes all pages of a collection, if the collection was deleted or overwritten.
-
-    `record` is the collection's registry entry, which names the key that should hold it.
-    """
-    collection_id = record.removeprefix(database + layout.REGISTRY)
-
-    async def is_abandoned(txn: AsyncTransaction) -> bool:
-        # RENAME changes the root and its registry entry atomically, so read both in one
-        # transaction.
-        owner = await txn.get(record)
-        return owner is not None and not _holds_collection(
-            await txn.get(database + owner), collection_id
-        )
-
-    if await kv.run(is_abandoned):
-        await kv.delete_range(prefix=database + layout.PAGES + collection_id)
-        await kv.delete(record)
+    async def _share_partition(self, one: bytes, other: bytes) -> bool:
+        first, second = await self._kv.read(one), await self._kv.read(other)
+        return first.receipt.partition == second.receipt.partition
 
 
 def _holds_collection(stored: bytes | None, collection_id: bytes) -> bool:
@@ -125,29 +219,3 @@ def _holds_collection(stored: bytes | None, collection_id: bytes) -> bool:
         return kind is not ValueType.STRING and decode_root(payload).id == collection_id
     except UnreadableCollection:
         return True  # leave the decision to a newer gateway
-
-
-async def _sweep_garbage_list(kv: AsyncClient, database: bytes, record: bytes) -> None:
-    """Deletes the unused pages that are listed under the key `record`, and then the list.
-
-    Does nothing while the list has a lease, because the transaction that wrote the pages
-    may still commit and use them.
-    """
-    name = record.removeprefix(database + layout.GARBAGE)
-    lease = database + layout.LEASES + name
-
-    async def unleased_pages(txn: AsyncTransaction) -> bytes | None:
-        # A commit deletes the lease and the list together, so both must be read together.
-        found = await txn.get_many([record, lease])
-        return None if lease in found else found.get(record)
-
-    pages = await kv.run(unleased_pages)
-    if pages is None:
-        return
-    collection_id = layout.garbage_list_owner(name)
-    keys = [
-        layout.page_key(database, collection_id, page) for page in layout.decode_garbage_list(pages)
-    ]
-    for start in range(0, len(keys), _DELETES_PER_STEP):
-        await asyncio.gather(*map(kv.delete, keys[start : start + _DELETES_PER_STEP]))
-    await kv.delete(record)

@@ -73,7 +73,10 @@ class PageBuffer:
             for key, checksum in batch:
                 data = found.get(key)
                 if data is None or xxh3_64_intdigest(data) != checksum:
-                    raise StalePage(f"page {key!r} is missing or damaged; delete its collection")
+                    raise StalePage(
+                        f"page {key!r} is missing or damaged; unless a restore or a mirror is"
+                        " still writing it, restore or delete its collection"
+                    )
                 page = TreePage(decode_node(data)[0], data, checksum)
                 self._cache.put(key, page)
                 self._add_loaded(key, page)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import Any
 
@@ -348,3 +348,129 @@ def test_the_sweeper_survives_errors_and_deletes_pages_that_other_gateways_left(
         assert task.cancel()
 
     virtual_time.run(scenario())
+
+
+# --- sweeping while keys are lost and put back
+
+
+def contents(redis: Commands) -> dict[bytes, bytes]:
+    return {key: record.value for key, record in redis.client.records.items()}
+
+
+def put_back(redis: Commands, old: dict[bytes, bytes]) -> None:
+    """Makes the keys equal to `old` at one moment, as on a prefix that is read-only meanwhile."""
+    now = contents(redis)
+    for key in now.keys() | old.keys():
+        if now.get(key) != old.get(key):
+            redis.client.write(key, old.get(key))
+
+
+async def sweep_around(redis: Commands, turns: int, event: Callable[[], object]) -> None:
+    """Sweeps, and lets `event` happen after `turns` turns of the event loop."""
+    sweeping = asyncio.create_task(sweeper.sweep(redis.client, b"redis/0/"))
+    for _ in range(turns):
+        await asyncio.sleep(0)
+    event()
+    await sweeping
+
+
+@pytest.fixture
+def small_steps(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sweeper, "_DELETES_PER_STEP", 2)
+
+
+@pytest.mark.parametrize("meanwhile", ["EXISTS b", "SET b other"])
+async def test_pages_outlive_a_root_that_a_recovery_has_lost(
+    redis: Commands, meanwhile: str
+) -> None:
+    await redis("RPUSH a", *ELEMENTS)
+    await redis("RENAME a b")
+    backup = contents(redis)
+    redis.client.recover(lost=[b"redis/0/b"])
+    await redis(meanwhile)
+    await sweep(redis)
+    redis.client.write(b"redis/0/b", backup[b"redis/0/b"])
+    assert await redis("LRANGE b 0 -1") == ELEMENTS
+
+
+async def test_pages_outlive_a_rename_of_which_a_recovery_has_kept_half(redis: Commands) -> None:
+    await redis("RPUSH a", *ELEMENTS)
+    await redis("RENAME a b")
+    registry = {key: redis.client.records[key] for key in stored(redis)}
+    await redis("RENAME b c")
+    redis.client.records |= registry
+    redis.client.recover()
+    await sweep(redis)
+    assert await redis("LRANGE c 0 -1") == ELEMENTS
+
+
+@pytest.mark.usefixtures("written_ahead")
+async def test_a_garbage_list_from_before_a_recovery_is_not_trusted(redis: Commands) -> None:
+    await redis("RPUSH a", *ELEMENTS)
+    await redis("RENAME a b")
+    old_root = redis.client.records[b"redis/0/b"]
+    await redis("LPUSH b", *ELEMENTS)
+    redis.client.records[b"redis/0/b"] = old_root
+    redis.client.recover()
+    await sweep(redis)
+    assert await redis("LRANGE b 0 -1") == ELEMENTS
+
+
+async def test_collections_that_are_deleted_after_a_recovery_are_swept(redis: Commands) -> None:
+    for name in "ab":
+        await redis("RPUSH", name, *ELEMENTS)
+    await redis("RENAME b renamed")
+    redis.client.recover()
+    await redis("DEL a")
+    await sweep(redis)
+    await redis("DEL renamed")
+    await sweep(redis)
+    assert not redis.client.records
+
+
+async def test_a_recovery_during_a_sweep_keeps_the_pages(redis: Commands) -> None:
+    for name in "ab":
+        await redis("RPUSH", name, *ELEMENTS)
+        await redis("RENAME", name, name * 2)
+    before = stored(redis)
+    await sweep_around(redis, 2, lambda: redis.client.recover([b"redis/0/aa", b"redis/0/bb"]))
+    assert stored(redis) == before
+
+
+@pytest.mark.usefixtures("small_steps", "written_ahead")
+@pytest.mark.parametrize("mistake", ["DEL l", "LTRIM l 0 300"])
+async def test_a_sweep_stops_at_whichever_moment_a_restore_puts_a_collection_back(
+    redis: Commands, mistake: str
+) -> None:
+    await redis("RPUSH l", *ELEMENTS[:1500])
+    backup = contents(redis)
+    for turns in range(45):
+        await redis(mistake)
+        await sweep_around(redis, turns, lambda: put_back(redis, backup))
+        assert contents(redis) == backup
+
+
+@pytest.mark.usefixtures("small_steps")
+async def test_a_sweep_stops_at_whichever_moment_a_mirror_starts(redis: Commands) -> None:
+    await redis("RPUSH l", *ELEMENTS[:1500])
+    await redis("DEL l")
+    deleted = contents(redis)
+    without_root = deleted | {STATE_KEY_SUFFIX: b"{}"}
+    for turns in range(45):
+        put_back(redis, deleted)
+        await sweep_around(redis, turns, lambda: put_back(redis, without_root))
+        assert contents(redis) == without_root
+
+
+async def test_cached_pages_do_not_outlast_a_restore() -> None:
+    redis = Commands()
+    await redis("RPUSH l", *ELEMENTS)
+    backup = contents(redis)
+    await redis("LSET l 1000 newer")
+    await redis("RPUSH other", *ELEMENTS[::-1])
+    newer_keys = stored(redis) - backup.keys()
+    put_back(redis, backup)
+    assert await redis("LRANGE l 0 -1") == ELEMENTS
+    await redis("RPUSH other", *ELEMENTS)
+    assert not newer_keys & stored(redis)
+    assert await redis("LRANGE other 0 -1") == ELEMENTS
