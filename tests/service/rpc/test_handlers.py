@@ -21,6 +21,7 @@ from kvstore.service.admin.admin_service import AdminService
 from kvstore.service.admin.backup_service import BackupService
 from kvstore.service.admin.joining import JoinService
 from kvstore.service.admin.move_ends import MoveEndReporter
+from kvstore.service.admin.read_only_service import ReadOnlyService
 from kvstore.service.admin.rejoin import RejoinService
 from kvstore.service.admin.reshaping import ReshapeService
 from kvstore.service.admin.revision_service import RevisionService
@@ -49,6 +50,7 @@ from tests.service.local_server import LocalServer, link_of
                 MoveEndReporter,
                 BackupService,
                 RevisionService,
+                ReadOnlyService,
                 AccessService,
                 MetricsCalls,
             ),
