@@ -88,8 +88,11 @@ class Services:
             host.replicas,
             lambda _mark: host.fail(NodeFrozen("`kvstore recover` has frozen it")),
         )
+        snapshots = SnapshotCalls(
+            view, self.intent_resolver, dependencies.random, user_clients.for_caller
+        )
         methods = [
-            self.kv_service.handler(SnapshotCalls(view, self.intent_resolver, dependencies.random)),
+            self.kv_service.handler(snapshots),
             self._build_admin_service(),
             backups.handler(),
             peers.service(host.on_peer_connected, host.receive).handler(),

@@ -41,11 +41,8 @@ from kvstore.client.snapshot.views import CALLS_MAX, KEYS_AT_ONCE, SnapshotViews
 from kvstore.client.values import value_of
 from kvstore.cluster.ids import PartitionId
 from kvstore.cluster.partition.map import ClusterMap
-from kvstore.codec.byteslist import decode_optional_list
-from kvstore.codec.read_level import encode_level_read
 from kvstore.codec.record import Record, decode_record
 from kvstore.errors import HistoryGone
-from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 
 
 class Entry(NamedTuple):
@@ -114,10 +111,7 @@ class Mark:
         """Reads as many of `keys` as fit into one response, and removes them from the list."""
         asked = keys[: -KEYS_AT_ONCE - 1 : -1]
         _dispatcher, deadline_s = await self._core.begin(None)
-        body = encode_level_read(self._views.snapshot_id, asked)
-        kind = pb.SECTION_KIND_SNAPSHOT_READ
-        result = await self._views._read(PartitionId(partition), kind, body, deadline_s)
-        records = decode_optional_list(result)[0]
+        records = await self._views.first_records(PartitionId(partition), asked, deadline_s)
         del keys[len(keys) - len(records) :]
         return [
             self._entry(key, partition, None if record is None else decode_record(record))

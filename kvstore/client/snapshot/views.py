@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from random import Random
 from typing import Final
 
@@ -50,19 +50,32 @@ class SnapshotViews:
     Each attempt to take a snapshot has its own instance.
     """
 
-    def __init__(self, dispatcher: Dispatcher, random: Random) -> None:
-        """Generates a snapshot id, and assigns each partition to its presumed leader."""
+    def __init__(
+        self,
+        dispatcher: Dispatcher,
+        random: Random,
+        snapshot_id: int = 0,
+        nodes: Mapping[PartitionId, NodeInfo] | None = None,
+    ) -> None:
+        """Describes the snapshot `snapshot_id`, whose views are on `nodes`. By default, generates a
+        new id, and assigns each partition to its presumed leader."""
+        if nodes is None:
+            partitions = map(PartitionId, range(dispatcher.partitions))
+            nodes = {each: dispatcher.routing.presumed_leader(each) for each in partitions}
         self.dispatcher: Final = dispatcher
-        self.snapshot_id: Final = random.getrandbits(63) + 1
+        self.snapshot_id: Final = snapshot_id or random.getrandbits(63) + 1
         self.partitions: Final[dict[NodeInfo, list[PartitionId]]] = {}
         """The partitions whose views are on each node."""
-        self.nodes: Final[dict[PartitionId, NodeInfo]] = {}
-        for partition in map(PartitionId, range(dispatcher.partitions)):
-            node = self.nodes[partition] = dispatcher.routing.presumed_leader(partition)
+        self.nodes: Final = nodes
+        for partition, node in nodes.items():
             self.partitions.setdefault(node, []).append(partition)
+        self.indexes: Final[dict[int, int]] = {}
+        """The last log entry that each partition's view contains."""
         self.revisions: Final[dict[int, int]] = {}
         self.clocks_ms: Final[dict[int, int]] = {}
         """The clock of each partition at the snapshot's moment, by which TTLs are measured."""
+        self.coordinator: NodeInfo | None = None
+        """The node that has taken the snapshot; None if this client has run the steps itself."""
         self._random = random
         self._slots = asyncio.Semaphore(CALLS_MAX)
         self._keep_alive_task: asyncio.Task[None] | None = None
@@ -75,20 +88,34 @@ class SnapshotViews:
     ) -> pb.SnapshotResponse:
         """Asks `node` to perform `step`. Raises CallFailed or ClientClosed."""
         self.dispatcher._check_open()
-        request = pb.SnapshotRequest(
-            cluster_id=self.dispatcher.routing.header[0],
-            step=step,
-            snapshot_id=self.snapshot_id,
-            partition_ids=self.partitions[node],
-            ticket=ticket,
-        )
+        request = self._request(step)
+        request.partition_ids.extend(self.partitions[node])
+        request.ticket = ticket
         connection = self.dispatcher.connections.to(node.address)
         return await connection.call(SNAPSHOT, request, timeout_s)
 
-    async def _broadcast(self, step: pb.SnapshotStep, timeout_s: float) -> None:
-        """Sends `step` to all nodes and ignores failures, which the next read reports."""
+    def _request(self, step: pb.SnapshotStep) -> pb.SnapshotRequest:
+        cluster_id = self.dispatcher.routing.header[0]
+        return pb.SnapshotRequest(cluster_id=cluster_id, step=step, snapshot_id=self.snapshot_id)
+
+    def record_opened(
+        self, partitions: Sequence[PartitionId], response: pb.SnapshotResponse
+    ) -> None:
+        """Records the positions of the views of `partitions`, which `response` reports."""
+        self.indexes.update(zip(partitions, response.indexes, strict=True))
+        self.revisions.update(zip(partitions, response.revisions, strict=True))
+        self.clocks_ms.update(zip(partitions, response.clocks_ms, strict=True))
+        # Later session reads must see nothing older than the snapshot.
+        for partition in partitions:
+            self.dispatcher.routing.raise_floor(partition, self.indexes[partition])
+
+    async def _broadcast(self, step: pb.SnapshotStep, timeout_s: float) -> list[NodeInfo]:
+        """Sends `step` to all nodes, and returns those that failed, which the next read reports."""
         sent = [self.send(node, step, timeout_s) for node in self.partitions]
-        await asyncio.gather(*sent, return_exceptions=True)
+        outcomes = zip(
+            self.partitions, await asyncio.gather(*sent, return_exceptions=True), strict=True
+        )
+        return [node for node, outcome in outcomes if isinstance(outcome, BaseException)]
 
     def keep_alive(self) -> None:
         """Keeps the snapshot open on the nodes until `close`, or until the client is closed."""
@@ -106,7 +133,14 @@ class SnapshotViews:
         self._is_closed = True
         if self._keep_alive_task is not None:
             self._keep_alive_task.cancel()
-        await self._broadcast(pb.SNAPSHOT_STEP_CLOSE, CLOSE_S)
+        missed = await self._broadcast(pb.SNAPSHOT_STEP_CLOSE, CLOSE_S)
+        if missed and self.coordinator is not None and not self.dispatcher.closed:
+            # Otherwise views would pile up on a node that only the coordinator can reach.
+            request = self._request(pb.SNAPSHOT_STEP_CLOSE)
+            request.forward_to.extend([node.replica for node in missed])
+            connection = self.dispatcher.connections.to(self.coordinator.address)
+            with contextlib.suppress(CallFailed):
+                await connection.call(SNAPSHOT, request, CLOSE_S)
 
     # --- reads
 
@@ -125,10 +159,17 @@ class SnapshotViews:
         """
         records: list[bytes | None] = []
         while chunk := keys[len(records) : len(records) + KEYS_AT_ONCE]:
-            body = encode_level_read(self.snapshot_id, chunk)
-            result = await self._read(partition, pb.SECTION_KIND_SNAPSHOT_READ, body, deadline_s)
-            records += decode_optional_list(result)[0]
+            records += await self.first_records(partition, chunk, deadline_s)
         return records
+
+    async def first_records(
+        self, partition: PartitionId, keys: Sequence[bytes], deadline_s: float
+    ) -> list[bytes | None]:
+        """Like `records`, but with one request: returns the records of as many of the first `keys`
+        as fit in a response, and at least one."""
+        body = encode_level_read(self.snapshot_id, keys[:KEYS_AT_ONCE])
+        result = await self._read(partition, pb.SECTION_KIND_SNAPSHOT_READ, body, deadline_s)
+        return decode_optional_list(result)[0]
 
     async def _read(
         self, partition: PartitionId, kind: int, body: bytes, deadline_s: float

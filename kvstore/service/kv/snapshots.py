@@ -11,6 +11,7 @@ import math
 from collections.abc import Callable, Sequence
 from random import Random
 
+from kvstore.client import AsyncClient
 from kvstore.cluster.ids import GroupId, Index, group_of
 from kvstore.codec.limits import check_versioned_rules
 from kvstore.control.intent_resolver import IntentResolver
@@ -20,6 +21,7 @@ from kvstore.replica.reads.cluster_snapshots import PAUSE_S_MAX, LocalSnapshot
 from kvstore.replica.requests import ReadRequest, SectionResult, SectionStatus
 from kvstore.service.auth.caller_context import current_restricted_rights, current_user
 from kvstore.service.kv.batch import BatchReply, validate_partition
+from kvstore.service.kv.snapshot_coordinator import SnapshotCoordinator
 from kvstore.service.node_view import NodeView
 from kvstore.service.rpc.handlers import Context, require_cluster, time_left_s
 
@@ -28,8 +30,16 @@ class SnapshotCalls:
     """Serves the steps by which a client takes a cluster-wide snapshot (pause writes, open views,
     resume), for the partitions that this node leads."""
 
-    def __init__(self, view: NodeView, resolver: IntentResolver, random: Random) -> None:
+    def __init__(
+        self,
+        view: NodeView,
+        resolver: IntentResolver,
+        random: Random,
+        caller_client: Callable[[], AsyncClient],
+    ) -> None:
+        """`caller_client` returns the client that acts for the current caller."""
         self._view = view
+        self._coordinator = SnapshotCoordinator(caller_client)
         self._snapshots = view.host.cluster_snapshots
         self._resolver = resolver
         self._random = random
@@ -40,6 +50,9 @@ class SnapshotCalls:
         check_versioned_rules(self._view.cluster_level, "a snapshot")
         user, left_s = current_user(), time_left_s(context)
         match request.step:
+            case pb.SNAPSHOT_STEP_TAKE:
+                _require_readable_keys()
+                return await self._coordinator.take(user, left_s, has_waited=request.has_waited)
             case pb.SNAPSHOT_STEP_CHECK:
                 return await self._check(user, self._groups(request), left_s)
             case pb.SNAPSHOT_STEP_PAUSE:
@@ -52,17 +65,15 @@ class SnapshotCalls:
                 self._snapshots.keep_alive(user, request.snapshot_id)
             case pb.SNAPSHOT_STEP_CLOSE:
                 self._snapshots.release(user, request.snapshot_id)
+                if replicas := set(request.forward_to):
+                    await self._coordinator.forward_close(request.snapshot_id, replicas, left_s)
             case _:
                 raise InvalidArgument(f"step is {request.step}; it must be a SnapshotStep")
         return pb.SnapshotResponse()
 
     def _groups(self, request: pb.SnapshotRequest) -> list[GroupId]:
         """Returns the groups to pause. Raises PermissionDenied and InvalidArgument."""
-        rights = current_restricted_rights()
-        if rights is not None and rights.reads.is_empty:
-            raise PermissionDenied(
-                f"user {current_user()} may read no keys, so may not take a snapshot"
-            )
+        _require_readable_keys()
         numbers, partitions = request.partition_ids, self._view.partitions
         if not numbers or len(set(numbers)) < len(numbers):
             raise InvalidArgument("partition_ids must name one partition or more, each once")
@@ -138,6 +149,14 @@ class SnapshotCalls:
 
     def _ticks(self, seconds: float) -> int:
         return math.ceil(seconds * 1000 / self._view.tick_ms)
+
+
+def _require_readable_keys() -> None:
+    rights = current_restricted_rights()
+    if rights is not None and rights.reads.is_empty:
+        raise PermissionDenied(
+            f"user {current_user()} may read no keys, so may not take a snapshot"
+        )
 
 
 async def _run_empty_reads(

@@ -9,7 +9,7 @@ from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from tests.simulation.stage import Holds, Program, Stage
 
 CHECK, PAUSE, OPEN = pb.SNAPSHOT_STEP_CHECK, pb.SNAPSHOT_STEP_PAUSE, pb.SNAPSHOT_STEP_OPEN
-RESUME, KEEP = pb.SNAPSHOT_STEP_RESUME, pb.SNAPSHOT_STEP_KEEP
+RESUME, KEEP, TAKE = pb.SNAPSHOT_STEP_RESUME, pb.SNAPSHOT_STEP_KEEP, pb.SNAPSHOT_STEP_TAKE
 
 
 def is_step(request: Any, step: int) -> bool:

@@ -18,6 +18,8 @@ from kvstore.storage.state.intents import Intent
 from tests.simulation.snapshots.steps import OPEN, PAUSE, RESUME, at, attempts, read_snapshot, sent
 from tests.simulation.stage import Stage, key_in, replica_of
 
+pytestmark = pytest.mark.usefixtures("client_runs_steps")
+
 FIRST, LAST = key_in(0), key_in(3)
 """A transaction over both prepares in the partition of FIRST, and commits in that of LAST."""
 

@@ -78,6 +78,7 @@ def test_a_snapshot_delays_writes_for_under_50_ms(stage: Stage) -> None:
 
 
 @pytest.mark.parametrize("step", [OPEN, RESUME])
+@pytest.mark.usefixtures("client_runs_steps")
 def test_a_dead_client_delays_writes_for_under_a_second(stage: Stage, step: int) -> None:
     writer, reader = Writer(stage, 0, 3), stage.program()
     reader.start_until(read_snapshot(reader.kv), at(step))
@@ -87,6 +88,7 @@ def test_a_dead_client_delays_writes_for_under_a_second(stage: Stage, step: int)
 
 
 @pytest.mark.parametrize("how", ["kill", "crash"])
+@pytest.mark.usefixtures("client_runs_steps")
 def test_a_dead_node_delays_writes_on_others_for_under_a_second(stage: Stage, how: str) -> None:
     victim = stage.leader(0)
     elsewhere = next(each for each in range(4) if stage.leader(each) is not victim)
@@ -98,6 +100,7 @@ def test_a_dead_node_delays_writes_on_others_for_under_a_second(stage: Stage, ho
     assert stage.result(reading)
 
 
+@pytest.mark.usefixtures("client_runs_steps")
 def test_a_cluster_without_a_leader_is_not_paused(stage: Stage) -> None:
     reader = stage.program()
     for node in stage.cluster.nodes[1:]:
@@ -107,6 +110,7 @@ def test_a_cluster_without_a_leader_is_not_paused(stage: Stage) -> None:
     assert attempts(reader) == 0
 
 
+@pytest.mark.usefixtures("client_runs_steps")
 def test_a_cancelled_snapshot_ends_its_pause_at_once(stage: Stage) -> None:
     writer, reader = Writer(stage, 0), stage.program()
     reader.start_until(read_snapshot(reader.kv), at(OPEN)).cancel()
@@ -136,6 +140,7 @@ def test_continuous_snapshots_leave_writers_four_fifths_of_their_rate(
         assert take is pause_ignoring_cooldown or min(map(len, taken)) >= 3, "no client is starved"
 
 
+@pytest.mark.usefixtures("client_runs_steps")
 def test_after_a_long_pause_a_snapshot_waits_for_the_cooldown_or_reports_why_it_fails(
     stage: Stage,
 ) -> None:
@@ -148,6 +153,7 @@ def test_after_a_long_pause_a_snapshot_waits_for_the_cooldown_or_reports_why_it_
     assert reader.run(read_snapshot(reader.kv, TIMEOUT_S_DEFAULT)) == {}
 
 
+@pytest.mark.usefixtures("client_runs_steps")
 def test_concurrent_snapshots_share_one_pause(stage: Stage) -> None:
     readers = [stage.program() for _ in range(3)]
     readings = [each.start_until(read_snapshot(each.kv), at(PAUSE)) for each in readers]

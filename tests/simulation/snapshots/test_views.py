@@ -33,7 +33,7 @@ from kvstore.proof.simulation.clients.permission_tester import PermissionTester
 from kvstore.replica.reads.cluster_snapshots import AGE_S_MAX, IDLE_S_MAX, SNAPSHOTS_MAX
 from kvstore.replica.space import Space
 from kvstore.security.access import Role
-from tests.simulation.snapshots.steps import CHECK, attempts, open_snapshots, read_snapshot, sent
+from tests.simulation.snapshots.steps import TAKE, attempts, open_snapshots, read_snapshot, sent
 from tests.simulation.stage import Program, Stage, a_stage, key_in, replica_of
 
 KEYS = [key_in(partition) for partition in range(4)]
@@ -152,7 +152,7 @@ def test_snapshots_wait_for_the_end_of_an_upgrade(
     program = stage.program()
     with pytest.raises(Unavailable, match=r"a snapshot needs .* finish the upgrade"):
         program.run(read_snapshot(program.kv, 0.5))
-    assert bool(sent(program, CHECK)) is (refuser == "node")
+    assert bool(sent(program, TAKE)) is (refuser == "node")
     assert attempts(program) == 0
 
 

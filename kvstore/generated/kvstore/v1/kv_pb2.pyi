@@ -54,6 +54,7 @@ class SnapshotStep(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     SNAPSHOT_STEP_RESUME: _ClassVar[SnapshotStep]
     SNAPSHOT_STEP_KEEP: _ClassVar[SnapshotStep]
     SNAPSHOT_STEP_CLOSE: _ClassVar[SnapshotStep]
+    SNAPSHOT_STEP_TAKE: _ClassVar[SnapshotStep]
 SECTION_KIND_UNSPECIFIED: SectionKind
 SECTION_KIND_WRITE: SectionKind
 SECTION_KIND_READ: SectionKind
@@ -89,6 +90,7 @@ SNAPSHOT_STEP_OPEN: SnapshotStep
 SNAPSHOT_STEP_RESUME: SnapshotStep
 SNAPSHOT_STEP_KEEP: SnapshotStep
 SNAPSHOT_STEP_CLOSE: SnapshotStep
+SNAPSHOT_STEP_TAKE: SnapshotStep
 
 class BatchRequest(_message.Message):
     __slots__ = ("cluster_id", "map_epoch", "partition_ids", "kinds", "bodies", "traced")
@@ -658,21 +660,25 @@ class PartitionEvents(_message.Message):
     def __init__(self, status: _Optional[_Union[PartitionEvents.Status, str]] = ..., events: _Optional[_Iterable[bytes]] = ..., through_revision: _Optional[int] = ..., through_index: _Optional[int] = ..., since_revision: _Optional[int] = ..., leader: _Optional[int] = ..., applied_index: _Optional[int] = ...) -> None: ...
 
 class SnapshotRequest(_message.Message):
-    __slots__ = ("cluster_id", "step", "snapshot_id", "partition_ids", "ticket")
+    __slots__ = ("cluster_id", "step", "snapshot_id", "partition_ids", "ticket", "has_waited", "forward_to")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     STEP_FIELD_NUMBER: _ClassVar[int]
     SNAPSHOT_ID_FIELD_NUMBER: _ClassVar[int]
     PARTITION_IDS_FIELD_NUMBER: _ClassVar[int]
     TICKET_FIELD_NUMBER: _ClassVar[int]
+    HAS_WAITED_FIELD_NUMBER: _ClassVar[int]
+    FORWARD_TO_FIELD_NUMBER: _ClassVar[int]
     cluster_id: str
     step: SnapshotStep
     snapshot_id: int
     partition_ids: _containers.RepeatedScalarFieldContainer[int]
     ticket: int
-    def __init__(self, cluster_id: _Optional[str] = ..., step: _Optional[_Union[SnapshotStep, str]] = ..., snapshot_id: _Optional[int] = ..., partition_ids: _Optional[_Iterable[int]] = ..., ticket: _Optional[int] = ...) -> None: ...
+    has_waited: bool
+    forward_to: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, cluster_id: _Optional[str] = ..., step: _Optional[_Union[SnapshotStep, str]] = ..., snapshot_id: _Optional[int] = ..., partition_ids: _Optional[_Iterable[int]] = ..., ticket: _Optional[int] = ..., has_waited: bool = ..., forward_to: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class SnapshotResponse(_message.Message):
-    __slots__ = ("leaders", "problem", "wait_ms", "ticket", "indexes", "revisions", "clocks_ms")
+    __slots__ = ("leaders", "problem", "wait_ms", "ticket", "indexes", "revisions", "clocks_ms", "snapshot_id")
     LEADERS_FIELD_NUMBER: _ClassVar[int]
     PROBLEM_FIELD_NUMBER: _ClassVar[int]
     WAIT_MS_FIELD_NUMBER: _ClassVar[int]
@@ -680,6 +686,7 @@ class SnapshotResponse(_message.Message):
     INDEXES_FIELD_NUMBER: _ClassVar[int]
     REVISIONS_FIELD_NUMBER: _ClassVar[int]
     CLOCKS_MS_FIELD_NUMBER: _ClassVar[int]
+    SNAPSHOT_ID_FIELD_NUMBER: _ClassVar[int]
     leaders: _containers.RepeatedScalarFieldContainer[int]
     problem: str
     wait_ms: int
@@ -687,4 +694,5 @@ class SnapshotResponse(_message.Message):
     indexes: _containers.RepeatedScalarFieldContainer[int]
     revisions: _containers.RepeatedScalarFieldContainer[int]
     clocks_ms: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, leaders: _Optional[_Iterable[int]] = ..., problem: _Optional[str] = ..., wait_ms: _Optional[int] = ..., ticket: _Optional[int] = ..., indexes: _Optional[_Iterable[int]] = ..., revisions: _Optional[_Iterable[int]] = ..., clocks_ms: _Optional[_Iterable[int]] = ...) -> None: ...
+    snapshot_id: int
+    def __init__(self, leaders: _Optional[_Iterable[int]] = ..., problem: _Optional[str] = ..., wait_ms: _Optional[int] = ..., ticket: _Optional[int] = ..., indexes: _Optional[_Iterable[int]] = ..., revisions: _Optional[_Iterable[int]] = ..., clocks_ms: _Optional[_Iterable[int]] = ..., snapshot_id: _Optional[int] = ...) -> None: ...

@@ -223,7 +223,8 @@ class KVServicer(object):
 
     def Snapshot(self, request, context):
         """Performs one step of taking a snapshot of the whole cluster (docs/snapshots.md). Used by the
-        client library. Must be sent to the node that leads the partitions. Needs feature level 2.
+        client library. Most steps must be sent to the node that leads the partitions. Needs feature
+        level 2.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')

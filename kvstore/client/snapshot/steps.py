@@ -1,0 +1,101 @@
+"""The steps of one attempt at a cluster snapshot: check, pause, open, resume (docs/snapshots.md).
+
+Each step begins only after all nodes have completed the previous one. The functions raise
+AttemptFailed, after which the next attempt needs a new snapshot id.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping
+from typing import Final
+
+from kvstore.client.scan.range_ops import all_or_first_error
+from kvstore.client.snapshot.views import SnapshotViews
+from kvstore.client.transport.retry import AttemptFailure, RetryVerdict, classify_error
+from kvstore.cluster.ids import ReplicaId
+from kvstore.cluster.partition.map import NodeInfo
+from kvstore.generated.kvstore.v1 import kv_pb2 as pb
+from kvstore.net.status import CallFailed
+
+STEP_S_MAX: Final = 2.0
+"""The timeout of one step. Nodes resume writes sooner than this, whatever the caller does."""
+
+
+class AttemptFailed(Exception):
+    """An attempt to take a snapshot has failed, and has left nothing open."""
+
+    def __init__(self, failure: AttemptFailure) -> None:
+        super().__init__(failure.detail)
+        self.failure = failure
+
+
+async def check_leaders(views: SnapshotViews, deadline_s: float) -> float:
+    """Asks all leaders how long the user must wait before their writes may be paused.
+
+    Returns the longest wait. Even if one node fails, this function awaits the responses of
+    all the others, because any of them may report a leader change.
+    """
+    checks = [_check_node(views, node, deadline_s) for node in views.partitions]
+    waits_s: list[float] = []
+    for outcome in await asyncio.gather(*checks, return_exceptions=True):
+        if isinstance(outcome, BaseException):
+            raise outcome
+        waits_s.append(outcome)
+    return max(waits_s)
+
+
+async def _check_node(views: SnapshotViews, node: NodeInfo, deadline_s: float) -> float:
+    dispatcher, partitions = views.dispatcher, views.partitions[node]
+    try:
+        response = await _send(views, node, pb.SNAPSHOT_STEP_CHECK, deadline_s)
+    except AttemptFailed as problem:
+        if problem.failure.verdict in (RetryVerdict.AGAIN, RetryVerdict.UNKNOWN):
+            for partition in partitions:
+                dispatcher.routing.avoid_replica(partition, node.replica)
+        raise
+    leaders = dict(zip(partitions, map(ReplicaId, response.leaders), strict=True))
+    for partition, leader in leaders.items():
+        if leader != node.replica:
+            dispatcher.routing.avoid_replica(partition, node.replica)
+    dispatcher.learn_leaders(leaders)
+    if response.problem:
+        raise AttemptFailed(AttemptFailure(f"{node.node_id} ({node.address}): {response.problem}"))
+    return response.wait_ms / 1000
+
+
+async def pause_and_open(views: SnapshotViews, deadline_s: float) -> None:
+    """Pauses writes, opens the views and resumes writes. Closes the snapshot if that fails."""
+    try:
+        paused = await _on_all_nodes(views, pb.SNAPSHOT_STEP_PAUSE, deadline_s, {})
+        tickets = {node: response.ticket for node, response in paused.items()}
+        opened = await _on_all_nodes(views, pb.SNAPSHOT_STEP_OPEN, deadline_s, tickets)
+        await _on_all_nodes(views, pb.SNAPSHOT_STEP_RESUME, deadline_s, tickets)
+    except (Exception, asyncio.CancelledError):
+        await views.close()
+        raise
+    for node, response in opened.items():
+        views.record_opened(views.partitions[node], response)
+
+
+async def _on_all_nodes(
+    views: SnapshotViews, step: pb.SnapshotStep, deadline_s: float, tickets: Mapping[NodeInfo, int]
+) -> dict[NodeInfo, pb.SnapshotResponse]:
+    """Performs `step` on all nodes concurrently, and returns their responses.
+
+    Raises the first error without waiting for the other nodes, because the cluster's writes
+    may be paused in the meantime.
+    """
+    nodes = views.partitions
+    sent = (_send(views, node, step, deadline_s, tickets.get(node, 0)) for node in nodes)
+    return dict(zip(nodes, await all_or_first_error(sent), strict=True))
+
+
+async def _send(
+    views: SnapshotViews, node: NodeInfo, step: pb.SnapshotStep, deadline_s: float, ticket: int = 0
+) -> pb.SnapshotResponse:
+    timeout_s = min(STEP_S_MAX, max(0.001, deadline_s - views.dispatcher.loop.time()))
+    try:
+        return await views.send(node, step, timeout_s, ticket)
+    except CallFailed as problem:
+        raise AttemptFailed(classify_error(problem, f"{node.node_id} ({node.address})")) from None
