@@ -120,7 +120,12 @@ def _methods(source: ast.ClassDef) -> Iterator[Function]:
 
 def _method(method: Function, delegate: str) -> str:
     returns = "" if method.returns is None else ast.unparse(method.returns)
-    wrapper = "self._background.run({})" if isinstance(method, ast.AsyncFunctionDef) else "{}"
+    wrapper = "{}"
+    if isinstance(method, ast.AsyncFunctionDef):
+        options = {each.arg for each in method.args.kwonlyargs}
+        # A call that reports progress has many steps, and its timeout is that of one step.
+        is_timed = "timeout_s" in options and "progress" not in options
+        wrapper = "self._background.run({}, timeout_s)" if is_timed else "self._background.run({})"
     for name, (other, its_wrapper) in _FOR_THREADS.items():
         if re.match(rf"{name}\b", returns):
             method.returns = ast.parse(returns.replace(name, other), mode="eval").body
@@ -134,7 +139,8 @@ def _method(method: Function, delegate: str) -> str:
             call += f"({', '.join(_passed_on(method.args))})"
         body = f"return {wrapper.format(call)}"
         if method.name in _ON_ONE_KEY:
-            body = f"return self._run_key_call(lambda client: {call.replace(delegate, 'client')})"
+            job = f"lambda client: {call.replace(delegate, 'client')}"
+            body = f"return self._run_key_call({job}, timeout_s)"
         if "_derive" in wrapper:  # `_derive` cannot declare its return type
             gives = ast.unparse(method.returns or ast.Constant(None))
             body = f"view: {gives} = {wrapper.format(call)}\nreturn view"

@@ -6,7 +6,7 @@ and doubling P splits each range in two: partition i becomes 2·i and 2·i + 1.
 
 from __future__ import annotations
 
-from typing import Final
+from typing import Any, Final
 
 from kvstore.cluster.ids import PartitionId
 
@@ -20,7 +20,10 @@ def partition_of_hash(hash64: int, partitions: int) -> PartitionId:
 
     Does not validate its arguments, because it runs for every key.
     """
-    return PartitionId((hash64 * partitions) >> HASH_BITS)
+    # Python runs signal handlers while it multiplies large integers. If a handler raises, mypyc's
+    # arithmetic for `int` aborts the process, whereas that for `Any` passes the exception on.
+    large: Any = hash64
+    return PartitionId((large * partitions) >> HASH_BITS)
 
 
 def range_of_partition(partition: PartitionId, partitions: int) -> tuple[int, int]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 from collections.abc import Callable, Iterable, Sequence
 from copy import copy
@@ -14,6 +13,7 @@ from kvstore.client.configuration import parse_environment, parse_url
 from kvstore.client.consistency import Answer, Consistency, Level, Receipt, checked_receipts
 from kvstore.client.dispatch.core import ENDPOINTS_DEFAULT, TIMEOUT_S_DEFAULT, ClientCore
 from kvstore.client.dispatch.many import get_each
+from kvstore.client.dispatch.outcomes import gather_outcomes
 from kvstore.client.dispatch.read_sections import FreshnessBound, TtlReads, read_section_for
 from kvstore.client.dispatch.sections import Section
 from kvstore.client.dispatch.tokens import merge_token, token_of
@@ -467,7 +467,7 @@ class AsyncReader(ClientView[V]):
         if found.cluster_id != cluster_id:
             raise InvalidArgument(f"the cursor is for cluster {found.cluster_id}, not {cluster_id}")
         closing = close_views(dispatcher, found.view, dispatcher.partitions)
-        await asyncio.gather(*closing, return_exceptions=True)
+        await gather_outcomes(closing)
 
     async def count(
         self,

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeVar, overload
 
+from kvstore.client.interrupts import is_interrupt
 from kvstore.codec.byteslist import CodecError
 from kvstore.codec.record import Record, decode_record, record_value
 from kvstore.errors import CorruptionError, InvalidArgument
@@ -54,6 +55,8 @@ class Codec(Generic[T]):
             data = self.encode(value)
             return data.encode() if isinstance(data, str) else data
         except Exception as problem:  # a codec may raise anything
+            if is_interrupt(problem):
+                raise
             raise InvalidArgument(f"{name} cannot be encoded: {problem}") from problem
 
     def value_of(self, key: bytes | str, record: bytes) -> T:
@@ -65,6 +68,8 @@ class Codec(Generic[T]):
         try:
             return self.decode(data)
         except Exception as problem:  # a codec may raise anything
+            if is_interrupt(problem):
+                raise
             value = "the value" if key is None else f"the value of key {key!r}"
             raise InvalidArgument(f"{value} was not stored by this codec: {problem}") from problem
 
@@ -81,6 +86,8 @@ class Codec(Generic[T]):
             try:
                 return self.decode(data)
             except Exception as problem:  # a codec may raise anything
+                if is_interrupt(problem):
+                    raise
                 return Undecodable(data, problem)
 
         return Codec(encode, decode)

@@ -17,7 +17,7 @@ from asyncio import Future
 from bisect import bisect_right
 from collections.abc import Callable, Iterable, Sequence
 from itertools import accumulate, compress
-from operator import not_
+from operator import methodcaller, not_
 from typing import Any, ClassVar, Final, Self, TypeVar
 
 from kvstore.client.consistency import Consistency, Receipt, append_receipt
@@ -46,7 +46,8 @@ PAGE_BYTES_MAX: Final = 1 << 20
 
 _STEP_FAILED: Final = bytes((StepStatus.FAILED,))
 _BUSY: Final = bytes((ChangeStatus.BUSY,))
-_done: Final[Callable[[Future[Any]], bool]] = Future.done
+_done: Final[Callable[[Future[Any]], bool]] = methodcaller("done")
+"""Not `Future.done`, because nest_asyncio replaces the class of futures."""
 
 
 class Section(ABC):

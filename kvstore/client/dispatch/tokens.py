@@ -8,12 +8,12 @@ index.
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Mapping
 from typing import Final
 
 from kvstore.client.consistency import Receipt
 from kvstore.client.dispatch.dispatcher import Dispatcher
+from kvstore.client.dispatch.outcomes import gather_outcomes
 from kvstore.client.dispatch.read_sections import IndexScans, SessionScans
 from kvstore.client.dispatch.routing import Routing
 from kvstore.client.dispatch.sections import Section
@@ -125,7 +125,7 @@ async def _fetch_indexes(
         dispatcher.query(kind, partition, EMPTY_SCAN, deadline_s, claim, receipt)
         for (partition, claim), receipt in zip(claims.items(), receipts.values(), strict=True)
     ]
-    results = await asyncio.gather(*pending, return_exceptions=True)
+    results = await gather_outcomes(pending)
     return {
         partition: result if isinstance(result, BaseException) else receipts[partition][0].index
         for partition, result in zip(claims, results, strict=True)

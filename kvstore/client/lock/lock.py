@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Final, Self
 
 from kvstore.client.lock.lock_queue import LockQueue, LockQueueHead
 from kvstore.client.lock.lock_wait import ClockPair, LockWaiter
-from kvstore.client.transport.fork import register_fork_handler
+from kvstore.client.transport.fork import register_fork_handler, reset_if_forked
 from kvstore.codec.change import Fence
 from kvstore.errors import (
     ClientClosed,
@@ -128,6 +128,7 @@ class Lock:
     @property
     def token(self) -> int:
         """The fencing token, larger than every earlier holder's. Raises LockLost if not held."""
+        reset_if_forked()
         if self._token is None:
             whose = " by this process, but by the one that it was forked from"
             raise LockLost(f"lock {self.name!r} is not held{whose * self._is_inherited}")

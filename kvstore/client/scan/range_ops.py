@@ -15,6 +15,7 @@ from typing import Any, Final, TypeVar
 from kvstore.client.consistency import Receipt
 from kvstore.client.dispatch.core import ClientCore
 from kvstore.client.dispatch.dispatcher import Dispatcher
+from kvstore.client.dispatch.outcomes import gather_outcomes
 from kvstore.client.dispatch.read_sections import ScanSection
 from kvstore.client.scan.ranges import ScanRange
 from kvstore.client.scan.scan import begin_scan, next_entries, only_key
@@ -130,7 +131,7 @@ async def _delete_page(
     for attempt in range(1, ATTEMPTS_MAX + 1):
         deadline_s = dispatcher.loop.time() + timeout_s
         writes = [dispatcher.write(_DELETE, key, b"", deadline_s, receipts) for key in page]
-        outcomes = await asyncio.gather(*writes, return_exceptions=True)
+        outcomes = await gather_outcomes(writes)
         unknown: list[bytes] = []
         for key, outcome in zip(page, outcomes, strict=True):
             if isinstance(outcome, OutcomeUnknown) and attempt < ATTEMPTS_MAX:

@@ -9,15 +9,22 @@ import asyncio
 import contextlib
 import selectors
 import socket
-import threading
+import sys
 from collections.abc import Callable, Coroutine, Generator, Iterable
 from functools import partial
 from typing import Any, Final, TypeVar
 
+from kvstore.client.dispatch.core import TIMEOUT_S_DEFAULT
+from kvstore.client.interrupts import is_interrupt
 from kvstore.client.scan.scan import AsyncScan, next_entries
-from kvstore.client.sync.handover import CallHandover
-from kvstore.client.transport.fork import redirect_to_devnull, register_fork_handler
+from kvstore.client.sync.handover import CalledFromOwnThread, CallHandover
+from kvstore.client.transport.fork import (
+    redirect_to_devnull,
+    register_fork_handler,
+    reset_if_forked,
+)
 from kvstore.errors import ClientClosed, Unavailable
+from kvstore.net.native import NativeThread, new_rlock, thread_id, unpatched
 
 T = TypeVar("T")
 
@@ -32,35 +39,48 @@ class BackgroundLoop:
     """An event loop in a daemon thread, started by the first call."""
 
     def __init__(self) -> None:
+        self.timeout_s = TIMEOUT_S_DEFAULT
+        """The timeout of calls that have none of their own."""
         self._closed = False
         self._reset()
         register_fork_handler(self, BackgroundLoop._on_fork)
 
     def _reset(self) -> None:
         # Reentrant, because the client may be garbage collected while this thread holds the lock.
-        self._lock = threading.RLock()
+        self._lock = new_rlock()
         self._selector: selectors.BaseSelector | None = None
         """The loop's selector, which has every descriptor that the loop waits for."""
         self._loop: asyncio.AbstractEventLoop | None = None
         self.handover: CallHandover | None = None
         """None until the loop is started."""
         self._stop: asyncio.Event | None = None
-        self._thread: threading.Thread | None = None
-        self.process = object()
+        self._thread: NativeThread | None = None
+        self._process = object()
+
+    @property
+    def process(self) -> object:
         """Identifies this process. A forked child gets a new object."""
+        reset_if_forked()
+        return self._process
 
     def _on_fork(self) -> None:
-        selector = self._selector
+        selector: Any = self._selector
         self._reset()
-        if isinstance(selector, selectors.EpollSelector) and (watched := selector.get_map()):
+        is_epoll = sys.platform == "linux" and hasattr(selector, "fileno")
+        if is_epoll and (watched := selector.get_map()):
             # The selector is shared, too: descriptors unregistered here would vanish in the parent.
             redirect_to_devnull([selector.fileno(), *(key.fd for key in watched.values())])
 
-    def run(self, job: Coroutine[Any, Any, T]) -> T:
-        """Runs `job` on the loop and returns its result. Interrupting the caller cancels `job`."""
+    def run(self, job: Coroutine[Any, Any, T], timeout_s: float | None = None) -> T:
+        """Runs `job` on the loop and returns its result. Interrupting the caller cancels `job`.
+
+        `timeout_s` is the timeout of `job`, which the caller enforces if the loop is blocked.
+        """
+        reset_if_forked()
         try:
-            result: T = (self.handover or self.start()).run(partial(asyncio.create_task, job))
-        except (ClientClosed, Unavailable, RuntimeError):
+            handover = self.handover or self.start()
+            result: T = handover.run(partial(asyncio.create_task, job), timeout_s)
+        except (ClientClosed, Unavailable, CalledFromOwnThread):
             job.close()  # it may not have begun
             raise
         return result
@@ -75,9 +95,9 @@ class BackgroundLoop:
 
     def call_soon(self, function: Callable[[], object]) -> None:
         """Schedules `function` on the loop, if the loop is running, and does not wait."""
-        with contextlib.suppress(RuntimeError):  # it was closed meanwhile
-            if self._loop is not None:
-                self._loop.call_soon_threadsafe(function)
+        reset_if_forked()
+        if self.handover is not None:
+            self.handover.call_soon(function)
 
     def iterate(self, source: AsyncScan[T]) -> Generator[T, None, None]:
         """Turns the async scan `source` into a blocking iterator that closes it at the end."""
@@ -106,21 +126,20 @@ class BackgroundLoop:
         """Runs `shutdown` on the loop, then stops the loop and its thread."""
         with self._lock:
             first, self._closed = not self._closed, True
-        loop, stop, thread = self._loop, self._stop, self._thread
-        if not first or loop is None or stop is None or thread is None or self.handover is None:
+        stop, thread = self._stop, self._thread
+        if not first or stop is None or thread is None or self.handover is None:
             shutdown.close()
             return
         self.handover.close()
-        ending = asyncio.run_coroutine_threadsafe(shutdown, loop)
-        if threading.current_thread() is thread:
-            # An unclosed client was collected on the loop's thread, which cannot wait for itself.
-            ending.add_done_callback(lambda _: stop.set())
-            return
-        try:
-            ending.result(_CLOSE_TIMEOUT_S)
-        finally:
-            loop.call_soon_threadsafe(stop.set)
-            thread.join(_CLOSE_TIMEOUT_S)
+        self.handover.call_soon(partial(self._shut_down, shutdown, stop))
+        # An unclosed client may be collected on the loop's thread, which cannot wait for itself.
+        if thread_id() != thread.ident:
+            thread.join(2 * _CLOSE_TIMEOUT_S)
+
+    def _shut_down(self, shutdown: Coroutine[Any, Any, None], stop: asyncio.Event) -> None:
+        self._ending = asyncio.create_task(shutdown)
+        self._ending.add_done_callback(lambda _: stop.set())
+        asyncio.get_running_loop().call_later(_CLOSE_TIMEOUT_S, stop.set)
 
     def start(self) -> CallHandover:
         """Starts the loop and its thread, unless they are running. Raises Unavailable if the
@@ -133,20 +152,16 @@ class BackgroundLoop:
             try:
                 loop, self._selector = _new_loop()
             except OSError as problem:
+                if is_interrupt(problem):
+                    raise
                 raise Unavailable(f"{problem.strerror}; nothing was done") from problem
             self._stop = asyncio.Event()
-            handover = CallHandover(loop)
-            self._thread = threading.Thread(
-                target=_run_loop,
-                args=(loop, self._stop, handover),
-                name="kvstore-client",
-                daemon=True,
-            )
+            handover = CallHandover(loop, self.timeout_s)
             try:
-                self._thread.start()
+                self._thread = NativeThread(partial(_run_loop, loop, self._stop, handover))
                 handover.loop_thread = self._thread.ident
             except BaseException:  # such as Ctrl-C; the next call starts another thread
-                loop.call_soon_threadsafe(self._stop.set)
+                handover.call_soon(self._stop.set)
                 raise
             self._loop, self.handover = loop, handover
             return handover
@@ -161,12 +176,28 @@ async def _close(scan: AsyncScan[Any]) -> None:
 def _run_loop(loop: asyncio.AbstractEventLoop, stop: asyncio.Event, handover: CallHandover) -> None:
     try:
         with asyncio.Runner(loop_factory=lambda: loop) as runner:
-            runner.run(stop.wait())
+            runner.get_loop().run_until_complete(stop.wait())
     finally:
         handover.on_loop_stopped()
 
 
-class _LazySelector(selectors.DefaultSelector):
+class _Loop(asyncio.SelectorEventLoop):
+    """An event loop that other threads can wake without losing an interrupt."""
+
+    _csock: socket.socket | None
+
+    def _write_to_self(self) -> None:
+        """Replaces asyncio's method, which ignores every OSError, even a signal handler's."""
+        wake_up = self._csock
+        try:
+            if wake_up is not None:
+                wake_up.send(b"\0")
+        except OSError as problem:
+            if is_interrupt(problem):
+                raise
+
+
+class _LazySelector(unpatched("selectors", "DefaultSelector")):  # type: ignore[misc]
     """A selector that skips most polls for I/O while the event loop has other work.
 
     Each poll releases the GIL, and the thread then has to wait to get it back.
@@ -179,7 +210,8 @@ class _LazySelector(selectors.DefaultSelector):
             self._skipped_polls += 1
             return []
         self._skipped_polls = 0
-        return super().select(timeout)
+        ready: list[tuple[selectors.SelectorKey, int]] = super().select(timeout)
+        return ready
 
 
 def _new_loop() -> tuple[asyncio.AbstractEventLoop, selectors.BaseSelector]:
@@ -189,7 +221,7 @@ def _new_loop() -> tuple[asyncio.AbstractEventLoop, selectors.BaseSelector]:
         # garbage collected.
         for end in socket.socketpair():
             end.close()
-        return asyncio.SelectorEventLoop(selector), selector
+        return _Loop(selector), selector
     except OSError:
         selector.close()
         raise

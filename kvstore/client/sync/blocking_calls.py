@@ -15,6 +15,7 @@ argument of the wrong type before the client's own validation could.
 
 from __future__ import annotations
 
+import sys
 import time
 from asyncio import Future
 from collections.abc import Callable
@@ -24,13 +25,15 @@ from typing import TYPE_CHECKING, Any, Final
 from kvstore.client.dispatch.read_sections import FreshnessBound, ReadSection
 from kvstore.client.dispatch.sections import Section, WriteSection
 from kvstore.client.dispatch.write_queue import WriteSession
+from kvstore.client.interrupts import is_interrupt
 from kvstore.client.sync.direct import DirectSockets, InDoubt, NotExecuted
+from kvstore.client.sync.waiters import green_library
 from kvstore.client.transport.retry import closed_error
 from kvstore.cluster import levels
 from kvstore.cluster.ids import PartitionId
 from kvstore.codec.byteslist import CodecError
 from kvstore.codec.results import CommandOutcome, Refusal
-from kvstore.errors import ClientClosed
+from kvstore.errors import ClientClosed, DeadlineExceeded, OutcomeUnknown
 
 if TYPE_CHECKING:
     from kvstore.client.consistency import Receipt
@@ -41,6 +44,7 @@ WARM_UP_CALLS: Final = 8
 """This many initial calls use the event loop, so short programs open no extra connections."""
 CONTENDED_S: Final = 0.1
 """For this long after two threads have called at once, all calls use the event loop."""
+_MODULES: Final = sys.modules
 
 
 class NeedsEventLoop(Exception):
@@ -82,12 +86,15 @@ class BlockingCalls:
     def _try_claim_sockets(self, now_s: float) -> bool:
         """Acquires the direct sockets for this thread, and returns whether it may use them.
 
-        Returns False for the first few calls, after a failure, and while other threads are calling.
+        Returns False for the first few calls, after a failure, while other threads are calling,
+        and in greenlets, which must not block their thread.
         """
         if self._calls < WARM_UP_CALLS:
             self._calls += 1
             return False
-        if now_s < self._contended_until_s or not self._sockets.are_usable(now_s):
+        if now_s < self._contended_until_s or now_s < self._sockets.usable_from_s:
+            return False
+        if "greenlet" in _MODULES and green_library():
             return False
         if not self._sockets.lock.acquire(False):
             self._contended_until_s = now_s + CONTENDED_S
@@ -125,7 +132,7 @@ class BlockingCalls:
 
     async def refresh(self, deadline_s: float) -> None:
         """Implements `KeyDispatcher.refresh`: blocks while the loop fetches the cluster map."""
-        self._background.run(self._dispatcher.refresh(deadline_s))
+        self._background.run(self._dispatcher.refresh(deadline_s), deadline_s - time.monotonic())
 
     def partition_of(self, key: bytes) -> PartitionId:
         """Implements `KeyDispatcher.partition_of`: returns the partition of `key`."""
@@ -141,7 +148,7 @@ class BlockingCalls:
     ) -> Any:
         """Reads the key `body` at the consistency level `kind` via the event loop, and blocks."""
         return self._run_on_loop(
-            partial(self._dispatcher.query, kind, partition, body, deadline_s, bound)
+            partial(self._dispatcher.query, kind, partition, body, deadline_s, bound), deadline_s
         )
 
     async def read(self, key: bytes, deadline_s: float) -> bytes | None:
@@ -158,7 +165,9 @@ class BlockingCalls:
         except BaseException:  # whatever a signal handler raises
             self._sockets.release_if_held()
             raise
-        record: bytes | None = self._run_on_loop(partial(self._dispatcher.read, key, deadline_s))
+        record: bytes | None = self._run_on_loop(
+            partial(self._dispatcher.read, key, deadline_s), deadline_s
+        )
         return record
 
     async def write(
@@ -187,12 +196,12 @@ class BlockingCalls:
             self._sockets.release_if_held()
             raise
         return self._run_on_loop(
-            partial(self._dispatcher.write, code, key, argument, deadline_s, receipts)
+            partial(self._dispatcher.write, code, key, argument, deadline_s, receipts), deadline_s
         )
 
-    def _run_on_loop(self, begin: Callable[[], Future[Any]]) -> Any:
+    def _run_on_loop(self, begin: Callable[[], Future[Any]], deadline_s: float) -> Any:
         background = self._background
-        return (background.handover or background.start()).run(begin)
+        return (background.handover or background.start()).run(begin, deadline_s - time.monotonic())
 
     # --- direct calls, while only one thread is calling
 
@@ -221,6 +230,8 @@ class BlockingCalls:
             result = self._sockets.send_section(self._dispatcher, partition, section, deadline_s)
             rest = section.complete(result)
         except (InDoubt, CodecError) as problem:
+            if problem.__cause__ is not None and is_interrupt(problem.__cause__):
+                raise problem.__cause__ from None  # the decoder took it for malformed data
             doubt = str(problem)
         if isinstance(rest, Refusal) and rest.outcome is CommandOutcome.FORGOTTEN:
             doubt = "the partition has forgotten the write"
@@ -250,6 +261,8 @@ class BlockingCalls:
             return section.futures[0]
 
         try:
-            return self._run_on_loop(resend)
+            return self._run_on_loop(resend, section.deadlines[0])
+        except DeadlineExceeded as problem:  # the event loop is blocked, and has not taken over
+            raise OutcomeUnknown(f"{doubt}; the write may have been applied") from problem
         except ClientClosed:
             raise closed_error(doubt) from None

@@ -9,10 +9,11 @@ call, that connection is never used again.
 from __future__ import annotations
 
 import time
+from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from threading import RLock
-from typing import TYPE_CHECKING, Final
+from math import inf
+from typing import TYPE_CHECKING, Any, Final
 
 from google.protobuf.message import DecodeError
 
@@ -20,16 +21,20 @@ from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.dispatch.lane import batch_request
 from kvstore.client.dispatch.routing import Routing
 from kvstore.client.dispatch.sections import Section
+from kvstore.client.interrupts import is_interrupt
 from kvstore.client.transport.channel import BATCH
 from kvstore.client.transport.fork import redirect_to_devnull
 from kvstore.client.transport.retry import RetryVerdict, classify_error
 from kvstore.cluster.ids import PartitionId
 from kvstore.cluster.partition.map import NodeInfo
+from kvstore.errors import KVStoreError
 from kvstore.generated.kvstore.v1 import kv_pb2
 from kvstore.net.http2.blocking import REQUEST_BYTES_MAX, BlockingConnection, NoResponse
 from kvstore.net.http2.calls import status_in
 from kvstore.net.http2.headers import decode, request_block
+from kvstore.net.native import new_rlock
 from kvstore.net.status import NODE_KEY, CallFailed
+from kvstore.security.login import RELOAD_INTERVAL_S
 from kvstore.security.tls_contexts import wrap_node_socket
 
 if TYPE_CHECKING:
@@ -75,17 +80,17 @@ class DirectSockets:
     def __init__(self, core: ClientCore, background: BackgroundLoop) -> None:
         self._core = core
         self._background = background
-        self._not_before_s = 0.0
         self._is_disabled = core.tls is not None and core.tls.files.is_optional
         """All calls use the event loop. With optional TLS, only the loop tries both protocols."""
+        self.usable_from_s = inf if self._is_disabled else 0.0
+        """No thread should try these connections before this time."""
         self._connections: dict[tuple[str, tuple[str, int]], BlockingConnection] = {}
         """Keyed by a node's address and the socket address that reaches it, maybe a proxy's."""
-        self.lock = RLock()
+        self._login_headers = core.login.headers
+        self._reload_login_s = 0.0 if core.login.may_change else None
+        """When to check the token file next; None if there is no such file."""
+        self.lock = new_rlock()
         """The lock on the connections. The thread that acquires it must call `release`."""
-
-    def are_usable(self, now_s: float) -> bool:
-        """Returns whether a thread should try these connections now."""
-        return now_s >= self._not_before_s and not self._is_disabled
 
     def release(self) -> None:
         """Releases the connections for other threads."""
@@ -107,14 +112,14 @@ class DirectSockets:
             [each.fileno() for each in self._connections.values() if each.fileno() >= 0]
         )
         self._drop_connections()
-        self.lock = RLock()
+        self.lock = new_rlock()
 
     def close(self) -> None:
         """Closes all connections.
 
         A call in progress is handed to the client's event loop, where it then fails.
         """
-        self._is_disabled = True
+        self._is_disabled, self.usable_from_s = True, inf
         for connection in list(self._connections.values()):
             connection.interrupt()
         if self.lock.acquire(blocking=False):
@@ -137,16 +142,17 @@ class DirectSockets:
         if len(request) >= REQUEST_BYTES_MAX:
             raise NotExecuted
         connection = self._connection_to(dispatcher, node)
+        headers = self._request_headers(connection, node)
         timeout_s = min(TIMEOUT_S, deadline_s - time.monotonic())
         if timeout_s <= 0:
             raise NotExecuted
         try:
-            data = _call_blocking(
-                connection, self._request_headers(connection, node), request, timeout_s
-            )
+            data = _call_blocking(connection, headers, request, timeout_s)
             response = self._decode_response(dispatcher, data, partition)
         except _FAILURES as problem:
-            self._not_before_s = time.monotonic() + COOLDOWN_S
+            if is_interrupt(problem):
+                raise
+            self._cool_down()
             raise InDoubt(f"{node.node_id} ({node.address}): {problem}") from None
         status = response.statuses[0]
         if status in _REFUSED:
@@ -157,7 +163,10 @@ class DirectSockets:
 
     def _request_headers(self, connection: BlockingConnection, node: NodeInfo) -> bytes:
         """Returns the encoded HTTP/2 headers of an RPC to `node`."""
-        more = (*self._core.login.headers, (NODE_KEY, node.node_id))
+        if self._reload_login_s is not None and time.monotonic() >= self._reload_login_s:
+            self._login_headers = self._read_files(lambda: self._core.login.headers)
+            self._reload_login_s = time.monotonic() + RELOAD_INTERVAL_S
+        more = (*self._login_headers, (NODE_KEY, node.node_id))
         return request_block(BATCH.path, connection.authority, _TIMEOUT_MS, more, connection.scheme)
 
     def _decode_response(
@@ -199,8 +208,10 @@ class DirectSockets:
             connection = self._connect(
                 dispatcher.connections.to(node.address).endpoint, peer_address
             )
-        except OSError:
-            self._not_before_s = now_s + COOLDOWN_S
+        except OSError as problem:
+            if is_interrupt(problem):
+                raise
+            self._cool_down()
             raise NotExecuted from None
         self._connections[key] = connection
         return connection
@@ -211,13 +222,32 @@ class DirectSockets:
         The connection still identifies the server by the host name in `endpoint`.
         """
         tls = self._core.tls
-        secure = None if tls is None else partial(wrap_node_socket, tls.client_context())
+        secure = None
+        if tls is not None:
+            secure = partial(wrap_node_socket, self._read_files(tls.client_context))
         host = endpoint.rpartition(":")[0].strip("[]")
         return BlockingConnection((host, peer_address[1]), _CONNECT_S, secure, peer_address[0])
+
+    def _cool_down(self) -> None:
+        self.usable_from_s = max(self.usable_from_s, time.monotonic() + COOLDOWN_S)
+
+    def _read_files(self, read: Callable[[], Any]) -> Any:
+        """Calls `read` on the event loop, and returns its result.
+
+        The readers of tokens and certificates ignore every OSError, even a signal handler's.
+        """
+        try:
+            return self._background.run(_call(read), TIMEOUT_S)
+        except KVStoreError:
+            raise NotExecuted from None
 
     def _drop_connections(self) -> None:
         while self._connections:
             self._connections.popitem()[1].close()
+
+
+async def _call(function: Callable[[], Any]) -> Any:
+    return function()
 
 
 def _leader_of(routing: Routing, partition: PartitionId) -> NodeInfo | None:

@@ -14,6 +14,9 @@ A signal handler may raise an exception between any two steps of a thread, as Ct
 interrupted thread may then fail to wake the event loop or the next thread. So a thread wakes
 the event loop whenever an exception ends its call, and every waiting thread checks for its own
 result at least every RECHECK_S.
+
+The event loop enforces the timeouts of calls. In case the loop is blocked, for example by a
+program's codec or callback, a waiting thread also checks that the loop still responds.
 """
 
 from __future__ import annotations
@@ -21,13 +24,14 @@ from __future__ import annotations
 from asyncio import AbstractEventLoop, Future, TimerHandle
 from collections import deque
 from collections.abc import Callable
-from contextlib import suppress
 from functools import partial
-from threading import Lock, RLock, get_ident
+from math import inf
 from time import monotonic
 from typing import Any, Final
 
-from kvstore.errors import ClientClosed
+from kvstore.client.sync.waiters import new_waiter
+from kvstore.errors import ClientClosed, DeadlineExceeded, KVStoreError, OutcomeUnknown
+from kvstore.net.native import new_rlock, thread_id
 
 THREAD_WAIT_S: Final = 0.002
 """How long the event loop waits for a thread to call again or to wake the next thread, which an
@@ -36,34 +40,44 @@ interrupted thread fails to do. The time counts from the last wake-up of a threa
 THREAD_WAITS_MAX: Final = 10
 """While threads keep waking each other, new calls wait at most this many times THREAD_WAIT_S."""
 RECHECK_S: Final = 0.25
+SILENCE_S_MIN: Final = 0.75
+"""An event loop that has not responded for this long counts as blocked."""
+
+
+class CalledFromOwnThread(RuntimeError):
+    """A callback on the event loop has called the blocking client, which would wait for itself."""
 
 
 class ThreadCall:
     """One call that a thread has handed to the event loop and waits for."""
 
-    __slots__ = ("arrived", "begin", "future", "is_done", "problem")
+    __slots__ = ("arrived", "begin", "future", "is_done", "problem", "result", "silence_s")
 
     def __init__(self, begin: Callable[[], Future[Any]]) -> None:
         self.begin = begin
         self.future: Future[Any] | None = None
-        """None until the event loop has started the call."""
-        self.problem: Exception | None = None
-        """The error that kept the call from starting."""
+        """None unless the call is running. The event loop must be the one to free a task, because
+        that runs a weakref callback, in which Python would ignore an interrupt."""
+        self.result: Any = None
+        self.problem: BaseException | None = None
         self.is_done = False
-        self.arrived = Lock()
+        self.silence_s = 0.0
+        """How long the thread has waited since the event loop last responded."""
+        self.arrived = new_waiter()
         """A lock that is held until the call has a result."""
-        self.arrived.acquire()
 
 
 class CallHandover:
     """The queues of calls and results between the calling threads and one event loop."""
 
-    def __init__(self, loop: AbstractEventLoop) -> None:
+    def __init__(self, loop: AbstractEventLoop, silence_s_max: float = inf) -> None:
+        """A call without a timeout fails if `loop` does not respond for `silence_s_max`."""
         self._loop = loop
+        self._silence_s_max = max(silence_s_max, SILENCE_S_MIN)
         self.loop_thread: int | None = None
         """The identity of the thread that runs `loop`."""
         # Reentrant, because a scan may be garbage collected while this thread holds the lock.
-        self._lock = RLock()
+        self._lock = new_rlock()
         self._is_closed = False
         self._submitted: deque[ThreadCall] = deque()
         """Calls that the event loop has not seen yet."""
@@ -86,19 +100,21 @@ class CallHandover:
 
     # --- threads
 
-    def run(self, begin: Callable[[], Future[Any]]) -> Any:
+    def run(self, begin: Callable[[], Future[Any]], timeout_s: Any = None) -> Any:
         """Calls `begin` on the event loop, blocks until its future is done, and returns the result.
 
-        An interrupt cancels the call.
+        An interrupt cancels the call. So does a blocked event loop, once `timeout_s` has passed.
         """
-        if get_ident() == self.loop_thread:
-            raise RuntimeError("Client must not be called from its own thread; use AsyncClient")
+        if thread_id() == self.loop_thread:
+            raise CalledFromOwnThread(
+                "Client must not be called from its own thread; use AsyncClient"
+            )
         call = ThreadCall(begin)
         try:
             self._enqueue(call)
-            return self.result(call)
+            return self.result(call, timeout_s)
         except BaseException:  # whatever a signal handler raises
-            self._call_soon(partial(self._cancel, call))
+            self.call_soon(partial(self._cancel, call))
             raise
 
     def submit(self, begin: Callable[[], Future[Any]]) -> ThreadCall:
@@ -115,27 +131,44 @@ class CallHandover:
         if not self._done:
             self._notify_loop()
 
-    def result(self, call: ThreadCall) -> Any:
+    def result(self, call: ThreadCall, timeout_s: Any = None) -> Any:
         """Waits for `call`, and returns its result or raises its error."""
-        self._wait(call)
+        self._wait(call, timeout_s)
         if call.problem is not None:
             raise call.problem
-        if call.future is None or call.future.cancelled():
+        if not call.is_done:
             raise ClientClosed("the client was closed during the call")
-        return call.future.result()
+        return call.result
 
-    def _wait(self, call: ThreadCall) -> None:
+    def _wait(self, call: ThreadCall, timeout_s: Any) -> None:
+        waited_s = 0.0  # counted in steps, so that a pause of the whole process does not count
         try:
             while not call.arrived.acquire(True, RECHECK_S):
                 if call.is_done or self._loop.is_closed():
                     break
-                if self._submitted:
-                    self._call_soon(self.start_submitted)
+                waited_s += RECHECK_S
+                call.silence_s += RECHECK_S
+                if isinstance(timeout_s, (int, float)):
+                    is_overdue = waited_s >= timeout_s and call.silence_s >= SILENCE_S_MIN
+                else:
+                    is_overdue = call.silence_s >= self._silence_s_max
+                if is_overdue:
+                    raise self._give_up(call)
+                self.call_soon(partial(self._respond, call))
         finally:
             if not self._wake_next():
                 self._is_waking = False
                 if self._submitted and not self._are_threads_prompt:
                     self._notify_loop()  # otherwise this thread's next call wakes the loop
+
+    def _give_up(self, call: ThreadCall) -> KVStoreError:
+        """Withdraws `call` from a blocked event loop if possible, and returns the call's error."""
+        problem = "the client's thread is blocked, perhaps by a codec or a callback"
+        try:
+            self._submitted.remove(call)
+        except (ValueError, IndexError, RuntimeError):  # the event loop is taking calls out
+            return OutcomeUnknown(f"{problem}; a write may have been applied")
+        return DeadlineExceeded(f"{problem}; nothing was done")
 
     def close(self) -> None:
         """Refuses further calls.
@@ -145,7 +178,7 @@ class CallHandover:
         """
         with self._lock:
             self._is_closed = True
-        self._loop.call_soon_threadsafe(self.start_submitted)
+        self.call_soon(self.start_submitted)
 
     def on_loop_stopped(self) -> None:
         """Wakes all waiting threads, because the event loop has stopped."""
@@ -158,11 +191,15 @@ class CallHandover:
     def _notify_loop(self) -> None:
         if not self._is_loop_notified:
             self._is_loop_notified = True
-            self._call_soon(self.start_submitted)
+            self.call_soon(self.start_submitted)
 
-    def _call_soon(self, function: Callable[[], object]) -> None:
-        with suppress(RuntimeError):  # the event loop has ended
+    def call_soon(self, function: Callable[[], object]) -> None:
+        """Schedules `function` on the event loop, unless the loop has ended."""
+        try:
             self._loop.call_soon_threadsafe(function)
+        except RuntimeError:
+            if not self._loop.is_closed():
+                raise
 
     def _wake_next(self) -> bool:
         """Wakes the next thread. Returns False if there is none."""
@@ -194,7 +231,10 @@ class CallHandover:
             self._are_threads_prompt = monotonic() - self._woken_s < THREAD_WAIT_S
             self._awaited_since_s = None
         while self._submitted:
-            call = self._submitted.popleft()
+            try:
+                call = self._submitted.popleft()
+            except IndexError:  # its thread has just given up
+                break
             try:
                 call.future = call.begin()
             except Exception as problem:  # raised in the calling thread
@@ -206,6 +246,13 @@ class CallHandover:
         for function in postponed:
             function()
 
+    def _respond(self, call: ThreadCall) -> None:
+        """Shows the thread of `call` that the event loop is running, and makes up for a lost
+        wake-up."""
+        call.silence_s = 0.0
+        if self._submitted:
+            self.start_submitted()
+
     def _cancel(self, call: ThreadCall) -> None:
         self.start_submitted()
         if call.future is not None:
@@ -213,6 +260,15 @@ class CallHandover:
 
     def _on_call_done(self, call: ThreadCall, _future: Future[Any] | None = None) -> None:
         """Wakes the thread that waits for `call`, or queues it to be woken by another thread."""
+        future, call.future = call.future, None
+        if future is not None:
+            if future.cancelled():
+                call.problem = ClientClosed("the client was closed during the call")
+            else:
+                try:
+                    call.result = future.result()
+                except BaseException as problem:  # raised in the calling thread
+                    call.problem = problem
         call.is_done = True
         if self._awaited_since_s is None:
             self._awaited_since_s = monotonic()

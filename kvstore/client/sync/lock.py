@@ -7,9 +7,10 @@ from collections.abc import Coroutine
 from contextlib import suppress
 from typing import Any, Self, TypeVar
 
+from kvstore.client.interrupts import is_interrupt
 from kvstore.client.lock.lock import Lock
 from kvstore.client.sync.background import BackgroundLoop
-from kvstore.errors import ClientClosed, KVStoreError
+from kvstore.errors import KVStoreError
 
 T = TypeVar("T")
 
@@ -62,12 +63,11 @@ class ThreadedLock:
         Otherwise the client would keep renewing the lock forever.
         """
         try:
-            return self._background.run(job)
-        except (KVStoreError, RuntimeError):
-            raise
-        except BaseException:
-            with suppress(ClientClosed):
-                self._background.run(self._release_after_cancel())
+            return self._background.run(job, self._lock._timeout_s)
+        except BaseException as problem:
+            if is_interrupt(problem):
+                with suppress(KVStoreError):
+                    self._background.run(self._release_after_cancel())
             raise
 
     async def _release_after_cancel(self) -> None:

@@ -6,6 +6,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Generic, Self, TypeVar
 
+from kvstore.client.interrupts import is_interrupt
 from kvstore.client.sync.background import BackgroundLoop, collected
 from kvstore.client.sync.scan import SyncScan
 from kvstore.client.values import ByKey, Codec, V
@@ -47,8 +48,9 @@ class SyncSnapshot(Generic[V]):
     def __enter__(self) -> Self:
         try:
             self._background.run(self._source.__aenter__())
-        except KeyboardInterrupt:
-            self.__exit__()  # the snapshot may have been taken just before
+        except BaseException as problem:
+            if is_interrupt(problem):
+                self.__exit__()  # the snapshot may have been taken just before
             raise
         return self
 
@@ -72,26 +74,28 @@ class SyncSnapshot(Generic[V]):
 
     def get(self, key: bytes | str, *, timeout_s: float | None = None) -> V | None:
         """Returns the value that `key` had, or None if the key did not exist."""
-        return self._background.run(self._source.get(key, timeout_s=timeout_s))
+        return self._background.run(self._source.get(key, timeout_s=timeout_s), timeout_s)
 
     def exists(self, key: bytes | str, *, timeout_s: float | None = None) -> bool:
         """Returns whether `key` existed."""
-        return self._background.run(self._source.exists(key, timeout_s=timeout_s))
+        return self._background.run(self._source.exists(key, timeout_s=timeout_s), timeout_s)
 
     def get_record(self, key: bytes | str, *, timeout_s: float | None = None) -> Record | None:
         """Returns the value of `key` with its version, revisions and expiry, or None."""
-        return self._background.run(self._source.get_record(key, timeout_s=timeout_s))
+        return self._background.run(self._source.get_record(key, timeout_s=timeout_s), timeout_s)
 
     def get_many(self, keys: Iterable[bytes | str], *, timeout_s: float | None = None) -> ByKey[V]:
         """Returns a dict of the values of `keys`, in the given order. Absent keys are omitted."""
-        return self._background.run(self._source.get_many(collected(keys), timeout_s=timeout_s))
+        return self._background.run(
+            self._source.get_many(collected(keys), timeout_s=timeout_s), timeout_s
+        )
 
     def ttl(self, key: bytes | str, *, timeout_s: float | None = None) -> float | None:
         """Returns the TTL in seconds that `key` had left when the snapshot was taken.
 
         Returns None if the key had no TTL, and 0.0 if the key did not exist.
         """
-        return self._background.run(self._source.ttl(key, timeout_s=timeout_s))
+        return self._background.run(self._source.ttl(key, timeout_s=timeout_s), timeout_s)
 
     def scan(
         self,

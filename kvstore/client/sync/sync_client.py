@@ -57,14 +57,16 @@ class Client(ThreadedClient[V]):
     ```
 
     Has the methods and exceptions of AsyncClient. An event loop runs in a background thread, which
-    also calls `progress` callbacks. That thread ends on `close`, at exit, or when the client and
-    its scans, watches, locks and transactions are garbage collected. While only one thread makes
-    calls, it talks to the nodes directly, which is faster. After a fork the client works in both
-    processes: the child gets its own thread and connections. Scans, watches and locks stay with the
-    parent.
+    also calls `progress` callbacks. That thread ends on `close`, after the program's exit handlers,
+    or when the client and its scans, watches, locks and transactions are garbage collected. While
+    only one thread makes calls, it talks to the nodes directly, which is faster. After a fork the
+    client works in both processes: the child gets its own thread and connections. Scans, watches
+    and locks stay with the parent. Under gevent and eventlet, a call blocks only its own greenlet
+    (docs/hosts.md).
 
-    The client stays usable after Ctrl-C. An interrupted write may have been applied, an interrupted
-    `acquire` leaves the lock free, and an interrupted scan raises ScanExpired if you continue it.
+    The client stays usable after Ctrl-C, or any other exception from a signal handler. An
+    interrupted write may have been applied, an interrupted `acquire` leaves the lock free, and an
+    interrupted scan raises ScanExpired if you continue it.
     """
 
     def prefixed(self, prefix: bytes | str) -> Self:
@@ -93,7 +95,7 @@ class Client(ThreadedClient[V]):
         if (known := self._get_cached(key, consistency)) is not None:
             return known[0]
         return self._run_key_call(
-            lambda client: client.get(key, consistency=consistency, timeout_s=timeout_s)
+            lambda client: client.get(key, consistency=consistency, timeout_s=timeout_s), timeout_s
         )
 
     def exists(
@@ -105,7 +107,8 @@ class Client(ThreadedClient[V]):
     ) -> bool:
         """Returns whether `key` exists. The read costs and guarantees the same as a `get`."""
         return self._run_key_call(
-            lambda client: client.exists(key, consistency=consistency, timeout_s=timeout_s)
+            lambda client: client.exists(key, consistency=consistency, timeout_s=timeout_s),
+            timeout_s,
         )
 
     def get_record(
@@ -117,7 +120,8 @@ class Client(ThreadedClient[V]):
     ) -> Record | None:
         """Returns the value of `key` with its version, revisions and expiry, or None."""
         return self._run_key_call(
-            lambda client: client.get_record(key, consistency=consistency, timeout_s=timeout_s)
+            lambda client: client.get_record(key, consistency=consistency, timeout_s=timeout_s),
+            timeout_s,
         )
 
     def read(
@@ -141,7 +145,8 @@ class Client(ThreadedClient[V]):
         return self._background.run(
             self._client.read(
                 key, consistency=consistency, min_index=min_index, timeout_s=timeout_s
-            )
+            ),
+            timeout_s,
         )
 
     def ttl(self, key: bytes | str, *, timeout_s: float | None = None) -> float | None:
@@ -150,7 +155,7 @@ class Client(ThreadedClient[V]):
         Returns 0.0 if the key does not exist. Raises Unavailable if the partition's leader runs an
         older release that cannot report TTLs.
         """
-        return self._background.run(self._client.ttl(key, timeout_s=timeout_s))
+        return self._background.run(self._client.ttl(key, timeout_s=timeout_s), timeout_s)
 
     def get_many(
         self,
@@ -170,7 +175,8 @@ class Client(ThreadedClient[V]):
         return self._background.run(
             self._client.get_many(
                 collected(keys), consistency=consistency, receipts=receipts, timeout_s=timeout_s
-            )
+            ),
+            timeout_s,
         )
 
     def get_many_records(
@@ -185,7 +191,8 @@ class Client(ThreadedClient[V]):
         return self._background.run(
             self._client.get_many_records(
                 collected(keys), consistency=consistency, receipts=receipts, timeout_s=timeout_s
-            )
+            ),
+            timeout_s,
         )
 
     def encode(self, value: V | str) -> bytes:
@@ -221,7 +228,7 @@ class Client(ThreadedClient[V]):
         If the token is ahead of what this client has seen, the client verifies it with the
         partitions. If the token is invalid, the call raises InvalidArgument and changes nothing.
         """
-        return self._background.run(self._client.merge_token(token, timeout_s=timeout_s))
+        return self._background.run(self._client.merge_token(token, timeout_s=timeout_s), timeout_s)
 
     def index_of(self, key: bytes) -> int:
         """Returns the highest log index that this client has seen in the partition of `key`."""
@@ -340,7 +347,7 @@ class Client(ThreadedClient[V]):
 
     def unpin(self, cursor: str, *, timeout_s: float | None = None) -> None:
         """Releases the snapshots that a scan's `pin` kept open, which invalidates `cursor`."""
-        return self._background.run(self._client.unpin(cursor, timeout_s=timeout_s))
+        return self._background.run(self._client.unpin(cursor, timeout_s=timeout_s), timeout_s)
 
     def count(
         self,
@@ -471,7 +478,7 @@ class Client(ThreadedClient[V]):
         DeadlineExceeded after `timeout_s`, which defaults to the client's timeout.
         """
         return self._background.run(
-            self._client.wait_for(key, until, revision=revision, timeout_s=timeout_s)
+            self._client.wait_for(key, until, revision=revision, timeout_s=timeout_s), timeout_s
         )
 
     def with_codec(self, codec: Codec[T]) -> Client[T]:
@@ -577,7 +584,8 @@ class Client(ThreadedClient[V]):
                 fence=fence,
                 receipts=receipts,
                 timeout_s=timeout_s,
-            )
+            ),
+            timeout_s,
         )
 
     @overload
@@ -642,7 +650,8 @@ class Client(ThreadedClient[V]):
                 fence=fence,
                 receipts=receipts,
                 timeout_s=timeout_s,
-            )
+            ),
+            timeout_s,
         )
 
     def increment(
@@ -675,7 +684,8 @@ class Client(ThreadedClient[V]):
                 fence=fence,
                 receipts=receipts,
                 timeout_s=timeout_s,
-            )
+            ),
+            timeout_s,
         )
 
     def append(
@@ -697,7 +707,8 @@ class Client(ThreadedClient[V]):
         return self._run_key_call(
             lambda client: client.append(
                 key, suffix, ttl=ttl, fence=fence, receipts=receipts, timeout_s=timeout_s
-            )
+            ),
+            timeout_s,
         )
 
     def touch(
@@ -725,7 +736,8 @@ class Client(ThreadedClient[V]):
                 fence=fence,
                 receipts=receipts,
                 timeout_s=timeout_s,
-            )
+            ),
+            timeout_s,
         )
 
     def apply(
@@ -744,7 +756,8 @@ class Client(ThreadedClient[V]):
         return self._run_key_call(
             lambda client: client.apply(
                 operation, fence=fence, receipts=receipts, timeout_s=timeout_s
-            )
+            ),
+            timeout_s,
         )
 
     def put_many(
@@ -767,7 +780,8 @@ class Client(ThreadedClient[V]):
         return self._background.run(
             self._client.put_many(
                 items, ttl=ttl, keep_ttl=keep_ttl, receipts=receipts, timeout_s=timeout_s
-            )
+            ),
+            timeout_s,
         )
 
     def delete_many(
@@ -785,7 +799,8 @@ class Client(ThreadedClient[V]):
         the deletes, and at which log index.
         """
         return self._background.run(
-            self._client.delete_many(collected(keys), receipts=receipts, timeout_s=timeout_s)
+            self._client.delete_many(collected(keys), receipts=receipts, timeout_s=timeout_s),
+            timeout_s,
         )
 
     def transaction(
@@ -816,7 +831,8 @@ class Client(ThreadedClient[V]):
         return self._background.run(
             self._client.transaction(
                 compare, then, otherwise, fence=fence, receipts=receipts, timeout_s=timeout_s
-            )
+            ),
+            timeout_s,
         )
 
     def begin(
@@ -878,11 +894,11 @@ class Client(ThreadedClient[V]):
 
     def locate(self, key: bytes | str, *, timeout_s: float | None = None) -> Location:
         """Returns the partition of `key`, with its current leader and replicas."""
-        return self._background.run(self._client.locate(key, timeout_s=timeout_s))
+        return self._background.run(self._client.locate(key, timeout_s=timeout_s), timeout_s)
 
     def status(self, *, timeout_s: float | None = None) -> ClusterStatus:
         """Returns the status of all nodes and partitions. Unreachable nodes are marked as such."""
-        return self._background.run(self._client.status(timeout_s=timeout_s))
+        return self._background.run(self._client.status(timeout_s=timeout_s), timeout_s)
 
     def hot_keys(
         self, by: HotBy = "reads", *, limit: int = 10, timeout_s: float | None = None
@@ -892,15 +908,17 @@ class Client(ThreadedClient[V]):
         `by` is "reads", "writes" or "bytes", and `limit` is at most 64. The rates are estimates
         over the last minute or two. Reads served by a near cache do not count.
         """
-        return self._background.run(self._client.hot_keys(by, limit=limit, timeout_s=timeout_s))
+        return self._background.run(
+            self._client.hot_keys(by, limit=limit, timeout_s=timeout_s), timeout_s
+        )
 
     def node_metrics(self, *, timeout_s: float | None = None) -> tuple[NodeMetrics, ...]:
         """Returns the metrics of each node (docs/metrics.md). Unreachable nodes are marked."""
-        return self._background.run(self._client.node_metrics(timeout_s=timeout_s))
+        return self._background.run(self._client.node_metrics(timeout_s=timeout_s), timeout_s)
 
     def cluster_map(self, *, timeout_s: float | None = None) -> ClusterMap:
         """Returns the current cluster map: all nodes, and the partitions that they hold."""
-        return self._background.run(self._client.cluster_map(timeout_s=timeout_s))
+        return self._background.run(self._client.cluster_map(timeout_s=timeout_s), timeout_s)
 
     def scrub(
         self,
@@ -928,11 +946,13 @@ class Client(ThreadedClient[V]):
         The result lists as `unsettled` the partitions whose leader did not move within `timeout_s`.
         The call raises InvalidArgument if the node does not exist.
         """
-        return self._background.run(self._client.gather_leaders(node_id, timeout_s=timeout_s))
+        return self._background.run(
+            self._client.gather_leaders(node_id, timeout_s=timeout_s), timeout_s
+        )
 
     def spread_leaders(self, *, timeout_s: float | None = None) -> LeaderPlacement:
         """Spreads the partition leaders evenly over all nodes, as in a new cluster."""
-        return self._background.run(self._client.spread_leaders(timeout_s=timeout_s))
+        return self._background.run(self._client.spread_leaders(timeout_s=timeout_s), timeout_s)
 
     def reshape(
         self,
@@ -954,7 +974,7 @@ class Client(ThreadedClient[V]):
         changes. The call raises InvalidArgument if the change is not possible.
         """
         return self._background.run(
-            self._client.reshape(change, node_id, dry_run=dry_run, timeout_s=timeout_s)
+            self._client.reshape(change, node_id, dry_run=dry_run, timeout_s=timeout_s), timeout_s
         )
 
 

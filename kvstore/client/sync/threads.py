@@ -6,6 +6,7 @@ import os
 import weakref
 from collections.abc import Callable, Coroutine, Sequence
 from copy import copy
+from functools import partial
 from pathlib import Path
 from random import Random
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, Self, TypeVar
@@ -14,10 +15,13 @@ from kvstore.client.async_client import AsyncClient
 from kvstore.client.configuration import parse_environment, parse_url
 from kvstore.client.consistency import Level
 from kvstore.client.dispatch.core import ENDPOINTS_DEFAULT, TIMEOUT_S_DEFAULT, ClientCore
+from kvstore.client.interrupts import is_interrupt
+from kvstore.client.sync.at_exit import closers
 from kvstore.client.sync.background import BackgroundLoop
 from kvstore.client.sync.blocking_calls import BlockingCalls, NeedsEventLoop
 from kvstore.client.sync.transaction import Transaction
-from kvstore.client.transport.fork import register_fork_handler
+from kvstore.client.transport import fork
+from kvstore.client.transport.fork import register_fork_handler, reset_if_forked
 from kvstore.client.txn.attempts import TxnAttempts
 from kvstore.client.values import V
 from kvstore.errors import InvalidArgument, InvariantViolation
@@ -42,14 +46,16 @@ class ThreadedClient(Generic[V]):
     ```
 
     Has the methods and exceptions of AsyncClient. An event loop runs in a background thread, which
-    also calls `progress` callbacks. That thread ends on `close`, at exit, or when the client and
-    its scans, watches, locks and transactions are garbage collected. While only one thread makes
-    calls, it talks to the nodes directly, which is faster. After a fork the client works in both
-    processes: the child gets its own thread and connections. Scans, watches and locks stay with the
-    parent.
+    also calls `progress` callbacks. That thread ends on `close`, after the program's exit handlers,
+    or when the client and its scans, watches, locks and transactions are garbage collected. While
+    only one thread makes calls, it talks to the nodes directly, which is faster. After a fork the
+    client works in both processes: the child gets its own thread and connections. Scans, watches
+    and locks stay with the parent. Under gevent and eventlet, a call blocks only its own greenlet
+    (docs/hosts.md).
 
-    The client stays usable after Ctrl-C. An interrupted write may have been applied, an interrupted
-    `acquire` leaves the lock free, and an interrupted scan raises ScanExpired if you continue it.
+    The client stays usable after Ctrl-C, or any other exception from a signal handler. An
+    interrupted write may have been applied, an interrupted `acquire` leaves the lock free, and an
+    interrupted scan raises ScanExpired if you continue it.
     """
 
     def __init__(
@@ -76,6 +82,7 @@ class ThreadedClient(Generic[V]):
             after_callers=self._background.after_callers,
             survives_forks=True,
         )
+        self._background.timeout_s = core.timeout_s
         self._client: AsyncClient[V] = AsyncClient._from_core(core, near_cache_bytes, traces)
         is_plain = metrics is None and traces is None and not near_cache_bytes
         self._calls = BlockingCalls(core, self._background) if is_plain else None
@@ -87,11 +94,8 @@ class ThreadedClient(Generic[V]):
         """A copy of `_client` that runs in the calling thread."""
         self._owner: ThreadedClient[Any] | None = None
         """The client whose connections and thread this one shares; None if it has its own."""
-        # Holds no reference to this object; also called when the program ends.
-        self._finalizer = weakref.finalize(
-            self, _shut_down, self._background, self._client, self._calls
-        )
-        register_fork_handler(self, ThreadedClient._on_fork)
+        self._close = _Closer(self._background, self._client, self._calls)
+        weakref.finalize(self, self._close).atexit = False
         if traces is not None:
             traces._instrument_sync(self)
 
@@ -119,10 +123,6 @@ class ThreadedClient(Generic[V]):
         """
         return cls(**parse_environment(os.environ) | arguments)
 
-    def _on_fork(self) -> None:
-        if self._calls is not None:
-            self._calls.on_fork()
-
     def __repr__(self) -> str:
         return repr(self._client).replace("AsyncClient", "Client", 1)
 
@@ -142,7 +142,7 @@ class ThreadedClient(Generic[V]):
         sent.
         """
         if self._owner is None:
-            self._finalizer()
+            self._close()
 
     def run(
         self,
@@ -173,31 +173,35 @@ class ThreadedClient(Generic[V]):
         """
         if not callable(function):
             raise InvalidArgument(f"function is {function!r}; it must be a function")
+        reset_if_forked()
         attempts = TxnAttempts(self._client, checked_fence(fence), timeout_s)
+        run = partial(self._background.run, timeout_s=timeout_s)
         try:
             while True:
-                transaction = Transaction(
-                    self._background.run(attempts.begin_next()), self._background, self
-                )
+                transaction = Transaction(run(attempts.begin_next()), self._background, self)
                 try:
                     result = function(transaction)
                     attempts.check_function_ran(result, transaction)
                 except Exception as problem:
-                    if not self._background.run(attempts.should_retry(problem)):
+                    if is_interrupt(problem) or not run(attempts.should_retry(problem)):
                         raise
                 else:
-                    if self._background.run(attempts.commit()):
+                    if run(attempts.commit()):
                         return result
         except BaseException:
             self._background.call_soon(attempts.close)
             raise
 
-    def _run_key_call(self, job: Callable[[AsyncClient[V]], Coroutine[Any, Any, T]]) -> T:
+    def _run_key_call(
+        self, job: Callable[[AsyncClient[V]], Coroutine[Any, Any, T]], timeout_s: float | None
+    ) -> T:
         """Runs `job`, an operation on one key, and returns its result.
 
         The job runs in the calling thread if possible, and otherwise on the event loop.
         """
         if self._calls is not None:
+            if os.getpid() != fork.pid:  # saves a function call on the fastest path
+                reset_if_forked()
             try:
                 job(self._inline_client).send(None)
             except StopIteration as done:
@@ -207,7 +211,7 @@ class ThreadedClient(Generic[V]):
                 pass
             else:
                 raise InvariantViolation("a blocking call waits for the event loop")
-        return self._background.run(job(self._client))
+        return self._background.run(job(self._client), timeout_s)
 
     def _get_cached(self, key: bytes | str, consistency: Level) -> tuple[V | None] | None:
         """Returns the cached value of `key` in a 1-tuple, or None on a miss. Never blocks."""
@@ -215,6 +219,7 @@ class ThreadedClient(Generic[V]):
         near = client._near_cache
         if near is None:
             return None
+        reset_if_forked()
         entry = near.find_from_thread(client._full_key(key), consistency)
         return None if entry is None else (client._decode_value(key, entry[0]),)
 
@@ -234,9 +239,25 @@ def _inline_copy(client: AsyncClient[V], calls: BlockingCalls | None) -> AsyncCl
     return inline
 
 
-def _shut_down(
-    background: BackgroundLoop, client: AsyncClient[Any], calls: BlockingCalls | None
-) -> None:
-    if calls is not None:
-        calls.close()
-    background.close(client.aclose())
+class _Closer:
+    """Closes a client. It has no reference to the `Client`, so it can act as its finalizer."""
+
+    def __init__(
+        self, background: BackgroundLoop, client: AsyncClient[Any], calls: BlockingCalls | None
+    ) -> None:
+        self._background, self._client, self._calls = background, client, calls
+        closers.add(self)
+        register_fork_handler(self, _Closer._on_fork)
+
+    def _on_fork(self) -> None:
+        if self._calls is not None:
+            self._calls.on_fork()
+
+    def __call__(self) -> None:
+        if self not in closers:
+            return
+        closers.discard(self)
+        reset_if_forked()
+        if self._calls is not None:
+            self._calls.close()
+        self._background.close(self._client.aclose())

@@ -8,20 +8,46 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterable
+from threading import RLock
 from typing import Any, Final, TypeVar
-from weakref import WeakKeyDictionary
+from weakref import ref
+
+from kvstore.net.native import new_rlock
 
 T = TypeVar("T")
 
-_fork_handlers: Final[WeakKeyDictionary[Any, Callable[[Any], None]]] = WeakKeyDictionary()
+_fork_handlers: Final[dict[ref[Any], Callable[[Any], None]]] = {}
+pid = os.getpid()
+"""The process that the registered objects belong to."""
+_resetting: Final[dict[int, RLock]] = {}
+"""A lock for each process, so that no process inherits its lock from a thread that holds it."""
 
 
 def register_fork_handler(owner: T, on_fork: Callable[[T], None]) -> None:
-    """Registers `on_fork(owner)` to be called in every forked child, before anything else.
+    """Registers `on_fork(owner)` to be called in every forked child, before it uses a client.
 
     The registration does not keep `owner` alive.
     """
-    _fork_handlers[owner] = on_fork
+    reset_if_forked()
+    # The callback is built in. If it were Python code, an interrupt in it would be ignored.
+    _fork_handlers[ref(owner, _fork_handlers.pop)] = on_fork
+
+
+def reset_if_forked() -> None:
+    """Calls the fork handlers, if this process is a child in which they have not run yet.
+
+    Every use of a blocking client begins here, because uWSGI forks without telling Python.
+    """
+    global pid  # noqa: PLW0603 - a fact about the process
+    current = os.getpid()
+    if current == pid:
+        return
+    with _resetting.setdefault(current, new_rlock()):
+        if current != pid:
+            for reference, on_fork in _fork_handlers.copy().items():
+                if (owner := reference()) is not None:
+                    on_fork(owner)
+            pid = current
 
 
 def redirect_to_devnull(descriptors: Iterable[int]) -> None:
@@ -35,10 +61,5 @@ def redirect_to_devnull(descriptors: Iterable[int]) -> None:
     os.close(devnull)
 
 
-def _run_fork_handlers() -> None:
-    for owner, on_fork in list(_fork_handlers.items()):
-        on_fork(owner)
-
-
 if hasattr(os, "register_at_fork"):  # Windows does not fork
-    os.register_at_fork(after_in_child=_run_fork_handlers)
+    os.register_at_fork(after_in_child=reset_if_forked)

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-from asyncio import gather
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
 from kvstore.client.dispatch.dispatcher import Dispatcher
+from kvstore.client.dispatch.outcomes import gather_outcomes
 from kvstore.client.dispatch.read_sections import ProvisionalScans
 from kvstore.client.scan.ranges import ScanRange
 from kvstore.client.txn.parts import TxnPart, anchor_of, check_limit
@@ -106,7 +106,7 @@ async def read_pages(
         for number in key_range.partitions(dispatcher.partitions)
     ]
     pages: list[RangePage] = []
-    for found in await gather(*reads, return_exceptions=True):
+    for found in await gather_outcomes(reads):
         if isinstance(found, BaseException):
             raise found
         pages += found

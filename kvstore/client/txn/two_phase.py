@@ -18,6 +18,7 @@ from typing import Any, Final
 
 from kvstore.client.consistency import Receipt
 from kvstore.client.dispatch.dispatcher import Dispatcher
+from kvstore.client.dispatch.outcomes import gather_outcomes
 from kvstore.client.transport.retry import closed_error
 from kvstore.client.txn.parts import TxnPart, TxnParts, primary_of
 from kvstore.cluster import levels
@@ -155,7 +156,7 @@ class TwoPhaseCommit:
             )
             for partition in partitions
         ]
-        found = await gather(*pending, return_exceptions=True)
+        found = await gather_outcomes(pending)
         results: dict[PartitionId, StepResult] = {}
         for partition, result in zip(partitions, found, strict=True):
             try:

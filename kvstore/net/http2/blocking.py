@@ -64,11 +64,6 @@ class BlockingConnection:
         failed."""
         self.used_s = time.monotonic()
         """When the connection was last used. The connection's owner updates this."""
-        # As a string, even an IP address would load the codec for international names.
-        name = ascii_name(ip or host)
-        connected = socket.create_connection((name, port), timeout_s)  # type: ignore[arg-type]
-        connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        self._socket = connected if secure is None else secure(connected, server_name(host))
         self._received = b""
         self._stream = -1
         self._window = frames.WINDOW_DEFAULT
@@ -76,11 +71,28 @@ class BlockingConnection:
         self._is_going_away = False
         self._read_bytes = 0
         """The bytes read since the last WINDOW_UPDATE was sent."""
-        self._socket.sendall(
-            frames.PREFACE
-            + frames.settings(_SETTINGS)
-            + frames.window_update(0, frames.WINDOW_MAX - frames.WINDOW_DEFAULT)
-        )
+        # As a string, even an IP address would load the codec for international names.
+        target = (ascii_name(ip or host), port)
+        if ip:
+            self._socket = socket.socket(socket.AF_INET6 if ":" in ip else socket.AF_INET)
+        else:
+            self._socket = socket.create_connection(target, timeout_s)  # type: ignore[arg-type]
+        try:
+            if ip:
+                self._socket.settimeout(timeout_s)
+                self._socket.connect(target)
+            self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            if secure is not None:
+                self._socket = secure(self._socket, server_name(host))
+            self._socket.sendall(
+                frames.PREFACE
+                + frames.settings(_SETTINGS)
+                + frames.window_update(0, frames.WINDOW_MAX - frames.WINDOW_DEFAULT)
+            )
+        except BaseException:
+            # The garbage collector would warn of an open socket, and ignore an interrupt meanwhile.
+            self._socket.close()
+            raise
 
     def fileno(self) -> int:
         """Returns the socket's file descriptor."""

@@ -5,11 +5,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import ipaddress
-import os
 import socket
 import threading
 from collections.abc import Callable, Coroutine, Iterable, Sequence
-from concurrent.futures import Future
 from functools import partial
 from typing import Any, Final
 from weakref import WeakKeyDictionary
@@ -17,6 +15,7 @@ from weakref import WeakKeyDictionary
 from kvstore.net.http2.calls import ClientLink
 from kvstore.net.http2.encrypted import EncryptedTransport
 from kvstore.net.http2.names import authority, server_name
+from kvstore.net.native import NativeThread, unpatched
 from kvstore.security.tls import TlsCredentials
 from kvstore.security.tls_contexts import node_certificate_error
 
@@ -35,8 +34,10 @@ SocketAddress = tuple[str, int]
 IpAddresses = tuple[str, ...]
 """The IP addresses of one name, best first."""
 
-_pending_lookups: Final[dict[tuple[int, str], Future[IpAddresses]]] = {}
-"""DNS lookups in progress, by process and name: a forked child lacks its parent's threads."""
+_pending_lookups: Final[
+    dict[tuple[asyncio.AbstractEventLoop, str], asyncio.Future[IpAddresses | Exception]]
+] = {}
+"""DNS lookups in progress, by event loop and name."""
 
 
 Attempt = Callable[[], Coroutine[Any, Any, bool]]
@@ -173,27 +174,30 @@ async def resolve_host(name: str) -> IpAddresses:
     with contextlib.suppress(ValueError):
         ipaddress.ip_address(name)
         return (name,)
-    lookup: Future[IpAddresses] = Future()
-    key = (os.getpid(), name)
-    pending = _pending_lookups.setdefault(key, lookup)
-    if pending is lookup:
-        lookup.set_running_or_notify_cancel()  # one waiter must not cancel it for the others
-        work = threading.Thread(
-            target=_look_up, args=(key, lookup), name="kvstore-names", daemon=True
-        )
-        work.start()
-    return await asyncio.wrap_future(pending)
+    loop = asyncio.get_running_loop()
+    lookup = _pending_lookups.get((loop, name))
+    if lookup is None:
+        lookup = loop.create_future()
+        NativeThread(partial(_look_up, name, lookup))
+        _pending_lookups[loop, name] = lookup
+        lookup.add_done_callback(lambda _: _pending_lookups.pop((loop, name), None))
+    found = await asyncio.shield(lookup)  # one waiter must not cancel it for the others
+    if isinstance(found, Exception):
+        raise found
+    return found
 
 
-def _look_up(key: tuple[int, str], lookup: Future[IpAddresses]) -> None:
+def _look_up(name: str, lookup: asyncio.Future[IpAddresses | Exception]) -> None:
+    found: IpAddresses | Exception
     try:
-        found = socket.getaddrinfo(key[1], None, type=socket.SOCK_STREAM)
+        answers = unpatched("socket", "getaddrinfo")(name, None, type=socket.SOCK_STREAM)
+        found = tuple(dict.fromkeys(str(where[0]) for *_, where in answers))
     except Exception as problem:  # any error is passed on to the waiters
-        del _pending_lookups[key]
-        lookup.set_exception(problem)
-    else:
-        del _pending_lookups[key]
-        lookup.set_result(tuple(dict.fromkeys(str(where[0]) for *_, where in found)))
+        found = problem
+    try:
+        lookup.get_loop().call_soon_threadsafe(lookup.set_result, found)
+    except RuntimeError:  # the event loop is closed
+        _pending_lookups.pop((lookup.get_loop(), name), None)
 
 
 async def any_succeeds(attempts: Iterable[Attempt], stagger_s: float = 0.0) -> bool:

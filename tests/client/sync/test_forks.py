@@ -11,7 +11,7 @@ import pytest
 from tests.client.background import BackgroundCluster
 
 PROGRAM = """
-import asyncio, multiprocessing, os, socket, sys, threading, time
+import asyncio, ctypes, multiprocessing, os, socket, sys, threading, time
 from random import Random
 from kvstore import AsyncClient, Client, LockLost
 
@@ -60,6 +60,52 @@ def test_a_client_keeps_working_in_parent_child_and_grandchild(
         assert [key for key, _ in kv.scan()] == [b"child", b"grandchild", b"parent"]
         """,
     )
+
+
+@pytest.mark.parametrize(
+    "first", ["kv.get('parent')", "kv.close()", "Client(sys.argv[1]).get('a')"]
+)
+def test_a_client_notices_a_fork_that_python_was_not_told_of(
+    background: BackgroundCluster, first: str
+) -> None:
+    run(
+        background,
+        f"""
+        for _ in range(20): kv.increment("count")
+        lock = kv.lock("lock")
+        lock.acquire()
+        time.sleep(0.2)  # the client's thread must not be waiting for the GIL
+        child = ctypes.PyDLL(None).fork()  # as uWSGI does
+        if child == 0:
+            {first}
+            try:
+                lock.check()
+            except LockLost:
+                os._exit(0 if "close" in {first!r} or kv.increment("other") == 1 else 1)
+            os._exit(2)
+        assert os.waitpid(child, 0)[1] == 0
+        assert kv.increment("count") == 21
+        lock.check()
+        """,
+    )
+
+
+def test_exit_handlers_can_use_a_client_whenever_they_were_registered(
+    background: BackgroundCluster,
+) -> None:
+    program = """
+import atexit, sys
+atexit.register(lambda: print(lock.is_lost, kv.increment("count"), lock.release()))
+from kvstore import Client
+kv = Client(sys.argv[1], timeout_s=20)
+lock = kv.lock("lock")
+lock.acquire()
+for _ in range(20): kv.increment("count")
+"""
+    command = [sys.executable, *WARNINGS, "-c", program, background.cluster.endpoints[0]]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    assert (done.stdout, done.stderr) == ("False 21 None\n", "")
+    assert set(background.cluster.data) == {b"count"}
 
 
 def test_a_child_has_a_near_cache_of_its_own(background: BackgroundCluster) -> None:

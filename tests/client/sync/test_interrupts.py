@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import itertools
+import signal
 import sys
 import threading
 from collections.abc import Callable, Iterator
@@ -14,7 +16,7 @@ from typing import Any
 
 import pytest
 
-from kvstore import AsyncClient, Client, ScanExpired, SyncLock
+from kvstore import AsyncClient, Client, Codec, ScanExpired, SyncLock
 from kvstore.client.sync import background as background_module
 from kvstore.client.sync import handover
 from kvstore.client.sync.blocking_calls import WARM_UP_CALLS
@@ -30,7 +32,9 @@ pytestmark = [
 KEYS = [b"scan/%d" % number for number in range(5)]
 
 
-def interrupted_at(step: int, call: Callable[[], object]) -> bool:
+def interrupted_at(
+    step: int, call: Callable[[], object], kind: type[BaseException] = KeyboardInterrupt
+) -> bool:
     """Interrupts `call` at the `step`-th point where Python runs signal handlers: when a function
     begins, and when a built-in one returns. Returns False if the call has fewer steps."""
     steps = itertools.count()
@@ -40,9 +44,9 @@ def interrupted_at(step: int, call: Callable[[], object]) -> bool:
         nonlocal has_fired
         if event in ("call", "c_return") and argument is not sys.setprofile and next(steps) == step:
             has_fired = True
-            raise KeyboardInterrupt
+            raise kind
 
-    with suppress(KeyboardInterrupt):
+    with suppress(kind):
         sys.setprofile(profile)
         try:
             call()
@@ -104,13 +108,66 @@ def test_the_next_call_succeeds_after_an_interrupt_at_any_step(
         assert call_with_timeout(partial(can_claim_sockets, kv))
 
 
+@pytest.mark.parametrize("kind", [TimeoutError, ValueError, RuntimeError])
+@pytest.mark.parametrize(
+    "call",
+    [
+        lambda kv: kv.get("{t}a"),
+        lambda kv: kv.put("{t}c", 1),
+        lambda kv: kv.get_many(KEYS),
+        lambda kv: kv.run(lambda txn: txn.put("{t}n", txn.get("{t}a"))),
+    ],
+    ids=["get", "put", "get_many", "run"],
+)
+def test_an_exception_of_a_signal_handler_is_never_taken_for_an_error_of_the_client(
+    kv: Client, call: Any, kind: type[Exception]
+) -> None:
+    json = kv.with_codec(Codec.JSON)
+
+    def call_to_the_end() -> None:
+        nonlocal has_returned
+        call(json)
+        has_returned = True
+
+    gc.disable()  # Python ignores exceptions in the finalizers of other tests' garbage
+    try:
+        for step in itertools.count():
+            call(json)  # reconnects
+            has_returned = False
+            if not interrupted_at(step, call_to_the_end, kind):
+                break
+            assert not has_returned, f"the exception at step {step} was ignored"
+    finally:
+        gc.enable()
+    assert step > 20
+
+
+def test_a_time_limit_ends_a_transaction_whose_reads_are_outdated(kv: Client) -> None:
+    def time_limit(_number: int, _frame: object) -> None:
+        raise TimeoutError
+
+    def work(txn: Any) -> None:
+        attempts.append(txn.get("{t}a"))
+        txn.get("scan/1")
+        if len(attempts) == 1:
+            kv.put("{t}a", "changed")
+            signal.raise_signal(signal.SIGUSR1)
+
+    attempts: list[bytes] = []
+    before = signal.signal(signal.SIGUSR1, time_limit)
+    try:
+        with pytest.raises(TimeoutError):
+            kv.run(work)
+    finally:
+        signal.signal(signal.SIGUSR1, before)
+
+
 def test_the_next_call_succeeds_after_the_first_call_is_interrupted(
     background: BackgroundCluster,
 ) -> None:
     for step in range(0, 400, 7):
         with Client(background.cluster.endpoints) as kv:
-            with suppress(RuntimeError):  # what Thread.start may make of the interrupt
-                interrupted_at(step, partial(kv.get, "key"))
+            interrupted_at(step, partial(kv.get, "key"))
             assert call_with_timeout(partial(kv.get, "key")) is None
 
 

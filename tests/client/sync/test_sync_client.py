@@ -15,7 +15,7 @@ from functools import partial
 
 import pytest
 
-from kvstore import Compare, Get, Put
+from kvstore import Codec, Compare, DeadlineExceeded, Get, Put
 from kvstore.client import Client
 from kvstore.client.sync.background import SCAN_STEP
 from kvstore.errors import (
@@ -194,6 +194,27 @@ def test_scans_locks_watches_and_transactions_keep_their_client_alive(
     gc.collect()
     thread.join(30)
     assert not thread.is_alive()
+
+
+def test_calls_end_at_their_timeout_while_the_event_loop_is_blocked(
+    background: BackgroundCluster,
+) -> None:
+    is_blocked, may_continue = threading.Event(), threading.Event()
+
+    def decode(data: bytes) -> bytes:
+        is_blocked.set()
+        may_continue.wait(60)
+        return data
+
+    with Client(background.cluster.endpoints, timeout_s=30) as kv:
+        kv.put("key", "1")
+        with pytest.raises(OutcomeUnknown, match="thread is blocked"):
+            kv.with_codec(Codec(bytes, decode)).get_many(["key"], timeout_s=2)
+        assert is_blocked.is_set()
+        with pytest.raises(DeadlineExceeded, match="nothing was done"):
+            kv.put("key", "2", timeout_s=0.1)
+        may_continue.set()
+        assert kv.get("key") == b"1"
 
 
 def test_a_client_is_not_pickled() -> None:
