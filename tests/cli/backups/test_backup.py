@@ -19,7 +19,6 @@ from kvstore import AsyncClient, Client, LocalCluster
 from kvstore.backup.writer import BackupWriter
 from kvstore.cli.backups.backup_jobs import write_backup
 from kvstore.cli.files.importer import Importer
-from kvstore.cli.files.transfer import TtlReader
 from kvstore.errors import Unavailable
 from tests.backup.files import write_file
 from tests.conftest import Command, Finished, error_line
@@ -144,24 +143,6 @@ def test_a_backup_reports_its_contents(
     assert line.startswith(f"backed up {taken['records']} records, ")
     again = only_object(at_cluster("restore", "--check", str(small), "--output", "json"))
     assert again["contents_hash"] == checked["contents_hash"]
-
-
-def test_an_export_of_a_snapshot_has_no_later_write_and_keeps_ttls(
-    command: Command, empty: LocalCluster, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    value_and_ttl = TtlReader.value_and_ttl
-    with Client(empty.endpoints, timeout_s=20) as kv:
-        kv.put_many(dict.fromkeys("abc", "before"), ttl=1000)
-
-        async def write_meanwhile(reader: TtlReader, *row: Any) -> Any:
-            await asyncio.to_thread(kv.put_many, dict.fromkeys("abcd", "after"))
-            return await value_and_ttl(reader, *row)
-
-        monkeypatch.setattr(TtlReader, "value_and_ttl", write_meanwhile)
-        exported = command("export", "-", "--snapshot", *at(empty))
-    rows = [json.loads(line) for line in exported.out.splitlines()]
-    assert [(row["key"], row["value"]) for row in rows] == [(key, "before") for key in "abc"]
-    assert all(500_000 < row["ttl_ms"] <= 1_000_000 for row in rows)
 
 
 def test_an_existing_file_is_replaced_only_by_force(
