@@ -20,6 +20,7 @@ from kvstore import (
     AsyncTransaction,
     KVStoreError,
     PermissionDenied,
+    ReadOnly,
     Record,
     TransactionConflict,
 )
@@ -56,7 +57,7 @@ async def sweep_forever(store: UserStore) -> None:
         databases, store.databases_to_sweep = store.databases_to_sweep, set()
         for database in sorted(databases):
             try:
-                with suppress(PermissionDenied):
+                with suppress(PermissionDenied, ReadOnly):
                     if await sweep(store.client, database):
                         store.databases_to_sweep.add(database)
             except KVStoreError as error:

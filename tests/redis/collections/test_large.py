@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from kvstore import PermissionDenied, TransactionConflict, Unavailable
+from kvstore import PermissionDenied, ReadOnly, TransactionConflict, Unavailable
 from kvstore.backup.reader import BackupReader
 from kvstore.cli.backups.restore_jobs import backup_rows
 from kvstore.cli.files.importer import Importer
@@ -342,8 +342,8 @@ def test_the_sweeper_survives_errors_and_deletes_pages_that_other_gateways_left(
         await asyncio.sleep(1)
         await writer("RPUSH l", *ELEMENTS)
         await writer("DEL l")
-        writer.client.failures += [PermissionDenied("read only"), Unavailable("no leader")]
-        await asyncio.sleep(sweeper.PAUSE_S * (2 * sweeper.ROUNDS_PER_FULL_SWEEP + 2))
+        writer.client.failures += [PermissionDenied("no"), ReadOnly("no"), Unavailable("no leader")]
+        await asyncio.sleep(sweeper.PAUSE_S * (3 * sweeper.ROUNDS_PER_FULL_SWEEP + 2))
         assert not writer.client.records
         assert task.cancel()
 
