@@ -27,7 +27,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import Enum, IntEnum, auto, unique
 from struct import Struct
-from typing import Final
+from typing import Final, NamedTuple
 
 from kvstore.cluster.levels import ELASTIC, READ_ONLY_PREFIXES, VERSIONED_RULES
 from kvstore.codec.byteslist import ABSENT, CodecError, decode_list, encode_list
@@ -36,6 +36,9 @@ COMMAND_FORMAT: Final = 3
 RULES: Final = 1
 """The latest version of the apply rules. Release 0.2.0 has version 0 (docs/format-command.md)."""
 CLIENT_ID_BYTES: Final = 16
+ALL_LOCKS: Final = b""
+"""The reserved lock name under which a partition stores the lowest fencing token that it accepts
+for any lock. No real lock has this name."""
 _TIMED: Final = 1
 _KNOWS_INTENTS: Final = 2
 _HEADER: Final = Struct("<BBHI16sQQQQ")
@@ -45,6 +48,7 @@ _COUNT: Final = Struct("<I")
 _COUNT_AT: Final = 4
 _CLOCK: Final = Struct("<Q")
 _CLOCK_AT: Final = _HEADER.size - _CLOCK.size
+_FLOORS: Final = Struct("<QQ")
 _NO_CLIENT: Final = bytes(CLIENT_ID_BYTES)
 BODY_AT: Final = _HEADER.size
 """The offset at which a command's operations begin."""
@@ -88,7 +92,7 @@ class OperationKind(IntEnum):
     that operation in a command that exceeds the weight limit, and does nothing. Leaders only, from
     rules version 1 on."""
     RAISE_FLOORS = 20
-    """argument: a revision and a fencing token (codec/floors.py); the key is empty. Skips to that
+    """argument: u64 revision and u64 fencing token (`Floors`); the key is empty. Skips to that
     revision, and refuses lower tokens from now on. Leaders only, from rules version 1 on."""
     READ_ONLY = 21
     """argument: a prefix to make read-only or to lift (codec/read_only.py); the key is empty.
@@ -398,3 +402,29 @@ def decode_command(data: bytes, operations_max: int = ABSENT) -> Command:
         raise CodecError("a command has an operation that is not known here")
     timed, knows_intents = bool(flags & _TIMED), bool(flags & _KNOWS_INTENTS)
     return Command(kinds, keys, arguments, request_id, timed, clock_ms, knows_intents, rules)
+
+
+class Floors(NamedTuple):
+    """Lower bounds for a partition's revisions and fencing tokens. Neither bound ever decreases.
+
+    A restore raises them to skip the revisions that the lost cluster may have issued.
+    """
+
+    revision: int
+    """Later writes get higher revisions."""
+    token: int
+    """Writes with a lower fencing token are refused."""
+
+
+def encode_floors(floors: Floors) -> bytes:
+    """Encodes the lower bounds for revisions and fencing tokens as a RAISE_FLOORS argument."""
+    return _FLOORS.pack(floors.revision, floors.token)
+
+
+def decode_floors(data: bytes) -> Floors:
+    """Decodes a RAISE_FLOORS argument: the lower bounds for revisions and fencing tokens. Raises
+    CodecError."""
+    if len(data) != _FLOORS.size:
+        raise CodecError(f"floors have {len(data)} bytes, not {_FLOORS.size}")
+    revision, token = _FLOORS.unpack(data)
+    return Floors(revision, token)

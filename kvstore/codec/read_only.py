@@ -88,6 +88,9 @@ def is_read_only_refusal(result: bytes) -> bool:
 
 
 def decode_read_only_refusal(result: bytes) -> tuple[bytes, str]:
-    """Returns the encoded positions of the refused operations, and the reason."""
-    fields, _end = decode_list(result, len(_REFUSAL), 2)
-    return fields[0], fields[1].decode()
+    """Returns the encoded positions of the refused operations, and the reason. Raises
+    CodecError."""
+    fields, end = decode_list(result, len(_REFUSAL), 2)
+    if not is_read_only_refusal(result) or len(fields) != 2 or end != len(result):
+        raise CodecError(f"a refusal of read-only keys of {len(result)} bytes is malformed")
+    return fields[0], fields[1].decode(errors="replace")

@@ -106,6 +106,8 @@ def decode_results(data: bytes) -> Results | Refusal:
         if data[0] != RESULTS_FORMAT:
             raise CodecError(f"results of format {data[0]} are not known here")
         outcome = CommandOutcome(data[1])
+        if outcome is CommandOutcome.READ_ONLY:
+            raise CodecError("a refusal of read-only keys has no results")
         if outcome is not CommandOutcome.DONE:
             return Refusal(outcome, _REFUSED.unpack(data)[2])
         _format, _outcome, flags, count = _HEAD.unpack_from(data)

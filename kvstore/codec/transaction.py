@@ -6,7 +6,11 @@ u16 n comparisons | each: u8 subject | u8 relation | u16 length | key | u32 leng
 then, and else:     u32 n | n × u8 operation kind | list of n keys | list of n arguments
 ```
 
-Format 2 continues with u16 n and n range checks (codec/range_check.py), which count as comparisons.
+Format 2 continues with u16 n and n range checks, which count as comparisons:
+
+```
+u64 revision | u32 count | list [start, end]        an absent end: no upper bound
+```
 
 If all comparisons hold, the `then` operations run; otherwise the `else` operations do. They run in
 order and atomically, and each sees the effects of earlier ones. If a change is refused, the
@@ -30,16 +34,16 @@ from enum import IntEnum, unique
 from struct import Struct, error
 from typing import Final
 
-from kvstore.codec.byteslist import CodecError, decode_list, encode_list
+from kvstore.codec.byteslist import (
+    CodecError,
+    decode_list,
+    decode_optional_list,
+    encode_list,
+    encode_optional_list,
+)
 from kvstore.codec.change import Action, ChangeStatus, Mutation, decode_change, needs_clock
 from kvstore.codec.command import OperationKind
-from kvstore.codec.range_check import (
-    RANGE_KEYS_MAX,
-    RANGES_MAX,
-    RangeCheck,
-    decode_range_check,
-    encode_range_check,
-)
+from kvstore.codec.limits import KEY_BYTES_MAX, RANGE_BOUND_BYTES_MAX
 from kvstore.codec.record import Record
 
 TRANSACTION_FORMAT: Final = 1
@@ -47,9 +51,18 @@ RANGES_FORMAT: Final = 2
 """The format of a transaction with range checks, from feature level 2 on."""
 OPERATIONS_MAX: Final = 1024
 """The limit on the number of comparisons, and on the number of operations in each branch."""
+KEYS_END: Final = b"\xff" * (KEY_BYTES_MAX + 1)
+"""Sorts after every key, and stands for the end of a range without an upper bound."""
+RANGES_MAX: Final = 256
+"""The limit on the range checks of one transaction in one partition."""
+RANGE_KEYS_MAX: Final = 10_000
+"""The limit on the keys that a transaction's range checks cover together in one partition."""
+RANGE_BYTES_MAX: Final = 20 << 20
+"""The limit on the total size of the keys and records that range checks cover in one partition."""
 
 _HEAD: Final = Struct("<BH")
 _COMPARISON: Final = Struct("<BBH")
+_RANGE_CHECK: Final = Struct("<QI")
 _U16: Final = Struct("<H")
 _U32: Final = Struct("<I")
 _U64: Final = Struct("<Q")
@@ -87,6 +100,28 @@ class Branch(IntEnum):
     THEN = 1
     FAILED = 2
     """The operation at `position` of its branch was refused; nothing was changed."""
+
+
+@dataclass(frozen=True, slots=True)
+class RangeCheck:
+    """The condition that the range [start, end) is unchanged since it was read.
+
+    The range must contain `count` keys, and their highest mod revision must be `revision`. A
+    write gives its key a higher revision than any before, and a delete lowers the count. So if both
+    numbers are still the same, the range is unchanged. This reasoning holds only if all keys were
+    read at the same moment, so each page of a scan gets its own check.
+    """
+
+    start: bytes
+    end: bytes
+    count: int
+    revision: int
+    """The highest mod revision of the keys; 0 if there are none."""
+
+    @property
+    def optional_end(self) -> bytes | None:
+        """The end of the range, or None if it has no upper bound."""
+        return None if self.end == KEYS_END else self.end
 
 
 @dataclass(init=False, slots=True, unsafe_hash=True)  # as in cluster.raft.messages
@@ -200,6 +235,26 @@ class BranchResult:
     """If FAILED, the index of the refused operation in its branch."""
     body: bytes
     """The encoded results or, if FAILED, the result of the refused change."""
+
+
+def encode_range_check(check: RangeCheck) -> bytes:
+    """Encodes `check` as a part of a transaction."""
+    bounds = encode_optional_list((check.start, check.optional_end))
+    return _RANGE_CHECK.pack(check.revision, check.count) + bounds
+
+
+def decode_range_check(data: bytes, at: int = 0) -> tuple[RangeCheck, int]:
+    """Returns the check at offset `at`, and its end offset. Raises CodecError."""
+    if len(data) < at + _RANGE_CHECK.size:
+        raise CodecError("a range check is cut short")
+    revision, count = _RANGE_CHECK.unpack_from(data, at)
+    bounds, at = decode_optional_list(data, at + _RANGE_CHECK.size, 2)
+    if len(bounds) != 2 or bounds[0] is None:
+        raise CodecError("a range has a start and an end")
+    start, end = bounds[0], KEYS_END if bounds[1] is None else bounds[1]
+    if not start < end <= KEYS_END or max(len(start), len(end)) > RANGE_BOUND_BYTES_MAX:
+        raise CodecError("a range is empty, or one of its bounds is too long")
+    return RangeCheck(start, end, count, revision), at
 
 
 def change_of(kind: int, argument: bytes) -> Mutation:

@@ -17,21 +17,22 @@ from typing import Any
 
 import kvstore.codec
 from kvstore.cluster.ids import PartitionId
-from kvstore.codec import change, results, scan, steps, tokens, transaction
+from kvstore.codec import change, read_only, results, scan, steps, tokens, transaction
 from kvstore.codec.backup import encode_rows
 from kvstore.codec.byteslist import CodecError, checksum, encode_optional_list
 from kvstore.codec.change import Action, ChangeStatus, Mutation
 from kvstore.codec.command import OperationKind, RequestId, encode_command
 from kvstore.codec.limits import Limits
-from kvstore.codec.range_check import RangeCheck, encode_range_check
 from kvstore.codec.read_level import encode_level_read
 from kvstore.codec.record import encode_record
 from kvstore.codec.transaction import (
     Comparison,
     Operations,
     PartitionTransaction,
+    RangeCheck,
     Relation,
     Subject,
+    encode_range_check,
 )
 from kvstore.codec.watch import events, history
 from kvstore.errors import InvalidArgument
@@ -76,6 +77,7 @@ TEXTS = [
     tokens.encode_watch_cursor(tokens.WatchCursor("id", b"a", b"b", b"", {0: 1})),
     tokens.encode_session_token("id", {0: 1, 5: 2}),
 ]
+READ_ONLY = read_only.ReadOnlyPrefix(b"app/", b"owner", "moved")
 SAMPLES = [
     *CHANGES,
     *(argument for _kind, argument in ARGUMENTS),
@@ -96,6 +98,9 @@ SAMPLES = [
     history.encode_head(history.HistoryHead((history.HistoryPoint(1, 2, 3),))),
     results.encode_results([1, 2], [None, b"extra"]),
     results.encode_refusal(results.CommandOutcome.FORGOTTEN, 1),
+    read_only.encode_read_only_prefix(READ_ONLY),
+    read_only.encode_read_only_change(read_only.ReadOnlyChange(1, READ_ONLY)),
+    read_only.encode_read_only_refusal([0, 2], "moved"),
     scan.encode_scan(scan.Scan(b"a", None, 1, 2)),
     scan.encode_scan(scan.Scan(b"a", b"b", 1, 2, view_action=scan.ViewAction.OPEN, view=1)),
     scan.encode_page(scan.Page([b"a"], [RECORD], True, 5)),

@@ -25,7 +25,9 @@ from tests.codec.robustness import (
 
 u64s = st.integers(0, 2**64 - 1)
 with_extras = st.lists(st.tuples(u64s, st.none() | byte_strings))
-refusals = st.sampled_from([each for each in CommandOutcome if each is not CommandOutcome.DONE])
+refusals = st.sampled_from(
+    [CommandOutcome.SESSION_UNKNOWN, CommandOutcome.FORGOTTEN, CommandOutcome.WINDOW_FULL]
+)
 
 
 @pytest.mark.parametrize(
@@ -61,6 +63,7 @@ def test_the_numbers_of_outcomes_are_stable() -> None:
         "SESSION_UNKNOWN": 1,
         "FORGOTTEN": 2,
         "WINDOW_FULL": 3,
+        "READ_ONLY": 4,
     }
 
 
@@ -114,7 +117,8 @@ def test_arbitrary_bytes_round_trip_or_are_refused(data: bytes, head: bytes) -> 
     [
         pytest.param(b"", id="nothing at all"),
         pytest.param(b"\1\0\0\0\0\0\0", id="another format"),
-        pytest.param(b"\2\4" + bytes(8), id="an unknown outcome"),
+        pytest.param(b"\2\4" + bytes(8), id="a refusal of read-only keys"),
+        pytest.param(b"\2\5" + bytes(8), id="an unknown outcome"),
         pytest.param(b"\2\0\2\0\0\0\0", id="an unknown flag"),
         pytest.param(b"\2\0\1\0\0\0\0\1\0\0\0\0\0\0\0", id="more extras than results"),
     ],

@@ -10,7 +10,7 @@ from kvstore.client.consistency import STALENESS_S_MAX
 from kvstore.client.dispatch.traced import TRACED_MAX
 from kvstore.client.txn.parts import TRANSACTION_BYTES_MAX
 from kvstore.cluster.partition.map import NAME_LENGTH_MAX, NODES_MAX, WEIGHT_MAX
-from kvstore.codec import change, limits, range_check, steps, tokens, transaction, weight
+from kvstore.codec import change, limits, steps, tokens, transaction, weight
 from kvstore.net.http2 import headers, serving
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.operations.arguments import TIMEOUT_S_MAX
@@ -71,9 +71,9 @@ LIMITS = {
     "comparisons": transaction.OPERATIONS_MAX,
     "transaction of the client": TRANSACTION_BYTES_MAX,
     "stored values": WORK_BYTES_MAX,
-    "keys in the ranges": range_check.RANGE_KEYS_MAX,
-    "size of these keys": range_check.RANGE_BYTES_MAX,
-    "pages of these ranges": range_check.RANGES_MAX,
+    "keys in the ranges": transaction.RANGE_KEYS_MAX,
+    "size of these keys": transaction.RANGE_BYTES_MAX,
+    "pages of these ranges": transaction.RANGES_MAX,
     "ranges that prepared": intents.LOCKED_RANGES_MAX,
     "time for which a prepared": steps.INTENT_MS_MAX,
     "`key` or `prefix` of a watch": limits.KEY_BYTES_MAX,

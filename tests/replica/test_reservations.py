@@ -9,8 +9,8 @@ import pytest
 from kvstore.cluster.levels import ELASTIC
 from kvstore.cluster.raft.messages import AppendRequest
 from kvstore.codec.change import Action, Fence
-from kvstore.codec.range_check import KEYS_END, RangeCheck
 from kvstore.codec.steps import StepStatus, decode_step_result
+from kvstore.codec.transaction import KEYS_END, RangeCheck
 from kvstore.replica.reservations import RESERVED_S
 from tests.replica.participant import GROUP, Participant, command_of, prepare, resolve
 from tests.replica.world import TICK_MS, TICK_S, NetworkTap, value_of

@@ -11,10 +11,9 @@ from dataclasses import dataclass, field
 from typing import NamedTuple
 
 from kvstore.codec.change import Action, ChangeStatus, Mutation, unpack_append, unpack_increment
-from kvstore.codec.range_check import RangeCheck
 from kvstore.codec.record import Record
 from kvstore.codec.steps import StepStatus
-from kvstore.codec.transaction import Branch, Comparison
+from kvstore.codec.transaction import Branch, Comparison, RangeCheck
 
 DONE, HELD = ChangeStatus.DONE, ChangeStatus.HELD
 

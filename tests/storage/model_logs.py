@@ -13,13 +13,13 @@ from kvstore.codec.change import (
     encode_change,
     increment_operand,
 )
-from kvstore.codec.command import OperationKind
-from kvstore.codec.floors import Floors, encode_floors
-from kvstore.codec.range_check import KEYS_END, RangeCheck
+from kvstore.codec.command import Floors, OperationKind, encode_floors
 from kvstore.codec.read_only import ReadOnlyChange, ReadOnlyPrefix, encode_read_only_change
 from kvstore.codec.transaction import (
+    KEYS_END,
     Comparison,
     PartitionTransaction,
+    RangeCheck,
     Relation,
     Subject,
     encode_transaction,

@@ -12,13 +12,13 @@ from kvstore.client.dispatch.outbox import OUTBOX_BYTES_MAX
 from kvstore.cluster.ids import PartitionId
 from kvstore.cluster.partition.ranges import partition_of_hash
 from kvstore.codec.limits import Limits
-from kvstore.codec.range_check import RangeCheck
 from kvstore.codec.routing import ANCHOR_PREFIX, key_hash
 from kvstore.codec.transaction import (
     OPERATIONS_MAX,
     Comparison,
     Operations,
     PartitionTransaction,
+    RangeCheck,
     encode_transaction,
 )
 from kvstore.errors import InvalidArgument

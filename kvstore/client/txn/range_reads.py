@@ -14,15 +14,15 @@ from kvstore.client.txn.parts import TxnPart, anchor_of, check_limit
 from kvstore.client.txn.write_buffer import WriteBuffer
 from kvstore.client.values import record_of
 from kvstore.cluster.ids import PartitionId
-from kvstore.codec.range_check import (
+from kvstore.codec.record import HEADER_BYTES, Record
+from kvstore.codec.scan import Page, Scan, encode_scan
+from kvstore.codec.transaction import (
     KEYS_END,
     RANGE_BYTES_MAX,
     RANGE_KEYS_MAX,
     RANGES_MAX,
     RangeCheck,
 )
-from kvstore.codec.record import HEADER_BYTES, Record
-from kvstore.codec.scan import Page, Scan, encode_scan
 
 _PAGE_KEYS_MAX: Final = 4096
 _PAGE_BYTES_MAX: Final = 4 << 20

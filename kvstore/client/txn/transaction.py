@@ -33,9 +33,9 @@ from kvstore.client.values import ByKey, V
 from kvstore.cluster.ids import PartitionId
 from kvstore.codec.change import decode_change_result
 from kvstore.codec.command import OperationKind
-from kvstore.codec.range_check import KEYS_END
 from kvstore.codec.record import Record
 from kvstore.codec.transaction import (
+    KEYS_END,
     Branch,
     decode_branch_result,
     encode_transaction,

@@ -12,8 +12,7 @@ from collections.abc import Callable
 from typing import Final
 
 from kvstore.cluster.ids import group_of
-from kvstore.codec.command import OPERATIONS, OperationKind, encode_command
-from kvstore.codec.floors import Floors, encode_floors
+from kvstore.codec.command import OPERATIONS, Floors, OperationKind, encode_command, encode_floors
 from kvstore.errors import InvalidArgument, PermissionDenied, ResourceExhausted, Unavailable
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.replica.requests import SectionStatus, WriteRequest

@@ -25,6 +25,7 @@ from kvstore.codec.change import (
     keeps_expiry,
 )
 from kvstore.codec.command import (
+    ALL_LOCKS,
     BLIND_KINDS,
     BODY_AT,
     CLIENT_KINDS,
@@ -32,10 +33,11 @@ from kvstore.codec.command import (
     OPERATIONS,
     STEP_KINDS,
     Command,
+    Floors,
     KeyUsage,
     OperationKind,
+    decode_floors,
 )
-from kvstore.codec.floors import ALL_LOCKS, Floors, decode_floors
 from kvstore.codec.read_only import decode_read_only_change
 from kvstore.codec.record import (
     Record,

@@ -1,4 +1,4 @@
-"""Verifies the range checks of transactions (codec/range_check.py) during apply.
+"""Verifies the range checks of transactions (codec/transaction.py) during apply.
 
 A check sees the records as the earlier commands of the same batch of entries left them. Its cost
 counts only keys that exist at that point of the log, so all replicas agree on it regardless of how
@@ -11,8 +11,8 @@ from bisect import bisect_left
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from kvstore.codec.range_check import RangeCheck
 from kvstore.codec.record import HEADER
+from kvstore.codec.transaction import RangeCheck
 from kvstore.storage.apply.overlay import Overlay
 from kvstore.storage.engine.empty_ranges import EmptyRanges
 from kvstore.storage.state.partition_state import PartitionState

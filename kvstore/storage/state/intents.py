@@ -28,7 +28,6 @@ from kvstore.cluster.ids import GroupId
 from kvstore.codec.byteslist import CodecError
 from kvstore.codec.change import decode_change
 from kvstore.codec.command import CLIENT_KINDS, Command, OperationKind
-from kvstore.codec.range_check import KEYS_END, RangeCheck
 from kvstore.codec.steps import (
     Prepare,
     TxnStatus,
@@ -40,7 +39,7 @@ from kvstore.codec.steps import (
     keys_of,
     transaction_in,
 )
-from kvstore.codec.transaction import Operations, PartitionTransaction
+from kvstore.codec.transaction import KEYS_END, Operations, PartitionTransaction, RangeCheck
 from kvstore.storage.engine.engine import Engine
 from kvstore.storage.engine.keys import Keyspace
 from kvstore.storage.state.locked_ranges import LockedKeys, LockedRanges, first_key_in_ranges

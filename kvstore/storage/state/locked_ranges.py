@@ -5,7 +5,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Sequence
 
-from kvstore.codec.range_check import RangeCheck
+from kvstore.codec.transaction import RangeCheck
 
 
 class LockedRanges:

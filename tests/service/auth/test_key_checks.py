@@ -14,13 +14,14 @@ from kvstore.codec.command import (
     Origin,
 )
 from kvstore.codec.key_ranges import KeyRangeSet
-from kvstore.codec.range_check import KEYS_END, RangeCheck
 from kvstore.codec.routing import ANCHOR_PREFIX
 from kvstore.codec.scan import Scan, ViewAction
 from kvstore.codec.transaction import (
+    KEYS_END,
     Comparison,
     Operations,
     PartitionTransaction,
+    RangeCheck,
     Relation,
     Subject,
     encode_transaction,

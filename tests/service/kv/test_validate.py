@@ -20,12 +20,12 @@ from kvstore.codec.change import (
 )
 from kvstore.codec.command import OperationKind, RequestId, encode_command, with_clock, with_rules
 from kvstore.codec.limits import Limits
-from kvstore.codec.range_check import RangeCheck
 from kvstore.codec.routing import key_hash
 from kvstore.codec.transaction import (
     Comparison,
     Operations,
     PartitionTransaction,
+    RangeCheck,
     Relation,
     Subject,
     encode_transaction,

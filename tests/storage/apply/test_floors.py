@@ -1,8 +1,7 @@
 """Skipping revisions, as a restore does, leaves the history of changes intact."""
 
 from kvstore.cluster.ids import GroupId
-from kvstore.codec.command import OperationKind, with_rules
-from kvstore.codec.floors import Floors, encode_floors
+from kvstore.codec.command import Floors, OperationKind, encode_floors, with_rules
 from kvstore.codec.watch.events import decode_events
 from kvstore.codec.watch.history import RetentionCommand, encode_retention
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine

@@ -8,10 +8,9 @@ import pytest
 
 from kvstore.codec.change import Action, ChangeStatus, decode_change_result
 from kvstore.codec.command import OperationKind
-from kvstore.codec.range_check import KEYS_END, RangeCheck
 from kvstore.codec.scan import Scan
 from kvstore.codec.steps import Prepare, StepResult, StepStatus, decode_step_result, encode_prepare
-from kvstore.codec.transaction import Operations, PartitionTransaction
+from kvstore.codec.transaction import KEYS_END, Operations, PartitionTransaction, RangeCheck
 from kvstore.storage.apply import changes, range_checks, two_phase
 from kvstore.storage.state.partition_state import PartitionState
 from tests.storage.apply.test_changes import GROUP, K, Step, change, delete, expire, put
