@@ -11,7 +11,7 @@ import hashlib
 from contextlib import suppress
 from typing import Final
 
-from kvstore import AsyncClient, PermissionDenied
+from kvstore import AsyncClient, PermissionDenied, ReadOnly
 from kvstore.redis.core.layout import KeyLayout
 from kvstore.redis.core.replies import RedisError
 
@@ -36,14 +36,14 @@ class CursorStore:
         self._client = client
         self._layout = layout
         self._cache: dict[int, bytes] = {}
-        """Recent cursor positions, oldest first. For a read-only user, this is the only copy."""
+        """Recent cursor positions, oldest first. The only copy if the key cannot be written."""
         self._cached_bytes = 0
 
     async def save(self, database: int, position: bytes) -> bytes:
         """Stores `position`, the key at which a scan resumes, and returns its cursor as digits."""
         digest = hashlib.blake2b(position, digest_size=8).digest()
         number = int.from_bytes(digest) >> (64 - _CURSOR_BITS) or 1
-        with suppress(PermissionDenied):
+        with suppress(PermissionDenied, ReadOnly):
             key = self._layout.cursor(database, number)
             await self._client.put(key, position, ttl=CURSOR_TTL_S)
         self._add_to_cache(number, position)

@@ -11,7 +11,7 @@ import time
 from contextlib import suppress
 from typing import Final
 
-from kvstore import ConditionFailed, PermissionDenied
+from kvstore import ConditionFailed, PermissionDenied, ReadOnly
 from kvstore.redis.core.store import UserStore
 from kvstore.redis.scripting.limits import CACHED_BYTES_MAX
 from kvstore.redis.scripting.script import LuaScript, sha1_of
@@ -51,7 +51,7 @@ class ScriptLibrary:
 
     async def load(self, store: UserStore, script: LuaScript) -> None:
         """Stores `script` in the cluster and the cache until SCRIPT FLUSH, as SCRIPT LOAD does."""
-        with suppress(PermissionDenied):
+        with suppress(PermissionDenied, ReadOnly):
             await store.client.put(store.layout.script(script.sha1), script.source)
         self._add_to_cache(script)
 
@@ -59,7 +59,7 @@ class ScriptLibrary:
         """Keeps the script of an EVAL for `EVAL_TTL_S`, unless it is known already."""
         if await self.find(store, script.sha1) is None:
             key = store.layout.script(script.sha1)
-            with suppress(PermissionDenied, ConditionFailed):
+            with suppress(PermissionDenied, ReadOnly, ConditionFailed):
                 await store.client.put(key, script.source, ttl=EVAL_TTL_S, if_absent=True)
             self._add_to_cache(script)
 

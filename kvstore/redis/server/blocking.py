@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
-from kvstore import AsyncClient, ChangeKind, HistoryGone, KVStoreError
+from kvstore import AsyncClient, ChangeKind, HistoryGone, KVStoreError, ReadOnly
 from kvstore.redis.core.command import CommandCall
 from kvstore.redis.core.replies import NULL_ARRAY, RedisError
 from kvstore.redis.core.transaction import CommandBlocked
@@ -81,7 +81,8 @@ class BlockedCommand:
     def _should_keep_waiting(self, result: JobResult) -> bool:
         """Returns whether the command stays blocked after an attempt with this `result`."""
         if isinstance(result, Exception):
-            return isinstance(result, CommandBlocked) or is_temporary(result)
+            # A restore makes a prefix read-only for a while, and its writes wake the waiters.
+            return isinstance(result, CommandBlocked | ReadOnly) or is_temporary(result)
         # A value of another type under a key does not end the wait.
         (reply,) = result.replies
         is_wrong_type = isinstance(reply, RedisError) and str(reply).startswith("WRONGTYPE")

@@ -12,6 +12,7 @@ from kvstore import (
     KVStoreError,
     Outcome,
     PermissionDenied,
+    ReadOnly,
     ResourceExhausted,
     TransactionConflict,
     Unauthenticated,
@@ -50,6 +51,8 @@ def error_reply(problem: Exception) -> RedisError:
         code = "TRYAGAIN"
     elif isinstance(problem, Unauthenticated):
         code = "NOAUTH"
+    elif isinstance(problem, ReadOnly):
+        code = "READONLY"
     else:
         code = "NOPERM" if isinstance(problem, PermissionDenied) else "ERR"
     return RedisError(f"{code} {problem}")
