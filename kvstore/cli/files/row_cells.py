@@ -50,6 +50,7 @@ def csv_rows(
         return
     if layout.header:
         names = _column_names(first, line, mapper)
+        rows = _without_repeated_headers(rows, names, warn)
     else:
         # Do not assume that a third column holds TTLs: a wrong guess would make keys expire.
         names = ["key", "value"] if mapper.is_native else [str(n) for n, _ in enumerate(first, 1)]
@@ -63,6 +64,25 @@ def csv_rows(
                 hint = "with --no-quotes, no cell can hold the delimiter or a line break"
             raise LineError(line, f"{len(row)} cells for {len(names)} columns: {hint}")
         yield line, dict(zip(names, map(_decode_cell, row), strict=False))
+
+
+def _without_repeated_headers(
+    rows: Iterator[tuple[int, list[str]]], names: list[str], warn: Callable[[str], None]
+) -> Iterator[tuple[int, list[str]]]:
+    """Skips the headers of files that were joined. Raises LineError if their columns differ."""
+    header = [name.casefold() for name in names]
+    name_set = frozenset(header)
+    for line, row in rows:
+        # After a byte-order mark, the reader does not recognize the quotes of the first cell.
+        first = row[0].removeprefix("\ufeff").strip('" ').casefold()
+        if first in name_set:
+            cells = [first, *(cell.strip().casefold() for cell in row[1 : len(header)])]
+            if cells == header:
+                warn("lines that repeat the header are skipped")
+                continue
+            if sorted(cells) == sorted(header):
+                raise LineError(line, "a second header has another order: import each part alone")
+        yield line, row
 
 
 def _without_apostrophes(
@@ -101,7 +121,7 @@ def _cells(
                 f"double quotes join lines that look like rows of their own; {_NO_QUOTES_HINT}, or"
                 " --quotes if they enclose cells",
             )
-        if any(row):
+        if any(row) and not reader.is_blank:
             yield reader.line, row
 
 
@@ -113,6 +133,8 @@ class _RowReader:
         `quotes` says whether double quotes enclose cells."""
         self.line = before
         """The line in which the current row begins."""
+        self.is_blank = False
+        """Whether the current row has only white space and delimiters."""
         self._before = before
         self._delimiter = delimiter
         self._characters = self._delimiters = self._cells = self._lines = 0
@@ -166,6 +188,7 @@ class _RowReader:
             # Every line of a row but the first begins within a quoted cell.
             self._count_cells(f'"{text}' if self._lines else text)
         self._lines += 1
+        self.is_blank = not text.replace(self._delimiter, "").strip()
         if delimiters or text.strip():
             self._delimiter_counts.add(delimiters)
         return text
@@ -193,10 +216,7 @@ def _column_names(row: list[str], line: int, mapper: RowMapper) -> list[str]:
     names = [name.strip() for name in row]
     while names and not names[-1]:
         names.pop()
-    if mapper.is_native:
-        names = [
-            own if (own := name.lower()) in ("key", "value", TTL_FIELD) else name for name in names
-        ]
+    names = mapper.field_names(names)
     for name, times in Counter(names).items():
         if times > 1:
             raise LineError(

@@ -45,6 +45,8 @@ def dump_rows(
     `chunks` is the file's text. Raises LineError if the file is not in the format `dump`.
     """
     stream = JsonStream(chunks)
+    if not stream.peek():  # even an empty store prints something
+        raise LineError(1, f"the input is empty: check whether `{_COMMANDS[dump]}` has failed")
     while first := stream.peek():
         if first not in "[{":
             raise _not_a_dump_error(stream.line, dump, {})

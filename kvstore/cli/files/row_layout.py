@@ -24,6 +24,10 @@ _SHOWN_CHARACTERS_MAX: Final = 100
 _LISTED_MAX: Final = 50
 _NATIVE_FIELDS: Final = ("key", "value", TTL_FIELD)
 _TTL_MS_MAX: Final = int(DURATION_S_MAX * 1000)
+_TTL_TEXT: Final = re.compile(r" *\+?\d+(?!\.\d{3} *$)(\.\d*)?([eE][-+]?\d+)? *", re.ASCII)
+"""A number such as 60000.0 or 6e4, but not 60.000, which is 60000 in many countries."""
+_NO_TTL: Final = frozenset(("", "null", "none", "nan", "na", "<na>", "\\n"))
+"""How databases, pandas and R spell a missing number, in lower case."""
 
 
 @unique
@@ -37,7 +41,7 @@ class FileFormat(StrEnum):
 
     @property
     def is_json(self) -> bool:
-        """Whether rows are JSON objects. Otherwise they are lines of cells."""
+        """Whether rows are JSON objects."""
         return self in (FileFormat.JSON, FileFormat.JSONL)
 
 
@@ -116,20 +120,32 @@ class RowMapper:
         self._has_header: Final = layout.header
         self._key: Final = layout.key or "key"
         is_whole_row = layout.key is not None and layout.dump is None
-        self._value: Final = layout.value or (None if is_whole_row else "value")
+        self.value_field: Final = layout.value or (None if is_whole_row else "value")
+        """The field that holds the value; None if the value is the whole row."""
         self._parts: Final = _parse_key_template(self._key)
         self._pattern: Final = _key_pattern(self._parts)
 
     @property
+    def key_fields(self) -> list[str]:
+        """The names of the fields that make up the key."""
+        return [name for _text, name in self._parts if name]
+
+    def field_names(self, columns: Sequence[str]) -> list[str]:
+        """Returns the fields that a table's `columns` stand for: "Key" may stand for "key"."""
+        if not self.is_native:
+            return list(columns)
+        return [name.lower() if name.lower() in _NATIVE_FIELDS else name for name in columns]
+
+    @property
     def columns(self) -> Sequence[str] | None:
-        """The columns to write to CSV or TSV; None if they depend on the fields of the rows.
+        """The columns to write to a table; None if they depend on the fields of the rows.
 
         Raises ConfigurationError if the file has no header, but --key or --value names a column
         instead of giving its number.
         """
-        if self._value is None:
+        if self.value_field is None:
             return None
-        names = dict.fromkeys((*(name for _text, name in self._parts if name), self._value))
+        names = dict.fromkeys((*self.key_fields, self.value_field))
         if self._has_header:
             return (*names, TTL_FIELD)
         if self.is_native:
@@ -147,12 +163,12 @@ class RowMapper:
         """
         if self.is_native:
             _check_native_fields(fields)
-        if self._value is None:
+        if self.value_field is None:
             value = dump_json(
                 {name: each for name, each in fields.items() if name != TTL_FIELD}
             ).encode()
         else:
-            value = _as_bytes(_field(fields, self._value), self._value)
+            value = field_bytes(_field(fields, self.value_field), self.value_field)
         return self._key_of(fields), value, _ttl_ms(fields)
 
     def to_fields(self, key: bytes, value: bytes, ttl_ms: int) -> dict[str, object]:
@@ -161,11 +177,10 @@ class RowMapper:
         Raises ValueError if no row would convert back to them.
         """
         found = self._pattern.fullmatch(key)
-        names = (name for _text, name in self._parts if name)
         parts = map(to_json, found.groups() if found else ())
-        fields: dict[str, object] = dict(zip(names, parts, strict=False))
-        if self._value is not None:
-            fields[self._value] = to_json(value)
+        fields: dict[str, object] = dict(zip(self.key_fields, parts, strict=False))
+        if self.value_field is not None:
+            fields[self.value_field] = to_json(value)
         else:
             row = _parse_object(value)
             # If the key did not come from an import, its value may lack the key's fields.
@@ -196,7 +211,7 @@ class RowMapper:
                     raise ValueError(f"{name} is an object; the key may be a field of it: {inner}")
                 if part in ("", None) or (isinstance(part, list | dict) and not part):
                     raise ValueError(f"{name} is empty, and the key needs it: fill it in")
-                key += _as_bytes(part, name)
+                key += field_bytes(part, name)
         return key
 
 
@@ -298,21 +313,26 @@ def abbreviated(text: str) -> str:
     return text if len(text) <= _SHOWN_CHARACTERS_MAX else f"{text[:_SHOWN_CHARACTERS_MAX]}…"
 
 
-def _as_bytes(value: object, name: str) -> bytes:
+def is_binary(value: object) -> bool:
+    """Returns whether a field has the form {"base64": …}, for bytes that are not UTF-8."""
+    return isinstance(value, dict) and value.keys() == {"base64"}
+
+
+def field_bytes(value: object, name: str) -> bytes:
     """Converts a field to bytes: text unchanged, {"base64": …} decoded, anything else as JSON."""
-    if isinstance(value, str) or (isinstance(value, dict) and value.keys() == {"base64"}):
+    if isinstance(value, str) or is_binary(value):
         return from_json(value, name)
     return dump_json(value).encode()
 
 
 def _ttl_ms(fields: Mapping[str, object]) -> int:
     given = fields.get(TTL_FIELD)
-    if given in (None, ""):
+    if given is None or (isinstance(given, str) and given.strip().lower() in _NO_TTL):
         return 0
     if isinstance(given, ExactNumber):
         given = float(given.text)
     # Unlike int, float takes any number of digits. It is exact for every valid TTL.
-    number = float(given) if isinstance(given, str) and given.isdecimal() else given
+    number = float(given) if isinstance(given, str) and _TTL_TEXT.fullmatch(given) else given
     if (
         isinstance(number, bool)
         or not isinstance(number, int | float)

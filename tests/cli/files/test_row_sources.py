@@ -282,3 +282,61 @@ def test_a_plain_export_keeps_formulas_and_warns(kvstore: Command, tmp_path: Pat
     assert cells_of(path)[2] == ["note", "'=1+1", ""]
     refused = kvstore("export", str(tmp_path / "a.json"), "--spreadsheet")
     assert error_line(refused) == "--spreadsheet is for CSV and TSV, not for JSON"
+
+
+# --- tables that other programs have saved or joined
+
+
+@pytest.mark.parametrize("dump", DumpFormat)
+@pytest.mark.parametrize("text", ["", "\n"])
+def test_the_empty_output_of_a_failed_dump_is_refused(
+    tmp_path: Path, dump: DumpFormat, text: str
+) -> None:
+    assert "the input is empty" in refusal(tmp_path / "dump", text, dump=dump)
+
+
+@pytest.mark.parametrize(
+    ("cell", "ttl_ms"),
+    [
+        ("60000.0", 60000),
+        ("6.0E+04", 60000),
+        ("60000 ", 60000),
+        ("NaN", 0),
+        ("\\N", 0),
+        ("NULL", 0),
+    ],
+)
+def test_a_ttl_may_be_spelt_as_a_float_or_as_missing(
+    tmp_path: Path, cell: str, ttl_ms: int
+) -> None:
+    (tmp_path / "a.csv").write_text(f"key,value,ttl_ms\na,1,{cell}\n")
+    assert [row.ttl_ms for row in rows_of(tmp_path / "a.csv", FileLayout())] == [ttl_ms]
+
+
+@pytest.mark.parametrize("cell", ["60.000", "60,000", "inf", "-1.0", "0.0"])
+def test_an_ambiguous_or_impossible_ttl_is_refused(tmp_path: Path, cell: str) -> None:
+    assert "must be a number" in refusal(tmp_path / "a.csv", f"key;value;ttl_ms\na;1;{cell}\n")
+
+
+@pytest.mark.parametrize("delimiter", "\t,;")
+@pytest.mark.parametrize("blank", ["  ", "\t", " | ", "\xa0"])
+def test_a_line_of_white_space_is_skipped_unless_it_is_quoted(
+    tmp_path: Path, delimiter: str, blank: str
+) -> None:
+    text = f'key|value\na|1\n{blank}\n" "|" "\n'.replace("|", delimiter)
+    assert read(tmp_path / "a", text) == {"a": "1", " ": " "}
+
+
+@pytest.mark.parametrize("header", ["key,value", "\ufeffKey, Value", '\ufeff"key","value"'])
+def test_the_header_of_a_second_file_is_skipped_with_a_warning(
+    tmp_path: Path, header: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    text = f"key,value\na,1\n{header}\nkey,2\n"
+    assert pairs(tmp_path / "a.csv", text, FileLayout()) == [(b"a", b"1"), (b"key", b"2")]
+    assert "repeat the header" in capsys.readouterr().err
+
+
+def test_a_second_header_in_another_order_is_refused(tmp_path: Path) -> None:
+    assert "line 3: a second header" in refusal(
+        tmp_path / "a.csv", "key,value\na,1\nvalue,key\n2,b"
+    )
