@@ -6,8 +6,9 @@ import asyncio
 import signal
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator
-from contextlib import asynccontextmanager, contextmanager, nullcontext, suppress
+from contextlib import ExitStack, asynccontextmanager, contextmanager, nullcontext, suppress
 from http import HTTPStatus
+from types import FrameType
 from typing import Final
 
 from kvstore.errors import ConfigurationError
@@ -38,11 +39,10 @@ async def as_service(
 
 
 @contextmanager
-def stop_on_sigterm() -> Iterator[asyncio.Event]:
+def stop_on_sigterm() -> Iterator[None]:
     """Makes SIGTERM cancel the block, as Ctrl-C does; the code after the block then continues.
 
-    Use it in a task. It yields an event that SIGTERM sets. Repeated signals are ignored, because
-    the `timeout` command may send two.
+    Use it in a task. Repeated signals are ignored, because the `timeout` command may send two.
     """
     loop, task = asyncio.get_running_loop(), asyncio.current_task()
     if task is None:
@@ -58,7 +58,7 @@ def stop_on_sigterm() -> Iterator[asyncio.Event]:
     with no_signals:
         loop.add_signal_handler(signal.SIGTERM, terminate)
     try:
-        yield terminated
+        yield
     except asyncio.CancelledError:
         if not terminated.is_set() or task.uncancel():
             raise
@@ -70,11 +70,35 @@ def stop_on_sigterm() -> Iterator[asyncio.Event]:
 
 @contextmanager
 def abort_on_sigterm() -> Iterator[None]:
-    """Makes SIGTERM cancel the block, and then exit with code 143: the work is incomplete."""
-    with stop_on_sigterm() as terminated:
-        yield
-    if terminated.is_set():
-        raise SystemExit(_EXIT_TERMINATED)
+    """Makes SIGTERM interrupt the block as Ctrl-C does, and then exit with code 143.
+
+    This is for commands whose work is incomplete when they stop. Use it around an event loop, or
+    in the loop's main task.
+    """
+    is_terminated, task = False, None
+    with suppress(RuntimeError):  # no event loop runs
+        task = asyncio.current_task()
+
+    def interrupt(number: int, frame: FrameType | None) -> None:
+        nonlocal is_terminated
+        if is_terminated:
+            return
+        is_terminated = True
+        if task is not None:
+            task.get_loop().call_soon_threadsafe(task.cancel)
+        else:
+            on_ctrl_c = signal.getsignal(signal.SIGINT)  # an event loop has its own handler
+            (on_ctrl_c if callable(on_ctrl_c) else signal.default_int_handler)(number, frame)
+
+    with ExitStack() as stack:
+        with suppress(ValueError):  # outside the main thread
+            stack.callback(signal.signal, signal.SIGTERM, signal.signal(signal.SIGTERM, interrupt))
+        try:
+            yield
+        except (KeyboardInterrupt, asyncio.CancelledError):
+            if not is_terminated:
+                raise
+            raise SystemExit(_EXIT_TERMINATED) from None
 
 
 class ServicePort(HttpPort):

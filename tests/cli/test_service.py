@@ -3,6 +3,7 @@
 import asyncio
 import signal
 import socket
+from contextlib import nullcontext
 from urllib.error import HTTPError
 from urllib.request import urlopen
 
@@ -79,11 +80,27 @@ async def test_another_cancellation_passes_through_a_service():
     assert signal.getsignal(signal.SIGTERM) is signal.SIG_DFL
 
 
-async def test_sigterm_fails_a_command_whose_work_is_incomplete():
-    async def work():
-        with abort_on_sigterm():
-            signal.raise_signal(signal.SIGTERM)
-            await asyncio.Event().wait()
+@pytest.mark.parametrize("on_ctrl_c", [signal.default_int_handler, signal.SIG_IGN])
+@pytest.mark.parametrize("in_the_task", [False, True])
+def test_sigterm_fails_a_command_whose_work_is_incomplete(on_ctrl_c, in_the_task):
+    cleaned = []
 
-    with pytest.raises(SystemExit, match="143"):
-        await work()
+    async def work():
+        with abort_on_sigterm() if in_the_task else nullcontext():
+            try:
+                asyncio.get_running_loop().call_soon(signal.raise_signal, signal.SIGTERM)
+                await asyncio.Event().wait()
+            finally:
+                await asyncio.sleep(0)
+                cleaned.append(True)
+
+    before = signal.signal(signal.SIGINT, on_ctrl_c)  # a shell's background jobs ignore Ctrl-C
+    try:
+        with (
+            pytest.raises(SystemExit, match="143"),
+            nullcontext() if in_the_task else abort_on_sigterm(),
+        ):
+            asyncio.run(work())
+    finally:
+        signal.signal(signal.SIGINT, before)
+    assert cleaned
