@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import pickle
 import threading
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
+from tempfile import SpooledTemporaryFile
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from kvstore.cli.printing import shortened
+from kvstore.cli.printing import print_message, shortened
 from kvstore.errors import BatchFailed, InvalidArgument, KVStoreError, OutcomeUnknown
+from kvstore.mirror.sides import is_state_key
 from kvstore.redis.tree.layout import is_sweeper_key
 
 if TYPE_CHECKING:
@@ -31,6 +34,29 @@ class Row(NamedTuple):
     """The row's line in the file; 0 if the file has no lines."""
 
 
+def safe_to_import(rows: Iterator[Row]) -> Iterator[Row]:
+    """Yields `rows` without the state of mirrors, and with the Redis sweeper's keys last.
+
+    A mirror's state would let that mirror overwrite this cluster. And a gateway's sweeper would
+    delete the pages of a collection whose root is later in the file, or past a wrong row.
+    """
+    held = skipped = 0
+    with SpooledTemporaryFile(_READ_AHEAD_BYTES) as spool:
+        for row in rows:
+            if is_state_key(row.key):
+                if not skipped:
+                    print_message(f"keys of a mirror, such as {shortened(row.key)}, are left out")
+                skipped += 1
+            elif is_sweeper_key(row.key):
+                pickle.dump(row, spool)
+                held += 1
+            else:
+                yield row
+        spool.seek(0)
+        for _ in range(held):
+            yield pickle.load(spool)  # noqa: S301 - written above
+
+
 class Importer:
     """Writes the rows of an imported file or a backup to the cluster, in batches.
 
@@ -38,16 +64,19 @@ class Importer:
     have the same key, the last row wins.
     """
 
-    def __init__(self, rows: Iterator[Row], advance: Callable[[int], None], file: str = "") -> None:
+    def __init__(
+        self, rows: Iterator[Row], advance: Callable[[int], None], origin: str = ""
+    ) -> None:
         """Prepares to import `rows`, whose iteration may raise KVStoreError.
 
-        `advance` is called with the number of finished rows. `file` names the source in errors.
+        `advance` is called with the number of finished rows. In errors, `origin` precedes the
+        number of a row, as in "a.csv, line".
         """
         self.done = 0
         """How many rows were written, or superseded by a later row with the same key."""
         self._rows = rows
         self._advance = advance
-        self._file = file
+        self._origin = origin
 
     async def run(self, client: AsyncClient) -> None:
         """Puts all rows. On an error, puts the rows that precede it, and then raises the error."""
@@ -92,7 +121,7 @@ class Importer:
             for row in rows:
                 reason = failed[row.key]
                 if attempt == _ATTEMPTS_MAX or not isinstance(reason, OutcomeUnknown):
-                    location = f"{self._file}, line {row.line}, " if row.line else ""
+                    location = f"{self._origin} {row.line}, " if row.line else ""
                     raise type(reason)(f"{location}key {shortened(row.key)}: {reason}")
             if not rows:
                 return

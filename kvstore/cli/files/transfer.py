@@ -8,19 +8,15 @@ from contextlib import nullcontext
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from kvstore.backup.file_io import STDIO, errors_with_path, is_standard_output
+from kvstore.backup.file_io import STDIO, errors_with_path, is_standard_output, is_stream
 from kvstore.cli.options import Options, require_standard_input
 from kvstore.cli.parser import Parser, argument_bytes
 from kvstore.cli.printing import print_message, reporting_applied_write
 from kvstore.cli.progress import progress
-from kvstore.codec.routing import partition_for
-from kvstore.errors import KVStoreError, Unavailable
+from kvstore.errors import KVStoreError
 
 if TYPE_CHECKING:
     from kvstore.cli.files.row_layout import FileLayout
-    from kvstore.client import AsyncClient
-    from kvstore.client.snapshot.snapshot import AsyncSnapshot
-    from kvstore.codec.record import Record
 
 _FORMATS = ("jsonl", "json", "csv", "tsv")
 
@@ -28,8 +24,8 @@ _FORMATS = ("jsonl", "json", "csv", "tsv")
 def add_import(parser: Parser) -> None:
     """Put all rows of a file.
 
-    FILE holds JSON Lines, a JSON array, CSV or TSV, and may be compressed by gzip or xz. - is
-    standard input. --format etcd and --format consul decode the dumps of those stores.
+    FILE holds JSON Lines, a JSON array, CSV or TSV, and may be compressed by gzip or xz.
+    - is standard input. --format etcd and --format consul decode the dumps of those stores.
 
     Rows have the fields key and value, and may have ttl_ms, after which the key expires. For other
     fields, --key names the one that holds the key, or builds a key from several. --value names the
@@ -64,11 +60,12 @@ def add_export(parser: Parser) -> None:
     """Write all keys and values to a file.
 
     The suffix of FILE sets the format: .jsonl, .json, .csv or .tsv, with .gz or .xz to compress it.
-    - is standard output, which gets JSON Lines by default. An import with the same options restores
-    the same keys and values.
+    - is standard output, which gets JSON Lines by default. An import with the same
+    options restores the same keys and values.
 
     Rows are sorted by the bytes of their keys. A file appears, or replaces the old one, when it is
-    complete. Like a scan, an export shows keys at different moments, unless you give --snapshot.
+    complete. An export shows all keys at one moment. If it cannot take or keep a snapshot, it scans
+    the live keys and warns, unless you give --snapshot.
 
     A spreadsheet evaluates cells such as =1+1 as formulas. --spreadsheet keeps them text. Without
     it, cells stay as they are, and the command warns of formulas.
@@ -83,7 +80,7 @@ def add_export(parser: Parser) -> None:
     _add_layout(parser, _FORMATS)
     parser.switch("--spreadsheet", "Put an apostrophe before cells that look like formulas.")
     parser.option("--prefix P", "Only keys with the prefix P.", argument_bytes)
-    parser.switch("--snapshot", "Show all keys at one moment, with whole transactions.")
+    parser.switch("--snapshot", "Fail rather than show keys at different moments.")
     parser.extra_argument_hint = "--prefix {}"
     parser.set_defaults(run=_export, quotes=None)
 
@@ -121,7 +118,7 @@ def _layout(args: Namespace) -> FileLayout:
 
 
 def _import(options: Options, args: Namespace) -> None:
-    from kvstore.cli.files.importer import Importer, describe_speed  # noqa: PLC0415 - not for --help
+    from kvstore.cli.files.importer import Importer, describe_speed, safe_to_import  # noqa: PLC0415 - not for --help
     from kvstore.cli.files.input_file import InputFile  # noqa: PLC0415
     from kvstore.cli.files.row_reader import read_rows  # noqa: PLC0415
     from kvstore.cli.files.row_writer import row_writer  # noqa: PLC0415
@@ -130,14 +127,16 @@ def _import(options: Options, args: Namespace) -> None:
         require_standard_input(options)
     started_s = time.monotonic()
     with errors_with_path(args.file), InputFile(args.file) as file:
-        rows = read_rows(file, _layout(args))
+        layout = _layout(args)
+        origin = f"{file.name}, line"
+        rows = safe_to_import(read_rows(file, layout))
         if args.dry_run:
             with row_writer(STDIO) as writer:
                 for row in rows:
                     writer.write(row.key, row.value, row.ttl_ms)
             return
         with progress(file.size_bytes, label="importing") as advance:
-            importer = Importer(rows, lambda done: advance(file.position_bytes, done), file.name)
+            importer = Importer(rows, lambda done: advance(file.position_bytes, done), origin)
             try:
                 options.run(importer.run)
             except (KVStoreError, OSError, KeyboardInterrupt):
@@ -151,30 +150,28 @@ def _import(options: Options, args: Namespace) -> None:
 
 
 def _export(options: Options, args: Namespace) -> None:
-    from kvstore.cli.files.importer import describe_speed  # noqa: PLC0415 - not for --help
+    from kvstore.cli.files.exporter import Exporter  # noqa: PLC0415 - not for --help
+    from kvstore.cli.files.importer import describe_speed  # noqa: PLC0415
     from kvstore.cli.files.row_writer import row_writer  # noqa: PLC0415
+    from kvstore.cli.service import abort_on_sigterm  # noqa: PLC0415
 
     file: Path = args.file
     started_s = time.monotonic()
-    count = 0
     with (
+        # A stream leaves nothing to clean up, and a write to it may block for ever.
+        nullcontext() if is_stream(file) else abort_on_sigterm(),
         errors_with_path(file),
         row_writer(file, _layout(args)) as writer,
         progress(None, label="exporting") as advance,
     ):
 
-        async def work(client: AsyncClient) -> None:
-            nonlocal count
-            partitions = (await client.cluster_map()).settings.partitions
-            async with client.snapshot() if args.snapshot else nullcontext(client) as source:
-                ttls = TtlReader(source, partitions)
-                async for key, record in source.scan_records(prefix=args.prefix):
-                    if (found := await ttls.value_and_ttl(key, record)) is not None:
-                        writer.write(key, *found)
-                        count += 1
-                        advance(0, count)
+        def write(key: bytes, value: bytes, ttl_ms: int) -> None:
+            writer.write(key, value, ttl_ms)
+            advance(0, exporter.done)
 
-        options.run(work)
+        exporter = Exporter(args.prefix, write)
+        options.run(lambda client: exporter.run(client, requires_snapshot=args.snapshot))
+    count = exporter.done
     took, seconds = describe_speed(count, time.monotonic() - started_s)
     line = f"exported {count} records {took}"
     if is_standard_output(file):
@@ -182,49 +179,3 @@ def _export(options: Options, args: Namespace) -> None:
     else:
         with reporting_applied_write():
             options.show({"records": count, **seconds}, line)
-
-
-class TtlReader:
-    """Converts the expiry times of records to remaining TTLs, for files that outlive the cluster.
-
-    An expiry time refers to the clock of the key's partition, whose current time the client does
-    not know. So the reader asks for the TTL of one expiring key per partition, and derives the
-    clock's offset from that.
-    """
-
-    def __init__(self, client: AsyncClient | AsyncSnapshot[bytes], partitions: int) -> None:
-        self._client = client
-        self._partitions = partitions
-        self._clock_origin_s: dict[int, float | None] = {}
-        """When each partition's clock was 0; None if its nodes do not report TTLs."""
-
-    async def value_and_ttl(self, key: bytes, record: Record) -> tuple[bytes, int] | None:
-        """Returns the value of `key` and its remaining TTL in ms: at least 1, or 0 for no TTL.
-
-        If the key turns out to have changed since `record` was read, returns its new value and TTL,
-        or None if it is gone.
-        """
-        if not record.expiry_ms:
-            return record.value, 0
-        partition = partition_for(key, self._partitions)
-        while record.expiry_ms and partition not in self._clock_origin_s:
-            try:
-                left_s = await self._client.ttl(key)
-            except Unavailable as problem:
-                # If the whole partition is unavailable, and not only its TTLs, this raises.
-                await self._client.get_record(key)
-                print_message(f"the file has no TTLs of partition {partition}: {problem}")
-                self._clock_origin_s[partition] = None
-                break
-            current = await self._client.get_record(key)
-            if current is None:
-                return None
-            if left_s and current.mod_revision == record.mod_revision:
-                self._clock_origin_s[partition] = (
-                    time.monotonic() + left_s - record.expiry_ms / 1000
-                )
-            record = current
-        origin_s = self._clock_origin_s.get(partition)
-        if not record.expiry_ms or origin_s is None:
-            return record.value, 0
-        return record.value, max(1, record.expiry_ms - int((time.monotonic() - origin_s) * 1000))

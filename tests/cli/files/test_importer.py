@@ -38,7 +38,7 @@ class FakeClient:
 
 
 def run(store: FakeClient, rows: Iterable[Row]) -> Importer:
-    importer = Importer(iter(rows), lambda _done: None, "a")
+    importer = Importer(iter(rows), lambda _done: None, "a, line")
     asyncio.run(importer.run(cast("AsyncClient", store)))
     return importer
 

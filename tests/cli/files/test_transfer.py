@@ -5,13 +5,17 @@ from __future__ import annotations
 import json
 import subprocess
 import sys
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
 from kvstore import AsyncClient, Client, LocalCluster
-from kvstore.cli.files.transfer import TtlReader
-from kvstore.errors import Unavailable
+from kvstore.cli.files.exporter import Exporter, TtlReader
+from kvstore.codec.text import to_json
+from kvstore.errors import SnapshotExpired, Unavailable
+from kvstore.redis.core.layout import ValueType, pack_value
+from kvstore.redis.tree.root import CollectionRoot
 from tests.conftest import Command
 
 pytestmark = pytest.mark.process
@@ -134,3 +138,78 @@ def test_a_backup_passes_through_a_pipe_with_its_ttls(
         assert found is not None
         assert found.value == b"ada"
         assert 0 < found.expiry_ms < 2 * HOUR_MS
+
+
+PAGES_OF_KEYS = {b"%05d" % number: b"old" * 1000 for number in range(3000)}
+
+
+async def test_an_export_shows_one_moment_while_others_write(cluster: LocalCluster) -> None:
+    values = []
+
+    def write(_key: bytes, value: bytes, _ttl_ms: int) -> None:
+        if not values:
+            with ThreadPoolExecutor() as pool, Client(cluster.endpoints, timeout_s=20) as other:
+                pool.submit(other.put, "moment/02999", "new").result()
+        values.append(value)
+
+    async with AsyncClient(cluster.endpoints, timeout_s=20) as kv:
+        await kv.prefixed("moment/").put_many(PAGES_OF_KEYS)
+        await Exporter(b"moment/", write).run(kv, requires_snapshot=False)
+        assert await kv.get("moment/02999") == b"new"
+        await kv.delete_range(prefix="moment/")
+    assert values == list(PAGES_OF_KEYS.values())
+
+
+async def test_an_export_that_loses_its_snapshot_goes_on_with_a_warning_or_fails(
+    cluster: LocalCluster, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def expiring(self, *, prefix, start):
+        yield b"lost/a", await self.get_record("lost/a")
+        raise SnapshotExpired("node n1 has restarted")
+
+    monkeypatch.setattr("kvstore.AsyncSnapshot.scan_records", expiring)
+    keys = []
+    async with AsyncClient(cluster.endpoints, timeout_s=20) as kv:
+        await kv.put_many({"lost/a": "1", "lost/b": "2"})
+        await Exporter(b"lost/", lambda key, *_: keys.append(key)).run(kv, requires_snapshot=False)
+        with pytest.raises(SnapshotExpired):
+            await Exporter(b"lost/", lambda *_: None).run(kv, requires_snapshot=True)
+    assert keys == [b"lost/a", b"lost/b"]
+    assert "may be torn" in capsys.readouterr().err
+
+
+def test_an_export_warns_if_its_prefix_cuts_off_the_pages_of_a_collection(
+    at_cluster: Command, cluster: LocalCluster
+) -> None:
+    root = pack_value(ValueType.HASH, CollectionRoot(b"{id}", b"", []).encode())
+    with Client(cluster.endpoints, timeout_s=20) as kv:
+        kv.put_many({b"cut/0/users": root, b"cut/0/\xff\xffo{id}": b"users"})
+    assert "lacks the contents" in at_cluster("export", "-", "--prefix", "cut/0/u").err
+    assert "lacks the contents" not in at_cluster("export", "-", "--prefix", "cut/0/").err
+
+
+def test_the_state_of_a_mirror_is_neither_exported_nor_imported(
+    at_cluster: Command, cluster: LocalCluster, tmp_path: Path
+) -> None:
+    file = tmp_path / "standby.csv"
+    file.write_text("key,value\nclaim/.kvstore-mirror,{}\nclaim/a,1\n")
+    assert "are left out" in at_cluster("import", str(file)).err
+    with Client(cluster.endpoints, timeout_s=20) as kv:
+        assert list(kv.scan_keys(prefix="claim/")) == [b"claim/a"]
+        kv.put("claim/.kvstore-mirror", "{}")
+        finished = at_cluster("export", "-", "--prefix", "claim/")
+        kv.delete("claim/.kvstore-mirror")
+    assert finished.out == b'{"key": "claim/a", "value": "1"}\n'
+    assert "is a standby" in finished.err
+
+
+def test_an_import_that_fails_leaves_nothing_for_the_sweeper_to_act_on(
+    at_cluster: Command, cluster: LocalCluster, tmp_path: Path
+) -> None:
+    entry, file = b"half/0/\xff\xffo{id}", tmp_path / "shuffled.jsonl"
+    first = json.dumps({"key": to_json(entry), "value": "root"})
+    with Client(cluster.endpoints, timeout_s=20) as kv:
+        for rest, code in (("wrong", 2), ('{"key": "half/0/root", "value": ""}', 0)):
+            file.write_text(f"{first}\n{rest}\n")
+            assert at_cluster("import", str(file)).code == code
+            assert kv.exists(entry) == kv.exists("half/0/root")
