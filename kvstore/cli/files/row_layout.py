@@ -38,6 +38,7 @@ class FileFormat(StrEnum):
     JSON = "json"
     CSV = "csv"
     TSV = "tsv"
+    PARQUET = "parquet"
 
     @property
     def is_json(self) -> bool:
@@ -100,6 +101,11 @@ class FileLayout:
 
     def check(self, kind: FileFormat) -> None:
         """Raises ConfigurationError for an option that does not fit a file of `kind`."""
+        text_options = (self.encoding, self.delimiter, self.quotes)
+        if kind is FileFormat.PARQUET and (
+            text_options != (None, None, None) or self.spreadsheet or not self.header
+        ):
+            raise ConfigurationError("Parquet is not text: give only --key, --value and --format")
         if kind.is_json and (self.delimiter is not None or not self.header):
             raise ConfigurationError(
                 "a file of JSON has neither a header nor a delimiter; --format csv reads cells"

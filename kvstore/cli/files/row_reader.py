@@ -1,4 +1,4 @@
-"""Reads rows from JSON, CSV and TSV, including the variants that common programs write."""
+"""Reads rows from JSON, CSV, TSV and Parquet, in the variants that common programs write."""
 
 from __future__ import annotations
 
@@ -26,6 +26,7 @@ _BINARY_SIGNATURES: Final = {
     b"BZh": "compressed by bzip2: unpack it first, or use gzip or xz",
     b"\x28\xb5\x2f\xfd": "compressed by zstd: unpack it first, or use gzip or xz",
 }
+_PARQUET: Final = b"PAR1"
 _DAMAGED: Final = "the compressed data is damaged"
 _UNDECODED: Final = re.compile("[\udc80-\udcff]")
 
@@ -35,6 +36,7 @@ def read_rows(file: InputFile, layout: FileLayout = FileLayout()) -> Iterator[Ro
     names the file and the line, and says what to do."""
     warn = cache(lambda warning: print_message(f"{file.name}: {warning}"))
     mapper, line, hint = RowMapper(layout), 1, ""
+    noun = row_noun(file, layout)
     try:
         for count, (line, fields) in enumerate(_records(file, layout, mapper, warn)):
             if not isinstance(fields, dict):
@@ -48,29 +50,50 @@ def read_rows(file: InputFile, layout: FileLayout = FileLayout()) -> Iterator[Ro
     except ValueError as problem:
         at = problem.line if isinstance(problem, LineError) else line
         reason = f"{hint}; {problem}" if hint else problem
-        raise ConfigurationError(f"{file.name}, line {at}: {reason}") from problem
+        raise ConfigurationError(f"{file.name}, {noun} {at}: {reason}") from problem
     except MemoryError:
         raise ConfigurationError(
-            f"{file.name}: the row at or after line {line} does not fit in memory"
+            f"{file.name}: the row at or after {noun} {line} does not fit in memory"
         ) from None
+
+
+def row_noun(file: InputFile, layout: FileLayout) -> str:
+    """Returns what messages about `file` count, "line" or "row". Call it before reading a row."""
+    return "row" if _declared_format(file, layout) is FileFormat.PARQUET else "line"
+
+
+def _declared_format(file: InputFile, layout: FileLayout) -> FileFormat | None:
+    """Returns the format that the options, the file's name or its signature give, or None."""
+    if layout.dump:
+        return FileFormat.JSON
+    kind = layout.format or format_of(Path(file.name))
+    return kind or (FileFormat.PARQUET if _first_bytes(file).startswith(_PARQUET) else None)
+
+
+def _first_bytes(file: InputFile) -> bytes:
+    try:
+        return file.contents.peek(64)[:64]
+    except DECOMPRESSION_ERRORS as problem:
+        raise ConfigurationError(f"{file.name}, line 1: {_DAMAGED}: {problem}") from problem
 
 
 def _records(
     file: InputFile, layout: FileLayout, mapper: RowMapper, warn: Callable[[str], None]
 ) -> Iterator[NumberedRow]:
-    try:
-        start = file.contents.peek(64)[:64]
-    except DECOMPRESSION_ERRORS as problem:
-        raise LineError(1, f"{_DAMAGED}: {problem}") from problem
+    start = _first_bytes(file)
     for magic, what in _BINARY_SIGNATURES.items():
         if start.startswith(magic):
             raise LineError(1, f"the file is {what}")
     encoding = layout.encoding or json.detect_encoding(start[:4])
-    kind = FileFormat.JSON if layout.dump else layout.format or format_of(Path(file.name))
+    kind = _declared_format(file, layout)
     if kind is None:
         is_json = start.decode(encoding, "ignore").lstrip("\ufeff \t\r\n")[:1] in ("{", "[")
         kind = FileFormat.JSONL if is_json else FileFormat.CSV
     layout.check(kind)
+    if kind is FileFormat.PARQUET:
+        from kvstore.cli.files.row_parquet import parquet_rows  # noqa: PLC0415 - optional
+
+        return parquet_rows(file, mapper, warn)
     text = file.text(encoding, "surrogateescape")
     # A JSON object may share its line with others, or span many lines.
     chunk_max = _CHUNK_CHARACTERS if kind.is_json else row_cells.ROW_CHARACTERS_MAX + 1
@@ -91,6 +114,8 @@ def _validated_chunks(chunks: Iterator[str], encoding: str) -> Iterator[str]:
             if wrong is not None:
                 if line == 1 and chunk.startswith(MAGIC.decode()):
                     raise LineError(line, "this is a backup; load it with kvstore restore")
+                if line == 1 and chunk.startswith(_PARQUET.decode()):
+                    raise LineError(line, "this is Parquet; give --format parquet")
                 whole = chunk[: chunk.rfind("\n", 0, wrong.start()) + 1]
                 if whole:  # an empty string would signal the end of the file
                     yield whole

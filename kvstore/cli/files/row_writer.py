@@ -1,4 +1,4 @@
-"""Writes rows as JSON, CSV or TSV, in a form that `row_reader` reads back unchanged."""
+"""Writes rows as JSON, CSV, TSV or Parquet, in a form that `row_reader` reads back unchanged."""
 
 from __future__ import annotations
 
@@ -8,10 +8,10 @@ import lzma
 import re
 from base64 import b64encode
 from collections.abc import Iterator, Mapping
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from pathlib import Path
 from tempfile import TemporaryFile
-from typing import Any, BinaryIO, Final, TextIO, cast
+from typing import TYPE_CHECKING, Any, BinaryIO, Final, TextIO, cast
 
 from kvstore.backup.file_io import atomic_write, is_stream, open_stream
 from kvstore.cli.files.row_formulas import escape_formula, is_formula
@@ -27,44 +27,56 @@ from kvstore.cli.files.row_layout import (
 from kvstore.cli.printing import print_message, shortened
 from kvstore.errors import ConfigurationError
 
+if TYPE_CHECKING:
+    from kvstore.cli.files.row_parquet import ParquetWriter
+
 _GZIP_LEVEL: Final = 6
 _XZ_PRESET: Final = 3
+_NATIVE: Final = FileLayout()
 _NEEDS_QUOTES: Final = re.compile(r'^([\s\ufeff{\[]|sep=)|[\t\r\n",;|]|\s$', re.IGNORECASE)
 """Text that a reader could mistake for a delimiter, for blanks around a cell, or for JSON."""
 
 
 @contextmanager
-def row_writer(path: Path, layout: FileLayout = FileLayout()) -> Iterator[RowWriter]:  # noqa: B008 - frozen
-    """Yields a RowWriter that exports rows to `path`, as JSON, CSV or TSV.
+def row_writer(path: Path, layout: FileLayout = _NATIVE) -> Iterator[RowWriter | ParquetWriter]:
+    """Yields a writer that exports rows to `path`.
 
     If `path` is a regular file, it appears only when it is complete. If it is a stream,
-    such as a pipe, it gets each row immediately. However, CSV or TSV without a designated
-    value field is always written at the end, because its columns depend on the fields of
-    all rows.
+    such as a pipe, it gets each row immediately. However, Parquet, and CSV or TSV without a
+    designated value field, are written at the end, because their columns depend on all rows.
     """
     stream_default = FileFormat.CSV if layout.spreadsheet else FileFormat.JSONL
     kind = layout.format or format_of(path) or (stream_default if is_stream(path) else None)
     if kind is None:
         raise ConfigurationError(
             f"the name {path} does not tell the format: end it in .jsonl, .json, .csv or .tsv, with"
-            " .gz or .xz to compress it, or give --format"
+            " .gz or .xz to compress it, or in .parquet, or give --format"
         )
     layout.check(kind)
     mapper = RowMapper(layout)
     with open_stream(path) or atomic_write(path) as file:
-        with (
-            _compressing_writer(file, path) as compressed,
-            TemporaryFile("w+", encoding="utf-8") as spool,
-        ):
-            writer = RowWriter(compressed, spool, kind, layout, mapper)
+        with _compressing_writer(file, path) as compressed, ExitStack() as stack:
+            writer = _new_writer(compressed, kind, layout, mapper, stack)
             yield writer
             writer.finish()
         file.flush()  # before success is reported
-    if writer.formulas:
+    if isinstance(writer, RowWriter) and writer.formulas:
         print_message(
             f"a spreadsheet may evaluate {writer.formulas} of the cells as formulas; --spreadsheet"
             " keeps them text"
         )
+
+
+def _new_writer(
+    file: BinaryIO, kind: FileFormat, layout: FileLayout, mapper: RowMapper, stack: ExitStack
+) -> RowWriter | ParquetWriter:
+    """Returns the writer for `kind`, with a temporary file that `stack` closes."""
+    if kind is FileFormat.PARQUET:
+        from kvstore.cli.files.row_parquet import ParquetWriter  # noqa: PLC0415 - optional
+
+        return ParquetWriter(file, stack.enter_context(TemporaryFile()), mapper)
+    spool = stack.enter_context(TemporaryFile("w+", encoding="utf-8"))  # noqa: SIM115
+    return RowWriter(file, spool, kind, layout, mapper)
 
 
 class RowWriter:

@@ -18,13 +18,13 @@ from kvstore.errors import KVStoreError
 if TYPE_CHECKING:
     from kvstore.cli.files.row_layout import FileLayout
 
-_FORMATS = ("jsonl", "json", "csv", "tsv")
+_FORMATS = ("jsonl", "json", "csv", "tsv", "parquet")
 
 
 def add_import(parser: Parser) -> None:
     """Put all rows of a file.
 
-    FILE holds JSON Lines, a JSON array, CSV or TSV, and may be compressed by gzip or xz.
+    FILE holds JSON Lines, a JSON array, CSV, TSV or Parquet, and may be compressed by gzip or xz.
     - is standard input. --format etcd and --format consul decode the dumps of those stores.
 
     Rows have the fields key and value, and may have ttl_ms, after which the key expires. For other
@@ -39,6 +39,7 @@ def add_import(parser: Parser) -> None:
       kvstore import users.jsonl
       kvstore import cities.csv --key 'city/{country}/{name}' --dry-run | head
       kvstore import prices.csv --key article --value price --encoding windows-1252
+      kvstore import trips.parquet --key 'trip/{id}'
       mongoexport -c people | kvstore import - --key '_id.$oid'
       kvstore import title.basics.tsv.gz --key tconst --no-quotes
       etcdctl get --prefix '' -w json | kvstore import - --format etcd
@@ -59,8 +60,8 @@ def add_import(parser: Parser) -> None:
 def add_export(parser: Parser) -> None:
     """Write all keys and values to a file.
 
-    The suffix of FILE sets the format: .jsonl, .json, .csv or .tsv, with .gz or .xz to compress it.
-    - is standard output, which gets JSON Lines by default. An import with the same
+    The suffix of FILE sets the format: .jsonl, .json, .csv or .tsv, with .gz or .xz to compress it,
+    or .parquet. - is standard output, which gets JSON Lines by default. An import with the same
     options restores the same keys and values.
 
     Rows are sorted by the bytes of their keys. A file appears, or replaces the old one, when it is
@@ -72,6 +73,7 @@ def add_export(parser: Parser) -> None:
 
     examples:
       kvstore export everything.jsonl.xz
+      kvstore export users.parquet --prefix user/ --key 'user/{id}'
       kvstore export accounts.csv --prefix account/ --snapshot
       kvstore export cities.csv --prefix city/ --key 'city/{country}/{name}'
       kvstore export prices.csv --delimiter ';' --encoding utf-8-sig --spreadsheet
@@ -120,7 +122,7 @@ def _layout(args: Namespace) -> FileLayout:
 def _import(options: Options, args: Namespace) -> None:
     from kvstore.cli.files.importer import Importer, describe_speed, safe_to_import  # noqa: PLC0415 - not for --help
     from kvstore.cli.files.input_file import InputFile  # noqa: PLC0415
-    from kvstore.cli.files.row_reader import read_rows  # noqa: PLC0415
+    from kvstore.cli.files.row_reader import read_rows, row_noun  # noqa: PLC0415
     from kvstore.cli.files.row_writer import row_writer  # noqa: PLC0415
 
     if args.file == STDIO:
@@ -128,7 +130,7 @@ def _import(options: Options, args: Namespace) -> None:
     started_s = time.monotonic()
     with errors_with_path(args.file), InputFile(args.file) as file:
         layout = _layout(args)
-        origin = f"{file.name}, line"
+        origin = f"{file.name}, {row_noun(file, layout)}"
         rows = safe_to_import(read_rows(file, layout))
         if args.dry_run:
             with row_writer(STDIO) as writer:

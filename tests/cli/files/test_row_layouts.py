@@ -252,6 +252,8 @@ def test_export_and_import_round_trip(
     tmp_path: Path, kind: FileFormat, layout: dict[str, Any], rows: dict[bytes, bytes]
 ) -> None:
     rows |= {each: each for each in TRICKY}
+    if kind is FileFormat.PARQUET:
+        layout = {**layout, "encoding": None}
     assert round_trip(tmp_path / "a", rows, FileLayout(format=kind, **layout)) == rows
 
 

@@ -1,0 +1,222 @@
+"""Reads and writes rows as Parquet, a few at a time. Needs the extra `parquet`."""
+
+from __future__ import annotations
+
+import math
+import pickle
+import shutil
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack
+from datetime import timedelta
+from decimal import Decimal
+from tempfile import TemporaryFile
+from typing import IO, Any, Final
+
+from kvstore.cli.files.input_file import DECOMPRESSION_ERRORS, InputFile
+from kvstore.cli.files.row_json import ExactNumber, LineError, NumberedRow, dump_json
+from kvstore.cli.files.row_layout import (
+    COLUMNS_MAX,
+    TTL_FIELD,
+    RowMapper,
+    abbreviated,
+    field_bytes,
+    is_binary,
+)
+from kvstore.cli.printing import shortened
+from kvstore.codec.text import to_json
+from kvstore.errors import ConfigurationError
+
+try:
+    import pyarrow as pa
+    import pyarrow.parquet as pq
+except ImportError as missing:
+    raise ConfigurationError(
+        f"Parquet needs pyarrow: pip install 'kvstore[parquet]' ({missing})"
+    ) from missing
+
+_READ_ROWS: Final = 64
+"""Few, because a file does not say how large its rows are once they are decoded."""
+_READ_BUFFER_BYTES: Final = 64 << 10
+_GROUP_BYTES: Final = 16 << 20
+_GROUP_CELLS: Final = 300_000
+"""A row group ends at `_GROUP_BYTES`, or at this many cells."""
+_EXACT_FLOAT_MAX: Final = 1 << 53
+
+
+# --- reading
+
+
+def parquet_rows(
+    file: InputFile, mapper: RowMapper, warn: Callable[[str], None]
+) -> Iterator[NumberedRow]:
+    """Yields each row as its number and a dict of JSON values by column name. Raises LineError."""
+    number = 0
+    with ExitStack() as stack:
+        try:
+            source: Any = file.contents
+            if file.is_compressed or file.size_bytes is None:  # the index is at the file's end
+                source = stack.enter_context(TemporaryFile())
+                shutil.copyfileobj(file.contents, source)
+            table = pq.ParquetFile(
+                source,
+                buffer_size=_READ_BUFFER_BYTES,
+                pre_buffer=False,
+                page_checksum_verification=True,
+            )
+            names = mapper.field_names(table.schema_arrow.names)
+            if repeated := [name for name, times in Counter(names).items() if times > 1]:
+                raise LineError(1, f"several columns have the name {abbreviated(repeated[0])!r}")
+            value_columns = [at for at, name in enumerate(names) if name == mapper.value_field]
+            for batch in table.iter_batches(_READ_ROWS, use_threads=False):
+                if any(batch[at].null_count for at in value_columns):
+                    warn("some values are null, and are stored as the text null")
+                for cells in zip(*map(_json_values, batch.columns), strict=True):
+                    number += 1
+                    yield number, dict(zip(names, cells, strict=True))
+        except (pa.ArrowException, OSError, *DECOMPRESSION_ERRORS) as problem:
+            if getattr(problem, "errno", None):  # from the system, not about the file's contents
+                raise
+            raise LineError(number + 1, f"cannot be read as Parquet: {problem}") from problem
+
+
+def _json_values(column: Any) -> list[object]:
+    """Converts an Arrow array to the values that a JSON file would have."""
+    kind = column.type
+    if pa.types.is_dictionary(kind):
+        return _json_values(column.dictionary_decode())
+    if pa.types.is_nested(kind):
+        return _nested_values(column)
+    if pa.types.is_duration(kind):
+        column = column.cast(pa.duration("us"), safe=False)
+    elif pa.types.is_temporal(kind):  # Python's types have no nanoseconds, and end in 9999
+        column = column.cast(pa.string())
+    elif pa.types.is_float32(kind):  # as text, 0.1 does not turn into 0.10000000149
+        column = column.cast(pa.string()).cast(pa.float64())
+    return [_json_scalar(value) for value in column.to_pylist()]
+
+
+def _nested_values(column: Any) -> list[object]:
+    kind = column.type
+    if pa.types.is_struct(kind):
+        names = [field.name for field in kind]
+        rows = zip(*map(_json_values, column.flatten()), column.is_valid().to_pylist(), strict=True)
+        return [dict(zip(names, row, strict=False)) if row[-1] else None for row in rows]
+    lists: list[Any] = [_json_values(each.values) if each.is_valid else None for each in column]
+    if not pa.types.is_map(kind):
+        return lists
+    return [None if pairs is None else dict(map(_json_member, pairs)) for pairs in lists]
+
+
+def _json_member(pair: dict[str, object]) -> tuple[str, object]:
+    name, value = pair.values()
+    return name if isinstance(name, str) else dump_json(name), value
+
+
+def _json_scalar(value: object) -> object:
+    match value:
+        case str() | int() | None:
+            return value
+        case bytes():
+            return to_json(value)
+        case float():
+            return value if math.isfinite(value) else None
+        case Decimal():
+            return ExactNumber(f"{value:f}")
+        case timedelta():
+            return f"{value.total_seconds()}s"
+    return str(value)
+
+
+# --- writing
+
+
+class ParquetWriter:
+    """Writes exported keys and values to a Parquet file.
+
+    The rows wait in `spool` until `finish`, because the type of a column depends on all its cells.
+    """
+
+    def __init__(self, file: IO[bytes], spool: IO[bytes], mapper: RowMapper) -> None:
+        self._file: Final = file
+        self._spool: Final = spool
+        self._mapper: Final = mapper
+        self._kinds: dict[str, set[type]] = {name: set() for name in mapper.columns or ()}
+        """The kinds of the cells in each column."""
+        self._rows = 0
+
+    def write(self, key: bytes, value: bytes, ttl_ms: int = 0) -> None:
+        """Adds a row. `ttl_ms` is the remaining TTL, or 0 if the key does not expire. Raises
+        ConfigurationError if the options cannot represent the row."""
+        try:
+            fields = self._mapper.to_fields(key, value, ttl_ms)
+            for name, cell in fields.items():
+                name.encode()  # JSON can spell text that has no UTF-8
+                self._kinds.setdefault(name, set()).add(_kind_of(cell, name))
+            if len(self._kinds) > COLUMNS_MAX:
+                raise ValueError(f"the rows have more than {COLUMNS_MAX} different fields")
+        except ValueError as problem:
+            raise ConfigurationError(f"key {shortened(key)}: {problem}") from problem
+        pickle.dump((len(key) + len(value), fields), self._spool)
+        self._rows += 1
+
+    def finish(self) -> None:
+        """Writes the file. Call this after the last row."""
+        # Readers refuse a file without columns.
+        kinds = self._kinds or {name: set() for name in self._mapper.key_fields}
+        schema = pa.schema([(name, _column_type(name, each)) for name, each in kinds.items()])
+        with pq.ParquetWriter(
+            self._file, schema, compression="zstd", write_page_checksum=True
+        ) as writer:
+            for rows in self._row_groups(max(1, _GROUP_CELLS // len(schema))):
+                columns = [_column(rows, field) for field in schema]
+                writer.write_batch(pa.record_batch(columns, schema=schema))
+
+    def _row_groups(self, rows_max: int) -> Iterator[list[dict[str, object]]]:
+        self._spool.seek(0)
+        rows, group_bytes = [], 0
+        for _ in range(self._rows):
+            size, fields = pickle.load(self._spool)  # noqa: S301 - written by `write`
+            rows.append(fields)
+            group_bytes += size
+            if len(rows) == rows_max or group_bytes >= _GROUP_BYTES:
+                yield rows
+                rows, group_bytes = [], 0
+        if rows:
+            yield rows
+
+
+class _LongInteger:
+    """The kind of an integer that fits in 64 bits, but that a float would round."""
+
+
+def _kind_of(cell: object, name: str) -> type:
+    """Returns the kind of a cell. Cells of the kind `str` are written as text or as JSON."""
+    if isinstance(cell, int) and abs(cell) > _EXACT_FLOAT_MAX:
+        return _LongInteger if -(1 << 63) <= cell < 1 << 63 else str
+    if cell is None or isinstance(cell, int | float):
+        return type(cell)
+    field_bytes(cell, name)  # raises now, while the error can name the key
+    return bytes if is_binary(cell) else str
+
+
+def _column_type(name: str, kinds: set[type]) -> Any:
+    """Returns the Arrow type that holds cells of all `kinds` without loss."""
+    kinds = kinds - {type(None)}
+    if not kinds:
+        return pa.int64() if name == TTL_FIELD else pa.string()
+    if kinds == {bool}:
+        return pa.bool_()
+    if kinds <= {int, _LongInteger}:
+        return pa.int64()
+    if kinds <= {int, float}:
+        return pa.float64()
+    return pa.binary() if bytes in kinds else pa.string()
+
+
+def _column(rows: Sequence[dict[str, object]], field: Any) -> Any:
+    name = field.name
+    cells = [row.get(name) for row in rows]
+    if field.type in (pa.string(), pa.binary()):
+        cells = [None if cell is None else field_bytes(cell, name) for cell in cells]
+    return pa.array(cells, field.type)
