@@ -24,9 +24,18 @@ def read_client_file(names: Collection[str]) -> tuple[Path, dict[str, str]]:
         return path, {}
     from kvstore.node.settings.settings_file import read_settings  # noqa: PLC0415 - few have the file
 
-    found = {name.replace("_", "-"): str(value) for name, value in read_settings(path).items()}
+    found = {name.replace("_", "-"): value for name, value in read_settings(path).items()}
     if unknown := sorted(found.keys() - set(names)):
         raise ConfigurationError(
             f"config file {path} has unknown option {unknown[0]}; valid: {', '.join(names)}"
         )
-    return path, found
+    return path, {name: _as_argument(name, value, path) for name, value in found.items()}
+
+
+def _as_argument(name: str, value: object, path: Path) -> str:
+    """Returns a value of TOML as it would be typed after the option `name`."""
+    if name == "endpoints" and isinstance(value, list) and value:
+        return ",".join(_as_argument("an endpoint", each, path) for each in value)
+    if isinstance(value, bool) or not isinstance(value, str | int | float):
+        raise ConfigurationError(f"config file {path}: {name} must be text in double quotes")
+    return str(value)

@@ -75,3 +75,16 @@ def test_an_explicitly_named_config_file_must_exist(
 ) -> None:
     monkeypatch.setenv("KVSTORE_CLIENT_CONFIG", "/nowhere/client.toml")
     assert "/nowhere/client.toml: No such file" in error_line(command("get", "a"))
+
+
+def test_endpoints_may_be_a_list(file: Path) -> None:
+    file.write_text('endpoints = [\n  "a:7001",\n  "b:7001",\n]\ntimeout = 2.5\n')
+    assert (found().endpoints, found().timeout_s) == ("a:7001,b:7001", 2.5)
+
+
+@pytest.mark.parametrize(
+    "line", ["endpoints = []", 'endpoints = [{host = "a"}]', "tls_ca = false", 'tls_ca = ["a"]']
+)
+def test_a_value_of_another_type_is_refused(file: Path, command: Command, line: str) -> None:
+    file.write_text(line)
+    assert "must be text in double quotes" in error_line(command("count"))
