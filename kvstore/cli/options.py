@@ -355,6 +355,11 @@ def options_from_environment(parser: Parser) -> Options:
     return given.with_defaults(replace(from_file, token_file=None) if given.token else from_file)
 
 
+def keep_spaces(output: Output | None, text: str) -> str:
+    """Escapes the spaces of a key or a name for `write_rows`, which would print them as commas."""
+    return text if output is Output.TABLE else text.replace(" ", r"\x20")
+
+
 def write_rows(
     output: Output | None,
     kind: str,
@@ -366,7 +371,8 @@ def write_rows(
     """Prints `rows` as a table if `output` is TABLE, and otherwise as one line each.
 
     A line has the word `kind`, then the first `names` cells, then the other cells as column=cell:
-    "node n1 leads=5". None is printed as a dash.
+    "node n1 leads=5". None is printed as a dash, and the items of a list, which a cell separates
+    by spaces, are separated by commas.
     """
     formatted = (["-" if cell is None else str(cell) for cell in row] for row in rows)
     if output is Output.TABLE:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from argparse import Namespace
 from typing import TYPE_CHECKING
 
-from kvstore.cli.options import Options, Output, as_record, write_rows
+from kvstore.cli.options import Options, Output, as_record, keep_spaces, write_rows
 from kvstore.cli.parser import Parser, integer
 from kvstore.cli.printing import print_message, write_json
 from kvstore.codec.text import to_cell, to_json
@@ -48,7 +48,12 @@ def _hot(options: Options, args: Namespace) -> None:
         print_message("no key was read or written in the last minutes")
         return
     rows = [
-        (to_cell(each.key), f"{each.per_s:.1f}", f"{each.share:.1%}", each.partition)
+        (
+            keep_spaces(options.output, to_cell(each.key)),
+            f"{each.per_s:.1f}",
+            f"{each.share:.1%}",
+            each.partition,
+        )
         for each in found
     ]
     write_rows(options.output, "key", ("key", "per s", "share", "partition"), rows)

@@ -8,7 +8,14 @@ from argparse import Namespace
 from typing import TYPE_CHECKING
 
 from kvstore.cli.exits import ExitCode
-from kvstore.cli.options import DEFAULT_TIMEOUT_S, Options, Output, as_record, write_rows
+from kvstore.cli.options import (
+    DEFAULT_TIMEOUT_S,
+    Options,
+    Output,
+    as_record,
+    keep_spaces,
+    write_rows,
+)
 from kvstore.cli.parser import Parser
 from kvstore.cli.printing import print_message, reporting_applied_write, write_json, write_line
 from kvstore.cluster.errors import NO_MAJORITY_ADVICE
@@ -77,7 +84,7 @@ def _nodes(options: Options, _args: Namespace) -> None:
         (
             node.node_id,
             state,
-            node_placement.zone or None,
+            keep_spaces(options.output, node_placement.zone) or None,
             node_placement.partitions,
             node_placement.coming,
             leaders,

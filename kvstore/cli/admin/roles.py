@@ -6,7 +6,7 @@ from argparse import Namespace
 from typing import TYPE_CHECKING
 
 from kvstore.cli.admin.users import add_name, apply_access_change, users_of
-from kvstore.cli.options import Options, Output, write_rows
+from kvstore.cli.options import Options, Output, keep_spaces, write_rows
 from kvstore.cli.parser import Parser, argument_bytes
 from kvstore.cli.printing import write_json
 from kvstore.codec.text import to_cell, to_json
@@ -89,8 +89,8 @@ def _list(options: Options, _args: Namespace) -> None:
     rows = [
         (
             role.name,
-            _format_prefixes(role.read),
-            _format_prefixes(role.write),
+            _format_prefixes(role.read, options.output),
+            _format_prefixes(role.write, options.output),
             "yes" if role.is_admin else "no",
         )
         for role in found
@@ -107,5 +107,8 @@ def _describe_role(role: Role) -> str:
     return f"role {role.name} may read {read} and write {write}{admin}"
 
 
-def _format_prefixes(prefixes: tuple[bytes, ...]) -> str | None:
-    return " ".join("(all)" if not each else f"{to_cell(each)}…" for each in prefixes) or None
+def _format_prefixes(
+    prefixes: tuple[bytes, ...], output: Output | None = Output.TABLE
+) -> str | None:
+    cells = (f"{keep_spaces(output, to_cell(each))}…" if each else "(all)" for each in prefixes)
+    return " ".join(cells) or None
