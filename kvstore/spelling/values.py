@@ -14,14 +14,14 @@ def split_list(text: str) -> list[str]:
     return [item for item in _SEPARATORS.split(text) if item]
 
 
-_SIZE: Final = re.compile("(.*?)(|K|M|G)(iB)?", re.IGNORECASE | re.DOTALL)
+_SIZE: Final = re.compile("(.*?)(?:([KMGT])(?:iB?)?|B)?", re.IGNORECASE | re.DOTALL)
 
 
 def parse_size(text: str) -> int:
-    """Parses 4096, 64KiB, 64M or 1GiB into bytes. Raises ValueError with the reason."""
-    number, unit, _ = _SIZE.fullmatch(text).groups()  # type: ignore[union-attr]  # any text
+    """Parses 4096, 64KiB, 64M, 512Mi or 1GiB into bytes. Raises ValueError with the reason."""
+    number, unit = _SIZE.fullmatch(text.strip()).groups("")  # type: ignore[union-attr]  # any text
     try:
-        return int(number) << 10 * ("", "K", "M", "G").index(unit.upper())
+        return int(number) << 10 * ("", "K", "M", "G", "T").index(unit.upper())
     except ValueError:
         raise ValueError(
             f"is {text!r}; it must be a whole number of bytes, such as 4096, 64KiB or 1GiB"

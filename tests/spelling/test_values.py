@@ -81,6 +81,9 @@ def test_a_port_out_of_range_is_reported(port: str) -> None:
         ("64k", 65536),
         ("2MiB", 1 << 21),
         ("1G", 1 << 30),
+        ("512Mi", 1 << 29),
+        ("2 TiB ", 1 << 41),
+        ("100B", 100),
     ],
 )
 def test_sizes_are_bytes_or_have_a_binary_unit(text: str, size: int) -> None:

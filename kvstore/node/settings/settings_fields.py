@@ -16,6 +16,7 @@ from pydantic import (
     BeforeValidator,
     ConfigDict,
     Field,
+    ValidationInfo,
     field_validator,
     model_validator,
 )
@@ -46,6 +47,15 @@ Duration = Annotated[
     BeforeValidator(lambda value: parse_duration(value) if isinstance(value, str) else value),
 ]
 """A duration in seconds, which may be written as 30m."""
+
+_SYNONYMS: Final = {
+    **dict.fromkeys(("true", "yes", "1"), "on"),
+    **dict.fromkeys(("false", "no", "0"), "off"),
+    "warn": "warning",
+    "tlsv1.2": "1.2",
+    "tlsv1.3": "1.3",
+}
+"""Other spellings of the words from which a setting takes one."""
 
 
 class SettingsFields(BaseModel):
@@ -317,6 +327,21 @@ class SettingsFields(BaseModel):
     def _default_initial_nodes(cls, given: dict[str, Any]) -> dict[str, Any]:
         """Makes `initial_nodes` optional for a node that joins a cluster."""
         return {"initial_nodes": {}, **given} if given.get("join") else given
+
+    @field_validator("auth", "traces", "tls", "tls_version_min", "log_level", mode="before")
+    @classmethod
+    def _normalize_choice(cls, value: object, info: ValidationInfo) -> object:
+        """Accepts a choice in any case, and as a boolean or a number of TOML."""
+        word = str(value).strip().lower()
+        word = _SYNONYMS.get(word, word)
+        if info.field_name == "tls" and word == "on":
+            return "required"
+        return None if value is None else word
+
+    @field_validator("node_id", "zone", mode="before")
+    @classmethod
+    def _number_as_name(cls, value: object) -> object:
+        return str(value) if type(value) is int else value
 
     @field_validator("initial_nodes", "peer_via", mode="before")
     @classmethod

@@ -162,3 +162,34 @@ def test_an_unknown_name_in_the_config_file_is_reported_with_the_closest_match()
         ConfigurationError, match=r"partition is not a setting: did you mean partitions\?"
     ):
         load_settings({**OWN, "data_dir": "/data"}, Path("node.toml"))
+
+
+# Spellings
+
+
+@pytest.mark.parametrize(
+    ("line", "expected"),
+    [
+        ('log_level = "INFO"', "info"),
+        ('log_level = "Warn"', "warning"),
+        ("auth = false", "off"),
+        ("traces = true", "on"),
+        ('traces = "True"', "on"),
+        ("tls = false", "off"),
+        ("tls_version_min = 1.2", "1.2"),
+        ('tls_version_min = "TLSv1.2"', "1.2"),
+        ('memory_bytes = "512Mi"', 512 << 20),
+        ("zone = 2", "2"),
+    ],
+)
+def test_a_setting_may_be_spelt_as_in_other_programs(line: str, expected: object) -> None:
+    Path("node.toml").write_text(line)
+    settings = load_settings({**OWN, "data_dir": "data"}, Path("node.toml"))
+    assert getattr(settings, line.partition(" ")[0]) == expected
+
+
+@pytest.mark.parametrize("line", ["tls = true", "auth = 2", 'log_level = "loud"'])
+def test_a_choice_that_cannot_be_met_is_refused(line: str) -> None:
+    Path("node.toml").write_text(line)
+    with pytest.raises(ConfigurationError, match=line.partition(" ")[0].replace("_", "-")):
+        load_settings({**OWN, "data_dir": "data"}, Path("node.toml"))
