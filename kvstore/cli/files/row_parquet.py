@@ -32,7 +32,7 @@ try:
     import pyarrow.parquet as pq
 except ImportError as missing:
     raise ConfigurationError(
-        f"Parquet needs pyarrow: pip install 'kvstore[parquet]' ({missing})"
+        f"Parquet needs pyarrow: in the checkout, run pip install '.[parquet]' ({missing})"
     ) from missing
 
 _READ_ROWS: Final = 64

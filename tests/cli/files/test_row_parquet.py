@@ -168,7 +168,7 @@ def test_options_for_text_are_refused(path):
 def test_without_pyarrow_the_error_names_the_extra(path, monkeypatch):
     monkeypatch.delitem(sys.modules, row_parquet.__name__)
     monkeypatch.setitem(sys.modules, "pyarrow", None)
-    with pytest.raises(ConfigurationError, match=r"pip install 'kvstore\[parquet\]'"):
+    with pytest.raises(ConfigurationError, match=r"pip install '\.\[parquet\]'"):
         write(path, TEXT)
     assert not list(path.parent.iterdir())
 
