@@ -9,6 +9,17 @@ NO_MAJORITY_ADVICE = (
 """What to tell an operator whose cluster has no majority."""
 REJOINING = "its data are lost or damaged, and it waits for a majority to let it rejoin"
 """The message with which a node refuses all calls while it waits for a new replica id."""
+FROZEN = "this node is frozen until `kvstore recover` has finished"
+"""The start of the message with which a node refuses calls during a recovery."""
+FROZEN_ADVICE = (
+    "if the command was interrupted, run it again, and leave out of --lost the nodes that have"
+    " returned"
+)
+"""What to tell an operator whose nodes are frozen."""
+RECOVERED_TWICE = "the cluster was recovered twice, and has split"
+"""The start of the message that reports two running clusters with the same id."""
+UNKNOWN_TO_RECOVERY = "was recovered by nodes that did not know this one"
+"""The end of the message that refuses a node whose data may be newer than the cluster's."""
 
 
 class InvariantViolation(Exception):

@@ -15,6 +15,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
+from kvstore.cluster.errors import RECOVERED_TWICE
 from kvstore.cluster.ids import (
     META_GROUP,
     GroupId,
@@ -25,18 +26,25 @@ from kvstore.cluster.ids import (
     group_of,
     member_of,
 )
-from kvstore.cluster.levels import VERSIONED_RULES
+from kvstore.cluster.levels import READ_ONLY_PREFIXES, VERSIONED_RULES
+from kvstore.cluster.lineage import (
+    REPLICAS_SKIPPED,
+    Lineage,
+    RecoveryRecord,
+    continues,
+    was_skipped,
+    with_recovery,
+)
 from kvstore.cluster.partition.map import ClusterMap, NodeInfo, PartitionInfo
 from kvstore.cluster.raft.configuration import Configuration
 from kvstore.cluster.raft.quorum import is_majority
 from kvstore.cluster.revisions import revision_floor
 
+CALLERS_WAIT_S: Final = 3.0
+"""A node that has been listening this long has been called by every running node that knows it."""
 _EPOCHS_SKIPPED: Final = 100_000
 _EPOCH_ZERO_S: Final = 1_600_000_000
 """Recovered epochs are at least the seconds since this Unix time. Epochs must fit in 32 bits."""
-_REPLICAS_SKIPPED: Final = 100
-"""The number of replica ids that a recovery skips, because lost nodes may have admitted nodes that
-no survivor knows. The skipped ids count as removed."""
 _META_VOTERS_MAX: Final = 5
 
 
@@ -90,6 +98,8 @@ class Survivor:
     node: NodeInfo
     map: ClusterMap | None
     copies: Mapping[GroupId, SurvivingReplica]
+    level: int = VERSIONED_RULES
+    """The highest feature level that the node's release supports."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -130,14 +140,14 @@ class RecoveryPlan:
 
 
 def plan_recovery(
-    survivors: Sequence[Survivor], now_us: int, *, is_rolled_back: bool = False
+    survivors: Sequence[Survivor], now_us: int, recovery_id: int, *, is_rolled_back: bool = False
 ) -> RecoveryPlan:
     """Plans the recovery of a cluster that will consist of exactly the `survivors`.
 
     At least one survivor must have a cluster map. The plan is safe to carry out only if all
     survivors were frozen (took no part in Raft) when they reported their state.
     `is_rolled_back` means that the nodes' data was rolled back, so even a majority may lack
-    acknowledged writes.
+    acknowledged writes. `recovery_id` is a random number above 0.
     """
     maps = {each.node.replica: each.map for each in survivors if each.map is not None}
     with_map = [each for each in survivors if each.node.replica in maps]
@@ -155,7 +165,7 @@ def plan_recovery(
     held = {part.name for copy in chosen.values() for part in copy.intents}
     terms = [copy.last_term for each in survivors for copy in each.copies.values()]
     return RecoveryPlan(
-        map=_recovered_map(old, survivors, newest, now_us),
+        map=_recovered_map(old, survivors, newest, now_us, recovery_id),
         term=Term(max(terms, default=0) + 1),
         meta_source=meta_source,
         is_meta_at_risk=is_rolled_back or not _can_elect(survivors, META_GROUP),
@@ -175,6 +185,46 @@ def has_missed_recovery(own_epoch: int, known_epoch: int) -> bool:
     map from which the recovery started.
     """
     return known_epoch - own_epoch > _EPOCHS_SKIPPED // 2
+
+
+def describe_split(one: ClusterMap, other: ClusterMap) -> str | None:
+    """Returns an error message if the maps belong to separately recovered parts of one cluster.
+
+    Maps that share a node do not: that node has left one history for the other, as it does when a
+    rollback of its volume undoes a recovery.
+    """
+    if (
+        one.cluster_id != other.cluster_id
+        or continues(one.lineage, other.lineage)
+        or continues(other.lineage, one.lineage)
+        or _node_keys(one) & _node_keys(other)
+    ):
+        return None
+    parts = sorted(
+        [", ".join([f"{n.node_id} at {n.address}" for n in each.nodes]) for each in (one, other)]
+    )
+    return (
+        f"{RECOVERED_TWICE} into [{parts[0]}] and [{parts[1]}], which have different data: back"
+        " up each part through its own endpoints, then stop one for good, and restart its clients"
+    )
+
+
+def _node_keys(cluster_map: ClusterMap) -> set[tuple[ReplicaId, str, str]]:
+    """Both parts of a split cluster assign the same replica ids, so an id alone proves nothing."""
+    return {(node.replica, node.node_id, node.address) for node in cluster_map.nodes}
+
+
+def proves_removal(offered: ClusterMap, replica: ReplicaId, own: Lineage) -> bool:
+    """Returns whether the map `offered` shows that the cluster has knowingly removed `replica`,
+    whose data have been through the recoveries `own`.
+
+    That a map does not list a node proves nothing: the map may be older than the node.
+    """
+    return (
+        offered.has_replaced(replica)
+        and continues(offered.lineage, own)
+        and not was_skipped(offered.lineage, replica)
+    )
 
 
 def _newest_replicas(
@@ -205,6 +255,7 @@ def _recovered_map(
     survivors: Sequence[Survivor],
     newest: Mapping[PartitionId, Mapping[ReplicaId, SurvivingReplica]],
     now_us: int,
+    recovery_id: int,
 ) -> ClusterMap:
     """Returns the map of the recovered cluster: `old` with only the survivors.
 
@@ -215,16 +266,19 @@ def _recovered_map(
     copies = [copy for each in survivors for copy in each.copies.values()]
     highest = max([max(copy.last_index, copy.revision) for copy in copies], default=0)
     epoch = max([each.epoch for each in maps]) + _EPOCHS_SKIPPED
-    next_replica = max([alive[-1], *[each.next_replica for each in maps]]) + _REPLICAS_SKIPPED
+    first_skipped = ReplicaId(max([alive[-1] + 1, *[each.next_replica for each in maps]]))
+    level = max(old.level, min([each.level for each in survivors]))
+    record = RecoveryRecord(revision_floor(highest, now_us), recovery_id, first_skipped)
     return replace(
         old,
         epoch=max(epoch, now_us // 1_000_000 - _EPOCH_ZERO_S),
         nodes=_recovered_nodes(old, survivors),
         partitions=_recovered_partitions(newest, alive, old.settings.replication_factor),
-        next_replica=ReplicaId(next_replica),
-        level=max(old.level, VERSIONED_RULES),  # every survivor runs a release that knows it
+        next_replica=ReplicaId(first_skipped + REPLICAS_SKIPPED),
+        level=level,
         meta_voters=tuple(alive[:_META_VOTERS_MAX]),
-        recovery_index=revision_floor(highest, now_us),
+        recovery_index=record.index,
+        recoveries=with_recovery(old.lineage, record) if level >= READ_ONLY_PREFIXES else (),
     )
 
 

@@ -20,6 +20,7 @@ from kvstore.cluster.ids import (
     ReplicaId,
     replica_of,
 )
+from kvstore.cluster.lineage import RECOVERIES_MAX, Lineage, RecoveryRecord
 from kvstore.cluster.partition.ranges import PARTITIONS_MAX
 
 REPLICATION_FACTOR_MAX: Final = 7
@@ -180,6 +181,8 @@ class ClusterMap:
     recovery_index: int = 0
     """The log index and revision at which all partitions continued after the last recovery
     (cluster/recovery.py), or 0. Whatever a client saw below it may be lost."""
+    recoveries: Lineage = ()
+    """The recoveries so far, oldest first. Empty if the last one ran below feature level 3."""
 
     _by_replica: dict[ReplicaId, NodeInfo] = field(init=False, repr=False, compare=False)
     _by_node_id: dict[NodeId, NodeInfo] = field(init=False, repr=False, compare=False)
@@ -198,6 +201,7 @@ class ClusterMap:
         _check_partitions(self.partitions, self.settings.partitions, by_replica, self.next_replica)
         _check_number("level", self.level, 0, _U32_MAX)
         _check_number("recovery_index", self.recovery_index, 0, _U64_MAX)
+        _check_recoveries(self.recoveries, self.recovery_index)
         if not self.level:
             _check_level_zero(self)
         for voter in self.meta_voters:
@@ -233,6 +237,13 @@ class ClusterMap:
         """The voters of the meta group."""
         return self.meta_voters or self.members
 
+    @property
+    def lineage(self) -> Lineage:
+        """The known recoveries of the cluster, including a last one that has no id."""
+        if self.recoveries or not self.recovery_index:
+            return self.recoveries
+        return (RecoveryRecord(self.recovery_index),)
+
     def has_replaced(self, replica: ReplicaId) -> bool:
         """Returns whether `replica` was once in the cluster and has been permanently removed."""
         return replica < self.next_replica and replica not in self._by_replica
@@ -265,6 +276,14 @@ def _check_name(name: str, text: str) -> None:
             f"{name} is {text[:NAME_LENGTH_MAX]!r}; it must have 1 to {NAME_LENGTH_MAX} printable "
             "characters"
         )
+
+
+def _check_recoveries(recoveries: Lineage, recovery_index: int) -> None:
+    _check_number("the number of recoveries", len(recoveries), 0, RECOVERIES_MAX)
+    for each in recoveries:
+        _check_number("recoveries: index", each.index, 1, recovery_index)
+        _check_number("recoveries: id", each.id, 0, _U64_MAX)
+        _check_number("recoveries: first_skipped", each.first_skipped, 0, REPLICA_MAX)
 
 
 def _check_level_zero(cluster_map: ClusterMap) -> None:

@@ -11,6 +11,7 @@ map       {"cluster_id": "…", "epoch": 1, "format": 2, "next_replica": 4,
           in each partition: "coming": 0, "leaving": […], and "members": […] for "replicas";
           after a cancelled move, also "cancelled_at": 7;
           after a recovery, which raises the level to 2, the map has "recovery_index": …
+          and from level 3 on "recoveries": [{"first_skipped": 4, "id": …, "index": …}, …]
 command   {"format": 1, "kind": "bootstrap_cluster", "map": map}
           {"format": 1, "kind": "set_preferred_leaders",
            "leaders": [{"partition": 0, "replica": 2}, …]}        sorted by partition
@@ -34,6 +35,7 @@ from collections.abc import Callable, Collection, Mapping
 from typing import Any, Final, TypeVar, cast
 
 from kvstore.cluster.ids import MemberId, NodeId, PartitionId, ReplicaId
+from kvstore.cluster.lineage import Lineage, RecoveryRecord
 from kvstore.cluster.partition.map import (
     ClusterMap,
     ClusterSettings,
@@ -131,6 +133,11 @@ def _map_fields(cluster_map: ClusterMap) -> dict[str, object]:
         fields["is_paused"] = cluster_map.is_paused
     if cluster_map.recovery_index:
         fields["recovery_index"] = cluster_map.recovery_index
+    if cluster_map.recoveries:
+        fields["recoveries"] = [
+            {"index": each.index, "id": each.id, "first_skipped": each.first_skipped}
+            for each in cluster_map.recoveries
+        ]
     return fields
 
 
@@ -174,9 +181,19 @@ def _read_map(fields: JsonFields) -> ClusterMap:
         recovery_index=_positive_number(fields, "recovery_index")
         if fields.has("recovery_index")
         else 0,
+        recoveries=_read_recoveries(fields),
     )
     fields.end()
     return cluster_map
+
+
+def _read_recoveries(fields: JsonFields) -> Lineage:
+    records: list[RecoveryRecord] = []
+    for each in fields.nested_list("recoveries") if fields.has("recoveries") else []:
+        first_skipped = ReplicaId(each.number("first_skipped"))
+        records.append(RecoveryRecord(each.number("index"), each.number("id"), first_skipped))
+        each.end()
+    return tuple(records)
 
 
 def _read_node(fields: JsonFields, has_level: bool) -> NodeInfo:

@@ -8,6 +8,7 @@ from enum import StrEnum, unique
 from statistics import mode
 from typing import TYPE_CHECKING, Final
 
+from kvstore.cluster.errors import FROZEN_ADVICE
 from kvstore.cluster.ids import NodeId
 from kvstore.dashboard.security import security_of
 
@@ -59,7 +60,7 @@ def summarize_health(
         return HealthSummary(Severity.UNKNOWN, "The cluster denies you access", (problem or "",))
     if status is None or problem is not None:
         return _summarize_no_response(status, problem)
-    found = _summarize_availability(status)
+    found = _summarize_recovery(status) or _summarize_availability(status)
     differences = tuple(f"N{each[1:]}." for each in security_of(status).warnings)
     if not differences:
         return found
@@ -68,6 +69,18 @@ def summarize_health(
     return HealthSummary(
         Severity.WARNING, "The nodes differ in their security", (*differences, *found.more)
     )
+
+
+def _summarize_recovery(status: ClusterStatus) -> HealthSummary | None:
+    """Summarizes a state that `kvstore recover` has left and that needs an operator, if any."""
+    if status.split:
+        advice = f"{status.split[0].upper()}{status.split[1:]}."
+        return HealthSummary(Severity.TROUBLE, "The cluster was recovered twice", (advice,))
+    if frozen := status.frozen_nodes:
+        sentence = f"{_format_names(frozen)} {'is' if len(frozen) == 1 else 'are'} frozen"
+        advice = f"They wait for `kvstore recover` to finish: {FROZEN_ADVICE}."
+        return HealthSummary(Severity.TROUBLE, f"{sentence} by a recovery", (advice,))
+    return None
 
 
 def _summarize_availability(status: ClusterStatus) -> HealthSummary:

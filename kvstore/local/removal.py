@@ -31,13 +31,31 @@ def remove_node(
     from kvstore.client.sync.sync_client import Client  # noqa: PLC0415 - slow to load
 
     with Client(endpoints, timeout_s=timeout_s, tls=tls) as client:
-        is_known = any(node.node_id == node_id for node in client.status().nodes)
+        is_known = _is_member(client, node_id, timeout_s)
         if is_known:
             client.reshape("drain", node_id)
             _wait_until_empty(client, node_id, timeout_s, progress)
         stop()
         while is_known and not client.reshape("remove", node_id):
             time.sleep(_POLL_S)
+
+
+def _is_member(client: Client, node_id: str, timeout_s: float) -> bool:
+    """Returns whether the cluster has the node. The caller deletes the files of a node that is not
+    a member, so only the map of the meta group's leader can prove that."""
+    deadline_s = time.monotonic() + timeout_s
+    while True:
+        status = client.status()
+        if any(node.node_id == node_id for node in status.nodes):
+            return True
+        if any(
+            node.node_id == status.meta.leader and node.map_epoch == status.epoch
+            for node in status.nodes
+        ):
+            return False
+        if time.monotonic() > deadline_s:
+            raise Unavailable(f"no leader confirms that {node_id} has left the cluster")
+        time.sleep(_POLL_S)
 
 
 def _wait_until_empty(

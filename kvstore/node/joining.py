@@ -12,6 +12,7 @@ from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.node.datadir.data_directory import DataDirectory
 from kvstore.node.dependencies import NodeDependencies
 from kvstore.node.settings.settings import NodeSettings
+from kvstore.service.admin.join_client import Origin
 from kvstore.service.admin.joining import JoiningNode, request_join
 
 _log: Final = structlog.get_logger("kvstore.node")
@@ -37,7 +38,7 @@ async def join_cluster(
         directory.node_id, directory.incarnation, own, settings.zone, settings.weight
     )
     admission = await request_join(
-        newcomer, endpoints, dependencies.open_channel, dependencies.random
+        newcomer, endpoints, dependencies.open_channel, dependencies.random, Origin()
     )
     directory.begin_incarnation(
         admission.cluster_id, admission.replica, admission.members, admission.level

@@ -14,8 +14,9 @@ from typing import Final
 
 import structlog
 
+from kvstore.cluster.errors import UNKNOWN_TO_RECOVERY
 from kvstore.cluster.ids import MemberId, NodeId, ReplicaId, member_of
-from kvstore.cluster.levels import ELASTIC
+from kvstore.cluster.levels import ELASTIC, READ_ONLY_PREFIXES
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.cluster.partition.placement import natural_order
 from kvstore.errors import ConfigurationError, IncarnationEnded
@@ -24,6 +25,7 @@ from kvstore.node.datadir.rebuilds import check_rebuilds
 from kvstore.node.dependencies import NodeDependencies
 from kvstore.node.joining import join_cluster
 from kvstore.node.settings.settings import NodeSettings
+from kvstore.service.admin.join_client import Origin
 from kvstore.service.admin.rejoin import RejoinQuery, request_rejoin
 
 _log: Final = structlog.get_logger("kvstore.node")
@@ -103,7 +105,7 @@ async def find_local_member(
 def record_cluster(
     settings: NodeSettings, directory: DataDirectory, cluster_map: ClusterMap
 ) -> None:
-    """Saves the cluster's feature level and the peers' addresses in the IDENTITY file.
+    """Saves the cluster's feature level, recoveries and peers in the IDENTITY file.
 
     With this copy, the node can start even if its cluster map is damaged. The addresses in
     its settings are not enough, because those nodes may all have moved or left.
@@ -111,7 +113,8 @@ def record_cluster(
     peers: set[str] = set()
     if cluster_map.level >= ELASTIC:
         peers = {node.address for node in cluster_map.nodes if node.node_id != settings.node_id}
-    directory.record_cluster(cluster_map.level, peers.difference(settings.other_addresses))
+    lineage = cluster_map.lineage if cluster_map.level >= READ_ONLY_PREFIXES else ()
+    directory.record_cluster(cluster_map.level, peers.difference(settings.other_addresses), lineage)
 
 
 def incarnation_ended_error(
@@ -123,9 +126,12 @@ def incarnation_ended_error(
     if directory.cluster_id is None:
         advice = f"this node's data in {folder} were lost. Start it with --rejoin"
         advice += " to replace them"
+    elif UNKNOWN_TO_RECOVERY in reason:
+        advice = f"the data in {folder} may be newer than the cluster's. Keep them, and start with"
+        advice += " another directory and --join"
     else:
-        advice = f"the data in {folder} are no longer usable. Empty it, and start with --rejoin"
-        advice += " to replace them, or with --join if the node was removed"
+        advice = f"the data in {folder} are no longer usable. Move them away, and start with"
+        advice += " --rejoin to replace them, or with --join if the node was removed"
     return IncarnationEnded(f"{reason}: {advice}")
 
 
@@ -172,7 +178,11 @@ async def _rejoin_with_empty_data(
     endpoints = [address for address in known if address != settings.advertised_address]
     try:
         admission = await request_rejoin(
-            query, endpoints, dependencies.open_channel, dependencies.random
+            query,
+            endpoints,
+            dependencies.open_channel,
+            dependencies.random,
+            Origin(directory.cluster_id, directory.lineage),
         )
     except ConfigurationError as refusal:
         raise ConfigurationError(

@@ -29,6 +29,7 @@ from kvstore.metrics.sources import MetricSources
 from kvstore.node.cluster_checks import check_not_cloned, has_moved, ignored_settings_warnings
 from kvstore.node.datadir.rebuilds import RebuildResetTimer
 from kvstore.node.dependencies import NodeDependencies
+from kvstore.node.former_peers import FormerPeers
 from kvstore.node.inheritance import SecurityInheritance
 from kvstore.node.local_member import (
     LocalMember,
@@ -214,7 +215,7 @@ class Node:
             self.host, self._local_member, self._storage.replica_factory, self._storage.engine
         )
         self._incarnation_flusher = IncarnationFlusher(
-            self._storage.engine.flush, self._flush_worker, self.host.fail
+            self.me, self._storage.engine.flush, self._flush_worker, self.host.fail
         )
         self._leader_balancer = LeaderBalancer(self.host, self._local_member.me, self._first_map)
         self._moves = MoveTracker(
@@ -225,6 +226,10 @@ class Node:
             self.host, self._peers, self._settings.other_addresses, self._dependencies.open_channel
         )
         self._cleanup.callback(self._address_search.close)
+        self._former_peers = FormerPeers(
+            self.host, self._peers, self._local_member, self._settings, self._dependencies
+        )
+        self._async_cleanup.push_async_callback(self._former_peers.close)
         self._compactor = self._make_compactor()
         self._disk_guard = DiskGuard(
             self.host,
@@ -279,7 +284,11 @@ class Node:
             unfit_reason=lambda: self._disk_guard.unfit_reason,
             rebuilds=lambda: self._directory.rebuilds,
             addresses=self._peers.addresses,
-            warnings=lambda: [*self._dependencies.warnings(), *self._legacy_auth_probe.warnings()],
+            warnings=lambda: [
+                *self._former_peers.warnings(),
+                *self._dependencies.warnings(),
+                *self._legacy_auth_probe.warnings(),
+            ],
             zone=explicit.get("zone"),
             weight=explicit.get("weight"),
             requirements=self._requirements,
@@ -302,7 +311,7 @@ class Node:
             self._directory,
             self._async_cleanup,
         )
-        await self._server.start(self._services.methods)
+        await self._server.start([*map(self._former_peers.guard, self._services.methods)])
         self._jobs = self._periodic_jobs()
         self._next_tick_s = self._loop.time()
         self._tick()
@@ -320,6 +329,8 @@ class Node:
             NodeRecorder(self.host, self._peers.handshakes),
             self._services.planning,
             self._address_search,
+            self._former_peers,
+            self._services.copy_ages,
             self._compactor,
             self._disk_guard,
             RebuildResetTimer(self._directory, self._settings.tick_ms),

@@ -75,6 +75,11 @@ class Peers:
         )
 
     @property
+    def me(self) -> ReplicaId:
+        """This node's replica id."""
+        return self._me
+
+    @property
     def links(self) -> PeerLinks:
         """The transport to the peers."""
         return self._links
@@ -83,6 +88,10 @@ class Peers:
     def handshakes(self) -> Mapping[ReplicaId, PeerHandshake]:
         """The latest handshake of each peer that has connected, and this node's own."""
         return self._introductions.by_replica
+
+    def handshake_for(self, peer: ReplicaId) -> PeerHandshake:
+        """Returns this node's handshake for `peer`."""
+        return self._introductions.handshake_for(peer)
 
     def service(
         self,
@@ -227,24 +236,33 @@ class IncarnationFlusher:
 
     An incarnation is the random id of a node's data. After a crash, and until this node reaches a
     majority again, only the stored ids tell it whether a peer's disk was wiped.
+
+    A map that gives this node another partition is made durable too. After a crash, the node
+    otherwise could not show that partition to `kvstore recover`.
     """
 
     def __init__(
-        self, flush: Callable[[], None], flush_worker: Worker, fail: Callable[[BaseException], None]
+        self,
+        me: ReplicaId,
+        flush: Callable[[], None],
+        flush_worker: Worker,
+        fail: Callable[[BaseException], None],
     ) -> None:
         """`flush` flushes the engine and runs on `flush_worker`. `fail` reports a fatal error."""
+        self._me = me
+        self._partitions: frozenset[int] = frozenset()
         self._flush = flush
         self._flush_worker = flush_worker
         self._fail = fail
         self._incarnations: dict[ReplicaId, int] = {}
 
     def on_map(self, cluster_map: ClusterMap) -> None:
-        """Flushes the engine if the new cluster map changes any node's data id (incarnation).
-
-        The engine stores the cluster map, so the flush makes the new ids durable.
+        """Flushes the engine if the new cluster map changes any node's data id (incarnation), or
+        gives this node another partition. The engine stores the cluster map.
         """
         incarnations = {node.replica: node.incarnation for node in cluster_map.nodes}
-        if incarnations != self._incarnations:
+        before, self._partitions = self._partitions, frozenset(cluster_map.partitions_of(self._me))
+        if incarnations != self._incarnations or self._partitions - before:
             self._incarnations = incarnations
             self._flush_worker.submit(self._flush, self._on_flushed)
 

@@ -122,6 +122,10 @@ class AddressSearch:
         responses = await self._fetch_maps(cluster_id, tried)
         for each in responses:
             self._peers.learn_addresses(_addresses_in(each))
+            if all(node.replica_id != self._peers.me for node in each.map.nodes):
+                # The responder's map predates this node, and `kvstore recover` must find both.
+                for node in each.map.nodes:
+                    self._peers.record_forwarded_call(node.address)
         if responses:
             newest = max(responses, key=lambda each: each.map.epoch)
             self._peers.learn_voters(map(ReplicaId, newest.meta_voter_ids))

@@ -19,6 +19,7 @@ from kvstore.node.datadir.data_directory import DataDirectory
 from kvstore.node.dependencies import NodeDependencies
 from kvstore.node.own_address import local_address
 from kvstore.node.peers import Peers
+from kvstore.node.recovery.copies import CopyAges, CopyReader
 from kvstore.node.recovery.logged_meta import LoggedMetaState
 from kvstore.node.recovery.service import NodeFrozen, RecoveryService
 from kvstore.node.settings.memory import memory_plan
@@ -80,13 +81,18 @@ class Services:
             host.follower_reads.has_map_as_of,
             is_on=is_auth_on,
         )
+        self.copy_ages: Final = CopyAges(host, dependencies.clock.monotonic_s)
+        copies = CopyReader(host.replicas, dependencies.random)
+        cleanup.callback(copies.close)
         recovery = RecoveryService(
             directory,
-            dependencies.files,
+            dependencies,
             settings.advertised_address,
             LoggedMetaState(host.meta, host.replicas[META_GROUP].log),
             host.replicas,
             lambda _mark: host.fail(NodeFrozen("`kvstore recover` has frozen it")),
+            peers.addresses,
+            self.copy_ages.age_s,
         )
         snapshots = SnapshotCalls(
             view, self.intent_resolver, dependencies.random, user_clients.for_caller
@@ -101,7 +107,7 @@ class Services:
             dependencies.clock.monotonic_s, is_on=is_auth_on
         )
         guarded = [*map(self.auth_interceptor.wrap_methods, methods)]
-        guarded.append(recovery_interceptor.wrap_methods(recovery.handler()))
+        guarded.append(recovery_interceptor.wrap_methods(recovery.handler(copies)))
         self.methods: Final = [self._with_node_id(each) for each in guarded]
         """The handlers of all services, for the server."""
 

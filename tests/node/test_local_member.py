@@ -302,8 +302,8 @@ async def test_a_refused_rejoin_changes_nothing_and_suggests_kvstore_inspect(nod
         ),
         (
             True,
-            "the data in /data/n2 are no longer usable. Empty it, and start with --rejoin to"
-            " replace them, or with --join if the node was removed",
+            "the data in /data/n2 are no longer usable. Move them away, and start with --rejoin"
+            " to replace them, or with --join if the node was removed",
         ),
     ],
 )

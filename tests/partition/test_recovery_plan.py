@@ -39,7 +39,7 @@ def survivor(number: int, *copies: SurvivingReplica | None, known: ClusterMap = 
 
 
 def plan(*survivors: Survivor) -> RecoveryPlan:
-    return plan_recovery(survivors, NOW_US)
+    return plan_recovery(survivors, NOW_US, 7)
 
 
 def test_a_later_term_wins_over_a_longer_log() -> None:
@@ -90,7 +90,7 @@ def test_the_new_map_fences_off_lost_nodes_and_earlier_epochs() -> None:
 
 def test_the_epoch_and_the_recovery_index_grow_even_if_the_clock_is_wrong() -> None:
     copy = replace(log(1, 5, 1), revision=NOW_US)
-    new = plan_recovery([survivor(1, copy)], 0).map
+    new = plan_recovery([survivor(1, copy)], 0, 7).map
     assert new.recovery_index > NOW_US
     assert has_missed_recovery(MAP.epoch, new.epoch)
 

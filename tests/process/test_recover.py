@@ -129,3 +129,29 @@ def test_only_an_admin_recovers_a_secure_cluster_whose_survivor_has_crashed(
         assert b"all login tokens but yours are revoked" in done.out
         assert run_as("root", "get", "order/7").out == b"paid"
         assert "revoked" in error_line(run_as("app", "get", "order/7"))
+
+
+def test_a_backup_of_a_crashed_survivor_restores_its_writes(
+    command: Command, tmp_path: Path
+) -> None:
+    file = str(tmp_path / "survivors.backup")
+    records = ORDERS | {b"large/%d" % number: bytes(200_000) for number in range(6)}
+    with LocalCluster(partitions=2, data_dir=tmp_path / "old") as cluster:
+        options = ("--endpoints", cluster.endpoints, "--timeout", "30")
+        with Client(cluster.endpoints, timeout_s=30) as kv:
+            kv.put_many({b"deleted": b""})
+            assert "no recovery is unfinished" in error_line(command(*options, "recover", "--yes"))
+            cluster.kill("n3")  # so that every write reaches n1
+            kv.put_many(records)
+            kv.delete(b"deleted")
+        cluster.kill("n2")
+        cluster.kill("n1")
+        cluster.start("n1", wait=False)
+        tried = command(*options, "recover", "--lost", "n2,n3", "--dry-run", "--backup", file)
+
+        assert tried.code == 0, tried.err
+        assert b"last contact with a leader: not since the node started" in tried.out
+    with LocalCluster(1, data_dir=tmp_path / "new") as cluster, Client(cluster.endpoints) as kv:
+        restored = command("--endpoints", cluster.endpoints, "restore", file, "--verify")
+        assert restored.code == 0, restored.err
+        assert dict(kv.scan()) == records

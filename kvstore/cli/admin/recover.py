@@ -6,6 +6,7 @@ import sys
 import time
 from argparse import Namespace
 from collections.abc import Iterator, Sequence
+from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from kvstore.cli.exits import ExitCode
@@ -14,15 +15,18 @@ from kvstore.cli.parser import Parser
 from kvstore.cli.printing import print_message, reporting_applied_write, write_json, write_line
 from kvstore.cli.progress import status_updates
 from kvstore.codec.text import to_cell, to_json
-from kvstore.errors import ConfigurationError, InvalidArgument
+from kvstore.dashboard.verdict import pluralize
+from kvstore.errors import ConfigurationError, InvalidArgument, Unavailable
 from kvstore.spelling.values import split_list
 
 if TYPE_CHECKING:
     from kvstore.client import AsyncClient
-    from kvstore.client.admin.recovery import ClusterRecovery, Survey
+    from kvstore.client.admin.recovery import ClusterRecovery
+    from kvstore.client.admin.survivors import Survey, SurvivingCopy
     from kvstore.cluster.recovery import RecoveryPlan
 
 _TRANSACTIONS_SHOWN: Final = 20
+_PARTITIONS_SHOWN: Final = 32
 
 
 def add_recover(parser: Parser) -> None:
@@ -32,6 +36,11 @@ def add_recover(parser: Parser) -> None:
     that only the lost nodes had are gone, even acknowledged ones. The command first shows what may
     be lost, and asks. It can be interrupted and repeated. Afterwards, add nodes with --join.
 
+    With --backup, it first saves what the survivors hold in a file that kvstore restore reads.
+
+    If it was interrupted and the lost nodes have returned, run it without --lost. That ends the
+    recovery with all nodes, and loses no acknowledged write.
+
     Do not use it if the nodes are only stopped or cut off: start or reconnect them, and nothing is
     lost. Do not use it if a majority is left: use kvstore node remove --dead.
 
@@ -40,13 +49,16 @@ def add_recover(parser: Parser) -> None:
 
     examples:
       kvstore recover --lost n2,n3 --dry-run
+      kvstore recover --lost n2,n3 --dry-run --backup survivors.backup
       kvstore recover --lost n2,n3
       kvstore recover --rolled-back --yes
     """
     text = "The nodes whose data are gone. They must never run with those data again."
     parser.add_argument("--lost", metavar="NODE,…", type=split_list, help=text)
     parser.switch("--rolled-back", "The nodes run on an earlier copy of their volumes.")
-    parser.switch("--dry-run", "Only show the plan, and what may be lost.")
+    parser.switch("--dry-run", "Only show the plan, the age of each copy, and what may be lost.")
+    text = "First back up the newest surviving copy of each partition, even with --dry-run."
+    parser.add_argument("--backup", metavar="FILE", type=Path, help=text)
     parser.switch("--yes", "Do not ask.")
     text = "Keep all login tokens, although a lost revocation may have made one valid again."
     parser.switch("--keep-tokens", text)
@@ -55,14 +67,17 @@ def add_recover(parser: Parser) -> None:
 
 
 def _recover(options: Options, args: Namespace) -> int:
-    if not args.lost and not args.rolled_back:
-        raise ConfigurationError("name the lost nodes with --lost n2,n3, or give --rolled-back")
     report = _RecoveryPrinter(options, args)
 
     async def survey_and_plan(client: AsyncClient) -> tuple[Survey, RecoveryPlan | None]:
         recovery = _recovery(client, args)
-        survey = await recovery.survey()
-        return survey, recovery.plan(survey) if recovery.is_needed(survey) else None
+        survey = await _survey(recovery, args)
+        if not recovery.is_needed(survey):
+            return survey, None
+        plan = recovery.plan(survey)
+        if args.backup:
+            await _back_up(recovery, survey, plan, args.backup)
+        return survey, plan
 
     survey, plan = options.run(survey_and_plan)
     if plan is None:
@@ -71,11 +86,14 @@ def _recover(options: Options, args: Namespace) -> int:
                 "every group still has a majority, so nothing has to be recovered: use `kvstore"
                 " node remove NODE --dead`, which loses nothing"
             )
+        if args.backup:
+            raise InvalidArgument("the cluster is recovered already: use `kvstore backup`")
         report.show_nothing_to_do()
         return ExitCode.DONE
-    if survey.is_interrupted:
+    if survey.is_interrupted and plan.is_needed:
         print_message("an earlier run was interrupted; what it reported as lost still holds")
     report.show_plan(survey, plan)
+    report.show_copies(survey, plan)
     if args.dry_run:
         return ExitCode.DONE
     if not args.yes and not _confirm(args.lost):
@@ -97,6 +115,38 @@ def _recovery(client: AsyncClient, args: Namespace) -> ClusterRecovery:
         args.lost or (),
         lambda: time.time_ns() // 1000,
         is_rolled_back=args.rolled_back,
+    )
+
+
+async def _survey(recovery: ClusterRecovery, args: Namespace) -> Survey:
+    """Finds the survivors. Without --lost or --rolled-back, some of them must be frozen."""
+    if args.lost or args.rolled_back:
+        return await recovery.survey()
+    advice = "name the lost nodes with --lost n2,n3, or give --rolled-back"
+    try:
+        survey = await recovery.survey()
+    except Unavailable as problem:
+        raise ConfigurationError(f"{advice}: {problem}") from None
+    if not survey.is_interrupted:
+        raise ConfigurationError(f"no recovery is unfinished: {advice}")
+    return survey
+
+
+async def _back_up(
+    recovery: ClusterRecovery, survey: Survey, plan: RecoveryPlan, file: Path
+) -> None:
+    from kvstore.backup.file_io import is_standard_output  # noqa: PLC0415 - not for --help
+    from kvstore.backup.writer import BackupWriter  # noqa: PLC0415
+    from kvstore.client.admin.survivor_backup import back_up_survivors  # noqa: PLC0415
+
+    if is_standard_output(file):
+        raise ConfigurationError("the plan goes to standard output: give --backup a file")
+    now_ms = time.time_ns() // 1_000_000
+    with BackupWriter(file) as writer, status_updates() as progress:
+        footer = await back_up_survivors(recovery.calls, survey, plan, writer, now_ms, progress)
+    records = pluralize(footer.records, "record", "records")
+    print_message(
+        f"backed up {records} to {file}: each partition at its own moment, with users and roles"
     )
 
 
@@ -152,6 +202,16 @@ class _RecoveryPrinter:
             if line not in self._printed:
                 self._printed.add(line)
                 self._print_line(line)
+
+    def show_copies(self, survey: Survey, plan: RecoveryPlan) -> None:
+        """Prints the age of each copy of the partitions that may lose writes."""
+        if self._is_json and self._args.dry_run:
+            return
+        for partition in plan.at_risk[:_PARTITIONS_SHOWN]:
+            copies = "; ".join(map(_describe_copy, survey.copies_of(partition)))
+            self._print_line(f"partition {partition}: {copies}")
+        if (more := len(plan.at_risk) - _PARTITIONS_SHOWN) > 0:
+            self._print_line(f"--dry-run --output json shows the copies of {more} more partitions")
 
     def show_transactions(self, plan: RecoveryPlan) -> None:
         """Prints the transactions that have lost, or may have lost, their writes in a partition."""
@@ -222,6 +282,17 @@ class _RecoveryPrinter:
             "complete": _intact_partitions(plan),
             "at_risk": plan.at_risk,
             "empty": plan.empty,
+            "copies": [
+                {
+                    "partition": copy.partition,
+                    "node": copy.node_id,
+                    "term": copy.last_term,
+                    "index": copy.last_index,
+                    "age_s": None if copy.age_s is None else round(copy.age_s, 1),
+                }
+                for info in survey.map.partitions
+                for copy in survey.copies_of(info.partition)
+            ],
             "tokens_revoked": self._revokes_tokens(survey, plan),
             "partial_transactions": [
                 {
@@ -233,6 +304,14 @@ class _RecoveryPrinter:
                 for each in plan.broken
             ],
         }
+
+
+def _describe_copy(copy: SurvivingCopy) -> str:
+    age = "not since the node started" if copy.age_s is None else f"{copy.age_s:.0f} s ago"
+    return (
+        f"{copy.node_id} has entry {copy.last_index} of term {copy.last_term}, last contact with a"
+        f" leader: {age}"
+    )
 
 
 def _intact_partitions(plan: RecoveryPlan) -> list[int]:

@@ -11,60 +11,42 @@ Nodes refuse late calls from an earlier run.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Final
 
 from kvstore.client.admin.status import fetch_status
+from kvstore.client.admin.survivors import (
+    FREEZE,
+    POLL_S,
+    REPEAT,
+    RecoveryCalls,
+    Reports,
+    Survey,
+    SurvivorSearch,
+    newest_map,
+)
 from kvstore.client.dispatch.core import ClientCore
-from kvstore.client.transport.connection import ConnectionPool
-from kvstore.client.transport.retry import RetryVerdict, classify_error
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.cluster.recovery import RecoveryPlan, plan_recovery
 from kvstore.cluster.revisions import revision_floor
 from kvstore.codec.meta import decode_map, encode_map
-from kvstore.errors import InvalidArgument, OutcomeUnknown, Unavailable
+from kvstore.errors import OutcomeUnknown, Unavailable
 from kvstore.generated.kvstore.v1 import recovery_pb2 as pb
-from kvstore.net.methods import Method, Q, R
-from kvstore.net.status import CallFailed, Code
+from kvstore.net.methods import Method
 from kvstore.net.wire.recovery import survivor_from_wire
 from kvstore.security.access import Access
 from kvstore.security.access_format import decode_access, encode_access
 
-SURVEY: Final = Method(pb.SurveyRequest, pb.SurveyResponse)
-FREEZE: Final = Method(pb.FreezeRequest, pb.FreezeResponse)
 THAW: Final = Method(pb.ThawRequest, pb.ThawResponse)
 STEP_S_MAX: Final = 120.0
 """How long a node may take to freeze or thaw, which includes replaying its commit log."""
 _MAP_S_MAX: Final = 3.0
 """The timeout for fetching the cluster map, which is only used to reach nodes via endpoints."""
-_POLL_S: Final = 0.2
-_REPEAT: Final = "run the command again"
 
-Reports = dict[str, pb.SurveyResponse]
-"""The reports of nodes, by the address at which they responded."""
 ReportProgress = Callable[[str], None]
 """A callback that prints a progress message."""
-
-
-@dataclass(frozen=True, slots=True)
-class Survey:
-    """The state of the surviving nodes, before a recovery changes anything."""
-
-    reports: Reports
-    map: ClusterMap
-    """The newest map that a survivor has."""
-
-    @property
-    def is_interrupted(self) -> bool:
-        """Whether an earlier run has left nodes frozen."""
-        return any(report.attempt for report in self.reports.values())
-
-    @property
-    def has_users(self) -> bool:
-        """Whether the cluster has any user."""
-        return any(decode_access(report.access).users for report in self.reports.values())
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,9 +65,9 @@ class _StepWaiter:
         deadline_s = loop.time() + STEP_S_MAX
         while left := ", ".join(await waiting()):
             if loop.time() >= deadline_s:
-                raise OutcomeUnknown(f"{left} did not {self.verb} in {STEP_S_MAX:g} s: {_REPEAT}")
+                raise OutcomeUnknown(f"{left} did not {self.verb} in {STEP_S_MAX:g} s: {REPEAT}")
             self.on_progress(f"waiting for {left} to {self.verb}")
-            await asyncio.sleep(_POLL_S)
+            await asyncio.sleep(POLL_S)
 
 
 class ClusterRecovery:
@@ -104,9 +86,10 @@ class ClusterRecovery:
         self._lost = frozenset(lost)
         self._now_us = now_us
         self._is_rolled_back = is_rolled_back
-        self._connections: ConnectionPool
-        self._problems: dict[str, str] = {}
-        """Why the last call to each address failed."""
+        self._recovery_id = core.random.getrandbits(64) or 1
+        self._search: SurvivorSearch
+        self.calls: RecoveryCalls
+        """The calls to the survivors; available after `survey`."""
 
     async def survey(self) -> Survey:
         """Finds all survivors, and changes nothing.
@@ -119,14 +102,9 @@ class ClusterRecovery:
             await core.begin(min(core.timeout_s, _MAP_S_MAX))
         if core.dispatcher is None:
             raise Unavailable("the client has no connections")
-        self._connections = core.dispatcher.connections
-        while True:
-            try:
-                return self._survivors(await self._discover())
-            except Unavailable:
-                if loop.time() >= deadline_s:
-                    raise
-            await asyncio.sleep(_POLL_S)
+        self.calls = RecoveryCalls(core.dispatcher.connections, core.timeout_s)
+        self._search = SurvivorSearch(self.calls, core.endpoints, self._lost)
+        return await self._search.survey(deadline_s)
 
     def plan(self, survey: Survey) -> RecoveryPlan:
         """Returns the recovery plan for the nodes in `survey`.
@@ -135,7 +113,9 @@ class ClusterRecovery:
         """
         survivors = [survivor_from_wire(report) for report in survey.reports.values()]
         now_us = max(self._now_us(), *(report.attempt for report in survey.reports.values()))
-        return plan_recovery(survivors, now_us, is_rolled_back=self._is_rolled_back)
+        return plan_recovery(
+            survivors, now_us, self._recovery_id, is_rolled_back=self._is_rolled_back
+        )
 
     def is_needed(self, survey: Survey) -> bool:
         """Returns whether a Raft group needs recovery, or nodes are still frozen."""
@@ -150,7 +130,7 @@ class ClusterRecovery:
         reports = await self._run_step(
             _StepWaiter("freeze", on_progress),
             survey.reports,
-            lambda address, own: self._call(
+            lambda address, own: self.calls.call(
                 address,
                 FREEZE,
                 pb.FreezeRequest(
@@ -159,7 +139,10 @@ class ClusterRecovery:
             ),
             lambda report: report.attempt == attempt,
         )
-        return Survey(reports, _newest_map(reports) or survey.map)
+        newest = newest_map(reports) or survey.map
+        if missing := self._search.describe_missing(reports, newest):  # it has just joined
+            raise Unavailable(f"{missing}. The survivors stay frozen until you {REPEAT}")
+        return Survey(reports, newest)
 
     async def thaw(
         self, frozen: Survey, plan: RecoveryPlan, on_progress: ReportProgress, *, keep_tokens: bool
@@ -169,9 +152,7 @@ class ClusterRecovery:
         If users and roles may have lost changes, revokes all tokens but the caller's, unless
         `keep_tokens`.
         """
-        source = next(
-            each for each in frozen.reports.values() if each.replica_id == plan.meta_source
-        )
+        source = frozen.report_of(plan.meta_source)
         access = decode_access(source.access)
         if plan.is_meta_at_risk and not keep_tokens:
             access = _keep_only_token(access, source.caller_token_id)
@@ -186,56 +167,12 @@ class ClusterRecovery:
         await self._run_step(
             _StepWaiter("restart", on_progress),
             frozen.reports,
-            lambda address, _own: self._call(address, THAW, request),
+            lambda address, _own: self.calls.call(address, THAW, request),
             lambda report: bool(report.map) and decode_map(report.map).recovery_index == index,
         )
         await self._wait_for_leaders(
             _StepWaiter("elect leaders", on_progress), frozen.reports, plan.map
         )
-
-    # Finding the survivors
-
-    async def _discover(self) -> Reports:
-        """Queries the endpoints, and then all nodes in the newest cluster map that they report."""
-        reports: Reports = {}
-        queried: set[str] = set()
-        addresses = list(self._core.endpoints)
-        while addresses:
-            queried.update(addresses)
-            found = await asyncio.gather(*map(self._fetch_report, addresses))
-            reports |= {at: each for at, each in zip(addresses, found, strict=True) if each}
-            newest = _newest_map(reports)
-            nodes = () if newest is None else newest.nodes
-            addresses = list(dict.fromkeys(n.address for n in nodes if n.address not in queried))
-        return reports
-
-    def _survivors(self, reports: Reports) -> Survey:
-        """Checks that exactly the lost nodes are missing, and returns the others."""
-        for address, report in reports.items():
-            if report.node_id in self._lost:
-                raise InvalidArgument(
-                    f"node {report.node_id} is not lost: it responds at {address}. Leave it out of"
-                    " --lost, or stop it for good; nothing was changed"
-                )
-        newest = _newest_map(reports)
-        if newest is None:
-            tried = ", ".join(f"{at} ({problem})" for at, problem in self._problems.items())
-            raise Unavailable(f"no node with data responds: start the survivors. Tried {tried}")
-        names = [node.node_id for node in newest.nodes]
-        if not newest.recovery_index and (unknown := sorted(self._lost.difference(names))):
-            raise InvalidArgument(f"the cluster has no node {unknown[0]}, only {', '.join(names)}")
-        members = _members(reports, newest)
-        present = {report.node_id for report in members.values()}
-        for node in newest.nodes:
-            if node.node_id not in present and node.node_id not in self._lost:
-                problem = self._problems.get(node.address, "it has no data of this cluster")
-                raise Unavailable(
-                    f"node {node.node_id} is missing ({problem}): start it or, if its data are gone"
-                    " for good, stop it and name it in --lost; nothing was changed"
-                )
-        return Survey(members, newest)
-
-    # Freezing and thawing
 
     async def _run_step(
         self,
@@ -251,7 +188,7 @@ class ClusterRecovery:
         done: Reports = {}
 
         async def advance(address: str) -> None:
-            report = await self._fetch_report(address)
+            report = await self.calls.fetch_report(address)
             if report is None or report.incarnation != reports[address].incarnation:
                 return
             if is_done(report):
@@ -274,65 +211,16 @@ class ClusterRecovery:
         nodes = tuple(replace(node, address=reached[node.replica]) for node in new.nodes)
 
         async def waiting() -> list[str]:
-            status = await fetch_status(self._connections, replace(new, nodes=nodes), STEP_S_MAX)
+            status = await fetch_status(
+                self.calls.connections, replace(new, nodes=nodes), STEP_S_MAX
+            )
             return [] if status.is_healthy else ["the groups"]
 
         await wait.until(waiting)
 
     def _describe_node(self, node_id: str, address: str) -> str:
-        problem = self._problems.get(address)
+        problem = self.calls.problems.get(address)
         return node_id if problem is None else f"{node_id} ({problem})"
-
-    # Calls
-
-    async def _fetch_report(self, address: str) -> pb.SurveyResponse | None:
-        return await self._call(address, SURVEY, pb.SurveyRequest())
-
-    async def _call(self, address: str, method: Method[Q, R], request: Q) -> R | None:
-        """Returns the node's response, or None if trying again may help."""
-        try:
-            connection = self._connections.to(address)
-            response = await connection.call(method, request, self._core.timeout_s)
-        except CallFailed as error:
-            failure = classify_error(error)
-            if error.code is Code.UNIMPLEMENTED:
-                raise InvalidArgument(
-                    f"the node at {address} runs an older release: upgrade it, and {_REPEAT}"
-                ) from None
-            if failure.verdict in (
-                RetryVerdict.INVALID,
-                RetryVerdict.STRANGER,
-                RetryVerdict.DENIED,
-            ):
-                raise failure.error() from None
-            # A repeated Thaw may find that the node has restarted. Its next report shows that.
-            if error.code is Code.FAILED_PRECONDITION and method is FREEZE:
-                raise InvalidArgument(failure.detail) from None
-            self._problems[address] = failure.detail
-            return None
-        self._problems.pop(address, None)
-        return response
-
-
-def _newest_map(reports: Reports) -> ClusterMap | None:
-    """Returns the newest map in `reports`. Raises InvalidArgument if clusters are mixed."""
-    maps = {address: decode_map(report.map) for address, report in reports.items() if report.map}
-    if len({each.cluster_id for each in maps.values()}) > 1:
-        found = ", ".join(f"{each.cluster_id} at {address}" for address, each in maps.items())
-        raise InvalidArgument(f"nodes of several clusters respond: {found}. Stop the wrong ones")
-    return max(maps.values(), key=lambda each: (each.recovery_index, each.epoch), default=None)
-
-
-def _members(reports: Reports, newest: ClusterMap) -> Reports:
-    """Returns one report for each node of the cluster, if possible from its address in the map."""
-    in_map = {node.address for node in newest.nodes}
-    chosen: Mapping[str, str] = {
-        report.node_id: address
-        for address, report in sorted(reports.items(), key=lambda each: each[0] in in_map)
-        if report.cluster_id == newest.cluster_id
-        and not newest.has_replaced(survivor_from_wire(report).node.replica)
-    }
-    return {chosen[name]: reports[chosen[name]] for name in sorted(chosen)}
 
 
 def _keep_only_token(access: Access, token_id: str) -> Access:

@@ -11,7 +11,7 @@ from kvstore.client.admin.hot_keys import HotSpot, find_hot_spots
 from kvstore.client.transport.channel import STATUS
 from kvstore.client.transport.connection import ConnectionPool
 from kvstore.client.transport.retry import classify_error
-from kvstore.cluster.errors import REJOINING
+from kvstore.cluster.errors import FROZEN, RECOVERED_TWICE, REJOINING
 from kvstore.cluster.ids import (
     META_GROUP,
     GroupId,
@@ -211,6 +211,21 @@ class ClusterStatus:
         return tuple(group for group in self.partitions if len(group.replicas) < wanted)
 
     @property
+    def frozen_nodes(self) -> tuple[NodeId, ...]:
+        """The nodes that serve nothing until `kvstore recover` has finished."""
+        return tuple(
+            node.node_id
+            for node in self.nodes
+            if any(each.startswith(FROZEN) for each in node.warnings or ())
+        )
+
+    @property
+    def split(self) -> str | None:
+        """A node's report that a separately recovered part of the cluster is running, if any."""
+        warnings = (each for node in self.nodes for each in node.warnings or ())
+        return next((each for each in warnings if each.startswith(RECOVERED_TWICE)), None)
+
+    @property
     def older_nodes(self) -> tuple[NodeId, ...]:
         """The responding nodes that still run an older release during an upgrade."""
         if all((node.level or 0) <= self.level for node in self.nodes):
@@ -237,7 +252,9 @@ class ClusterStatus:
 
     @property
     def is_healthy(self) -> bool:
-        """Whether every node responded and every group has a leader."""
+        """Whether every node responded and serves, and every group has a leader."""
+        if self.frozen_nodes or self.split:
+            return False
         groups = (self.meta, *self.partitions)
         return all(node.is_reachable for node in self.nodes) and all(
             group.leader is not None for group in groups

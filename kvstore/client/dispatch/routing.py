@@ -12,7 +12,7 @@ from kvstore.cluster.partition.map import ClusterMap, InvalidMap, NodeInfo
 from kvstore.codec.limits import Limits
 from kvstore.errors import ClusterReplaced, InvariantViolation
 from kvstore.generated.kvstore.v1 import map_pb2
-from kvstore.net.wire.map import map_from_wire
+from kvstore.net.wire.map import map_from_wire, split_between
 
 SKIP_LAGGING_S: Final = 0.25
 """How long a lagging replica is skipped for reads of its partition."""
@@ -98,15 +98,25 @@ class Routing:
                 self._record_foreign_cluster(message.cluster_id)
                 return f"belongs to cluster {message.cluster_id}, not {cluster_id}"
             self.record_own_cluster()
-            if message.epoch < epoch:
-                return f"knows an older map, epoch {message.epoch}"
-            if len(message.partitions) != len(self.routes):
-                return f"has {len(message.partitions)} partitions, not {len(self.routes)}"
+            if problem := self._reason_to_keep_map(message):
+                return problem
         if self._map is None or message.epoch > epoch:
             try:
                 self._set_map(map_from_wire(message))
             except InvalidMap as problem:
                 return f"its map is not valid: {problem}"
+        return None
+
+    def _reason_to_keep_map(self, message: map_pb2.ClusterMap) -> str | None:
+        """Returns why `message`, a map of the client's cluster, must not replace the known one."""
+        if message.recovery_index != self.map.recovery_index and (
+            split := split_between(self.map, message)
+        ):
+            return split
+        if message.epoch < self.map.epoch:
+            return f"knows an older map, epoch {message.epoch}"
+        if len(message.partitions) != len(self.routes):
+            return f"has {len(message.partitions)} partitions, not {len(self.routes)}"
         return None
 
     def _record_foreign_cluster(self, cluster_id: str) -> None:

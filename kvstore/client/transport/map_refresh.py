@@ -11,16 +11,20 @@ from typing import Final
 from kvstore.client.transport.channel import GET_MAP
 from kvstore.client.transport.connection import ConnectionPool
 from kvstore.client.transport.retry import BACKOFF_S_MAX, RetryVerdict, backoff_s, classify_error
-from kvstore.errors import KVStoreError
+from kvstore.cluster.partition.map import InvalidMap
+from kvstore.errors import KVStoreError, Unavailable
 from kvstore.generated.kvstore.v1 import admin_pb2, map_pb2
 from kvstore.net.http2.connecting import any_succeeds
 from kvstore.net.status import CallFailed
+from kvstore.net.wire.map import map_from_wire, split_between
 
 GET_MAP_TIMEOUT_S: Final = 1.0
 STAGGER_S: Final = 0.1
 """The next node is asked after this long without a response. The first usable response wins."""
 INTERVAL_S_MIN: Final = 0.1
 """The minimum interval between two map refreshes of one client."""
+_SPLIT_TIMEOUT_S: Final = 0.25
+"""How long a new client of a recovered cluster waits for endpoints that the map does not list."""
 
 AdoptMap = Callable[[map_pb2.ClusterMap], str | None]
 """Adopts a received map. Returns why the map is unusable, or None."""
@@ -42,12 +46,13 @@ class MapRefresher:
         self._random = random
         self._task: asyncio.Task[bool] | None = None
         self._avoid: set[str] = set()
+        self._has_map = False
         self._failures = 0
         self._not_before_s = 0.0
         self.problems: dict[str, str] = {}
         """For each address, why its last request yielded no usable map."""
         self.refusal: KVStoreError | None = None
-        """The authentication or permission error of the last refresh, if any."""
+        """The error of the last refresh, if access was denied or the cluster has split."""
 
     def request(self, avoid: str | None = None) -> asyncio.Task[bool]:
         """Starts a refresh of the cluster map unless one is running, and returns its task.
@@ -111,9 +116,37 @@ class MapRefresher:
             if failure.verdict in (RetryVerdict.STRANGER, RetryVerdict.DENIED):
                 self.refusal = failure.error()
         else:
-            problem = self._adopt(response.map)
+            problem = await self._find_split(address, response.map) or self._adopt(response.map)
         if problem is not None:
             self.problems[address] = problem
             return False
         self.problems.pop(address, None)
+        self._has_map = True
         return True
+
+    async def _find_split(self, source: str, message: map_pb2.ClusterMap) -> str | None:
+        """Returns an error message if the endpoints lead to separately recovered clusters.
+
+        Only a client's first map is checked, which came from the address `source`. Which endpoint
+        responds first would otherwise decide which data the client sees.
+        """
+        if self._has_map or not message.recoveries:
+            return None
+        try:
+            first = map_from_wire(message)
+        except InvalidMap as problem:
+            return f"its map is not valid: {problem}"
+        listed = {source, *(node.address for node in first.nodes)}
+        others = [address for address in self._addresses() if address not in listed]
+        for other in await asyncio.gather(*map(self._try_fetch, others)):
+            if other is not None and (split := split_between(first, other)):
+                self.refusal = Unavailable(split)
+                return split
+        return None
+
+    async def _try_fetch(self, address: str) -> map_pb2.ClusterMap | None:
+        connection = self._connections.to(address)
+        try:
+            return (await connection.call(GET_MAP, admin_pb2.GetMapRequest(), _SPLIT_TIMEOUT_S)).map
+        except CallFailed:
+            return None

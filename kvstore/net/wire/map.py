@@ -2,13 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from types import MappingProxyType
 
 from kvstore.cluster.addresses import placeholder_address
 from kvstore.cluster.ids import NodeId, PartitionId, ReplicaId, replica_of
-from kvstore.cluster.partition.map import ClusterMap, ClusterSettings, NodeInfo, PartitionInfo
+from kvstore.cluster.lineage import Lineage, RecoveryRecord
+from kvstore.cluster.partition.map import (
+    ClusterMap,
+    ClusterSettings,
+    InvalidMap,
+    NodeInfo,
+    PartitionInfo,
+)
 from kvstore.cluster.partition.placement import members_of
+from kvstore.cluster.recovery import describe_split
 from kvstore.codec.limits import Limits
 from kvstore.generated.kvstore.v1 import map_pb2
 
@@ -55,6 +63,8 @@ def map_to_wire(
         batch_bytes_max=limits.batch_bytes_max,
         level=cluster_map.level,
         recovery_index=cluster_map.recovery_index,
+        recoveries=lineage_to_wire(cluster_map.recoveries),
+        next_replica_id=cluster_map.next_replica,
     )
 
 
@@ -83,8 +93,39 @@ def map_from_wire(message: map_pb2.ClusterMap) -> ClusterMap:
         nodes,
         partitions,
         settings,
+        ReplicaId(message.next_replica_id),
         level=message.level,
         recovery_index=message.recovery_index,
+        recoveries=lineage_from_wire(message.recoveries),
+    )
+
+
+def split_between(known: ClusterMap, message: map_pb2.ClusterMap) -> str | None:
+    """Returns an error message if `message` has a valid map of a separately recovered part of the
+    cluster `known`."""
+    try:
+        return describe_split(known, map_from_wire(message))
+    except InvalidMap:
+        return None
+
+
+def lineage_to_wire(lineage: Lineage) -> list[map_pb2.RecoveryRecord]:
+    """Encodes a cluster's list of recoveries."""
+    return [
+        map_pb2.RecoveryRecord(
+            index=each.index, id=each.id, first_skipped_replica_id=each.first_skipped
+        )
+        for each in lineage
+    ]
+
+
+def lineage_from_wire(records: Iterable[map_pb2.RecoveryRecord]) -> Lineage:
+    """Decodes a cluster's list of recoveries."""
+    return tuple(
+        [
+            RecoveryRecord(each.index, each.id, ReplicaId(each.first_skipped_replica_id))
+            for each in records
+        ]
     )
 
 

@@ -76,6 +76,8 @@ class PeerHandshake:
     process: int = 0
     """A random id of the sender's process, since two processes may run on the same data; 0 if not
     sent."""
+    recovery_index: int = 0
+    """The index of the last recovery in the sender's cluster map, or 0."""
 
 
 def encode_round(
@@ -92,6 +94,7 @@ def encode_round(
     encoded_handshake.address = handshake.address
     encoded_handshake.level = handshake.level
     encoded_handshake.process = handshake.process
+    encoded_handshake.recovery_index = handshake.recovery_index
     return encoded
 
 
@@ -148,6 +151,7 @@ def decode_handshake(message: pb.Round) -> PeerHandshake:
         encoded_handshake.address,
         encoded_handshake.level,
         encoded_handshake.process,
+        encoded_handshake.recovery_index,
     )
 
 

@@ -4,19 +4,23 @@ proto/kvstore/v1/recovery.proto."""
 from __future__ import annotations
 
 from collections.abc import Iterable
+from dataclasses import replace
 
 from kvstore.cluster.ids import GroupId, MemberId, NodeId, PartitionId, ReplicaId
-from kvstore.cluster.partition.map import NodeInfo
+from kvstore.cluster.levels import VERSIONED_RULES
+from kvstore.cluster.partition.map import ClusterMap, NodeInfo
 from kvstore.cluster.raft.configuration_format import decode_configuration, encode_configuration
 from kvstore.cluster.recovery import SurvivingReplica, Survivor, TransactionPart
 from kvstore.codec.meta import decode_map
 from kvstore.generated.kvstore.v1 import recovery_pb2 as pb
+from kvstore.net.wire.map import lineage_from_wire
 
 
-def copy_to_wire(group: GroupId, copy: SurvivingReplica) -> pb.ReplicaCopy:
+def copy_to_wire(group: GroupId, copy: SurvivingReplica, age_s: float | None) -> pb.ReplicaCopy:
     """Encodes the state of a surviving node's replica (`copy`) of `group`, for disaster
-    recovery."""
+    recovery. `age_s` is the time since the replica's last contact with a leader, if known."""
     return pb.ReplicaCopy(
+        age_s=age_s,
         group_id=group,
         member_id=copy.member,
         last_term=copy.last_term,
@@ -45,7 +49,14 @@ def survivor_from_wire(report: pb.SurveyResponse) -> Survivor:
         for copy in report.copies
     }
     node = NodeInfo(replica, name, report.address, report.incarnation)
-    return Survivor(node, decode_map(report.map) if report.map else None, copies)
+    return Survivor(node, reported_map(report), copies, report.level or VERSIONED_RULES)
+
+
+def reported_map(report: pb.SurveyResponse) -> ClusterMap | None:
+    """Returns the cluster map in a surviving node's report, or None if the node has none."""
+    if not report.map:
+        return None
+    return replace(decode_map(report.map), recoveries=lineage_from_wire(report.recoveries))
 
 
 def _part_to_wire(part: TransactionPart) -> pb.TransactionPart:

@@ -14,6 +14,7 @@ from random import Random
 from typing import Final
 
 from kvstore.cluster.ids import NodeId, ReplicaId
+from kvstore.cluster.lineage import Lineage
 from kvstore.errors import ConfigurationError
 from kvstore.node.datadir.ballast import Ballast
 from kvstore.node.datadir.checksummed_file import write_file
@@ -32,6 +33,7 @@ from kvstore.node.datadir.identity import (
     Identity,
     encode_identity,
 )
+from kvstore.node.datadir.recovery_mark import is_frozen, remove_recovery_mark
 from kvstore.security.requirements import SecurityRequirements
 from kvstore.system.environment import FileLock, FileSystem
 from kvstore.system.file_errors import FileErrorKind, classify_error
@@ -128,6 +130,11 @@ class DataDirectory:
         return self._identity.peers
 
     @property
+    def lineage(self) -> Lineage:
+        """The recorded recoveries that the data have been through."""
+        return self._identity.lineage
+
+    @property
     def rebuilds(self) -> int:
         """How many times in a row damaged data were replaced in this directory."""
         return self._identity.rebuilds
@@ -175,8 +182,9 @@ class DataDirectory:
         if protection_us != self._identity.protection_us:
             self._write_identity(replace(self._identity, protection_us=protection_us))
 
-    def record_cluster(self, level: int, peers: Iterable[str] = ()) -> None:
-        """Saves the addresses of `peers` and the cluster's feature level in the IDENTITY file.
+    def record_cluster(self, level: int, peers: Iterable[str] = (), lineage: Lineage = ()) -> None:
+        """Saves the cluster's feature level, the addresses of `peers` and the cluster's recoveries
+        (`lineage`) in the IDENTITY file.
 
         A version of kvstore that is too old for that level refuses to open the directory.
 
@@ -185,7 +193,10 @@ class DataDirectory:
         """
         level = max(level, self._identity.level)
         addresses = tuple(sorted(peers)[:_PEERS_MAX])
-        self._write_identity_unless_full(replace(self._identity, level=level, peers=addresses))
+        lineage = lineage or self.lineage
+        self._write_identity_unless_full(
+            replace(self._identity, level=level, peers=addresses, lineage=lineage)
+        )
 
     def record_requirements(self, requirements: SecurityRequirements) -> None:
         """Records the node's TLS and authentication requirements. Ignores a full disk; raises
@@ -264,15 +275,25 @@ class DataDirectory:
         except OSError as problem:
             raise unusable_directory_error(self.path, problem) from problem
 
-    def start_over(self, incarnation: int) -> None:
+    def start_over(self, incarnation: int, missed_recovery: int = 0) -> None:
         """Moves the data aside and forgets the cluster, so that the node can join as a new one.
         `incarnation` is the id of its new, empty data.
+
+        `missed_recovery` is the index of a recovery in which the node took no part. The data may
+        then hold the only copy of some writes. So they become a data directory of their own, which
+        nothing replaces later.
 
         If the call is interrupted, repeating it completes the work. Raises ConfigurationError on
         failure.
         """
         try:
-            self._set_aside()
+            if missed_recovery:
+                kept = self._set_aside(f"before-recovery-{missed_recovery}")
+                write_file(self._files, kept, IDENTITY_NAME, encode_identity(self._identity))
+            else:
+                self._set_aside()
+            if is_frozen(self._files, self.path):
+                remove_recovery_mark(self._files, self.path)
             if self._damage is not None:
                 self._clear_damage()
         except OSError as problem:
@@ -295,9 +316,10 @@ class DataDirectory:
             raise unusable_directory_error(self.path, problem) from problem
         self._identity = identity
 
-    def _set_aside(self) -> None:
-        """Moves the data aside for diagnosis. Replaces any data that were set aside earlier."""
-        aside = posixpath.join(self.path, SET_ASIDE_FOLDER)
+    def _set_aside(self, *subfolder: str) -> str:
+        """Moves the data to set-aside/ or its `subfolder`, and returns that path. Replaces any data
+        that were moved to the same place earlier."""
+        aside = posixpath.join(self.path, SET_ASIDE_FOLDER, *subfolder)
         self._files.make_folder(aside)
         for folder in (LOG_FOLDER, ENGINE_FOLDER):
             source, target = posixpath.join(self.path, folder), posixpath.join(aside, folder)
@@ -308,6 +330,7 @@ class DataDirectory:
             self._files.rename(source, target)
         self._files.sync_folder(aside)
         self._files.sync_folder(self.path)
+        return aside
 
     def _read_damage(self) -> None:
         self._damage = read_damage(self._files, self.path)

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import posixpath
 from collections.abc import Mapping
-from dataclasses import dataclass, field
+from dataclasses import astuple, dataclass, field
 from typing import Final
 
 from kvstore.cluster.ids import NodeId, ReplicaId
 from kvstore.cluster.levels import LEVEL
+from kvstore.cluster.lineage import Lineage, RecoveryRecord
 from kvstore.errors import ConfigurationError, CorruptionError
 from kvstore.node.datadir.checksummed_file import (
     DamagedFile,
@@ -52,6 +53,8 @@ class Identity:
     requirements: SecurityRequirements = field(default_factory=SecurityRequirements)
     """The node's TLS and authentication requirements at its last start; empty if release 0.2.0
     wrote the file."""
+    lineage: Lineage = ()
+    """The recoveries that the data have been through; recorded from feature level 3 on."""
 
     @property
     def format(self) -> int:
@@ -100,6 +103,8 @@ def encode_identity(identity: Identity) -> bytes:
         fields["peers"] = identity.peers
     if identity.requirements.auth:
         fields["tls"], fields["auth"] = identity.requirements.tls, identity.requirements.auth
+    if identity.lineage:
+        fields["recoveries"] = [astuple(each) for each in identity.lineage]
     return encode_with_checksum(fields)
 
 
@@ -125,6 +130,7 @@ def decode_identity(data: bytes) -> Identity:
             max(0, found - _FORMAT),
             tuple(fields.get("peers", ())),
             SecurityRequirements(fields.get("tls", ""), fields.get("auth", "")),
+            tuple(RecoveryRecord(*each) for each in fields.get("recoveries", ())),
         )
     except KeyError as problem:
         raise DamagedFile(f"it has no {problem}") from problem

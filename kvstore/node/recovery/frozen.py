@@ -8,19 +8,23 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from dataclasses import dataclass, replace
 from importlib.metadata import version
 from typing import Any, Final
 
 import structlog
 
+from kvstore.cluster.errors import FROZEN, FROZEN_ADVICE
 from kvstore.cluster.ids import META_GROUP, GroupId, ReplicaId, member_of, partition_of
 from kvstore.codec.limits import Limits
 from kvstore.control.replica_gc import delete_state
 from kvstore.errors import CorruptionError, Unavailable
 from kvstore.generated.kvstore.v1 import admin_pb2, recovery_pb2
 from kvstore.net.wire.map import map_to_wire
+from kvstore.net.wire.peer import PeerHandshake
+from kvstore.node.callers import CallerLog, keep_calling
+from kvstore.node.datadir.data_directory import DataDirectory
 from kvstore.node.datadir.recovery_mark import (
     RecoveryMark,
     is_frozen,
@@ -30,6 +34,7 @@ from kvstore.node.datadir.recovery_mark import (
 from kvstore.node.dependencies import NodeDependencies, Server
 from kvstore.node.local_member import LocalMember, find_local_member
 from kvstore.node.policies import raft_config
+from kvstore.node.recovery.copies import CopyReader
 from kvstore.node.recovery.logged_meta import LoggedMetaState, entries_after
 from kvstore.node.recovery.rewrite import RecoveryRewrite
 from kvstore.node.recovery.service import RecoveryService
@@ -41,10 +46,7 @@ from kvstore.service.rpc.handlers import ADMIN, KV, PEER, Context, Methods, serv
 from kvstore.storage.apply.applier import apply_round
 from kvstore.storage.apply.meta_machine import MetaStateMachine
 
-_FROZEN_MESSAGE: Final = (
-    "this node is frozen until `kvstore recover` has finished; if the command was interrupted,"
-    " run it again"
-)
+_FROZEN_MESSAGE: Final = f"{FROZEN}; {FROZEN_ADVICE}"
 _CALLS_GRACE_S: Final = 0.5
 
 _log: Final = structlog.get_logger("kvstore.node")
@@ -123,13 +125,40 @@ class _FrozenNode:
             settings.advertised_address,
             LoggedMetaState(meta, replicas[META_GROUP].log),
         )
+        callers = CallerLog(
+            lambda: _FROZEN_MESSAGE,
+            requires_certificate=self.requirements.tls == "required",
+            cluster_id=storage.directory.cluster_id,
+        )
         recovery = RecoveryService(
-            storage.directory, dependencies.files, address, logged, replicas, on_mark, mark
+            storage.directory,
+            dependencies,
+            address,
+            logged,
+            replicas,
+            on_mark,
+            peers=lambda: callers.addresses,
+            age_s=lambda _group: None,
+            mark=mark,
         )
         _log.warning(_FROZEN_MESSAGE)
-        await self.server.start(self._methods(recovery))
-        await planned.wait()
-        await self.server.stop(_CALLS_GRACE_S)
+        with closing(CopyReader(replicas, dependencies.random)) as copies:
+            await self.server.start(callers.recording(self._methods(recovery, copies)))
+            await self._call_peers_until(planned, storage.directory, local_member)
+            await self.server.stop(_CALLS_GRACE_S)
+
+    async def _call_peers_until(
+        self, planned: asyncio.Event, directory: DataDirectory, local_member: LocalMember
+    ) -> None:
+        """Waits for the plan, and meanwhile keeps emptied nodes from founding another cluster."""
+        me, own = local_member.me, self.settings.advertised_address
+        handshake = PeerHandshake(directory.cluster_id or "", directory.incarnation, 0, own)
+        others = [at for replica, at in local_member.addresses.items() if replica != me]
+        calls = asyncio.create_task(keep_calling(me, handshake, others, self.dependencies))
+        try:
+            await planned.wait()
+        finally:
+            calls.cancel()
 
     async def carry_out_plan(self, storage: NodeStorage, mark: RecoveryMark) -> None:
         """Rewrites the state of each group according to the recovery plan in `mark`.
@@ -139,6 +168,9 @@ class _FrozenNode:
         files, directory = self.dependencies.files, storage.directory
         rewrite = RecoveryRewrite.from_plan(recovery_pb2.ThawRequest.FromString(mark.plan))
         me = ReplicaId(directory.replica_id or 0)
+        if not files.exists(directory.engine_folder):
+            # Rewriting an empty engine would give a replica without keys, but with the newest log.
+            raise CorruptionError(f"{directory.engine_folder} is gone")
         if files.exists(directory.log_folder):
             files.remove_folder(directory.log_folder)
             files.sync_folder(directory.path)
@@ -149,7 +181,7 @@ class _FrozenNode:
         nodes = [node.node_id for node in rewrite.map.nodes]
         _log.warning("the cluster is recovered", nodes=nodes, index=rewrite.map.recovery_index)
 
-    def _methods(self, recovery: RecoveryService) -> list[Methods]:
+    def _methods(self, recovery: RecoveryService, copies: CopyReader) -> list[Methods]:
         """Returns the handlers of all services, with their permission checks."""
         is_on = self.requirements.auth == "on"
         interceptor = recovery.interceptor(self.dependencies.clock.monotonic_s, is_on=is_on)
@@ -160,7 +192,7 @@ class _FrozenNode:
                 for path, handler in interceptor.wrap_methods(methods).items()
             }
             for methods in (
-                recovery.handler(),
+                recovery.handler(copies),
                 *(service_methods(each, calls) for each in (ADMIN, KV, PEER)),
             )
         ]

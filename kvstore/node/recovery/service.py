@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from typing import Final
 
-from kvstore.cluster.ids import GroupId, PartitionId
+from kvstore.cluster.ids import GroupId, PartitionId, ReplicaId
 from kvstore.cluster.levels import VERSIONED_RULES
 from kvstore.cluster.recovery import SurvivingReplica, TransactionPart
 from kvstore.codec.limits import MESSAGE_BYTES_MAX
@@ -14,11 +14,15 @@ from kvstore.codec.meta import encode_map
 from kvstore.codec.routing import partition_for
 from kvstore.codec.steps import public_txn_name
 from kvstore.errors import InvalidArgument, KVStoreError, Unavailable
+from kvstore.generated.kvstore.v1 import map_pb2
 from kvstore.generated.kvstore.v1 import recovery_pb2 as pb
 from kvstore.net.status import Code
+from kvstore.net.wire.map import lineage_to_wire
 from kvstore.net.wire.recovery import copy_to_wire
 from kvstore.node.datadir.data_directory import DataDirectory
 from kvstore.node.datadir.recovery_mark import RecoveryMark, write_recovery_mark
+from kvstore.node.dependencies import NodeDependencies
+from kvstore.node.recovery.copies import CopyReader
 from kvstore.node.recovery.logged_meta import LoggedMetaState
 from kvstore.node.recovery.rewrite import RECOVERY_NUMBER_MAX, RecoveryRewrite
 from kvstore.replica.replica import Replica
@@ -29,7 +33,6 @@ from kvstore.service.auth.caller_context import current_restricted_rights
 from kvstore.service.auth.interceptor import AuthInterceptor
 from kvstore.service.rpc.handlers import RECOVERY, CallRefused, Context, Methods, service_methods
 from kvstore.storage.state.partition_state import PartitionState
-from kvstore.system.environment import FileSystem
 
 _SUPERSEDED: Final = "another run of `kvstore recover` has taken over"
 
@@ -45,14 +48,22 @@ class RecoveryService:
     """
 
     directory: DataDirectory
-    files: FileSystem
+    dependencies: NodeDependencies
     address: str
     meta: LoggedMetaState
     replicas: Mapping[GroupId, Replica]
     on_mark: Callable[[RecoveryMark], None]
     """Called once a new RECOVERY file is durable."""
+    peers: Callable[[], Mapping[ReplicaId, str]]
+    """Returns the addresses of the nodes that this one knows, or that have called it."""
+    age_s: Callable[[GroupId], float | None]
+    """Returns the time since a replica's last contact with a leader, if known."""
     mark: RecoveryMark | None = None
     """The content of the RECOVERY file; None while the node is running normally."""
+    _started_s: float = field(init=False)
+
+    def __post_init__(self) -> None:
+        self._started_s = self.dependencies.clock.monotonic_s()
 
     def interceptor(self, now_s: Callable[[], float], *, is_on: bool) -> AuthInterceptor:
         """Returns the permission check for the recovery RPCs.
@@ -63,13 +74,13 @@ class RecoveryService:
         interceptor.tick()  # there is no leader to catch up with
         return interceptor
 
-    def handler(self) -> Methods:
+    def handler(self, copies: CopyReader) -> Methods:
         """Returns the service's RPC handlers.
 
         If the node is frozen (out of its Raft groups for a recovery), the handlers get a higher
         request size limit, so that a recovery plan fits.
         """
-        methods = service_methods(RECOVERY, self)
+        methods = service_methods(RECOVERY, self, copies)
         if self.mark is None:
             return methods
         return {
@@ -88,11 +99,19 @@ class RecoveryService:
             incarnation=directory.incarnation,
             address=self.address,
             attempt=self.mark.attempt if self.mark else 0,
-            map=encode_map(cluster_map) if cluster_map else b"",
+            map=encode_map(replace(cluster_map, recoveries=())) if cluster_map else b"",
+            recoveries=lineage_to_wire(cluster_map.recoveries if cluster_map else ()),
+            level=self.dependencies.level,
+            peers=[
+                map_pb2.Node(replica_id=replica, address=address)
+                for replica, address in self.peers().items()
+                if replica != directory.replica_id
+            ],
+            uptime_s=self.dependencies.clock.monotonic_s() - self._started_s,
             access=encode_access(self.meta.access),
             caller_token_id=token.id if token else "",
             copies=[
-                copy_to_wire(group, self._describe_replica(each))
+                copy_to_wire(group, self._describe_replica(each), self.age_s(group))
                 for group, each in self.replicas.items()
             ],
         )
@@ -125,15 +144,18 @@ class RecoveryService:
         if self.mark is None or request.attempt != self.mark.attempt:
             raise CallRefused(Code.FAILED_PRECONDITION, _SUPERSEDED)
         if not self.mark.plan:
-            RecoveryRewrite.from_plan(request).check(
-                self.directory, self.meta.map, self.replicas.values()
+            rewrite = RecoveryRewrite.from_plan(request)
+            rewrite.check(self.directory, self.meta.map, self.replicas.values())
+            # From here on, neither an older release nor an older map may replace the data.
+            self.directory.record_cluster(
+                rewrite.map.level, self.directory.peers, rewrite.map.recoveries
             )
             self._write_mark(RecoveryMark(request.attempt, request.SerializeToString()))
         return pb.ThawResponse()
 
     def _write_mark(self, mark: RecoveryMark) -> None:
         try:
-            write_recovery_mark(self.files, self.directory.path, mark)
+            write_recovery_mark(self.dependencies.files, self.directory.path, mark)
         except OSError as problem:
             raise Unavailable(f"the data directory cannot be written: {problem}") from problem
         self.on_mark(mark)

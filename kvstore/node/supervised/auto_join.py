@@ -3,7 +3,8 @@
 | data directory | cluster | the node |
 | --- | --- | --- |
 | has data | lists the node, or does not respond | starts with its data |
-| has data | has removed the node | sets its data aside, and joins |
+| has data | has knowingly removed the node | sets its data aside, and joins |
+| has data | is older than the node's data, or never knew it | starts with its data |
 | is empty | lists the node | rejoins, as with `--rejoin` |
 | is empty | does not list the node | joins, as with `--join` |
 | is empty | does not exist (`discovery.py`) | founds it if it is an initial node, or else waits |
@@ -15,13 +16,17 @@ import asyncio
 import posixpath
 from collections.abc import Iterable
 from contextlib import closing
+from dataclasses import replace
 from typing import Final
 
 import structlog
 
-from kvstore.cluster.ids import NodeId
+from kvstore.cluster.ids import NodeId, ReplicaId
+from kvstore.cluster.partition.map import ClusterMap, InvalidMap
+from kvstore.cluster.recovery import proves_removal
 from kvstore.errors import ConfigurationError
 from kvstore.generated.kvstore.v1 import map_pb2
+from kvstore.net.wire.map import map_from_wire
 from kvstore.node.datadir.data_directory import DataDirectory
 from kvstore.node.datadir.directory_layout import (
     LOG_FOLDER,
@@ -34,6 +39,7 @@ from kvstore.node.dependencies import NodeDependencies
 from kvstore.node.own_address import with_advertised_address
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.node.supervised.discovery import discover, newest_map
+from kvstore.service.admin.join_client import Origin
 from kvstore.service.admin.joining import JoiningNode, request_join
 
 _READMISSION_TIMEOUT_S: Final = 10.0
@@ -98,27 +104,38 @@ async def _resolve_with_data(
     node but now admits it again, they are the settings for joining the cluster.
     """
     cluster_map = await newest_map(
-        {*settings.other_addresses, *identity.peers}, dependencies.open_channel
+        dict.fromkeys((*settings.other_addresses, *identity.peers)), dependencies.open_channel
     )
-    if (
-        cluster_map is not None
-        and cluster_map.cluster_id == identity.cluster_id
-        and all(node.replica_id != identity.replica_id for node in cluster_map.nodes)
-    ):
+    if cluster_map is not None and (removing := _map_if_removed(cluster_map, identity)):
         joining = await with_advertised_address(
             _with_join(settings, _other_addresses(settings, cluster_map))
         )
-        if await _join_again(joining, dependencies):
+        if await _join_again(joining, removing, dependencies):
             return joining
     return _member_settings(settings)
 
 
-async def _join_again(settings: NodeSettings, dependencies: NodeDependencies) -> bool:
+def _map_if_removed(message: map_pb2.ClusterMap, identity: Identity) -> ClusterMap | None:
+    """Returns the map in `message` if it proves that the cluster has removed this node."""
+    me = identity.replica_id or ReplicaId(0)
+    try:
+        offered = map_from_wire(message)
+    except InvalidMap:
+        return None
+    if not message.next_replica_id:
+        # Release 0.3.0 does not say which ids it has assigned. `_join_again` checks that.
+        offered = replace(offered, next_replica=ReplicaId(max(offered.next_replica, me + 1)))
+    is_own = offered.cluster_id == identity.cluster_id
+    return offered if is_own and proves_removal(offered, me, identity.lineage) else None
+
+
+async def _join_again(
+    settings: NodeSettings, removing: ClusterMap, dependencies: NodeDependencies
+) -> bool:
     """Asks the cluster to admit this removed node as a new node. Returns whether it did.
 
-    The node may still be a member, because the cluster map that showed its removal may have
-    been stale. In that case the cluster refuses the request, since it still lists the
-    node's name. So the old data are set aside only after the cluster has agreed.
+    `removing` is the map that showed the removal. The old data are set aside only after the
+    cluster has agreed, and has assigned a later replica id than the node had.
     """
     node_id, path = NodeId(settings.node_id), str(settings.data_dir)
     directory = DataDirectory.open(
@@ -129,14 +146,18 @@ async def _join_again(settings: NodeSettings, dependencies: NodeDependencies) ->
         incarnation = directory.incarnation % _INCARNATION_MAX + 1
         address = settings.advertised_address
         newcomer = JoiningNode(node_id, incarnation, address, settings.zone, settings.weight)
+        origin = Origin(directory.cluster_id, directory.lineage)
         try:
             async with asyncio.timeout(_READMISSION_TIMEOUT_S):
-                await request_join(
-                    newcomer, settings.join, dependencies.open_channel, dependencies.random
+                admission = await request_join(
+                    newcomer, settings.join, dependencies.open_channel, dependencies.random, origin
                 )
         except (ConfigurationError, TimeoutError):
             return False
-        directory.start_over(incarnation)
+        if admission.replica <= (directory.replica_id or 0):
+            return False
+        has_missed = all(each.index != removing.recovery_index for each in directory.lineage)
+        directory.start_over(incarnation, removing.recovery_index if has_missed else 0)
     _log.warning("this node was removed: it has set its old data aside, and joins as a new node")
     return True
 

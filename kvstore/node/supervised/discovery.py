@@ -5,6 +5,8 @@ therefore created only after every node in the settings has reported that it has
 takes two steps:
 
 1. The node asks the other nodes until it finds a cluster, or until all have reported no data.
+   The settings may not name the nodes that joined later. But those call this node's address, so
+   the node also listens for a while, and asks every caller.
 2. If it is one of the initial nodes, it then waits until the other initial nodes have finished
    step 1. Otherwise a majority could create the cluster first, and a slower node would find
    that cluster and conclude that it had lost its own data.
@@ -23,10 +25,12 @@ from typing import Final
 import structlog
 
 from kvstore.client.transport.channel import GET_MAP, STATUS, OpenChannel, call_once, try_call_nodes
+from kvstore.cluster.recovery import CALLERS_WAIT_S
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.generated.kvstore.v1 import map_pb2
 from kvstore.net.http2.connecting import resolve_host
 from kvstore.net.status import CallFailed
+from kvstore.node.callers import CallerLog
 from kvstore.node.dependencies import NodeDependencies
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.node.settings.settings_fields import parse_address
@@ -65,9 +69,10 @@ async def discover(
     """
     reason = SEARCHING
     server = dependencies.bind(settings.listen)
+    callers = CallerLog(lambda: reason, requires_certificate=settings.tls_files is not None)
     try:
-        await server.start(refusing_handlers(lambda: reason))
-        cluster_map = await _search_for_cluster(settings, dependencies.open_channel)
+        await server.start(callers.recording(refusing_handlers(lambda: reason)))
+        cluster_map = await _search_for_cluster(settings, callers, dependencies.open_channel)
         if cluster_map is None:
             reason = READY_TO_FOUND
             await _wait_for_founders(settings, dependencies.open_channel)
@@ -83,11 +88,11 @@ async def newest_map(
     request = pb.GetMapRequest(with_current_addresses=True)
     responses = await try_call_nodes(open_channel, addresses, GET_MAP, request)
     maps = [response.map for response in responses if response is not None]
-    return max(maps, key=lambda each: each.epoch, default=None)
+    return max(maps, key=lambda each: (each.recovery_index, each.epoch), default=None)
 
 
 async def _search_for_cluster(
-    settings: NodeSettings, open_channel: OpenChannel
+    settings: NodeSettings, callers: CallerLog, open_channel: OpenChannel
 ) -> map_pb2.ClusterMap | None:
     """Asks the other nodes until a cluster is found or all report that they are empty. A node that
     is not an initial node searches until the cluster exists."""
@@ -95,6 +100,7 @@ async def _search_for_cluster(
     attempts = count()
     while True:
         addresses = [*_other_founders(settings), *await _resolve(settings.join)]
+        addresses += callers.addresses.values()
         peers = await _probe_all(addresses, len(settings.initial_nodes), open_channel)
         with_data = [address for address, peer in peers.items() if peer is DiscoveryState.HAS_DATA]
         if cluster_map := await newest_map(with_data, open_channel):
@@ -106,8 +112,11 @@ async def _search_for_cluster(
         )
         unknown = sorted({*peers.keys() - empty, *with_data})
         if not unknown and settings.node_id in settings.initial_nodes:
-            return None
-        await _pause(next(attempts), unknown or _other_founders(settings))
+            if callers.quiet_s >= CALLERS_WAIT_S:
+                return None
+            await asyncio.sleep(_PAUSE_S)
+        else:
+            await _pause(next(attempts), unknown or _other_founders(settings))
 
 
 async def _wait_for_founders(settings: NodeSettings, open_channel: OpenChannel) -> None:

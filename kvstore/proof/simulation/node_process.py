@@ -12,6 +12,7 @@ from kvstore.errors import (
 )
 from kvstore.node.node import Node
 from kvstore.node.recovery.service import NodeFrozen
+from kvstore.node.supervised.auto_join import resolve_auto_join
 from kvstore.proof.judge.finding import Violation
 from kvstore.proof.simulation.cluster_machines import ClusterMachines
 from kvstore.proof.simulation.node import SimulatedNode
@@ -51,8 +52,11 @@ class NodeProcess:
         """
         machine = self._machine
         settings = machine.settings.model_copy(update={"rejoin": machine.rejoins})
+        dependencies = self._environment.dependencies(loop)
         try:
-            node = await Node.start(settings, self._environment.dependencies(loop))
+            if settings.auto_join:
+                settings = await resolve_auto_join(settings, dependencies)
+            node = await Node.start(settings, dependencies)
         except (KVStoreError, OSError) as problem:
             return self._on_start_failed(problem)
         machine.running = node

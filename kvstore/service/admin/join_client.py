@@ -17,7 +17,8 @@ from google.protobuf.message import Message
 
 from kvstore.client.transport.channel import OpenChannel
 from kvstore.cluster.ids import ReplicaId
-from kvstore.cluster.partition.map import InvalidMap
+from kvstore.cluster.lineage import Lineage, continues
+from kvstore.cluster.partition.map import ClusterMap, InvalidMap
 from kvstore.errors import ConfigurationError
 from kvstore.net.methods import Method
 from kvstore.net.status import CallFailed, Code
@@ -44,6 +45,20 @@ class AssignedIdentity:
     """The feature level of the cluster."""
 
 
+@dataclass(frozen=True, slots=True)
+class Origin:
+    """The cluster from which a node's present data come. The default is a node without data."""
+
+    cluster_id: str | None = None
+    lineage: Lineage = ()
+
+    def is_continued_by(self, cluster_map: ClusterMap) -> bool:
+        """Returns whether `cluster_map` belongs to the same cluster, and has missed none of the
+        recoveries that the data have been through."""
+        is_same = self.cluster_id in (None, cluster_map.cluster_id)
+        return is_same and continues(cluster_map.lineage, self.lineage)
+
+
 class JoinRequester:
     """Sends a Join or Rejoin request to the known nodes, until the cluster accepts or refuses it.
 
@@ -56,8 +71,11 @@ class JoinRequester:
         request: Message,
         open_channel: OpenChannel,
         refusal_prefix: str,
+        origin: Origin,
     ) -> None:
-        """`refusal_prefix` starts the error message if the cluster refuses."""
+        """`refusal_prefix` starts the error message if the cluster refuses. The node gives up its
+        data once it is admitted, so only a cluster that continues their `origin` may admit it."""
+        self._origin = origin
         self._method = method
         self._request = request
         self._open_channel = open_channel
@@ -102,6 +120,8 @@ class JoinRequester:
             return str(problem)
         finally:
             await channel.close()
+        if not self._origin.is_continued_by(cluster_map):
+            return "belongs to another cluster, or has missed a recovery of this one"
         members = {node.replica: node.address for node in cluster_map.nodes}
         replica = ReplicaId(response.replica_id)
         return AssignedIdentity(cluster_map.cluster_id, replica, members, cluster_map.level)

@@ -20,7 +20,7 @@ from kvstore.errors import Unavailable
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.net.methods import Method
 from kvstore.net.wire.peer import PeerHandshake
-from kvstore.service.admin.join_client import AssignedIdentity, JoinRequester
+from kvstore.service.admin.join_client import AssignedIdentity, JoinRequester, Origin
 from kvstore.service.admin.meta_calls import MetaCalls, permanent_refusal, require_feature_level
 from kvstore.service.node_view import NodeView
 from kvstore.service.rpc.handlers import Context
@@ -41,7 +41,11 @@ class JoiningNode:
 
 
 async def request_join(
-    node: JoiningNode, endpoints: Sequence[str], open_channel: OpenChannel, random: Random
+    node: JoiningNode,
+    endpoints: Sequence[str],
+    open_channel: OpenChannel,
+    random: Random,
+    origin: Origin,
 ) -> AssignedIdentity:
     """Sends Admin.Join to `endpoints` until the cluster decides, and returns the identity assigned
     to `node`. Raises ConfigurationError if the cluster refuses."""
@@ -54,9 +58,8 @@ async def request_join(
         level=LEVEL,
     )
     refusal_prefix = f"the cluster refuses to add node {node.node_id}"
-    return await JoinRequester(JOIN, request, open_channel, refusal_prefix).request_until_decided(
-        endpoints, random
-    )
+    requester = JoinRequester(JOIN, request, open_channel, refusal_prefix, origin)
+    return await requester.request_until_decided(endpoints, random)
 
 
 def require_elastic_level(cluster_map: ClusterMap, levels: Mapping[ReplicaId, int]) -> None:

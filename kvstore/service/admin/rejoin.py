@@ -15,7 +15,7 @@ from kvstore.cluster.partition.meta import ReplaceReplica, SetMetaVoters, why_da
 from kvstore.errors import ConfigurationError, Unavailable
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.net.methods import Method
-from kvstore.service.admin.join_client import AssignedIdentity, JoinRequester
+from kvstore.service.admin.join_client import AssignedIdentity, JoinRequester, Origin
 from kvstore.service.admin.meta_calls import MetaCalls, permanent_refusal, require_feature_level
 from kvstore.service.node_view import NodeView
 from kvstore.service.rpc.handlers import Context
@@ -38,7 +38,11 @@ class RejoinQuery:
 
 
 async def request_rejoin(
-    query: RejoinQuery, endpoints: Sequence[str], open_channel: OpenChannel, random: Random
+    query: RejoinQuery,
+    endpoints: Sequence[str],
+    open_channel: OpenChannel,
+    random: Random,
+    origin: Origin,
 ) -> AssignedIdentity:
     """Sends Admin.Rejoin to `endpoints` until the cluster decides, and returns the node's new
     identity. Raises ConfigurationError if the cluster refuses."""
@@ -55,9 +59,8 @@ async def request_rejoin(
         level=query.level,
     )
     refusal_prefix = "the cluster assigns this node no new replica id"
-    return await JoinRequester(REJOIN, request, open_channel, refusal_prefix).request_until_decided(
-        endpoints, random
-    )
+    requester = JoinRequester(REJOIN, request, open_channel, refusal_prefix, origin)
+    return await requester.request_until_decided(endpoints, random)
 
 
 class RejoinService:

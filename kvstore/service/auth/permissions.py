@@ -58,6 +58,7 @@ REQUIRED_CALLERS: Final[Mapping[str, RequiredCaller]] = {
     "/kvstore.v1.Admin/PreferLeaders": RequiredCaller.ADMIN,
     "/kvstore.v1.Admin/GetAccess": RequiredCaller.ADMIN,
     "/kvstore.v1.Admin/ChangeAccess": RequiredCaller.ADMIN,
+    "/kvstore.v1.Recovery/ReadCopy": RequiredCaller.READ_ALL,
     "/kvstore.v1.Recovery/Survey": RequiredCaller.ADMIN,
     "/kvstore.v1.Recovery/Freeze": RequiredCaller.ADMIN,
     "/kvstore.v1.Recovery/Thaw": RequiredCaller.ADMIN,

@@ -6,6 +6,7 @@ A node's data are identified by a random id, its *incarnation*. "The map" is the
 | --- | --- |
 | another cluster, or another replica as the receiver | refused |
 | another incarnation of the receiver | refused; this node's data are the unknown ones |
+| a replaced replica, but a later recovery | refused; this node's map is the outdated one |
 | a replica that was replaced, whatever the receiver | refused permanently |
 | the same data as another live process | refused: the data were copied |
 | an unknown incarnation of a current replica | refused permanently |
@@ -25,12 +26,19 @@ from hashlib import sha256
 from typing import Final
 
 from kvstore.cluster.addresses import AddressBook
+from kvstore.cluster.errors import UNKNOWN_TO_RECOVERY
 from kvstore.cluster.ids import ReplicaId
 from kvstore.cluster.levels import ELASTIC
+from kvstore.cluster.lineage import was_skipped
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.net.wire.peer import PeerHandshake
 
 _INITIAL_PREFIX: Final = "initial-"
+
+
+def has_joined_cluster(handshake: PeerHandshake) -> bool:
+    """Returns whether the sender of `handshake` belongs to a cluster that has formed."""
+    return not handshake.cluster.startswith(_INITIAL_PREFIX)
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,6 +116,7 @@ class PeerHandshakes:
                 address=self._addresses.announced,
                 level=self._level,
                 process=self._process,
+                recovery_index=0 if self._map is None else self._map.recovery_index,
             )
         return own
 
@@ -125,7 +134,7 @@ class PeerHandshakes:
         """Checks the `handshake` of a stream from `sender` to `to`. Returns why the stream is
         rejected, or None if it is accepted."""
         known = self._cluster_id()
-        has_cluster_id = not handshake.cluster.startswith(_INITIAL_PREFIX)
+        has_cluster_id = has_joined_cluster(handshake)
         # A node without a cluster id trusts a peer that has one: it may be the last to learn it.
         if handshake.cluster not in (known, self._initial_cluster_id) and not (
             has_cluster_id and not known
@@ -196,8 +205,14 @@ class PeerHandshakes:
         cluster_map = self._map
         if cluster_map is None:
             return None
+        if handshake.recovery_index > cluster_map.recovery_index and (
+            cluster_map.has_replaced(sender)
+        ):
+            return HandshakeRejection(f"replica {self._me} has missed a recovery of the cluster")
         if cluster_map.has_replaced(sender):
             message = f"cluster {cluster_map.cluster_id} has replaced replica {sender} by another"
+            if was_skipped(cluster_map.recoveries, sender):
+                message = f"cluster {cluster_map.cluster_id} {UNKNOWN_TO_RECOVERY}"
             return HandshakeRejection(message, is_permanent=True)
         node = cluster_map.replica(sender)
         if node is not None and node.incarnation not in (0, handshake.incarnation):

@@ -9,13 +9,13 @@ import pytest
 
 from kvstore.cli.admin.recover import _RecoveryPrinter
 from kvstore.cli.options import Options
-from kvstore.client.admin.recovery import Survey
+from kvstore.client.admin.survivors import Survey
 from kvstore.cluster.ids import PartitionId
 from kvstore.cluster.recovery import BrokenTransaction, Survivor, plan_recovery
 from tests.partition.maps import levelled, map_of
 
 MAP = levelled(map_of(partitions=6))
-PLAN = plan_recovery([Survivor(MAP.nodes[0], MAP, {})], 1)
+PLAN = plan_recovery([Survivor(MAP.nodes[0], MAP, {})], 1, 7)
 
 
 def report() -> _RecoveryPrinter:

@@ -11,12 +11,13 @@ import pytest
 from kvstore.client.transport.channel import Channel
 from kvstore.cluster.ids import NodeId, ReplicaId
 from kvstore.cluster.levels import LEVEL
+from kvstore.cluster.lineage import RecoveryRecord
 from kvstore.errors import ConfigurationError
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.generated.kvstore.v1 import map_pb2
 from kvstore.net.status import CallFailed, Code
 from kvstore.service.admin import join_client as places
-from kvstore.service.admin.join_client import AssignedIdentity
+from kvstore.service.admin.join_client import AssignedIdentity, Origin
 from kvstore.service.admin.rejoin import RejoinQuery, request_rejoin
 
 QUERY = RejoinQuery(NodeId("n2"), ReplicaId(2), incarnation=22, new_incarnation=44, level=LEVEL)
@@ -84,7 +85,7 @@ def no_pause(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 async def rejoin(nodes: Nodes, *endpoints: str) -> AssignedIdentity:
-    return await request_rejoin(QUERY, endpoints, nodes.open, Random(1))
+    return await request_rejoin(QUERY, endpoints, nodes.open, Random(1), Origin())
 
 
 async def test_a_rejoin_returns_the_new_replica_id_and_the_addresses_of_all_nodes() -> None:
@@ -124,3 +125,14 @@ async def test_a_refused_rejoin_is_not_retried() -> None:
 async def test_a_rejoin_without_endpoints_fails_because_it_may_be_the_last_copy() -> None:
     with pytest.raises(ConfigurationError, match="may be the last copy"):
         await rejoin(Nodes())
+
+
+@pytest.mark.parametrize(
+    "origin", [Origin("another cluster"), Origin("the cluster", (RecoveryRecord(10, 1),))]
+)
+async def test_a_cluster_that_does_not_continue_the_damaged_data_cannot_replace_them(
+    origin: Origin,
+) -> None:
+    nodes = Nodes(a=[lambda _request: GRANTED, fails(Code.FAILED_PRECONDITION, "asked again")])
+    with pytest.raises(ConfigurationError, match="asked again"):
+        await request_rejoin(QUERY, ["a"], nodes.open, Random(1), origin)

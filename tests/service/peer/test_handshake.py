@@ -252,3 +252,12 @@ def test_a_release_that_does_not_know_the_clusters_level_is_refused() -> None:
         )
         is None
     )
+
+
+def test_a_node_that_missed_a_recovery_does_not_end_a_node_of_the_recovered_cluster() -> None:
+    handshakes = HandshakeHarness(cluster_map=SECOND_MAP).handshakes
+    removed = PeerHandshake("the cluster", INCARNATIONS[TWO], 0, "b:1", LEVEL)
+    rejections = [
+        handshakes.check_peer(TWO, ONE, replace(removed, recovery_index=index)) for index in (0, 9)
+    ]
+    assert [each and each.is_permanent for each in rejections] == [True, False]

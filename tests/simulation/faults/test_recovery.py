@@ -21,7 +21,8 @@ from kvstore import (
     Stale,
     Unavailable,
 )
-from kvstore.client.admin.recovery import FREEZE, SURVEY, THAW
+from kvstore.client.admin.recovery import THAW
+from kvstore.client.admin.survivors import FREEZE, SURVEY
 from kvstore.client.transport.channel import BATCH, call_once
 from kvstore.cluster.ids import PartitionId
 from kvstore.cluster.levels import ELASTIC, VERSIONED_RULES
@@ -226,7 +227,7 @@ def test_revisions_increase_across_a_rollback_that_undoes_a_recovery(stage: Clus
     for _ in range(2):
         revisions.append(stage.run_in_app(lambda: kv.put(PRIMARY, b"lost", timeout_s=LONG_S)))
         roll_back()
-        stage.recover(())
+        stage.recover((), is_rolled_back=True)
     revisions.append(stage.run_in_app(lambda: kv.put(OTHER, b"new", timeout_s=LONG_S)))
 
     assert revisions == sorted(set(revisions))
@@ -418,7 +419,7 @@ def test_late_and_malformed_calls_change_nothing(stage: ClusterDriver) -> None:
     kv = start_with_data(stage)
     stage.lose(LOST)
     frozen = freeze(stage, "n1", 7)
-    plan = plan_recovery([survivor_from_wire(frozen)], 1_000_000)
+    plan = plan_recovery([survivor_from_wire(frozen)], 1_000_000, 7)
 
     def thaw(**changes: Any) -> None:
         given = {"attempt": 7, "term": plan.term, "map": encode_map(plan.map)} | changes

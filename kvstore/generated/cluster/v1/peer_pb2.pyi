@@ -79,18 +79,20 @@ class TracedEntry(_message.Message):
     def __init__(self, group_id: _Optional[int] = ..., index: _Optional[int] = ..., term: _Optional[int] = ..., span: _Optional[bytes] = ...) -> None: ...
 
 class Introduction(_message.Message):
-    __slots__ = ("life", "receiver_life", "address", "level", "process")
+    __slots__ = ("life", "receiver_life", "address", "level", "process", "recovery_index")
     LIFE_FIELD_NUMBER: _ClassVar[int]
     RECEIVER_LIFE_FIELD_NUMBER: _ClassVar[int]
     ADDRESS_FIELD_NUMBER: _ClassVar[int]
     LEVEL_FIELD_NUMBER: _ClassVar[int]
     PROCESS_FIELD_NUMBER: _ClassVar[int]
+    RECOVERY_INDEX_FIELD_NUMBER: _ClassVar[int]
     life: int
     receiver_life: int
     address: str
     level: int
     process: int
-    def __init__(self, life: _Optional[int] = ..., receiver_life: _Optional[int] = ..., address: _Optional[str] = ..., level: _Optional[int] = ..., process: _Optional[int] = ...) -> None: ...
+    recovery_index: int
+    def __init__(self, life: _Optional[int] = ..., receiver_life: _Optional[int] = ..., address: _Optional[str] = ..., level: _Optional[int] = ..., process: _Optional[int] = ..., recovery_index: _Optional[int] = ...) -> None: ...
 
 class CommonMessages(_message.Message):
     __slots__ = ("numbers", "entry_terms", "entry_kinds", "entry_data", "stays")

@@ -26,8 +26,18 @@ class Partition(_message.Message):
     leader_replica_id: int
     def __init__(self, partition_id: _Optional[int] = ..., replica_ids: _Optional[_Iterable[int]] = ..., leader_replica_id: _Optional[int] = ...) -> None: ...
 
+class RecoveryRecord(_message.Message):
+    __slots__ = ("index", "id", "first_skipped_replica_id")
+    INDEX_FIELD_NUMBER: _ClassVar[int]
+    ID_FIELD_NUMBER: _ClassVar[int]
+    FIRST_SKIPPED_REPLICA_ID_FIELD_NUMBER: _ClassVar[int]
+    index: int
+    id: int
+    first_skipped_replica_id: int
+    def __init__(self, index: _Optional[int] = ..., id: _Optional[int] = ..., first_skipped_replica_id: _Optional[int] = ...) -> None: ...
+
 class ClusterMap(_message.Message):
-    __slots__ = ("cluster_id", "epoch", "nodes", "partitions", "key_bytes_max", "value_bytes_max", "batch_bytes_max", "level", "recovery_index")
+    __slots__ = ("cluster_id", "epoch", "nodes", "partitions", "key_bytes_max", "value_bytes_max", "batch_bytes_max", "level", "recovery_index", "recoveries", "next_replica_id")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     EPOCH_FIELD_NUMBER: _ClassVar[int]
     NODES_FIELD_NUMBER: _ClassVar[int]
@@ -37,6 +47,8 @@ class ClusterMap(_message.Message):
     BATCH_BYTES_MAX_FIELD_NUMBER: _ClassVar[int]
     LEVEL_FIELD_NUMBER: _ClassVar[int]
     RECOVERY_INDEX_FIELD_NUMBER: _ClassVar[int]
+    RECOVERIES_FIELD_NUMBER: _ClassVar[int]
+    NEXT_REPLICA_ID_FIELD_NUMBER: _ClassVar[int]
     cluster_id: str
     epoch: int
     nodes: _containers.RepeatedCompositeFieldContainer[Node]
@@ -46,4 +58,6 @@ class ClusterMap(_message.Message):
     batch_bytes_max: int
     level: int
     recovery_index: int
-    def __init__(self, cluster_id: _Optional[str] = ..., epoch: _Optional[int] = ..., nodes: _Optional[_Iterable[_Union[Node, _Mapping]]] = ..., partitions: _Optional[_Iterable[_Union[Partition, _Mapping]]] = ..., key_bytes_max: _Optional[int] = ..., value_bytes_max: _Optional[int] = ..., batch_bytes_max: _Optional[int] = ..., level: _Optional[int] = ..., recovery_index: _Optional[int] = ...) -> None: ...
+    recoveries: _containers.RepeatedCompositeFieldContainer[RecoveryRecord]
+    next_replica_id: int
+    def __init__(self, cluster_id: _Optional[str] = ..., epoch: _Optional[int] = ..., nodes: _Optional[_Iterable[_Union[Node, _Mapping]]] = ..., partitions: _Optional[_Iterable[_Union[Partition, _Mapping]]] = ..., key_bytes_max: _Optional[int] = ..., value_bytes_max: _Optional[int] = ..., batch_bytes_max: _Optional[int] = ..., level: _Optional[int] = ..., recovery_index: _Optional[int] = ..., recoveries: _Optional[_Iterable[_Union[RecoveryRecord, _Mapping]]] = ..., next_replica_id: _Optional[int] = ...) -> None: ...

@@ -1,3 +1,4 @@
+from kvstore.generated.kvstore.v1 import map_pb2 as _map_pb2
 from google.protobuf.internal import containers as _containers
 from google.protobuf import descriptor as _descriptor
 from google.protobuf import message as _message
@@ -11,7 +12,7 @@ class SurveyRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class SurveyResponse(_message.Message):
-    __slots__ = ("node_id", "cluster_id", "replica_id", "incarnation", "address", "attempt", "map", "access", "caller_token_id", "copies")
+    __slots__ = ("node_id", "cluster_id", "replica_id", "incarnation", "address", "attempt", "map", "access", "caller_token_id", "copies", "recoveries", "level", "peers", "uptime_s")
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     REPLICA_ID_FIELD_NUMBER: _ClassVar[int]
@@ -22,6 +23,10 @@ class SurveyResponse(_message.Message):
     ACCESS_FIELD_NUMBER: _ClassVar[int]
     CALLER_TOKEN_ID_FIELD_NUMBER: _ClassVar[int]
     COPIES_FIELD_NUMBER: _ClassVar[int]
+    RECOVERIES_FIELD_NUMBER: _ClassVar[int]
+    LEVEL_FIELD_NUMBER: _ClassVar[int]
+    PEERS_FIELD_NUMBER: _ClassVar[int]
+    UPTIME_S_FIELD_NUMBER: _ClassVar[int]
     node_id: str
     cluster_id: str
     replica_id: int
@@ -32,10 +37,42 @@ class SurveyResponse(_message.Message):
     access: bytes
     caller_token_id: str
     copies: _containers.RepeatedCompositeFieldContainer[ReplicaCopy]
-    def __init__(self, node_id: _Optional[str] = ..., cluster_id: _Optional[str] = ..., replica_id: _Optional[int] = ..., incarnation: _Optional[int] = ..., address: _Optional[str] = ..., attempt: _Optional[int] = ..., map: _Optional[bytes] = ..., access: _Optional[bytes] = ..., caller_token_id: _Optional[str] = ..., copies: _Optional[_Iterable[_Union[ReplicaCopy, _Mapping]]] = ...) -> None: ...
+    recoveries: _containers.RepeatedCompositeFieldContainer[_map_pb2.RecoveryRecord]
+    level: int
+    peers: _containers.RepeatedCompositeFieldContainer[_map_pb2.Node]
+    uptime_s: float
+    def __init__(self, node_id: _Optional[str] = ..., cluster_id: _Optional[str] = ..., replica_id: _Optional[int] = ..., incarnation: _Optional[int] = ..., address: _Optional[str] = ..., attempt: _Optional[int] = ..., map: _Optional[bytes] = ..., access: _Optional[bytes] = ..., caller_token_id: _Optional[str] = ..., copies: _Optional[_Iterable[_Union[ReplicaCopy, _Mapping]]] = ..., recoveries: _Optional[_Iterable[_Union[_map_pb2.RecoveryRecord, _Mapping]]] = ..., level: _Optional[int] = ..., peers: _Optional[_Iterable[_Union[_map_pb2.Node, _Mapping]]] = ..., uptime_s: _Optional[float] = ...) -> None: ...
+
+class ReadCopyRequest(_message.Message):
+    __slots__ = ("partition_id", "copy_id", "start")
+    PARTITION_ID_FIELD_NUMBER: _ClassVar[int]
+    COPY_ID_FIELD_NUMBER: _ClassVar[int]
+    START_FIELD_NUMBER: _ClassVar[int]
+    partition_id: int
+    copy_id: int
+    start: bytes
+    def __init__(self, partition_id: _Optional[int] = ..., copy_id: _Optional[int] = ..., start: _Optional[bytes] = ...) -> None: ...
+
+class ReadCopyResponse(_message.Message):
+    __slots__ = ("copy_id", "index", "term", "revision", "rows", "checksum", "more")
+    COPY_ID_FIELD_NUMBER: _ClassVar[int]
+    INDEX_FIELD_NUMBER: _ClassVar[int]
+    TERM_FIELD_NUMBER: _ClassVar[int]
+    REVISION_FIELD_NUMBER: _ClassVar[int]
+    ROWS_FIELD_NUMBER: _ClassVar[int]
+    CHECKSUM_FIELD_NUMBER: _ClassVar[int]
+    MORE_FIELD_NUMBER: _ClassVar[int]
+    copy_id: int
+    index: int
+    term: int
+    revision: int
+    rows: bytes
+    checksum: int
+    more: bool
+    def __init__(self, copy_id: _Optional[int] = ..., index: _Optional[int] = ..., term: _Optional[int] = ..., revision: _Optional[int] = ..., rows: _Optional[bytes] = ..., checksum: _Optional[int] = ..., more: bool = ...) -> None: ...
 
 class ReplicaCopy(_message.Message):
-    __slots__ = ("group_id", "last_term", "last_index", "revision", "configuration", "intents", "commits", "member_id")
+    __slots__ = ("group_id", "last_term", "last_index", "revision", "configuration", "intents", "commits", "member_id", "age_s")
     GROUP_ID_FIELD_NUMBER: _ClassVar[int]
     LAST_TERM_FIELD_NUMBER: _ClassVar[int]
     LAST_INDEX_FIELD_NUMBER: _ClassVar[int]
@@ -44,6 +81,7 @@ class ReplicaCopy(_message.Message):
     INTENTS_FIELD_NUMBER: _ClassVar[int]
     COMMITS_FIELD_NUMBER: _ClassVar[int]
     MEMBER_ID_FIELD_NUMBER: _ClassVar[int]
+    AGE_S_FIELD_NUMBER: _ClassVar[int]
     group_id: int
     last_term: int
     last_index: int
@@ -52,7 +90,8 @@ class ReplicaCopy(_message.Message):
     intents: _containers.RepeatedCompositeFieldContainer[TransactionPart]
     commits: _containers.RepeatedCompositeFieldContainer[TransactionPart]
     member_id: int
-    def __init__(self, group_id: _Optional[int] = ..., last_term: _Optional[int] = ..., last_index: _Optional[int] = ..., revision: _Optional[int] = ..., configuration: _Optional[bytes] = ..., intents: _Optional[_Iterable[_Union[TransactionPart, _Mapping]]] = ..., commits: _Optional[_Iterable[_Union[TransactionPart, _Mapping]]] = ..., member_id: _Optional[int] = ...) -> None: ...
+    age_s: float
+    def __init__(self, group_id: _Optional[int] = ..., last_term: _Optional[int] = ..., last_index: _Optional[int] = ..., revision: _Optional[int] = ..., configuration: _Optional[bytes] = ..., intents: _Optional[_Iterable[_Union[TransactionPart, _Mapping]]] = ..., commits: _Optional[_Iterable[_Union[TransactionPart, _Mapping]]] = ..., member_id: _Optional[int] = ..., age_s: _Optional[float] = ...) -> None: ...
 
 class TransactionPart(_message.Message):
     __slots__ = ("name", "partition_id", "index", "key")

@@ -41,6 +41,11 @@ class RecoveryStub(object):
                 request_serializer=kvstore_dot_v1_dot_recovery__pb2.SurveyRequest.SerializeToString,
                 response_deserializer=kvstore_dot_v1_dot_recovery__pb2.SurveyResponse.FromString,
                 _registered_method=True)
+        self.ReadCopy = channel.unary_unary(
+                '/kvstore.v1.Recovery/ReadCopy',
+                request_serializer=kvstore_dot_v1_dot_recovery__pb2.ReadCopyRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_recovery__pb2.ReadCopyResponse.FromString,
+                _registered_method=True)
         self.Freeze = channel.unary_unary(
                 '/kvstore.v1.Recovery/Freeze',
                 request_serializer=kvstore_dot_v1_dot_recovery__pb2.FreezeRequest.SerializeToString,
@@ -60,6 +65,14 @@ class RecoveryServicer(object):
 
     def Survey(self, request, context):
         """Reports what this node stores. Changes nothing.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
+    def ReadCopy(self, request, context):
+        """Returns one page of this node's copy of a partition, with the whole log applied. Changes
+        nothing. A node keeps one copy open. ABORTED: the copy is closed, so start again.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
@@ -88,6 +101,11 @@ def add_RecoveryServicer_to_server(servicer, server):
                     servicer.Survey,
                     request_deserializer=kvstore_dot_v1_dot_recovery__pb2.SurveyRequest.FromString,
                     response_serializer=kvstore_dot_v1_dot_recovery__pb2.SurveyResponse.SerializeToString,
+            ),
+            'ReadCopy': grpc.unary_unary_rpc_method_handler(
+                    servicer.ReadCopy,
+                    request_deserializer=kvstore_dot_v1_dot_recovery__pb2.ReadCopyRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_recovery__pb2.ReadCopyResponse.SerializeToString,
             ),
             'Freeze': grpc.unary_unary_rpc_method_handler(
                     servicer.Freeze,
@@ -129,6 +147,33 @@ class Recovery(object):
             '/kvstore.v1.Recovery/Survey',
             kvstore_dot_v1_dot_recovery__pb2.SurveyRequest.SerializeToString,
             kvstore_dot_v1_dot_recovery__pb2.SurveyResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def ReadCopy(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/kvstore.v1.Recovery/ReadCopy',
+            kvstore_dot_v1_dot_recovery__pb2.ReadCopyRequest.SerializeToString,
+            kvstore_dot_v1_dot_recovery__pb2.ReadCopyResponse.FromString,
             options,
             channel_credentials,
             insecure,

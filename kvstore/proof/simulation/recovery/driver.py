@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Collection, Iterable
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from functools import partial
 from itertools import product
+from random import Random
 from typing import Final, TypeVar
 
 from kvstore.client import AsyncClient
@@ -89,10 +90,24 @@ class ClusterDriver:
 
     # The application
 
-    def open_client(self, *, near_cache_bytes: int = 0) -> AsyncClient[bytes]:
-        """Returns a new client of the application, which knows all nodes."""
-        return self.app.open_client(
-            self.cluster, self._random, all_endpoints=True, near_cache_bytes=near_cache_bytes
+    def open_client(
+        self, *, near_cache_bytes: int = 0, via: Sequence[str] = ()
+    ) -> AsyncClient[bytes]:
+        """Returns a new client of the application, which knows the nodes `via`, or else all."""
+        return self._open_client(self.app, via, near_cache_bytes)
+
+    def _open_client(
+        self, machine: SimulatedMachine, via: Sequence[str], near_cache_bytes: int = 0
+    ) -> AsyncClient[bytes]:
+        if not via:
+            return machine.open_client(
+                self.cluster, self._random, all_endpoints=True, near_cache_bytes=near_cache_bytes
+            )
+        return AsyncClient(
+            [node.settings.advertised_address for node in self.nodes(via)],
+            timeout_s=self.cluster.client_timeout_s,
+            random=Random(self._random.getrandbits(64)),
+            open_channel=partial(machine.open_channel, self.cluster),
         )
 
     def spawn(self, work: Callable[[], Awaitable[object]]) -> None:
@@ -138,6 +153,13 @@ class ClusterDriver:
             node.is_removal_requested = True
             node.crash()
 
+    def use_auto_join(self, nodes: Iterable[SimulatedNode]) -> None:
+        """Gives `nodes` the settings of the systemd unit, from their next start on."""
+        initial_nodes = self.cluster.config.any_settings.initial_nodes
+        changes = {"auto_join": True, "initial_nodes": initial_nodes, "join": ()}
+        for node in nodes:
+            node.settings = node.settings.model_copy(update=changes)
+
     def copy_volumes(self) -> Callable[[], None]:
         """Copies all volumes, and returns a function that restarts all nodes on the copies."""
         copies = [
@@ -156,17 +178,22 @@ class ClusterDriver:
 
     # The operator
 
-    def begin_recovery(self, lost: Collection[str]) -> asyncio.Task[KVStoreError | None]:
+    def begin_recovery(
+        self, lost: Collection[str], *, is_rolled_back: bool = False, via: Sequence[str] = ()
+    ) -> asyncio.Task[KVStoreError | None]:
         """Starts `kvstore recover --yes` in a new process, and returns its task.
 
-        If `lost` names no nodes, the command also gets --rolled-back. The task's result is the
+        The command's endpoints are the nodes `via`, or else all nodes. The task's result is the
         error with which the command failed, or None.
         """
         self.operator.end_process()
         loop = self.operator.new_process()
-        client = self.operator.open_client(self.cluster, self._random, all_endpoints=True)
+        client = self._open_client(self.operator, via)
         recovery = ClusterRecovery(
-            client._core, lost, lambda: self.operator.wall_ms() * 1000, is_rolled_back=not lost
+            client._core,
+            lost,
+            lambda: self.operator.wall_ms() * 1000,
+            is_rolled_back=is_rolled_back,
         )
 
         report = partial(self.operator.log, "progress")
@@ -185,9 +212,11 @@ class ClusterDriver:
 
         return loop.create_task(run())
 
-    def recover(self, lost: Collection[str]) -> None:
+    def recover(
+        self, lost: Collection[str], *, is_rolled_back: bool = False, via: Sequence[str] = ()
+    ) -> None:
         """Runs `kvstore recover` to completion, and raises its error, if any."""
-        command = self.begin_recovery(lost)
+        command = self.begin_recovery(lost, is_rolled_back=is_rolled_back, via=via)
         self.wait_until("the command ends", command.done)
         if problem := command.result():
             raise problem

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from random import Random
 from typing import Final, TextIO
 
@@ -13,10 +15,13 @@ from kvstore.client import AsyncClient, Stale
 from kvstore.cluster.errors import ProposalRefused
 from kvstore.cluster.ids import META_GROUP
 from kvstore.cluster.partition.meta import Move
+from kvstore.cluster.recovery import CALLERS_WAIT_S
 from kvstore.errors import HistoryGone, InvalidArgument, KVStoreError, Unavailable
+from kvstore.node.datadir.recovery_mark import is_frozen
 from kvstore.proof.judge.finding import Violation
 from kvstore.proof.simulation.config import FaultProfile, RunConfig, draw_base_config
 from kvstore.proof.simulation.node import SimulatedNode
+from kvstore.proof.simulation.recovery import returns
 from kvstore.proof.simulation.recovery.driver import TIMEOUT_S, ClusterDriver
 from kvstore.proof.simulation.recovery.ledger import PREFIX, WriteLedger
 from kvstore.proof.simulation.run import deferred_gc, logs_to_trace
@@ -27,6 +32,16 @@ from kvstore.proof.simulation.runtime.trace import RunFailure, RunTrace, SeedRep
 _WRITERS: Final = 3
 _ROLLBACK_SHARE: Final = 0.2
 """Share of seeds in which all volumes are rolled back."""
+_STALE_SURVIVOR_SHARE: Final = 0.15
+"""Share of seeds in which the operator knows only a survivor whose map is old."""
+_FALSE_ALARM_SHARE: Final = 0.15
+"""Share of recoveries that are interrupted because the lost nodes return."""
+_RETURNS: Final = (
+    returns.return_with_old_data,
+    returns.return_empty,
+    returns.return_before_the_survivors,
+    returns.return_recovered,
+)
 _INTERRUPTIONS_MAX: Final = 4
 _CACHED_KEY: Final = b"cached"
 
@@ -83,6 +98,9 @@ class RecoveryRun:
         self._ledger = WriteLedger(self._config.any_settings.partitions, kernel.random("ledger"))
         self._faults: Counter[str] = Counter()
         self._lost: list[str] = []
+        self._is_rolled_back = False
+        self._via: list[str] = []
+        """The endpoints of the recovery command; all nodes if empty."""
 
     def report(self) -> SeedReport:
         """Runs the seed, and returns its report."""
@@ -113,8 +131,12 @@ class RecoveryRun:
         driver.pass_time(self._random.uniform(0.5, 2.0))
         if self._random.random() < _ROLLBACK_SHARE:
             self._roll_back(stale_client)
+        elif self._random.random() < _STALE_SURVIVOR_SHARE:
+            self._lose_nodes_unknown_to_survivor(stale_client)
         else:
             self._lose_nodes(stale_client)
+            if self._random.random() < _FALSE_ALARM_SHARE:
+                self._return_while_frozen()
         highest = ledger.highest_revision
         self._recover()
         ledger.is_paused = False
@@ -130,13 +152,14 @@ class RecoveryRun:
         """Copies all volumes, lets writes continue, and restarts all nodes from the copies."""
         driver, ledger = self._driver, self._ledger
         self._faults["rolled back"] += 1
+        self._is_rolled_back = True
         for write in ledger.writes:
             write.must_survive = write.is_acknowledged
         roll_back = driver.copy_volumes()
         driver.pass_time(self._random.uniform(0.2, 1.0))
         if self._random.random() < 0.5:  # the rollback may also undo a recovery
             self._faults["recovery rolled back"] += 1
-            driver.recover(())
+            driver.recover((), is_rolled_back=True)
             driver.pass_time(1.0)
         stale_client.save_state()
         ledger.is_paused = True
@@ -170,6 +193,45 @@ class RecoveryRun:
         driver.pass_time(0.5)  # until the survivors' logs are on disk
         self._ledger.mark_surviving_writes(driver.nodes(survivors))
 
+    def _lose_nodes_unknown_to_survivor(self, stale_client: _StaleClient) -> None:
+        """Adds a node while n1 is down, and then destroys all initial nodes but n1."""
+        driver, (name, *others) = self._driver, self._config.settings
+        self._faults["survivor with an old map"] += 1
+        stale_client.save_state()
+        stale, newcomer = driver.cluster.machines[name], driver.cluster.add_node()
+        stale.crash()
+        newcomer.start()
+        driver.wait_until("a node joins", lambda: newcomer.is_up and bool(newcomer.host.meta.map))
+        driver.pass_time(self._random.uniform(1.0, 5.0))
+        self._lost, self._via = others, [name]
+        driver.lose(others)
+        self._ledger.disasters += 1
+        driver.pass_time(0.5)  # until the newcomer's logs are on disk
+        self._ledger.mark_surviving_writes([newcomer])
+        stale.start()
+
+    def _return_while_frozen(self) -> None:
+        """Kills the command once a survivor is frozen, and starts the lost nodes again. The
+        recovery must then end with all nodes, and keep every acknowledged write."""
+        driver, command = self._driver, self._driver.begin_recovery(self._lost)
+        nodes = driver.cluster.up_nodes
+        self._run_until(
+            lambda: (
+                command.done()
+                or any(is_frozen(node.files, str(node.settings.data_dir)) for node in nodes)
+            )
+        )
+        if command.done():
+            return
+        self._faults["lost nodes returned in time"] += 1
+        driver.operator.end_process()
+        for node in driver.nodes(self._lost):
+            node.is_removal_requested = False
+            node.start()
+        for write in self._ledger.writes:
+            write.must_survive = write.is_acknowledged
+        self._lost = []
+
     def _begin_move(self) -> None:
         """Often starts a partition move, so that the disaster hits during a membership change."""
         for node in self._driver.cluster.up_nodes:
@@ -193,7 +255,7 @@ class RecoveryRun:
         driver, random = self._driver, self._random
         survivors = driver.nodes(name for name in self._config.settings if name not in self._lost)
         for _ in range(random.randint(0, _INTERRUPTIONS_MAX)):
-            command, victim = driver.begin_recovery(self._lost), random.choice(survivors)
+            command, victim = self._begin_recovery(), random.choice(survivors)
             if random.random() < 0.5:
                 self._cut_power_while_writing(victim, command.done)
             # Count events, not time: the steps that matter take microseconds.
@@ -206,10 +268,22 @@ class RecoveryRun:
                 victim.crash()
                 victim.start()
             driver.pass_time(random.choice((0.0, 0.0, 0.3, 2.0)))
+        recover = partial(
+            driver.recover, self._lost, is_rolled_back=self._is_rolled_back, via=self._via
+        )
         for _ in range(2):  # a node that is just starting may count as missing
             with suppress(Unavailable):
-                return driver.recover(self._lost)
-        return driver.recover(self._lost)
+                return recover()
+        return recover()
+
+    def _begin_recovery(self) -> asyncio.Task[KVStoreError | None]:
+        """Starts the command. Usually first lets the time pass that the command would wait for
+        nodes that have just started, so that an interruption hits its later steps."""
+        if self._random.random() < 0.7:
+            self._driver.pass_time(CALLERS_WAIT_S)
+        return self._driver.begin_recovery(
+            self._lost, is_rolled_back=self._is_rolled_back, via=self._via
+        )
 
     def _cut_power_while_writing(self, node: SimulatedNode, is_over: Callable[[], bool]) -> None:
         """Cuts the power of `node` after a random number of disk operations, and restarts it."""
@@ -233,19 +307,19 @@ class RecoveryRun:
     # The aftermath
 
     def _replace_lost_nodes(self) -> None:
-        """Checks that the recovered cluster refuses the lost nodes, and then replaces them.
-
-        New nodes are added until the partitions are fully replicated again.
-        """
+        """Checks that no survivor was left out, lets the lost machines return, and adds nodes
+        until the partitions are fully replicated again."""
         driver = self._driver
         if driver.plans:
-            lost = driver.nodes(self._lost)
-            for node in lost:
-                node.start()
-            driver.wait_until("lost nodes are refused", lambda: all(node.refusals for node in lost))
-            for node in lost:
-                node.destroy("removed")
-            for _ in range(len(self._config.settings) - len(lost), 3):
+            kept = {node.node_id for node in driver.plans[-1].map.nodes}
+            if left_out := driver.cluster.machines.keys() - kept - {*self._lost}:
+                raise Violation("survivors stay", f"the recovery has removed {min(left_out)}")
+            if self._lost:
+                # The lost nodes cannot be recovered without naming a node that joined later.
+                come_back = self._random.choice(_RETURNS[:3] if self._via else _RETURNS)
+                self._faults[come_back.__name__.replace("_", " ")] += 1
+                come_back(driver, driver.nodes(self._lost))
+            for _ in range(len(driver.cluster.endpoints), 3):
                 driver.cluster.add_node().start()
             driver.wait_until("new nodes join", lambda: len(driver.cluster.endpoints) >= 3)
             driver.wait_until_replicated()
