@@ -131,6 +131,7 @@ ALIASES: Final = {
     "PartitionId, GroupId, ReplicaId": "the number of a partition, a Raft group or a node",
     "NodeInfo": "a node of the map, with `node_id`, `address`, `replica`, `zone` and `weight`",
     "PartitionInfo": "a partition of the map, with `partition` and `replicas`",
+    "Lineage": "a tuple of recoveries, each with its log `index` and a random `id`",
     "ClusterSettings": "`partitions`, `replication_factor`, `key_bytes_max` and `value_bytes_max`",
     "Write": "a Put, Delete, Increment, Append or Touch",
     "OperationResult": "`int`, `bool`, Record or None",
