@@ -30,7 +30,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from enum import IntEnum, unique
 from struct import Struct, error
-from typing import Final
+from typing import Final, assert_never
 
 from kvstore.codec.byteslist import CodecError
 
@@ -58,6 +58,42 @@ class Action(IntEnum):
     INCREMENT = 3
     APPEND = 4
     TOUCH = 5
+
+
+@dataclass(frozen=True, slots=True)
+class ActionRules:
+    """What nodes must know about an `Action`, besides its effect (`apply_change`)."""
+
+    level: int
+    """The feature level from which the action may enter a log."""
+    reveals_value: bool
+    """Whether the result depends on the stored value, so that the action needs read permission."""
+    frees_space: bool
+    """Whether the action only removes data, so that a node with a full disk accepts it."""
+    rewrites_value: bool
+    """Whether the action copies the stored value, which counts against its command's budget."""
+    is_relative: bool
+    """Whether the action changes a value instead of replacing it, and so keeps the key's TTL."""
+
+
+ACTIONS: Final[dict[Action, ActionRules]] = {
+    Action.PUT: ActionRules(
+        level=0, reveals_value=False, frees_space=False, rewrites_value=False, is_relative=False
+    ),
+    Action.DELETE: ActionRules(
+        level=0, reveals_value=False, frees_space=True, rewrites_value=False, is_relative=False
+    ),
+    Action.INCREMENT: ActionRules(
+        level=0, reveals_value=True, frees_space=False, rewrites_value=False, is_relative=True
+    ),
+    Action.APPEND: ActionRules(
+        level=0, reveals_value=False, frees_space=False, rewrites_value=True, is_relative=True
+    ),
+    Action.TOUCH: ActionRules(
+        level=0, reveals_value=False, frees_space=False, rewrites_value=True, is_relative=False
+    ),
+}
+"""The rules of each action. A change whose action has no row here does not decode."""
 
 
 class _Option(IntEnum):
@@ -215,6 +251,8 @@ def _decode(data: bytes) -> Mutation:
     number, options = _HEAD.unpack_from(data)
     action = Action(number)
     at = _HEAD.size
+    if action not in ACTIONS:
+        raise ValueError(f"action {number} is not known here")
     if options & ~_OPTIONS:
         raise ValueError(f"options {options} are not known here")
     keeps_ttl = bool(options & _Option.KEEP_TTL)
@@ -299,23 +337,27 @@ def apply_change(change: Mutation, value: bytes | None) -> tuple[ChangeResult, b
 
     A value of None means that the key is absent. A refused change returns `value` unchanged.
     """
-    if change.action is Action.PUT:
+    action = change.action
+    if action is Action.PUT:
         return _DONE, change.operand
-    if change.action is Action.INCREMENT:
+    if action is Action.INCREMENT:
         return _apply_increment(*unpack_increment(change.operand), value)
-    if change.action is Action.APPEND:
+    if action is Action.APPEND:
         bytes_max, suffix = unpack_append(change.operand)
         longer = suffix if value is None else value + suffix
         if len(longer) > bytes_max:
             return ChangeResult(ChangeStatus.TOO_LARGE, len(longer)), value
         return ChangeResult(ChangeStatus.DONE, len(longer)), longer
-    is_delete = change.action is Action.DELETE
-    return _ABSENT if value is None else _DONE, None if is_delete else value
+    if action is Action.DELETE:
+        return _ABSENT if value is None else _DONE, None
+    if action is Action.TOUCH:
+        return _ABSENT if value is None else _DONE, value
+    assert_never(action)
 
 
 def keeps_expiry(change: Mutation) -> bool:
     """Returns whether `change` leaves the expiry of an existing key as it is."""
-    is_relative = change.action is Action.INCREMENT or change.action is Action.APPEND
+    is_relative = ACTIONS[change.action].is_relative
     return change.keeps_ttl or (is_relative and change.ttl_ms is None)
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from kvstore.codec.change import Action, decode_change
+from kvstore.codec.change import ACTIONS, decode_change
 from kvstore.codec.command import OperationKind, decode_command
 from kvstore.codec.steps import transaction_in
 
@@ -23,7 +23,7 @@ def _only_deletes(kinds: bytes, arguments: Sequence[bytes]) -> bool:
     if OperationKind.PUT in kinds:
         return False
     for kind, argument in zip(kinds, arguments, strict=True):
-        if kind == OperationKind.CHANGE and decode_change(argument).action is not Action.DELETE:
+        if kind == OperationKind.CHANGE and not ACTIONS[decode_change(argument).action].frees_space:
             return False
         transaction = transaction_in(kind, argument)
         if transaction is not None:

@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Final, NamedTuple
 
 from kvstore.codec.byteslist import encode_positions
-from kvstore.codec.change import Action, decode_change
+from kvstore.codec.change import ACTIONS, decode_change
 from kvstore.codec.command import OPERATIONS, SIMPLE_KINDS, Command, RequiredPermission
 from kvstore.codec.routing import ANCHOR_PREFIX
 from kvstore.codec.scan import Scan, ViewAction
@@ -141,7 +141,9 @@ def _check_change(key: bytes, argument: bytes, rights: Rights) -> MissingPermiss
     if change.fence is not None and not rights.writes.has(change.fence.lock):
         return MissingPermission("write with the fence of lock", change.fence.lock)
     reveals_value = (
-        change.returns_previous or change.if_value is not None or change.action is Action.INCREMENT
+        change.returns_previous
+        or change.if_value is not None
+        or ACTIONS[change.action].reveals_value
     )
     return _check_read(key, b"", rights) if reveals_value else None
 

@@ -13,6 +13,7 @@ from typing import Final
 from kvstore.cluster.ids import PartitionId
 from kvstore.codec.byteslist import CodecError, decode_list
 from kvstore.codec.change import (
+    ACTIONS,
     INTEGER_MAX,
     Action,
     Mutation,
@@ -40,7 +41,7 @@ from kvstore.codec.steps import (
     is_timed_operation,
 )
 from kvstore.codec.transaction import PartitionTransaction, Subject, decode_transaction
-from kvstore.errors import InvalidArgument
+from kvstore.errors import InvalidArgument, Unavailable
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 
 # Plain numbers, because they are compared for every operation.
@@ -194,6 +195,9 @@ def _check_transaction(transaction: PartitionTransaction, limits: Limits) -> boo
 def _check_change(change: Mutation, limits: Limits) -> bool:
     """Checks a write with options (condition, TTL, fence and so on) against `limits`, and returns
     whether it sets a TTL."""
+    if limits.level < ACTIONS[change.action].level:
+        word = change.action.name.lower()
+        raise Unavailable(f"{word} needs a newer release on all nodes: finish the upgrade first")
     if change.action is Action.PUT:
         limits.check_value(change.operand)
     elif change.action is Action.APPEND:

@@ -15,7 +15,7 @@ from typing import Final
 from kvstore.cluster.ids import Index
 from kvstore.codec.byteslist import CodecError
 from kvstore.codec.change import (
-    Action,
+    ACTIONS,
     ChangeResult,
     ChangeStatus,
     Mutation,
@@ -366,7 +366,7 @@ class PartitionChanges:
     def _charge_budget(self, change: Mutation, stored: bytes | None) -> bool:
         """Charges `change` to the command's work budget; returns False if it does not fit."""
         cost = 0 if stored is None else len(stored)
-        rewrites = change.action in (Action.APPEND, Action.TOUCH)
+        rewrites = ACTIONS[change.action].rewrites_value
         cost *= rewrites + change.returns_previous
         if cost > self._budget:
             return False

@@ -1,0 +1,47 @@
+"""The table of actions covers every action, and agrees with what each action does."""
+
+from dataclasses import replace
+
+import pytest
+
+from kvstore.codec.byteslist import CodecError
+from kvstore.codec.change import (
+    ACTIONS,
+    Action,
+    Mutation,
+    append_operand,
+    apply_change,
+    decode_change,
+    encode_change,
+    increment_operand,
+)
+from kvstore.codec.command import OperationKind, encode_command
+from kvstore.codec.limits import Limits
+from kvstore.errors import Unavailable
+from kvstore.service.kv.validate import check_command
+
+OPERANDS = {Action.INCREMENT: increment_operand(1, 0), Action.APPEND: append_operand(9, b"0")}
+
+
+@pytest.mark.parametrize("action", Action)
+def test_the_row_of_an_action_agrees_with_its_effect(action):
+    change, rules = Mutation(action, OPERANDS.get(action, b"")), ACTIONS[action]
+    (one, after_one), (two, after_two) = apply_change(change, b"1"), apply_change(change, b"2")
+    assert rules.reveals_value == (one != two)
+    assert rules.frees_space == (after_one is None)
+    assert (rules.rewrites_value or rules.is_relative) == (after_one != after_two)
+
+
+def test_an_action_without_a_row_does_not_decode(monkeypatch):
+    monkeypatch.delitem(ACTIONS, Action.TOUCH)
+    with pytest.raises(CodecError, match="action 5 is not known"):
+        decode_change(encode_change(Mutation(Action.TOUCH)))
+
+
+def test_an_action_waits_for_its_feature_level(monkeypatch):
+    monkeypatch.setitem(ACTIONS, Action.TOUCH, replace(ACTIONS[Action.TOUCH], level=3))
+    touch = encode_change(Mutation(Action.TOUCH))
+    command = encode_command(bytes([OperationKind.CHANGE]), [b"k"], [touch])
+    check_command(command, 0, 1, Limits(level=3))
+    with pytest.raises(Unavailable, match="finish the upgrade"):
+        check_command(command, 0, 1, Limits(level=2))
