@@ -61,6 +61,17 @@ class Transaction(TransactionWrites[V]):
         """
         return self._background.run(self._source.ttl(key))
 
+    def expect(self, key: bytes | str, seen: Record | bytes | None) -> None:
+        """Lets the transaction commit only if `key` is still as the caller saw it earlier.
+
+        `seen` is the key's record, the stored bytes of its value, or None if the key was absent.
+        """
+        self._source.expect(key, seen)
+
+    def wait_until_applied(self) -> None:
+        """After the commit, waits until all partitions have applied it, or until the timeout."""
+        self._background.run(self._source.wait_until_applied())
+
     def scan(
         self,
         *,

@@ -56,7 +56,7 @@ class TxnAttempts(Generic[V]):
         else:
             if self._last._ranges:
                 # Its ranges would block the next attempt's writes.
-                await self._last._wait_until_released()
+                await self._last.wait_until_applied()
             now_s = loop.time()
             await self._turn.wait_for_turn(self._keys, now_s + (self._deadline_s - now_s) / 2)
         self._began_s = loop.time()

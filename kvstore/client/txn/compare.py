@@ -254,6 +254,14 @@ def compare_unchanged(key: bytes, record: Record | None) -> Comparison:
     return Comparison(key, Subject.MOD_REVISION, Relation.EQUAL, operand)
 
 
+def compare_value(key: bytes, value: bytes) -> list[Comparison]:
+    """Returns comparisons that hold while `key` exists and has `value`."""
+    comparisons = [Comparison(key, Subject.VALUE, Relation.EQUAL, value)]
+    if not value:  # an absent key compares as the empty value
+        comparisons.append(Comparison(key, Subject.VERSION, Relation.GREATER, number_operand(0)))
+    return comparisons
+
+
 def revision_of(record: Record | None) -> int:
     """Returns the revision of the last write to a key, or 0 if the key is absent."""
     return 0 if record is None else record.mod_revision

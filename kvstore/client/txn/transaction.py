@@ -11,10 +11,13 @@ from kvstore.client.dispatch.core import ClientCore, DispatcherAndDeadline
 from kvstore.client.dispatch.levels import require_versioned_rules
 from kvstore.client.scan.ranges import ScanRange, parse_range
 from kvstore.client.txn.compare import (
+    compare_unchanged,
+    compare_value,
     find_changed_key,
     parts_validating,
     read_records,
     read_ttl_ms,
+    revision_of,
 )
 from kvstore.client.txn.key_queue import KeyQueueTurn
 from kvstore.client.txn.parts import TxnPart, TxnParts, check_limits
@@ -37,6 +40,7 @@ from kvstore.codec.record import Record
 from kvstore.codec.transaction import (
     KEYS_END,
     Branch,
+    Comparison,
     decode_branch_result,
     encode_transaction,
 )
@@ -84,6 +88,8 @@ class AsyncTransaction(TransactionWrites[V]):
         self._begun: DispatcherAndDeadline | None = None
         self._read_set: dict[bytes, Record | None] = {}
         """The records read from the cluster, by key."""
+        self._conditions: list[Comparison] = []
+        """What `expect` requires, apart from the records in `_read_set`."""
         self._ranges = RangeReads()
         self._range_starts: list[bytes] = []
         """The start keys of the ranges that were read. The transaction uses them as queue keys."""
@@ -165,6 +171,25 @@ class AsyncTransaction(TransactionWrites[V]):
             return None
         dispatcher, deadline_s = self._require_open()
         return await read_ttl_ms(dispatcher, full, deadline_s) / 1000
+
+    def expect(self, key: bytes | str, seen: Record | bytes | None) -> None:
+        """Lets the transaction commit only if `key` is still as the caller saw it earlier.
+
+        This saves the round trip of a read. `seen` is the key's record, or None if the key was
+        absent; later reads in the transaction return it. `seen` may also be the stored bytes of
+        the value, and then any revision with that value will do.
+        """
+        limits, full = self._require_open()[0].routing.limits, self._client._full_key(key)
+        limits.check_key(full)
+        if isinstance(seen, bytes):
+            limits.check_value(seen)
+            self._conditions += compare_value(full, seen)
+        elif seen is not None and not isinstance(seen, Record):
+            raise InvalidArgument(
+                f"seen must be a Record, bytes or None, not {type(seen).__name__}"
+            )
+        elif revision_of(self._read_set.setdefault(full, seen)) != revision_of(seen):
+            self._conditions.append(compare_unchanged(full, seen))
 
     async def scan(
         self,
@@ -382,6 +407,8 @@ class AsyncTransaction(TransactionWrites[V]):
     def _validation_parts(self, dispatcher: Dispatcher) -> dict[PartitionId, TxnPart]:
         """Returns per-partition conditions that all keys and ranges read are unchanged."""
         parts = parts_validating(dispatcher, self._read_set)
+        for each in self._conditions:
+            parts.setdefault(dispatcher.partition_of(each.key), TxnPart()).comparisons.append(each)
         self._ranges.add_to(parts, dispatcher.partitions)
         return parts
 
@@ -408,12 +435,13 @@ class AsyncTransaction(TransactionWrites[V]):
         self._is_over = True
         dispatcher, deadline_s = self._context
         # A refused commit may still hold the keys that it was to write.
-        await self._wait_until_released()
+        await self.wait_until_applied()
         states: set[tuple[int, int]] = set()
         changed = await find_changed_key(dispatcher, self._read_set, deadline_s, states)
         if changed is not None:
             raise _conflict_error(self._strip_prefix(changed))
-        if not self._ranges and (len(states) <= 1 or None not in self._read_set.values()):
+        has_only_keys = not self._ranges and not self._conditions
+        if has_only_keys and (len(states) <= 1 or None not in self._read_set.values()):
             return
         # A key that is absent, or not in a range, may have been created and deleted between two
         # reads. Only a commit through the partitions can confirm the reads.
@@ -425,8 +453,12 @@ class AsyncTransaction(TransactionWrites[V]):
             problem = "the reads of the transaction could not be confirmed in time"
             raise not_applied_error(dispatcher, problem) from None
 
-    async def _wait_until_released(self) -> None:
-        """Waits until the transaction's locks (intents) are released, or until its deadline."""
+    async def wait_until_applied(self) -> None:
+        """After the commit, waits until all partitions have applied it, or until the timeout.
+
+        Reads need no such wait. It makes watches deliver the transaction's writes before any later
+        write to the same partition. After a failed commit, it waits until the keys are unlocked.
+        """
         if self._intents_released is not None and not self._intents_released.done():
             dispatcher, deadline_s = self._context
             await wait(
@@ -451,7 +483,7 @@ class AsyncTransaction(TransactionWrites[V]):
 
     async def _conflicting_key(self) -> bytes | None:
         """Returns the changed key that made the commit fail with a conflict; None if unknown."""
-        if len(self._read_set) == 1 and not self._ranges:
+        if len(self._read_set) == 1 and not self._ranges and not self._conditions:
             return self._strip_prefix(*self._read_set)
         try:
             return await self.changed()

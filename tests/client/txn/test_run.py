@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Iterator
 from typing import Any
 
@@ -217,3 +218,35 @@ async def test_transaction_reads_move_away_from_a_former_leader_that_lags(
 
     assert await kv.run(lambda txn: txn.get("key")) == b"value"
     assert len(former.calls) <= 1
+
+
+@pytest.mark.parametrize("is_writer", [False, True])
+@pytest.mark.parametrize("form", ["record", "value"])
+@pytest.mark.parametrize("before", [None, b"", b"1"])
+@pytest.mark.parametrize("after", [None, b"", b"1"])
+async def test_a_transaction_commits_only_if_an_expected_key_is_as_it_was_seen(
+    kv: AsyncClient, is_writer: bool, form: str, before: bytes | None, after: bytes | None
+) -> None:
+    if before is not None:
+        await kv.put("{t}seen", before)
+    seen = await kv.get_record("{t}seen") if form == "record" else before
+    if after != before:
+        await (kv.delete("{t}seen") if after is None else kv.put("{t}seen", after))
+
+    with contextlib.nullcontext() if after == before else pytest.raises(TransactionConflict):
+        async with kv.begin() as txn:
+            txn.expect("{t}seen", seen)
+            if is_writer:
+                txn.put("{t}out", "done")
+    assert await kv.exists("{t}out") == (is_writer and after == before)
+
+
+async def test_an_expected_record_counts_even_if_the_key_was_read_first(kv: AsyncClient) -> None:
+    await kv.put("{t}seen", "old")
+    old = await kv.get_record("{t}seen")
+    await kv.put("{t}seen", "new")
+    txn = await kv.begin().__aenter__()
+    assert await txn.get("{t}seen") == b"new"
+    txn.expect("{t}seen", old)
+    with pytest.raises(TransactionConflict):
+        await txn.commit()
