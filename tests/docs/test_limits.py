@@ -10,7 +10,7 @@ from kvstore.client.consistency import STALENESS_S_MAX
 from kvstore.client.dispatch.traced import TRACED_MAX
 from kvstore.client.txn.parts import TRANSACTION_BYTES_MAX
 from kvstore.cluster.partition.map import NAME_LENGTH_MAX, NODES_MAX, WEIGHT_MAX
-from kvstore.codec import change, limits, steps, tokens, transaction, weight
+from kvstore.codec import change, limits, read_only, steps, tokens, transaction, weight
 from kvstore.net.http2 import headers, serving
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.operations.arguments import TIMEOUT_S_MAX
@@ -19,7 +19,7 @@ from kvstore.replica.reads import cluster_snapshots, read_server
 from kvstore.replica.watch import feeds
 from kvstore.security import access
 from kvstore.service import request_limits
-from kvstore.service.admin import revision_service
+from kvstore.service.admin import read_only_service, revision_service
 from kvstore.service.admin.backup_service import BACKUPS_PER_NODE_MAX, BACKUPS_PER_USER_MAX
 from kvstore.service.kv import batch, events, gateway, gateway_watch
 from kvstore.service.kv.watch_messages import UnreadMessages
@@ -66,6 +66,9 @@ LIMITS = {
     "`floor` of": revision_service.FLOOR_MAX,
     "time by which that floor": revision_service.CLOCK_SKEW_S,
     "`RaiseRevisions` calls": revision_service.CALLS_MAX,
+    "read-only prefixes": read_only.PREFIXES_MAX,
+    "reason of a read-only prefix": read_only.REASON_BYTES_MAX,
+    "`ReadOnly` calls": read_only_service.CALLS_MAX,
     "users and roles in a backup": file_format.USERS_BYTES_MAX,
     "age of a snapshot": cluster_snapshots.AGE_S_MAX,
     "comparisons": transaction.OPERATIONS_MAX,
