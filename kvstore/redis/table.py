@@ -6,6 +6,8 @@ from typing import Final
 
 from kvstore.redis.collections.groups import COLLECTION_GROUPS
 from kvstore.redis.commands import bits, database, expiry, keyless, keys, lcs, strings
+from kvstore.redis.commands import help as help_texts
+from kvstore.redis.streams import administration, claims, delivery, information
 
 COMMAND_GROUPS: Final = (
     strings.group,
@@ -15,6 +17,11 @@ COMMAND_GROUPS: Final = (
     expiry.group,
     database.group,
     *COLLECTION_GROUPS,
+    administration.group,
+    delivery.group,
+    claims.group,
+    information.group,
     keyless.pubsub_group,
     keyless.group,
+    help_texts.group,
 )

@@ -7,18 +7,13 @@ from typing import Final, NamedTuple
 
 from kvstore.redis.collections.access import load
 from kvstore.redis.collections.stream_ids import format_id, parse_bound, parse_id
-from kvstore.redis.core.command import NO_KEYS, CommandFlag, CommandGroup
+from kvstore.redis.core.command import CommandFlag, CommandGroup
 from kvstore.redis.core.numbers import parse_int
 from kvstore.redis.core.replies import NULL_ARRAY, RedisError, Reply, decode_text, syntax_error
 from kvstore.redis.core.transaction import RedisTransaction
-from kvstore.redis.structures.stream import BLOCK_ENTRIES, RedisStream
+from kvstore.redis.structures.stream import RedisStream
 
 group: Final = CommandGroup[RedisTransaction]("stream", CommandFlag.READONLY)
-
-_FULL_COUNT_DEFAULT: Final = 10
-_NO_RADIX_TREE: Final = (
-    f"There is no radix tree. Its fields count blocks of {BLOCK_ENTRIES} entries."
-)
 
 
 async def _entries(stream: RedisStream, start: int, stop: int) -> list[Reply]:
@@ -126,61 +121,3 @@ async def _xread(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     # While the command waits, `$` must keep the meaning that it has now.
     fixed = [*arguments[: -len(seen)], *map(format_id, seen)]
     return txn.block(read.keys, read.block_ms / 1000 or None, arguments=fixed)
-
-
-@group.command("XINFO STREAM", -3, difference=_NO_RADIX_TREE)
-async def _xinfo_stream(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
-    stream = await _load_existing(txn, arguments[0])
-    length, metadata = len(stream), stream.metadata
-    oldest = await stream.slice(0, 1)
-    blocks = -(-length // BLOCK_ENTRIES)
-    info: dict[bytes, Reply] = {
-        b"length": length,
-        b"radix-tree-keys": blocks,
-        b"radix-tree-nodes": 1 + blocks,
-        b"last-generated-id": format_id(metadata.last_id),
-        b"max-deleted-entry-id": format_id(metadata.max_deleted_id),
-        b"entries-added": metadata.entries_added,
-        b"recorded-first-entry-id": format_id(oldest[0].id if oldest else 0),
-    }
-    if len(arguments) > 1:
-        count = _parse_full(arguments[1:]) or length
-        return info | {b"entries": await _entries(stream, 0, count), b"groups": []}
-    first, last = [
-        (await _entries(stream, at, at + 1))[0] if length else None for at in (0, length - 1)
-    ]
-    return info | {b"groups": 0, b"first-entry": first, b"last-entry": last}
-
-
-def _parse_full(words: list[bytes]) -> int:
-    """Parses `FULL [COUNT count]`, and returns the count. 0 means no limit."""
-    match [word.upper() for word in words]:
-        case [b"FULL"]:
-            return _FULL_COUNT_DEFAULT
-        case [b"FULL", b"COUNT", argument]:
-            count = parse_int(argument)
-            return _FULL_COUNT_DEFAULT if count < 0 else count
-    raise RedisError(
-        "ERR unknown subcommand or wrong number of arguments for 'STREAM'. Try XINFO HELP."
-    )
-
-
-@group.command("XINFO GROUPS", 3, difference="The list is always empty.")
-async def _xinfo_groups(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
-    await _load_existing(txn, arguments[0])
-    return []
-
-
-@group.command("XINFO HELP", 2, keys=NO_KEYS)
-async def _xinfo_help(_txn: RedisTransaction, _arguments: list[bytes]) -> Reply:
-    return [
-        "XINFO STREAM <key> [FULL [COUNT <count>]]: describes a stream.",
-        "XINFO GROUPS <key>: an empty list, because kvstore has no consumer groups.",
-    ]
-
-
-async def _load_existing(txn: RedisTransaction, key: bytes) -> RedisStream:
-    stream = await load(txn, key, RedisStream)
-    if not stream.collection.exists:
-        raise RedisError("ERR no such key")
-    return stream

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from itertools import takewhile
 from typing import Final
 
 import structlog
@@ -18,7 +17,7 @@ from kvstore.redis.scripting.script import LuaScript
 
 _log: Final = structlog.get_logger("kvstore.redis")
 _NOT_ALLOWED: Final = "ERR This Redis command is not allowed from script"
-_ALLOWED_BLOCKING: Final = frozenset({"BLMPOP", "BZMPOP", "XREAD"})
+_ALLOWED_BLOCKING: Final = frozenset({"BLMPOP", "BZMPOP", "XREAD", "XREADGROUP"})
 """Redis 7.0 lets scripts call these commands, which then return at once."""
 
 
@@ -81,7 +80,7 @@ class ScriptRun:
             call = self._table.parse(words)
         except RedisError as error:
             return _as_script_error(str(error))
-        if refusal := self._refusal_reason(call):
+        if refusal := self._refusal_reason(call, words[0]):
             return RedisError(refusal)
         buffer = self._txn.buffer
         savepoint = buffer.savepoint()
@@ -93,7 +92,7 @@ class ScriptRun:
                 raise script_stopped_error(f"it has written {limits.WRITTEN_BYTES_MAX >> 20} MiB")
         return reply
 
-    def _refusal_reason(self, call: CommandCall) -> str | None:
+    def _refusal_reason(self, call: CommandCall, typed_name: bytes) -> str | None:
         name, flags = call.command.name, call.command.flags
         if flags & (CommandFlag.NOSCRIPT | CommandFlag.CONNECTION):
             return _NOT_ALLOWED
@@ -101,11 +100,22 @@ class ScriptRun:
             return _NOT_ALLOWED
         if not self._may_write and (CommandFlag.WRITE in flags or name == "PUBLISH"):
             return "ERR Write commands are not allowed from read-only scripts."
-        if name == "XREAD" and b"BLOCK" in takewhile(
-            b"STREAMS".__ne__, map(bytes.upper, call.arguments)
-        ):
-            return "ERR xread command is not allowed with BLOCK option from scripts"
+        if name in ("XREAD", "XREADGROUP") and _has_block_option(call.arguments):
+            name = decode_text(typed_name)
+            return f"ERR {name} command is not allowed with BLOCK option from scripts"
         return None
+
+
+def _has_block_option(arguments: list[bytes]) -> bool:
+    """Returns whether XREAD or XREADGROUP has the option BLOCK."""
+    words = map(bytes.upper, arguments)
+    for word in words:
+        if word in (b"BLOCK", b"STREAMS"):
+            return word == b"BLOCK"
+        if word == b"GROUP":  # the group and the consumer may have any name
+            next(words, None)
+            next(words, None)
+    return False
 
 
 def _as_script_error(message: str) -> RedisError:

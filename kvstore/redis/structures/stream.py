@@ -9,9 +9,11 @@ from kvstore.redis.core.layout import ValueType
 from kvstore.redis.structures.structure import RedisCollection
 from kvstore.redis.tree.node import TreeNode, decode_node
 
-_ID_BYTES: Final = 16
-ID_MAX: Final = (1 << 8 * _ID_BYTES) - 1
+ID_BYTES: Final = 16
+ID_MAX: Final = (1 << 8 * ID_BYTES) - 1
 """An id is one number: the milliseconds in the upper 64 bits, the sequence number in the lower."""
+DIGEST_BYTES: Final = 12
+"""The size of the digest that stands for the name of a consumer group or a consumer."""
 BLOCK_ENTRIES: Final = 100
 """Redis stores entries in blocks of this many, which shows in XINFO and in approximate trimming."""
 
@@ -35,11 +37,17 @@ class StreamMetadata(NamedTuple):
 class RedisStream(RedisCollection):
     """A Redis stream.
 
-    Each tree entry is an id followed by the fields, which use the same encoding as a leaf node.
+    Each entry of the first tree is an id followed by the fields, which use the same encoding as a
+    leaf node. The other trees hold the consumer groups (streams/groups.py).
     """
 
     KIND: ClassVar[ValueType] = ValueType.STREAM
-    SEPARATOR_BYTES: ClassVar[tuple[int, ...]] = (_ID_BYTES,)
+    SEPARATOR_BYTES: ClassVar[tuple[int, ...]] = (
+        ID_BYTES,
+        2 * DIGEST_BYTES,
+        DIGEST_BYTES + ID_BYTES,
+        2 * DIGEST_BYTES + ID_BYTES,
+    )
 
     @property
     def metadata(self) -> StreamMetadata:
@@ -47,31 +55,31 @@ class RedisStream(RedisCollection):
         new.
         """
         stored = self.collection.metadata
-        starts = range(0, len(StreamMetadata._fields) * _ID_BYTES, _ID_BYTES)
+        starts = range(0, len(StreamMetadata._fields) * ID_BYTES, ID_BYTES)
         return StreamMetadata(
-            *[int.from_bytes(stored[start : start + _ID_BYTES]) for start in starts]
+            *[int.from_bytes(stored[start : start + ID_BYTES]) for start in starts]
         )
 
     @metadata.setter
     def metadata(self, metadata: StreamMetadata) -> None:
-        self.collection.metadata = b"".join([number.to_bytes(_ID_BYTES) for number in metadata])
+        self.collection.metadata = b"".join([number.to_bytes(ID_BYTES) for number in metadata])
 
     async def count_below(self, entry_id: int) -> int:
         """Returns the number of entries with a lower id."""
         if entry_id > self.metadata.last_id:
             return len(self)
-        return await self.tree.rank(entry_id.to_bytes(_ID_BYTES))
+        return await self.tree.rank(entry_id.to_bytes(ID_BYTES))
 
     async def slice(self, start: int, stop: int) -> list[StreamEntry]:
         """Returns the entries at the positions from `start` to `stop`."""
         return [
-            StreamEntry(int.from_bytes(entry[:_ID_BYTES]), decode_node(entry, _ID_BYTES)[0].entries)
+            StreamEntry(int.from_bytes(entry[:ID_BYTES]), decode_node(entry, ID_BYTES)[0].entries)
             for entry in await self.tree.slice(start, stop)
         ]
 
     async def append(self, entry_id: int, fields: Sequence[bytes]) -> None:
         """Adds an entry whose id is greater than the last id."""
-        entry = entry_id.to_bytes(_ID_BYTES) + TreeNode(0, list(fields)).encode()
+        entry = entry_id.to_bytes(ID_BYTES) + TreeNode(0, list(fields)).encode()
         await self.tree.splice(len(self), len(self), [entry])
         metadata = self.metadata
         self.metadata = StreamMetadata(
@@ -80,7 +88,7 @@ class RedisStream(RedisCollection):
 
     async def remove(self, entry_id: int) -> bool:
         """Removes an entry, and returns whether it existed."""
-        key = entry_id.to_bytes(_ID_BYTES)
+        key = entry_id.to_bytes(ID_BYTES)
         position, entry = await self.tree.seek(key)
         if entry is None or not entry.startswith(key):
             return False

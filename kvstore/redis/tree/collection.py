@@ -12,7 +12,7 @@ from kvstore.redis.tree.errors import UnreadableCollection
 from kvstore.redis.tree.layout import RootLocation
 from kvstore.redis.tree.node import TreeNode
 from kvstore.redis.tree.pages import PageBuffer
-from kvstore.redis.tree.root import CollectionRoot, decode_root
+from kvstore.redis.tree.root import VERSION_1_TREES_MAX, CollectionRoot, decode_root
 from kvstore.redis.tree.tree import CountedTree
 
 
@@ -39,6 +39,8 @@ class StoredCollection:
             if payload
             else CollectionRoot(b"", b"", [TreeNode() for _ in separator_bytes])
         )
+        if len(root.nodes) == 1 and len(separator_bytes) > VERSION_1_TREES_MAX:
+            root.nodes += [TreeNode() for _ in separator_bytes[1:]]  # a stream without groups
         if len(root.nodes) != len(separator_bytes):
             raise UnreadableCollection("the collection is damaged: its root has the wrong type")
         self._pages = pages
@@ -64,6 +66,8 @@ class StoredCollection:
             written |= tree_written
             deleted += tree_deleted
         root = CollectionRoot(b"", self.metadata, [tree.root for tree in self.trees])
+        if len(self.trees) > VERSION_1_TREES_MAX and not any(map(len, self.trees[1:])):
+            del root.nodes[1:]  # a stream without groups keeps version 1
         if any(tree.has_pages for tree in self.trees):
             root.id = self._id or layout.new_collection_id(self.location)
         payload = root.encode()

@@ -9,7 +9,9 @@ from typing import Final
 from kvstore.redis.tree.errors import UnreadableCollection
 from kvstore.redis.tree.node import TreeNode, decode_node
 
-VERSION: Final = 1
+VERSION: Final = 2
+VERSION_1_TREES_MAX: Final = 2
+"""Only a root with more trees is written as version 2, so release 0.3.0 reads all other roots."""
 _HEADER: Final = struct.Struct(">BBBB")
 
 
@@ -25,7 +27,8 @@ class CollectionRoot:
 
     def encode(self) -> bytes:
         """Returns the stored form of the root."""
-        header = _HEADER.pack(VERSION, len(self.id), len(self.metadata), len(self.nodes))
+        version = 1 if len(self.nodes) <= VERSION_1_TREES_MAX else VERSION
+        header = _HEADER.pack(version, len(self.id), len(self.metadata), len(self.nodes))
         return b"".join([header, self.id, self.metadata, *map(TreeNode.encode, self.nodes)])
 
 
@@ -33,7 +36,7 @@ def decode_root(payload: bytes) -> CollectionRoot:
     """Returns the root that `payload` encodes, or raises UnreadableCollection."""
     try:
         version, id_bytes, metadata_bytes, trees = _HEADER.unpack_from(payload)
-        if version != VERSION:
+        if not 1 <= version <= VERSION:
             raise UnreadableCollection(
                 f"the collection has format version {version}; upgrade this gateway to read it"
             )

@@ -302,7 +302,7 @@ async def test_a_rename_during_a_sweep_keeps_the_pages(redis: Commands, delay: i
 async def test_the_pages_of_a_newer_format_are_not_swept(redis: Commands) -> None:
     await redis("RPUSH l", *ELEMENTS)
     before = stored(redis)
-    await redis.client.put(b"redis/0/l", MARKER + b"l\x02 and whatever follows")
+    await redis.client.put(b"redis/0/l", MARKER + b"l\x03 and whatever follows")
     await sweep(redis)
     assert stored(redis) == before
     assert "upgrade this gateway" in await redis("LLEN l")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from random import Random
 from typing import Final
 
@@ -23,7 +24,13 @@ _WORDS: Final = {
     "lex": "- + [a (a [c (c [h (long [m [",
     "id": "0 1 1-1 2-0 2-5 3 5-5 7-0 9-9 18446744073709551615-18446744073709551615",
     "bound": "- + - + 0 2 2-1 (2-0 (3 5-5 7 (0-0",
+    "entry": "1-0 1-1 2-0 2-1 2-5 3-0 5-0 5-5 7-0 7-1 9-0 9-1 9-2 9-3",
     "new": "1-* 2-* 2-* 3-* 5-* 7-* 9-* 0-* 2-5 5-5 7 0-0",
+    "g": "g1 g1 g1 g2",
+    "c": "c1 c2 c3",
+    "at": "> > > 0 2-0",
+    "start": "0 0 0 $ 2-5",
+    "idle": "0 0 0 -1 99999999",
     "end": "LEFT right",
     "pole": "MIN max",
     "t": "0.01",
@@ -156,6 +163,21 @@ XREAD | COUNT <i> | BLOCK 1 |! STREAMS x1 x2 <id> <id>
 XREAD STREAMS <x> $
 XINFO STREAM <x> | FULL | COUNT <n>
 XINFO GROUPS <x>
+XINFO CONSUMERS <x> <g>
+XGROUP CREATE <x> <g> <start> | MKSTREAM | ENTRIESREAD <i>
+XGROUP CREATE <x> <g> 0 MKSTREAM
+XGROUP SETID <x> <g> <start> | ENTRIESREAD <i>
+XGROUP DESTROY <x> g2
+XGROUP CREATECONSUMER <x> <g> <c>
+XGROUP DELCONSUMER <x> <g> <c>
+XREADGROUP GROUP <g> <c> | COUNT <i> | NOACK | BLOCK 1 |! STREAMS <x> <at>
+XREADGROUP GROUP <g> <c> | COUNT <n> |! STREAMS x1 x2 <at> <at>
+XACK <x> <g> <entry> | <entry> <entry>
+XPENDING <x> <g>
+XPENDING <x> <g> | IDLE <idle> |! <bound> <bound> <i> | <c>
+XCLAIM <x> <g> <c> <idle> <entry> | <entry> | FORCE | JUSTID | RETRYCOUNT <i> | LASTID <id>
+XCLAIM <x> <g> <c> 0 <entry> <entry> | IDLE 999999999 | TIME 1000
+XAUTOCLAIM <x> <g> <c> <idle> <bound> | COUNT <n> | JUSTID
 DEL <x>
 RENAME <l> <l>
 RENAMENX <z> <z>
@@ -227,9 +249,12 @@ def _draw_word(kind: str, random: Random) -> str:
     return str(number * (1000 if unit == "ms" else 1))
 
 
-def draw_command(random: Random) -> list[bytes]:
-    """One command in six has a wrong, a missing or an extra word, unless it begins with `!`."""
-    template = random.choice(_COMMANDS)
+def draw_command(random: Random, topic: str = "") -> list[bytes]:
+    """Draws one of the commands whose template matches the regular expression `topic`.
+
+    One command in six has a wrong, a missing or an extra word, unless it begins with `!`.
+    """
+    template = random.choice([each for each in _COMMANDS if re.match(topic, each)])
     first, *others = template.split("|")
     parts = [first, *(part for part in others if part[0] == "!" or random.random() < 0.5)]
     words = [

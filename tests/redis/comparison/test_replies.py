@@ -6,7 +6,9 @@ KVSTORE_REDIS_SEEDS=N runs N seeds.
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Iterator
+from itertools import pairwise
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -28,6 +30,9 @@ IN_SCRIPT = [b"EVAL", b"return redis.pcall(unpack(ARGV))", b"0"]
 SAMPLING = {b"SPOP", b"SRANDMEMBER", b"HRANDFIELD", b"ZRANDMEMBER"}
 UNORDERED = {b"SMEMBERS", b"SUNION", b"SINTER", b"SDIFF", b"KEYS"}
 CLOCKS_PER_S = {b"TTL": 1, b"EXPIRETIME": 1, b"PTTL": 1000, b"PEXPIRETIME": 1000}
+HOUR_MS = 3_600_000
+TOPICS = {"all": "", "streams": "X|DEL <x>"}
+"""Commands that need many steps to reach their interesting states also get runs of their own."""
 
 
 def in_memory() -> ClientFactory:
@@ -46,15 +51,15 @@ def has_one_valid_reply(words: Words) -> bool:
     return True
 
 
-def draw(random: Random) -> Words:
-    while not has_one_valid_reply(words := draw_command(random)):
+def draw(random: Random, topic: str) -> Words:
+    while not has_one_valid_reply(words := draw_command(random, topic)):
         pass
     return words
 
 
-def requests(random: Random) -> Iterator[Words]:
+def requests(random: Random, topic: str) -> Iterator[Words]:
     """One step: a command, a script or a transaction. Commands that may block get a transaction."""
-    words, form = draw(random), random.random()
+    words, form = draw(random, topic), random.random()
     may_block = words[0].startswith((b"BL", b"BR", b"BZ", b"XREAD"))
     if form < 0.1:
         yield IN_SCRIPT + words
@@ -67,7 +72,7 @@ def requests(random: Random) -> Iterator[Words]:
         yield [b"MULTI"]
         yield words
         for _ in range(random.randrange(4)):
-            yield random.choice([[], [], IN_SCRIPT]) + draw(random)
+            yield random.choice([[], [], IN_SCRIPT]) + draw(random, topic)
         yield [b"EXEC" if random.random() < 0.9 else b"DISCARD"]
 
 
@@ -76,6 +81,8 @@ def comparable(words: Words, reply: Any, *, is_expected: bool) -> Any:
     name = words[len(IN_SCRIPT)] if words[0] == b"EVAL" else words[0]
     if name in CLOCKS_PER_S and reply[0] == ":" and (number := int(reply[1:])) > 0:
         return pytest.approx(number, abs=1000 * CLOCKS_PER_S[name]) if is_expected else number
+    if words[0] == b"EVAL" and b"BLOCK" in words and reply[:4] == "-ERR":
+        return "-ERR"  # a malformed command may be refused for either reason
     if not isinstance(reply, list):
         return reply
     if name in UNORDERED:
@@ -85,8 +92,20 @@ def comparable(words: Words, reply: Any, *, is_expected: bool) -> Any:
         return [*reply[:2], sorted(items[at : at + width] for at in range(0, len(items), width))]
     if name == b"XINFO" and b"radix-tree-keys" in reply:
         at = reply.index(b"radix-tree-keys")
-        return reply[:at] + reply[at + 4 :]
-    return reply
+        reply = reply[:at] + reply[at + 4 :]
+    if name == b"XPENDING" and len(reply) > 1 and isinstance(reply[1], list):
+        return [[*row[:3], int(row[3][1:]) > HOUR_MS, row[4]] for row in reply[1:]]
+    return without_times(reply) if name == b"XINFO" else reply
+
+
+def without_times(reply: Any) -> Any:
+    """Removes the idle times and the recent Unix times from a reply of XINFO."""
+    if not isinstance(reply, list):
+        return "a time" if re.fullmatch(r":\d{13}", str(reply)) else reply
+    return [
+        reply[0],
+        *(None if last == b"idle" else without_times(each) for last, each in pairwise(reply)),
+    ]
 
 
 def of_step(step: list[Words], replies: list[Any], *, is_expected: bool) -> list[Any]:
@@ -97,7 +116,9 @@ def of_step(step: list[Words], replies: list[Any], *, is_expected: bool) -> list
     return [(words, comparable(words, each, is_expected=is_expected)) for words, each in pairs]
 
 
-async def compare(redis_port: int, connect: ClientFactory, seed: int, steps: int) -> None:
+async def compare(
+    redis_port: int, connect: ClientFactory, seed: int, steps: int, topic: str = ""
+) -> None:
     random, protocol = Random(seed), 2 + seed % 2
     async with (
         gateway_port(connect) as port,
@@ -105,21 +126,22 @@ async def compare(redis_port: int, connect: ClientFactory, seed: int, steps: int
         connected(redis_port, protocol) as theirs,
     ):
         for _ in range(steps):
-            step = list(requests(random))
+            step = list(requests(random, topic))
             found = of_step(step, [await ours(*each) for each in step], is_expected=False)
             assert found == of_step(step, [await theirs(*each) for each in step], is_expected=True)
 
 
+@pytest.mark.parametrize("topic", TOPICS)
 @pytest.mark.parametrize("seed", range(SEEDS))
 async def test_random_requests_get_the_same_replies_as_from_redis(
-    redis_port: int, seed: int, monkeypatch: pytest.MonkeyPatch
+    redis_port: int, seed: int, topic: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     if seed % 4 >= 2:  # small collections become deep trees
         monkeypatch.setattr(node, "PAGE_BYTES", 256)
         monkeypatch.setattr(tree, "PAGE_BYTES", 256)
         monkeypatch.setattr(tree, "ROOT_BYTES", 300)
         monkeypatch.setattr(pages, "COMMIT_PAGES_MAX", 6)
-    await compare(redis_port, in_memory(), seed, 1000)
+    await compare(redis_port, in_memory(), seed, 1000, TOPICS[topic])
 
 
 async def test_random_requests_on_real_nodes_get_the_same_replies_as_from_redis(

@@ -1,0 +1,1 @@
+"""The consumer groups of streams: how they are stored, and their commands."""
