@@ -32,7 +32,7 @@ try:
     import pyarrow.parquet as pq
 except ImportError as missing:
     raise ConfigurationError(
-        f"Parquet needs pyarrow: in the checkout, run pip install '.[parquet]' ({missing})"
+        f"Parquet needs kvstore's extra `parquet`: pip install pyarrow ({missing})"
     ) from missing
 
 _READ_ROWS: Final = 64
@@ -71,13 +71,26 @@ def parquet_rows(
             for batch in table.iter_batches(_READ_ROWS, use_threads=False):
                 if any(batch[at].null_count for at in value_columns):
                     warn("some values are null, and are stored as the text null")
-                for cells in zip(*map(_json_values, batch.columns), strict=True):
+                for cells in _json_rows(batch, number + 1):
                     number += 1
                     yield number, dict(zip(names, cells, strict=True))
         except (pa.ArrowException, OSError, *DECOMPRESSION_ERRORS) as problem:
             if getattr(problem, "errno", None):  # from the system, not about the file's contents
                 raise
             raise LineError(number + 1, f"cannot be read as Parquet: {problem}") from problem
+
+
+def _json_rows(batch: Any, first: int) -> Iterator[tuple[object, ...]]:
+    """Yields the cells of each row of `batch`, whose first row has the number `first`."""
+    try:
+        columns = [_json_values(column) for column in batch.columns]
+    except ValueError as problem:
+        if len(batch) == 1:
+            raise LineError(first, f"a cell cannot be read: {problem}") from problem
+        for offset in range(len(batch)):  # to yield the rows before the wrong one, and name it
+            yield from _json_rows(batch.slice(offset, 1), first + offset)
+    else:
+        yield from zip(*columns, strict=True)
 
 
 def _json_values(column: Any) -> list[object]:
@@ -90,10 +103,30 @@ def _json_values(column: Any) -> list[object]:
     if pa.types.is_duration(kind):
         column = column.cast(pa.duration("us"), safe=False)
     elif pa.types.is_temporal(kind):  # Python's types have no nanoseconds, and end in 9999
-        column = column.cast(pa.string())
+        return _time_values(column)
     elif pa.types.is_float32(kind):  # as text, 0.1 does not turn into 0.10000000149
         column = column.cast(pa.string()).cast(pa.float64())
     return [_json_scalar(value) for value in column.to_pylist()]
+
+
+def _time_values(column: Any) -> list[object]:
+    """Converts dates or times to text. Raises ValueError if Arrow cannot format one."""
+    kind = column.type
+    texts = column.cast(pa.string()).to_pylist()
+    # With a time zone, a year that is out of range wraps around. Without one, the text says so.
+    plain = column.view(pa.timestamp(kind.unit)) if pa.types.is_timestamp(kind) else column
+    numbers = column.view(pa.int32() if kind.bit_width == 32 else pa.int64()).to_pylist()
+    infinite = (1 << kind.bit_width - 1) - 1  # as in DuckDB and PostgreSQL
+    for at, text in enumerate(plain.cast(pa.string()).to_pylist()):
+        if text and abs(numbers[at]) >= infinite:
+            texts[at] = _infinity(numbers[at])
+        elif text and text.startswith("<value out of range"):
+            raise ValueError("the date is out of range; convert its column to text")
+    return list(texts)
+
+
+def _infinity(sign: float) -> str:
+    return "infinity" if sign > 0 else "-infinity"
 
 
 def _nested_values(column: Any) -> list[object]:
@@ -115,17 +148,15 @@ def _json_member(pair: dict[str, object]) -> tuple[str, object]:
 
 def _json_scalar(value: object) -> object:
     match value:
-        case str() | int() | None:
-            return value
         case bytes():
             return to_json(value)
-        case float():
-            return value if math.isfinite(value) else None
+        case float() if not math.isfinite(value):  # JSON has no such numbers
+            return None if math.isnan(value) else _infinity(value)
         case Decimal():
             return ExactNumber(f"{value:f}")
         case timedelta():
             return f"{value.total_seconds()}s"
-    return str(value)
+    return value if isinstance(value, int | float | None) else str(value)
 
 
 # --- writing

@@ -107,6 +107,10 @@ def test_files_of_duckdb_and_polars_are_read_with_any_compression(path, codec):
         ("0.1::FLOAT", "0.1"),
         ("'NaN'::DOUBLE", "null"),
         ("12345678901234567890.10::DECIMAL(30, 2)", "12345678901234567890.10"),
+        ("'-inf'::DOUBLE", "-infinity"),
+        ("'infinity'::TIMESTAMP", "infinity"),
+        ("'infinity'::TIMESTAMPTZ", "infinity"),
+        ("'-infinity'::DATE", "-infinity"),
         ("true", "true"),
         ("DATE '2026-12-26'", "2026-12-26"),
         ("TIMESTAMP_NS '2026-12-26 14:02:59.123456789'", "2026-12-26 14:02:59.123456789"),
@@ -143,6 +147,24 @@ def test_a_null_value_gets_a_warning_and_a_null_key_names_its_row(path, capsys):
     assert "stored as the text null" in capsys.readouterr().err
 
 
+@pytest.mark.parametrize(
+    "cells",
+    [
+        pyarrow.array([0, 1 << 30], pyarrow.date32()),
+        pyarrow.array([0, 1 << 62], pyarrow.timestamp("us", "UTC")),
+        pyarrow.array([b"a", b"\xff"]).view(pyarrow.string()),
+    ],
+    ids=["date", "timestamp", "text"],
+)
+def test_an_unreadable_cell_ends_the_import_at_its_row(path, cells):
+    pyarrow.parquet.write_table(pyarrow.table({"key": ["a", "b"], "value": cells}), path)
+    with InputFile(path) as file:
+        rows = read_rows(file)
+        assert next(rows).key == b"a"
+        with pytest.raises(ConfigurationError, match="row 2: a cell cannot be read"):
+            next(rows)
+
+
 def test_a_file_is_recognized_by_its_contents_even_if_compressed(path):
     write(path, BINARY)
     path.with_name("part-0").write_bytes(gzip.compress(path.read_bytes()))
@@ -168,7 +190,7 @@ def test_options_for_text_are_refused(path):
 def test_without_pyarrow_the_error_names_the_extra(path, monkeypatch):
     monkeypatch.delitem(sys.modules, row_parquet.__name__)
     monkeypatch.setitem(sys.modules, "pyarrow", None)
-    with pytest.raises(ConfigurationError, match=r"pip install '\.\[parquet\]'"):
+    with pytest.raises(ConfigurationError, match="extra `parquet`: pip install pyarrow"):
         write(path, TEXT)
     assert not list(path.parent.iterdir())
 
