@@ -94,6 +94,8 @@ def _records(
         from kvstore.cli.files.row_parquet import parquet_rows  # noqa: PLC0415 - optional
 
         return parquet_rows(file, mapper, warn)
+    if not start and not layout.dump:  # some programs print nothing for a table without rows
+        warn("there is no data; check whether the program that writes it has failed")
     text = file.text(encoding, "surrogateescape")
     # A JSON object may share its line with others, or span many lines.
     chunk_max = _CHUNK_CHARACTERS if kind.is_json else row_cells.ROW_CHARACTERS_MAX + 1

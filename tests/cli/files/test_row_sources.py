@@ -340,3 +340,11 @@ def test_a_second_header_in_another_order_is_refused(tmp_path: Path) -> None:
     assert "line 3: a second header" in refusal(
         tmp_path / "a.csv", "key,value\na,1\nvalue,key\n2,b"
     )
+
+
+@pytest.mark.parametrize("name", ["a", "a.csv", "a.json", "a.jsonl"])
+def test_an_empty_file_gets_a_warning(
+    tmp_path: Path, name: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert read(tmp_path / name, "") == {}
+    assert "there is no data" in capsys.readouterr().err
