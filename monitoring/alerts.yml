@@ -1,6 +1,7 @@
 # Alerts for Prometheus. docs/operating.md says for each what to do.
 #
-# severity critical: clients notice, or will soon. warning: look at it within a day.
+# severity critical: clients notice, or will soon, or a disaster would lose data.
+# warning: look at it within a day.
 groups:
   - name: kvstore
     rules:
@@ -112,3 +113,66 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "Node {{ $labels.instance }} will soon refuse new clients."
+
+  - name: kvstore-copies
+    rules:
+      - alert: KvstoreMirrorDown
+        # The second part covers a target that has vanished, such as a pod that cannot be scheduled.
+        expr: >-
+          up{job="kvstore-mirror"} == 0
+          or (
+            max by (job, namespace, service) (max_over_time(up{job="kvstore-mirror"}[6h]))
+            unless max by (job, namespace, service) (up{job="kvstore-mirror"})
+          )
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The mirror is down, so the standby gets no writes."
+
+      - alert: KvstoreMirrorLags
+        expr: kvstore_mirror_lag_seconds > 60 unless kvstore_mirror_consistent == 0
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The standby of mirror {{ $labels.instance }} is {{ $value | humanizeDuration }} behind."
+
+      - alert: KvstoreStandbyIncomplete
+        expr: kvstore_mirror_consistent == 0
+        for: 30m
+        labels: {severity: critical}
+        annotations:
+          summary: "Mirror {{ $labels.instance }} has not finished its full copy."
+
+      - alert: KvstoreMirrorFails
+        expr: rate(kvstore_mirror_failures_total[5m]) > 0
+        for: 20m
+        labels: {severity: warning}
+        annotations:
+          summary: "Mirror {{ $labels.instance }} fails again and again."
+
+      - alert: KvstoreBackupDown
+        # The second part covers a target that has vanished, such as a pod that cannot be scheduled.
+        expr: >-
+          up{job="kvstore-backup"} == 0
+          or (
+            max by (job, namespace, service) (max_over_time(up{job="kvstore-backup"}[6h]))
+            unless max by (job, namespace, service) (up{job="kvstore-backup"})
+          )
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The continuous backup is down."
+
+      - alert: KvstoreBackupOld
+        expr: kvstore_backup_age_seconds > 300
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "The continuous backup of {{ $labels.instance }} is {{ $value | humanizeDuration }} old."
+
+      - alert: KvstoreBackupFails
+        expr: rate(kvstore_backup_failures_total[5m]) > 0
+        for: 20m
+        labels: {severity: warning}
+        annotations:
+          summary: "The continuous backup of {{ $labels.instance }} fails again and again."

@@ -58,3 +58,80 @@ tests:
           - exp_labels: {severity: critical, instance: n1, reason: queue_full}
             exp_annotations:
               summary: "Node n1 refuses 10 requests a second: queue_full."
+
+  - name: a mirror that has exited, and a backup whose pod was replaced and later vanished
+    interval: 1m
+    input_series:
+      - series: up{job="kvstore-mirror", instance="m"}
+        values: 1 1 0x40
+      - series: up{job="kvstore-backup", instance="old", namespace="shop"}
+        values: 1 1 stale
+      - series: up{job="kvstore-backup", instance="new", namespace="shop"}
+        values: _ _ 1x18 stale
+    alert_rule_test:
+      - {alertname: KvstoreMirrorDown, eval_time: 4m}
+      - alertname: KvstoreMirrorDown
+        eval_time: 8m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: kvstore-mirror, instance: m}
+            exp_annotations: {summary: "The mirror is down, so the standby gets no writes."}
+      - {alertname: KvstoreNodeDown, eval_time: 8m}
+      - {alertname: KvstoreBackupDown, eval_time: 19m}
+      - alertname: KvstoreBackupDown
+        eval_time: 30m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: kvstore-backup, namespace: shop}
+            exp_annotations: {summary: "The continuous backup is down."}
+
+  - name: a mirror that has stalled, and one whose full copy does not end
+    interval: 1m
+    input_series:
+      - series: kvstore_mirror_lag_seconds{instance="stalled"}
+        values: 0+60x40
+      - series: kvstore_mirror_consistent{instance="stalled"}
+        values: 1x40
+      - series: kvstore_mirror_failures_total{instance="stalled"}
+        values: 0+10x40
+      - series: kvstore_mirror_lag_seconds{instance="copying"}
+        values: 0+60x40
+      - series: kvstore_mirror_consistent{instance="copying"}
+        values: 0x40
+      - series: kvstore_mirror_failures_total{instance="copying"}
+        values: 0 0 1x38
+    alert_rule_test:
+      - alertname: KvstoreMirrorLags
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: stalled}
+            exp_annotations: {summary: "The standby of mirror stalled is 10m 0s behind."}
+      - {alertname: KvstoreStandbyIncomplete, eval_time: 20m}
+      - alertname: KvstoreStandbyIncomplete
+        eval_time: 35m
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: copying}
+            exp_annotations: {summary: "Mirror copying has not finished its full copy."}
+      - alertname: KvstoreMirrorFails
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: stalled}
+            exp_annotations: {summary: "Mirror stalled fails again and again."}
+
+  - name: a continuous backup that cannot write
+    interval: 1m
+    input_series:
+      - series: kvstore_backup_age_seconds{instance="b"}
+        values: 0+60x30
+      - series: kvstore_backup_failures_total{instance="b"}
+        values: 0+10x30
+    alert_rule_test:
+      - {alertname: KvstoreBackupOld, eval_time: 8m}
+      - alertname: KvstoreBackupOld
+        eval_time: 12m
+        exp_alerts:
+          - exp_labels: {severity: critical, instance: b}
+            exp_annotations: {summary: "The continuous backup of b is 12m 0s old."}
+      - alertname: KvstoreBackupFails
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: b}
+            exp_annotations: {summary: "The continuous backup of b fails again and again."}

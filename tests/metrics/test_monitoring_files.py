@@ -12,6 +12,7 @@ import pytest
 
 from kvstore.metrics.catalogue import FAMILIES
 from kvstore.metrics.families import MetricFamily
+from kvstore.metrics.services import BackupMetrics, MirrorMetrics
 from kvstore.system.exposition import MetricKind
 
 ROOT = Path(__file__).parents[2]
@@ -29,6 +30,9 @@ def names_of(family: MetricFamily) -> set[str]:
 
 
 KNOWN = {name for each in FAMILIES.values() for family in each for name in names_of(family)}
+KNOWN |= {
+    each.name for kind in (MirrorMetrics, BackupMetrics) for each in kind.descriptions().values()
+}
 
 
 @pytest.mark.parametrize("file", ["alerts.yml", "grafana-dashboard.json"])
