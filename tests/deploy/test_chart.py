@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import shlex
 import shutil
 import subprocess
@@ -31,11 +32,24 @@ EVERYTHING = {
     "redis": {"enabled": True, "tlsSecretName": "redis-certs", "extraArgs": ["--prefix=app/"]},
     "serviceMonitor": {"enabled": True},
     "backup": {"enabled": True, "claimName": "backups", "tokenSecretName": "token"},
+    "continuousBackup": {"enabled": True, "claimName": "archive", "tokenSecretName": "token"},
+    "mirror": {
+        "enabled": True,
+        "source": {
+            "endpoints": "a:1,b:1",
+            "tlsSecretName": "their-ca",
+            "tokenSecretName": "theirs",
+        },
+        "target": {"tokenSecretName": "ours"},
+        "extraArgs": ["--prefix=app/"],
+    },
     "settings": {"history_bytes": 1_000_000_000, "log-json": True, "replace_after": 90.5},
     "podLabels": {"app.kubernetes.io/part-of": "shop"},
     "persistence": {"size": "1.5Ti"},
     "resources": {"requests": {"memory": "500M"}, "limits": {"memory": 2_000_000_000}},
 }
+MIRROR = {"enabled": True, "target": {"endpoints": "standby:7001"}}
+TO_S3 = {"enabled": True, "url": "s3://backups/shop", "credentialsSecretName": "aws"}
 
 pytestmark = pytest.mark.skipif(HELM is None, reason="needs helm: see tests/install_programs.sh")
 
@@ -142,7 +156,7 @@ def test_all_pods_are_restricted_and_only_nodes_and_admins_get_the_key(
     everything: Manifests,
 ) -> None:
     templates = pod_templates(everything)
-    assert len(templates) == 4
+    assert len(templates) == 6
     for template in templates.values():
         (container,) = template["spec"]["containers"]
         assert template["spec"]["securityContext"]["runAsNonRoot"]
@@ -159,9 +173,14 @@ def test_services_select_only_their_own_pods(everything: Manifests) -> None:
 
     assert selected_by("kvstore") == selected_by("kvstore-nodes") == {"StatefulSet/kvstore"}
     assert selected_by("kvstore-redis") == {"Deployment/kvstore-redis"}
+    assert selected_by("kvstore-mirror") == {"Deployment/kvstore-mirror"}
+    assert selected_by("kvstore-archive") == {"Deployment/kvstore-archive"}
 
 
-@pytest.mark.parametrize(("monitor", "service"), [("node", "nodes"), ("redis", "redis")])
+@pytest.mark.parametrize(
+    ("monitor", "service"),
+    [("node", "nodes"), ("redis", "redis"), ("mirror", "mirror"), ("archive", "archive")],
+)
 def test_prometheus_scrapes_each_pod_once(
     everything: Manifests, monitor: str, service: str
 ) -> None:
@@ -172,6 +191,93 @@ def test_prometheus_scrapes_each_pod_once(
         for name, each in services.items()
         if selector.items() <= each["metadata"]["labels"].items()
     ] == [f"Service/kvstore-{service}"]
+
+
+def container_of(manifests: Manifests, deployment: str) -> Any:
+    (container,) = pod_templates(manifests)[f"Deployment/{deployment}"]["spec"]["containers"]
+    return container
+
+
+def secret_behind(manifests: Manifests, deployment: str, option: str) -> str:
+    """Returns the name of the Secret that provides the file which `option` names."""
+    container = container_of(manifests, deployment)
+    (path,) = [Path(e.partition("=")[2]) for e in container["args"] if e.startswith(f"{option}=")]
+    (mount,) = [e for e in container["volumeMounts"] if e["mountPath"] == str(path.parent)]
+    volumes = pod_templates(manifests)[f"Deployment/{deployment}"]["spec"]["volumes"]
+    (volume,) = [each for each in volumes if each["name"] == mount["name"]]
+    secrets = [each["secret"] for each in volume["projected"]["sources"]]
+    return next(each["name"] for each in secrets if each["items"][0]["path"] == path.name)
+
+
+@pytest.mark.parametrize(
+    ("deployment", "option", "secret"),
+    [
+        ("kvstore-mirror", "--tls-ca", "their-ca"),
+        ("kvstore-mirror", "--token-file", "theirs"),
+        ("kvstore-mirror", "--to-tls-ca", "certs"),
+        ("kvstore-mirror", "--to-token-file", "ours"),
+        ("kvstore-archive", "--tls-ca", "certs"),
+        ("kvstore-archive", "--token-file", "token"),
+    ],
+)
+def test_each_cluster_gets_its_own_credentials(
+    everything: Manifests, deployment: str, option: str, secret: str
+) -> None:
+    assert secret_behind(everything, deployment, option) == secret
+
+
+@pytest.mark.parametrize(("name", "job"), [("mirror", "mirror"), ("archive", "backup")])
+def test_a_service_never_runs_twice_and_has_the_job_of_its_alerts(
+    everything: Manifests, name: str, job: str
+) -> None:
+    spec = everything[f"Deployment/kvstore-{name}"]["spec"]
+    assert (spec["replicas"], spec["strategy"]) == (1, {"type": "Recreate"})
+    (endpoint,) = everything[f"ServiceMonitor/kvstore-{name}"]["spec"]["endpoints"]
+    assert endpoint["relabelings"][0]["replacement"] == f"kvstore-{job}"
+    assert f'up{{job="kvstore-{job}"}}' in (ROOT / "monitoring" / "alerts.yml").read_text()
+
+
+def test_a_backup_to_object_storage_gets_its_credentials_from_a_secret() -> None:
+    container = container_of(render({"continuousBackup": TO_S3}), "kvstore-archive")
+    assert container["args"][:3] == ["backup", "--continuous", "s3://backups/shop"]
+    assert container["envFrom"] == [{"secretRef": {"name": "aws"}}]
+
+
+def start_mirror(manifests: Manifests, folder: Path, script: str) -> subprocess.Popen[str]:
+    """Starts the mirror's container command, with `script` in place of kvstore."""
+    (folder / "kvstore").write_text(f"#!/bin/sh\n{script}\n")
+    (folder / "kvstore").chmod(0o755)
+    container = container_of(manifests, "kvstore-mirror")
+    # Kubernetes would expand $(NAME), and reduce $$ to $.
+    assert not re.search(r"\$[$(]", "".join(container["command"]))
+    environment = {"PATH": f"{folder}:{os.environ['PATH']}", "TMPDIR": str(folder)}
+    words = container["command"] + container["args"]
+    return subprocess.Popen(words, env=environment, stdout=subprocess.PIPE, text=True)
+
+
+@pytest.mark.parametrize(("code", "runs_again"), [(3, True), (6, False)])
+def test_a_restart_does_not_revive_a_mirror_that_was_superseded(
+    everything: Manifests, tmp_path: Path, code: int, runs_again: bool
+) -> None:
+    for runs in (True, runs_again):
+        with start_mirror(everything, tmp_path, f"echo $1; exit {code}") as container:
+            assert container.communicate()[0] == "mirror\n" * runs
+        assert container.returncode == code
+
+
+def test_sigterm_reaches_the_mirror(everything: Manifests, tmp_path: Path) -> None:
+    script = "trap 'echo stopped; exit 0' TERM; echo running; while sleep 0.05; do :; done"
+    with start_mirror(everything, tmp_path, script) as container:
+        assert container.stdout.readline() == "running\n"
+        container.terminate()
+        assert container.stdout.read() == "stopped\n"
+    assert container.returncode == 0
+
+
+def test_values_of_0_3_0_work_without_the_newer_defaults(default: Manifests) -> None:
+    reused = {"mirror": None, "continuousBackup": None}  # as after `helm upgrade --reuse-values`
+    assert render(reused) == default
+    assert "ServiceMonitor/kvstore-node" in render({**EVERYTHING, **reused})
 
 
 def test_prefixes_reach_the_command_unchanged(everything: Manifests) -> None:
@@ -195,6 +301,14 @@ def test_the_longest_release_name_gives_names_that_kubernetes_accepts() -> None:
         ({"auth": {"enabled": True}}, "needs tls.secretName"),
         ({"backup": {"enabled": True}}, "needs backup.claimName"),
         ({**EVERYTHING, "backup": {"enabled": True, "claimName": "b"}}, "backup.tokenSecretName"),
+        ({"mirror": {"enabled": True}}, "needs the other cluster"),
+        ({**EVERYTHING, "mirror": MIRROR}, "needs mirror.source.tokenSecretName"),
+        ({"mirror": {**MIRROR, "source": {"tokenSecretName": "t"}}}, "needs TLS"),
+        ({"mirror": {**MIRROR, "extraArgs": ["--overwrite"]}}, "once by hand"),
+        ({"continuousBackup": {"enabled": True}}, "needs either"),
+        ({"continuousBackup": {"keep": 7}}, "keep"),
+        ({"continuousBackup": {"url": "/backups"}}, "url"),
+        ({**EVERYTHING, "continuousBackup": TO_S3}, "continuousBackup.tokenSecretName"),
         ({"replicas": 5}, "replicas"),
         ({"settings": {"replicas": 5}}, "use the value replicationFactor"),
         ({"settings": {"data-dir": "/data"}}, "sets settings.data-dir itself"),

@@ -1,37 +1,52 @@
-"""systemd accepts the unit, and a node accepts the example settings."""
+"""systemd accepts the units, and the commands accept the example settings."""
 
 from __future__ import annotations
 
+import re
 import shutil
 import subprocess
 from pathlib import Path
 
 import pytest
 
+from kvstore.cli.exits import ExitCode
 from kvstore.node.settings.settings_sources import load_settings
 
 FOLDER = Path(__file__).parents[2] / "deploy" / "systemd"
-UNIT = str(FOLDER / "kvstore.service")
+UNITS = ["kvstore.service", "kvstore-mirror.service", "kvstore-backup.service"]
 
 needs_systemd = pytest.mark.skipif(not shutil.which("systemd-analyze"), reason="needs systemd")
 
 
-def analyze(*arguments: str) -> subprocess.CompletedProcess[str]:
-    command = ["systemd-analyze", *arguments, UNIT]
+def analyze(unit: str, *arguments: str) -> subprocess.CompletedProcess[str]:
+    command = ["systemd-analyze", *arguments, str(FOLDER / unit)]
     return subprocess.run(command, capture_output=True, text=True, check=False)
 
 
+def assignments(name: str) -> dict[str, str]:
+    return dict(re.findall(r"^(\w+)=(.*)", (FOLDER / name).read_text(), re.MULTILINE))
+
+
 @needs_systemd
-def test_systemd_accepts_every_line() -> None:
-    verified = analyze("verify")
+@pytest.mark.parametrize("unit", UNITS)
+def test_systemd_accepts_every_line(unit: str) -> None:
+    verified = analyze(unit, "verify")
     assert verified.returncode == 0, verified.stderr
-    assert "kvstore.service" not in verified.stderr
+    assert unit not in verified.stderr
 
 
 @needs_systemd
-def test_the_unit_is_hardened() -> None:
-    rated = analyze("security", "--offline=true", "--threshold=25")
+@pytest.mark.parametrize("unit", UNITS)
+def test_the_unit_is_hardened(unit: str) -> None:
+    rated = analyze(unit, "security", "--offline=true", "--threshold=25")
     assert rated.returncode == 0, rated.stdout + rated.stderr
+
+
+def test_a_mirror_is_restarted_unless_it_was_refused_or_superseded() -> None:
+    unit = assignments("kvstore-mirror.service")
+    assert unit["Restart"] == "always"
+    final = {ExitCode(int(code)) for code in unit["RestartPreventExitStatus"].split()}
+    assert final == {ExitCode.USAGE, ExitCode.REFUSED, ExitCode.CONDITION}
 
 
 def test_the_example_settings_are_valid() -> None:

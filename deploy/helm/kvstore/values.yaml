@@ -109,6 +109,34 @@ backup:
   # With auth.enabled: a Secret whose key `token` belongs to a user who may read all keys.
   tokenSecretName: ""
 
+continuousBackup:
+  # Runs `kvstore backup --continuous`, for a restore to any second.
+  enabled: false
+  # Where the files go: either an existing PersistentVolumeClaim, or s3://BUCKET/PREFIX.
+  claimName: ""
+  url: ""
+  # For url: a Secret whose keys become variables, such as AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY
+  # and AWS_ENDPOINT_URL.
+  credentialsSecretName: ""
+  interval: 1s
+  keep: 7d
+  # With auth.enabled: a Secret whose key `token` belongs to a user who may read all keys.
+  tokenSecretName: ""
+  resources:
+    requests: {cpu: 100m, memory: 256Mi}
+
+mirror:
+  # Runs `kvstore mirror`. Enable it in one release only, preferably the standby's.
+  enabled: false
+  # The side without endpoints is this release, and uses its CA. tlsSecretName names a Secret with
+  # ca.crt, and tokenSecretName one with the key `token`.
+  source: {endpoints: "", tlsSecretName: "", tokenSecretName: ""}
+  target: {endpoints: "", tlsSecretName: "", tokenSecretName: ""}
+  # Such as --prefix=app/.
+  extraArgs: []
+  resources:
+    requests: {cpu: 100m, memory: 256Mi}
+
 # For the pods that drain nodes, create users and make backups.
 jobs:
   resources:

@@ -41,7 +41,7 @@
 {{- end -}}
 
 {{- $sizes := dict "persistence.size" .Values.persistence.size -}}
-{{- range $path, $resources := dict "resources" .Values.resources "redis.resources" .Values.redis.resources "jobs.resources" .Values.jobs.resources -}}
+{{- range $path, $resources := dict "resources" .Values.resources "redis.resources" .Values.redis.resources "jobs.resources" .Values.jobs.resources "mirror.resources" (.Values.mirror).resources "continuousBackup.resources" (.Values.continuousBackup).resources -}}
 {{- range $kind, $amounts := $resources -}}
 {{- if kindIs "map" $amounts -}}
 {{- range $resource, $size := pick $amounts "memory" "ephemeral-storage" -}}

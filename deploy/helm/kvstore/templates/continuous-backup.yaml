@@ -1,0 +1,41 @@
+{{- define "kvstore.continuousBackupContainer" -}}
+args:
+  - backup
+  - --continuous
+  - {{ .values.url | default (printf "/backups/%s" (include "kvstore.name" .root)) | quote }}
+  - --metrics-listen=0.0.0.0:7010
+  {{- range $option, $time := pick .values "interval" "keep" }}
+  - {{ printf "--%s=%s" $option $time | quote }}
+  {{- end }}
+  {{- include "kvstore.clusterArgs" .source | nindent 2 }}
+{{- with .values.credentialsSecretName }}
+envFrom:
+  - secretRef: {name: {{ . | quote }}}
+{{- end }}
+volumeMounts:
+  - {name: tmp, mountPath: /tmp}
+  {{- include "kvstore.clusterMount" .source | nindent 2 }}
+  {{- if .values.claimName }}
+  - {name: backups, mountPath: /backups}
+  {{- end }}
+{{- end }}
+
+{{- /* After `helm upgrade --reuse-values` from 0.3.0, the defaults of these values are missing. */ -}}
+{{- $values := .Values.continuousBackup | default dict -}}
+{{- if $values.enabled -}}
+
+{{- if eq (not $values.claimName) (not $values.url) -}}
+{{- fail "continuousBackup.enabled needs either continuousBackup.claimName or continuousBackup.url" -}}
+{{- end -}}
+{{- if and .Values.auth.enabled (not $values.tokenSecretName) -}}
+{{- fail "with auth.enabled, continuousBackup.tokenSecretName must name a Secret whose key `token` belongs to a user who may read all keys" -}}
+{{- end -}}
+
+{{- $source := list "source" (include "kvstore.cluster" (list . $values) | fromYaml) -}}
+{{- $container := include "kvstore.continuousBackupContainer" (dict "root" . "values" $values "source" $source) -}}
+{{- $volumes := list "- {name: tmp, emptyDir: {}}" (include "kvstore.clusterVolume" $source) -}}
+{{- with $values.claimName -}}
+{{- $volumes = append $volumes (printf "- {name: backups, persistentVolumeClaim: {claimName: %q}}" .) -}}
+{{- end -}}
+{{ include "kvstore.singleService" (dict "root" . "name" "archive" "component" "continuous-backup" "values" $values "container" $container "volumes" (compact $volumes | join "\n")) }}
+{{- end }}
