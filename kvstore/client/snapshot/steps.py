@@ -10,6 +10,7 @@ import asyncio
 from collections.abc import Mapping
 from typing import Final
 
+from kvstore.client.dispatch.outcomes import gather_outcomes
 from kvstore.client.scan.range_ops import all_or_first_error
 from kvstore.client.snapshot.views import SnapshotViews
 from kvstore.client.transport.retry import AttemptFailure, RetryVerdict, classify_error
@@ -38,7 +39,7 @@ async def check_leaders(views: SnapshotViews, deadline_s: float) -> float:
     """
     checks = [_check_node(views, node, deadline_s) for node in views.partitions]
     waits_s: list[float] = []
-    for outcome in await asyncio.gather(*checks, return_exceptions=True):
+    for outcome in await gather_outcomes(checks):
         if isinstance(outcome, BaseException):
             raise outcome
         waits_s.append(outcome)

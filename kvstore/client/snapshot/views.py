@@ -15,6 +15,7 @@ from typing import Final
 
 from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.dispatch.lane import batch_request
+from kvstore.client.dispatch.outcomes import gather_outcomes
 from kvstore.client.transport.channel import BATCH
 from kvstore.client.transport.retry import AttemptFailure, RetryVerdict, backoff_s, classify_error
 from kvstore.cluster.ids import PartitionId
@@ -112,9 +113,7 @@ class SnapshotViews:
     async def _broadcast(self, step: pb.SnapshotStep, timeout_s: float) -> list[NodeInfo]:
         """Sends `step` to all nodes, and returns those that failed, which the next read reports."""
         sent = [self.send(node, step, timeout_s) for node in self.partitions]
-        outcomes = zip(
-            self.partitions, await asyncio.gather(*sent, return_exceptions=True), strict=True
-        )
+        outcomes = zip(self.partitions, await gather_outcomes(sent), strict=True)
         return [node for node, outcome in outcomes if isinstance(outcome, BaseException)]
 
     def keep_alive(self) -> None:

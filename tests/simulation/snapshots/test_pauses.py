@@ -118,6 +118,24 @@ def test_a_cancelled_snapshot_ends_its_pause_at_once(stage: Stage) -> None:
     assert not open_snapshots(stage)
 
 
+@pytest.mark.usefixtures("client_runs_steps")
+@pytest.mark.parametrize("step", [pb.SNAPSHOT_STEP_CHECK, pb.SNAPSHOT_STEP_CLOSE])
+def test_a_cancelled_snapshot_raises_the_cancellation_of_its_caller(
+    stage: Stage, step: pb.SnapshotStep
+) -> None:
+    """anyio recognizes its own timeouts by the message of the CancelledError."""
+    reader = stage.program()
+
+    async def message_of_cancellation() -> object:
+        with pytest.raises(asyncio.CancelledError) as cancellation:
+            await read_snapshot(reader.kv)
+        return cancellation.value.args
+
+    task = reader.start_until(message_of_cancellation(), at(step))
+    task.cancel("timeout")
+    assert stage.result(task) == ("timeout",)
+
+
 Snapshots = Callable[[Program, list[dict[str, str]]], Coroutine[Any, Any, None]]
 
 
