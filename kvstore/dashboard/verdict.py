@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from enum import StrEnum, unique
@@ -10,10 +11,12 @@ from typing import TYPE_CHECKING, Final
 
 from kvstore.cluster.errors import FROZEN_ADVICE
 from kvstore.cluster.ids import NodeId
+from kvstore.codec.text import to_cell
 from kvstore.dashboard.security import security_of
 
 if TYPE_CHECKING:
     from kvstore.client.admin.status import ClusterStatus
+    from kvstore.codec.read_only import ReadOnlyPrefix
 
 _NAMED_MAX: Final = 3
 _BEHIND_FROM_ENTRIES: Final = 2_000
@@ -124,6 +127,19 @@ def lagging_nodes(status: ClusterStatus) -> dict[NodeId, int]:
             if entries >= _BEHIND_FROM_ENTRIES:
                 found[name] = max(entries, found.get(name, 0))
     return found
+
+
+def describe_read_only(entry: ReadOnlyPrefix) -> str:
+    """Says which keys are read-only and why, and names the command that lifts the prefix."""
+    option = f" --prefix {shlex.quote(to_cell(entry.prefix))}" if entry.prefix else ""
+    return (
+        f"{_keys_of(entry)} are read-only: {entry.reason.removesuffix('.')}. To allow writes again:"
+        f" kvstore promote --force{option}"
+    )
+
+
+def _keys_of(entry: ReadOnlyPrefix) -> str:
+    return f"the keys with prefix {to_cell(entry.prefix)}" if entry.prefix else "all keys"
 
 
 def pluralize(number: int, one: str, many: str) -> str:
@@ -277,6 +293,9 @@ def _underreplication_warnings(status: ClusterStatus) -> Iterator[str]:
 
 def _notices(status: ClusterStatus) -> Iterator[tuple[str, str]]:
     """Yields the issues that need attention but do no harm yet, as a phrase and as a sentence."""
+    for each in status.read_only:
+        sentence = describe_read_only(each)
+        yield f"{_keys_of(each)} are read-only", f"{sentence[0].upper()}{sentence[1:]}"
     for node in status.nodes:
         for sentence in node.warnings or ():
             yield f"{node.node_id} has a warning", f"{node.node_id}: {sentence.removesuffix('.')}."

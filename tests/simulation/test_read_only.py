@@ -19,9 +19,11 @@ from kvstore import (
     OutcomeUnknown,
     PermissionDenied,
     Put,
+    ReadOnly,
     ScrubVerdict,
     Unavailable,
 )
+from kvstore.client.admin.backup import snapshot_events
 from kvstore.client.admin.read_only import (
     READ_ONLY,
     ReadOnlyPrefix,
@@ -32,12 +34,17 @@ from kvstore.client.admin.read_only import (
 from kvstore.client.dispatch.responses import RetryingLane
 from kvstore.client.transport.channel import BATCH
 from kvstore.cluster.levels import LEVEL
+from kvstore.codec.backup import decode_rows
 from kvstore.codec.command import OperationKind, kinds_of
 from kvstore.codec.read_only import PREFIXES_MAX, REASON_BYTES_MAX
-from kvstore.errors import ReadOnly
 from kvstore.generated.kvstore.v1 import admin_pb2, kv_pb2
 from kvstore.net.methods import Method
 from kvstore.net.status import CallFailed, Code
+from kvstore.proof.simulation.backups import simulated_backups
+from kvstore.proof.simulation.recovery.driver import ClusterDriver
+from kvstore.security.access import Role
+from tests.simulation.faults import test_recovery
+from tests.simulation.snapshots.test_views import make_users
 from tests.simulation.stage import Holds, Program, Stage, a_stage, key_in, replica_of
 
 KEYS = [key_in(partition, "app/") for partition in range(4)]
@@ -279,6 +286,69 @@ def test_a_prefix_survives_failovers_restarts_and_scrubs(stage: Stage, program: 
             program.run(program.kv.put(key, "2"))
     verdicts = {group.verdict for group in program.run(program.kv.scrub(timeout_s=30))}
     assert verdicts == {ScrubVerdict.AGREED}
+
+
+def test_a_prefix_moves_with_its_partitions(stage: Stage, program: Program) -> None:
+    program.run(freeze(program.kv))
+    joined = stage.cluster.add_node()
+    joined.start()
+    stage.wait(2.0)
+    stage.cluster.operator.drain(drained := stage.leader(0))
+    stage.until(lambda: replica_of(drained, 0) is None)
+    assert replica_of(joined, 0).state.read_only.entries == [APP]
+    assert program.run(program.kv.status()).read_only == (APP,)
+
+
+def test_read_only_keys_are_backed_up_without_the_prefix(stage: Stage, program: Program) -> None:
+    async def keys_in_backup(kv: AsyncClient) -> list[bytes]:
+        await freeze(kv, b"")
+        chunks = [each async for each in snapshot_events(kv._core) if isinstance(each, bytes)]
+        return [key for chunk in chunks for key in decode_rows(chunk)[0]]
+
+    with simulated_backups(stage.cluster, [program]):
+        assert program.run(keys_in_backup(program.kv)) == [key.encode() for key in KEYS]
+
+
+@test_recovery.staged
+def test_a_prefix_survives_a_recovery_and_can_then_be_lifted(driver: ClusterDriver) -> None:
+    kv = test_recovery.start_with_data(driver)
+    driver.run_in_app(lambda: freeze(kv))
+    driver.pass_time(1.0)
+    test_recovery.leave_n1_behind(driver)()
+    with pytest.raises(ReadOnly, match=REASON):
+        driver.run_in_app(lambda: kv.put(KEYS[0], "2"))
+    driver.run_in_app(lambda: lift_read_only(kv, APP.prefix))
+    driver.run_in_app(lambda: kv.put_many(dict.fromkeys(KEYS, "2")))
+
+
+def test_a_lock_under_the_prefix_is_lost_without_a_flood_of_renewals(program: Program) -> None:
+    async def hold(kv: AsyncClient) -> None:
+        lock = kv.lock("app/lock", ttl=3)
+        await lock.acquire()
+        await freeze(kv)
+        program.sent.clear()
+        await asyncio.sleep(6)
+        assert lock.is_lost
+        assert len(program.sent) < 50
+        with pytest.raises(ReadOnly):
+            await kv.lock("app/lock", ttl=3).acquire()
+
+    program.run(hold(program.kv))
+
+
+def test_users_may_change_only_prefixes_that_they_may_write_and_see_only_their_own() -> None:
+    with a_stage(auth="on") as stage:
+        roles = Role("app", write=(b"app/",)), Role("web", read=(b"app/1",), write=(b"web/",))
+        tokens = make_users(stage, *roles, Role("ops", is_admin=True))
+        app, web, ops = map(stage.program, tokens)
+        app.run(freeze(app.kv))
+        ops.run(freeze(ops.kv, b"web/1"))
+        for forbidden in (freeze(app.kv, b"app"), lift_read_only(app.kv, b"web/1")):
+            with pytest.raises(PermissionDenied, match="user app may not write all keys from"):
+                app.run(forbidden)
+        assert app.run(read_only_prefixes(app.kv)) == [APP]
+        assert app.run(app.kv.status()).read_only == (APP,)
+        assert len(web.run(read_only_prefixes(web.kv))) == 2
 
 
 def test_without_a_majority_nothing_is_reported_as_done(stage: Stage, program: Program) -> None:

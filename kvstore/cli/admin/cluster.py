@@ -30,7 +30,9 @@ from kvstore.cli.printing import (
 )
 from kvstore.cli.progress import progress
 from kvstore.cluster.errors import NO_MAJORITY_ADVICE, REJOINING
+from kvstore.codec.text import to_json
 from kvstore.dashboard.security import security_of
+from kvstore.dashboard.verdict import describe_read_only
 from kvstore.errors import ConfigurationError
 from kvstore.spelling.values import checked_address, split_list
 
@@ -104,6 +106,14 @@ def _print_status_json(status: ClusterStatus) -> None:
             "security": as_record(security_of(status)),
             "waiting": waiting_reasons(status.shape),
             "hot_spots": [hot_spot_record(each) for each in status.hot_spots],
+            "read_only": [
+                {
+                    "prefix": to_json(each.prefix),
+                    "owner": to_json(each.owner),
+                    "reason": each.reason,
+                }
+                for each in status.read_only
+            ],
             "nodes": [_node_record(node) for node in status.nodes],
             "meta": _group_record(status.meta),
             "partitions": [
@@ -147,6 +157,7 @@ def _notes(status: ClusterStatus) -> Iterator[str]:
         if node.open_transactions:
             count = node.open_transactions
             yield f"note: node {node.node_id}: {count} transactions hold keys (kvstore explain KEY)"
+    yield from (f"note: {describe_read_only(each)}" for each in status.read_only)
     if status.older_nodes:
         older = ", ".join(status.older_nodes)
         yield f"note: the upgrade is not complete; these nodes run an older release: {older}"

@@ -8,13 +8,15 @@ prefix of a derived client is not added.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from copy import deepcopy
 from functools import partial
 from itertools import count
 from typing import Any, Final
 
 from kvstore.client.admin.leaders import POLL_S, AdminCall
+from kvstore.client.admin.status import prefixes_from_wire
+from kvstore.client.dispatch.outcomes import gather_outcomes
 from kvstore.client.transport.retry import AttemptFailure
 from kvstore.client.view import ClientView
 from kvstore.cluster.levels import READ_ONLY_PREFIXES
@@ -67,12 +69,6 @@ async def read_only_prefixes(client: ClientView[Any]) -> list[ReadOnlyPrefix]:
     partitions disagree about its owner or reason.
     """
     return await _run(client, pb.ReadOnlyRequest()) or []
-
-
-def prefixes_from_wire(messages: Iterable[pb.ReadOnlyPrefix]) -> list[ReadOnlyPrefix]:
-    """Returns the distinct read-only prefixes in the responses of nodes, in order."""
-    distinct = {(each.prefix, each.owner, each.reason) for each in messages}
-    return [ReadOnlyPrefix(*each) for each in sorted(distinct)]
 
 
 def _one_line(reason: str) -> str:
@@ -178,5 +174,5 @@ class _ReadOnlyCall(AdminCall):
         finally:
             for each in calls:
                 each.cancel()
-            await asyncio.gather(*calls, return_exceptions=True)
             self._may_have_applied = bool(request.versions)
+            await gather_outcomes(calls)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, fields
 from typing import Final
 
@@ -22,6 +22,7 @@ from kvstore.cluster.ids import (
     partition_of,
 )
 from kvstore.cluster.partition.map import ClusterMap, NodeInfo
+from kvstore.codec.read_only import ReadOnlyPrefix
 from kvstore.generated.kvstore.v1 import admin_pb2
 from kvstore.net.status import CallFailed
 
@@ -203,6 +204,9 @@ class ClusterStatus:
     """The nodes that did not respond, although responding nodes still hear from them."""
     is_recovered: bool = False
     """Whether the cluster has ever been recovered with `kvstore recover`."""
+    read_only: tuple[ReadOnlyPrefix, ...] = ()
+    """The prefixes that are read-only in any partition whose leader responded, each with its
+    `prefix`, `owner` and `reason`."""
 
     @property
     def underreplicated(self) -> tuple[GroupStatus, ...]:
@@ -293,7 +297,14 @@ async def fetch_status(
         hot_spots,
         _slow_nodes(nodes, received),
         is_recovered=cluster_map.recovery_index > 0,
+        read_only=tuple(prefixes_from_wire(each for one in received for each in one.read_only)),
     )
+
+
+def prefixes_from_wire(messages: Iterable[admin_pb2.ReadOnlyPrefix]) -> list[ReadOnlyPrefix]:
+    """Returns the distinct read-only prefixes in the responses of nodes, in order."""
+    distinct = {(each.prefix, each.owner, each.reason) for each in messages}
+    return [ReadOnlyPrefix(*each) for each in sorted(distinct)]
 
 
 def _slow_nodes(

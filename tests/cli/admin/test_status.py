@@ -15,6 +15,7 @@ from kvstore.cli.options import Options
 from kvstore.client.admin.status import ClusterStatus
 from kvstore.cluster.errors import REJOINING
 from kvstore.cluster.ids import NodeId
+from kvstore.codec.read_only import ReadOnlyPrefix
 from tests.conftest import Command, Finished
 from tests.dashboard.clusters import cluster_of
 
@@ -59,6 +60,25 @@ def test_a_terminal_gets_a_health_summary_and_a_line_for_each_node(status: Statu
     assert "n2 10.0.0.2:7001 down - - - -" in lines
     assert "note: node n2 did not answer: cannot connect" in lines
     assert not any(line.startswith("partition") for line in lines)
+
+
+@pytest.mark.parametrize("terminal", [False, True])
+def test_read_only_prefixes_are_listed_with_the_command_that_lifts_them(
+    status: Status, terminal: bool
+) -> None:
+    prefixes = ReadOnlyPrefix(b"", b"", "moved."), ReadOnlyPrefix(b"my app/", b"me", "restoring")
+    found = replace(HEALTHY, read_only=prefixes)
+    text = " ".join(status(found, terminal=terminal).out.decode().split())
+    assert "keys are read-only: moved. To allow writes again: kvstore promote --force " in text
+    assert (
+        "keys with prefix my app/ are read-only: restoring. To allow writes again:"
+        " kvstore promote --force --prefix 'my app/'"
+    ) in text
+    assert json.loads(status(found, "--output", "json").out)["read_only"] == [
+        {"prefix": "", "owner": "", "reason": "moved."},
+        {"prefix": "my app/", "owner": "me", "reason": "restoring"},
+    ]
+    assert status(found, "--check").code == 0
 
 
 def test_scripts_get_a_line_for_each_node_and_partition(status: Status) -> None:
