@@ -3,7 +3,7 @@
 A *section* holds the data of one partition.
 
 ```
-file      prologue | header frame | users frame* | section* | footer frame
+file      prologue | header frame | users frame* | clocks frame? | section* | footer frame
 section   start frame | rows frame* | end frame
 ```
 """
@@ -11,6 +11,7 @@ section   start frame | rows frame* | end frame
 from __future__ import annotations
 
 import zlib
+from collections.abc import Sequence
 from dataclasses import astuple, dataclass
 from enum import IntEnum, unique
 from struct import Struct, error
@@ -21,12 +22,12 @@ import google_crc32c
 from kvstore.cluster.ids import PartitionId
 from kvstore.cluster.partition.ranges import PARTITIONS_MAX
 from kvstore.codec.backup import ROWS_BYTES_MAX, SectionEnd, SectionStart
-from kvstore.codec.byteslist import CodecError, decode_list, encode_list
+from kvstore.codec.byteslist import CodecError, decode_list, encode_list, u64s
 
 MAGIC: Final = b"kvbackup"
-FORMAT_VERSION: Final = 2
-"""The newest format. A file that needs none of its features gets format 1, which all
-releases read."""
+FORMAT_VERSION: Final = 3
+"""The newest format. A file gets the oldest format that can express it, so that older releases
+read it."""
 PROLOGUE_BYTES: Final = 16
 FRAME_HEADER_BYTES: Final = 12
 PAYLOAD_BYTES_MAX: Final = ROWS_BYTES_MAX
@@ -41,9 +42,10 @@ _FRAME: Final = Struct("<IBBH")
 """The frame header without its checksum."""
 _HEADER: Final = Struct("<QIIII")
 _FLAGS: Final = Struct("<I")
-"""The flags that precede the header in format 2."""
+"""The flags that precede the header from format 2 on."""
 _SNAPSHOT: Final = 1
 _USERS: Final = 2
+_CLOCKS: Final = 4
 _START: Final = Struct("<IQQQ")
 _END: Final = Struct("<IQQ")
 _COUNT: Final = Struct("<I")
@@ -63,6 +65,10 @@ class FrameKind(IntEnum):
     SECTION_END = 4
     FOOTER = 5
     USERS = 6
+    CLOCKS = 7
+    MARK = 8
+    CHANGES = 9
+    INCREMENT_END = 10
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,10 +88,14 @@ class BackupHeader:
     """Whether all partitions show the same moment."""
     has_users: bool = False
     """Whether the cluster's users and roles follow the header."""
+    has_clocks: bool = False
+    """Whether the file has the partitions' clocks, as the base of a continuous backup does."""
 
     @property
     def format_version(self) -> int:
         """The oldest format that can express this header."""
+        if self.has_clocks:
+            return 3
         return 2 if self.is_snapshot or self.has_users else 1
 
 
@@ -181,9 +191,9 @@ def _inflate(stored: bytes) -> bytes:
 
 def encode_header(header: BackupHeader) -> bytes:
     """Encodes the payload of the header frame, in the header's `format_version`."""
-    cluster_id, written_by, *numbers, is_snapshot, has_users = astuple(header)
+    cluster_id, written_by, *numbers, is_snapshot, has_users, has_clocks = astuple(header)
     data = _HEADER.pack(*numbers) + encode_list([cluster_id.encode(), written_by.encode()])
-    flags = _SNAPSHOT * is_snapshot | _USERS * has_users
+    flags = _SNAPSHOT * is_snapshot | _USERS * has_users | _CLOCKS * has_clocks
     return _FLAGS.pack(flags) + data if flags else data
 
 
@@ -193,7 +203,7 @@ def decode_header(data: bytes, version: int) -> BackupHeader:
     try:
         if version > 1:
             (flags,), data = _FLAGS.unpack_from(data), data[_FLAGS.size :]
-            if not flags or flags & ~(_SNAPSHOT | _USERS):
+            if not flags or flags & ~(_SNAPSHOT | _USERS) != _CLOCKS * (version > 2):
                 raise CodecError(f"its flags are {flags}")
         numbers = _HEADER.unpack_from(data)
         names, position = decode_list(data, _HEADER.size)
@@ -202,11 +212,21 @@ def decode_header(data: bytes, version: int) -> BackupHeader:
         cluster_id, written_by = (name.decode() for name in names)
     except (error, ValueError) as problem:
         raise CodecError(f"the header does not follow its format: {problem}") from problem
-    features = bool(flags & _SNAPSHOT), bool(flags & _USERS)
+    features = bool(flags & _SNAPSHOT), bool(flags & _USERS), bool(flags & _CLOCKS)
     header = BackupHeader(cluster_id, written_by, *(*numbers, *features))
     if not 1 <= header.partitions <= PARTITIONS_MAX:
         raise CodecError(f"the header names {header.partitions} partitions")
     return header
+
+
+def encode_clocks(clocks_ms: Sequence[int]) -> bytes:
+    """Encodes the payload of the clocks frame."""
+    return u64s(len(clocks_ms)).pack(*clocks_ms)
+
+
+def decode_clocks(data: bytes, partitions: int) -> tuple[int, ...]:
+    """Decodes the payload of the clocks frame. Raises CodecError."""
+    return _unpack(u64s(partitions), data, "the list of clocks")
 
 
 def encode_start(start: SectionStart) -> bytes:

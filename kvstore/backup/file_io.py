@@ -15,8 +15,12 @@ from pathlib import Path
 from tempfile import mkstemp
 from typing import BinaryIO, Final
 
+if sys.platform != "win32":
+    import fcntl
+
 STDIO: Final = Path("-")
 """The path that stands for standard input or output."""
+_BINARY: Final = getattr(os, "O_BINARY", 0)
 _DESCRIPTOR_PATHS: Final = ("/dev/std", "/dev/fd/", "/proc/self/fd/")
 
 
@@ -75,6 +79,65 @@ def atomic_write(path: Path) -> Iterator[BinaryIO]:
         scratch.unlink(missing_ok=True)
 
 
+@contextmanager
+def exclusive_file(path: Path) -> Iterator[BinaryIO]:
+    """Creates a file at `path` that only its owner may read, and locks it during the block.
+
+    Replaces a file that a dead process has left. Raises FileExistsError if a living process has it.
+    The block may close and rename the file.
+    """
+    _remove_if_abandoned(path)
+    descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | _BINARY, 0o600)
+    # Windows has no flock, but refuses to delete an open file. It also refuses to rename one.
+    holder = None if os.name == "nt" else os.dup(descriptor)
+    file = os.fdopen(descriptor, "wb")
+    try:
+        if holder is not None and not _lock_file_at(holder, path):
+            raise FileExistsError(path)
+        yield file
+    finally:
+        with suppress(OSError):  # on a full disk, closing fails too, because it flushes the buffer
+            file.close()
+        if holder is not None:
+            os.close(holder)
+
+
+def try_lock(descriptor: int) -> bool | None:
+    """Locks an open file or directory until it is closed, or until the process dies.
+
+    Returns False if another process has the lock, and None if the file system has no locks.
+    """
+    if sys.platform == "win32":
+        return None
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return False
+    except OSError:
+        return None
+    return True
+
+
+def _lock_file_at(descriptor: int, path: Path) -> bool:
+    """Locks an open file, and returns whether that worked and the file is still at `path`."""
+    try:
+        return try_lock(descriptor) is not False and os.path.samestat(
+            os.fstat(descriptor), path.stat()
+        )
+    except FileNotFoundError:
+        return False
+
+
+def _remove_if_abandoned(path: Path) -> None:
+    with suppress(OSError):
+        if os.name == "nt":
+            path.unlink()
+            return
+        with path.open("r+b") as file:
+            if try_lock(file.fileno()) and _lock_file_at(file.fileno(), path):
+                path.unlink()
+
+
 def sync_and_close(file: BinaryIO, scratch: Path, path: Path) -> None:
     """Syncs and closes `file`, a temporary file at `scratch` that will replace `path`.
 
@@ -97,9 +160,14 @@ def sync_and_close(file: BinaryIO, scratch: Path, path: Path) -> None:
 def rename_durably(scratch: Path, path: Path) -> None:
     """Renames `scratch` to `path`, and syncs the directory so that the name survives a crash."""
     os.replace(scratch, path)
+    sync_directory(path.parent)
+
+
+def sync_directory(path: Path) -> None:
+    """Makes the names in the directory `path` survive a crash."""
     if not hasattr(os, "O_DIRECTORY"):
         return  # Windows cannot open directories
-    descriptor = os.open(path.parent, os.O_RDONLY | os.O_DIRECTORY)
+    descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
     try:
         os.fsync(descriptor)
     finally:

@@ -30,11 +30,11 @@ Chunk = list[tuple[bytes, bytes]]
 """A batch of keys from one partition, each with its encoded record."""
 
 
-class BackupReader:
-    """Reads a backup file once, sequentially. Use it as a context manager."""
+class FrameReader:
+    """Reads the prologue and frames of a backup or an increment. Use it as a context manager."""
 
     def __init__(self, file: BinaryIO, name: str) -> None:
-        """Reads the header and the users. `file` may be a stream; the reader closes it."""
+        """Reads the prologue. `file` may be a stream; the reader closes it."""
         self._file = file
         self._name = name
         self._digest = xxhash.xxh3_64()
@@ -45,17 +45,79 @@ class BackupReader:
             file.seek(0)
         self.position_bytes = 0
         """The number of bytes read so far."""
-        version = self._check_prologue(file.read(file_format.PROLOGUE_BYTES))
+        self._version = self._check_prologue(file.read(file_format.PROLOGUE_BYTES))
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_problem: object) -> None:
+        self._file.close()
+
+    def _check_prologue(self, data: bytes) -> int:
+        """Validates the file's first bytes, and returns its format version."""
+        try:
+            version = file_format.decode_prologue(data)
+        except CodecError as problem:
+            raise self._damaged(0, str(problem)) from problem
+        if version is None:
+            raise ConfigurationError(f"{self._name} is not a kvstore backup")
+        if not 1 <= version <= file_format.FORMAT_VERSION:
+            raise ConfigurationError(
+                f"{self._name} is a backup of format {version}, and this version of kvstore reads"
+                f" formats 1 to {file_format.FORMAT_VERSION}: use the one that wrote it, or a newer"
+                " one"
+            )
+        self._digest.update(data)
+        self.position_bytes = len(data)
+        return version
+
+    def _read_frame(self) -> tuple[FrameKind, bytes, bytes]:
+        """Reads the next frame, and returns its kind, its payload and its raw bytes."""
+        at = self.position_bytes
+        head = self._file.read(file_format.FRAME_HEADER_BYTES)
+        if len(head) < file_format.FRAME_HEADER_BYTES:
+            raise CorruptionError(f"{self._name} ends at byte {at + len(head)}: {_TRUNCATED}")
+        try:
+            length = file_format.payload_bytes(head)
+            # A damaged length must not allocate more memory than the size of the file.
+            stored = self._file.read(min(length, self.size_bytes or length))
+            if len(stored) < length:
+                raise CorruptionError(
+                    f"{self._name} ends at byte {at + len(head) + len(stored)}, within the frame at"
+                    f" byte {at}: {_TRUNCATED}"
+                )
+            kind, payload = file_format.decode_frame(head, stored)
+        except ValueError as problem:
+            raise self._damaged(at, str(problem)) from problem
+        self.position_bytes = at + file_format.FRAME_HEADER_BYTES + len(stored)
+        return kind, payload, head + stored
+
+    def _damaged(self, byte: int, what: str) -> CorruptionError:
+        return CorruptionError(f"{self._name}, byte {byte}: {what}; {_DAMAGED}")
+
+
+class BackupReader(FrameReader):
+    """Reads a backup file once, sequentially. Use it as a context manager."""
+
+    def __init__(self, file: BinaryIO, name: str) -> None:
+        """Reads the header and the users. `file` may be a stream; the reader closes it."""
+        super().__init__(file, name)
         kind, payload, frame = self._read_frame()
         self._digest.update(frame)
+        if kind is FrameKind.MARK:
+            raise ConfigurationError(
+                f"{name} is one increment of a continuous backup: restore from its directory"
+            )
         if kind is not FrameKind.HEADER:
             raise self._damaged(file_format.PROLOGUE_BYTES, "there is no header")
         try:
-            self.header: BackupHeader = file_format.decode_header(payload, version)
+            self.header: BackupHeader = file_format.decode_header(payload, self._version)
         except CodecError as problem:
             raise self._damaged(file_format.PROLOGUE_BYTES, str(problem)) from problem
         self.users: Access | None = self._read_users() if self.header.has_users else None
         """The users and roles; None if the backup was made without them."""
+        self.clocks_ms = self._read_clocks() if self.header.has_clocks else None
+        """Each partition's clock, from which the file's TTLs count; None if it has no clocks."""
         self.footer: BackupFooter
         """The file's footer, set once all chunks have been read."""
 
@@ -68,12 +130,6 @@ class BackupReader:
         except BaseException:
             file.close()
             raise
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_problem: object) -> None:
-        self._file.close()
 
     def chunks(self) -> Iterator[Chunk]:
         """Yields the backup's records in verified chunks of (key, record) pairs, in file order.
@@ -118,6 +174,17 @@ class BackupReader:
         except CodecError as problem:
             raise self._damaged(at, f"the users are unreadable: {problem}") from problem
 
+    def _read_clocks(self) -> tuple[int, ...]:
+        at = self.position_bytes
+        kind, payload, frame = self._read_frame()
+        self._digest.update(frame)
+        try:
+            if kind is not FrameKind.CLOCKS:
+                raise CodecError(f"a {kind.name} frame is out of order")
+            return file_format.decode_clocks(payload, self.header.partitions)
+        except CodecError as problem:
+            raise self._damaged(at, str(problem)) from problem
+
     def _read_rows(self, tally: SectionVerifier) -> Iterator[Chunk]:
         """Yields the chunks of one partition's data (a section of the file)."""
         while True:
@@ -148,45 +215,3 @@ class BackupReader:
         if self._file.read(1):
             raise CodecError("there are bytes after the footer")
         self.footer = footer
-
-    def _check_prologue(self, data: bytes) -> int:
-        """Validates the file's first bytes, and returns its format version."""
-        try:
-            version = file_format.decode_prologue(data)
-        except CodecError as problem:
-            raise self._damaged(0, str(problem)) from problem
-        if version is None:
-            raise ConfigurationError(f"{self._name} is not a kvstore backup")
-        if not 1 <= version <= file_format.FORMAT_VERSION:
-            raise ConfigurationError(
-                f"{self._name} is a backup of format {version}, and this version of kvstore reads"
-                f" formats 1 to {file_format.FORMAT_VERSION}: use the one that wrote it, or a newer"
-                " one"
-            )
-        self._digest.update(data)
-        self.position_bytes = len(data)
-        return version
-
-    def _read_frame(self) -> tuple[FrameKind, bytes, bytes]:
-        """Reads the next frame, and returns its kind, its payload and its raw bytes."""
-        at = self.position_bytes
-        head = self._file.read(file_format.FRAME_HEADER_BYTES)
-        if len(head) < file_format.FRAME_HEADER_BYTES:
-            raise CorruptionError(f"{self._name} ends at byte {at + len(head)}: {_TRUNCATED}")
-        try:
-            length = file_format.payload_bytes(head)
-            # A damaged length must not allocate more memory than the size of the file.
-            stored = self._file.read(min(length, self.size_bytes or length))
-            if len(stored) < length:
-                raise CorruptionError(
-                    f"{self._name} ends at byte {at + len(head) + len(stored)}, within the frame at"
-                    f" byte {at}: {_TRUNCATED}"
-                )
-            kind, payload = file_format.decode_frame(head, stored)
-        except ValueError as problem:
-            raise self._damaged(at, str(problem)) from problem
-        self.position_bytes = at + file_format.FRAME_HEADER_BYTES + len(stored)
-        return kind, payload, head + stored
-
-    def _damaged(self, byte: int, what: str) -> CorruptionError:
-        return CorruptionError(f"{self._name}, byte {byte}: {what}; {_DAMAGED}")

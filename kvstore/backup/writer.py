@@ -11,6 +11,7 @@ from __future__ import annotations
 import os
 import shutil
 import tempfile
+from collections.abc import Sequence
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -20,7 +21,13 @@ import xxhash
 
 from kvstore.backup import file_format
 from kvstore.backup.file_format import BackupFooter, BackupHeader, FrameKind, SectionSummary
-from kvstore.backup.file_io import errors_with_path, open_stream, rename_durably, sync_and_close
+from kvstore.backup.file_io import (
+    errors_with_path,
+    exclusive_file,
+    open_stream,
+    rename_durably,
+    sync_and_close,
+)
 from kvstore.codec.backup import SectionEnd, SectionStart
 from kvstore.errors import ConfigurationError, InvariantViolation
 from kvstore.security.access import Access
@@ -35,53 +42,28 @@ class _Savepoint:
     digest_before: xxhash.xxh3_64
 
 
-class BackupWriter:
-    """Writes one backup file. Use it as a context manager; without `finish`, no file is left.
+class BackupEncoder:
+    """Writes one backup into an open, empty file that can be rewound.
 
     The file has one *section* for each partition, and they must be written in partition order. The
-    open section may be restarted, which discards its contents so far. The constructor raises
-    ConfigurationError if the target or its temporary file already exists. All methods may raise
+    open section may be restarted, which discards its contents so far. All methods may raise
     OSError.
     """
 
-    def __init__(self, path: Path, *, replace: bool = False, compress: bool = False) -> None:
-        """With `replace`, an existing file at `path` is replaced once the new one is complete. With
-        `compress`, rows are compressed with zlib."""
-        self._path = Path(os.path.realpath(path))
-        self._replace = replace
+    def __init__(self, file: BinaryIO, error_path: Path, *, compress: bool = False) -> None:
+        """Write errors name `error_path`. With `compress`, rows are compressed with zlib."""
+        self._file = file
+        self._error_path = error_path
         self._compress = compress
-        self.partial = self._path.with_name(self._path.name + ".partial")
-        """The temporary path of the file while it is being written."""
         self._digest = xxhash.xxh3_64()
         self._open: tuple[SectionStart, _Savepoint] | None = None
         self._snapshot: _Savepoint | None = None
         """Where the first section begins, if the backup is a snapshot."""
         self._sections: list[SectionSummary] = []
-        self._is_partial = False
         self.bytes = 0
-        """The size of the file so far."""
-        self._closing = ExitStack()
-        stream = open_stream(path)
-        self._stream = None if stream is None else self._closing.enter_context(stream)
+        """The size of the backup so far."""
         self._streamed_bytes = 0
-        """The number of bytes copied to the stream. The rest are still in the temporary file."""
-        self._file: BinaryIO = (
-            self._new_file() if self._stream is None else tempfile.TemporaryFile()  # noqa: SIM115
-        )
-        self._error_path = self.partial if self._stream is None else Path(tempfile.gettempdir())
-        """The path that write errors report."""
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_problem: object) -> None:
-        if self._is_partial:
-            self.partial.unlink(missing_ok=True)
-        # On a full disk, closing fails too, because it flushes the buffer.
-        with suppress(OSError):
-            self._file.close()
-        with suppress(OSError):
-            self._closing.close()
+        """The number of bytes that `_settle` has moved out of the file."""
 
     def write_header(self, header: BackupHeader, users: Access | None = None) -> None:
         """Writes the header, and `users` if `header.has_users` is set. Call this once, before any
@@ -116,6 +98,11 @@ class BackupWriter:
         self._roll_back_to(self._snapshot)
         self._open, self._sections = None, []
 
+    def write_clocks(self, clocks_ms: Sequence[int]) -> None:
+        """Writes the clock of each partition. If `header.has_clocks` is set, call this before the
+        first section, also after `start_over`."""
+        self._write_frame(FrameKind.CLOCKS, file_format.encode_clocks(clocks_ms))
+
     def begin_section(self, start: SectionStart) -> None:
         """Begins one partition's section of the file.
 
@@ -142,19 +129,13 @@ class BackupWriter:
         start, savepoint = section
         self._sections.append(SectionSummary(savepoint.offset, start, end))
         if self._snapshot is None:
-            self._copy_to_stream()
+            self._settle()
 
     def finish(self) -> BackupFooter:
-        """Completes, syncs and renames the file. Raises ConfigurationError if another file has
-        taken the name in the meantime."""
+        """Writes the footer, and returns it."""
         records = sum(section.end.records for section in self._sections)
         footer = BackupFooter(tuple(self._sections), records, self.bytes, self._digest.intdigest())
         self._write_frame(FrameKind.FOOTER, file_format.encode_footer(footer))
-        if self._stream is None:
-            self._rename_into_place()
-        else:
-            self._copy_to_stream()
-            self._stream.flush()
         return footer
 
     def _savepoint(self) -> _Savepoint:
@@ -165,36 +146,8 @@ class BackupWriter:
         self._file.truncate()
         self.bytes, self._digest = savepoint.offset, savepoint.digest_before.copy()
 
-    def _new_file(self) -> BinaryIO:
-        self._check_path_unused()
-        try:
-            # Create exclusively, or two writers would share the file and both rename it.
-            file = open(self.partial, "xb", opener=_open_private)  # noqa: SIM115
-        except FileExistsError:
-            raise ConfigurationError(
-                f"{self.partial} exists: a backup to {self._path} is under way, or was killed;"
-                " delete it if none is"
-            ) from None
-        self._is_partial = True
-        return file
-
-    def _rename_into_place(self) -> None:
-        sync_and_close(self._file, self.partial, self._path)
-        self._check_path_unused()
-        rename_durably(self.partial, self._path)
-        self._is_partial = False
-
-    def _copy_to_stream(self) -> None:
-        if self._stream is not None:
-            self._file.seek(0)
-            shutil.copyfileobj(self._file, self._stream)
-            self._file.seek(0)
-            self._file.truncate(0)
-            self._streamed_bytes = self.bytes
-
-    def _check_path_unused(self) -> None:
-        if not self._replace and self._path.exists():
-            raise ConfigurationError(f"{self._path} exists: choose another name, or give --force")
+    def _settle(self) -> None:
+        """Called when nothing that was written so far can be discarded any more."""
 
     def _write_frame(self, kind: FrameKind, payload: bytes, *, compress: bool = False) -> None:
         self._write(file_format.encode_frame(kind, payload, compress=compress))
@@ -206,6 +159,77 @@ class BackupWriter:
         self.bytes += len(data)
 
 
-def _open_private(name: str, flags: int) -> int:
-    """Opens a new file that only its owner may read."""
-    return os.open(name, flags, 0o600)
+class BackupWriter(BackupEncoder):
+    """Writes one backup to a path. Use it as a context manager; without `finish`, no file is left.
+
+    The constructor raises ConfigurationError if the target exists, or if another process is writing
+    a backup to it.
+    """
+
+    def __init__(self, path: Path, *, replace: bool = False, compress: bool = False) -> None:
+        """With `replace`, an existing file at `path` is replaced once the new one is complete."""
+        self._path = Path(os.path.realpath(path))
+        self._replace = replace
+        self.partial = self._path.with_name(self._path.name + ".partial")
+        """The temporary path of the file while it is being written."""
+        self._is_partial = False
+        self._closing = ExitStack()
+        stream = open_stream(path)
+        self._stream = None if stream is None else self._closing.enter_context(stream)
+        if self._stream is None:
+            super().__init__(self._new_file(), self.partial, compress=compress)
+        else:
+            spool = tempfile.TemporaryFile()  # noqa: SIM115
+            super().__init__(spool, Path(tempfile.gettempdir()), compress=compress)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_problem: object) -> None:
+        # On a full disk, closing fails too, because it flushes the buffer.
+        with suppress(OSError):
+            self._file.close()
+        with suppress(OSError), self._closing:
+            if self._is_partial:
+                self.partial.unlink(missing_ok=True)
+
+    def finish(self) -> BackupFooter:
+        """Completes, syncs and renames the file. Raises ConfigurationError if another file has
+        taken the name in the meantime."""
+        footer = super().finish()
+        if self._stream is None:
+            self._rename_into_place()
+        else:
+            self._settle()
+            self._stream.flush()
+        return footer
+
+    def _new_file(self) -> BinaryIO:
+        self._check_path_unused()
+        try:
+            file = self._closing.enter_context(exclusive_file(self.partial))
+        except FileExistsError:
+            raise ConfigurationError(
+                f"{self.partial} exists: a backup to {self._path} is under way;"
+                " delete it if none is"
+            ) from None
+        self._is_partial = True
+        return file
+
+    def _rename_into_place(self) -> None:
+        sync_and_close(self._file, self.partial, self._path)
+        self._check_path_unused()
+        rename_durably(self.partial, self._path)
+        self._is_partial = False
+
+    def _settle(self) -> None:
+        if self._stream is not None:
+            self._file.seek(0)
+            shutil.copyfileobj(self._file, self._stream)
+            self._file.seek(0)
+            self._file.truncate(0)
+            self._streamed_bytes = self.bytes
+
+    def _check_path_unused(self) -> None:
+        if not self._replace and self._path.exists():
+            raise ConfigurationError(f"{self._path} exists: choose another name, or give --force")

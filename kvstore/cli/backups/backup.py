@@ -5,11 +5,16 @@ from __future__ import annotations
 import re
 from argparse import Namespace
 from pathlib import Path
+from typing import Final
 
 from kvstore.backup.file_io import STDIO
 from kvstore.cli.options import Options, require_standard_input
-from kvstore.cli.parser import Parser
+from kvstore.cli.parser import Parser, argument_bytes, duration
 from kvstore.errors import ConfigurationError
+
+_INTERVAL_S_DEFAULT: Final = 1.0
+_INTERVAL_S_MAX: Final = 3600.0
+_KEEP_S_DEFAULT: Final = 7 * 86_400.0
 
 
 def add_backup(parser: Parser) -> None:
@@ -25,27 +30,66 @@ def add_backup(parser: Parser) -> None:
     as it is, unless you give --force. If FILE is a device, a pipe, or - for standard output, the
     data wait in a temporary file until they are complete.
 
+    FILE may be s3://BUCKET/NAME. Credentials and the endpoint come from the variables and files of
+    the AWS CLI, such as AWS_ACCESS_KEY_ID and AWS_ENDPOINT_URL.
+
+    With --continuous, FILE is a directory, and the command runs until it is stopped. It stores what
+    has changed in each interval, so that kvstore restore --at can go back to any second.
+
     examples:
       kvstore backup monday.backup
       kvstore backup monday.backup --compress && kvstore restore --check monday.backup
       kvstore backup latest.backup --force --output json
       kvstore backup - | ssh archive 'cat > monday.backup'
+      kvstore backup s3://backups/monday.backup
+      kvstore backup --continuous s3://backups/shop --keep 30d
     """
-    parser.add_argument("file", metavar="FILE", type=Path)
+    parser.add_argument("file", metavar="FILE", type=_parse_location)
     parser.switch("--force", "Replace FILE if it exists.")
     parser.switch("--compress", "Compress with zlib: smaller, and slower.")
     parser.switch("--per-partition", "Read each partition at its own moment, and pause no writes.")
+    parser.switch("--continuous", "Keep backing up, into the directory FILE.")
+    text = "With --continuous: how often to store the changes. [default: 1s]"
+    parser.option("--interval TIME", text, duration(_INTERVAL_S_MAX))
+    text = "With --continuous: how far back a restore can go. [default: 7d]"
+    parser.option("--keep TIME", text, duration())
+    text = "With --continuous: serve /metrics and /healthz by HTTP."
+    parser.option("--metrics-listen HOST:PORT", text)
     parser.set_defaults(run=_backup)
 
 
-def _backup(options: Options, args: Namespace) -> None:
-    from kvstore.cli.backups.backup_jobs import back_up  # noqa: PLC0415 - not for --help
+def _parse_location(text: str) -> Path | str:
+    """Returns an s3:// URL as it is, and any other text as a path."""
+    if text.startswith("s3://"):
+        return text
+    if re.match(r"\w+://", text):
+        raise ValueError("a path, or a URL that begins with s3://")
+    return Path(text)
 
-    back_up(options, args)
+
+def _backup(options: Options, args: Namespace) -> None:
+    if not args.continuous:
+        from kvstore.cli.backups.backup_jobs import back_up  # noqa: PLC0415 - not for --help
+
+        if args.interval or args.keep or args.metrics_listen:
+            raise ConfigurationError("--interval, --keep and --metrics-listen need --continuous")
+        back_up(options, args)
+        return
+    from kvstore.archive.recorder import Schedule  # noqa: PLC0415 - not for --help
+    from kvstore.cli.backups.continuous import back_up_continuously  # noqa: PLC0415
+
+    if args.force or args.per_partition or args.file == STDIO:
+        raise ConfigurationError(
+            "--continuous writes snapshots to a directory, and excludes --force and --per-partition"
+        )
+    schedule = Schedule(args.interval or _INTERVAL_S_DEFAULT, args.keep or _KEEP_S_DEFAULT)
+    if schedule.keep_s < schedule.interval_s:
+        raise ConfigurationError("--keep must be at least as long as --interval")
+    back_up_continuously(options, args, schedule)
 
 
 def add_restore(parser: Parser) -> None:
-    """Load a backup into an empty cluster.
+    """Load a backup into an empty cluster, or put a prefix back.
 
     The cluster may have any number of nodes and partitions. Before anything is written, the command
     checks the whole FILE, that the cluster is empty, and that it accepts keys and values as large
@@ -63,6 +107,13 @@ def add_restore(parser: Parser) -> None:
     --missing-in repairs a cluster in use, after a recovery has left partitions empty. It adds the
     keys of those partitions that the cluster lacks, and changes no other keys, users or fences.
 
+    FILE may be s3://BUCKET/NAME, or the directory of a continuous backup. From a directory, the
+    command restores the last state up to the time --at, by default the newest.
+
+    --replace makes the keys with --prefix equal to those in the backup, while the rest of the
+    cluster serves. It shows what it will overwrite and delete, and asks first. The prefix is
+    read-only meanwhile, and stays so after an interruption, until you run the command again.
+
     With --check, the exit code is 1 if FILE is damaged.
 
     examples:
@@ -72,8 +123,16 @@ def add_restore(parser: Parser) -> None:
       kvstore restore monday.backup --missing-in 0-3,7
       kvstore restore monday.backup --users-only --tls-cert n1.pem --tls-key n1.key
       ssh archive 'cat monday.backup' | kvstore restore -
+      kvstore restore s3://backups/shop --list
+      kvstore restore s3://backups/shop --at '2026-12-26 14:02:59' --prefix redis/0/ --replace
     """
-    parser.add_argument("file", metavar="FILE", type=Path)
+    parser.add_argument("file", metavar="FILE", type=_parse_location)
+    parser.switch("--list", "Only show which times of a continuous backup can be restored.")
+    text = "The time to restore from a continuous backup; local time, unless it has an offset."
+    parser.option("--at TIME", text, _parse_time)
+    parser.option("--prefix P", "Only keys with the prefix P, and no users.", argument_bytes)
+    parser.switch("--replace", "Overwrite and delete keys that are not as in the backup.")
+    parser.switch("--yes", "With --replace: do not ask.")
     parser.switch("--check", "Only check FILE; no cluster is needed.")
     parser.switch("--resume", "Continue a restore of FILE that was interrupted.")
     parser.switch("--verify", "Read everything back at the end and compare.")
@@ -82,6 +141,18 @@ def add_restore(parser: Parser) -> None:
     text = "Only add absent keys, in these partitions of the cluster. It need not be empty."
     parser.option("--missing-in PARTITION,…", text, _parse_partitions)
     parser.set_defaults(run=_restore)
+
+
+def _parse_time(text: str) -> int:
+    """Returns the Unix time, in milliseconds, of a date and time in ISO 8601."""
+    from datetime import datetime  # noqa: PLC0415 - not for --help
+
+    from kvstore.archive.names import unix_ms  # noqa: PLC0415
+
+    try:
+        return unix_ms(datetime.fromisoformat(text).astimezone())
+    except (ValueError, OverflowError, OSError):
+        raise ValueError("a time such as '2026-12-26 14:02:59' or 2026-12-26T13:02:59Z") from None
 
 
 def _parse_partitions(text: str) -> frozenset[int]:
@@ -106,6 +177,12 @@ def _restore(options: Options, args: Namespace) -> int:
         raise ConfigurationError("--users-only writes no keys, and excludes the other options")
     if args.missing_in and (is_for_keys or args.users_only or args.check):
         raise ConfigurationError("--missing-in only adds keys, and excludes the other options")
+    has_other_mode = is_for_keys or args.users_only or args.missing_in
+    is_in_place = args.replace or args.prefix is not None
+    if args.list and (has_other_mode or is_in_place or args.at is not None):
+        raise ConfigurationError("--list writes nothing, and excludes all options but --check")
+    if is_in_place and (has_other_mode or args.check):
+        raise ConfigurationError("--prefix and --replace exclude all options but --at and --yes")
     if args.file == STDIO:
         require_standard_input(options)
     return restore(options, args)

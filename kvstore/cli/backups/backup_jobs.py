@@ -2,21 +2,25 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 from argparse import Namespace
-from collections.abc import AsyncGenerator
-from contextlib import aclosing
+from collections.abc import AsyncGenerator, Iterator
+from contextlib import aclosing, contextmanager
 from importlib.metadata import version
 from pathlib import Path
 from typing import Final
 
+from kvstore.archive.locations import Location, open_store, split_url
+from kvstore.archive.store import Store
 from kvstore.backup.file_format import BackupFooter, BackupHeader
 from kvstore.backup.file_io import errors_with_path, is_standard_output, is_stream
-from kvstore.backup.writer import BackupWriter
+from kvstore.backup.writer import BackupEncoder, BackupWriter
 from kvstore.cli.backups.backup_summary import backup_record, describe_scope, format_mib
 from kvstore.cli.options import Options
 from kvstore.cli.printing import print_message, reporting_applied_write
 from kvstore.cli.progress import progress
+from kvstore.cli.service import abort_on_sigterm
 from kvstore.client import AsyncClient
 from kvstore.client.admin.access import UserManager
 from kvstore.client.admin.backup import (
@@ -27,10 +31,12 @@ from kvstore.client.admin.backup import (
 )
 from kvstore.cluster.levels import VERSIONED_RULES
 from kvstore.codec.backup import SectionEnd, SectionStart
-from kvstore.errors import KVStoreError, PermissionDenied, Unavailable
+from kvstore.errors import ConfigurationError, KVStoreError, PermissionDenied, Unavailable
 from kvstore.security.access import Access
 
 _Events = AsyncGenerator[BackupEvent | BackupRestart, None]
+_Written = tuple[BackupHeader, BackupFooter, int]
+"""The header, the footer and the size of a backup."""
 
 _NOT_UPGRADED: Final = (
     "this backup has no users and roles, and shows each partition at its own moment, so it may hold"
@@ -40,27 +46,17 @@ _NOT_UPGRADED: Final = (
 
 def back_up(options: Options, args: Namespace) -> None:
     """Runs `kvstore backup`: writes the cluster's data to the named file, and prints a summary."""
-    file: Path = args.file
+    file: Location = args.file
     started_s = time.monotonic()
-    try:
-        with (
-            errors_with_path(file),
-            BackupWriter(file, replace=args.force, compress=args.compress) as writer,
-        ):
-            header, footer = options.run(
-                lambda client: write_backup(client, writer, per_partition=args.per_partition)
-            )
-            size = writer.bytes
-    except (KVStoreError, KeyboardInterrupt):
-        print_message(f"{'only a part' if is_stream(file) else 'nothing'} was written to {file}")
-        raise
+    write = _write_file if isinstance(file, Path) else _write_object
+    header, footer, size = write(options, args)
     elapsed_s = time.monotonic() - started_s
     rate = size / (1 << 20) / elapsed_s if elapsed_s > 0 else 0.0
     line = (
         f"backed up {footer.records} records, {format_mib(size)}, in {elapsed_s:.1f} s ({rate:.1f}"
         f" MiB/s): {describe_scope(header)}"
     )
-    if is_standard_output(file):
+    if isinstance(file, Path) and is_standard_output(file):
         print_message(line)
         return
     result = {"records": footer.records, "bytes": size, "seconds": round(elapsed_s, 3)}
@@ -68,13 +64,72 @@ def back_up(options: Options, args: Namespace) -> None:
         options.show(result, line, backup_record(file, header, footer))
 
 
+def _write_file(options: Options, args: Namespace) -> _Written:
+    async def write(client: AsyncClient) -> _Written:
+        with abort_on_sigterm():
+            header, footer = await write_backup(client, writer, per_partition=args.per_partition)
+        return header, footer, writer.bytes
+
+    file: Path = args.file
+    with (
+        _reporting_failure(
+            f"{'only a part' if is_stream(file) else 'nothing'} was written to {file}"
+        ),
+        errors_with_path(file),
+        BackupWriter(file, replace=args.force, compress=args.compress) as writer,
+    ):
+        return options.run(write)
+
+
+def _write_object(options: Options, args: Namespace) -> _Written:
+    """Writes the backup to a temporary file, and uploads it when it is complete."""
+
+    async def write(client: AsyncClient) -> _Written:
+        with abort_on_sigterm(), open_store(folder) as store, store.draft() as draft:
+            require_unused_name(store)
+            encoder = BackupEncoder(draft, store.draft_folder, compress=args.compress)
+            header, footer = await write_backup(client, encoder, per_partition=args.per_partition)
+            require_unused_name(store)
+            await asyncio.to_thread(store.publish, draft, name)
+        return header, footer, encoder.bytes
+
+    def require_unused_name(store: Store) -> None:
+        if not args.force and store.has(name):
+            raise ConfigurationError(f"{args.file} exists: choose another name, or give --force")
+
+    folder, name = split_url(args.file)
+    if not name:
+        raise ConfigurationError(f"{args.file} names no object: write s3://BUCKET/NAME")
+    with _reporting_failure(f"nothing was written to {args.file}"):
+        return options.run(write)
+
+
+@contextmanager
+def _reporting_failure(outcome: str) -> Iterator[None]:
+    try:
+        yield
+    except Unavailable as problem:
+        print_message(outcome)
+        raise type(problem)(
+            f"{problem}. If a majority is lost, kvstore recover --lost … --dry-run --backup FILE"
+            " backs up the survivors"
+        ) from problem
+    except (KVStoreError, KeyboardInterrupt, SystemExit):
+        print_message(outcome)
+        raise
+
+
 async def write_backup(
-    client: AsyncClient, writer: BackupWriter, *, per_partition: bool = False
+    client: AsyncClient,
+    writer: BackupEncoder,
+    *,
+    per_partition: bool = False,
+    with_clocks: bool = False,
 ) -> tuple[BackupHeader, BackupFooter]:
     """Streams the cluster's keys and users into `writer`, and returns the header and footer.
 
     With `per_partition`, each partition is read at its own point in time, instead of from one
-    cluster-wide snapshot.
+    cluster-wide snapshot. `with_clocks` makes the backup a base of a continuous backup.
     """
     cluster = await client.cluster_map()
     settings = cluster.settings
@@ -92,10 +147,13 @@ async def write_backup(
         settings.value_bytes_max,
         is_snapshot=is_upgraded and not per_partition,
         has_users=users is not None,
+        has_clocks=with_clocks,
     )
     writer.write_header(header, users)
     source = (
-        _cluster_snapshot_events(client)
+        snapshot_events(client._core, on_snapshot=writer.write_clocks)
+        if with_clocks
+        else _cluster_snapshot_events(client)
         if header.is_snapshot
         else _per_partition_events(client, header.partitions)
     )
@@ -123,7 +181,7 @@ async def _per_partition_events(client: AsyncClient, partitions: int) -> _Events
                 yield event
 
 
-async def _write_events(events: _Events, writer: BackupWriter, partitions: int) -> None:
+async def _write_events(events: _Events, writer: BackupEncoder, partitions: int) -> None:
     partition = done = records = 0
     with progress(partitions, label="backing up") as advance:
         async for event in events:

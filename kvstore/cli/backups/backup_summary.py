@@ -18,7 +18,9 @@ def describe_scope(header: BackupHeader) -> str:
     return f"{moment}, {'with' if header.has_users else 'no'} users and roles"
 
 
-def backup_record(file: Path, header: BackupHeader, footer: BackupFooter) -> dict[str, object]:
+def backup_record(
+    file: Path | str, header: BackupHeader, footer: BackupFooter
+) -> dict[str, object]:
     """Returns the JSON description of a backup file."""
     try:
         taken = datetime.fromtimestamp(header.taken_ms / 1000, UTC).isoformat(timespec="seconds")

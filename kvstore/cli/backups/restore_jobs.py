@@ -6,20 +6,29 @@ import time
 from argparse import Namespace
 from collections.abc import Iterator
 from pathlib import Path
-from typing import BinaryIO
 
+from kvstore.archive.locations import open_store
 from kvstore.backup.contents import ContentsChecksum
 from kvstore.backup.file_format import BackupHeader
 from kvstore.backup.reader import BackupReader, Chunk
 from kvstore.cli.backups.backup_summary import backup_record, describe_scope, format_mib, hex_hash
+from kvstore.cli.backups.continuous import list_times
 from kvstore.cli.backups.restore_cluster import continue_revisions, restore_users, try_restore_users
 from kvstore.cli.backups.restore_missing import put_missing
+from kvstore.cli.backups.restore_prefix import restore_prefix
+from kvstore.cli.backups.restore_source import (
+    Source,
+    backup_file,
+    exit_on_sigterm,
+    is_directory,
+    state_at,
+)
 from kvstore.cli.exits import ExitCode
 from kvstore.cli.files.importer import Importer, Row, describe_speed
-from kvstore.cli.files.input_file import rereadable_file
 from kvstore.cli.options import Options
 from kvstore.cli.printing import print_message, reporting_applied_write, shortened
 from kvstore.cli.progress import progress
+from kvstore.cli.service import abort_on_sigterm
 from kvstore.client import AsyncClient
 from kvstore.cluster.partition.map import ClusterSettings
 from kvstore.codec.record import decode_record
@@ -29,12 +38,18 @@ from kvstore.redis.tree.layout import is_sweeper_key
 
 def restore(options: Options, args: Namespace) -> int:
     """Runs `kvstore restore` in the mode that the arguments select, and returns the exit code."""
+    has_times = is_directory(args.file)
+    if not has_times and (args.list or args.at is not None):
+        raise ConfigurationError(
+            f"{args.file} is not a directory: --list and --at need a continuous backup"
+        )
+    if args.list or (has_times and args.check and args.at is None):
+        with open_store(args.file) as store:
+            return list_times(options, store, check_all=args.check)
+    opening = state_at(args.file, args.at) if has_times else backup_file(args.file)
     try:
-        with rereadable_file(args.file, _read_backup) as file:
-            if args.missing_in:
-                return _restore_missing(options, file, args)
-            job = _run_check if args.check else _restore_users if args.users_only else _restore
-            return job(options, file, args)
+        with exit_on_sigterm(), opening as source:
+            return _run_job(options, source, args)
     except CorruptionError as problem:
         if not args.check:
             raise
@@ -42,11 +57,21 @@ def restore(options: Options, args: Namespace) -> int:
         return ExitCode.NO
 
 
-def _read_backup(file: BinaryIO, name: str) -> None:
-    """Reads a backup to its end, and raises an error at the first invalid byte."""
-    with BackupReader(file, name) as reader:
-        for _chunk in reader.chunks():
-            pass
+def _run_job(options: Options, source: Source, args: Namespace) -> int:
+    if args.missing_in:
+        return _restore_missing(options, source.file, args)
+    if args.check:
+        return _run_check(options, source.file, args)
+    if args.users_only:
+        return _restore_users(options, source.file, args)
+    if args.replace or args.prefix is not None:
+        check_backup(source.file, _settings_of(options), args.prefix or b"")
+        return restore_prefix(options, source, args)
+    return _restore(options, source, args)
+
+
+def _settings_of(options: Options) -> ClusterSettings:
+    return options.run(lambda client: client.cluster_map()).settings
 
 
 def _run_check(options: Options, file: Path, args: Namespace) -> int:
@@ -79,7 +104,7 @@ def _restore_users(options: Options, file: Path, args: Namespace) -> int:
 
 
 def _restore_missing(options: Options, file: Path, args: Namespace) -> int:
-    settings = options.run(lambda client: client.cluster_map()).settings
+    settings = _settings_of(options)
     if max(args.missing_in) >= settings.partitions:
         raise ConfigurationError(
             f"the cluster has no partition {max(args.missing_in)}: its last one is"
@@ -104,13 +129,13 @@ def _restore_missing(options: Options, file: Path, args: Namespace) -> int:
     return ExitCode.DONE
 
 
-def _restore(options: Options, file: Path, args: Namespace) -> int:
-    """Restores `file`, which may be a temporary copy of the file that the user named."""
-    started_s = time.monotonic()
+def _restore(options: Options, source: Source, args: Namespace) -> int:
+    """Restores all keys and users into an empty cluster."""
+    file, started_s = source.file, time.monotonic()
     with BackupReader.open(file) as reader:  # refuse a foreign file before asking the cluster
         settings = options.run(lambda client: _check_cluster(client, reader.header, args))
     reader, contents = check_backup(file, settings)
-    put, found = options.run(lambda client: _load_rows(client, file, reader, args))
+    put, found = options.run(lambda client: _load_rows(client, source, reader, args))
     # Restore users last, so that their applications never see a partial restore.
     added = options.run(lambda client: try_restore_users(client, reader.users))
     records, contents_hash = contents.records, hex_hash(contents.hash)
@@ -150,11 +175,11 @@ async def _check_cluster(
 
 
 async def _load_rows(
-    client: AsyncClient, file: Path, checked: BackupReader, args: Namespace
+    client: AsyncClient, source: Source, checked: BackupReader, args: Namespace
 ) -> tuple[int, ContentsChecksum | None]:
     """Puts the rows that the cluster lacks. Returns their number and, with --verify, a summary of
     the cluster's contents afterwards."""
-    present: frozenset[int] = frozenset()
+    file, present = source.file, frozenset[int]()
     if args.resume:
         present = await chunks_present(client, file)
     else:
@@ -170,11 +195,14 @@ async def _load_rows(
         rows = backup_rows(reader, present)
         importer = Importer(rows, lambda done: advance(reader.position_bytes, done))
         try:
-            await importer.run(client)
+            with abort_on_sigterm():
+                await importer.run(client)
         except BaseException:
             print_message(
                 f"{importer.done} records had been put when the restore ended: to resume, kvstore"
-                f" restore --resume {args.file}{' --accept-old-fences' * args.accept_old_fences}"
+                f" restore --resume {source.arguments}"
+                + " --accept-old-fences"
+                * args.accept_old_fences
             )
             raise
     return importer.done, await summarize_cluster(client) if args.verify else None
@@ -192,13 +220,13 @@ async def _is_origin_in_use(client: AsyncClient, header: BackupHeader) -> bool:
 
 
 def check_backup(
-    path: Path, settings: ClusterSettings | None = None
+    path: Path, settings: ClusterSettings | None = None, prefix: bytes = b""
 ) -> tuple[BackupReader, ContentsChecksum]:
     """Validates a backup file by reading all of it.
 
     Returns the closed reader, which has the header and footer, and the count and hash of the
-    records. Raises what BackupReader raises, and InvalidArgument if a key or value is too large
-    for a cluster with `settings`.
+    records. Raises what BackupReader raises, and InvalidArgument if a key with `prefix`, or its
+    value, is too large for a cluster with `settings`.
     """
     contents = ContentsChecksum()
     with (
@@ -207,7 +235,7 @@ def check_backup(
     ):
         for chunk in reader.chunks():
             for row in _rows(chunk):
-                if settings is not None:
+                if settings is not None and row.key.startswith(prefix):
                     _check_limits(row, settings)
                 contents.add(row.key, row.value, expires=row.ttl_ms > 0)
             advance(reader.position_bytes, contents.records)
@@ -251,7 +279,8 @@ async def require_empty_cluster(client: AsyncClient) -> None:
     async for key in client.scan_keys(limit=1):
         raise InvalidArgument(
             f"the cluster is not empty: it has key {shortened(key)}; restore into an empty one, or"
-            " give --resume if this is what an earlier restore of the same file left"
+            " give --resume if this is what an earlier restore of the same file left. --replace"
+            " puts back keys that are in use"
         )
 
 

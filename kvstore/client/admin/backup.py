@@ -9,7 +9,7 @@ operations do not delay each other.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Callable
 from contextlib import aclosing, asynccontextmanager
 from dataclasses import dataclass
 from itertools import count
@@ -80,17 +80,22 @@ class BackupRestart:
 
 
 async def snapshot_events(
-    core: ClientCore, timeout_s: float | None = None
+    core: ClientCore,
+    timeout_s: float | None = None,
+    on_snapshot: Callable[[list[int]], None] = lambda _clocks_ms: None,
 ) -> AsyncGenerator[BackupEvent | BackupRestart, None]:
     """Yields the data of all partitions in order, from one snapshot taken during the call.
 
     `timeout_s` limits the time to take the snapshot, and then applies to each partition as
     in `partition_events`. Raises Unavailable or ResourceExhausted. Unavailable is also
     raised if the cluster is below feature level 2.
+
+    `on_snapshot` gets the partitions' clocks before the first event of each snapshot.
     """
     for attempt in count(1):
         views = await take_snapshot(core, timeout_s, EXTRA_WAIT_S)
         try:
+            on_snapshot([views.clocks_ms[partition] for partition in views.nodes])
             for partition in views.nodes:
                 async with aclosing(partition_events(core, partition, timeout_s, views)) as events:
                     async for event in events:

@@ -1,0 +1,211 @@
+"""The operations on files that an archive needs, and their implementation for a local directory."""
+
+from __future__ import annotations
+
+import errno
+import os
+import secrets
+import threading
+from abc import ABC, abstractmethod
+from collections.abc import Iterator
+from contextlib import AbstractContextManager, contextmanager, suppress
+from pathlib import Path
+from typing import BinaryIO, Final, NamedTuple, Self
+
+from kvstore.backup.file_io import errors_with_path, rename_durably, sync_directory, try_lock
+from kvstore.errors import ConfigurationError
+
+_DRAFTS: Final = "partial"
+_LOCK: Final = "lock"
+
+
+class StoredFile(NamedTuple):
+    """A file in a listing."""
+
+    name: str
+    """The path below the store's root, with slashes."""
+    size: int
+
+
+class Store(ABC):
+    """A tree of files, each of which appears only when it is whole. Use it as a context manager.
+
+    The methods block, and may be called from several threads. They raise FileNotFoundError for an
+    absent file, another OSError for a failure that may pass, and KVStoreError for the others.
+    """
+
+    parallel_reads: int = 1
+    """How many small files are best read at once."""
+
+    def __init__(self, root: str, draft_folder: Path) -> None:
+        self.root = root
+        self.draft_folder = draft_folder
+        """The local directory that holds files until they are published."""
+        self._closed = threading.Event()
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_problem: object) -> None:
+        self.close()
+
+    def close(self) -> None:
+        """Releases the store's lock, and makes the transfers of other threads fail soon."""
+        self._closed.set()
+
+    def require_open(self) -> None:
+        """Raises InterruptedError after `close`. Long work in a thread calls this now and then."""
+        if self._closed.is_set():
+            raise InterruptedError(errno.EINTR, "the command is ending", self.root)
+
+    def describe(self, name: str) -> str:
+        """Returns the path or URL of the file `name`."""
+        return f"{self.root.rstrip('/')}/{name}"
+
+    @abstractmethod
+    def lock(self) -> bool:
+        """Keeps other processes from locking the store until `close`, or until this process dies.
+
+        Returns False if the store has no locks. Raises ConfigurationError if it is locked already.
+        """
+
+    @abstractmethod
+    def has(self, name: str) -> bool:
+        """Returns whether the file `name` exists."""
+
+    @abstractmethod
+    def files(self, folder: str, after: str = "") -> Iterator[StoredFile]:
+        """Yields the files below `folder` whose names sort after `after`, in ascending order."""
+
+    @abstractmethod
+    def open(self, name: str) -> BinaryIO:
+        """Opens a file for reading."""
+
+    @abstractmethod
+    def draft(self) -> AbstractContextManager[BinaryIO]:
+        """Returns a temporary file for `publish`."""
+
+    @abstractmethod
+    def publish(self, draft: BinaryIO, name: str) -> None:
+        """Stores the contents of `draft` durably as the file `name`."""
+
+    @abstractmethod
+    def delete(self, names: list[str]) -> None:
+        """Deletes up to 1,000 files, and ignores absent ones."""
+
+    @abstractmethod
+    def read_tagged(self, name: str, bytes_max: int) -> tuple[bytes, str]:
+        """Returns the beginning of a file, and a tag of this version for `replace`."""
+
+    @abstractmethod
+    def replace(self, name: str, data: bytes, tag: str | None) -> None:
+        """Writes a small file. A store without locks raises OSError unless the file still has the
+        version `tag` or, for None, is absent."""
+
+
+class DirectoryStore(Store):
+    """A store in a directory of this machine."""
+
+    def __init__(self, path: Path) -> None:
+        super().__init__(str(path), path / _DRAFTS)
+        self._path = path
+        self._lock_file: BinaryIO | None = None
+
+    def close(self) -> None:
+        """Releases the lock."""
+        super().close()
+        if self._lock_file is not None:
+            self._lock_file.close()
+
+    def lock(self) -> bool:
+        """Creates and locks the directory, and deletes the drafts that a killed process left."""
+        if self._path.is_file():
+            raise ConfigurationError(
+                f"{self.root} is a file: a continuous backup needs a directory"
+            )
+        _make_directory(self.draft_folder)
+        if self._lock_file is None:
+            self._lock_file = (self._path / _LOCK).open("ab")
+        is_locked = try_lock(self._lock_file.fileno())
+        if is_locked is False:
+            raise ConfigurationError(
+                f"another kvstore backup writes to {self.root}: stop it, or name another directory"
+            )
+        if is_locked:
+            for each in self.draft_folder.glob("*.draft"):
+                each.unlink()
+        return bool(is_locked)
+
+    def has(self, name: str) -> bool:
+        """Returns whether the file `name` exists."""
+        return (self._path / name).is_file()
+
+    def files(self, folder: str, after: str = "") -> Iterator[StoredFile]:
+        """Walks `folder`, and holds the names of only one directory of each level in memory."""
+        try:
+            with os.scandir(self._path / folder) as found:
+                entries = sorted(found, key=lambda entry: entry.name)
+        except FileNotFoundError:
+            return
+        for entry in entries:
+            name = f"{folder}/{entry.name}"
+            if entry.is_dir():
+                if name > after or after.startswith(name):
+                    yield from self.files(name, after)
+            elif name > after:
+                with suppress(FileNotFoundError):  # deleted meanwhile
+                    yield StoredFile(name, entry.stat().st_size)
+
+    def open(self, name: str) -> BinaryIO:
+        """Opens a file for reading."""
+        return (self._path / name).open("rb")
+
+    @contextmanager
+    def draft(self) -> Iterator[BinaryIO]:
+        """Yields a file in the store's own file system, so that `publish` only renames it."""
+        path = self.draft_folder / f"{secrets.token_hex(8)}.draft"
+        file = path.open("xb")
+        try:
+            with errors_with_path(self._path):
+                yield file
+        finally:
+            with suppress(OSError):  # on a full disk, closing fails too
+                file.close()
+            path.unlink(missing_ok=True)
+
+    def publish(self, draft: BinaryIO, name: str) -> None:
+        """Syncs `draft`, and renames it."""
+        draft.flush()
+        os.fsync(draft.fileno())
+        draft.close()
+        path = self._path / name
+        _make_directory(path.parent)
+        rename_durably(Path(draft.name), path)
+
+    def delete(self, names: list[str]) -> None:
+        """Deletes files, and then the directories that this leaves empty."""
+        paths = [self._path / name for name in names]
+        for path in paths:
+            path.unlink(missing_ok=True)
+        for folder in {path.parent for path in paths}:
+            with suppress(OSError):
+                folder.rmdir()
+
+    def read_tagged(self, name: str, bytes_max: int) -> tuple[bytes, str]:
+        """Returns the beginning of a file. The lock makes a tag unnecessary."""
+        with self.open(name) as file:
+            return file.read(bytes_max), ""
+
+    def replace(self, name: str, data: bytes, tag: str | None) -> None:
+        """Writes a small file atomically."""
+        with self.draft() as file:
+            file.write(data)
+            self.publish(file, name)
+
+
+def _make_directory(path: Path) -> None:
+    """Creates `path` and its parents, so that they survive a crash."""
+    if not path.is_dir():
+        _make_directory(path.parent)
+        path.mkdir(exist_ok=True)
+        sync_directory(path.parent)

@@ -1,0 +1,61 @@
+"""Compares the keys of a backup with those of a running cluster, in bounded memory."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import AsyncGenerator, Iterable, Iterator
+from contextlib import aclosing, contextmanager
+from typing import Final, NamedTuple
+
+from kvstore.archive.scratch import scratch_database
+from kvstore.client import AsyncClient
+from kvstore.codec.record import Record, decode_record
+
+_SCHEMA: Final = "CREATE TABLE records (key BLOB PRIMARY KEY, record BLOB)"
+
+
+class KeyPair(NamedTuple):
+    """A key with its records on both sides. At most one of them is None."""
+
+    key: bytes
+    saved: Record | None
+    """The record in the backup, whose `expiry_ms` is the TTL that remained."""
+    current: Record | None
+    """The record in the cluster."""
+
+
+class BackupTable:
+    """Records of a backup, sorted by key in a temporary file. `backup_table` creates one."""
+
+    def __init__(self, database: sqlite3.Connection) -> None:
+        self._database = database
+
+    def add(self, rows: Iterable[tuple[bytes, bytes]]) -> None:
+        """Adds keys with their encoded records, such as a chunk of a BackupReader."""
+        self._database.executemany("REPLACE INTO records VALUES (?, ?)", rows)
+
+    async def pairs(self, client: AsyncClient, prefix: bytes) -> AsyncGenerator[KeyPair, None]:
+        """Yields, in order, each key that is in the table, or in the cluster under `prefix`."""
+        rows = self._database.execute("SELECT key, record FROM records ORDER BY key")
+        saved = (KeyPair(key, decode_record(record), None) for key, record in rows)
+        pending = next(saved, None)
+        async with aclosing(client.scan_records(prefix=prefix)) as records:
+            async for key, current in records:
+                while pending is not None and pending.key < key:
+                    yield pending
+                    pending = next(saved, None)
+                if pending is not None and pending.key == key:
+                    yield KeyPair(key, pending.saved, current)
+                    pending = next(saved, None)
+                else:
+                    yield KeyPair(key, None, current)
+        while pending is not None:
+            yield pending
+            pending = next(saved, None)
+
+
+@contextmanager
+def backup_table() -> Iterator[BackupTable]:
+    """Yields an empty table. Raises OSError if the disk for temporary files is full."""
+    with scratch_database(_SCHEMA) as database:
+        yield BackupTable(database)

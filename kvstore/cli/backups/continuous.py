@@ -1,0 +1,76 @@
+"""Implements `kvstore backup --continuous`, and lists and checks its directory."""
+
+from __future__ import annotations
+
+from argparse import Namespace
+from functools import partial
+from itertools import chain
+
+from kvstore.archive.locations import open_store
+from kvstore.archive.names import format_time
+from kvstore.archive.reading import check_files, check_newest_files
+from kvstore.archive.recorder import Recorder, Schedule
+from kvstore.archive.store import Store
+from kvstore.archive.timeline import Gap, Period, Timeline
+from kvstore.cli.backups.backup_jobs import write_backup
+from kvstore.cli.exits import ExitCode
+from kvstore.cli.options import Options, Output
+from kvstore.cli.printing import print_message, write_json, write_line, write_table
+from kvstore.cli.progress import progress
+from kvstore.cli.service import as_service
+from kvstore.client import AsyncClient
+from kvstore.errors import ConfigurationError
+
+
+def back_up_continuously(options: Options, args: Namespace, schedule: Schedule) -> None:
+    """Backs up until SIGTERM or Ctrl-C."""
+
+    async def serve(client: AsyncClient) -> None:
+        with open_store(args.file) as store:
+            write_base = partial(write_backup, with_clocks=True)
+            recorder = Recorder(client, store, schedule, write_base, print_message)
+            async with as_service(args.metrics_listen, recorder.metrics):
+                await recorder.run()
+
+    options.run(serve)
+
+
+def list_times(options: Options, store: Store, *, check_all: bool) -> int:
+    """Prints the times that can be restored, and the gaps, and names damaged and missing files.
+
+    With `check_all`, reads every file, and returns exit code 1 if one is damaged or missing.
+    """
+    timeline = Timeline(store)
+    if not timeline.bases and not timeline.problems:
+        raise ConfigurationError(timeline.explain_refusal(None))
+    if check_all:
+        with progress(None, label="checking", unit="files") as advance:
+            check_files(timeline, chain(timeline.bases, timeline.increments()), partial(advance, 0))
+    elif not check_newest_files(timeline):
+        print_message("of older files, only names and sizes were checked: --check reads them all")
+    _print_spans(options, list(timeline.spans()))
+    for problem in timeline.problems.values():
+        print_message(problem)
+    return ExitCode.NO if check_all and timeline.problems else ExitCode.DONE
+
+
+def _print_spans(options: Options, spans: list[Period | Gap]) -> None:
+    rows = [
+        {
+            "kind": "gap" if isinstance(each, Gap) else "restorable",
+            "from": None if each.start_ms is None else format_time(each.start_ms),
+            "to": None if each.end_ms is None else format_time(each.end_ms),
+            "reason": each.reason if isinstance(each, Gap) else None,
+        }
+        for each in spans
+    ]
+    if options.output is Output.TABLE:
+        cells = ([cell or "" for cell in row.values()] for row in rows)
+        write_table(("kind", "from", "to", "reason"), cells)
+        return
+    for row in rows:
+        if options.output is Output.JSON:
+            write_json(row)
+        else:
+            ends = "".join(f" {end} {row[end]}" for end in ("from", "to") if row[end])
+            write_line(f"{row['kind']}{ends}" + (f": {row['reason']}" if row["reason"] else ""))

@@ -1,0 +1,73 @@
+"""Implements `kvstore restore --prefix` and `--replace`, which restore into a cluster in use."""
+
+from __future__ import annotations
+
+import sys
+from argparse import Namespace
+from functools import partial
+
+from kvstore.archive.replace import Effect, Replacement, Tally, lift_command
+from kvstore.archive.table import backup_table
+from kvstore.backup.reader import BackupReader
+from kvstore.cli.backups.restore_cluster import continue_revisions
+from kvstore.cli.backups.restore_source import Source
+from kvstore.cli.exits import ExitCode
+from kvstore.cli.options import Options
+from kvstore.cli.printing import print_message, reporting_applied_write, shortened
+from kvstore.cli.progress import progress
+from kvstore.cli.service import abort_on_sigterm
+from kvstore.client import AsyncClient
+from kvstore.errors import ConfigurationError
+
+
+def restore_prefix(options: Options, source: Source, args: Namespace) -> int:
+    """Makes the keys with the prefix equal to those in the backup, and returns the exit code."""
+    prefix: bytes = args.prefix or b""
+    with backup_table() as table:
+        replacement = Replacement(table, prefix, print_message, only_add=not args.replace)
+        with (
+            BackupReader.open(source.file) as reader,
+            progress(reader.size_bytes, label="sorting") as advance,
+        ):
+            replacement.load(reader, lambda done: advance(reader.position_bytes, done))
+        with progress(None, label="comparing") as advance:
+            plan = options.run(lambda client: replacement.plan(client, partial(advance, 0)))
+        if args.replace and not _is_confirmed(plan, prefix, args):
+            print_message("nothing was changed")
+            return ExitCode.NO
+        try:
+            done = options.run(lambda client: _replace(client, replacement, reader))
+        except BaseException:
+            if replacement.has_begun:
+                print_message(
+                    "the prefix may be half restored, and stays read-only: run the command again,"
+                    f" with {source.arguments} --replace, or give up with {lift_command(prefix)}"
+                )
+            raise
+    added, overwritten, deleted, kept = (done.counts[each] for each in Effect)
+    result = {"added": added, "overwritten": overwritten, "deleted": deleted, "kept": kept}
+    with reporting_applied_write():
+        options.show(result, f"restored: {', '.join(f'{n} {how}' for how, n in result.items())}")
+    return ExitCode.DONE
+
+
+async def _replace(client: AsyncClient, replacement: Replacement, reader: BackupReader) -> Tally:
+    with abort_on_sigterm(), progress(None, label="restoring") as advance:
+        if (await client.cluster_map()).cluster_id != reader.header.cluster_id:
+            await continue_revisions(client, reader.footer, refuse_older_tokens=False)
+        return await replacement.run(client, partial(advance, 0))
+
+
+def _is_confirmed(plan: Tally, prefix: bytes, args: Namespace) -> bool:
+    """Shows the plan, and asks. Raises ConfigurationError if there is no terminal to ask on."""
+    for effect, count in plan.counts.items():
+        keys = [] if effect is Effect.KEEP else [*map(shortened, plan.examples[effect])]
+        listed = f": {', '.join(keys)}{', …' * (count > len(keys))}" if keys else ""
+        print_message(f"will {effect} {count} key{'s' * (count != 1)}{listed}")
+    if args.yes:
+        return True
+    if not sys.stdin.isatty():
+        raise ConfigurationError("nothing was changed: give --yes to carry out this plan")
+    scope = f"the keys with the prefix {shortened(prefix)}" if prefix else "all keys of the cluster"
+    print_message(f"Type yes to put back {scope}, and lose their later writes:")
+    return sys.stdin.readline().strip().lower() == "yes"

@@ -1,0 +1,113 @@
+"""Turns what `kvstore restore` was given into a local backup file that can be read repeatedly."""
+
+from __future__ import annotations
+
+import shlex
+import signal
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from functools import partial
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import BinaryIO, Final, NamedTuple
+
+from kvstore.archive.locations import Location, open_store, split_url
+from kvstore.archive.names import format_time
+from kvstore.archive.rebuild import rebuild
+from kvstore.archive.timeline import Timeline
+from kvstore.backup.file_io import errors_with_path
+from kvstore.backup.reader import BackupReader
+from kvstore.cli.files.input_file import rereadable_file
+from kvstore.cli.printing import print_message
+from kvstore.cli.progress import progress
+from kvstore.errors import ConfigurationError, CorruptionError
+
+_DOWNLOAD_BYTES: Final = 1 << 20
+
+
+class Source(NamedTuple):
+    """A backup to restore."""
+
+    file: Path
+    arguments: str
+    """The arguments of `kvstore restore` that select the same backup again."""
+
+
+def is_directory(location: Location) -> bool:
+    """Returns whether `location` may be the directory of a continuous backup, and not a file."""
+    if isinstance(location, Path):
+        return location.is_dir()
+    folder, name = split_url(location)
+    with open_store(folder) as store:
+        return not name or not store.has(name)
+
+
+@contextmanager
+def backup_file(location: Location) -> Iterator[Source]:
+    """Yields the backup at `location`, or a temporary copy of it. Errors name `location`."""
+    with ExitStack() as stack:
+        path = location if isinstance(location, Path) else stack.enter_context(_download(location))
+        yield Source(stack.enter_context(rereadable_file(path, _read_backup)), str(location))
+
+
+@contextmanager
+def state_at(location: Location, at_ms: int | None) -> Iterator[Source]:
+    """Yields a continuous backup's state at the Unix time `at_ms`, or its newest state."""
+    with _temporary_file() as path:
+        with open_store(location) as store, progress(None, label="reading") as advance:
+            timeline = Timeline(store)
+            try:
+                mark = rebuild(timeline, at_ms, path, partial(advance, 0))
+            finally:
+                for problem in timeline.problems.values():
+                    print_message(problem)
+        time = format_time(mark.time_ms)
+        print_message(f"using the mark of {time}")
+        yield Source(path, f"{location} --at {shlex.quote(time)}")
+
+
+@contextmanager
+def exit_on_sigterm() -> Iterator[None]:
+    """Makes SIGTERM raise SystemExit in the block, so that temporary files are deleted."""
+
+    def terminate(number: int, _frame: object) -> None:
+        signal.signal(number, signal.SIG_IGN)  # the `timeout` command may send two
+        raise SystemExit(128 + number)
+
+    with ExitStack() as stack:
+        with suppress(ValueError):  # outside the main thread
+            stack.callback(signal.signal, signal.SIGTERM, signal.signal(signal.SIGTERM, terminate))
+        yield
+
+
+@contextmanager
+def _download(url: str) -> Iterator[Path]:
+    folder, name = split_url(url)
+    with _temporary_file() as path:
+        with (
+            open_store(folder) as store,
+            store.open(name) as remote,
+            errors_with_path(path),
+            path.open("wb") as copy,
+            progress(None, label="downloading", unit="bytes") as advance,
+        ):
+            while data := remote.read(_DOWNLOAD_BYTES):
+                copy.write(data)
+                advance(0, copy.tell())
+        try:
+            yield path
+        except (ConfigurationError, CorruptionError) as problem:
+            raise type(problem)(str(problem).replace(str(path), url)) from problem
+
+
+@contextmanager
+def _temporary_file() -> Iterator[Path]:
+    with TemporaryDirectory(prefix="kvstore-") as folder:
+        yield Path(folder, "copy.backup")
+
+
+def _read_backup(file: BinaryIO, name: str) -> None:
+    """Reads a backup to its end, and raises an error at the first invalid byte."""
+    with BackupReader(file, name) as reader:
+        for _chunk in reader.chunks():
+            pass

@@ -1,0 +1,122 @@
+"""Clusters to back up and to restore into, and a continuous backup in a process of its own."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+
+from kvstore import Client, LocalCluster
+from kvstore.archive.locations import open_store
+from kvstore.archive.names import format_time
+from kvstore.archive.rebuild import rebuild
+from kvstore.archive.timeline import Period, Timeline
+from kvstore.backup.reader import BackupReader
+from kvstore.codec.record import record_value
+from tests.conftest import Command
+
+TIMEOUT_S = 120
+
+
+@pytest.fixture(scope="package")
+def clusters() -> Iterator[tuple[LocalCluster, LocalCluster]]:
+    with (
+        LocalCluster(nodes=1, partitions=4) as source,
+        LocalCluster(nodes=1, partitions=3) as target,
+    ):
+        yield source, target
+
+
+@pytest.fixture
+def source(clusters) -> Iterator[Client]:
+    """A client of an empty cluster."""
+    with Client(clusters[0].endpoints, timeout_s=TIMEOUT_S) as kv:
+        kv.delete_range(start="")
+        yield kv
+
+
+@pytest.fixture
+def target(clusters) -> Iterator[Client]:
+    """A client of another empty cluster."""
+    with Client(clusters[1].endpoints, timeout_s=TIMEOUT_S) as kv:
+        kv.delete_range(start="")
+        yield kv
+
+
+@pytest.fixture
+def at_source(clusters, source) -> tuple[str, ...]:
+    return at(clusters[0])
+
+
+@pytest.fixture
+def at_target(clusters, target) -> tuple[str, ...]:
+    return at(clusters[1])
+
+
+def at(cluster: LocalCluster) -> tuple[str, ...]:
+    return f"--endpoints={cluster.endpoints}", f"--timeout={TIMEOUT_S}"
+
+
+def until(condition: Callable[[], object]) -> None:
+    deadline_s = time.monotonic() + TIMEOUT_S
+    while not condition():
+        assert time.monotonic() < deadline_s
+        time.sleep(0.05)
+
+
+def now_ms() -> int:
+    return time.time_ns() // 1_000_000
+
+
+@contextmanager
+def backing_up(location: Path | str, *flags: str, stderr=None) -> Iterator[subprocess.Popen]:
+    """Runs `kvstore backup --continuous`, from the moment at which it can restore the present."""
+    words = ["backup", "--continuous", str(location), "--interval=100ms", *flags]
+    with subprocess.Popen([sys.executable, "-m", "kvstore", *words], stderr=stderr) as process:
+        try:
+            began_ms = now_ms()
+            until(lambda: process.poll() is not None or end_ms(location) > began_ms)
+            yield process
+        finally:
+            process.terminate()
+
+
+def spans_of(location: Path | str) -> list:
+    with open_store(location) as store:
+        return list(Timeline(store).spans())
+
+
+def end_ms(location: Path | str) -> int:
+    """The newest time that can be restored."""
+    return max((each.end_ms for each in spans_of(location) if isinstance(each, Period)), default=0)
+
+
+def state_at(location: Path | str, at_ms: int | None, scratch: Path) -> dict[bytes, bytes]:
+    with open_store(location) as store:
+        rebuild(Timeline(store), at_ms, scratch)
+    with BackupReader.open(scratch) as reader:
+        return {key: record_value(record) for chunk in reader.chunks() for key, record in chunk}
+
+
+def await_mark(location: Path | str, kv: Client) -> str:
+    """Waits until the backup has all writes so far, and returns a time with that state."""
+    kv.put("tick", "")
+    began_ms = now_ms()
+    # A mark is taken before its time, but after the time of the mark before it.
+    for _ in range(2):
+        kv.put("tick", "")
+        until(lambda since_ms=began_ms: end_ms(location) > since_ms)
+        began_ms = end_ms(location)
+    return format_time(began_ms)
+
+
+def listed(command: Command, location: Path | str) -> list[dict]:
+    finished = command("restore", str(location), "--list", "--output=json")
+    assert finished.code == 0, finished.err
+    return [json.loads(line) for line in finished.out.splitlines()]

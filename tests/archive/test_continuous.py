@@ -1,0 +1,300 @@
+"""A continuous backup of a real cluster into a directory, and restores from it."""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import shutil
+import signal
+import subprocess
+import time
+import urllib.request
+from contextlib import asynccontextmanager
+from functools import partial
+from pathlib import Path
+
+import pytest
+
+from kvstore import AsyncClient, Client, Fenced, LocalCluster
+from kvstore.archive.names import Cause, format_time, parse_increment
+from kvstore.archive.recorder import Recorder, Schedule
+from kvstore.archive.store import DirectoryStore
+from kvstore.archive.timeline import Gap, Period
+from kvstore.cli.backups.backup_jobs import write_backup
+from kvstore.client.admin import changed_keys
+from kvstore.errors import ConfigurationError
+from kvstore.local.plan import HOST, free_ports
+from tests.archive.conftest import (
+    TIMEOUT_S,
+    at,
+    await_mark,
+    backing_up,
+    end_ms,
+    listed,
+    now_ms,
+    spans_of,
+    state_at,
+    until,
+)
+from tests.conftest import error_line
+
+pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
+
+
+@pytest.fixture
+def folder(tmp_path: Path) -> Path:
+    return tmp_path / "archive"
+
+
+def increments_in(folder: Path) -> list[Path]:
+    return sorted(folder.glob("increments/*/*.increment"))
+
+
+def time_of(increment: Path) -> int:
+    return parse_increment("/".join(increment.parts[-3:])).time_ms
+
+
+def test_a_restore_gives_the_state_of_the_chosen_time(
+    command, source, target, at_source, at_target, folder
+):
+    source.put_many({"in the base": "1", "changed": "1", "deleted": "1"})
+    source.put("old session", "1", ttl=3600)
+    with backing_up(folder, *at_source) as backup:
+        source.put("changed", "2")
+        source.delete("deleted")
+        source.put("new session", "2", ttl=600)
+        with source.lock("lock", ttl=600) as lock:
+            fence = lock.fence
+        expected, then = {**dict(source.scan()), b"tick": b""}, await_mark(folder, source)
+        source.delete_range(start="")
+        await_mark(folder, source)
+    assert backup.returncode == 0
+    restored = command("restore", str(folder), "--at", then, "--verify", *at_target)
+    assert restored.code == 0, restored.err
+    assert dict(target.scan()) == expected
+    assert 3000 < target.ttl("old session") < 3600
+    assert 300 < target.ttl("new session") < 600
+    with pytest.raises(Fenced):
+        target.put("changed", "late", fence=fence)
+    assert [each["kind"] for each in listed(command, folder)] == ["restorable"]
+    assert command("restore", str(folder), "--check").code == 0
+    for outside in ("2020-01-01 00:00:00", "2999-01-01T00:00:00Z"):
+        refused = command("restore", str(folder), "--at", outside, *at_target)
+        assert "cannot be restored" in error_line(refused)
+
+
+def test_a_killed_backup_continues_with_the_writes_that_it_missed(
+    source, at_source, folder, tmp_path
+):
+    for number in range(3):
+        with backing_up(folder, *at_source) as backup:
+            source.put_many({f"{number}/{each}": "before" for each in range(2000)})
+            backup.send_signal(signal.SIGKILL)
+        source.put(f"{number}/0", "while it was down")
+        source.delete(f"{number}/1")
+    with backing_up(folder, *at_source):
+        await_mark(folder, source)
+    assert state_at(folder, None, tmp_path / "state") == dict(source.scan())
+    assert len(list(folder.glob("bases/*"))) == 1
+    assert not list(folder.glob("partial/*"))
+
+
+def test_a_second_backup_or_another_cluster_is_refused(command, at_source, at_target, folder):
+    with backing_up(folder, *at_source):
+        second = command("backup", "--continuous", str(folder), *at_source)
+        assert "another kvstore backup writes" in error_line(second)
+    files = sorted(folder.rglob("*"))
+    other = command("backup", "--continuous", str(folder), *at_target)
+    assert "may be the last copy of its data" in error_line(other)
+    assert sorted(folder.rglob("*")) == files
+
+
+def test_the_metrics_show_a_small_age_while_the_cluster_is_idle(at_source, folder):
+    (port,) = free_ports(HOST, 1)
+
+    def metric(name: str) -> float:
+        with urllib.request.urlopen(f"http://{HOST}:{port}/metrics") as response:
+            samples = dict(line.split()[:2] for line in response.read().decode().splitlines())
+        return float(samples[f"kvstore_backup_{name}"])
+
+    with backing_up(folder, f"--metrics-listen={HOST}:{port}", *at_source):
+        until(lambda: metric("base_age_seconds") > 2 > 1 > metric("age_seconds"))
+        assert metric("written_bytes_total") > 0
+
+
+def test_old_files_go_and_every_listed_time_can_be_restored(source, at_source, folder, tmp_path):
+    source.put("first", "1")
+    with backing_up(folder, "--keep=2s", *at_source):
+        first = [*folder.glob("bases/*"), *increments_in(folder)]
+        until(lambda: source.increment("count") and not any(each.exists() for each in first))
+    (period,) = spans_of(folder)
+    assert period.end_ms - period.start_ms > 1000
+    times = [period.start_ms, *map(time_of, increments_in(folder)), period.end_ms]
+    states = [state_at(folder, at, tmp_path / "state") for at in times if at >= period.start_ms]
+    assert all(state[b"first"] == b"1" for state in states)
+    with pytest.raises(ConfigurationError, match="cannot be restored"):
+        state_at(folder, period.start_ms - 1, tmp_path / "state")
+
+
+@pytest.fixture(scope="module")
+def recorded(clusters, tmp_path_factory) -> Path:
+    """An archive with one base and several increments."""
+    folder = tmp_path_factory.mktemp("recorded")
+    with (
+        Client(clusters[0].endpoints, timeout_s=TIMEOUT_S) as kv,
+        backing_up(folder, *at(clusters[0])),
+    ):
+        while len(increments_in(folder)) < 7:
+            kv.increment("count")
+            await_mark(folder, kv)
+    return folder
+
+
+def flip_a_bit(path: Path) -> None:
+    data = bytearray(path.read_bytes())
+    data[len(data) // 2] ^= 1
+    path.write_bytes(data)
+
+
+def truncate(path: Path) -> None:
+    path.write_bytes(path.read_bytes()[:-1])
+
+
+@pytest.mark.parametrize("harm", [flip_a_bit, truncate, Path.unlink])
+@pytest.mark.parametrize("victim", ["base", "middle", "newest"])
+def test_a_damaged_or_missing_file_is_named_and_nothing_is_restored(
+    command, recorded, target, at_target, folder, tmp_path, harm, victim
+):
+    shutil.copytree(recorded, folder)
+    increments = increments_in(folder)
+    path = {"base": next(folder.glob("bases/*")), "middle": increments[-3]}.get(
+        victim, increments[-1]
+    )
+    harm(path)
+    name = str(path).rpartition("/")[2][:12]
+    restored = command("restore", str(folder), *at_target)
+    assert (restored.code, name in restored.err, target.count()) == (2, True, 0)
+    checked = command("restore", str(folder), "--check")
+    assert (checked.code, name in checked.err) == (1, True)
+    periods = [each for each in listed(command, folder) if each["kind"] == "restorable"]
+    assert len(periods) == (victim != "base")
+    for period in periods:
+        for end in ("from", "to"):
+            assert command("restore", str(folder), "--check", "--at", period[end]).code == 0
+
+
+def test_a_backup_whose_newest_file_is_damaged_begins_a_new_chain(
+    command, recorded, source, at_source, folder, tmp_path
+):
+    shutil.copytree(recorded, folder)
+    flip_a_bit(increments_in(folder)[-1])
+    source.put("later", "1")
+    with backing_up(folder, *at_source):
+        await_mark(folder, source)
+    assert [each["kind"] for each in listed(command, folder)] == ["restorable", "gap", "restorable"]
+    assert state_at(folder, None, tmp_path / "state") == dict(source.scan())
+
+
+def test_a_recovery_leaves_a_gap_and_keeps_the_states_before_it(command, folder, tmp_path):
+    with (
+        LocalCluster(nodes=1, partitions=2) as cluster,
+        Client(cluster.endpoints, timeout_s=TIMEOUT_S) as kv,
+        backing_up(folder, *at(cluster), stderr=subprocess.DEVNULL),
+    ):
+        kv.put("key", "before")
+        await_mark(folder, kv)
+        assert command("recover", "--rolled-back", "--yes", *at(cluster)).code == 0
+        kv.put("key", "after")
+        until(lambda: len(spans_of(folder)) == 3)
+        await_mark(folder, kv)
+    before, gap, _after = spans_of(folder)
+    assert gap.reason == Cause.RECOVERY.explanation
+    assert state_at(folder, before.end_ms, tmp_path / "state")[b"key"] == b"before"
+    assert state_at(folder, None, tmp_path / "state")[b"key"] == b"after"
+    with pytest.raises(ConfigurationError, match=format_time(before.end_ms)[:19]):
+        state_at(folder, gap.end_ms - 1, tmp_path / "state")
+
+
+class FillingStore(DirectoryStore):
+    """A directory whose disk can be full, and whose renames can succeed without saying so."""
+
+    is_full = loses_replies = False
+
+    def publish(self, draft, name):
+        if self.is_full:
+            raise OSError(errno.ENOSPC, "No space left on device", self.root)
+        super().publish(draft, name)
+        if self.loses_replies:
+            raise OSError(errno.EIO, "no reply", self.root)
+
+
+@asynccontextmanager
+async def recording(cluster: LocalCluster, folder: Path, clock=now_ms):
+    """Runs a recorder in this process. Yields a client, the store, and the recorder."""
+    async with AsyncClient(cluster.endpoints, timeout_s=TIMEOUT_S) as kv:
+        with FillingStore(folder) as store:
+            write_base = partial(write_backup, with_clocks=True)
+            recorder = Recorder(kv, store, Schedule(0.05, 3600), write_base, print, clock)
+            task = asyncio.create_task(recorder.run())
+            try:
+                await eventually(lambda: task.done() or end_ms(folder))
+                yield kv, store, recorder
+                assert not task.done()
+            finally:
+                task.cancel()
+                await asyncio.wait([task])
+
+
+async def eventually(condition) -> None:
+    await asyncio.to_thread(until, condition)
+
+
+@pytest.mark.parametrize("fault", ["is_full", "loses_replies"])
+async def test_no_write_is_lost_while_files_cannot_be_stored(
+    clusters, source, folder, tmp_path, fault
+):
+    async with recording(clusters[0], folder) as (kv, store, recorder):
+        setattr(store, fault, True)
+        await kv.put("first", "1")
+        await eventually(lambda: recorder.metrics().failures_total >= 3)
+        await kv.put("second", "2")
+        setattr(store, fault, False)
+        await asyncio.to_thread(await_mark, folder, source)
+    assert state_at(folder, None, tmp_path / "state") == dict(source.scan())
+    assert not list(folder.glob("partial/*"))
+
+
+async def test_an_idle_cluster_gets_no_snapshot_and_its_backup_no_file(
+    clusters, source, folder, monkeypatch
+):
+    async with recording(clusters[0], folder):
+        monkeypatch.setattr("kvstore.client.admin.increments.take_snapshot", None)
+        files, since_ms = sorted(folder.glob("[bi]*/**/*")), now_ms()
+        await eventually(lambda: end_ms(folder) > since_ms + 1000)
+        assert sorted(folder.glob("[bi]*/**/*")) == files
+
+
+async def test_more_changes_than_can_be_noted_lead_to_a_gap_and_a_new_base(
+    clusters, source, folder, tmp_path, monkeypatch
+):
+    monkeypatch.setattr(changed_keys, "BYTES_MAX", 10_000)
+    async with recording(clusters[0], folder) as (kv, _store, _recorder):
+        await kv.put_many({f"{{one}}{number}": "v" for number in range(500)})
+        await eventually(lambda: len(spans_of(folder)) == 3)
+    assert spans_of(folder)[1].reason == Cause.HISTORY.explanation
+    assert state_at(folder, None, tmp_path / "state") == dict(source.scan())
+
+
+@pytest.mark.parametrize(("step_ms", "cause"), [(60_000, Cause.STALL), (-60_000, Cause.CLOCK)])
+async def test_a_time_that_the_backup_has_not_seen_is_a_gap(
+    clusters, source, folder, tmp_path, step_ms, cause
+):
+    offset_ms = 0
+    async with recording(clusters[0], folder, lambda: now_ms() + offset_ms):
+        source.put("key", "1")  # blocks the recorder, which next sees a change and another time
+        time.sleep(0.2)  # noqa: ASYNC251
+        offset_ms = step_ms
+        await eventually(lambda: source.put("key", "1") and len(spans_of(folder)) == 3)
+    assert [type(each) for each in spans_of(folder)] == [Period, Gap, Period]
+    assert spans_of(folder)[1].reason == cause.explanation
+    assert state_at(folder, None, tmp_path / "state") == {b"key": b"1"}
