@@ -1,6 +1,7 @@
 #!/bin/sh
 # Writes a source distribution and the compiled wheel to a folder: tools/build_wheel.sh DIST [PYTHON].
 # Takes five minutes; needs a C compiler, and the package `build` in PYTHON's environment.
+# With OPTIMIZE=no, the C compiler does not optimize. That builds faster, and is enough for tests.
 #
 # The wheel is built from the unpacked distribution: compiled modules next to the sources would hide
 # later edits. mypyc names modules by their folders, so cluster/ moves to where it is installed. The
@@ -26,7 +27,9 @@ sed -i.bak -e '/^exclude = ...kvstore.cluster..$/d' \
 # Link-time optimization inlines mypyc's helpers into all modules, and uses every core. Not all
 # linkers have it. The flags go into CPPFLAGS, because CFLAGS would replace Python's own.
 flags=-fvisibility=hidden
-if echo 'int main(void) { return 0; }' |
+if [ "${OPTIMIZE:-yes}" = no ]; then
+    sed -i.bak 's/^opt_level = .*/opt_level = "0"/' "$unpacked/pyproject.toml"
+elif echo 'int main(void) { return 0; }' |
     ${CC:-cc} -Werror -flto=auto -x c -o "$mypyc/probe" - 2>/dev/null; then
     flags="$flags -flto=auto"
 fi

@@ -17,7 +17,8 @@ from typing import Any, Final, TypeVar
 from kvstore.client.dispatch.core import TIMEOUT_S_DEFAULT
 from kvstore.client.interrupts import is_interrupt
 from kvstore.client.scan.scan import AsyncScan, next_entries
-from kvstore.client.sync.handover import CalledFromOwnThread, CallHandover
+from kvstore.client.sync.handover import CallHandover
+from kvstore.client.sync.waiters import CalledFromOwnThread
 from kvstore.client.transport.fork import (
     redirect_to_devnull,
     register_fork_handler,

@@ -29,7 +29,7 @@ from math import inf
 from time import monotonic
 from typing import Any, Final
 
-from kvstore.client.sync.waiters import new_waiter
+from kvstore.client.sync.waiters import CalledFromOwnThread, new_waiter
 from kvstore.errors import ClientClosed, DeadlineExceeded, KVStoreError, OutcomeUnknown
 from kvstore.net.native import new_rlock, thread_id
 
@@ -42,10 +42,6 @@ THREAD_WAITS_MAX: Final = 10
 RECHECK_S: Final = 0.25
 SILENCE_S_MIN: Final = 0.75
 """An event loop that has not responded for this long counts as blocked."""
-
-
-class CalledFromOwnThread(RuntimeError):
-    """A callback on the event loop has called the blocking client, which would wait for itself."""
 
 
 class ThreadCall:

@@ -20,6 +20,10 @@ from kvstore.net.native import new_lock, patching_library, unpatched
 _MODULES: Final = sys.modules
 
 
+class CalledFromOwnThread(RuntimeError):
+    """A callback on the event loop has called the blocking client, which would wait for itself."""
+
+
 class Waiter(Protocol):
     """A lock that starts out held. Its creator waits in `acquire`; any thread may release it."""
 
