@@ -16,6 +16,8 @@ from typing import Final
 
 import kvstore
 from kvstore.client.admin.status import NodeShape, Shape
+from kvstore.client.lock.campaign import Term
+from kvstore.client.lock.registration import Registration
 from kvstore.client.values import ByKey
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.errors import ConfigurationError
@@ -124,10 +126,13 @@ OTHER_TYPES: Final = (
     NodeReport,
     ProcessState,
     ConfigurationError,
+    Registration,
+    Term,
 )
 """The types that calls return or raise, but that `kvstore` does not export."""
 ALIASES: Final = {
     "NodeId": "a node's name, a `str`",
+    "Event": "the class of that name in `asyncio` or `threading`",
     "PartitionId, GroupId, ReplicaId": "the number of a partition, a Raft group or a node",
     "NodeInfo": "a node of the map, with `node_id`, `address`, `replica`, `zone` and `weight`",
     "PartitionInfo": "a partition of the map, with `partition` and `replicas`",

@@ -31,6 +31,7 @@ _FOR_THREADS: Final = {
     "AsyncTransaction": ("Transaction", "Transaction({}, self._background, self)"),
     "AsyncWatch": ("SyncWatch", "SyncWatch({}, self._background, self)"),
     "Lock": ("SyncLock", "SyncLock({}, self._background, self)"),
+    "Registration": ("SyncRegistration", "SyncRegistration({}, self._background, self)"),
     "Self": ("Self", "self._derive({})"),
     "AsyncClient": ("Client", "self._derive({})"),
 }
@@ -39,6 +40,11 @@ _FIRST: Final = {
     "get": "if (known := self._get_cached(key, consistency)) is not None:\n    return known[0]\n"
 }
 """Code that a method runs before it calls the async client."""
+_CAMPAIGN: Final = (
+    "Generator[SyncTerm, None, None]",
+    "return terms_of(self._client._campaign(name, holder, ttl), self._background, self)",
+)
+"""The return type and the body of `campaign`, the only method that returns a generator."""
 _ON_ONE_KEY: Final = frozenset(
     ("get", "exists", "get_record", "put", "delete", "increment", "append", "touch", "apply")
 )
@@ -60,6 +66,8 @@ def render() -> str:
         [
             HEAD,
             "from kvstore.client.sync.background import collected",
+            "from collections.abc import Generator",
+            "from kvstore.client.sync.coordination import SyncRegistration, SyncTerm, terms_of",
             "from kvstore.client.sync.snapshot import SyncSnapshot",
             "from kvstore.client.sync.threads import ThreadedClient",
             "from kvstore.client.sync.lock import ThreadedLock",
@@ -144,6 +152,8 @@ def _method(method: Function, delegate: str) -> str:
         if "_derive" in wrapper:  # `_derive` cannot declare its return type
             gives = ast.unparse(method.returns or ast.Constant(None))
             body = f"view: {gives} = {wrapper.format(call)}\nreturn view"
+        if method.name == "campaign":
+            method.returns, body = ast.parse(_CAMPAIGN[0], mode="eval").body, _CAMPAIGN[1]
         body = _FIRST.get(method.name, "") + body
         method.body = [ast.Expr(ast.Constant(text)), *ast.parse(body).body]
     return ast.unparse(method).replace("async def ", "def ", 1)

@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping, Sequence
 from copy import copy
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar, overload
 
 from kvstore.client.async_admin import AsyncAdmin
@@ -11,7 +12,10 @@ from kvstore.client.async_reader import AsyncReader
 from kvstore.client.consistency import Receipt, checked_receipts
 from kvstore.client.dispatch.levels import require_versioned_rules
 from kvstore.client.dispatch.many import delete_each, put_each
+from kvstore.client.lock.campaign import Campaign, Term
+from kvstore.client.lock.holder import checked_holder
 from kvstore.client.lock.lock import LOCK_TTL_S, Lock
+from kvstore.client.lock.registration import Registration
 from kvstore.client.scan.range_ops import DeleteProgress, delete_keys
 from kvstore.client.scan.ranges import parse_range
 from kvstore.client.txn.attempts import run_until_committed
@@ -34,7 +38,7 @@ from kvstore.operations import (
     Touch,
     TransactionResult,
 )
-from kvstore.operations.arguments import Ttl, checked_fence
+from kvstore.operations.arguments import TIMEOUT_S_MAX, Ttl, checked_fence
 from kvstore.operations.operation import (
     Write,
     check_operation_bytes,
@@ -520,14 +524,19 @@ class AsyncClient(AsyncAdmin[V], AsyncReader[V]):
         return AsyncTransaction(self, checked_fence(fence), timeout_s)
 
     def lock(
-        self, name: bytes | str, *, ttl: Ttl = LOCK_TTL_S, timeout_s: float | None = None
+        self,
+        name: bytes | str,
+        *,
+        ttl: Ttl = LOCK_TTL_S,
+        holder: bytes | str | None = None,
+        timeout_s: float | None = None,
     ) -> Lock:
         """Returns a distributed mutex: `async with kv.lock("nightly") as lock: …`.
 
         The lock is stored under the key `name`. The client renews it in the background, and it
         expires within `ttl` if its holder dies. Acquiring it raises LockTimeout after `timeout_s`,
         which defaults to the client's timeout. Pass `Lock.fence` to writes to stay safe if a holder
-        stalls.
+        stalls. `holder` is the name that `Lock.holder` reports while this caller holds the lock.
         """
         core = self._core
         return Lock(
@@ -538,7 +547,58 @@ class AsyncClient(AsyncAdmin[V], AsyncReader[V]):
             core.random,
             core.boot_time,
             self._prefix,
+            holder,
         )
+
+    def campaign(
+        self, name: bytes | str, holder: bytes | str, *, ttl: Ttl = LOCK_TTL_S
+    ) -> AsyncGenerator[Term, None]:
+        """Stands for election as the leader, and yields a term each time this caller is elected.
+
+        ```python
+        async for term in kv.campaign("{jobs}leader", "host-a"):
+            await work(term.fence, until=term.lost)
+        ```
+
+        The leader is whoever holds the lock `name`, so `kv.lock(name).holder()` returns the
+        leader's `holder`. A term ends when the lock is lost, or with the body of the loop. The
+        caller then queues behind the other candidates. Leaving the loop ends the campaign.
+
+        An outage ends a term, but not the loop; the body must catch the errors of its own calls.
+        The loop raises only InvalidArgument, Unauthenticated, PermissionDenied, ClusterReplaced and
+        ClientClosed.
+        """
+        return self._campaign(name, holder, ttl).terms()
+
+    def _campaign(self, name: bytes | str, holder: bytes | str, ttl: Ttl) -> Campaign:
+        # With the longest timeout, so that a candidate keeps its place in the lock's queue.
+        new_lock = partial(
+            self.lock, name, ttl=ttl, holder=checked_holder(holder), timeout_s=TIMEOUT_S_MAX
+        )
+        return Campaign(self._core, new_lock)
+
+    def register(
+        self,
+        key: bytes | str,
+        value: V | str,
+        *,
+        ttl: Ttl = LOCK_TTL_S,
+        timeout_s: float | None = None,
+    ) -> Registration:
+        """Keeps `value` under `key` while a block runs, for example to announce a service.
+
+        ```python
+        async with kv.register("service/web/1", "10.0.0.7:80", ttl=10):
+            await serve()
+        ```
+
+        The client renews the key, writes it again after an outage, and deletes it at the end of
+        the block. If the process dies, the key expires within `ttl`. `timeout_s` applies to the
+        first write.
+        """
+        data = self._encode_value("value", value)
+        timeout_s = self._core.checked_timeout_s(timeout_s)
+        return Registration(self._derive(None, value_of), key, data, ttl, timeout_s)
 
     async def delete_range(
         self,

@@ -18,6 +18,8 @@ from tests.client.fake_cluster import FakeCluster, running
 EXEMPT_METHODS = {
     *(
         "lock",
+        "campaign",
+        "register",
         "backup",
         "scrub",
         "gather_leaders",

@@ -1,6 +1,6 @@
 """Distributed locks. A lock is a key that exists while the lock is held.
 
-The key stores the owner's random id, with a TTL that a task renews after each third of it. To
+The key stores the owner (holder.py), with a TTL that a task renews after each third of it. To
 acquire the lock, a client puts the key if it is absent, or waits until the holder hands it over
 (lock_wait.py). The revision of that put is the *fencing token*, which grows with each holder.
 
@@ -14,24 +14,25 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from asyncio import AbstractEventLoop, Task
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from functools import partial
 from random import Random, SystemRandom
 from typing import TYPE_CHECKING, Final, Self
 
+from kvstore.client.lock.holder import checked_holder, holder_in, new_owner
 from kvstore.client.lock.lock_queue import LockQueue, LockQueueHead
 from kvstore.client.lock.lock_wait import ClockPair, LockWaiter
+from kvstore.client.lock.renewals import checked_renewed_ttl_s, log, run_shielded
 from kvstore.client.transport.fork import register_fork_handler, reset_if_forked
 from kvstore.codec.change import Fence
 from kvstore.errors import (
     ClientClosed,
     ConditionFailed,
-    InvalidArgument,
     KVStoreError,
     LockLost,
     LockTimeout,
 )
-from kvstore.operations.arguments import TIMEOUT_S_MAX, Ttl, as_bytes, checked_flag, checked_ttl_ms
+from kvstore.operations.arguments import TIMEOUT_S_MAX, Ttl, as_bytes, checked_flag
 from kvstore.system.boot_time import boot_time
 
 if TYPE_CHECKING:
@@ -39,12 +40,8 @@ if TYPE_CHECKING:
 
 LOCK_TTL_S: Final = 10.0
 """The default TTL of a lock."""
-_OWNER_BYTES: Final = 16
-_TTL_MS_MIN: Final = 100
-"""The shortest TTL. A third of it must leave time for a few calls to renew the lock."""
-_RELEASE_S_MAX: Final = 2.0
-"""How long to try releasing a lock. If the release fails, the lock expires with its TTL."""
 _CALL_S_MIN: Final = 0.001
+_KEY_IS_GONE: Final = "its key has expired, or was changed by others"
 
 
 class Lock:
@@ -67,8 +64,9 @@ class Lock:
     partition with its own fence.
 
     Leaving the block releases the lock, even if the task is cancelled. If the cluster is
-    unreachable then, the lock expires after its `ttl`. After a fork, only the parent holds the
-    lock.
+    unreachable then, the lock expires after its `ttl`. Releasing a lock that was lost logs a
+    warning to the logger "kvstore.client". After a fork, only the parent holds the lock. A Lock
+    object serves one holder at a time, so each task or thread needs its own.
 
     Waiters get the lock in order of arrival. A waiter that dies delays the others by at most its
     `ttl`, as a holder does. While there are waiters, the lock uses extra keys that begin with its
@@ -88,19 +86,14 @@ class Lock:
         random: Random,
         boot_time: Callable[[], float] = boot_time,
         prefix: bytes = b"",
+        holder: bytes | str | None = None,
     ) -> None:
         """`prefix` is the key prefix of `client`."""
         self.name = as_bytes("name", name)
-        ttl_ms = checked_ttl_ms(ttl)
-        if ttl_ms is None:
-            raise InvalidArgument(
-                "ttl is None; a lock needs a TTL, so that it expires when its holder is gone"
-            )
-        if ttl_ms < _TTL_MS_MIN:
-            raise InvalidArgument(f"ttl is {ttl}; a lock needs {_TTL_MS_MIN} ms at least")
         self._client = client
         self._queue = LockQueue(client, prefix, self.name)
-        self._ttl_s = ttl_ms / 1000
+        self._ttl_s = checked_renewed_ttl_s(ttl, "a lock")
+        self._holder = b"" if holder is None else checked_holder(holder)
         self._timeout_s = timeout_s
         self._random = random
         self._boot_time = boot_time
@@ -161,10 +154,18 @@ class Lock:
 
     def check(self) -> None:
         """Raises LockLost unless the lock is held."""
-        token = self.token
-        if self.is_lost:
-            why = self._lost_reason or "it was not renewed in time"
-            raise LockLost(f"lock {self.name!r}, token {token}, was lost: {why}")
+        if not self._is_acquired or self.is_lost:
+            raise LockLost(self._describe_loss())
+
+    def _describe_loss(self) -> str:
+        why = self._lost_reason or "it was not renewed in time"
+        return f"lock {self.name!r}, token {self.token}, was lost: {why}"
+
+    @property
+    def _is_acquired(self) -> bool:
+        """Whether this process has acquired the lock and not released it. It may be lost."""
+        reset_if_forked()
+        return self._token is not None
 
     async def __aenter__(self) -> Self:
         await self.acquire()
@@ -189,9 +190,12 @@ class Lock:
 
     async def _acquire(self, *, blocking: bool) -> None:
         if self._token is not None or self._owner:
-            raise RuntimeError(f"{self!r} is in use; make another Lock for another holder")
+            raise RuntimeError(
+                f"this object for lock {self.name!r} is in use: it holds the lock, or waits for it."
+                " Call kv.lock once in each thread or task"
+            )
         self._loop = asyncio.get_running_loop()
-        self._owner = self._random.randbytes(_OWNER_BYTES)
+        self._owner = new_owner(self._random, is_named=bool(self._holder))
         self._lost_reason, self._is_inherited = None, False
         waiter = LockWaiter(
             self._client,
@@ -201,13 +205,14 @@ class Lock:
             self._timeout_s,
             self._random,
             self._now_s,
+            self._holder,
         )
         try:
             token = await waiter.wait(blocking=blocking)
         except BaseException:
             self._owner = b""
             if waiter.may_hold:
-                await self._run_shielded(waiter.leave)
+                await run_shielded(waiter.leave)
             raise
         self._token, self._renewed_s = token, waiter.renewed_s
         self._renewer = self._loop.create_task(self._keep_renewing())
@@ -220,7 +225,7 @@ class Lock:
         now_s = self._now_s()
         try:
             exists = await self._client.touch(
-                self.name, self._ttl_s, if_value=self._owner, timeout_s=timeout_s
+                self.name, self._ttl_s, if_value=self._owner + self._holder, timeout_s=timeout_s
             )
         except ConditionFailed:
             return False
@@ -236,7 +241,7 @@ class Lock:
             await asyncio.sleep(pause_s)
             try:
                 if not await self._renew(max(_CALL_S_MIN, third_s)):
-                    self._lost_reason = "its key has expired, or was changed by others"
+                    self._lost_reason = _KEY_IS_GONE
                     return
                 pause_s = third_s
             except KVStoreError as problem:
@@ -247,14 +252,36 @@ class Lock:
 
     async def release(self) -> None:
         """Releases the lock, or does nothing if it is not held. Never raises a KVStoreError."""
-        owner, self._owner = self._owner, b""
-        if self._token is None:
+        if not self._is_acquired:
             return
+        loss = self._describe_loss() if self.is_lost else ""
+        value, self._owner = self._owner + self._holder, b""
         renewer, self._renewer = self._renewer, None
         if renewer is not None:
             renewer.cancel()
         self._token = None
-        await self._run_shielded(partial(self._hand_over, owner))
+        if loss:
+            log.warning("%s", loss)
+        await run_shielded(partial(self._hand_over, value, was_lost=bool(loss)))
+
+    async def holder(self) -> bytes | None:
+        """Returns who holds the lock, in any process, or None if nobody does.
+
+        That is the `holder` that was passed to `lock` or `campaign`, or else a random id in hex.
+        """
+        record = await self._client.get_record(self.name, timeout_s=self._timeout_s)
+        return None if record is None else holder_in(self.name, record)
+
+    async def _wait_for_possible_loss(self, other: asyncio.Future[None]) -> None:
+        """Waits until `is_lost` may have become true, or until `other` is done."""
+        if self._renewer is not None:
+            # The event loop's timers stand still while the machine is suspended.
+            left_s = min(self._ttl_s - self._age_s, self._ttl_s / 3, TIMEOUT_S_MAX)
+            await asyncio.wait(
+                (self._renewer, other),
+                timeout=max(_CALL_S_MIN, left_s),
+                return_when=asyncio.FIRST_COMPLETED,
+            )
 
     async def _prefetch_waiters(self, known: LockQueueHead | None) -> LockQueueHead | None:
         """Returns the next waiters: `known`, or else read from the queue; None on failure."""
@@ -264,28 +291,8 @@ class Lock:
             return await self._queue.head()
         return None
 
-    async def _hand_over(self, owner: bytes) -> None:
+    async def _hand_over(self, value: bytes, *, was_lost: bool) -> None:
         next_waiters, self._next_waiters = self._next_waiters, None
-        await self._queue.hand_over(
-            owner, LockQueueHead() if next_waiters is None else await next_waiters
-        )
-
-    async def _run_shielded(self, cleanup: Callable[[], Awaitable[None]]) -> None:
-        """Runs `cleanup` to its end, even if this task is cancelled meanwhile.
-
-        The cancellation is raised afterwards. A second cancellation ends the wait at once.
-        """
-        task = asyncio.get_running_loop().create_task(_run_best_effort(cleanup))
-        try:
-            await asyncio.shield(task)
-        except asyncio.CancelledError:
-            if not task.done():
-                await asyncio.wait((task,))
-            raise
-
-
-async def _run_best_effort(cleanup: Callable[[], Awaitable[None]]) -> None:
-    """Runs `cleanup` for at most _RELEASE_S_MAX, and ignores its failure."""
-    with contextlib.suppress(KVStoreError, TimeoutError):
-        async with asyncio.timeout(_RELEASE_S_MAX):
-            await cleanup()
+        head = LockQueueHead() if next_waiters is None else await next_waiters
+        if not await self._queue.hand_over(value, head) and not was_lost:
+            log.warning("lock %r was lost before its release: %s", self.name, _KEY_IS_GONE)

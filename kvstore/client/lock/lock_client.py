@@ -1,4 +1,4 @@
-"""The interface that a lock needs from AsyncClient."""
+"""The interface that locks and registrations need from AsyncClient."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from kvstore.operations import Compare, Operation, TransactionResult
 
 
 class LockClient(Protocol):
-    """The AsyncClient methods that locks use. The client must have no codec."""
+    """The AsyncClient methods that locks and registrations use. The client must have no codec."""
 
     _core: ClientCore
 
@@ -24,6 +24,14 @@ class LockClient(Protocol):
         self, *, prefix: bytes, limit: int, timeout_s: float | None
     ) -> AsyncIterable[tuple[bytes, Record]]:
         """Iterates over the first `limit` keys that start with `prefix`, with their records."""
+
+    async def get_record(self, key: bytes, *, timeout_s: float) -> Record | None:
+        """Returns the record of `key`, or None."""
+
+    async def put(
+        self, key: bytes, value: bytes, *, ttl: float, if_absent: bool = False, timeout_s: float
+    ) -> int:
+        """Stores `value` under `key`, and returns the revision of the write."""
 
     async def touch(self, key: bytes, ttl: float, *, if_value: bytes, timeout_s: float) -> bool:
         """Sets the TTL of `key` if it has the value `if_value`. Returns whether `key` exists."""

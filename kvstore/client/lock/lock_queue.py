@@ -39,7 +39,7 @@ from kvstore.client.watch.change import Change
 from kvstore.codec.limits import KEY_BYTES_MAX
 from kvstore.codec.record import Record
 from kvstore.codec.tags import routing_key
-from kvstore.errors import OutcomeUnknown
+from kvstore.errors import ConditionFailed, OutcomeUnknown
 from kvstore.operations import Compare, Delete, Get, Operation, Put
 
 if TYPE_CHECKING:
@@ -169,10 +169,11 @@ class LockQueue:
                 entries.append(entry)
         return LockQueueHead(marker_revision, tuple(entries))
 
-    async def hand_over(self, owner: bytes, head: LockQueueHead | None) -> None:
-        """Hands the lock of `owner` to the first waiter, or frees it if there is none.
+    async def hand_over(self, owner: bytes, head: LockQueueHead | None) -> bool:
+        """Hands the lock to the first waiter, or frees it if there is none.
 
-        `head` is an earlier read of the queue, if available.
+        Returns False, and does nothing, unless the lock's key has the value `owner`. `head` is an
+        earlier read of the queue, if available.
         """
         is_held = Compare.value(self.name, "==", owner)
         for _ in range(_ATTEMPTS_MAX if self._marker else 0):
@@ -184,9 +185,12 @@ class LockQueue:
             )
             holder = done.results[0]
             if done.succeeded or not isinstance(holder, Record) or holder.value != owner:
-                return
+                return done.succeeded
             head = None  # the queue has changed
-        await self._client.delete(self.name, if_value=owner)
+        try:
+            return await self._client.delete(self.name, if_value=owner)
+        except ConditionFailed:
+            return False
 
     def _plan_handover(
         self, head: LockQueueHead, *, is_free: bool

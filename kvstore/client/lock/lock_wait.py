@@ -27,6 +27,7 @@ from random import Random
 from typing import TYPE_CHECKING, Final, cast
 
 from kvstore.client.consistency import Receipt
+from kvstore.client.lock.holder import require_lock
 from kvstore.client.lock.lock_events import HandoverWatch
 from kvstore.client.lock.lock_queue import MARKER_TTL_S_MIN, LockQueue, LockQueueHead
 from kvstore.codec.change import Fence
@@ -34,7 +35,6 @@ from kvstore.codec.record import Record
 from kvstore.errors import (
     ClusterReplaced,
     Fenced,
-    InvalidArgument,
     KVStoreError,
     LockTimeout,
     OutcomeUnknown,
@@ -78,8 +78,11 @@ class LockWaiter:
         timeout_s: float,
         random: Random,
         now_s: Callable[[], ClockPair],
+        holder: bytes = b"",
     ) -> None:
-        """`owner` is the value of the lock's key while this waiter holds the lock."""
+        """`owner` is the value of the lock's key when this waiter gets the lock. The waiter then
+        appends its name, `holder`."""
+        self._holder = holder
         self._client = client
         self._queue = queue
         self._owner = owner
@@ -146,7 +149,8 @@ class LockWaiter:
         """Deletes the queue entry, and releases the lock if it was handed to this waiter."""
         if self._entry_key:
             await self._client.delete(self._entry_key)
-        await self._queue.hand_over(self._owner, None)
+        if not await self._queue.hand_over(self._owner, None) and self._holder:
+            await self._queue.hand_over(self._owner + self._holder, None)
 
     def _give_up(self, problem: ClusterReplaced) -> None:
         """Aborts `wait`, even during a call that would otherwise run until the deadline."""
@@ -226,11 +230,8 @@ class LockWaiter:
             # Taken by an attempt whose response was lost, or handed over just now.
             self.may_hold = True
             return lock.create_revision
-        elif not lock.expiry_ms:  # a lock's key always has a TTL
-            raise InvalidArgument(
-                f"key {self._queue.name!r} holds a value that does not expire, so it is not a "
-                "lock: use another name"
-            )
+        else:
+            require_lock(self._queue.name, lock)
         return 0
 
     async def _serve_first(self) -> None:
@@ -304,6 +305,8 @@ class LockWaiter:
         """
         name = self._queue.name
         writes: list[Operation] = [Touch(name, self._ttl_s)]
+        if self._holder:
+            writes = [Put(name, self._owner + self._holder, self._ttl_s)]
         if self.was_queued:
             writes.append(Delete(self._entry_key))
         is_owner = [

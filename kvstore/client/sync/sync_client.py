@@ -3,13 +3,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import (
+    Generator,
+    Iterable,
+    Mapping,
+    Sequence,
+)
 from typing import TYPE_CHECKING, Literal, Self, TypeVar, overload
 
 from kvstore.client.consistency import Answer, Consistency, Level, Receipt
 from kvstore.client.lock.lock import LOCK_TTL_S
 from kvstore.client.scan.range_ops import CountProgress, DeleteProgress
 from kvstore.client.sync.background import collected
+from kvstore.client.sync.coordination import SyncRegistration, SyncTerm, terms_of
 from kvstore.client.sync.lock import ThreadedLock
 from kvstore.client.sync.scan import SyncScan
 from kvstore.client.sync.snapshot import SyncSnapshot
@@ -849,17 +855,67 @@ class Client(ThreadedClient[V]):
         )
 
     def lock(
-        self, name: bytes | str, *, ttl: Ttl = LOCK_TTL_S, timeout_s: float | None = None
+        self,
+        name: bytes | str,
+        *,
+        ttl: Ttl = LOCK_TTL_S,
+        holder: bytes | str | None = None,
+        timeout_s: float | None = None,
     ) -> SyncLock:
         """Returns a distributed mutex: `with kv.lock("nightly") as lock: …`.
 
         The lock is stored under the key `name`. The client renews it in the background, and it
         expires within `ttl` if its holder dies. Acquiring it raises LockTimeout after `timeout_s`,
         which defaults to the client's timeout. Pass `Lock.fence` to writes to stay safe if a holder
-        stalls.
+        stalls. `holder` is the name that `Lock.holder` reports while this caller holds the lock.
         """
         return SyncLock(
-            self._client.lock(name, ttl=ttl, timeout_s=timeout_s), self._background, self
+            self._client.lock(name, ttl=ttl, holder=holder, timeout_s=timeout_s),
+            self._background,
+            self,
+        )
+
+    def campaign(
+        self, name: bytes | str, holder: bytes | str, *, ttl: Ttl = LOCK_TTL_S
+    ) -> Generator[SyncTerm, None, None]:
+        """Stands for election as the leader, and yields a term each time this caller is elected.
+
+        ```python
+        for term in kv.campaign("{jobs}leader", "host-a"):
+            work(term.fence, until=term.lost)
+        ```
+
+        The leader is whoever holds the lock `name`, so `kv.lock(name).holder()` returns the
+        leader's `holder`. A term ends when the lock is lost, or with the body of the loop. The
+        caller then queues behind the other candidates. Leaving the loop ends the campaign.
+
+        An outage ends a term, but not the loop; the body must catch the errors of its own calls.
+        The loop raises only InvalidArgument, Unauthenticated, PermissionDenied, ClusterReplaced and
+        ClientClosed.
+        """
+        return terms_of(self._client._campaign(name, holder, ttl), self._background, self)
+
+    def register(
+        self,
+        key: bytes | str,
+        value: V | str,
+        *,
+        ttl: Ttl = LOCK_TTL_S,
+        timeout_s: float | None = None,
+    ) -> SyncRegistration:
+        """Keeps `value` under `key` while a block runs, for example to announce a service.
+
+        ```python
+        with kv.register("service/web/1", "10.0.0.7:80", ttl=10):
+            serve()
+        ```
+
+        The client renews the key, writes it again after an outage, and deletes it at the end of
+        the block. If the process dies, the key expires within `ttl`. `timeout_s` applies to the
+        first write.
+        """
+        return SyncRegistration(
+            self._client.register(key, value, ttl=ttl, timeout_s=timeout_s), self._background, self
         )
 
     def delete_range(
@@ -1011,3 +1067,10 @@ class SyncLock(ThreadedLock):
     def check(self) -> None:
         """Raises LockLost unless the lock is held."""
         return self._lock.check()
+
+    def holder(self) -> bytes | None:
+        """Returns who holds the lock, in any process, or None if nobody does.
+
+        That is the `holder` that was passed to `lock` or `campaign`, or else a random id in hex.
+        """
+        return self._background.run(self._lock.holder())

@@ -1,0 +1,148 @@
+"""`kvstore lock`: runs a command while holding a lock."""
+
+from __future__ import annotations
+
+import os
+import signal
+import sys
+from argparse import Namespace
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING, Final
+
+from kvstore.cli.exits import ExitCode
+from kvstore.cli.options import Options
+from kvstore.cli.parser import Parser, argument_bytes, duration
+from kvstore.cli.printing import print_message, shortened
+from kvstore.errors import ConfigurationError
+
+if TYPE_CHECKING:
+    from subprocess import Popen
+
+    from kvstore import AsyncClient
+    from kvstore.client.lock.campaign import Term
+
+_KILL_AFTER_S: Final = 5.0
+_PR_SET_PDEATHSIG: Final = 1
+
+
+def add_lock(parser: Parser) -> None:
+    """Run a command while holding a lock, so that it runs on one machine at a time.
+
+    Waits for the lock, renews it while COMMAND runs, and exits with the exit code of COMMAND. The
+    variables KVSTORE_LOCK_NAME and KVSTORE_LOCK_TOKEN tell COMMAND the lock and its fencing token.
+    SIGINT, SIGTERM and SIGHUP are passed on to COMMAND.
+
+    If the lock is lost, COMMAND gets SIGTERM, and SIGKILL 5 s later; the exit code is then 4. With
+    --no-wait, exit code 6 says that another process holds the lock.
+
+    examples:
+      kvstore lock nightly --no-wait -- ./report.sh
+      kvstore lock migration --ttl 30s -- python manage.py migrate
+    """
+    parser.add_argument("name", metavar="NAME", type=argument_bytes, help="The key of the lock.")
+    parser.add_argument(
+        "command", metavar="COMMAND", nargs="+", help="The program and its arguments, after --."
+    )
+    parser.option(
+        "--ttl TIME", "The lock expires this long after its holder dies.", duration(), default=10.0
+    )
+    parser.switch("--no-wait", "Do not run COMMAND if the lock is taken.")
+    parser.set_defaults(run=_lock)
+
+
+def _lock(options: Options, args: Namespace) -> int:
+    import asyncio  # noqa: PLC0415 - not for --help
+    import logging  # noqa: PLC0415
+    import shutil  # noqa: PLC0415
+
+    if options.connection is not None:
+        raise ConfigurationError("lock runs another program; use it outside of the shell")
+    if shutil.which(args.command[0]) is None:
+        raise ConfigurationError(f"{args.command[0]} is not a program that can be run")
+    logging.basicConfig(format="kvstore: %(message)s")
+    try:
+        return options.run(partial(_lock_and_run, args))
+    except asyncio.CancelledError:  # by SIGTERM, while waiting for the lock
+        return 128 + signal.SIGTERM
+
+
+async def _lock_and_run(args: Namespace, client: AsyncClient) -> int:
+    import asyncio  # noqa: PLC0415 - not for --help
+    import socket  # noqa: PLC0415
+
+    from kvstore.client.lock.campaign import Term  # noqa: PLC0415
+
+    if os.name == "posix" and (task := asyncio.current_task()):
+        asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, task.cancel)
+    me = f"{socket.gethostname()}:{os.getpid()}"
+    lock = client.lock(args.name, ttl=args.ttl, holder=me)
+    if await lock.acquire(blocking=False):
+        term = Term(lock)
+    else:
+        holder = await lock.holder()
+        taken = f"lock {shortened(args.name)} is held by {shortened(holder or b'another process')}"
+        print_message(taken if args.no_wait else f"{taken}; waiting")
+        if args.no_wait:
+            return ExitCode.CONDITION
+        term = await client._campaign(args.name, me, args.ttl).next_term()
+    try:
+        return await _run_command(args, term)
+    finally:
+        await term._end()
+
+
+async def _run_command(args: Namespace, term: Term) -> int:
+    """Runs the command until it exits or the lock is lost, and returns the exit code."""
+    import asyncio  # noqa: PLC0415 - not for --help
+    import subprocess  # noqa: PLC0415
+
+    lock = {
+        "KVSTORE_LOCK_NAME": os.fsdecode(args.name),
+        "KVSTORE_LOCK_TOKEN": str(term.fence.token),
+    }
+    # A process group lets signals reach the command's children too, but cannot read the terminal.
+    has_group = os.name == "posix" and not os.isatty(0)
+    command = subprocess.Popen(  # noqa: ASYNC220, S603 - the user's own command
+        args.command,
+        env=os.environ | lock,
+        process_group=0 if has_group else None,
+        preexec_fn=_die_with_parent(),  # noqa: PLW1509
+    )
+    send = partial(_send_signal, command, has_group)
+    loop = asyncio.get_running_loop()
+    if os.name == "posix":
+        for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
+            is_from_terminal = number == signal.SIGINT and not has_group  # the command has it too
+            if signal.getsignal(number) is not signal.SIG_IGN:  # as under nohup
+                loop.add_signal_handler(number, send, 0 if is_from_terminal else number)
+    exited = loop.run_in_executor(None, command.wait)
+    lost = asyncio.create_task(term.lost.wait())
+    await asyncio.wait((exited, lost), return_when=asyncio.FIRST_COMPLETED)
+    lost.cancel()
+    if not term.lost.is_set():
+        code = await exited
+        return code if code >= 0 else 128 - code
+    send(signal.SIGTERM)
+    print_message(f"lock {shortened(args.name)} was lost; stopping the command")
+    await asyncio.wait((exited,), timeout=_KILL_AFTER_S)
+    send(getattr(signal, "SIGKILL", signal.SIGTERM))
+    await exited
+    return ExitCode.UNKNOWN
+
+
+def _send_signal(command: Popen[bytes], has_group: bool, number: int) -> None:
+    with suppress(ProcessLookupError, PermissionError):  # it has exited
+        if has_group:
+            os.killpg(command.pid, number)
+        else:
+            command.send_signal(number)
+
+
+def _die_with_parent() -> Callable[[], object] | None:
+    """Returns a function for a child process, which has Linux kill it if `kvstore lock` dies."""
+    import ctypes  # noqa: PLC0415 - not for --help
+
+    is_linux = sys.platform == "linux"
+    return partial(ctypes.CDLL(None).prctl, _PR_SET_PDEATHSIG, signal.SIGKILL) if is_linux else None

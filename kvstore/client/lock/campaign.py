@@ -1,0 +1,133 @@
+"""Leader election: candidates compete for one lock. A *term* lasts while one of them holds it."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, Callable
+from typing import Final
+
+from kvstore.client.dispatch.core import ClientCore
+from kvstore.client.lock.lock import Lock
+from kvstore.client.lock.renewals import Renewals, log
+from kvstore.codec.change import Fence
+from kvstore.errors import (
+    ClientClosed,
+    ClusterReplaced,
+    InvalidArgument,
+    KVStoreError,
+    LockTimeout,
+    PermissionDenied,
+    Unauthenticated,
+)
+
+_FINAL_ERRORS: Final = (
+    ClientClosed,
+    ClusterReplaced,
+    InvalidArgument,
+    PermissionDenied,
+    Unauthenticated,
+)
+"""The errors that waiting does not cure. All others count as an outage."""
+_RETRY_S_MAX: Final = 1.0
+
+
+class Term:
+    """One period as the leader. `AsyncClient.campaign` yields it."""
+
+    fence: Fence
+    """The value to pass as `fence` to the leader's writes, as with a Lock."""
+    lost: asyncio.Event
+    """Set when the term is over. Like `Lock.is_lost`, that is before another leader is elected."""
+
+    def __init__(self, lock: Lock) -> None:
+        """Begins a term with `lock`, which must be held. The term releases it."""
+        self.fence = lock.fence
+        self.lost = _LostEvent(lock)
+        self._lock = lock
+        self._is_resigned: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._watcher = asyncio.create_task(self._end_when_lost())
+
+    def __repr__(self) -> str:
+        state = "over" if self.lost.is_set() else "running"
+        return f"<Term {self.fence.token} of {self._lock.name!r}, {state}>"
+
+    async def _end_when_lost(self) -> None:
+        try:
+            while not self.lost.is_set():
+                await self._lock._wait_for_possible_loss(self._is_resigned)
+        finally:
+            self.lost.set()
+            await self._lock.release()  # even a lost lock, which a late renewal may have kept
+
+    async def _end(self) -> None:
+        """Ends the term. The lock is released even if the caller is cancelled."""
+        self.lost.set()
+        if not self._is_resigned.done():
+            self._is_resigned.set_result(None)
+        if not self._lock._is_inherited:
+            await asyncio.wait((self._watcher,))
+
+
+class _LostEvent(asyncio.Event):
+    """An event whose `is_set` is right even if the event loop has not run since a pause."""
+
+    def __init__(self, lock: Lock) -> None:
+        super().__init__()
+        self._lock = lock
+        self._was_lost = False
+
+    def is_set(self) -> bool:
+        if not self._lock._is_acquired or self._lock.is_lost:
+            self._was_lost = True
+        return self._was_lost or super().is_set()
+
+
+class Campaign:
+    """One candidate's terms, one after another."""
+
+    def __init__(self, core: ClientCore, new_lock: Callable[[], Lock]) -> None:
+        self._core = core
+        self._new_lock = new_lock
+        self._term: Term | None = None
+        new_lock()  # rejects invalid arguments now, not at the first iteration
+
+    async def terms(self) -> AsyncGenerator[Term, None]:
+        """Yields each term, and ends it when the caller asks for the next one or stops."""
+        try:
+            while True:
+                yield await self.next_term()
+        finally:
+            await self.resign()
+
+    async def next_term(self) -> Term:
+        """Ends the current term, if any, and waits until this candidate is elected."""
+        await self.resign()
+        renewals = self._core.shared(Renewals)
+        if renewals.is_closed:
+            raise ClientClosed("the client is closed; the campaign is over")
+        lock, has_warned = self._new_lock(), False
+        while True:
+            try:
+                await self._core.begin(None)  # a short timeout, to report wrong endpoints soon
+                await lock.acquire()
+                if not lock.is_lost:  # confirming the lock may have taken all of its TTL
+                    break
+                await lock.release()
+            except _FINAL_ERRORS:
+                raise
+            except KVStoreError as problem:
+                if not (has_warned or isinstance(problem, LockTimeout)):
+                    log.warning("cannot campaign for %r; retrying: %s", lock.name, problem)
+                    has_warned = True
+                pause_s = min(lock._ttl_s / 10, _RETRY_S_MAX)
+                await asyncio.sleep(self._core.random.uniform(0.5, 1.0) * pause_s)
+        self._term = Term(lock)
+        renewals.endings[self.resign] = None
+        return self._term
+
+    async def resign(self) -> None:
+        """Ends the current term, if any."""
+        if self._term is not None:
+            await self._term._end()
+            self._term = None
+            self._core.shared(Renewals).endings.pop(self.resign, None)

@@ -1,0 +1,49 @@
+"""How the value of a lock's key says who holds the lock.
+
+The value begins as the owner's random id, because queue entries have room for nothing else, and
+clients of all releases hand locks to each other. An owner that has a name ends its id with a mark,
+and appends the name in the write that confirms the lock.
+"""
+
+from __future__ import annotations
+
+from random import Random
+from typing import Final
+
+from kvstore.codec.record import Record
+from kvstore.errors import InvalidArgument
+from kvstore.operations.arguments import as_bytes
+
+HOLDER_BYTES_MAX: Final = 1024
+_OWNER_BYTES: Final = 16
+_NAME_FOLLOWS: Final = b"\0by:"
+
+
+def checked_holder(holder: bytes | str) -> bytes:
+    """Returns the name of a holder as bytes. Raises InvalidArgument."""
+    name = as_bytes("holder", holder)
+    if not 1 <= len(name) <= HOLDER_BYTES_MAX:
+        raise InvalidArgument(f"holder has {len(name)} bytes; the limit is 1 to {HOLDER_BYTES_MAX}")
+    return name
+
+
+def new_owner(random: Random, *, is_named: bool) -> bytes:
+    """Returns the id for one attempt to acquire a lock."""
+    mark = _NAME_FOLLOWS if is_named else b""
+    return random.randbytes(_OWNER_BYTES - len(mark)) + mark
+
+
+def holder_in(name: bytes, record: Record) -> bytes | None:
+    """Returns who holds the lock `name`, or None if its next holder has yet to confirm it."""
+    require_lock(name, record)
+    owner, holder = record.value[:_OWNER_BYTES], record.value[_OWNER_BYTES:]
+    return (holder or None) if owner.endswith(_NAME_FOLLOWS) else owner.hex().encode()
+
+
+def require_lock(name: bytes, record: Record) -> None:
+    """Raises InvalidArgument if the key `name` holds an ordinary value."""
+    if not record.expiry_ms:  # a lock's key always has a TTL
+        raise InvalidArgument(
+            f"key {name!r} holds a value that does not expire, so it is not a lock: use another "
+            "name"
+        )

@@ -1,0 +1,101 @@
+"""Registrations: keys that exist for as long as a program runs."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING, Self
+
+from kvstore.client.lock.renewals import Renewals, checked_renewed_ttl_s, log, run_shielded
+from kvstore.client.transport.fork import register_fork_handler
+from kvstore.errors import ClientClosed, ConditionFailed, KVStoreError, Outcome
+from kvstore.operations.arguments import TIMEOUT_S_MAX, Ttl, as_bytes
+
+if TYPE_CHECKING:
+    from kvstore.client.lock.lock_client import LockClient
+
+
+class Registration:
+    """A key that exists while a block runs. `AsyncClient.register` returns it.
+
+    Entering the block writes the key, or raises the error of that write. From then on, the client
+    renews the key, and writes it again if it has expired or was deleted. Failures are logged to
+    the logger "kvstore.client", and retried. Leaving the block, or closing the client, deletes the
+    key.
+
+    If another program stores a different value under the key, that value is left alone, and the
+    registration returns once the key is gone.
+    """
+
+    key: bytes
+    """The registered key."""
+
+    def __init__(
+        self, client: LockClient, key: bytes | str, value: bytes, ttl: Ttl, timeout_s: float
+    ) -> None:
+        self.key = as_bytes("key", key)
+        self._client = client
+        self._value = value
+        self._ttl_s = checked_renewed_ttl_s(ttl, "a registration")
+        self._timeout_s = timeout_s
+        self._renewer: asyncio.Task[None] | None = None
+        self._is_entered = False
+        register_fork_handler(self, Registration._on_fork)
+
+    def _on_fork(self) -> None:
+        self._renewer, self._is_entered = None, False  # the key belongs to the parent
+
+    def __repr__(self) -> str:
+        return f"<Registration {self.key!r}, {'active' if self._is_entered else 'not active'}>"
+
+    async def __aenter__(self) -> Self:
+        if self._is_entered:
+            raise RuntimeError(f"the registration of {self.key!r} is already active")
+        self._is_entered = True
+        try:
+            put = self._client.put
+            await put(self.key, self._value, ttl=self._ttl_s, timeout_s=self._timeout_s)
+        except BaseException as problem:
+            if isinstance(problem, KVStoreError) and problem.outcome is Outcome.DEFINITE:
+                self._is_entered = False
+            await self._end()
+            raise
+        self._renewer = asyncio.create_task(self._keep_renewing())
+        self._client._core.shared(Renewals).endings[self._end] = None
+        return self
+
+    async def __aexit__(self, *_error: object) -> None:
+        await self._end()
+
+    async def _end(self) -> None:
+        if not self._is_entered:
+            return
+        renewer, self._renewer, self._is_entered = self._renewer, None, False
+        if renewer is not None:
+            renewer.cancel()
+        self._client._core.shared(Renewals).endings.pop(self._end, None)
+        await run_shielded(partial(self._client.delete, self.key, if_value=self._value))
+
+    async def _keep_renewing(self) -> None:
+        """Renews the key after each third of its TTL, and more often after a failure."""
+        third_s = min(self._ttl_s / 3, TIMEOUT_S_MAX)
+        problem: KVStoreError | None = None
+        while not isinstance(problem, ClientClosed):
+            await asyncio.sleep(third_s if problem is None else third_s / 10)
+            try:
+                await self._renew(third_s)
+                problem = None
+            except KVStoreError as failure:
+                if problem is None:
+                    log.warning("cannot renew %r; retrying: %s", self.key, failure)
+                problem = failure
+
+    async def _renew(self, timeout_s: float) -> None:
+        """Resets the TTL, or writes the key if it is absent. Leaves any other value alone."""
+        client, key, value, ttl_s = self._client, self.key, self._value, self._ttl_s
+        with suppress(ConditionFailed):
+            if await client.touch(key, ttl_s, if_value=value, timeout_s=timeout_s):
+                return
+        with suppress(ConditionFailed):
+            await client.put(key, value, ttl=ttl_s, if_absent=True, timeout_s=timeout_s)
