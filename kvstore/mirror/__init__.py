@@ -1,4 +1,4 @@
-"""Continuously replicates the keys of one cluster to another, and compares the two clusters.
+"""Keeps a standby cluster at a recent state of another cluster, and switches over to the standby.
 
-This package is a layer on the public client: nodes know nothing of mirrors. Read `mirror` first.
+This package is a layer on the client: nodes know nothing of mirrors. Read `mirror` first.
 """

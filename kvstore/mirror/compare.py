@@ -6,13 +6,19 @@ A key may differ only because the mirror lags, so it is reread for a while befor
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Callable
+from collections.abc import Callable
 from contextlib import aclosing
 from dataclasses import dataclass, field
-from typing import Final, Literal
+from typing import Final
 
 from kvstore import AsyncClient, Record
-from kvstore.mirror.sides import is_state_key, label_errors, require_distinct
+from kvstore.mirror.sides import (
+    is_state_key,
+    label_errors,
+    labelled,
+    merge_by_key,
+    require_distinct,
+)
 
 DIFFERENCES_MAX: Final = 10_000
 """The most differing keys that are remembered and read again."""
@@ -47,11 +53,15 @@ async def compare(
     """
     await require_distinct(source, target)
     result = MirrorComparison()
-    async with aclosing(_merge_scans(source, target, prefix)) as pairs:
+    originals = labelled("source", source.scan_records(prefix=prefix))
+    copies = labelled("target", target.scan_records(prefix=prefix))
+    async with aclosing(merge_by_key(originals, copies)) as pairs:
         async for key, original, copy in pairs:
+            if is_state_key(key):
+                continue
             result.keys += original is not None
             progress(result.keys)
-            if difference := _difference(original, copy):
+            if difference := _difference(original and original[1], copy and copy[1]):
                 if len(result.differences) < DIFFERENCES_MAX:
                     result.differences[key] = difference
                 else:
@@ -89,31 +99,3 @@ def _difference(original: Record | None, copy: Record | None) -> str:
     if original.value != copy.value:
         return "the values differ"
     return "" if bool(original.expiry_ms) == bool(copy.expiry_ms) else "only one has a TTL"
-
-
-async def _merge_scans(
-    source: AsyncClient, target: AsyncClient, prefix: bytes
-) -> AsyncGenerator[tuple[bytes, Record | None, Record | None], None]:
-    """Yields each key of either cluster in order, with its record in the source and the target."""
-    async with (
-        aclosing(_scan_mirrored("source", source, prefix)) as originals,
-        aclosing(_scan_mirrored("target", target, prefix)) as copies,
-    ):
-        original, copy = await anext(originals, None), await anext(copies, None)
-        while keys := [row[0] for row in (original, copy) if row is not None]:
-            key, left, right = min(keys), None, None
-            if original is not None and original[0] == key:
-                left, original = original[1], await anext(originals, None)
-            if copy is not None and copy[0] == key:
-                right, copy = copy[1], await anext(copies, None)
-            yield key, left, right
-
-
-async def _scan_mirrored(
-    side: Literal["source", "target"], client: AsyncClient, prefix: bytes
-) -> AsyncGenerator[tuple[bytes, Record], None]:
-    with label_errors(side):
-        async with aclosing(client.scan_records(prefix=prefix)) as rows:
-            async for row in rows:
-                if not is_state_key(row[0]):
-                    yield row

@@ -4,18 +4,33 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import Awaitable, Iterable, Iterator
-from contextlib import contextmanager
-from typing import Final, Literal, TypeVar, cast
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Iterator
+from contextlib import aclosing, contextmanager
+from typing import Any, Final, Literal, Protocol, TypeVar, cast, get_args
 
 from kvstore import AsyncClient, InvalidArgument, KVStoreError, Receipt
 
 T = TypeVar("T")
+T_co = TypeVar("T_co", covariant=True)
+Left = TypeVar("Left", bound=tuple[Any, ...])
+Right = TypeVar("Right", bound=tuple[Any, ...])
+Side = Literal["source", "target"]
+Warn = Callable[[str], None]
+"""Receives a message for the operator."""
 
 STATE_KEY_SUFFIX: Final = b".kvstore-mirror"
 """Appended to the prefix, this is the key of a mirror's state in the target."""
 _RESERVED: Final = re.compile(re.escape(STATE_KEY_SUFFIX) + rb"(/\d+)?\Z")
-"""Matches state keys, and the numbered keys that a mirror deletes to fence out an earlier one."""
+"""Matches state keys, and the numbered keys of stored increments and of fencing."""
+
+
+class Stream(Protocol[T_co]):
+    """An async iterator that has to be closed, such as a scan."""
+
+    def __aiter__(self) -> AsyncIterator[T_co]: ...
+
+    def aclose(self) -> Awaitable[None]:
+        """Ends the iteration."""
 
 
 def is_state_key(key: bytes) -> bool:
@@ -24,13 +39,40 @@ def is_state_key(key: bytes) -> bool:
 
 
 @contextmanager
-def label_errors(side: Literal["source", "target"]) -> Iterator[None]:
+def label_errors(side: Side) -> Iterator[None]:
     """Prefixes the message of any client error raised in the block with "source" or "target"."""
     try:
         yield
     except KVStoreError as problem:
-        problem.args = (f"{side}: {problem}",)
+        if str(problem).partition(": ")[0] not in get_args(Side):
+            problem.args = (f"{side}: {problem}",)
         raise
+
+
+async def labelled(side: Side, stream: Stream[T]) -> AsyncGenerator[T, None]:
+    """Yields the items of `stream`, labels its errors with `side`, and closes it."""
+    with label_errors(side):
+        async with aclosing(stream):
+            async for item in stream:
+                yield item
+
+
+async def merge_by_key(
+    lefts: AsyncGenerator[Left, None], rights: AsyncGenerator[Right, None]
+) -> AsyncGenerator[tuple[bytes, Left | None, Right | None], None]:
+    """Yields each key of two streams with its row in either, and closes the streams.
+
+    A row begins with its key, and each stream is sorted by key.
+    """
+    async with aclosing(lefts), aclosing(rights):
+        left, right = await anext(lefts, None), await anext(rights, None)
+        while keys := [row[0] for row in (left, right) if row is not None]:
+            key, in_left, in_right = min(keys), None, None
+            if left is not None and left[0] == key:
+                in_left, left = left, await anext(lefts, None)
+            if right is not None and right[0] == key:
+                in_right, right = right, await anext(rights, None)
+            yield key, in_left, in_right
 
 
 async def gather_all(calls: Iterable[Awaitable[T]]) -> list[T]:
@@ -52,8 +94,8 @@ async def current_revisions(client: AsyncClient, prefix: bytes) -> dict[int, int
     return {each.partition: each.revision for each in receipts}
 
 
-async def require_distinct(source: AsyncClient, target: AsyncClient) -> str:
-    """Checks that `source` and `target` are different clusters, and returns the source's id.
+async def require_distinct(source: AsyncClient, target: AsyncClient) -> tuple[str, str]:
+    """Checks that `source` and `target` are different clusters, and returns their ids.
 
     Raises InvalidArgument if they are the same cluster.
     """
@@ -65,4 +107,4 @@ async def require_distinct(source: AsyncClient, target: AsyncClient) -> str:
         raise InvalidArgument(
             f"source and target are the same cluster, {source_id}: name another one with --to"
         )
-    return source_id
+    return source_id, target_id

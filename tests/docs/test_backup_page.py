@@ -40,6 +40,7 @@ def test_the_backup_and_standby_commands_work_as_documented(tmp_path: Path) -> N
     with closing(Operator("backup-and-recovery.md", tmp_path)) as operator:
         bootstrap(operator, "n1", "10.0.0.1:7001", "certs", "ada.token")
         bootstrap(operator, "n2", "10.0.1.1:7001", "standby", "standby/mirror.token")
+        bootstrap(operator, "n3", "10.0.2.1:7001", "new", "new/admin.token")
         operator.type(
             "export KVSTORE_ENDPOINTS=10.0.0.1:7001 KVSTORE_TLS_CA=certs/ca.pem"
             " KVSTORE_TOKEN_FILE=ada.token && kvstore put greeting hello && kvstore put other key"
@@ -56,6 +57,7 @@ def test_the_backup_and_standby_commands_work_as_documented(tmp_path: Path) -> N
             operator.follow("A standby at another site")
             operator.stop("n1", signal.SIGKILL)
             operator.follow("The site is lost")
+            operator.follow("Switch over, or move to more partitions")
         finally:
             with suppress(FileNotFoundError, ProcessLookupError):
                 os.kill(int((tmp_path / "mirror.pid").read_text()), signal.SIGKILL)

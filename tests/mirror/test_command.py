@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import signal
 import subprocess
@@ -13,7 +14,8 @@ from random import Random
 
 import pytest
 
-from kvstore import Client, KVStoreError, LocalCluster
+from kvstore import AsyncClient, Client, KVStoreError, LocalCluster
+from kvstore.client.admin.read_only import set_read_only
 from tests.conftest import Command, error_line
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
@@ -113,3 +115,46 @@ def test_wrong_usage_is_exit_code_2(
     finished = command("mirror", "--endpoints", "127.0.0.1:1", *arguments)
     assert finished.code == 2
     assert error_line(finished).startswith(sentence)
+
+
+def test_a_switchover_and_a_promotion_say_what_they_did_or_what_to_do(command: Command) -> None:
+    with (
+        LocalCluster(nodes=1, partitions=1) as old,
+        LocalCluster(nodes=1, partitions=4) as new,
+        Client(old.endpoints, timeout_s=30) as kv,
+    ):
+        at_old = ("--endpoints", old.endpoints, "--timeout", "30")
+        kv.put("app/key", "v")
+        assert "is no standby" in error_line(command("promote", *at_old))
+
+        switched = command("switchover", *at_old, "--to", new.endpoints, "--prefix", "app/")
+
+        assert switched.out.startswith(f"switched over to {new.endpoints}".encode())
+        refused = command("put", "app/key", "later", *at_old)
+        assert refused.code == 5
+        assert f"moved the keys to {new.endpoints}" in refused.err
+        assert error_line(command("promote", *at_old)).endswith("give --prefix app/")
+        assert "give --force" in error_line(command("promote", "--prefix", "app/", *at_old))
+        with mirroring(
+            "--endpoints", new.endpoints, "--to", old.endpoints, "--prefix", "app/"
+        ) as back:
+            back.terminate()
+            assert back.wait() == 0
+        promoted = command("promote", "--prefix", "app/", *at_old)
+        assert promoted.out.startswith(b"promoted: the cluster has every write")
+        kv.put("app/key", "later")
+
+
+def test_promote_lifts_the_read_only_state_of_an_interrupted_command_only_with_force(
+    command: Command,
+) -> None:
+    async def interrupt_restore(endpoints: str) -> None:
+        async with AsyncClient(endpoints, timeout_s=30) as kv:
+            await set_read_only(kv, b"", owner=b"restore", reason="a restore is in progress")
+
+    with LocalCluster(nodes=1, partitions=2) as cluster:
+        at = ("--endpoints", cluster.endpoints, "--timeout", "30")
+        asyncio.run(interrupt_restore(cluster.endpoints))
+        assert "a restore is in progress" in error_line(command("promote", *at))
+        assert command("promote", "--force", *at).out == b"the keys are writable again\n"
+        assert command("put", "key", "v", *at).code == 0

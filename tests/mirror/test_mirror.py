@@ -1,290 +1,297 @@
-"""A mirror between two real clusters with different numbers of partitions."""
+"""A mirror between two simulated clusters with different numbers of partitions."""
 
 from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import asynccontextmanager, suppress
-from dataclasses import dataclass, field, replace
+from collections.abc import Callable
+from itertools import pairwise
 
 import pytest
 
-from kvstore import (
-    AsyncClient,
-    AsyncWatch,
-    Delete,
-    Fenced,
-    HistoryGone,
-    InvalidArgument,
-    LocalCluster,
-    OutcomeUnknown,
-    Put,
-)
-from kvstore.mirror import mirror as mirror_module
+from kvstore import Delete, Fenced, InvalidArgument, OutcomeUnknown, Put
+from kvstore.client.admin import changed_keys
+from kvstore.mirror import updates
 from kvstore.mirror.compare import compare
-from kvstore.mirror.mirror import Mirror
-from kvstore.mirror.sides import STATE_KEY_SUFFIX
-from kvstore.mirror.target import MirrorState, MirrorTarget
-
-pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
-
-
-@pytest.fixture(scope="module")
-def clusters() -> Iterator[tuple[LocalCluster, LocalCluster]]:
-    with (
-        LocalCluster(nodes=1, partitions=2, settings={"history_bytes": 1 << 20}) as source,
-        LocalCluster(nodes=1, partitions=5, settings={"value_bytes_max": 64 << 10}) as target,
-    ):
-        yield source, target
+from kvstore.mirror.mirror import SAVE_INTERVAL_S, Mirror, MirrorPhase
+from kvstore.mirror.sides import STATE_KEY_SUFFIX, current_revisions
+from kvstore.mirror.state import MirrorState
+from kvstore.mirror.target import MirrorTarget
+from tests.mirror.sites import Sites, crash, numbered, start, two_sites
 
 
-@dataclass
-class Pair:
-    """Clients of both clusters, and the prefix of one test."""
-
-    source: AsyncClient
-    target: AsyncClient
-    prefix: bytes
-    warnings: list[str] = field(default_factory=list)
-
-    @property
-    def original(self) -> AsyncClient:
-        return self.source.prefixed(self.prefix)
-
-    @property
-    def copy(self) -> AsyncClient:
-        return self.target.prefixed(self.prefix)
-
-    def mirror(self) -> Mirror:
-        return Mirror(self.source, self.target, self.prefix, self.warnings.append)
-
-    @asynccontextmanager
-    async def mirroring(self, *, overwrite: bool = False) -> AsyncIterator[Running]:
-        mirror = self.mirror()
-        await mirror.start(overwrite=overwrite)
-        task = asyncio.create_task(mirror.run())
-        try:
-            yield Running(mirror, task)
-        finally:
-            task.cancel()
-            await asyncio.wait((task,))
-
-    async def copied(self) -> dict[bytes, bytes]:
-        return {key: value async for key, value in self.copy.scan() if key != STATE_KEY_SUFFIX}
-
-    async def saved(self) -> dict[str, object]:
-        """Waits until the target has the state of a finished copy, and returns that."""
-        while (state := json.loads(await self.copy.get(STATE_KEY_SUFFIX)))["has_stale_keys"]:
-            await asyncio.sleep(0.01)
-        return state
-
-    async def differences(self) -> dict[bytes, str]:
-        found = await compare(self.source, self.target, self.prefix, settle_s=0)
-        return {key.removeprefix(self.prefix): how for key, how in found.differences.items()}
+def lose_history(sites: Sites) -> None:
+    """Makes A forget the changes so far."""
+    for _ in range(4):
+        sites.run(sites.kv.a.put_many({f"filler/{each}": bytes(50_000) for each in range(16)}))
+        sites.wait(5)
+    sites.run(sites.kv.a.delete_range(prefix="filler/"))
 
 
-@dataclass
-class Running:
-    mirror: Mirror
-    task: asyncio.Task[object]
+async def claim(target: MirrorTarget, source: str) -> None:
+    async def choose(_record: object) -> MirrorState:
+        return MirrorState(owner="x", source=source)
 
-    async def caught_up(self) -> None:
-        """Waits until the reported lag says that the target has all writes up to now."""
-        now_s = asyncio.get_running_loop().time
-        since_s = now_s()
-        while True:
-            waited_s = now_s() - since_s  # first, so that a pause makes the lag seem longer
-            lag_s = self.mirror.status.lag_s
-            if lag_s is not None and lag_s < waited_s:
-                return
-            if self.task.done():
-                self.task.result()
-            await asyncio.sleep(0.01)
+    await target.claim(choose)
 
 
-@pytest.fixture
-async def pair(
-    clusters: tuple[LocalCluster, LocalCluster],
-    request: pytest.FixtureRequest,
-    monkeypatch: pytest.MonkeyPatch,
-) -> AsyncIterator[Pair]:
-    for name, value in {
-        "SAVE_INTERVAL_S": 0,
-        "SAMPLE_INTERVAL_S": 0.02,
-        "RETRY_S": 0,
-        "SWEEP_PAGE_KEYS": 3,
-    }.items():
-        monkeypatch.setattr(mirror_module, name, value)
-    source, target = (AsyncClient(each.endpoints, timeout_s=30) for each in clusters)
-    async with source, target:
-        yield Pair(source, target, f"{request.node.name}/".encode())
+def test_a_mirror_copies_a_prefix_and_follows_puts_deletes_and_transactions(sites: Sites) -> None:
+    app = sites.kv.a.prefixed("app/")
+    sites.run(sites.kv.a.put("outside", "x"))
+    sites.run(app.put_many(numbered(30)))
+    mirror = sites.mirror(b"app/")
+    mirror.catch_up()
+    assert sites.contents(sites.kv.b) == numbered(30, prefix=b"app/")
+    sites.run(app.delete_range(start="0002"))
+    sites.run(app.transaction(then=[Delete("0000"), Put("a", "t"), Put("b", "t")]))
+    sites.wait(0.1)
+    mirror.catch_up()
+    assert sites.contents(sites.kv.b) == {b"app/0001": b"v", b"app/a": b"t", b"app/b": b"t"}
+    assert not mirror.warnings
 
 
-def numbered(count: int, value: bytes = b"v") -> dict[bytes, bytes]:
-    return {b"%03d" % number: value for number in range(count)}
+def test_a_large_increment_is_stored_applied_and_deleted(sites: Sites) -> None:
+    mirror = sites.mirror()
+    mirror.catch_up()
+    large = numbered(1500) | numbered(40, bytes(60 << 10), b"large")
+    sites.run(sites.kv.a.put_many(large))
+    mirror.catch_up()
+    assert sites.contents(sites.kv.b, reserved=True).keys() == {*large, STATE_KEY_SUFFIX}
+    assert not sites.differences()
 
 
-async def test_a_mirror_copies_a_prefix_and_follows_puts_deletes_and_transactions(
-    pair: Pair,
+def test_a_mirror_follows_ttls_as_they_are_set_changed_and_removed(sites: Sites) -> None:
+    a, b = sites.kv.a, sites.kv.b
+    sites.run(a.put_many(dict.fromkeys(("kept", "longer", "removed"), "v"), ttl=1000))
+    mirror = sites.mirror()
+    mirror.catch_up()
+    sites.run(a.touch("longer", 5000))
+    sites.run(a.touch("removed", None))
+    sites.run(a.put("brief", "v", ttl=3))
+    mirror.catch_up()
+    assert 990 < sites.run(b.ttl("kept")) <= 1000
+    assert 4990 < sites.run(b.ttl("longer")) <= 5000
+    assert sites.run(b.ttl("removed")) is None
+    assert 0 < sites.run(b.ttl("brief")) <= 3
+    sites.wait(4)
+    assert sites.run(b.get("brief")) is None
+
+
+@pytest.mark.parametrize("mirror_restarts", [False, True])
+def test_keys_that_expire_only_in_the_standby_come_back_after_an_outage(
+    sites: Sites, mirror_restarts: bool
 ) -> None:
-    await pair.source.put("outside", "x")
-    await pair.original.put_many(numbered(30))
-    async with pair.mirroring() as running:
-        await running.caught_up()
-        assert await pair.copied() == numbered(30)
-        await pair.original.delete_range(start="002")
-        await pair.original.transaction(then=[Delete("000"), *(Put(key, "t") for key in "abc")])
-        await pair.original.get_many(["000", *"abc"])  # all partitions have now applied it
-        await running.caught_up()
-        assert await pair.copied() == {b"001": b"v", b"a": b"t", b"b": b"t", b"c": b"t"}
-    assert await pair.target.get("outside") is None
-    assert not pair.warnings
+    sites.run(sites.kv.a.put_many(numbered(20), ttl=30))
+    mirror = sites.mirror()
+    mirror.catch_up()
+    crash(sites.a)
+    sites.wait(35)
+    assert sites.contents(sites.kv.b) == {}
+    assert mirror.mirror.status.phase is MirrorPhase.RETRYING
+    assert sites.result(mirror.start(lag_s(mirror.mirror))) >= 35
+    start(sites.a)
+    sites.wait(2)
+    if mirror_restarts:
+        mirror.end_process()
+        mirror = sites.mirror()
+    mirror.catch_up()
+    assert sites.contents(sites.kv.b) == numbered(20)
 
 
-async def test_a_mirror_follows_ttls_as_they_are_set_changed_and_removed(pair: Pair) -> None:
-    await pair.original.put_many(dict.fromkeys(("kept", "longer", "removed"), "v"), ttl=1000)
-    async with pair.mirroring() as running:
-        await running.caught_up()
-        await pair.original.touch("longer", 5000)
-        await pair.original.touch("removed", None)
-        await pair.original.put("brief", "v", ttl=0.001)
-        await pair.original.wait_for("brief", "gone")
-        await running.caught_up()
-    assert 500 < await pair.copy.ttl("kept") <= 1000
-    assert 4500 < await pair.copy.ttl("longer") <= 5000
-    assert await pair.copy.ttl("removed") is None
-    await pair.copy.wait_for("brief", "gone")
+async def lag_s(mirror: Mirror) -> float | None:
+    return mirror.status.lag_s
 
 
-async def test_a_restarted_mirror_resumes_from_the_cursor_in_the_target(pair: Pair) -> None:
-    await pair.original.put_many(numbered(30))
-    async with pair.mirroring():
-        await pair.saved()
-    await pair.original.delete("007")
-    async with pair.mirroring() as running:
-        await running.caught_up()
-        assert running.mirror.status.changes == 1
-    assert await pair.differences() == {}
+def test_an_idle_source_pays_nothing(sites: Sites) -> None:
+    sites.run(sites.kv.a.put("key", "v"))
+    mirror = sites.mirror()
+    mirror.catch_up()
+    before, saved = sites.run(current_revisions(sites.kv.a, b"")), sites.state(sites.kv.b)
+    marks = mirror.mirror._increments.mark = []  # a call would fail
+    sites.wait(SAVE_INTERVAL_S + 2)
+    mirror.catch_up()
+    assert not marks
+    assert sites.run(current_revisions(sites.kv.a, b"")) == before
+    assert sites.state(sites.kv.b).complete_ms >= saved.complete_ms
 
 
-async def test_after_a_trimmed_history_a_mirror_copies_again_and_removes_stale_keys(
-    pair: Pair,
+def test_the_lag_stays_under_three_seconds_across_a_long_distance() -> None:
+    with two_sites(nodes=3) as sites:
+        mirror, pauses_s = sites.mirror(), []
+        sites.separate(mirror, sites.a, 0.04)
+        mirror.catch_up()
+
+        async def write() -> None:
+            loop = asyncio.get_running_loop()
+            for number in range(200):
+                await sites.kv.a.put(f"key/{number}", "v")
+                pauses_s.append(loop.time())
+                await asyncio.sleep(0.01)
+
+        sites.run(write())
+        assert sites.result(mirror.start(lag_s(mirror.mirror))) < 1.5
+        assert max(later - earlier for earlier, later in pairwise(pauses_s)) < 0.06
+
+
+def test_a_restarted_mirror_resumes_from_its_position_in_the_target(sites: Sites) -> None:
+    sites.run(sites.kv.a.put_many(numbered(30)))
+    sites.mirror_once()
+    sites.run(sites.kv.a.delete("0007"))
+    mirror = sites.mirror()
+    mirror.catch_up()
+    assert mirror.mirror._changes == 1
+    assert not sites.differences()
+
+
+def test_an_interrupted_full_copy_resumes_and_misses_no_change(
+    sites: Sites, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    await pair.original.put_many(numbered(10))
-    async with pair.mirroring():
-        cursor = (await pair.saved())["cursor"]
-    await pair.original.delete_range(start="001", end="010")
-    await pair.original.put("000", "new")
-    with suppress(HistoryGone):
-        while True:
-            await pair.source.put_many({f"filler/{each}": bytes(50_000) for each in range(8)})
-            async with pair.source.watch(cursor=cursor):
-                await asyncio.sleep(0.05)
-    async with pair.mirroring() as running:
-        await running.caught_up()
-    assert await pair.copied() == {b"000": b"new"}
-    assert "copying all keys again" in pair.warnings[0]
+    monkeypatch.setattr(updates, "COPY_S_PER_MARK", 0)
+    sites.run(sites.kv.a.put_many(numbered(12)))
+    first = sites.mirror()
+    sites.until(lambda: first.mirror._changes >= 6)
+    first.end_process()
+    sites.run(sites.kv.a.transaction(then=[Delete("0001"), Put("0002", "new"), Delete("0011")]))
+    assert sites.mirror_once().mirror._changes < 12
+    assert not sites.differences()
 
 
-def pretend_recovery(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Makes the source's map report a recovery, which its watches have not noticed yet."""
-    cluster_map = pair.source.cluster_map
-
-    async def recovered() -> object:
-        return replace(await cluster_map(), recovery_index=1)
-
-    monkeypatch.setattr(pair.source, "cluster_map", recovered)
-
-
-async def test_after_a_recovery_of_the_source_a_mirror_starts_only_with_overwrite(
-    pair: Pair, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("gap", ["trimmed history", "too many changes"])
+def test_after_a_gap_the_standby_keeps_its_mark_until_the_comparison_is_complete(
+    sites: Sites, monkeypatch: pytest.MonkeyPatch, gap: str
 ) -> None:
-    await pair.original.put("key", "v")
-    async with pair.mirroring():
-        await pair.saved()
-    pretend_recovery(pair, monkeypatch)
-    with pytest.raises(InvalidArgument, match=r"source was recovered.*--overwrite"):
-        await pair.mirror().start()
-    for overwrite in (True, False):
-        async with pair.mirroring(overwrite=overwrite) as running:
-            await running.caught_up()
-
-
-@pytest.mark.parametrize("moment", ["before-the-copy", "while-following", "while-reading-ttls"])
-async def test_a_recovery_of_the_source_stops_the_mirror_before_it_deletes_the_last_copy(
-    pair: Pair, monkeypatch: pytest.MonkeyPatch, moment: str
-) -> None:
-    async def lost_history(*_arguments: object, **_options: object) -> None:
-        pretend_recovery(pair, monkeypatch)
-        raise HistoryGone("recovered")
-
-    async def lost_key(_key: bytes) -> float:
-        pretend_recovery(pair, monkeypatch)
-        return 0.0
-
-    await pair.copy.put("key", "last copy")
-    await pair.original.put("key", "older")
-    mirror = pair.mirror()
-    await mirror.start(overwrite=True)
-    if moment == "before-the-copy":
-        pretend_recovery(pair, monkeypatch)
-    elif moment == "while-following":
-        monkeypatch.setattr(AsyncWatch, "take", lost_history)
+    monkeypatch.setattr(updates, "COPY_S_PER_MARK", 0)
+    sites.run(sites.kv.a.put_many(numbered(10)))
+    sites.mirror_once()
+    sites.run(sites.kv.a.delete_range(start="0001"))
+    sites.run(sites.kv.a.put("0000", "new"))
+    if gap == "trimmed history":
+        lose_history(sites)
     else:
-        monkeypatch.setattr(pair.source, "ttl", lost_key)
-    with pytest.raises(InvalidArgument, match="source was recovered"):
-        await mirror.run()
-    assert await pair.copied() == {b"key": b"last copy"}
-    assert not pair.warnings
+        monkeypatch.setattr(changed_keys, "BYTES_MAX", 500)
+    mirror = sites.mirror()
+    sites.until(lambda: mirror.mirror._changes >= 5)
+    assert sites.contents(sites.kv.b) == numbered(10)
+    mirror.catch_up()
+    assert sites.contents(sites.kv.b) == {b"0000": b"new"}
+    assert "comparing all keys" in mirror.warnings[0]
 
 
-async def test_a_write_with_an_unknown_outcome_cannot_land_after_newer_ones(
-    pair: Pair, monkeypatch: pytest.MonkeyPatch
+def test_a_mirror_of_release_0_3_0_continues_from_its_cursor(sites: Sites) -> None:
+    a, b = sites.kv.a, sites.kv.b
+
+    async def mirror_as_released() -> None:
+        for client in (a, b):
+            await client.put_many(numbered(30))
+        async with a.watch(prefix="") as watch:
+            state = {"format": 1, "source": (await a.cluster_map()).cluster_id, "owner": "x"}
+            state |= {"cursor": watch.cursor, "has_stale_keys": False, "recovery_index": 0}
+        await b.put(STATE_KEY_SUFFIX, json.dumps(state))
+
+    sites.run(mirror_as_released())
+    sites.run(a.delete("0007"))
+    with pytest.raises(InvalidArgument, match=r"release 0\.3\.0.*--force"):
+        sites.promote(b)
+    assert sites.mirror_once().mirror._changes == 1
+    assert not sites.differences()
+    assert sites.promote(b).mark is not None
+
+
+@pytest.mark.parametrize("later_writes", [0, 100])
+@pytest.mark.parametrize("is_running", [True, False])
+def test_a_rollback_of_the_source_stops_the_mirror_for_good(
+    sites: Sites, later_writes: int, is_running: bool
 ) -> None:
-    apply, delayed = pair.target.apply, list[Callable[[], object]]()
+    (node,) = sites.a.machines.values()
+    sites.run(sites.kv.a.put("balance", "old"))
+    volume = node.files.copy(), node.engine.after_crash()
+    mirror = sites.mirror()
+    sites.run(sites.kv.a.put_many(numbered(50) | {b"balance": b"new"}))
+    mirror.catch_up()
+    mirror.loop.pause()
+    crash(sites.a)
+    node.files, node.engine = volume
+    start(sites.a)
+    sites.wait(3)
+    writer = sites.process()
+    for key in numbered(later_writes, prefix=b"later"):
+        sites.result(writer.start(writer.a.put(key, "reuses a revision")))
+    if is_running:
+        mirror.loop.resume()
+    else:
+        mirror = sites.mirror()
+    for each in (lambda: mirror, sites.mirror):
+        with pytest.raises(InvalidArgument, match=r"rolled back.*last copy.*--overwrite"):
+            each().result()
+    assert sites.contents(sites.kv.b) == numbered(50) | {b"balance": b"new"}
+    sites.mirror_once(overwrite=True)
+    assert sites.contents(sites.kv.b)[b"balance"] == b"old"
+
+
+@pytest.mark.parametrize(("forth", "back"), [(b"", b""), (b"", b"app/"), (b"app/", b"")])
+def test_mirrors_do_not_form_a_loop(sites: Sites, forth: bytes, back: bytes) -> None:
+    sites.run(sites.kv.a.put_many({"app/key": "v", "other": "v"}))
+    sites.mirror(forth).catch_up()
+    with pytest.raises(InvalidArgument, match="standby of the target"):
+        sites.mirror(back, back=True, overwrite=True).result()
+    assert sites.contents(sites.kv.a, reserved=True).keys() == {b"app/key", b"other"}
+
+
+def test_two_prefixes_can_be_mirrored_in_opposite_directions(sites: Sites) -> None:
+    sites.run(sites.kv.a.put("east/key", "v"))
+    sites.run(sites.kv.b.put("west/key", "v"))
+    sites.mirror(b"east/").catch_up()
+    sites.mirror(b"west/", back=True).catch_up()
+    assert not sites.differences()
+
+
+def test_a_write_with_an_unknown_outcome_cannot_land_after_newer_ones(sites: Sites) -> None:
+    sites.run(sites.kv.a.put("key", "old"))
+    mirror = sites.mirror()
+    apply, delayed = mirror.b.apply, list[Callable[[], object]]()
 
     async def delay_the_first_put(write: Put | Delete, **how: object) -> object:
-        if write.key == pair.prefix + b"key" and not delayed:
+        if write.key == b"key" and not delayed:
             delayed.append(lambda: apply(write, **how))
             raise OutcomeUnknown("no response")
         return await apply(write, **how)
 
-    monkeypatch.setattr(pair.target, "apply", delay_the_first_put)
-    await pair.original.put("key", "old")
-    async with pair.mirroring() as running:
-        await running.caught_up()
-        await pair.original.put("key", "new")
-        await running.caught_up()
+    mirror.b.apply = delay_the_first_put
+    mirror.catch_up()
+    sites.run(sites.kv.a.put("key", "new"))
+    mirror.catch_up()
     with pytest.raises(Fenced):
-        await delayed[0]()
-    assert await pair.copied() == {b"key": b"new"}
-    assert pair.warnings == ["target: no response; trying again"]
+        sites.result(mirror.start(delayed[0]()))
+    assert sites.contents(sites.kv.b) == {b"key": b"new"}
+    assert mirror.warnings == ["target: no response; trying again"]
 
 
-async def test_a_second_mirror_fences_the_first_even_if_nothing_changes(pair: Pair) -> None:
-    async with pair.mirroring() as first:
-        await pair.saved()
-        async with pair.mirroring() as second:
-            with pytest.raises(Fenced, match="another mirror has taken over"):
-                await first.task
-            await pair.original.put("key", "v")
-            await second.caught_up()
-    assert await pair.copied() == {b"key": b"v"}
+@pytest.mark.parametrize("successor", ["mirror", "promote", "delete"])
+def test_a_mirror_exits_when_it_loses_its_claim_even_if_nothing_changes(
+    sites: Sites, successor: str
+) -> None:
+    first = sites.mirror()
+    first.catch_up()
+    if successor == "mirror":
+        sites.mirror()
+    elif successor == "promote":
+        sites.promote(sites.kv.b)
+    else:
+        sites.run(sites.kv.b.delete(STATE_KEY_SUFFIX))
+    with pytest.raises(Fenced, match="another mirror has taken over"):
+        first.result()
 
 
-async def test_a_superseded_mirror_can_write_to_no_partition_and_cannot_return(pair: Pair) -> None:
-    former, later = MirrorTarget(pair.target, pair.prefix), MirrorTarget(pair.target, pair.prefix)
-    state = await former.take_over(MirrorState("cluster", "former"), overwrite=False)
-    await later.take_over(MirrorState("cluster", "later"), overwrite=False)
+def test_a_superseded_mirror_can_write_to_no_partition(sites: Sites) -> None:
+    former, later = MirrorTarget(sites.kv.b, b""), MirrorTarget(sites.kv.b, b"")
+    sites.run(claim(former, "cluster"))
+    sites.run(claim(later, "cluster"))
     for key in numbered(40):
         with pytest.raises(Fenced):
-            await former.write([Put(pair.prefix + key, "stale")])
+            sites.run(former.write([Put(key, "stale")]))
     with pytest.raises(Fenced):
-        await former.save(MirrorState("cluster", "former", "cursor"))
-    with pytest.raises(Fenced):
-        await former.reclaim(state)
-    assert await pair.copied() == {}
+        sites.run(former.save(former.state))
+    assert sites.contents(sites.kv.b) == {}
 
 
 @pytest.mark.parametrize(
@@ -296,57 +303,51 @@ async def test_a_superseded_mirror_can_write_to_no_partition_and_cannot_return(p
     ],
     ids=["keys", "garbage", "source"],
 )
-async def test_foreign_data_in_the_target_is_replaced_only_with_overwrite(
-    pair: Pair, key: bytes, value: str | None, refusal: str
+def test_foreign_data_in_the_target_is_replaced_only_with_overwrite(
+    sites: Sites, key: bytes, value: str | None, refusal: str
 ) -> None:
-    if value is None:
-        await MirrorTarget(pair.target, pair.prefix).take_over(
-            MirrorState("lost", "x"), overwrite=False
-        )
-    else:
-        await pair.copy.put(key, value)
-    await pair.original.put("key", "v")
+    b = sites.kv.b
+    sites.run(claim(MirrorTarget(b, b""), "lost") if value is None else b.put(key, value))
+    sites.run(sites.kv.a.put("key", "v"))
     with pytest.raises(InvalidArgument, match=f"^target: .*{refusal}.*--overwrite"):
-        await pair.mirror().start()
-    async with pair.mirroring(overwrite=True) as running:
-        await running.caught_up()
-    assert await pair.copied() == {b"key": b"v"}
+        sites.mirror().result()
+    sites.mirror_once(overwrite=True)
+    assert sites.contents(b) == {b"key": b"v"}
 
 
-async def test_a_cluster_is_not_mirrored_into_itself(pair: Pair) -> None:
+def test_a_cluster_is_not_mirrored_into_itself(sites: Sites) -> None:
+    async def start_mirror() -> None:
+        await Mirror(sites.kv.a, sites.kv.a).start(overwrite=True)
+
     with pytest.raises(InvalidArgument, match="are the same cluster"):
-        await Mirror(pair.source, pair.source, pair.prefix).start(overwrite=True)
-    assert await pair.original.count() == 0
+        sites.run(start_mirror())
+    assert sites.contents(sites.kv.a, reserved=True) == {}
 
 
-async def test_the_state_key_of_another_mirror_in_the_source_is_not_copied(pair: Pair) -> None:
-    await pair.original.put(STATE_KEY_SUFFIX, "of another mirror")
-    async with pair.mirroring() as running:
-        await running.caught_up()
-        assert (await pair.saved())["format"] == 1
-
-
-async def test_keys_that_only_resemble_the_state_key_are_mirrored(pair: Pair) -> None:
+def test_only_the_reserved_keys_of_other_mirrors_are_not_copied(sites: Sites) -> None:
     similar = {b"docs/" + STATE_KEY_SUFFIX + b".md": b"1", STATE_KEY_SUFFIX + b"/notes": b"2"}
-    await pair.original.put_many(similar)
-    assert (await pair.differences()).keys() == similar.keys()
-    async with pair.mirroring() as running:
-        await running.caught_up()
-    assert await pair.copied() == similar
+    reserved = {b"app/" + STATE_KEY_SUFFIX + each: b"other" for each in (b"", b"/9000000000000")}
+    sites.run(sites.kv.a.put_many(similar | reserved))
+    assert sites.differences().keys() == similar.keys()
+    sites.mirror_once()
+    assert sites.contents(sites.kv.b, reserved=True).keys() == {*similar, STATE_KEY_SUFFIX}
 
 
-async def test_a_value_that_the_target_refuses_stops_the_mirror_and_is_reported(pair: Pair) -> None:
-    await pair.original.put("large", bytes(65 << 10))
-    async with pair.mirroring() as running:
-        with pytest.raises(InvalidArgument, match=r"^target: key b'.*/large': .*limit"):
-            await running.task
+def test_a_value_that_the_target_refuses_stops_the_mirror_at_the_mark_before(sites: Sites) -> None:
+    mirror = sites.mirror()
+    mirror.catch_up()
+    sites.run(sites.kv.a.transaction(then=[Put("a", "v"), Put("large", bytes(65 << 10))]))
+    with pytest.raises(InvalidArgument, match=r"^target: key b'large': .*limits"):
+        mirror.result()
+    sites.promote(sites.kv.b)
+    assert sites.contents(sites.kv.b, reserved=True) == {}
 
 
-async def test_a_comparison_finds_each_kind_of_difference(pair: Pair) -> None:
-    await pair.original.put_many({"equal": "1", "missing": "1", "other": "1", "ttl": "1"})
-    await pair.copy.put_many({"a-surplus": "1", "equal": "1", "other": "2", "z-surplus": "1"})
-    await pair.copy.put("ttl", "1", ttl=1000)
-    assert await pair.differences() == {
+def test_a_comparison_finds_each_kind_of_difference(sites: Sites) -> None:
+    sites.run(sites.kv.a.put_many({"equal": "1", "missing": "1", "other": "1", "ttl": "1"}))
+    sites.run(sites.kv.b.put_many({"a-surplus": "1", "equal": "1", "other": "2", "z-surplus": "1"}))
+    sites.run(sites.kv.b.put("ttl", "1", ttl=1000))
+    assert sites.differences() == {
         b"a-surplus": "only in the target",
         b"missing": "only in the source",
         b"other": "the values differ",
@@ -355,15 +356,10 @@ async def test_a_comparison_finds_each_kind_of_difference(pair: Pair) -> None:
     }
 
 
-async def test_a_comparison_waits_for_a_key_in_flight(pair: Pair) -> None:
-    await pair.original.put("late", "v")
-    puts: list[asyncio.Task[int]] = []
-    found = await compare(
-        pair.source,
-        pair.target,
-        pair.prefix,
-        settle_s=200,
-        progress=lambda _keys: puts.append(asyncio.create_task(pair.copy.put("late", "v"))),
+def test_a_comparison_waits_for_a_key_in_flight(sites: Sites) -> None:
+    a, b = sites.kv.a, sites.kv.b
+    sites.run(a.put("late", "v"))
+    found = sites.run(
+        compare(a, b, settle_s=20, progress=lambda _keys: sites.kv.start(b.put("late", "v")))
     )
-    await asyncio.gather(*puts)
     assert (found.keys, found.differences) == (1, {})

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import time
+from collections.abc import Callable
 from functools import partial
 from typing import Final
 
@@ -10,10 +12,39 @@ from kvstore.client.admin.leaders import AdminCall
 from kvstore.client.transport.retry import AttemptFailure
 from kvstore.client.view import ClientView
 from kvstore.cluster.partition.map import ClusterMap
+from kvstore.cluster.revisions import revision_floor
+from kvstore.errors import InvalidArgument, PermissionDenied
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.net.methods import Method
 
 RAISE_REVISIONS: Final = Method(pb.RaiseRevisionsRequest, pb.RaiseRevisionsResponse)
+
+
+async def jump_revisions(
+    client: ClientView[bytes],
+    highest: int,
+    warn: Callable[[str], None],
+    *,
+    refuse_older_tokens: bool,
+) -> None:
+    """Raises the revisions above all that a cluster with revisions up to `highest` can have issued.
+
+    Fencing tokens are revisions, so they keep growing for programs that come from that cluster.
+    With `refuse_older_tokens`, partitions also reject their old tokens. Only warns if the cluster
+    refuses, for lack of a permission or an upgrade.
+    """
+    floor = revision_floor(highest, time.time_ns() // 1000)
+    try:
+        await raise_revisions(client, floor)
+    except (InvalidArgument, PermissionDenied) as problem:
+        warn(f"revisions and fencing tokens start again, so stop all old lock holders: {problem}")
+        return
+    # Only now that all new tokens are above the floor may a partition refuse lower ones.
+    if refuse_older_tokens:
+        try:
+            await raise_revisions(client, floor, refuse_older_tokens=True)
+        except PermissionDenied as problem:
+            warn(f"a partition accepts old fences until a new holder writes to it: {problem}")
 
 
 async def raise_revisions(

@@ -6,6 +6,7 @@ import asyncio
 import sys
 import time
 from argparse import Namespace
+from contextlib import closing
 from itertools import islice
 from typing import Final
 
@@ -13,12 +14,13 @@ from kvstore.cli.exits import ExitCode
 from kvstore.cli.options import Options
 from kvstore.cli.printing import print_message, shortened
 from kvstore.cli.progress import progress
+from kvstore.cli.service import as_service
 from kvstore.client import AsyncClient
 from kvstore.client.admin.revisions import raise_revisions
-from kvstore.cluster.levels import VERSIONED_RULES
 from kvstore.cluster.revisions import revision_floor
 from kvstore.codec.text import to_json
-from kvstore.errors import InvalidArgument, PermissionDenied
+from kvstore.errors import PermissionDenied
+from kvstore.metrics.services import MirrorMetrics
 from kvstore.mirror.compare import compare
 from kvstore.mirror.mirror import Mirror, MirrorStatus
 from kvstore.mirror.sides import current_revisions, label_errors
@@ -30,28 +32,36 @@ _DIFFERENCES_SHOWN: Final = 10
 async def run_mirror(
     source: AsyncClient, target_options: Options, options: Options, args: Namespace
 ) -> int:
-    """Runs the mirror and prints its status, until it fails or is interrupted."""
+    """Runs the mirror and prints its status, until it fails or is stopped."""
     async with target_options.client() as target:
-        with label_errors("target"):
-            # Below that level, deleting an absent key does not fence out an earlier mirror.
-            if (await target.cluster_map()).level < VERSIONED_RULES:
-                raise InvalidArgument("finish the upgrade of all its nodes to 0.3.0")
-        mirror = Mirror(source, target, args.prefix, print_message)
-        await mirror.start(overwrite=args.overwrite)
-        await _continue_revisions(source, target, args.prefix)
-        running = asyncio.create_task(mirror.run())
-        try:
-            await _print_status_loop(mirror, running, options, args.interval)
-            await running
-        finally:
-            running.cancel()
-            await asyncio.wait((running,))
+        with closing(Mirror(source, target, args.prefix, print_message)) as mirror:
+            async with as_service(args.metrics_listen, lambda: _metrics(mirror.status)):
+                await mirror.start(overwrite=args.overwrite)
+                await _continue_revisions(source, target, args.prefix)
+                running: asyncio.Task[object] = asyncio.create_task(mirror.run())
+                try:
+                    await _print_status_loop(mirror, running, options, args.interval)
+                    await running
+                finally:
+                    running.cancel()
+                    await asyncio.wait((running,))
+            await mirror.finish_increment()
+    return ExitCode.DONE
+
+
+def _metrics(status: MirrorStatus) -> MirrorMetrics:
+    return MirrorMetrics(
+        lag_seconds=status.lag_s,
+        changes_total=status.changes,
+        failures_total=status.failures,
+        consistent=status.has_mark,
+    )
 
 
 async def _continue_revisions(source: AsyncClient, target: AsyncClient, prefix: bytes) -> None:
     """Raises the target's revisions above the source's.
 
-    Fencing tokens then keep growing for programs that fail over to the target.
+    Fencing tokens then keep growing even if an operator deletes the state key instead of promoting.
     """
     with label_errors("source"):
         highest = max((await current_revisions(source, prefix)).values())

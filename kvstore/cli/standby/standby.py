@@ -1,0 +1,142 @@
+"""The arguments and help of `mirror`, `promote` and `switchover`. The `*_jobs` do the work."""
+
+from __future__ import annotations
+
+from argparse import Namespace
+from typing import Final
+
+from kvstore.cli.options import Options
+from kvstore.cli.parser import Parser, argument_bytes, duration
+from kvstore.errors import ConfigurationError
+
+_OLD_FENCES: Final = "For programs that count their own fencing tokens."
+
+
+def add_mirror(parser: Parser) -> None:
+    """Keep another cluster up to date.
+
+    The command copies all keys with their TTLs. Until it is stopped, it then moves the target from
+    one state of the source to the next, about once a second. The target may have any number of
+    nodes and partitions. No other client should write there.
+
+    The mirror saves its position in the target, and continues from there after a restart. If the
+    source no longer has the changes since then, it compares all keys. A second mirror of the same
+    prefix takes over, and the first exits with code 6.
+
+    If the source was recovered or rolled back, the target may have the last copy of some writes.
+    The mirror then exits with code 5, and starts again only with --overwrite.
+
+    The lag is an upper bound: the target has every write that is older.
+
+    --endpoints, --tls-* and --token-file are for the source. The target never gets these
+    credentials: give its own with the options --to-*.
+
+    --verify only compares, and exits with code 1 if a key still differs after --wait.
+
+    examples:
+      kvstore mirror --to 10.0.1.1:7001,10.0.1.2:7001
+      kvstore mirror --to standby:7001 --prefix app/ --to-tls-ca ca.pem --to-token-file b.token
+      kvstore mirror --to standby:7001 --verify
+    """
+    _add_target(parser)
+    parser.switch("--verify", "Compare both clusters, and change nothing.")
+    parser.option("--wait TIME", "How long --verify waits for a key.", duration(or_zero=True))
+    parser.option("--interval TIME", "How often to print the lag.", duration())
+    parser.option("--metrics-listen HOST:PORT", "Serve /metrics and /healthz by HTTP.")
+    parser.set_defaults(run=_mirror, interval=10.0, wait=5.0)
+
+
+def add_promote(parser: Parser) -> None:
+    """Turn a standby into a cluster of its own, without its source.
+
+    Run it on the standby. It stops the mirror, and finishes the last increment, so that the standby
+    has a state that the source had. Revisions and fencing tokens then continue above those of the
+    source, and writes with an older fence are refused. If it is interrupted, run it again.
+
+    It refuses a standby whose first copy is incomplete, and the former source of a switchover
+    unless a mirror has brought back the writes since. --force promotes these as they are. --force
+    also lifts the read-only state that an interrupted switchover or restore has left.
+
+    examples:
+      kvstore promote --endpoints standby:7001
+      kvstore promote --prefix app/ --force
+    """
+    parser.option("--prefix P", "The prefix that was mirrored, or is read-only.", argument_bytes)
+    parser.switch("--force", "Make the keys writable, even if they are incomplete or outdated.")
+    parser.switch("--accept-old-fences", _OLD_FENCES)
+    parser.set_defaults(run=_promote, prefix=b"")
+
+
+def add_switchover(parser: Parser) -> None:
+    """Move to another cluster without losing a write.
+
+    The target is a standby, or empty. Stop its mirror first: this command takes over, and copies
+    what is missing. It then makes the source read-only, copies the last changes, and promotes the
+    target. From then on, the source refuses writes with an error that names the target's endpoints.
+
+    If you are an admin of both clusters, the target also gets the source's users and roles. Where
+    it has a user or role of the same name, it keeps its own.
+
+    The source becomes the standby: run `kvstore mirror` in the other direction to keep it up to
+    date, or `kvstore switchover` to move back. If the command is interrupted, run it again.
+
+    --endpoints, --tls-* and --token-file are for the source, and the options --to-* for the target.
+
+    examples:
+      kvstore switchover --endpoints old:7001 --to new:7001
+      kvstore switchover --endpoints new:7001 --to old:7001
+    """
+    _add_target(parser)
+    parser.switch("--accept-old-fences", _OLD_FENCES)
+    parser.set_defaults(run=_switchover)
+
+
+def _add_target(parser: Parser) -> None:
+    add = parser.option
+    add("--to HOST:PORT,…", "Nodes of the target cluster. Required.")
+    add("--prefix P", "Only keys with the prefix P.", argument_bytes)
+    parser.switch("--overwrite", "Copy everything anew, and delete what only the target has.")
+    add("--to-tls-ca FILE", "As --tls-ca, for the target.")
+    add("--to-tls-cert FILE", "As --tls-cert, for the target.")
+    add("--to-tls-key FILE", "As --tls-key, for the target.")
+    add("--to-token-file FILE", "As --token-file, for the target.")
+    parser.extra_argument_hint = "--to {}"
+    parser.set_defaults(prefix=b"")
+
+
+def _target_options(options: Options, args: Namespace) -> Options:
+    if not args.to:
+        raise ConfigurationError("--to is missing: name nodes of the target cluster")
+    if (args.to_tls_cert or args.to_tls_key) and not args.to_tls_ca:
+        raise ConfigurationError("--to-tls-ca is missing: a certificate for the target needs it")
+    return Options(
+        args.to,
+        options.timeout_s,
+        tls_ca=args.to_tls_ca,
+        tls_cert=args.to_tls_cert,
+        tls_key=args.to_tls_key,
+        token_file=args.to_token_file,
+    )
+
+
+def _mirror(options: Options, args: Namespace) -> int:
+    from kvstore.cli.standby import mirror_jobs  # noqa: PLC0415 - not for --help
+
+    target = _target_options(options, args)
+    if args.verify and args.overwrite:
+        raise ConfigurationError("--verify changes nothing, so it excludes --overwrite")
+    job = mirror_jobs.verify_mirror if args.verify else mirror_jobs.run_mirror
+    return options.run(lambda source: job(source, target, options, args))
+
+
+def _promote(options: Options, args: Namespace) -> int:
+    from kvstore.cli.standby.switch_jobs import run_promote  # noqa: PLC0415 - not for --help
+
+    return options.run(lambda client: run_promote(client, options, args))
+
+
+def _switchover(options: Options, args: Namespace) -> int:
+    from kvstore.cli.standby.switch_jobs import run_switchover  # noqa: PLC0415 - not for --help
+
+    target = _target_options(options, args)
+    return options.run(lambda source: run_switchover(source, target, options, args))

@@ -1,0 +1,117 @@
+"""Implements `kvstore promote` and `kvstore switchover`."""
+
+from __future__ import annotations
+
+import asyncio
+import shlex
+from argparse import Namespace
+from contextlib import suppress
+from datetime import UTC, datetime
+from typing import Final
+
+from kvstore.cli.exits import ExitCode
+from kvstore.cli.options import Options
+from kvstore.cli.printing import print_message, reporting_applied_write, shortened
+from kvstore.cli.progress import progress
+from kvstore.cli.service import abort_on_sigterm
+from kvstore.client import AsyncClient
+from kvstore.client.admin.read_only import ReadOnlyPrefix, lift_read_only, read_only_prefixes
+from kvstore.errors import InvalidArgument, PermissionDenied
+from kvstore.mirror.mirror import Mirror
+from kvstore.mirror.promotion import load_state, mirrored_prefixes, promote
+from kvstore.mirror.sides import STATE_KEY_SUFFIX
+from kvstore.mirror.state import MirrorState
+from kvstore.mirror.switchover import Switchover
+
+_PROGRESS_EVERY_S: Final = 0.1
+
+
+async def run_promote(client: AsyncClient, options: Options, args: Namespace) -> int:
+    """Promotes a standby, or lifts a read-only prefix that belongs to no standby."""
+    prefix, read_only = args.prefix, await read_only_prefixes(client)
+    is_standby = await load_state(client, prefix) is not None
+    for each in read_only:
+        if each.prefix == prefix and not (is_standby and each.owner == prefix + STATE_KEY_SUFFIX):
+            return await _lift(client, each, options, force=args.force)
+    if not is_standby:
+        raise InvalidArgument(await _describe_other_prefixes(client, prefix, read_only))
+    with abort_on_sigterm():
+        refuse = not args.accept_old_fences
+        state = await promote(
+            client, prefix, print_message, force=args.force, refuse_older_tokens=refuse
+        )
+    _show_promotion(state, options)
+    return ExitCode.DONE
+
+
+async def _lift(
+    client: AsyncClient, found: ReadOnlyPrefix, options: Options, *, force: bool
+) -> int:
+    if not force:
+        raise InvalidArgument(
+            f"the keys are read-only: {found.reason}. If that command no longer runs, repeat it, or"
+            " give --force to make the keys writable as they are"
+        )
+    await lift_read_only(client, found.prefix)
+    with reporting_applied_write():
+        options.show({"source": None, "complete_until": None}, "the keys are writable again")
+    return ExitCode.DONE
+
+
+async def _describe_other_prefixes(
+    client: AsyncClient, prefix: bytes, read_only: list[ReadOnlyPrefix]
+) -> str:
+    others = {each.prefix for each in read_only}
+    with suppress(PermissionDenied):
+        others.update(await mirrored_prefixes(client))
+    if others := others - {prefix}:
+        flags = " or ".join(f"--prefix {_quoted(each)}" for each in sorted(others))
+        return f"the prefix {_quoted(prefix)} is neither mirrored nor read-only: give {flags}"
+    return "the cluster is no standby, or was promoted already: check --endpoints"
+
+
+def _quoted(prefix: bytes) -> str:
+    return shlex.quote(shortened(prefix) if prefix else "")
+
+
+def _show_promotion(state: MirrorState, options: Options) -> None:
+    until = None
+    line = f"promoted: the cluster has an incomplete copy of cluster {state.source}"
+    if state.mark is not None:
+        until = f"{datetime.fromtimestamp(state.complete_ms // 1000, UTC):%Y-%m-%dT%H:%M:%SZ}"
+        line = f"promoted: the cluster has every write of cluster {state.source} before {until}"
+    with reporting_applied_write():
+        options.show({"source": state.source, "complete_until": until}, line)
+
+
+async def run_switchover(
+    source: AsyncClient, target_options: Options, options: Options, args: Namespace
+) -> int:
+    """Switches over to the cluster that `target_options` name, and prints the result."""
+    async with target_options.client() as target:
+        switchover = Switchover(source, target, args.prefix, print_message)
+        showing = asyncio.create_task(_show_progress(switchover.mirror))
+        try:
+            with abort_on_sigterm():
+                done = await switchover.run(
+                    overwrite=args.overwrite, refuse_older_tokens=not args.accept_old_fences
+                )
+        finally:
+            showing.cancel()
+            await asyncio.wait((showing,))
+    line = f"switched over to {args.to}: the source is read-only"
+    if done.read_only_s is not None:
+        line += f"; writes were paused for {done.read_only_s:.1f} s"
+    if done.users or done.roles:
+        line += f"; users added: {done.users}, roles added: {done.roles}"
+    paused_s = done.read_only_s and round(done.read_only_s, 3)
+    with reporting_applied_write():
+        options.show({"paused_s": paused_s, "users": done.users, "roles": done.roles}, line)
+    return ExitCode.DONE
+
+
+async def _show_progress(mirror: Mirror) -> None:
+    with progress(None, label="copying", unit="keys") as advance:
+        while True:
+            advance(0, mirror.status.changes)
+            await asyncio.sleep(_PROGRESS_EVERY_S)

@@ -1,0 +1,85 @@
+"""Decides whether a mirror may write to a target, and from which state it continues."""
+
+from __future__ import annotations
+
+from contextlib import aclosing, suppress
+
+from kvstore import AsyncClient, InvalidArgument, PermissionDenied, Record
+from kvstore.mirror.sides import STATE_KEY_SUFFIX, label_errors
+from kvstore.mirror.state import OVERWRITE_HINT, MirrorState, decode_state
+from kvstore.mirror.target import MirrorTarget
+
+
+async def state_to_resume(
+    target: MirrorTarget, record: Record | None, fresh: MirrorState
+) -> MirrorState:
+    """Returns the state in the state key's `record`, for the owner of `fresh`.
+
+    Returns `fresh` for an empty target. Raises InvalidArgument if the target may have keys that
+    only it has.
+    """
+    if record is None:
+        async for key in target.client.scan_keys(prefix=target.prefix, limit=1):
+            raise InvalidArgument(
+                f"it has key {key[:100]!r}, and is not a mirror of this prefix; {OVERWRITE_HINT}"
+            )
+        return fresh
+    found = decode_state(record.value)
+    if found is None:
+        problem = f"key {target.key!r} is not a mirror state of this release"
+    elif found.source != fresh.source:
+        problem = f"it mirrors cluster {found.source}, not {fresh.source}"
+    elif found.target not in ("", fresh.target):
+        problem = f"it is no standby, but has a copy of the keys of standby {found.target}"
+    elif found.is_promoting:
+        problem = "its promotion has begun, which `kvstore promote` finishes"
+    elif found.refusal:
+        raise refusal(found.refusal)
+    else:
+        return found.changed(
+            owner=fresh.owner, upstream=fresh.upstream, is_switching=fresh.is_switching
+        )
+    raise InvalidArgument(f"{problem}; {OVERWRITE_HINT}")
+
+
+def refusal(reason: str) -> InvalidArgument:
+    """Returns the error of a mirror whose source may have lost writes for `reason`."""
+    return InvalidArgument(
+        f"{reason}, so the target may have the last copy of some writes: back up the target, and"
+        f" repair the source with `kvstore restore --missing-in`. Then {OVERWRITE_HINT}"
+    )
+
+
+async def find_upstream(
+    source: AsyncClient, prefix: bytes, target_id: str, *, scan: bool = False
+) -> tuple[str, ...]:
+    """Returns the ids of the clusters from which the source gets its keys with `prefix`.
+
+    Raises InvalidArgument if the target is one of them. Mirrors of longer prefixes are found only
+    with `scan`, which reads all keys.
+    """
+    keys = [prefix[:length] + STATE_KEY_SUFFIX for length in range(len(prefix) + 1)]
+    upstream: dict[str, None] = {}
+    with label_errors("source"):
+        if scan:
+            async with aclosing(source.scan_keys(prefix=prefix)) as found:
+                keys += [key async for key in found if key.endswith(STATE_KEY_SUFFIX)]
+        for key in keys:
+            with suppress(PermissionDenied):
+                upstream |= dict.fromkeys(require_no_loop(key, await source.get(key), target_id))
+    return tuple(upstream)
+
+
+def require_no_loop(key: bytes, value: bytes | None, target_id: str) -> tuple[str, ...]:
+    """Returns the clusters that the source mirrors, according to one of its reserved keys.
+
+    Raises InvalidArgument if the target is one of them.
+    """
+    state = decode_state(value) if value and key.endswith(STATE_KEY_SUFFIX) else None
+    upstream = () if state is None else (state.source, *state.upstream)
+    if target_id in upstream:
+        raise InvalidArgument(
+            f"it is a standby of the target (key {key[:100]!r}), and mirrors in a loop undo writes."
+            " Use `kvstore switchover` to reverse a mirror, or `kvstore promote` to end it"
+        )
+    return upstream

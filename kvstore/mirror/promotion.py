@@ -1,0 +1,135 @@
+"""Turns a standby into a cluster of its own, without its source. Every step is safe to repeat."""
+
+from __future__ import annotations
+
+import secrets
+from contextlib import aclosing, suppress
+from typing import Final
+
+from kvstore import AsyncClient, InvalidArgument, PermissionDenied, Record
+from kvstore.client.admin.read_only import lift_read_only, read_only_prefixes
+from kvstore.client.admin.revisions import jump_revisions
+from kvstore.errors import CorruptionError
+from kvstore.mirror.sides import STATE_KEY_SUFFIX, Warn
+from kvstore.mirror.state import MirrorState, decode_state
+from kvstore.mirror.stored_increment import StoredIncrement
+from kvstore.mirror.target import MirrorTarget
+
+_FORCE_HINT: Final = "--force promotes it anyway, perhaps with missing keys and half a transaction"
+
+
+async def promote(
+    client: AsyncClient,
+    prefix: bytes,
+    warn: Warn,
+    *,
+    force: bool = False,
+    refuse_older_tokens: bool = True,
+) -> MirrorState:
+    """Ends the mirroring of `prefix` into the cluster, which then has the last complete mark.
+
+    Returns the mirror's last state. Raises InvalidArgument, and changes nothing, if the cluster is
+    no standby. Without `force`, it also does so if the standby has no mark, or if a switchover has
+    moved the keys to a cluster that may still serve them.
+    """
+    target = await _claim(client, prefix, force=force)
+    await _finish_increment(target, force=force)
+    await _end_mirroring(target, warn, refuse_older_tokens=refuse_older_tokens)
+    return target.state
+
+
+async def _end_mirroring(target: MirrorTarget, warn: Warn, *, refuse_older_tokens: bool) -> None:
+    """Raises the revisions of a claimed standby, lets programs write, and deletes its state."""
+    client, position = target.client, target.state.position
+    highest = 0 if position is None else max(position.revisions.values(), default=0)
+    if refuse_older_tokens and await _has_other_keys(client, target.prefix):
+        refuse_older_tokens = False
+        warn(
+            "a partition accepts old fences until a new holder writes to it, because the cluster"
+            " also has other keys, whose locks must stay valid"
+        )
+    await jump_revisions(client, highest, warn, refuse_older_tokens=refuse_older_tokens)
+    if any(each.owner == target.key for each in await read_only_prefixes(client)):
+        await lift_read_only(client, target.prefix)
+    await target.release()
+
+
+async def _has_other_keys(client: AsyncClient, prefix: bytes) -> bool:
+    with suppress(PermissionDenied):
+        for reverse in (False, True):
+            ends = [key async for key in client.scan_keys(limit=1, reverse=reverse)]
+            if not all(key.startswith(prefix) for key in ends):
+                return True
+    return False
+
+
+async def finish_restored_standby(client: AsyncClient, warn: Warn) -> None:
+    """Finishes the increments that a standby's backup has brought, and deletes the mirrors' states.
+
+    Otherwise a mirror of the old source could overwrite the cluster.
+    """
+    for prefix in await mirrored_prefixes(client):
+        if await load_state(client, prefix) is None:
+            continue
+        target = await _claim(client, prefix, force=True)
+        await _finish_increment(target, force=True)
+        if target.state.mark is None:
+            warn("the backup is of a standby that had no complete copy of its source")
+        await target.release()
+
+
+async def mirrored_prefixes(client: AsyncClient) -> list[bytes]:
+    """Returns the prefixes that have a mirror's state key. This reads all keys."""
+    async with aclosing(client.scan_keys()) as keys:
+        found = [key async for key in keys if key.endswith(STATE_KEY_SUFFIX)]
+    return [key.removesuffix(STATE_KEY_SUFFIX) for key in found]
+
+
+async def load_state(client: AsyncClient, prefix: bytes) -> MirrorState | None:
+    """Returns the state of the mirror of `prefix` into the cluster, or None if there is none."""
+    value = await client.get(prefix + STATE_KEY_SUFFIX)
+    return None if value is None else decode_state(value)
+
+
+async def _claim(client: AsyncClient, prefix: bytes, *, force: bool) -> MirrorTarget:
+    target, cluster = MirrorTarget(client, prefix), await client.cluster_map()
+
+    async def choose(record: Record | None) -> MirrorState:
+        state = None if record is None else decode_state(record.value)
+        if state is None:
+            raise InvalidArgument(f"it is no standby: key {target.key!r} has no mirror's state")
+        state = state.for_target(cluster)
+        if not (force or state.is_promoting):
+            _require_promotable(state)
+        chunks = state.stored_chunks if state.has_whole_increment else 0
+        return state.changed(owner=secrets.token_hex(16), is_promoting=True, stored_chunks=chunks)
+
+    await target.claim(choose)
+    return target
+
+
+def _require_promotable(state: MirrorState) -> None:
+    if state.mark is None:
+        raise InvalidArgument(
+            "it has no state that the source had, because its full copy is incomplete, it was"
+            f" recovered, or its mirror is of release 0.3.0; {_FORCE_HINT}"
+        )
+    if state.is_former_source:
+        raise InvalidArgument(
+            f"a switchover has moved its keys to cluster {state.source}, and no mirror has brought"
+            " back the writes since then. Switch over in the other direction, or give --force if"
+            " that cluster is lost"
+        )
+
+
+async def _finish_increment(target: MirrorTarget, *, force: bool) -> None:
+    """Applies a whole stored increment, and deletes an incomplete one."""
+    settings = (await target.client.cluster_map()).settings
+    stored = StoredIncrement(target, settings.value_bytes_max)
+    try:
+        await stored.finish()
+    except CorruptionError as problem:
+        if not force:
+            raise InvalidArgument(f"{problem}; {_FORCE_HINT}") from None
+        await target.save(target.state.changed(mark=None, stored_chunks=0))
+    await stored.delete_leftovers()

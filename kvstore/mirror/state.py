@@ -1,0 +1,111 @@
+"""A mirror's state, which it stores as JSON in the target cluster. Does no I/O."""
+
+from __future__ import annotations
+
+from typing import Any, Final, Literal, Self
+
+from pydantic import BaseModel, ConfigDict, ValidationError
+
+from kvstore.client.admin.positions import Position
+from kvstore.cluster.partition.map import ClusterMap
+from kvstore.codec.byteslist import CodecError
+from kvstore.codec.tokens import decode_watch_cursor
+
+OVERWRITE_HINT: Final = (
+    "--overwrite replaces its keys by those of the source, and deletes all others"
+)
+
+
+class MirrorState(BaseModel):
+    """What a standby holds, and where its mirror continues."""
+
+    model_config = ConfigDict(frozen=True, ser_json_bytes="hex", val_json_bytes="hex")
+
+    format: Literal[2] = 2
+    owner: str
+    """The random id of the process that has claimed the target."""
+    source: str
+    """The id of the source cluster."""
+    upstream: tuple[str, ...] = ()
+    """The ids of the clusters that the source itself mirrors, directly or not."""
+    target: str = ""
+    """The id of the cluster that this state describes; empty if release 0.3.0 wrote it."""
+    target_recovery_index: int = 0
+    position: Position | None = None
+    """The source's changes up to here are applied or stored. None before the first copy begins."""
+    copy_from: bytes | None = b""
+    """The first key that a full copy has yet to compare, or None if there is no full copy."""
+    mark: dict[int, int] | None = None
+    """The source's revisions at the mark that the target has, once it has applied a whole stored
+    increment. None if the target has no state that the source ever had."""
+    complete_ms: int = 0
+    """The target has every write of the source from before this Unix time."""
+    stored_chunks: int = 0
+    """The length of the stored increment. The increment is whole unless a full copy goes on."""
+    expiries_since: dict[int, int] | None = None
+    """The target's own revisions, after which a key may have expired only in the target."""
+    refusal: str = ""
+    """Why mirroring has stopped for good, if it has."""
+    is_switching: bool = False
+    """Whether the owner is a switchover, which may have made the source read-only."""
+    is_promoting: bool = False
+    """Whether a promotion has begun, after which no mirror may continue."""
+    is_former_source: bool = False
+    """Whether a switchover has made this cluster the standby, and no mirror has run since."""
+
+    @property
+    def has_whole_increment(self) -> bool:
+        """Whether the target must apply the stored increment to reach `mark`."""
+        return self.stored_chunks > 0 and self.copy_from is None
+
+    def changed(self, **fields: Any) -> Self:
+        """Returns a copy with other values for `fields`."""
+        return self.model_copy(update=fields)
+
+    def for_target(self, cluster: ClusterMap) -> Self:
+        """Returns the state as it holds for the target `cluster`, which may have lost writes."""
+        state = self.changed(
+            target=cluster.cluster_id, target_recovery_index=cluster.recovery_index
+        )
+        if self.target != cluster.cluster_id or state == self:
+            return state
+        return state.changed(mark=None, copy_from=b"", stored_chunks=0, expiries_since=None)
+
+    def encode(self) -> bytes:
+        """Returns the value of the state key."""
+        return self.model_dump_json().encode()
+
+
+class _FirstFormat(BaseModel):
+    """The state of a mirror of release 0.3.0, which followed a watch instead of marks."""
+
+    format: Literal[1]
+    source: str
+    owner: str
+    cursor: str | None
+    has_stale_keys: bool
+    recovery_index: int
+
+    def upgraded(self) -> MirrorState:
+        """Returns the state in today's format. The next increment takes the target to a mark."""
+        state = MirrorState(owner=self.owner, source=self.source)
+        if self.cursor is None:
+            return state.changed(position=Position(self.source, self.recovery_index, {}))
+        cursor = decode_watch_cursor(self.cursor)
+        is_copying = self.has_stale_keys or cursor.covered is not None
+        return state.changed(
+            position=Position(self.source, self.recovery_index, dict(cursor.revisions)),
+            copy_from=b"" if is_copying else None,
+        )
+
+
+def decode_state(value: bytes) -> MirrorState | None:
+    """Returns the state in the value of a state key, or None if this release cannot read it."""
+    try:
+        return _FirstFormat.model_validate_json(value).upgraded()
+    except (ValidationError, CodecError):
+        pass
+    try:
+        return MirrorState.model_validate_json(value)
+    except ValidationError:
+        return None

@@ -1,0 +1,108 @@
+"""Finds the updates that take a standby to a mark: by the mark's changes, or by comparison."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncGenerator, Iterable, Mapping
+from contextlib import aclosing
+from typing import Final
+
+from kvstore import InvalidArgument, Record
+from kvstore.client.admin.increments import Entry, Mark
+from kvstore.client.admin.positions import SourceWentBack
+from kvstore.cluster.partition.map import ClusterMap
+from kvstore.mirror.claims import require_no_loop
+from kvstore.mirror.sides import is_state_key, label_errors, labelled, merge_by_key
+from kvstore.mirror.stored_increment import BATCH_BYTES, BATCH_KEYS, Update
+from kvstore.mirror.target import MirrorTarget
+
+COPY_S_PER_MARK: Final = 5.0
+"""How long a full copy reads one mark. So it can resume, and few changes wait meanwhile."""
+
+
+class MarkUpdates:
+    """The updates of one mark. During a full copy, they cover the keys before `copy_from`."""
+
+    def __init__(self, mark: Mark, target: MirrorTarget, cluster: ClusterMap) -> None:
+        """`cluster` is the map of the target."""
+        self.copy_from = target.state.copy_from
+        """Where the full copy continues after the updates so far; None if it is complete."""
+        self._mark = mark
+        self._target = target
+        self._cluster = cluster
+
+    async def batches(self, more_keys: Iterable[bytes]) -> AsyncGenerator[list[Update], None]:
+        """Yields the updates for the mark's changes and `more_keys`, and continues a full copy."""
+        async with aclosing(labelled("source", self._mark.changes(more_keys))) as changes:
+            async for entries in changes:
+                yield [
+                    self._update(each)
+                    for each in entries
+                    if self._is_mirrored(each)
+                    and (self.copy_from is None or each.key < self.copy_from)
+                ]
+        if self.copy_from is not None:
+            async with aclosing(self._differences(self.copy_from)) as differences:
+                async for batch in differences:
+                    yield batch
+
+    async def _differences(self, start: bytes) -> AsyncGenerator[list[Update], None]:
+        """Compares source and target from `start` on, for COPY_S_PER_MARK."""
+        target, now_s = self._target, asyncio.get_running_loop().time
+        originals = labelled("source", self._mark.scan(start))
+        copies = labelled("target", target.client.scan_records(prefix=target.prefix, start=start))
+        batch, size, until_s = [], 0, now_s() + COPY_S_PER_MARK
+        async with aclosing(merge_by_key(originals, copies)) as pairs:
+            async for key, original, copy in pairs:
+                entry = original or Entry(key, 0, None)
+                if self._is_mirrored(entry) and self._differs(entry, copy and copy[1]):
+                    batch.append(self._update(entry))
+                    size += batch[-1].size
+                if len(batch) >= BATCH_KEYS or size >= BATCH_BYTES:
+                    yield batch
+                    batch, size = [], 0
+                if now_s() >= until_s:
+                    self.copy_from = key + b"\0"
+                    break
+            else:
+                self.copy_from = None
+        yield batch
+
+    def _differs(self, entry: Entry, copy: Record | None) -> bool:
+        original = entry.record
+        if original is None or original.expiry_ms:
+            return True
+        if copy is not None and copy.value == original.value and not copy.expiry_ms:
+            return False
+        _require_changed_since(self._target.state.mark, entry, original)
+        return True
+
+    def _is_mirrored(self, entry: Entry) -> bool:
+        if not is_state_key(entry.key):
+            return True
+        with label_errors("source"):
+            value = None if entry.record is None else entry.record.value
+            require_no_loop(entry.key, value, self._cluster.cluster_id)
+        return False
+
+    def _update(self, entry: Entry) -> Update:
+        """Returns the update for `entry`. No increment is stored that the target cannot apply."""
+        key, record, limits = entry.key, entry.record, self._cluster.settings
+        if record is None:
+            return Update(key, None)
+        if len(key) > limits.key_bytes_max or len(record.value) > limits.value_bytes_max:
+            raise InvalidArgument(
+                f"target: key {key[:100]!r}: it has {len(key)} bytes and its value"
+                f" {len(record.value)}; the limits are {limits.key_bytes_max} and"
+                f" {limits.value_bytes_max} (--value-bytes-max of the first start)"
+            )
+        return Update(key, record.value, record.expiry_ms)
+
+
+def _require_changed_since(mark: Mapping[int, int] | None, entry: Entry, record: Record) -> None:
+    """Raises SourceWentBack if a key that differs in the standby is older than the `mark`."""
+    if mark is not None and record.mod_revision <= mark[entry.partition]:
+        raise SourceWentBack(
+            f"key {entry.key[:100]!r} differs, although the source has no change of it: the source"
+            " was rolled back, or somebody has written to the target"
+        )

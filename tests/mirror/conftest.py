@@ -1,0 +1,22 @@
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+
+from kvstore.mirror import mirror, stored_increment
+from tests.mirror.sites import Sites, two_sites
+
+
+@pytest.fixture
+def sites() -> Iterator[Sites]:
+    with two_sites(a={"history_bytes": 1 << 20}, b={"value_bytes_max": 64 << 10}) as sites:
+        yield sites
+
+
+@pytest.fixture
+def small_batches(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Makes an increment of a few keys take the path of a large one."""
+    monkeypatch.setattr(mirror, "TRANSACTION_KEYS", 3)
+    monkeypatch.setattr(stored_increment, "BATCH_KEYS", 5)
+    monkeypatch.setattr(stored_increment, "CHUNK_BYTES", 100)
