@@ -26,7 +26,7 @@ _OPENING = """\
 The [Redis gateway](redis.md) has these commands. They take the options of Redis 7.0, and give its \
 replies and errors, except as noted here. [Its limits](redis.md#limits) apply to all of them.
 """
-_TITLES = {"generic": "Keys", "pubsub": "Pub/sub"}
+_TITLES = {"generic": "Keys", "hyperloglog": "HyperLogLog", "pubsub": "Pub/sub"}
 
 
 def _names(commands: list[RedisCommand]) -> str:

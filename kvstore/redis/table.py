@@ -7,6 +7,8 @@ from typing import Final
 from kvstore.redis.collections.groups import COLLECTION_GROUPS
 from kvstore.redis.commands import bits, database, expiry, keyless, keys, lcs, strings
 from kvstore.redis.commands import help as help_texts
+from kvstore.redis.geo import members, search
+from kvstore.redis.hyperloglog import commands as hyperloglog
 from kvstore.redis.streams import administration, claims, delivery, information
 
 COMMAND_GROUPS: Final = (
@@ -21,6 +23,9 @@ COMMAND_GROUPS: Final = (
     delivery.group,
     claims.group,
     information.group,
+    members.group,
+    search.group,
+    hyperloglog.group,
     keyless.pubsub_group,
     keyless.group,
     help_texts.group,

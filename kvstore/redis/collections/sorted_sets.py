@@ -69,8 +69,14 @@ def _new_score(options: set[bytes], old: float | None, score: float) -> float | 
 
 @group.command("ZADD", -4, CommandFlag.WRITE, difference="A score of -0 is stored as 0.")
 async def _zadd(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
-    options, pairs = _parse_add(arguments[1:])
-    members = await load(txn, arguments[0], SortedSet)
+    return await add_members(txn, arguments[0], *_parse_add(arguments[1:]))
+
+
+async def add_members(
+    txn: RedisTransaction, key: bytes, options: set[bytes], pairs: list[ScoredMember]
+) -> Reply:
+    """Adds members to the sorted set `key` as ZADD does with `options`, and returns its reply."""
+    members = await load(txn, key, SortedSet)
     old = await members.scores([member for member, _ in pairs])
     updated: dict[bytes, float] = {}
     before, changed, new = len(members), 0, None

@@ -12,15 +12,13 @@ TOPICS: Final = {
     "the Lua debugger": "SCRIPT DEBUG",
     "modules": "MODULE",
     "functions": "FCALL, FCALL_RO, FUNCTION",
-    "geospatial indexes": "GEOADD, GEODIST, GEOHASH, GEOPOS, GEORADIUS, GEORADIUS_RO, "
-    "GEORADIUSBYMEMBER, GEORADIUSBYMEMBER_RO, GEOSEARCH, GEOSEARCHSTORE",
-    "HyperLogLog": "PFADD, PFCOUNT, PFDEBUG, PFMERGE, PFSELFTEST",
     "RDB and AOF files": "BGREWRITEAOF, BGSAVE, DUMP, LASTSAVE, RESTORE, SAVE",
     "client-side caching": "CLIENT CACHING, CLIENT GETREDIR, CLIENT TRACKING, CLIENT TRACKINGINFO",
     "Redis ACLs": "ACL",
     "swapping databases": "SWAPDB",
     "controlling the server": "CLIENT PAUSE, CLIENT UNPAUSE, CONFIG REWRITE, SHUTDOWN",
-    "inspecting Redis internals": "DEBUG, LATENCY, LOLWUT, MEMORY, MONITOR, OBJECT, SLOWLOG",
+    "inspecting Redis internals": "DEBUG, LATENCY, LOLWUT, MEMORY, MONITOR, OBJECT, PFDEBUG, "
+    "PFSELFTEST, SLOWLOG",
 }
 
 UNSUPPORTED: Final = {name: topic for topic, names in TOPICS.items() for name in names.split(", ")}

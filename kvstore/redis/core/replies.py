@@ -5,7 +5,7 @@
 | `None`, `NULL_ARRAY` | null bulk string, null array | null |
 | `bytes`, `int`, `list` | bulk string, integer, array | the same |
 | `str`, `RedisError` | simple string, error | the same |
-| `float` | bulk string | double |
+| `float`, `FixedPoint` | bulk string | double |
 | `bool` | integer | boolean |
 | `dict` | flat array | map |
 | `SetReply` | array | set |
@@ -33,6 +33,10 @@ class NullArray(Enum):
     """The type of `NULL_ARRAY`."""
 
     NULL_ARRAY = None
+
+
+class FixedPoint(float):
+    """A double that is written with 17 decimal places and no exponent, such as a coordinate."""
 
 
 class SetReply(list[Any]):
@@ -86,7 +90,9 @@ def decode_text(data: bytes) -> str:
 
 
 def format_double(number: float) -> bytes:
-    """Formats a score as Redis 7.0 does."""
+    """Formats a score or a coordinate as Redis 7.0 does."""
+    if isinstance(number, FixedPoint):
+        return (b"%.17f" % number).rstrip(b"0").removesuffix(b".")
     return b"%.17g" % number
 
 

@@ -46,7 +46,7 @@ def _from_resp3(reply: Any) -> Any:
     if isinstance(reply, bool):
         return reply
     if isinstance(reply, float):
-        return {b"double": reply}
+        return {b"double": float(reply)}
     if isinstance(reply, VerbatimString):
         return {b"verbatim_string": {b"format": b"txt", b"string": bytes(reply)}}
     if isinstance(reply, Mapping):

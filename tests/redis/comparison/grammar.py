@@ -31,6 +31,14 @@ _WORDS: Final = {
     "at": "> > > 0 2-0",
     "start": "0 0 0 $ 2-5",
     "idle": "0 0 0 -1 99999999",
+    "p": "p1 p2 p3",
+    "geo": "geo1 geo1 geo2",
+    "place": "13.361389,38.115556,a 15.087269,37.502669,b 12.758489,38.788135,c 17.24151,38.7881,d "
+    "13.5833,37.3166,a 13.36,38.11,e -73.97,40.76,f 179.9,-16.8,g -179.8,-16.5,h 15.6,78.2,b",
+    "spot": "15,37 13.4,38.1 -179.99,-16 0,0 20,80 181,0 0,86",
+    "town": "a b c d e f g h",
+    "size": "0 1 50 200 400 3000 30000 -1",
+    "unit": "km km KM mi m ft",
     "end": "LEFT right",
     "pole": "MIN max",
     "t": "0.01",
@@ -45,7 +53,8 @@ _WORDS: Final = {
 }
 _WRONG: Final = "h1 l1 s1 z1 x1 absent x -1 0 1.5 nan COUNT LIMIT 9223372036854775808 ( ~"
 
-# <kind> is a word of that kind. A part after `|` is optional, unless it begins with `!`.
+# <kind> is a word of that kind, or several that are joined by commas.
+# A part after `|` is optional, unless it begins with `!`.
 _COMMANDS: Final = """
 HSET <h> <m> <m> | <m> <m> | <m> <i>
 HSET <h> <m> <m> <m> <m> <m> <m> <m> <m>
@@ -179,6 +188,30 @@ XCLAIM <x> <g> <c> <idle> <entry> | <entry> | FORCE | JUSTID | RETRYCOUNT <i> | 
 XCLAIM <x> <g> <c> 0 <entry> <entry> | IDLE 999999999 | TIME 1000
 XAUTOCLAIM <x> <g> <c> <idle> <bound> | COUNT <n> | JUSTID
 DEL <x>
+PFADD <p> | <m> | <m> <m> <m> | <v>
+PFCOUNT <p> | <p> | <any>
+PFMERGE <p> | <p> | <p>
+!GETRANGE <p> 16 -1
+!GEOADD <geo> <place> <place> <place>
+GEOADD <geo> | NX | XX | CH |! <place> | <place>
+GEOADD edges <spot> <town>
+GEOADD edges 180 85.05112878 a -180 -85.05112878 b
+GEOPOS edges <town> <town>
+GEOHASH edges <town> <town>
+GEOPOS <geo> | <town> | <town>
+GEOHASH <geo> | <town> | <town>
+GEODIST <geo> <town> <town> | <unit>
+GEORADIUS <geo> <spot> <size> <unit> | WITHDIST | WITHCOORD | COUNT <n> | ANY | DESC
+GEORADIUS <geo> <spot> <size> <unit> | COUNT <n> | STORE geo2 | STOREDIST distances
+GEORADIUS_RO <geo> <spot> <size> <unit> | WITHHASH | ASC | STORE geo2
+GEORADIUSBYMEMBER <geo> <town> <size> <unit> | WITHDIST | COUNT <n> | STORE geo2
+GEORADIUSBYMEMBER_RO <geo> <town> <size> <unit> | WITHHASH | WITHCOORD | DESC
+GEOSEARCH <geo> FROMMEMBER <town> BYRADIUS <size> <unit> | ASC | COUNT <n> | ANY | WITHDIST
+GEOSEARCH <geo> FROMLONLAT <spot> BYBOX <size> <size> <unit> | DESC | WITHCOORD | WITHHASH
+GEOSEARCH <geo> | FROMMEMBER a | FROMLONLAT 15 37 | BYRADIUS 200 km | BYBOX 9 9 km |! ASC WITHDIST
+GEOSEARCHSTORE geo2 geo1 FROMLONLAT <spot> BYRADIUS <size> <unit> | COUNT <n> | WITHDIST
+!GEOSEARCHSTORE distances <geo> FROMMEMBER <town> BYBOX <size> <size> <unit> STOREDIST
+!ZRANGE distances 0 -1 WITHSCORES
 RENAME <l> <l>
 RENAMENX <z> <z>
 COPY <h> <h> | DB <i> | REPLACE
@@ -258,11 +291,12 @@ def draw_command(random: Random, topic: str = "") -> list[bytes]:
     first, *others = template.split("|")
     parts = [first, *(part for part in others if part[0] == "!" or random.random() < 0.5)]
     words = [
-        _draw_word(word[1:-1], random) if word[0] == "<" else word
+        each
         for word in " ".join(part.removeprefix("!") for part in parts).split()
+        for each in (_draw_word(word[1:-1], random) if word[0] == "<" else word).split(",")
     ]
     if template[0] != "!" and random.random() < 1 / 6:
-        at = random.randrange(1, len(words))
+        at = random.randrange(1, max(len(words), 2))
         words[at : at + random.randint(0, 1)] = random.choices(
             _WRONG.split(), k=random.randint(0, 1)
         )

@@ -31,7 +31,7 @@ SAMPLING = {b"SPOP", b"SRANDMEMBER", b"HRANDFIELD", b"ZRANDMEMBER"}
 UNORDERED = {b"SMEMBERS", b"SUNION", b"SINTER", b"SDIFF", b"KEYS"}
 CLOCKS_PER_S = {b"TTL": 1, b"EXPIRETIME": 1, b"PTTL": 1000, b"PEXPIRETIME": 1000}
 HOUR_MS = 3_600_000
-TOPICS = {"all": "", "streams": "X|DEL <x>"}
+TOPICS = {"all": "", "streams": "X|DEL <x>", "geo": "!?GEO|!ZRANGE"}
 """Commands that need many steps to reach their interesting states also get runs of their own."""
 
 
@@ -165,3 +165,26 @@ async def test_scripts_return_the_same_replies_as_in_redis(redis_port: int, prot
         for script in scripts:
             words = b"EVAL", script, b"1", b"k", b"a", b"2"
             assert await ours(*words) == await theirs(*words), script
+
+
+async def test_a_hyperloglog_has_the_bytes_and_the_count_of_redis_at_every_size(
+    redis_port: int,
+) -> None:
+    random = Random(0)
+    async with (
+        gateway_port(in_memory()) as port,
+        connected(port, 2) as ours,
+        connected(redis_port, 2) as theirs,
+    ):
+        for count in (0, 1, 10, 300, 700, 500, 200, 200, 5000, 40_000):
+            elements = [random.randbytes(random.randrange(30)) for _ in range(count)]
+            for words in (
+                [b"PFADD", b"seen", *elements],
+                [b"PFMERGE", b"merged", b"seen"],
+                [b"MGET", b"seen", b"merged"],
+                [b"PFCOUNT", b"seen", b"merged"],
+            ):
+                assert await ours(*words) == await theirs(*words), (count, words[0])
+        count = await theirs(b"PFCOUNT", b"seen")
+        await ours(b"SET", b"copied", await theirs(b"GET", b"seen"))
+        assert await ours(b"PFCOUNT", b"copied") == count

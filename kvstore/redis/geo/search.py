@@ -1,0 +1,118 @@
+"""GEOSEARCH, GEORADIUS and their variants, which find the members in an area."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Final, NamedTuple
+
+from kvstore.redis.collections.access import load
+from kvstore.redis.collections.sorted_ranges import store_sorted_set
+from kvstore.redis.core.command import TWO_KEYS, CommandFlag, CommandGroup
+from kvstore.redis.core.replies import Reply
+from kvstore.redis.core.transaction import RedisTransaction
+from kvstore.redis.geo.members import format_distance, position_reply
+from kvstore.redis.geo.positions import position_of
+from kvstore.redis.geo.query import GeoQuery
+from kvstore.redis.structures.sorted_set import SortedSet
+
+group: Final = CommandGroup[RedisTransaction]("geo")
+
+_MEMBERS_PER_STEP: Final = 1000
+
+
+class _Match(NamedTuple):
+    """A member in the area, with its distance from the center in the query's unit."""
+
+    member: bytes
+    score: float
+    distance: float
+
+
+async def _find(query: GeoQuery) -> list[_Match]:
+    """Returns the members in the area, not sorted. With ANY, stops once there are enough."""
+    area, members = query.area, query.members
+    found: list[_Match] = []
+    for scores in area.score_ranges():
+        start = await members.count_below(scores.start, or_equal=False)
+        stop = await members.count_below(scores.stop, or_equal=False)
+        for at in range(start, stop, _MEMBERS_PER_STEP):
+            for member, score in await members.slice(at, min(at + _MEMBERS_PER_STEP, stop)):
+                if (distance_m := area.distance_m(position_of(score))) is not None:
+                    found.append(_Match(member, score, distance_m / query.unit_m))
+                    if query.takes_any and len(found) == query.limit:
+                        return found
+    return found
+
+
+async def _search(txn: RedisTransaction, query: GeoQuery, options: list[bytes]) -> Reply:
+    await query.parse_options(options)
+    matches = await _find(query)
+    if query.order or (query.limit and not query.takes_any):
+        matches.sort(key=lambda each: each.distance, reverse=query.order == b"DESC")
+    matches = matches[: query.limit]
+    if query.destination is None:
+        return [_describe(each, query.details) for each in matches]
+    scores = {
+        each.member: each.distance if query.stores_distances else each.score for each in matches
+    }
+    return await store_sorted_set(txn, query.destination, scores)
+
+
+def _describe(match: _Match, details: set[bytes]) -> Reply:
+    reply: list[Reply] = [match.member]
+    if b"WITHDIST" in details:
+        reply.append(format_distance(match.distance))
+    if b"WITHHASH" in details:
+        reply.append(int(match.score))
+    if b"WITHCOORD" in details:
+        reply.append(position_reply(position_of(match.score)))
+    return reply if details else match.member
+
+
+@group.command("GEOSEARCH", -7, CommandFlag.READONLY)
+async def _geosearch(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
+    query = GeoQuery("GEOSEARCH", await load(txn, arguments[0], SortedSet))
+    return await _search(txn, query, arguments[1:])
+
+
+@group.command("GEOSEARCHSTORE", -8, CommandFlag.WRITE, TWO_KEYS)
+async def _geosearchstore(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
+    query = GeoQuery("GEOSEARCHSTORE", await load(txn, arguments[1], SortedSet))
+    query.destination = arguments[0]
+    return await _search(txn, query, arguments[2:])
+
+
+async def _around_position(command: str, txn: RedisTransaction, arguments: list[bytes]) -> Reply:
+    query = GeoQuery(command, await load(txn, arguments[0], SortedSet))
+    query.parse_center(*arguments[1:3])
+    query.parse_radius(*arguments[3:5])
+    return await _search(txn, query, arguments[5:])
+
+
+async def _around_member(command: str, txn: RedisTransaction, arguments: list[bytes]) -> Reply:
+    query = GeoQuery(command, await load(txn, arguments[0], SortedSet))
+    if query.members:
+        await query.center_on_member(arguments[1])
+        query.parse_radius(*arguments[2:4])
+    return await _search(txn, query, arguments[4:])
+
+
+def _source_and_destination(first_option: int, arguments: list[bytes]) -> list[bytes]:
+    """Returns the keys of GEORADIUS or GEORADIUSBYMEMBER. The last STORE or STOREDIST counts."""
+    keys, options = arguments[:1], iter(arguments[first_option:])
+    for option in options:
+        if option.upper() in (b"STORE", b"STOREDIST") and (key := next(options, None)) is not None:
+            keys[1:] = [key]
+    return keys
+
+
+group.command("GEORADIUS", -6, CommandFlag.WRITE, partial(_source_and_destination, 5))(
+    partial(_around_position, "GEORADIUS")
+)
+group.command("GEORADIUS_RO", -6, CommandFlag.READONLY)(partial(_around_position, "GEORADIUS_RO"))
+group.command("GEORADIUSBYMEMBER", -5, CommandFlag.WRITE, partial(_source_and_destination, 4))(
+    partial(_around_member, "GEORADIUSBYMEMBER")
+)
+group.command("GEORADIUSBYMEMBER_RO", -5, CommandFlag.READONLY)(
+    partial(_around_member, "GEORADIUSBYMEMBER_RO")
+)

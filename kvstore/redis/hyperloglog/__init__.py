@@ -1,0 +1,1 @@
+"""HyperLogLogs: strings in the format of Redis that estimate a number of distinct elements."""
