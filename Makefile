@@ -96,7 +96,8 @@ chaos: $(READY_DEV) ## Inject all kinds of faults into real clusters while they 
 		tests/mirror/test_command.py -m chaos -s
 
 chaos-redis: $(READY_DEV) ## Kill nodes and Redis gateways under MULTI, scripts, queues and Celery (5 minutes)
-	$(BIN)/python -m pytest tests/chaos/test_redis_rounds.py tests/redis/libraries -m chaos -s
+	$(BIN)/python -m pytest tests/chaos/test_redis_rounds.py tests/chaos/test_redis_groups.py \
+		tests/redis/streams tests/redis/libraries -m chaos -s
 
 chaos-docker: $(READY) ## Inject faults into a cluster of containers and check the history (2 minutes; needs Docker)
 	$(BIN)/kvstore chaos --compose docker-compose.yml --duration 120
