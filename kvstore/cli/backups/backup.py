@@ -104,8 +104,9 @@ def add_restore(parser: Parser) -> None:
     No other client should write meanwhile. If a restore is interrupted, --resume continues it,
     after checking that the cluster holds nothing but a part of FILE.
 
-    --missing-in repairs a cluster in use, after a recovery has left partitions empty. It adds the
-    keys of those partitions that the cluster lacks, and changes no other keys, users or fences.
+    --missing-in repairs a cluster in use after a recovery. It adds the keys of the given partitions
+    that the cluster lacks. If FILE is a backup of the cluster's standby, it also repeats the
+    changes and deletes that the cluster has lost. Keys written since the recovery stay.
 
     FILE may be s3://BUCKET/NAME, or the directory of a continuous backup. From a directory, the
     command restores the last state up to the time --at, by default the newest.
@@ -138,7 +139,7 @@ def add_restore(parser: Parser) -> None:
     parser.switch("--verify", "Read everything back at the end and compare.")
     parser.switch("--users-only", "Only add users and roles. The cluster need not be empty.")
     parser.switch("--accept-old-fences", "For programs that count their own fencing tokens.")
-    text = "Only add absent keys, in these partitions of the cluster. It need not be empty."
+    text = "Bring back the lost keys of these partitions. The cluster need not be empty."
     parser.option("--missing-in PARTITION,…", text, _parse_partitions)
     parser.set_defaults(run=_restore)
 
@@ -176,7 +177,7 @@ def _restore(options: Options, args: Namespace) -> int:
     if args.users_only and is_for_keys:
         raise ConfigurationError("--users-only writes no keys, and excludes the other options")
     if args.missing_in and (is_for_keys or args.users_only or args.check):
-        raise ConfigurationError("--missing-in only adds keys, and excludes the other options")
+        raise ConfigurationError("--missing-in only repairs keys, and excludes the other options")
     has_other_mode = is_for_keys or args.users_only or args.missing_in
     is_in_place = args.replace or args.prefix is not None
     if args.list and (has_other_mode or is_in_place or args.at is not None):

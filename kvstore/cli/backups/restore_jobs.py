@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 from argparse import Namespace
 from collections.abc import Iterator
+from dataclasses import asdict
 from pathlib import Path
 
 from kvstore.archive.locations import open_store
@@ -14,7 +15,7 @@ from kvstore.backup.reader import BackupReader, Chunk
 from kvstore.cli.backups.backup_summary import backup_record, describe_scope, format_mib, hex_hash
 from kvstore.cli.backups.continuous import list_times
 from kvstore.cli.backups.restore_cluster import continue_revisions, restore_users, try_restore_users
-from kvstore.cli.backups.restore_missing import put_missing
+from kvstore.cli.backups.restore_missing import Repair, find_marks, saving_replaced
 from kvstore.cli.backups.restore_prefix import restore_prefix
 from kvstore.cli.backups.restore_source import (
     Source,
@@ -104,28 +105,32 @@ def _restore_users(options: Options, file: Path, args: Namespace) -> int:
 
 
 def _restore_missing(options: Options, file: Path, args: Namespace) -> int:
-    settings = _settings_of(options)
+    cluster = options.run(lambda client: client.cluster_map())
+    settings = cluster.settings
     if max(args.missing_in) >= settings.partitions:
         raise ConfigurationError(
             f"the cluster has no partition {max(args.missing_in)}: its last one is"
             f" {settings.partitions - 1}"
         )
     check_backup(file, settings)
+    with BackupReader.open(file) as reader:
+        rows = backup_rows(reader) if reader.header.is_snapshot else ()
+        marks = find_marks(rows, cluster, print_message)
     with (
         BackupReader.open(file) as reader,
+        saving_replaced(print_message) as save,
         progress(reader.size_bytes, label="restoring") as advance,
     ):
-        put, kept = options.run(
-            lambda client: put_missing(
-                client,
-                backup_rows(reader),
-                args.missing_in,
-                lambda done: advance(reader.position_bytes, done),
+        counts = options.run(
+            lambda client: Repair(client, cluster, args.missing_in, marks, save).run(
+                backup_rows(reader), lambda done: advance(reader.position_bytes, done)
             )
         )
-    line = f"restored {put} missing records, and kept {kept} that the cluster has"
+    line = f"restored {counts.put} missing records, and kept {counts.kept} that the cluster has"
+    if marks:
+        line += f"; overwrote {counts.overwritten} and deleted {counts.deleted}, as in the standby"
     with reporting_applied_write():
-        options.show({"put": put, "kept": kept}, line)
+        options.show(asdict(counts), line)
     return ExitCode.DONE
 
 

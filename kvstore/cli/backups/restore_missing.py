@@ -1,49 +1,194 @@
-"""Adds keys of a backup to a cluster that is in use, for `kvstore restore --missing-in`."""
+"""Repairs a cluster that is in use from a backup, for `kvstore restore --missing-in`.
+
+Any backup adds the keys that the cluster lacks. The backup of the cluster's own standby does more:
+its mirror state proves that it has the whole cluster at certain revisions, the *mark*. A key that
+the cluster last wrote before the mark, and that differs in the standby, has lost a later write or
+delete. So the standby's version replaces it. A key that was written after the mark stays.
+
+Writes between a rollback and its recovery reuse revisions, and so seem to predate the mark.
+Therefore every replaced value is saved in a file first.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import ExitStack, aclosing, contextmanager
+from dataclasses import dataclass
+from functools import cache
 from itertools import islice
-from typing import Final
+from sqlite3 import Connection
+from tempfile import NamedTemporaryFile
+from typing import IO, Final
 
+from kvstore.archive.scratch import scratch_database
 from kvstore.cli.files.importer import Row
+from kvstore.cli.printing import json_line
 from kvstore.client import AsyncClient
-from kvstore.cluster.partition.ranges import partition_of_hash
-from kvstore.codec.routing import key_hash
-from kvstore.errors import ConditionFailed
-from kvstore.mirror.sides import gather_all, is_state_key
-from kvstore.redis.tree.layout import is_sweeper_key
+from kvstore.cluster.partition.map import ClusterMap
+from kvstore.codec.record import Record
+from kvstore.codec.routing import partition_for
+from kvstore.codec.text import to_json
+from kvstore.errors import ConditionFailed, InvalidArgument
+from kvstore.mirror.sides import STATE_KEY_SUFFIX, Warn, gather_all, is_state_key
+from kvstore.mirror.state import decode_state
+from kvstore.redis.tree.layout import GARBAGE, RESERVED, is_sweeper_key
 
 _BATCH_ROWS_MAX: Final = 1024
 _BATCH_BYTES_MAX: Final = 1 << 20
 
+Marks = Mapping[bytes, Mapping[int, int]]
+"""For each mirrored prefix, the cluster's revisions at which a standby's backup has it."""
 
-async def put_missing(
-    client: AsyncClient,
-    rows: Iterator[Row],
-    partitions: frozenset[int],
-    advance: Callable[[int], None],
-) -> tuple[int, int]:
-    """Puts the `rows` that belong to `partitions`, unless the cluster already has their keys.
 
-    Returns the number of keys that were put, and the number that already existed. Skips the
-    progress record of `kvstore mirror`, which a backup of a mirror's target contains.
-    """
-    count = (await client.cluster_map()).settings.partitions
-    put = done = 0
-    while batch := _next_batch(rows):
-        wanted = [
-            row
-            for row in batch
-            if partition_of_hash(key_hash(row.key), count) in partitions
-            and not is_state_key(row.key)
-        ]
-        for is_last in (False, True):
-            part = (row for row in wanted if is_sweeper_key(row.key) == is_last)
-            put += sum(await gather_all(_put_if_absent(client, row) for row in part))
-        done += len(wanted)
-        advance(done)
-    return put, done - put
+@dataclass(slots=True)
+class RepairCounts:
+    """The numbers of keys that a repair has added, kept, overwritten and deleted."""
+
+    put: int = 0
+    kept: int = 0
+    overwritten: int = 0
+    deleted: int = 0
+
+
+def find_marks(rows: Iterable[Row], cluster: ClusterMap, warn: Warn) -> Marks:
+    """Returns the marks of `cluster` that the `rows` of a consistent backup have."""
+    marks = {}
+    for key, value, *_ in (row for row in rows if row.key.endswith(STATE_KEY_SUFFIX)):
+        state = decode_state(value)
+        if state is None or state.source != cluster.cluster_id:
+            continue
+        if state.has_whole_increment:
+            raise InvalidArgument(
+                "the standby was in the middle of an increment: start its mirror, which finishes"
+                " the increment and exits, and back up the standby again"
+            )
+        if state.mark is None or state.position is None or state.is_promoting:
+            warn("the standby had no complete copy, so lost changes and deletes stay lost")
+        elif state.position.recovery_index == cluster.recovery_index:
+            warn(
+                "the cluster was not recovered since this backup of its standby, so only absent"
+                " keys are added. After a rollback, run `kvstore recover --rolled-back` first"
+            )
+        else:
+            marks[key.removesuffix(STATE_KEY_SUFFIX)] = state.mark
+    return marks
+
+
+class Repair:
+    """Repairs some partitions of a cluster. Every write is conditional, so programs may run."""
+
+    def __init__(
+        self,
+        client: AsyncClient,
+        cluster: ClusterMap,
+        partitions: frozenset[int],
+        marks: Marks,
+        save: Callable[[bytes, bytes], None],
+    ) -> None:
+        """`save` receives each key and value before the repair overwrites or deletes them."""
+        self._save = save
+        self._client, self._partitions, self._marks = client, partitions, marks
+        self._count = cluster.settings.partitions
+        self._counts = RepairCounts()
+
+    async def run(self, rows: Iterator[Row], advance: Callable[[int], None]) -> RepairCounts:
+        """Repairs the cluster from all `rows` of a backup. Safe to repeat."""
+        done = 0
+        with scratch_database("CREATE TABLE keys (key BLOB PRIMARY KEY) WITHOUT ROWID") as keys:
+            while batch := _next_batch(rows):
+                wanted = [row for row in batch if self._is_wanted(row.key)]
+                if self._marks:
+                    keys.executemany("REPLACE INTO keys VALUES (?)", [(e.key,) for e in wanted])
+                for is_last in (False, True):
+                    await self._put([row for row in wanted if is_sweeper_key(row.key) == is_last])
+                done += len(wanted)
+                advance(done)
+            for prefix in self._marks:
+                await self._delete_absent(prefix, keys)
+        return self._counts
+
+    def _is_wanted(self, key: bytes) -> bool:
+        """Ignores a standby's garbage lists: a newer Redis collection may use their pages."""
+        is_garbage_list = self._marks and b"/" + GARBAGE + b"{" in key
+        in_partitions = partition_for(key, self._count) in self._partitions
+        return in_partitions and not (is_state_key(key) or is_garbage_list)
+
+    def _predates_mark(self, key: bytes, record: Record) -> bool:
+        partition = partition_for(key, self._count)
+        return any(
+            key.startswith(prefix) and record.mod_revision <= mark.get(partition, 0)
+            for prefix, mark in self._marks.items()
+        )
+
+    async def _put(self, rows: Sequence[Row]) -> None:
+        found = await self._client.get_many_records(row.key for row in rows)
+        await gather_all(self._put_row(row, found.get(row.key)) for row in rows)
+
+    async def _put_row(self, row: Row, record: Record | None) -> None:
+        if record is not None and not (
+            self._predates_mark(row.key, record)
+            and (record.value != row.value or record.expiry_ms or row.ttl_ms)
+        ):
+            self._counts.kept += 1
+            return
+        revision = 0
+        if record is not None:
+            revision = record.mod_revision
+            self._save(row.key, record.value)
+        try:
+            ttl = row.ttl_ms / 1000 or None
+            await self._client.put(row.key, row.value, ttl=ttl, if_revision=revision)
+        except ConditionFailed:
+            self._counts.kept += 1
+        else:
+            self._counts.put += record is None
+            self._counts.overwritten += record is not None
+
+    async def _delete_absent(self, prefix: bytes, keys: Connection) -> None:
+        """Deletes the keys that predate the mark, and that the standby no longer has.
+
+        A key with a TTL may have expired only in the standby. The pages of Redis collections stay
+        too, because a collection that was written after the recovery may use them.
+        """
+        stale: list[tuple[bytes, Record]] = []
+        async with aclosing(self._client.scan_records(prefix=prefix)) as records:
+            async for key, record in records:
+                if (
+                    self._predates_mark(key, record)
+                    and self._is_wanted(key)
+                    and not (record.expiry_ms or b"/" + RESERVED in key)
+                    and not keys.execute("SELECT 1 FROM keys WHERE key = ?", (key,)).fetchone()
+                ):
+                    stale.append((key, record))
+                if len(stale) == _BATCH_ROWS_MAX:
+                    await gather_all(self._delete(*each) for each in stale)
+                    stale = []
+        await gather_all(self._delete(*each) for each in stale)
+
+    async def _delete(self, key: bytes, record: Record) -> None:
+        self._save(key, record.value)
+        try:
+            await self._client.delete(key, if_revision=record.mod_revision)
+        except ConditionFailed:
+            return
+        self._counts.deleted += 1
+
+
+@contextmanager
+def saving_replaced(warn: Warn) -> Iterator[Callable[[bytes, bytes], None]]:
+    """Yields a function that appends a key and a value to a new file for `kvstore import`."""
+    with ExitStack() as files:
+
+        @cache
+        def file() -> IO[bytes]:
+            new = NamedTemporaryFile(prefix="replaced-", suffix=".jsonl", buffering=0, delete=False)  # noqa: SIM115
+            warn(f"saving the values that are overwritten or deleted in {new.name}")
+            return files.enter_context(new)
+
+        def save(key: bytes, value: bytes) -> None:
+            file().write(json_line({"key": to_json(key), "value": to_json(value)}))
+
+        yield save
 
 
 def _next_batch(rows: Iterator[Row]) -> list[Row]:
@@ -54,11 +199,3 @@ def _next_batch(rows: Iterator[Row]) -> list[Row]:
         if size >= _BATCH_BYTES_MAX:
             break
     return batch
-
-
-async def _put_if_absent(client: AsyncClient, row: Row) -> bool:
-    try:
-        await client.put(row.key, row.value, ttl=row.ttl_ms / 1000 or None, if_absent=True)
-    except ConditionFailed:
-        return False
-    return True

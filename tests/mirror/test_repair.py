@@ -1,0 +1,60 @@
+"""After a recovery, a backup of the standby brings back the writes that the source has lost."""
+
+from __future__ import annotations
+
+import re
+import shutil
+from pathlib import Path
+
+import pytest
+
+from kvstore import Client, LocalCluster
+from tests.conftest import Command
+from tests.mirror.test_command import mirroring
+
+pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
+
+
+def test_a_standby_repairs_its_source_after_a_rollback(
+    command: Command, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("tempfile.tempdir", str(tmp_path))
+    monkeypatch.setenv("TMPDIR", str(tmp_path))
+    with LocalCluster(nodes=1, partitions=2) as source, LocalCluster(nodes=1) as standby:
+        at = ("--endpoints", source.endpoints, "--timeout", "30")
+        mirror, backup = (*at, "--to", standby.endpoints), str(tmp_path / "standby.backup")
+        volume, copy = source.data_dir / "n1", tmp_path / "copy"
+        with Client(source.endpoints, timeout_s=30) as kv:
+            kv.put_many(dict.fromkeys(("same", "changed", "deleted", "newer", "newer2"), "old"))
+            kv.put("expired in the standby", "old", ttl=1000)
+            source.stop("n1")
+            shutil.copytree(volume, copy)
+            source.start("n1")
+            kv.put_many(dict.fromkeys(("added", "changed", "newer"), "lost"))
+            kv.delete_many(("deleted", "newer2"))
+        with mirroring(*mirror), Client(standby.endpoints, timeout_s=30) as other:
+            other.delete("expired in the standby")
+        source.kill("n1")
+        shutil.rmtree(volume)
+        copy.rename(volume)
+        source.start("n1")
+        assert command("backup", backup, "--endpoints", standby.endpoints).code == 0
+        assert command("mirror", *mirror).code == 5
+        assert command("recover", "--rolled-back", "--yes", *at).code == 0
+        with Client(source.endpoints, timeout_s=30) as kv:
+            kv.put_many(dict.fromkeys(("newer", "newer2"), "after the recovery"))
+
+            repaired = command("restore", backup, "--missing-in", "0-1", *at)
+
+            assert dict(kv.scan()) == {
+                b"same": b"old",
+                b"added": b"lost",
+                b"changed": b"lost",
+                b"newer": b"after the recovery",
+                b"newer2": b"after the recovery",
+                b"expired in the standby": b"old",
+            }
+            assert b"overwrote 1 and deleted 1" in repaired.out
+            replaced = re.search(r"\S+\.jsonl", repaired.err)[0]
+            assert command("import", replaced, *at).code == 0
+            assert kv.get_many(("changed", "deleted")) == {b"changed": b"old", b"deleted": b"old"}
