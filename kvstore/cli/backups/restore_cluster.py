@@ -7,7 +7,6 @@ and the restore continues.
 
 from __future__ import annotations
 
-import time
 from collections.abc import Mapping
 from typing import NamedTuple
 
@@ -15,9 +14,8 @@ from kvstore.backup.file_format import BackupFooter
 from kvstore.cli.printing import print_message
 from kvstore.client import AsyncClient
 from kvstore.client.admin.access import UserManager
-from kvstore.client.admin.revisions import raise_revisions
+from kvstore.client.admin.revisions import jump_revisions
 from kvstore.cluster.levels import VERSIONED_RULES
-from kvstore.cluster.revisions import revision_floor
 from kvstore.errors import InvalidArgument, KVStoreError, PermissionDenied
 from kvstore.security.access import Access
 
@@ -41,24 +39,15 @@ async def continue_revisions(
     Fencing tokens are revisions, so they keep growing. With `refuse_older_tokens`, partitions also
     reject writes with tokens from before the restore. Only warns if the cluster refuses.
     """
-    highest = max(section.start.revision for section in footer.sections)
-    floor = revision_floor(highest, time.time_ns() // 1000)
     try:
         await _require_upgrade(client)
-        await raise_revisions(client, floor)
-    except (InvalidArgument, PermissionDenied) as problem:
+    except InvalidArgument as problem:
         print_message(
             f"revisions and fencing tokens start again, so stop all old lock holders: {problem}"
         )
         return
-    # Only now that all new tokens are above the floor may a partition refuse lower ones.
-    if refuse_older_tokens:
-        try:
-            await raise_revisions(client, floor, refuse_older_tokens=True)
-        except PermissionDenied as problem:
-            print_message(
-                f"a partition accepts old fences until a new holder writes to it: {problem}"
-            )
+    highest = max(section.start.revision for section in footer.sections)
+    await jump_revisions(client, highest, print_message, refuse_older_tokens=refuse_older_tokens)
 
 
 async def try_restore_users(client: AsyncClient, saved: Access | None) -> RestoredAccess:

@@ -34,6 +34,7 @@ from kvstore.client import AsyncClient
 from kvstore.cluster.partition.map import ClusterSettings
 from kvstore.codec.record import decode_record
 from kvstore.errors import ConfigurationError, CorruptionError, InvalidArgument, PermissionDenied
+from kvstore.mirror.promotion import finish_restored_standby
 from kvstore.redis.tree.layout import is_sweeper_key
 
 
@@ -141,6 +142,7 @@ def _restore(options: Options, source: Source, args: Namespace) -> int:
         settings = options.run(lambda client: _check_cluster(client, reader.header, args))
     reader, contents = check_backup(file, settings)
     put, found = options.run(lambda client: _load_rows(client, source, reader, args))
+    options.run(_finish_standby)
     # Restore users last, so that their applications never see a partial restore.
     added = options.run(lambda client: try_restore_users(client, reader.users))
     records, contents_hash = contents.records, hex_hash(contents.hash)
@@ -211,6 +213,18 @@ async def _load_rows(
             )
             raise
     return importer.done, await summarize_cluster(client) if args.verify else None
+
+
+async def _finish_standby(client: AsyncClient) -> None:
+    try:
+        with abort_on_sigterm():
+            await finish_restored_standby(client, print_message)
+    except BaseException:
+        print_message(
+            "all keys were put. If the backup is of a standby, kvstore promote --force finishes the"
+            " restore; kvstore restore --users-only adds the users"
+        )
+        raise
 
 
 async def _is_origin_in_use(client: AsyncClient, header: BackupHeader) -> bool:

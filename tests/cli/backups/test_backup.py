@@ -20,6 +20,7 @@ from kvstore.backup.writer import BackupWriter
 from kvstore.cli.backups.backup_jobs import write_backup
 from kvstore.cli.files.importer import Importer
 from kvstore.errors import Unavailable
+from kvstore.mirror.state import MirrorState
 from tests.backup.files import write_file
 from tests.conftest import Command, Finished, error_line
 from tests.support.open_files import open_files
@@ -166,8 +167,9 @@ def has_connected(pid: int) -> bool:
     return not connections.isdisjoint(open_files(pid))
 
 
-def test_ctrl_c_leaves_no_file_and_says_so(
-    command: Command, empty: LocalCluster, tmp_path: Path
+@pytest.mark.parametrize("how", [signal.SIGINT, signal.SIGTERM, signal.SIGKILL])
+def test_an_interrupted_backup_leaves_no_file_and_does_not_block_the_next(
+    command: Command, empty: LocalCluster, tmp_path: Path, how: signal.Signals
 ) -> None:
     path = tmp_path / "a.backup"
     node = next(iter(empty.addresses))
@@ -179,13 +181,26 @@ def test_ctrl_c_leaves_no_file_and_says_so(
             while not (partial.exists() and has_connected(running.pid)):
                 time.sleep(0.01)
                 assert running.poll() is None
-            running.send_signal(signal.SIGINT)
+            running.send_signal(how)
             _out, err = running.communicate(timeout=30)
     finally:
         empty.resume(node)
-    assert running.returncode == 130
-    assert err == f"kvstore: nothing was written to {path}\n"
-    assert os.listdir(tmp_path) == []
+    if how != signal.SIGKILL:
+        assert running.returncode == 128 + how
+        assert err == f"kvstore: nothing was written to {path}\n"
+        assert os.listdir(tmp_path) == []
+    assert command("backup", str(path), *at(empty)).code == 0
+    assert os.listdir(tmp_path) == [path.name]
+
+
+@pytest.mark.parametrize("prefix", [b"", b"some/"])
+def test_a_cluster_that_is_restored_from_a_standby_is_no_standby(
+    command: Command, empty: LocalCluster, tmp_path: Path, prefix: bytes
+) -> None:
+    state = MirrorState(owner="mirror", source="old site", copy_from=None, mark={0: 1})
+    write_file(tmp_path / "a.backup", {**SOME, prefix + b".kvstore-mirror": state.encode()})
+    assert command("restore", str(tmp_path / "a.backup"), "--verify", *at(empty)).code == 0
+    assert data_of(empty) == SOME
 
 
 def test_a_restore_recreates_the_backed_up_keys(
