@@ -14,7 +14,7 @@ import pytest
 
 from kvstore import Client, LocalCluster
 from kvstore.archive.locations import open_store
-from kvstore.archive.names import format_time
+from kvstore.archive.names import format_time, parse_increment
 from kvstore.archive.rebuild import rebuild
 from kvstore.archive.timeline import Period, Timeline
 from kvstore.backup.reader import BackupReader
@@ -85,6 +85,14 @@ def backing_up(location: Path | str, *flags: str, stderr=None) -> Iterator[subpr
             yield process
         finally:
             process.terminate()
+
+
+def increments_in(folder: Path) -> list[Path]:
+    return sorted(folder.glob("increments/*/*.increment"))
+
+
+def time_of(increment: Path) -> int:
+    return parse_increment("/".join(increment.parts[-3:])).time_ms
 
 
 def spans_of(location: Path | str) -> list:

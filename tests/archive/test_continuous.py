@@ -8,15 +8,15 @@ import shutil
 import signal
 import subprocess
 import time
-import urllib.request
 from contextlib import asynccontextmanager
 from functools import partial
 from pathlib import Path
+from urllib.request import ProxyHandler, build_opener
 
 import pytest
 
 from kvstore import AsyncClient, Client, Fenced, LocalCluster
-from kvstore.archive.names import Cause, format_time, parse_increment
+from kvstore.archive.names import Cause, format_time
 from kvstore.archive.recorder import Recorder, Schedule
 from kvstore.archive.store import DirectoryStore
 from kvstore.archive.timeline import Gap, Period
@@ -30,10 +30,12 @@ from tests.archive.conftest import (
     await_mark,
     backing_up,
     end_ms,
+    increments_in,
     listed,
     now_ms,
     spans_of,
     state_at,
+    time_of,
     until,
 )
 from tests.conftest import error_line
@@ -44,14 +46,6 @@ pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
 @pytest.fixture
 def folder(tmp_path: Path) -> Path:
     return tmp_path / "archive"
-
-
-def increments_in(folder: Path) -> list[Path]:
-    return sorted(folder.glob("increments/*/*.increment"))
-
-
-def time_of(increment: Path) -> int:
-    return parse_increment("/".join(increment.parts[-3:])).time_ms
 
 
 def test_a_restore_gives_the_state_of_the_chosen_time(
@@ -113,7 +107,7 @@ def test_the_metrics_show_a_small_age_while_the_cluster_is_idle(at_source, folde
     (port,) = free_ports(HOST, 1)
 
     def metric(name: str) -> float:
-        with urllib.request.urlopen(f"http://{HOST}:{port}/metrics") as response:
+        with build_opener(ProxyHandler({})).open(f"http://{HOST}:{port}/metrics") as response:
             samples = dict(line.split()[:2] for line in response.read().decode().splitlines())
         return float(samples[f"kvstore_backup_{name}"])
 

@@ -174,3 +174,23 @@ def test_a_prefix_is_put_back_in_a_cluster_that_was_itself_restored(
     target.put_many(LATER)
     assert command("restore", file, "--prefix=app/", "--replace", "--yes", *at_target).code == 0
     assert dict(target.scan()) == RESTORED
+
+
+def test_a_standbys_backup_brings_no_mirror_state(restore, source):
+    reserved = {b"app/.kvstore-mirror": b"{}", b"app/.kvstore-mirror/9000000000000": b"chunk"}
+    finished = restore({**SAVED, **reserved})("--prefix=app/", "--replace", "--yes")
+    assert "may hold half of a transaction" in finished.err
+    assert dict(source.scan()) == RESTORED
+
+
+def test_promote_lifts_the_read_only_state_of_an_interrupted_restore(
+    command, restore, source, at_source, monkeypatch
+):
+    async def fail(*_arguments):
+        raise Unavailable("no leader")
+
+    monkeypatch.setattr(replace, "_write", fail)
+    assert restore()("--prefix=app/", "--replace", "--yes").code == 3
+    lifted = command(*replace.lift_command(b"app/").split()[1:], *at_source)
+    assert lifted.code == 0, lifted.err
+    source.put("app/writable", "again")

@@ -1,0 +1,142 @@
+"""Archives that are written by hand: what they restore, and which of their files may go."""
+
+from __future__ import annotations
+
+import io
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from kvstore.archive.names import Base, Increment
+from kvstore.archive.retention import delete_old_files
+from kvstore.archive.store import DirectoryStore
+from kvstore.archive.timeline import Timeline
+from kvstore.backup.increment_file import IncrementReader, IncrementWriter, StoredMark
+from kvstore.backup.reader import BackupReader
+from kvstore.backup.writer import BackupEncoder
+from kvstore.codec.record import decode_record, encode_record
+from kvstore.errors import ConfigurationError, CorruptionError
+from tests.archive.conftest import state_at
+from tests.backup.files import chunks_of, header, write_section
+
+
+class Archive:
+    """Writes the files of a cluster with one partition. Mark n is at n seconds."""
+
+    def __init__(self, folder: Path) -> None:
+        self.folder = folder
+        self._number = 1
+        self._follows = ""
+
+    def add_increment(self, changes, *, expiry_ms=0, writer=1) -> Path:
+        self._number += 1
+        time_ms, file = 1000 * self._number, io.BytesIO()
+        mark = StoredMark("c1", 0, (100 + self._number,), (time_ms,), time_ms, self._follows)
+        increment = IncrementWriter(file, mark)
+        increment.add(
+            (key, value and encode_record(value, 1, 1, 1, expiry_ms))
+            for key, value in changes.items()
+        )
+        increment.finish([(b"witness", 7)])
+        self._follows = mark.fingerprint
+        return self._store(Increment(self._number, writer, time_ms, file.tell()).name, file)
+
+    def add_base(self, data) -> Path:
+        """Adds a base, and the empty increment that completes it."""
+        file = io.BytesIO()
+        encoder = BackupEncoder(file, self.folder)
+        encoder.write_header(replace(header(1), is_snapshot=True, has_clocks=True))
+        encoder.write_clocks([1000 * self._number])
+        write_section(encoder, 0, 1, chunks_of(data, 0, 1))
+        encoder.finish()
+        self.add_increment({})
+        mark = self._number
+        return self._store(Base(mark, mark, 1, 1000 * mark, encoder.bytes).name, file)
+
+    def state_at(self, second: int | None) -> dict[bytes, bytes]:
+        return state_at(self.folder, second and 1000 * second, self.folder / "state")
+
+    def delete_old_files(self, now_s: int, keep_s: int) -> int:
+        return delete_old_files(Timeline(DirectoryStore(self.folder)), 1000 * now_s, 1000 * keep_s)
+
+    def _store(self, name: str, file: io.BytesIO) -> Path:
+        path = self.folder / name
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_bytes(file.getvalue())
+        return path
+
+
+@pytest.fixture
+def archive(tmp_path: Path) -> Archive:
+    return Archive(tmp_path)
+
+
+def zero_the_end(path: Path) -> None:
+    path.write_bytes(path.read_bytes()[:-8] + bytes(8))
+
+
+def test_every_damaged_or_lost_byte_of_an_increment_is_noticed(archive):
+    whole = archive.add_increment({b"put": b"value", b"deleted": None}).read_bytes()
+
+    def read(data: bytes):
+        reader = IncrementReader(io.BytesIO(data), "file")
+        return [key for chunk in reader.chunks() for key, _record in chunk], reader.witnesses
+
+    assert read(whole) == ([b"put", b"deleted"], [(b"witness", 7)])
+    for at, byte in enumerate(whole):
+        for data in (whole[:at], whole[:at] + bytes([byte ^ 1]) + whole[at + 1 :]):
+            with pytest.raises((CorruptionError, ConfigurationError), match=r"^file"):
+                read(data)
+
+
+def test_a_ttl_counts_from_the_restored_mark(archive):
+    archive.add_base({})
+    archive.add_increment({b"session": b"1"}, expiry_ms=4500)
+    archive.add_increment({})
+    archive.add_increment({})
+    assert archive.state_at(5) == {}
+    archive.state_at(4)
+    with BackupReader.open(archive.folder / "state") as reader:
+        ((_key, record),) = next(reader.chunks())
+    assert decode_record(record).expiry_ms == 500
+
+
+def test_an_increment_of_another_history_is_not_applied(archive, tmp_path):
+    archive.add_base({})
+    other = Archive(tmp_path)
+    other._number, other._follows = 2, "0" * 16
+    path = other.add_increment({b"foreign": b"1"})
+    with pytest.raises(ConfigurationError, match=f"{path} does not follow"):
+        archive.state_at(None)
+
+
+def test_the_late_increments_of_a_replaced_writer_are_ignored(archive, tmp_path):
+    archive.add_base({})
+    replaced = Archive(tmp_path)
+    vars(replaced).update(vars(archive))
+    archive.add_increment({b"key": b"new"}, writer=2)
+    replaced.add_increment({b"key": b"old"})
+    replaced.add_increment({b"key": b"old"})
+    assert archive.state_at(None) == {b"key": b"new"}
+
+
+def test_an_older_base_stands_in_for_a_damaged_one_and_is_not_deleted(archive):
+    archive.add_base({b"a": b"1"})
+    archive.add_increment({b"b": b"2"})
+    zero_the_end(archive.add_base({b"a": b"1", b"b": b"2"}))
+    archive.add_increment({b"a": None})
+    assert archive.delete_old_files(now_s=100, keep_s=10) == 0
+    assert archive.state_at(None) == {b"b": b"2"}
+
+
+def test_files_go_only_when_no_time_within_keep_needs_them(archive):
+    first = archive.add_base({b"a": b"1"})
+    archive.add_increment({b"a": b"2"})
+    archive.add_base({b"a": b"2"})
+    assert archive.delete_old_files(now_s=13, keep_s=10) == 0
+    assert archive.state_at(3) == {b"a": b"2"}
+    assert archive.delete_old_files(now_s=14, keep_s=10) == 3
+    assert not first.exists()
+    assert archive.delete_old_files(now_s=10_000, keep_s=10) == 0
+    assert archive.state_at(4) == {b"a": b"2"}
