@@ -24,7 +24,7 @@ from kvstore.local.certs import (
 )
 from kvstore.local.health import HealthProbe
 from kvstore.local.launch import check_port, check_settings, launch, log_file, read_log
-from kvstore.local.new_node import new_node
+from kvstore.local.new_node import new_node, was_admitted
 from kvstore.local.plan import LaunchPlan, stringify_settings
 from kvstore.local.processes import ProcessIdentity, ProcessState, send_signal, state_of, wait_until
 from kvstore.local.redis_gateway import GATEWAY_FOLDER, start_gateway, stop_gateway
@@ -245,7 +245,7 @@ class LocalCluster:
         """
         with locked(self.data_dir):
             state = read_state(self.data_dir)
-            node = new_node(state, node_id, settings or {})
+            node = new_node(self.data_dir, state, node_id, settings or {})
             if is_secure(state):
                 issue_certificates(self.data_dir, state, [node])
             state.nodes[node.node_id] = node
@@ -254,8 +254,8 @@ class LocalCluster:
         try:
             self._wait_serving([node.node_id], self._ready_timeout_s)
         except Unavailable:
-            if node.state is ProcessState.DOWN:
-                self._delete_node(node.node_id)  # the node failed to join
+            if node.state is ProcessState.DOWN and not was_admitted(self.data_dir, node):
+                self._delete_node(node.node_id)
             raise
         return node.node_id
 

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Mapping
+from pathlib import Path
 from typing import Final
 
 from kvstore.errors import ConfigurationError
+from kvstore.local.certs import FOLDER as CERTS
 from kvstore.local.plan import (
     FREE_PORT_MIN,
     HOST,
@@ -16,13 +18,14 @@ from kvstore.local.plan import (
     is_port_free,
     stringify_settings,
 )
-from kvstore.local.state import LocalClusterState, LocalNode
+from kvstore.local.redis_gateway import GATEWAY_FOLDER
+from kvstore.local.state import DATA_FOLDER, LocalClusterState, LocalNode
 
 _NUMBERED: Final = re.compile(r"n([1-9][0-9]*)")
 
 
 def new_node(
-    state: LocalClusterState, node_id: str | None, settings: Mapping[str, object]
+    folder: Path, state: LocalClusterState, node_id: str | None, settings: Mapping[str, object]
 ) -> LocalNode:
     """Returns a new node named `node_id`, or by default the next in sequence: n4 after n3.
 
@@ -40,7 +43,17 @@ def new_node(
     if not is_next or port > PORT_MAX or not is_port_free(HOST, port):
         (port,) = free_ports(HOST, 1)
     name, own = node_id or _next_name(state.nodes), stringify_settings(settings)
+    # A node's directory is deleted with the node, so it must hold nothing else.
+    if name in (CERTS, GATEWAY_FOLDER) or (folder / name).exists():
+        raise ConfigurationError(f"{folder / name} is in use: choose another name for the node")
     return LocalNode(name, f"{HOST}:{port}", settings=own, has_joined=True)
+
+
+def was_admitted(folder: Path, node: LocalNode) -> bool:
+    """Returns whether the new `node` has a commit log, which it creates once it is a member."""
+    from kvstore.node.datadir.directory_layout import LOG_FOLDER  # noqa: PLC0415 - slow to load
+
+    return (folder / node.node_id / DATA_FOLDER / LOG_FOLDER).exists()
 
 
 def _port(node: LocalNode) -> int:

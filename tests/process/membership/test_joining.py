@@ -55,3 +55,28 @@ def test_a_duplicate_or_invalid_node_name_is_refused_and_adds_no_node(
     with pytest.raises(ConfigurationError, match="'n 4' is not a node's name"):
         cluster.add("n 4")
     assert cluster.node_ids == ("n1", "n2", "n3")
+
+
+def test_a_new_node_never_takes_over_an_existing_directory(cluster: LocalCluster) -> None:
+    (cluster.data_dir / "n4").mkdir()
+    for name in (None, "certs"):
+        with pytest.raises(ConfigurationError, match="is in use: choose another name"):
+            cluster.add(name)
+    (cluster.data_dir / "n4").rmdir()
+
+
+def test_a_new_node_that_crashes_after_its_admission_keeps_its_data(
+    cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    wait_serving = cluster._wait_serving
+
+    def crash(node_ids: list[str], timeout_s: float) -> None:
+        wait_serving(node_ids, timeout_s)
+        cluster.kill("n4")
+        raise Unavailable("n4 has exited")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(cluster, "_wait_serving", crash)
+        with pytest.raises(Unavailable, match="n4 has exited"):
+            cluster.add()
+    assert cluster.start("n4")
