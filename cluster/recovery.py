@@ -193,12 +193,9 @@ def describe_split(one: ClusterMap, other: ClusterMap) -> str | None:
     Maps that share a node do not: that node has left one history for the other, as it does when a
     rollback of its volume undoes a recovery.
     """
-    if (
-        one.cluster_id != other.cluster_id
-        or continues(one.lineage, other.lineage)
-        or continues(other.lineage, one.lineage)
-        or _node_keys(one) & _node_keys(other)
-    ):
+    if one.cluster_id != other.cluster_id or _node_keys(one) & _node_keys(other):
+        return None
+    if _may_follow(one, other) or _may_follow(other, one):
         return None
     parts = sorted(
         [", ".join([f"{n.node_id} at {n.address}" for n in each.nodes]) for each in (one, other)]
@@ -207,6 +204,18 @@ def describe_split(one: ClusterMap, other: ClusterMap) -> str | None:
         f"{RECOVERED_TWICE} into [{parts[0]}] and [{parts[1]}], which have different data: back"
         " up each part through its own endpoints, then stop one for good, and restart its clients"
     )
+
+
+def _may_follow(later: ClusterMap, earlier: ClusterMap) -> bool:
+    """Returns whether `later` may be a later map in the history of `earlier`.
+
+    Recoveries below feature level 3 have no ids. But a removed replica never returns, so a map that
+    lists one does not follow the recovery that removed it.
+    """
+    has_returned = earlier.recovery_index not in (0, later.recovery_index) and any(
+        earlier.has_replaced(node.replica) for node in later.nodes
+    )
+    return continues(later.lineage, earlier.lineage) and not has_returned
 
 
 def _node_keys(cluster_map: ClusterMap) -> set[tuple[ReplicaId, str, str]]:

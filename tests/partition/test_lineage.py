@@ -66,6 +66,15 @@ def test_separate_recoveries_are_a_split_unless_they_share_a_node() -> None:
     assert describe_split(one, replace(recovered(MAP, 2, 2), cluster_id="another")) is None
 
 
+def test_separate_recoveries_without_ids_are_a_split_too() -> None:
+    one, two = (replace(recovered(MAP, each, each), recoveries=()) for each in (1, 2))
+    assert "recovered twice" in str(describe_split(one, two))
+
+    newcomer = replace(MAP.nodes[1], replica=one.next_replica)
+    successor = plan_recovery([Survivor(newcomer, one, {})], 5000, 5).map
+    assert describe_split(one, successor) is None, "it joined after the first recovery"
+
+
 def test_only_a_map_that_knew_a_node_and_its_recoveries_proves_its_removal() -> None:
     one, two = recovered(MAP, 1, 1), recovered(MAP, 2, 2)
     assert proves_removal(one, TWO, ())

@@ -130,7 +130,7 @@ class MapRefresher:
         Only a client's first map is checked, which came from the address `source`. Which endpoint
         responds first would otherwise decide which data the client sees.
         """
-        if self._has_map or not message.recoveries:
+        if self._has_map or not message.recovery_index:
             return None
         try:
             first = map_from_wire(message)

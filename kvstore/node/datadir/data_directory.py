@@ -288,7 +288,7 @@ class DataDirectory:
         """
         try:
             if missed_recovery:
-                kept = self._set_aside(f"before-recovery-{missed_recovery}")
+                kept = self._set_aside(f"before-recovery-{missed_recovery}-{self.replica_id}")
                 write_file(self._files, kept, IDENTITY_NAME, encode_identity(self._identity))
             else:
                 self._set_aside()

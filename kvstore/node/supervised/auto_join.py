@@ -22,9 +22,11 @@ from typing import Final
 import structlog
 
 from kvstore.cluster.ids import NodeId, ReplicaId
+from kvstore.cluster.lineage import continues
 from kvstore.cluster.partition.map import ClusterMap, InvalidMap
-from kvstore.cluster.recovery import proves_removal
-from kvstore.errors import ConfigurationError
+from kvstore.cluster.recovery import describe_split, proves_removal
+from kvstore.codec.byteslist import CodecError
+from kvstore.errors import ConfigurationError, CorruptionError
 from kvstore.generated.kvstore.v1 import map_pb2
 from kvstore.net.wire.map import map_from_wire
 from kvstore.node.datadir.data_directory import DataDirectory
@@ -41,6 +43,7 @@ from kvstore.node.settings.settings import NodeSettings
 from kvstore.node.supervised.discovery import discover, newest_map
 from kvstore.service.admin.join_client import Origin
 from kvstore.service.admin.joining import JoiningNode, request_join
+from kvstore.storage.apply.meta_machine import MetaStateMachine
 
 _READMISSION_TIMEOUT_S: Final = 10.0
 _INCARNATION_MAX: Final = (1 << 64) - 1
@@ -142,6 +145,9 @@ async def _join_again(
         path, node_id, dependencies.files, dependencies.process_id, dependencies.random
     )
     with closing(directory):
+        own = _stored_map(directory, dependencies)
+        if own and (describe_split(own, removing) or not continues(removing.lineage, own.lineage)):
+            return False
         # Not random, so that a start after a crash repeats the same request.
         incarnation = directory.incarnation % _INCARNATION_MAX + 1
         address = settings.advertised_address
@@ -156,10 +162,25 @@ async def _join_again(
             return False
         if admission.replica <= (directory.replica_id or 0):
             return False
-        has_missed = all(each.index != removing.recovery_index for each in directory.lineage)
+        lineage = own.lineage if own else directory.lineage
+        has_missed = all(each.index != removing.recovery_index for each in lineage)
         directory.start_over(incarnation, removing.recovery_index if has_missed else 0)
     _log.warning("this node was removed: it has set its old data aside, and joins as a new node")
     return True
+
+
+def _stored_map(directory: DataDirectory, dependencies: NodeDependencies) -> ClusterMap | None:
+    """Returns the cluster map in the node's engine, or None if it has none or is damaged.
+
+    Below feature level 3, only this map shows that the data have been through a recovery.
+    """
+    if directory.damage is not None or not dependencies.files.exists(directory.engine_folder):
+        return None
+    try:
+        with closing(dependencies.open_engine(directory.engine_folder)) as engine:
+            return MetaStateMachine(engine).map
+    except (CodecError, CorruptionError):
+        return None
 
 
 def _member_settings(settings: NodeSettings) -> NodeSettings:

@@ -13,7 +13,7 @@ from kvstore.backup.writer import BackupWriter
 from kvstore.client.admin.recovery import ClusterRecovery
 from kvstore.client.admin.survivor_backup import READ_COPY, back_up_survivors
 from kvstore.client.admin.survivors import SURVEY, Survey
-from kvstore.cluster.levels import VERSIONED_RULES
+from kvstore.cluster.levels import LEVEL, VERSIONED_RULES
 from kvstore.cluster.recovery import plan_recovery
 from kvstore.codec.backup import decode_rows
 from kvstore.codec.meta import decode_map, encode_map
@@ -70,6 +70,12 @@ def set_aside(node: SimulatedNode) -> list[str]:
 def survey(stage: ClusterDriver) -> tuple[ClusterRecovery, Survey]:
     recovery = ClusterRecovery(stage.open_client()._core, LOST, lambda: 1)
     return recovery, stage.run_in_app(recovery.survey)
+
+
+def start_on_older_release(stage: ClusterDriver) -> None:
+    for node in stage.nodes(FOUNDERS):
+        node.level = VERSIONED_RULES
+    start_with_data(stage)
 
 
 def recover_twice(stage: ClusterDriver) -> None:
@@ -167,6 +173,18 @@ def test_a_new_node_does_not_join_lost_nodes_that_boot_first(stage: ClusterDrive
 @staged
 def test_a_survivor_does_not_join_lost_nodes_that_have_removed_it(stage: ClusterDriver) -> None:
     start_with_data(stage)
+    check_survivor_ignores_its_removal(stage)
+
+
+@staged
+def test_a_survivor_of_an_older_release_does_not_join_lost_nodes_either(
+    stage: ClusterDriver,
+) -> None:
+    start_on_older_release(stage)
+    check_survivor_ignores_its_removal(stage)
+
+
+def check_survivor_ignores_its_removal(stage: ClusterDriver) -> None:
     stage.lose(LOST)
     stage.recover(LOST)
     (n1,) = stage.nodes(["n1"])
@@ -199,7 +217,7 @@ def test_a_lost_node_joins_again_and_keeps_its_old_data_apart(stage: ClusterDriv
     n2.start()
     stage.wait_until("n2 joins", lambda: n2.replica_id > 100)
 
-    kept = f"before-recovery-{stage.plans[0].map.recovery_index}"
+    kept = f"before-recovery-{stage.plans[0].map.recovery_index}-2"
     assert set_aside(n2) == [kept]
     identity = read_identity(n2.files, f"{n2.settings.data_dir}/set-aside/{kept}")
     assert identity is not None
@@ -317,6 +335,25 @@ def test_two_recovered_parts_refuse_clients_until_one_is_stopped(stage: ClusterD
 
     n2.crash()
     assert values(stage, stage.open_client(via=FOUNDERS)) == [b"old", b"old"]
+
+
+@staged
+def test_parts_that_an_older_release_recovered_keep_their_data_and_refuse_clients(
+    stage: ClusterDriver,
+) -> None:
+    start_on_older_release(stage)
+    recover_twice(stage)
+    n1, n2 = stage.nodes(["n1", "n2"])
+    n1.level = LEVEL
+    stage.use_auto_join([n1])
+    n1.start()
+    stage.pass_time(15.0)
+
+    assert (n1.replica_id, set_aside(n1)) == (1, [])
+    with pytest.raises(Unavailable, match="recovered twice"):
+        values(stage, stage.open_client(via=["n1"]))
+    n2.crash()
+    assert values(stage, stage.open_client(via=["n1"])) == [b"old", b"old"]
 
 
 @staged

@@ -12,7 +12,6 @@ from typing import Final, TypeVar
 from kvstore.client import AsyncClient
 from kvstore.client.admin.recovery import ClusterRecovery
 from kvstore.cluster.ids import META_GROUP, group_of, replica_of
-from kvstore.cluster.levels import LEVEL
 from kvstore.cluster.recovery import RecoveryPlan
 from kvstore.errors import KVStoreError
 from kvstore.proof.judge.finding import Violation
@@ -71,7 +70,8 @@ class ClusterDriver:
 
     def _is_fully_replicated(self) -> bool:
         cluster_map = self.cluster.newest_map()
-        if cluster_map is None or cluster_map.level < LEVEL:
+        level = min(node.level for node in self.cluster.machines.values())
+        if cluster_map is None or cluster_map.level < level:
             return False
         voters = {
             group: {replica_of(voter) for voter in replica.voters}
