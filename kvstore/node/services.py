@@ -163,8 +163,10 @@ class Services:
         return self._new_client(self._channel_opener_for(user))
 
     def _new_client(self, open_channel: OpenChannel) -> AsyncClient:
-        settings = self._settings
-        addresses = dict.fromkeys([settings.advertised_address, *settings.other_addresses])
+        settings, cluster_map = self._settings, self._view.host.meta.map
+        # After a recovery, the settings may name nodes of another part of the cluster.
+        others = () if cluster_map and cluster_map.recovery_index else settings.other_addresses
+        addresses = dict.fromkeys([settings.advertised_address, *others])
         return AsyncClient(
             list(addresses)[:ENDPOINTS_MAX],
             random=self._dependencies.random,

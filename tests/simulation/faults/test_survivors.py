@@ -3,6 +3,7 @@ or a foreign map. On simulated nodes in virtual time."""
 
 from __future__ import annotations
 
+from functools import partial
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
@@ -13,6 +14,7 @@ from kvstore.backup.writer import BackupWriter
 from kvstore.client.admin.recovery import ClusterRecovery
 from kvstore.client.admin.survivor_backup import READ_COPY, back_up_survivors
 from kvstore.client.admin.survivors import SURVEY, Survey
+from kvstore.client.snapshot.coordinator import take_snapshot
 from kvstore.cluster.levels import LEVEL, VERSIONED_RULES
 from kvstore.cluster.recovery import plan_recovery
 from kvstore.codec.backup import decode_rows
@@ -329,6 +331,9 @@ def test_two_recovered_parts_refuse_clients_until_one_is_stopped(stage: ClusterD
         status = stage.run_in_app(stage.open_client(via=[name]).status)
         assert not status.is_healthy
         assert summarize_health(status).sentence == "The cluster was recovered twice"
+        core = stage.open_client(via=[name])._core
+        views = stage.run_in_app(partial(take_snapshot, core, LONG_S, 0.0))
+        assert {node.node_id for node in views.nodes.values()} == {name}, "a backup needs this"
     with pytest.raises(InvalidArgument, match="recovered twice"):
         stage.recover((), is_rolled_back=True, via=FOUNDERS)
     assert set_aside(n1) == []
