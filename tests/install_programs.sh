@@ -1,22 +1,28 @@
 #!/usr/bin/env bash
-# Installs the programs without which some tests skip: Helm, Prometheus, nginx, Redis and a browser.
+# Installs the programs without which some tests skip: Helm, SeaweedFS, Prometheus, nginx, Redis
+# and a browser.
 #
-# Helm comes from conda-forge, through micromamba, and goes into build/programs. The others take root
-# on a Debian. Where that is not possible or does not work, the script says so, and why. It never
-# fails, so nothing fails because of it.
+# Helm and SeaweedFS come from conda-forge, through micromamba, and go into build/programs. The others
+# take root on a Debian. Where that is not possible or does not work, the script says so, and why. It
+# never fails, so nothing fails because of it.
 set -uo pipefail
 
 programs=$(cd "$(dirname "$0")/.." && pwd)/build/programs
-if command -v helm >/dev/null || [ -x "$programs/bin/helm" ]; then
-    :
-elif ! command -v micromamba >/dev/null; then
-    echo "SKIPPED: tests that need helm: there is no micromamba to install it"
-else
-    echo "-- installing helm"
-    said=$(timeout 300 micromamba create --yes --quiet --prefix "$programs" \
-        --override-channels --channel conda-forge kubernetes-helm 2>&1 </dev/null) ||
-        echo "SKIPPED: tests that need helm: could not be installed: $(tail -n 1 <<<"$said")"
-fi
+from_conda_forge() { # PROGRAM PACKAGE
+    local action=create said
+    command -v "$1" >/dev/null || [ -x "$programs/bin/$1" ] && return
+    if ! command -v micromamba >/dev/null; then
+        echo "SKIPPED: tests that need $1: there is no micromamba to install it"
+        return
+    fi
+    echo "-- installing $1"
+    [ -d "$programs/conda-meta" ] && action=install
+    said=$(timeout 300 micromamba "$action" --yes --quiet --prefix "$programs" \
+        --override-channels --channel conda-forge "$2" 2>&1 </dev/null) ||
+        echo "SKIPPED: tests that need $1: could not be installed: $(tail -n 1 <<<"$said")"
+}
+from_conda_forge helm kubernetes-helm
+from_conda_forge weed seaweedfs
 
 missing=()
 for program in prometheus chromium nginx redis-server; do # Debian's packages have the same names

@@ -1,0 +1,30 @@
+"""The commands of backup-and-recovery.md for continuous backups do what the page shows."""
+
+from __future__ import annotations
+
+import os
+import signal
+from contextlib import closing, suppress
+from pathlib import Path
+
+import pytest
+
+from tests.docs.console import Operator
+from tests.docs.test_backup_page import bootstrap
+
+pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
+
+
+def test_a_mistake_is_undone_as_documented(tmp_path: Path) -> None:
+    with closing(Operator("backup-and-recovery.md", tmp_path)) as operator:
+        bootstrap(operator, "n1", "10.0.0.1:7001", "certs", "ada.token")
+        operator.type(
+            "export KVSTORE_ENDPOINTS=10.0.0.1:7001 KVSTORE_TLS_CA=certs/ca.pem"
+            " KVSTORE_TOKEN_FILE=ada.token && kvstore put greeting hello"
+        )
+        try:
+            operator.follow("Back up continuously")
+            operator.follow("Undo a mistake")
+        finally:
+            with suppress(FileNotFoundError, ProcessLookupError):
+                os.kill(int((tmp_path / "backup.pid").read_text()), signal.SIGKILL)
