@@ -16,6 +16,7 @@ from typing import Any
 import pytest
 import yaml
 
+from kvstore.cli.commands import parser_of
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.node.settings.settings_sources import load_settings
 
@@ -235,6 +236,16 @@ def test_a_service_never_runs_twice_and_has_the_job_of_its_alerts(
     (endpoint,) = everything[f"ServiceMonitor/kvstore-{name}"]["spec"]["endpoints"]
     assert endpoint["relabelings"][0]["replacement"] == f"kvstore-{job}"
     assert f'up{{job="kvstore-{job}"}}' in (ROOT / "monitoring" / "alerts.yml").read_text()
+
+
+@pytest.mark.parametrize("deployment", ["kvstore-mirror", "kvstore-archive"])
+def test_the_command_of_a_service_accepts_its_arguments_and_serves_the_probed_port(
+    everything: Manifests, deployment: str
+) -> None:
+    container = container_of(everything, deployment)
+    command, *words = container["args"]
+    (port,) = container["ports"]
+    assert parser_of(command).read(words).metrics_listen == f"0.0.0.0:{port['containerPort']}"
 
 
 def test_a_backup_to_object_storage_gets_its_credentials_from_a_secret() -> None:

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import re
+import shlex
 import shutil
 import subprocess
 from pathlib import Path
+from string import Template
 
 import pytest
 
+from kvstore.cli.commands import parser_of
 from kvstore.cli.exits import ExitCode
 from kvstore.node.settings.settings_sources import load_settings
 
@@ -47,6 +50,15 @@ def test_a_mirror_is_restarted_unless_it_was_refused_or_superseded() -> None:
     assert unit["Restart"] == "always"
     final = {ExitCode(int(code)) for code in unit["RestartPreventExitStatus"].split()}
     assert final == {ExitCode.USAGE, ExitCode.REFUSED, ExitCode.CONDITION}
+
+
+@pytest.mark.parametrize(("name", "port"), [("mirror", 7011), ("backup", 7012)])
+def test_the_command_of_a_service_accepts_the_example_options(name: str, port: int) -> None:
+    unit = assignments(f"kvstore-{name}.service")
+    line = Template(unit["ExecStart"]).substitute(assignments(Path(unit["EnvironmentFile"]).name))
+    _env, program, command, *words = shlex.split(line)
+    assert (program, command) == ("kvstore", name)
+    assert parser_of(command).read(words).metrics_listen == f"127.0.0.1:{port}"
 
 
 def test_the_example_settings_are_valid() -> None:
