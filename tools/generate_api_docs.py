@@ -16,8 +16,6 @@ from typing import Final
 
 import kvstore
 from kvstore.client.admin.status import NodeShape, Shape
-from kvstore.client.lock.campaign import Term
-from kvstore.client.lock.registration import Registration
 from kvstore.client.values import ByKey
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.errors import ConfigurationError
@@ -69,7 +67,11 @@ SECTIONS: Final[tuple[tuple[str, str, tuple[str, ...]], ...]] = (
             "TransactionResult",
         ),
     ),
-    ("Locks", "The locks that `lock` returns, and their fences.", ("Lock", "SyncLock", "Fence")),
+    (
+        "Locks",
+        "The results of `lock`, `campaign` and `register`, and the fences of locks.",
+        ("Lock", "SyncLock", "Fence", "Term", "SyncTerm", "Registration", "SyncRegistration"),
+    ),
     (
         "Errors",
         "All derive from KVStoreError, whose `outcome` shows whether a write may have been "
@@ -126,8 +128,6 @@ OTHER_TYPES: Final = (
     NodeReport,
     ProcessState,
     ConfigurationError,
-    Registration,
-    Term,
 )
 """The types that calls return or raise, but that `kvstore` does not export."""
 ALIASES: Final = {

@@ -28,6 +28,7 @@ COMMANDS: Final[dict[str, tuple[str, str]]] = {
     "append": ("keys.writes", "Add to the end of a value, and print its new length in bytes."),
     "touch": ("keys.writes", "Give a key a new TTL, or none, and leave its value as it is."),
     "txn": ("keys.transaction", "Run several operations on any keys, as one transaction."),
+    "lock": ("keys.lock", "Run a command while holding a lock."),
     "scan": ("keys.ranges", "Print keys and values in order."),
     "count": ("keys.ranges", "Count keys."),
     "delete-range": ("keys.ranges", "Delete all keys of a range."),
@@ -139,7 +140,7 @@ COMMANDS: Final[dict[str, tuple[str, str]]] = {
 """The module and the summary of each command, by name. Groups have no module."""
 
 HELP_SECTIONS: Final = {
-    "read and write keys": "put get exists delete increment append ttl touch txn shell",
+    "read and write keys": "put get exists delete increment append ttl touch txn lock shell",
     "ranges of keys": "scan count watch delete-range",
     "copy data": "import export backup restore",
     "keep a standby": "mirror promote switchover",
