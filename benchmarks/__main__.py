@@ -16,7 +16,7 @@ BENCHMARKS: Final = {
     "fairness": ("fairness", "the effect of greedy clients on others"),
     "idle": ("idle", "the cost of an idle node among 10, 30 and 100 simulated nodes"),
     "large": ("large.run", "rates, memory, a join, a restart and scans with many keys"),
-    "mirror": ("mirror", "the lag of a mirror under 2,000 puts a second"),
+    "mirror": ("mirror", "the lag of a distant mirror, the cost of its marks, and a switchover"),
     "moving": ("moving", "the effect on clients while a node joins and is drained"),
     "near-cache": ("client.near_cache", "reads from a client's near cache"),
     "overload": ("overload", "ten times more load than the cluster can handle"),
