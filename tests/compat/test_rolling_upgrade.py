@@ -19,7 +19,8 @@ from pathlib import Path
 import pytest
 from opentelemetry.sdk.trace import TracerProvider
 
-from kvstore import AsyncClient, ClientTraces, LocalCluster
+from kvstore import AsyncClient, ClientTraces, InvalidArgument, LocalCluster, ReadOnly
+from kvstore.client.admin.read_only import lift_read_only, set_read_only
 from kvstore.client.admin.scrub import ScrubVerdict
 from kvstore.cluster.levels import LEVEL
 from tests.compat import upgrade_load
@@ -36,6 +37,8 @@ RELEASE = {each.commit: each for each in RELEASES}[
 ]
 REGISTERS = 32
 STEPS_BETWEEN = 10
+AUDITS_BETWEEN = 2
+"""Fewer, because nodes ration snapshots. The second begins after the last change of nodes."""
 WRITES_BETWEEN = 500
 
 pytestmark = [pytest.mark.chaos, pytest.mark.process, pytest.mark.timeout(600)]
@@ -70,9 +73,12 @@ async def program(
         return {key: int(await kv.get(key) or 0) for key in counters}
 
     async def advances() -> None:
-        before = await read()
+        goals = {
+            key: count + (AUDITS_BETWEEN if counters[key] == "audit" else STEPS_BETWEEN)
+            for key, count in (await read()).items()
+        }
         async with asyncio.timeout(120):
-            while any(count < before[key] + STEPS_BETWEEN for key, count in (await read()).items()):
+            while any(count < goals[key] for key, count in (await read()).items()):
                 assert process.returncode is None, f"the program {name!r} has failed"
                 await asyncio.sleep(0.1)
 
@@ -108,6 +114,20 @@ async def _replicas_agree(kv: AsyncClient) -> None:
         assert not verdicts & {ScrubVerdict.DIVERGED, ScrubVerdict.UNDECIDED}
 
 
+async def _read_only_prefix_stops_all_clients(kv: AsyncClient, endpoints: str) -> None:
+    """Asserts that programs of both releases get a final error with the reason."""
+    await set_read_only(kv, b"frozen/", owner=b"", reason="moved elsewhere")
+    with pytest.raises(ReadOnly, match="moved elsewhere"):
+        await kv.put("frozen/key", "new")
+    for write in (("put", "frozen/key", "old"), ("increment", "frozen/key")):
+        command = (RELEASED, "-P", "-m", "kvstore", *write, "--endpoints", endpoints)
+        refused = await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True)
+        assert refused.returncode in (4, 5)  # 4 if it has sent the write a second time
+        assert re.search("read-only.*moved elsewhere", refused.stderr)
+    await lift_read_only(kv, b"frozen/")
+    await kv.put("frozen/key", "new", if_absent=True)
+
+
 def _the_release_refuses(data: Path) -> None:
     """Asserts that the release refuses the data: once the level has risen, there is no
     downgrade."""
@@ -139,6 +159,8 @@ async def test_a_rolling_upgrade_under_load_loses_nothing(
             for place, node in enumerate(cluster.node_ids):
                 status = await kv.status()
                 assert status.level == RELEASE.level
+                with pytest.raises(InvalidArgument, match="finish the upgrade"):
+                    await set_read_only(kv, b"frozen/", owner=b"", reason="too early")
                 assert status.older_nodes == (cluster.node_ids[place:] if place else ())
                 await asyncio.to_thread(getattr(cluster, how), node)
                 await all_advance()
@@ -151,6 +173,7 @@ async def test_a_rolling_upgrade_under_load_loses_nothing(
             async with kv.watch("watched") as changes:
                 await kv.put("watched", "by all")
                 assert (await anext(aiter(changes))).value == b"by all"
+            await _read_only_prefix_stops_all_clients(kv, cluster.endpoints)
             await all_advance()
             await load.finish()
             await load.verify()

@@ -31,6 +31,7 @@ LEDGER = [f"{{ledger/{number}}}" for number in range(4)]
 LOCK = f"{LEDGER[1]}/lock"
 """The lock is in a partition where ledger transactions prepare, so it meets their intents."""
 PAUSE_S = 0.02
+AUDIT_PAUSE_S = 1.0
 TIMEOUT_S = 60
 
 
@@ -39,6 +40,8 @@ def counters_of(name: str, level: int) -> dict[str, str]:
     counters = {f"count/{name}/{number}": "count" for number in range(COUNTERS)}
     if level >= 1:
         counters |= {f"transfers/{name}": "transfer", f"{LEDGER[0]}/{name}": "book"}
+    if level >= 2:
+        counters[f"audits/{name}"] = "audit"
     return counters
 
 
@@ -95,6 +98,16 @@ class Program:
         self.done[counter] += 1
         balances = await self.kv.run(lambda txn: txn.get_many(ACCOUNTS))
         assert sum(map(int, balances.values())) == 0, balances
+
+    async def audit(self, counter: str) -> None:
+        """A snapshot of all partitions shows every earlier write, and no half of a transfer."""
+        async with self.kv.snapshot() as snapshot:
+            assert int(await snapshot.get(counter) or 0) >= self.done[counter]
+            balances = await snapshot.get_many(ACCOUNTS)
+        assert sum(map(int, balances.values())) == 0, balances
+        await self.kv.increment(counter)
+        self.done[counter] += 1
+        await asyncio.sleep(AUDIT_PAUSE_S)
 
     async def book(self, counter: str) -> None:
         """A fenced transaction over partitions, which writes the lock's token to the ledger."""
