@@ -48,6 +48,7 @@ class Feature(StrEnum):
     BACKUP = "backup"
     SNAPSHOT = "snapshot"
     CLUSTER_BACKUP = "cluster-backup"
+    READ_ONLY_PREFIX = "read-only-prefix"
 
 
 @unique

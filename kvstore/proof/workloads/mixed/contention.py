@@ -65,7 +65,9 @@ class ContentionWorkload(MixedWorkload):
         if random.random() < 0.5:
             by_name = partial(_read_and_write_elsewhere, ttl_key=ttl_key)
             return random.choice((by_name, by_name, range_transactions.scan_all))
-        return random.choice(list(FEATURE_ACTIONS.values()))
+        # A read-only prefix would rightly refuse the puts that must succeed.
+        features = [each for each in FEATURE_ACTIONS if each is not Feature.READ_ONLY_PREFIX]
+        return FEATURE_ACTIONS[random.choice(features)]
 
 
 async def _repeat(member: Actor, action: ActorAction, is_over: asyncio.Event) -> None:

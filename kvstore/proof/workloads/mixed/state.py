@@ -29,6 +29,14 @@ class MixedState:
         self.partitions = 1
         self.feature_level = 0
         """A lower bound on the cluster's feature level."""
+        self.read_only: bytes | None = None
+        """The prefix that an actor has made read-only, until it is lifted."""
+        self.read_only_since_ns = 0
+        self.lifts_begun = 0
+        self.lifts_ended = 0
+        """If this equals a later `lifts_begun`, no prefix was being lifted in between."""
+        self.last_set = b"", -1
+        """The last prefix that became read-only, and `lifts_ended` before the call that set it."""
         self._numbers = count(1)
 
     def unique_number(self) -> int:

@@ -21,6 +21,7 @@ from kvstore.errors import Unavailable
 from kvstore.proof.judge.call import AccessAction, Feature
 from kvstore.proof.workloads.mixed import (
     range_transactions,
+    read_only,
     reads,
     snapshots,
     transactions,
@@ -77,6 +78,7 @@ FEATURE_ACTIONS: Final[dict[Feature, Callable[[Actor], Awaitable[None]]]] = {
     Feature.BACKUP: reads.back_up,
     Feature.SNAPSHOT: snapshots.read_snapshot,
     Feature.CLUSTER_BACKUP: snapshots.back_up_cluster,
+    Feature.READ_ONLY_PREFIX: read_only.hold_read_only,
 }
 """For each feature, the function with which an actor exercises it."""
 
@@ -122,6 +124,7 @@ class MixedWorkload(Workload):
         """
         if not await self._is_ready(session):
             return
+        await read_only.lift_abandoned(session, self._shared)
         await asyncio.sleep((-session.journal.now_ns() % _STEP_ALIGNMENT_NS) / 1e9)
         if self._steps % _PHASE_STEPS == 0:
             self._begin_phase(random)
@@ -139,6 +142,7 @@ class MixedWorkload(Workload):
         """Reads all keys, and records the rest of the change stream."""
         if self._recorder.has_begun:
             shared = self._shared
+            await read_only.lift_all(session.client, shared)
             for tag in shared.tags:
                 await reads.scan(Actor(session, shared, Random(tag), (), (), tag))
             if not await self._recorder.record(session):
