@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
-# Installs the programs without which some tests skip: Helm, SeaweedFS, Prometheus, nginx, Redis
-# and a browser.
+# Installs the programs without which some tests skip: Helm, SeaweedFS, Prometheus, nginx, Redis,
+# BullMQ and a browser.
 #
-# Helm and SeaweedFS come from conda-forge, through micromamba, and go into build/programs. The others
-# take root on a Debian. Where that is not possible or does not work, the script says so, and why. It
-# never fails, so nothing fails because of it.
+# Helm and SeaweedFS come from conda-forge, through micromamba, and BullMQ from npm. They go into
+# build/programs and build/node. The others take root on a Debian. Where that is not possible or
+# does not work, the script says so, and why. It never fails, so nothing fails because of it.
 set -uo pipefail
 
 programs=$(cd "$(dirname "$0")/.." && pwd)/build/programs
@@ -23,6 +23,16 @@ from_conda_forge() { # PROGRAM PACKAGE
 }
 from_conda_forge helm kubernetes-helm
 from_conda_forge weed seaweedfs
+
+node=${programs%/*}/node
+if ! command -v npm >/dev/null; then
+    echo "SKIPPED: tests that need BullMQ: there is no npm to install it"
+elif [ ! -d "$node/node_modules/bullmq" ]; then
+    echo "-- installing BullMQ"
+    said=$(timeout 300 npm install --prefix "$node" --no-save --ignore-scripts --no-audit \
+        bullmq@6.9.0 ioredis@6.2.0 2>&1 </dev/null) ||
+        echo "SKIPPED: tests that need BullMQ: could not be installed: $(tail -n 1 <<<"$said")"
+fi
 
 missing=()
 for program in prometheus chromium nginx redis-server; do # Debian's packages have the same names
