@@ -126,7 +126,8 @@ class Replacement:
                 if effect is not Effect.KEEP or (fence is None and is_sweeper_key(pair.key)):
                     todo.executemany("INSERT INTO writes VALUES (?, ?, ?, ?)", _steps_of(pair))
             if (problem := self._refusal(tally)) is None:
-                await _write_all(client, todo, fence, advance)
+                compared = sum(tally.counts.values())
+                await _write_all(client, todo, fence, lambda done: advance(compared + done))
         if fence is not None:
             await self._make_writable(client)
         self.has_begun = False
@@ -161,7 +162,7 @@ class Replacement:
         if found and root.startswith(self._prefix) != key.startswith(self._prefix):
             raise InvalidArgument(
                 f"the prefix has only a part of the Redis collection {to_cell(root)}: restore its"
-                f" whole database, with --prefix {shlex.quote(to_cell(database))}"
+                f" whole database, with{prefix_option(database)}"
             )
 
     async def _require_no_other_owner(self, client: AsyncClient) -> None:
@@ -209,7 +210,12 @@ class Replacement:
 
 def lift_command(prefix: bytes) -> str:
     """Returns the command that makes `prefix` writable after an interrupted restore."""
-    return "kvstore promote --force" + (f" --prefix {shlex.quote(to_cell(prefix))}" * bool(prefix))
+    return f"kvstore promote --force{prefix_option(prefix)}"
+
+
+def prefix_option(prefix: bytes) -> str:
+    """Returns the option that selects `prefix` in a shell, after a space; nothing for all keys."""
+    return f" --prefix {shlex.quote(to_cell(prefix))}" if prefix else ""
 
 
 def _standby_error(state_key: bytes) -> InvalidArgument:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import errno
+import os
+import resource
 import shutil
 import signal
 import subprocess
@@ -46,6 +48,12 @@ pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
 @pytest.fixture
 def folder(tmp_path: Path) -> Path:
     return tmp_path / "archive"
+
+
+def metric(port: int, name: str) -> float:
+    with build_opener(ProxyHandler({})).open(f"http://{HOST}:{port}/metrics") as response:
+        samples = dict(line.split()[:2] for line in response.read().decode().splitlines())
+    return float(samples[f"kvstore_backup_{name}"])
 
 
 def test_a_restore_gives_the_state_of_the_chosen_time(
@@ -93,6 +101,23 @@ def test_a_killed_backup_continues_with_the_writes_that_it_missed(
     assert not list(folder.glob("partial/*"))
 
 
+@pytest.mark.skipif(not hasattr(resource, "prlimit"), reason="needs Linux")
+def test_a_backup_continues_once_its_files_and_its_log_can_grow_again(
+    source, at_source, folder, tmp_path
+):
+    (port,) = free_ports(HOST, 1)
+    flags = f"--metrics-listen={HOST}:{port}", *at_source
+    with (tmp_path / "log").open("w") as log, backing_up(folder, *flags, stderr=log) as backup:
+        _soft, hard = resource.prlimit(backup.pid, resource.RLIMIT_FSIZE)
+        resource.prlimit(backup.pid, resource.RLIMIT_FSIZE, (100, hard))
+        source.put("large", os.urandom(500_000))
+        until(lambda: metric(port, "failures_total") >= 4)
+        resource.prlimit(backup.pid, resource.RLIMIT_FSIZE, (hard, hard))
+        await_mark(folder, source)
+    assert state_at(folder, None, tmp_path / "state") == dict(source.scan())
+    assert not list(folder.glob("partial/*"))
+
+
 def test_a_second_backup_or_another_cluster_is_refused(command, at_source, at_target, folder):
     with backing_up(folder, *at_source):
         second = command("backup", "--continuous", str(folder), *at_source)
@@ -105,15 +130,9 @@ def test_a_second_backup_or_another_cluster_is_refused(command, at_source, at_ta
 
 def test_the_metrics_show_a_small_age_while_the_cluster_is_idle(at_source, folder):
     (port,) = free_ports(HOST, 1)
-
-    def metric(name: str) -> float:
-        with build_opener(ProxyHandler({})).open(f"http://{HOST}:{port}/metrics") as response:
-            samples = dict(line.split()[:2] for line in response.read().decode().splitlines())
-        return float(samples[f"kvstore_backup_{name}"])
-
     with backing_up(folder, f"--metrics-listen={HOST}:{port}", *at_source):
-        until(lambda: metric("base_age_seconds") > 2 > 1 > metric("age_seconds"))
-        assert metric("written_bytes_total") > 0
+        until(lambda: metric(port, "base_age_seconds") > 2 > 1 > metric(port, "age_seconds"))
+        assert metric(port, "written_bytes_total") > 0
 
 
 def test_old_files_go_and_every_listed_time_can_be_restored(source, at_source, folder, tmp_path):

@@ -6,7 +6,7 @@ import sys
 from argparse import Namespace
 from functools import partial
 
-from kvstore.archive.replace import Effect, Replacement, Tally, lift_command
+from kvstore.archive.replace import Effect, Replacement, Tally, lift_command, prefix_option
 from kvstore.archive.table import backup_table
 from kvstore.backup.reader import BackupReader
 from kvstore.cli.backups.restore_cluster import continue_revisions
@@ -40,8 +40,9 @@ def restore_prefix(options: Options, source: Source, args: Namespace) -> int:
         except BaseException:
             if replacement.has_begun:
                 print_message(
-                    "the prefix may be half restored, and stays read-only: run the command again,"
-                    f" with {source.arguments} --replace, or give up with {lift_command(prefix)}"
+                    "the prefix may be half restored, and stays read-only: continue with kvstore"
+                    f" restore {source.arguments}{prefix_option(prefix)} --replace, or give up with"
+                    f" {lift_command(prefix)}"
                 )
             raise
     added, overwritten, deleted, kept = (done.counts[each] for each in Effect)
@@ -52,7 +53,10 @@ def restore_prefix(options: Options, source: Source, args: Namespace) -> int:
 
 
 async def _replace(client: AsyncClient, replacement: Replacement, reader: BackupReader) -> Tally:
-    with abort_on_sigterm(), progress(None, label="restoring") as advance:
+    with (
+        abort_on_sigterm(),
+        progress(None, label="restoring", unit="keys compared or written") as advance,
+    ):
         if (await client.cluster_map()).cluster_id != reader.header.cluster_id:
             await continue_revisions(client, reader.footer, refuse_older_tokens=False)
         return await replacement.run(client, partial(advance, 0))
