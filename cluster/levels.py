@@ -7,7 +7,8 @@
 |       |          | group learners; cross-partition transactions; watches                  |
 | 2     | 0.3.0    | leaders mark commands with the version of the rules that apply them;   |
 |       |          | nodes send keep-alives only to their neighbors                         |
-| 3     | 0.4.0    | prefixes can be read-only; a node coordinates a cluster snapshot       |
+| 3     | 0.4.0    | prefixes can be read-only; a node coordinates a cluster snapshot;      |
+|       |          | large transactions are prepared in pieces                              |
 
 Each node announces the level of its release to its peers. The cluster's own level is recorded in
 the cluster map (`ClusterMap.level`). Nothing is stored or sent that a node of that level cannot
@@ -29,6 +30,8 @@ codec/command.py)."""
 READ_ONLY_PREFIXES: Final = 3
 """From this level on, a prefix can be made read-only (codec/read_only.py), and a node coordinates
 the pause of a cluster snapshot for its client."""
+LARGE_TRANSACTIONS: Final = 3
+"""From this level on, a transaction may be prepared in pieces (codec/steps.py)."""
 LEVEL: Final = READ_ONLY_PREFIXES
 """The highest level that this release supports."""
 

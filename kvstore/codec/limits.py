@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-from kvstore.cluster.levels import LEVEL, VERSIONED_RULES
+from kvstore.cluster.levels import LARGE_TRANSACTIONS, LEVEL, VERSIONED_RULES
 from kvstore.errors import InvalidArgument, Unavailable
 
 KEY_BYTES_MAX: Final = 4096
@@ -36,6 +36,14 @@ def check_versioned_rules(level: int, feature: str) -> None:
     """
     if level < VERSIONED_RULES:
         raise Unavailable(f"{feature} needs release 0.3.0 on all nodes: finish the upgrade first")
+
+
+def check_large_transactions(level: int) -> None:
+    """Raises Unavailable if the cluster's feature `level` does not allow large transactions."""
+    if level < LARGE_TRANSACTIONS:
+        raise Unavailable(
+            "a large transaction needs release 0.4.0 on all nodes: finish the upgrade first"
+        )
 
 
 @dataclass(frozen=True, slots=True)

@@ -2,6 +2,8 @@
 
 ```
 prepare   u8 format = 1 | 16 bytes id | u32 timeout ms | u16 length | key in primary | transaction
+piece     u8 format = 2 | 16 bytes id | u32 timeout ms | u16 length | u16 number | key in primary
+          transaction
 commit    u8 format = 1 | 16 bytes id | u64 ticket | u32 writes elsewhere | u32 n | n × u64 intent
           list of n keys, one in each prepared partition | transaction
 resolve   u8 format = 1 | 16 bytes id | u64 intent | u32 writes        both 0: it did not commit
@@ -11,6 +13,10 @@ forget    u8 format = 1 | 16 bytes id | u64 index of the status record that is n
 
 docs/transactions.md explains each step. `transaction` is encoded as in codec/transaction.py: its
 comparisons must hold, and the operations of its first branch are applied.
+
+A large transaction is prepared in *pieces*, in its primary partition too. Each piece is a prepare
+with an intent of its own. The commit names the last piece of each partition, and each resolve
+applies one piece.
 
 ```
 response     u8 status | u64 number | u32 writes | 16 bytes id | rest, depending on the status
@@ -38,13 +44,24 @@ from kvstore.codec.command import OPERATIONS, TRANSACTION_KINDS, ClockUsage, Com
 from kvstore.codec.transaction import PartitionTransaction, decode_transaction, encode_transaction
 
 STEP_FORMAT: Final = 1
+PIECE_FORMAT: Final = 2
+"""The format of a prepare that is a piece of a large transaction, from feature level 3 on."""
 ID_BYTES: Final = 16
 WRITES_MAX: Final = (1 << 32) - 1
 """The largest count of writes that steps, responses and transaction statuses can carry."""
 INTENT_MS_MAX: Final = 2000
 """Nodes abort a transaction that is undecided this long after a prepare, whatever its timeout."""
+PIECE_MS_MAX: Final = 30_000
+"""Replaces INTENT_MS_MAX for a large transaction."""
+PIECES_MAX: Final = 512
+"""The limit on the pieces of one transaction in one partition."""
+LARGE_KEYS_MAX: Final = 1 << 17
+"""The limit on a large transaction's writes, on its comparisons, and on the keys in its ranges."""
+LARGE_BYTES_MAX: Final = 64 << 20
+"""The limit on a large transaction's encoded size, and on the size of the records in its ranges."""
 
 _PREPARE: Final = Struct("<B16sIH")
+_PIECE: Final = Struct("<B16sIHH")
 _COMMIT: Final = Struct("<B16sQII")
 _RESOLVE: Final = Struct("<B16sQI")
 _ABORT: Final = Struct("<B16s")
@@ -66,6 +83,8 @@ class Prepare:
     primary: bytes
     """A key in the primary partition, which decides the transaction."""
     transaction: PartitionTransaction
+    piece: int = 0
+    """The number of this piece in its partition, from 1; 0 if the transaction has no pieces."""
 
     def __init__(
         self,
@@ -73,11 +92,23 @@ class Prepare:
         timeout_ms: int,
         primary: bytes,
         transaction: PartitionTransaction,
+        piece: int = 0,
     ) -> None:
         self.id = id
         self.timeout_ms = timeout_ms
         self.primary = primary
         self.transaction = transaction
+        self.piece = piece
+
+    @property
+    def intent_name(self) -> bytes:
+        """The name under which a partition stores the intent. Pieces sort by their numbers."""
+        return self.id + self.piece.to_bytes(2, "big") if self.piece else self.id
+
+    @property
+    def abort_after_ms(self) -> int:
+        """The age of the intent at which nodes abort the transaction if it is undecided."""
+        return min(self.timeout_ms, PIECE_MS_MAX if self.piece else INTENT_MS_MAX)
 
 
 @dataclass(init=False, slots=True, unsafe_hash=True)  # as in cluster.raft.messages
@@ -90,7 +121,7 @@ class Commit:
     writes: int
     """The number of writes in the other partitions."""
     intents: Sequence[int]
-    """The log index of the intent in each prepared partition."""
+    """The log index of the intent in each prepared partition, or of its last piece."""
     keys: Sequence[bytes]
     """A key in each prepared partition, parallel to `intents`."""
     transaction: PartitionTransaction
@@ -116,7 +147,8 @@ class Commit:
 class Resolve:
     """Releases a prepared transaction's locks (its intent) in one partition.
 
-    Applies the prepared writes if the transaction committed with that intent.
+    Applies the prepared writes if the transaction committed with that intent. Of a large
+    transaction, applies only the piece that `intent` names, or discards all pieces if it is 0.
     """
 
     id: bytes
@@ -259,16 +291,25 @@ def decode_holder(data: bytes) -> Holder:
 
 def encode_prepare(step: Prepare) -> bytes:
     """Encodes the argument of a PREPARE operation."""
-    head = _PREPARE.pack(STEP_FORMAT, step.id, step.timeout_ms, len(step.primary))
+    if step.piece:
+        head = _PIECE.pack(PIECE_FORMAT, step.id, step.timeout_ms, len(step.primary), step.piece)
+    else:
+        head = _PREPARE.pack(STEP_FORMAT, step.id, step.timeout_ms, len(step.primary))
     return b"".join((head, step.primary, encode_transaction(step.transaction)))
 
 
 def decode_prepare(data: bytes) -> Prepare:
     """Decodes the argument of a PREPARE operation. Raises CodecError."""
-    txn_id, timeout_ms, length = _unpack_step(_PREPARE, data)
-    end = _PREPARE.size + length
-    transaction = _decode_without_else(data[end:])
-    return Prepare(txn_id, timeout_ms, data[_PREPARE.size : end], transaction)
+    if len(data) >= _PIECE.size and data[0] == PIECE_FORMAT:
+        _format, txn_id, timeout_ms, length, piece = _PIECE.unpack_from(data)
+        if not 1 <= piece <= PIECES_MAX:
+            raise CodecError(f"a piece has the number {piece}; the limit is 1 to {PIECES_MAX}")
+        start = _PIECE.size
+    else:
+        txn_id, timeout_ms, length = _unpack_step(_PREPARE, data)
+        start, piece = _PREPARE.size, 0
+    end = start + length
+    return Prepare(txn_id, timeout_ms, data[start:end], _decode_without_else(data[end:]), piece)
 
 
 def encode_commit(step: Commit) -> bytes:

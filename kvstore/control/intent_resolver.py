@@ -7,6 +7,8 @@ timeout, the primary is told to abort it. The leader of a primary partition dele
 status once no partition needs it.
 
 Clients do all this themselves right after a commit, so there is usually nothing to do here.
+
+A node applies one piece of a large transaction at a time, so that other writes run in between.
 """
 
 from __future__ import annotations
@@ -24,7 +26,6 @@ from kvstore.cluster.ids import GroupId, Index, group_of
 from kvstore.codec.command import OperationKind, encode_command
 from kvstore.codec.routing import partition_for
 from kvstore.codec.steps import (
-    INTENT_MS_MAX,
     Resolve,
     TxnStatus,
     TxnStatusKind,
@@ -34,7 +35,7 @@ from kvstore.codec.steps import (
 from kvstore.errors import KVStoreError, Unavailable
 from kvstore.replica.host import Host
 from kvstore.replica.replica import Replica
-from kvstore.replica.requests import SectionResult, SectionStatus
+from kvstore.replica.requests import ReadRequest, SectionResult, SectionStatus
 from kvstore.storage.state.intents import Intent
 
 ABANDONED_AFTER_MS = 500
@@ -46,11 +47,24 @@ _REQUEST_TIMEOUT_S: Final = 1.0
 _SCAN_TICKS: Final = 4
 _TASKS_MAX: Final = 256
 
+APPLYING_PIECES: Final = "a large transaction has committed, and is still being applied"
 
 _CANNOT_RESOLVE: Final = SectionResult(
     SectionStatus.UNAVAILABLE,
     detail="a committed transaction on the key cannot be applied here now",
 )
+
+
+class _Answer:
+    """A `ResponseSink` for one request."""
+
+    def __init__(self) -> None:
+        self.is_ok: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
+
+    def settle(self, slot: int, result: SectionResult) -> None:
+        """Records whether the request has succeeded."""
+        if not self.is_ok.done():
+            self.is_ok.set_result(result.status is SectionStatus.OK)
 
 
 class IntentResolver:
@@ -71,6 +85,8 @@ class IntentResolver:
         self._status_checks: dict[tuple[GroupId, bytes], asyncio.Task[None]] = {}
         """The running status checks, by group and transaction id."""
         self._forgetting: dict[GroupId, asyncio.Task[None]] = {}
+        self._piece_turn = asyncio.Lock()
+        """Held while a piece of a large transaction is being applied."""
         self._first_seen_at: dict[GroupId, dict[bytes, int]] = {}
         """The tick at which each stored transaction status was first seen, by group and id."""
         host.intent_reads.check_status = self.start_status_check
@@ -101,7 +117,7 @@ class IntentResolver:
                 continue
             if len(state.intents):
                 clock_ms = self._host.clock_ms(replica)
-                for _txn_id, intent in list(state.intents.items()):
+                for intent in state.intents.transactions():
                     if (
                         clock_ms - intent.clock_ms >= ABANDONED_AFTER_MS
                         and len(self._status_checks) < _TASKS_MAX
@@ -135,6 +151,7 @@ class IntentResolver:
         intent_reads, check_key = self._host.intent_reads, (replica.group, intent.step.id)
         requests = intent_reads.take_waiting(*check_key)
         while True:
+            intent = _first_intent(replica, intent.step.id) or intent
             refusal, done_at = await self._check_and_resolve(replica, intent)
             with self._host.guard:
                 if refusal is None:
@@ -162,8 +179,10 @@ class IntentResolver:
             (txn_status,) = await txn_statuses_of(
                 self._client, primary, [txn_id], _REQUEST_TIMEOUT_S
             )
+            if txn_status is not None and txn_status.kind is TxnStatusKind.HELD:
+                txn_status = None  # a large transaction has pieces in its primary partition
             age_ms = self._host.clock_ms(replica) - intent.clock_ms if replica.is_leader else 0
-            if txn_status is None and age_ms >= min(intent.step.timeout_ms, INTENT_MS_MAX):
+            if txn_status is None and age_ms >= intent.step.abort_after_ms:
                 txn_status = await abort(self._client, primary, txn_id, _REQUEST_TIMEOUT_S)
         except KVStoreError as problem:
             detail = (
@@ -173,11 +192,56 @@ class IntentResolver:
         if txn_status is None:
             return None, Index(0)
         if txn_status.kind is TxnStatusKind.COMMITTED:
-            done_at = self._resolve(replica, intent, txn_status)
+            if intent.step.piece:
+                done_at = await self._resolve_pieces(replica, txn_id, txn_status)
+            else:
+                done_at = self._resolve(replica, intent, txn_status)
             return (None if done_at else _CANNOT_RESOLVE), done_at
         if not replica.snapshot_pauses:  # an expired key vanishes when its intent is discarded
             self._resolve(replica, intent, txn_status)
         return None, Index(0)
+
+    async def _resolve_pieces(
+        self, replica: Replica, txn_id: bytes, txn_status: TxnStatus
+    ) -> Index:
+        """Applies the pieces of a committed transaction, one after the other.
+
+        Returns a log index at which none is left, or 0 if this node cannot apply them now.
+        """
+        ticks = int(_REQUEST_TIMEOUT_S * 1000 / self._tick_ms)
+        while replica.is_leader and self._host.replicas.get(replica.group) is replica:
+            async with self._piece_turn:
+                piece = _first_intent(replica, txn_id)
+                if piece is None:
+                    return replica.core.applied
+                index, answer = self._resolve(replica, piece, txn_status), _Answer()
+                if not index:
+                    break
+                request = ReadRequest(answer, 0, [])
+                self._host.cluster_snapshots.await_applied(replica, index, request, ticks)
+                if not await answer.is_ok:
+                    break
+        return Index(0)
+
+    async def wait_for_pieces(self, replicas: Sequence[Replica]) -> bool:
+        """Waits briefly until `replicas` have applied all large transactions that have committed.
+
+        Returns whether they have. A snapshot needs that, and must not pause writes meanwhile.
+        """
+        large = [each for each in _transactions_in(replicas) if each[1].step.piece]
+        if not large:
+            return True
+        try:
+            committed = await self._find_committed(large, _REQUEST_TIMEOUT_S / 2)
+        except Unavailable:
+            return False
+        checks: list[asyncio.Task[None]] = []
+        for replica, intent, _txn_status in committed:
+            self.start_status_check(replica, intent)
+            checks.append(self._status_checks[replica.group, intent.step.id])
+        if checks:
+            await asyncio.wait(checks, timeout=_REQUEST_TIMEOUT_S)
+        return all(_first_intent(each[0], each[1].step.id) is None for each in committed)
 
     async def resolve_committed(self, replicas: Sequence[Replica], timeout_s: float) -> list[Index]:
         """Proposes to finish each transaction that is prepared in `replicas` and has committed.
@@ -187,28 +251,34 @@ class IntentResolver:
         Returns, for each replica, the index of the last entry proposed, or 0 if there was none.
         Raises Unavailable.
         """
-        held = [
-            (replica, intent)
-            for replica in replicas
-            if replica.state is not None
-            for _txn_id, intent in replica.state.intents.items()
-        ]
+        committed = await self._find_committed(_transactions_in(replicas), timeout_s)
+        resolved_at = {replica.group: Index(0) for replica in replicas}
+        for replica, intent, txn_status in committed:
+            if intent.step.piece:
+                raise Unavailable(APPLYING_PIECES)
+            resolved_at[replica.group] = self._resolve(replica, intent, txn_status)
+            if not resolved_at[replica.group]:
+                raise Unavailable("a transaction has committed, and cannot be applied here now")
+        return list(resolved_at.values())
+
+    async def _find_committed(
+        self, held: Sequence[tuple[Replica, Intent]], timeout_s: float
+    ) -> list[tuple[Replica, Intent, TxnStatus]]:
+        """Returns the intents in `held` whose transactions have committed. Raises Unavailable."""
         checks = [
             txn_statuses_of(self._client, intent.step.primary, [intent.step.id], timeout_s)
             for _replica, intent in held
         ]
         outcomes = await asyncio.gather(*checks, return_exceptions=True)
-        resolved_at = {replica.group: Index(0) for replica in replicas}
+        committed: list[tuple[Replica, Intent, TxnStatus]] = []
         for (replica, intent), outcome in zip(held, outcomes, strict=True):
             if isinstance(outcome, BaseException):
                 raise Unavailable(f"the status of a transaction is not available: {outcome}")
             txn_status = outcome[0]
             if txn_status is None or txn_status.kind is not TxnStatusKind.COMMITTED:
                 continue
-            resolved_at[replica.group] = self._resolve(replica, intent, txn_status)
-            if not resolved_at[replica.group]:
-                raise Unavailable("a transaction has committed, and cannot be applied here now")
-        return list(resolved_at.values())
+            committed.append((replica, intent, txn_status))
+        return committed
 
     def _resolve(self, replica: Replica, intent: Intent, txn_status: TxnStatus) -> Index:
         """Proposes to resolve `intent`; returns the entry's index, or 0 if that was refused."""
@@ -217,6 +287,8 @@ class IntentResolver:
             writes = txn_status.writes
             parts = zip(txn_status.keys, txn_status.intents, strict=True)
             number = next((each for key, each in parts if self._group(key) == replica.group), 0)
+            if intent.step.piece:  # a piece after the last one is a late copy
+                number = intent.index if intent.index <= number else 0
         step = encode_resolve(Resolve(intent.step.id, number, writes))
         return self._propose(replica, OperationKind.RESOLVE, [step])
 
@@ -236,6 +308,8 @@ class IntentResolver:
         for txn_id, txn_status in state.txn_statuses.transactions():
             age_ms = (now - seen[txn_id]) * self._tick_ms
             is_aborted = txn_status.kind is TxnStatusKind.ABORTED
+            if state.intents.pieces_of(txn_id):
+                continue  # this partition still needs the status itself
             if age_ms >= (ABORTS_KEPT_MS if is_aborted else ABANDONED_AFTER_MS):
                 old.append((txn_id, txn_status))
         if old:
@@ -267,7 +341,7 @@ class IntentResolver:
         try:
             for key, number in zip(txn_status.keys, txn_status.intents, strict=True):
                 (there,) = await txn_statuses_of(self._client, key, [txn_id], _REQUEST_TIMEOUT_S)
-                if there is not None and there.index == number:
+                if there is not None and there.index <= number:
                     return False
         except KVStoreError:
             return False
@@ -286,3 +360,17 @@ class IntentResolver:
         cluster_map = self._host.meta.map
         partitions = 1 if cluster_map is None else len(cluster_map.partitions)
         return group_of(partition_for(key, partitions))
+
+
+def _first_intent(replica: Replica, txn_id: bytes) -> Intent | None:
+    return None if replica.state is None else replica.state.intents.first_of(txn_id)
+
+
+def _transactions_in(replicas: Sequence[Replica]) -> list[tuple[Replica, Intent]]:
+    """Returns the intent, or the first piece, of each transaction prepared in `replicas`."""
+    return [
+        (replica, intent)
+        for replica in replicas
+        if replica.state is not None
+        for intent in replica.state.intents.transactions()
+    ]

@@ -50,9 +50,14 @@ def resolves_ahead(state: PartitionState, data: bytes) -> list[bytes]:
 def _weight_of(state: PartitionState, step: bytes) -> int:
     """Estimates the work (codec/weight.py) of applying the prepared writes that `step` resolves."""
     resolve = decode_resolve(step)
-    intent = state.intents.get(resolve.id)
+    pieces = state.intents.pieces_of(resolve.id)
+    if pieces and not resolve.intent:
+        return sum([len(each.claims.written) + len(each.claims.read) for each in pieces]) + 1
+    named = [each for each in pieces if each.index == resolve.intent]
+    intent = named[0] if named else state.intents.get(resolve.id)
     if intent is None:
         # A new leader may not have applied the prepare yet.
         return OPERATIONS_MAX if resolve.intent > state.applied_index else 0
     arguments = intent.step.transaction.then.arguments
-    return len(arguments) + sum(map(len, arguments)) // _BYTES_PER_WEIGHT
+    weight = len(arguments) + sum(map(len, arguments)) // _BYTES_PER_WEIGHT
+    return weight + 1 if named else weight  # later pieces wait even for a piece without writes

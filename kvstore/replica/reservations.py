@@ -23,6 +23,7 @@ from typing import Final
 
 from kvstore.cluster.ids import GroupId
 from kvstore.codec.command import SIMPLE_KINDS, OperationKind, decode_command, with_operations
+from kvstore.codec.steps import decode_prepare
 from kvstore.replica.context import HostContext
 from kvstore.replica.part import HostPart
 from kvstore.storage.state.intents import Intents, KeyClaims, claims_in
@@ -154,7 +155,7 @@ class Reservations(HostPart):
         for position, claims in enumerate(claims_in(command)):
             is_prepare = kinds[position] == OperationKind.PREPARE
             conflict = reserved.find_conflict(claims) if is_prepare else None
-            if conflict is not None:
+            if conflict is not None and not _holds(intents, command.arguments[position], conflict):
                 kinds[position], command.arguments[position] = OperationKind.YIELD, conflict
                 continue
             if is_prepare or kinds[position] == OperationKind.COMMIT:
@@ -184,3 +185,14 @@ class Reservations(HostPart):
         if reserved is None and len(state.intents):
             reserved = self._groups[state.group] = _PartitionReservations()
         return reserved
+
+
+def _holds(intents: Intents, prepare: bytes, key: bytes) -> bool:
+    """Returns whether an earlier piece of the transaction that sends `prepare` has locked `key`.
+
+    The write that has reserved the key then waits for that transaction, which must not yield.
+    """
+    holder = intents.holder(key)
+    if holder is None or not holder.step.piece:
+        return False
+    return holder.step.id == decode_prepare(prepare).id

@@ -44,6 +44,7 @@ class Part(NamedTuple):
 class Prepare(NamedTuple):
     name: bytes
     part: Part
+    piece: int = 0
 
 
 class Commit(NamedTuple):
@@ -92,6 +93,10 @@ def writes_in(operation):
     return [each for each in inner if isinstance(each, Write)]
 
 
+def intent_name(name, piece):
+    return name + piece.to_bytes(2, "big") if piece else name
+
+
 def keys_in(part):
     return {each.key for each in (*part.comparisons, *part.then, *part.otherwise)}
 
@@ -111,6 +116,7 @@ class Intent:
     clock_ms: int
     part: Part
     promised: list[tuple]
+    piece: int = 0
 
     @property
     def written(self):
@@ -274,8 +280,13 @@ class Partition:
     def _compares(self, comparisons):
         return all(each.holds_for(self.records.get(each.key)) for each in comparisons)
 
-    def _has_writer_in(self, ranges):
-        written = [key for intent in self.intents.values() for key in intent.written]
+    def pieces_of(self, name):
+        """The pieces of a large transaction that are left, in order."""
+        return [each for stored, each in self.intents.items() if stored[:-2] == name]
+
+    def _has_writer_in(self, ranges, own=()):
+        others = [intent for intent in self.intents.values() if all(intent is not x for x in own)]
+        written = [key for intent in others for key in intent.written]
         return any(is_in_ranges(key, ranges) for key in written)
 
     def _range_holds(self, check):
@@ -311,12 +322,12 @@ class Partition:
         self._make_all(writes or [])
         return Branch.FAILED if writes is None else branch
 
-    def _has_rival(self, part):
+    def _has_rival(self, part, own=()):
         return (
             any(self._is_held(each.key) for each in writes_in(part))
             or any(map(self._is_written, keys_in(part)))
             or any(map(self._follows_older, fences_in(part)))
-            or self._has_writer_in(part.ranges)
+            or self._has_writer_in(part.ranges, own)
         )
 
     def _checked(self, part, clock_ms):
@@ -326,15 +337,23 @@ class Partition:
         writes = self._tried(part.then, clock_ms)
         return StepStatus.FAILED if writes is None else StepStatus.DONE, writes
 
-    def _prepare(self, name, part):
+    def _is_in_order(self, name, piece):
+        if pieces := self.pieces_of(name):
+            return piece == pieces[-1].piece + 1 and pieces[-1].number < self.index
+        return piece <= 1 and name not in self.intents
+
+    def _prepare(self, txn, part, piece):
+        name = intent_name(txn, piece)
         if name in self.intents and self.rules:
             return StepStatus.DONE if part == self.intents[name].part else StepStatus.ABORTED
         intent = self.intents.pop(name, None)
-        if intent is None and self._has_rival(part):
+        if intent is None and not self._is_in_order(txn, piece):
+            return StepStatus.ABORTED
+        if intent is None and self._has_rival(part, self.pieces_of(txn)):
             return StepStatus.HELD
         if intent is None and not all(map(self._range_holds, part.ranges)):
             return StepStatus.CHANGED
-        intent = intent or Intent(self.index, self.clock_ms, part, [])
+        intent = intent or Intent(self.index, self.clock_ms, part, [], piece)
         status, intent.promised = self._checked(intent.part, intent.clock_ms)
         if status is StepStatus.DONE:
             self.intents[name] = intent
@@ -355,7 +374,19 @@ class Partition:
             self.txn_statuses[name] = StepStatus.COMMITTED, self.index
         return status
 
+    def _resolve_pieces(self, name, number):
+        pieces = self.pieces_of(name)
+        if number > pieces[0].number:
+            return StepStatus.HELD
+        for each in pieces:
+            if number in (0, each.number):
+                del self.intents[intent_name(name, each.piece)]
+                self._make_all(each.promised if number else [])
+        return StepStatus.DONE
+
     def _resolve(self, name, number, writes):
+        if self.pieces_of(name):
+            return self._resolve_pieces(name, number)
         intent = self.intents.pop(name, None)
         if intent and (writes or self.rules) and intent.number == number:
             self._make_all(intent.promised)

@@ -33,7 +33,7 @@ LOCKS = [b"lock", b"lock", b"lock", b"other lock"]
 NAMES = [letter * 16 for letter in (b"T", b"U", b"V")]
 VALUES = [b"", b"1", b"-9", b"x"]
 FEATURES = ["conditions", "counters", "TTLs", "fences", "transactions", "commits", "comparisons"]
-FEATURES += ["restores", "ranges", "read-only"]
+FEATURES += ["restores", "ranges", "read-only", "pieces"]
 
 
 class OperationGenerator:
@@ -108,8 +108,21 @@ class OperationGenerator:
         count, highest = len(revisions) + more, max(revisions, default=0) + later
         return RangeCheck(start, end, max(0, count), max(0, highest))
 
+    def _prepare(self, name):
+        """Returns a prepare, or a piece that is usually the next one and has keys of its own."""
+        if not (self._partition.rules and self._uses("pieces", 0.8)):
+            return model.Prepare(name, self.part())
+        pieces, choice = self._partition.pieces_of(name), self._random.choice
+        last = pieces[-1].piece if pieces else 0
+        part = self.part()
+        free = [each for each in part.then if not self._partition._is_held(each.key)]
+        part = choice([part, part._replace(then=free), part._replace(then=[])])
+        return model.Prepare(name, part, max(1, last + choice([1] * 6 + [-1, 0, 2])))
+
     def _resolve(self, name):
         intent, choice = self._partition.intents.get(name), self._random.choice
+        if pieces := self._partition.pieces_of(name):
+            intent = choice([pieces[0], *pieces])
         number = intent.number if intent else 1
         return model.Resolve(name, choice([number] * 5 + [0]), choice([0, 1, 2, steps.WRITES_MAX]))
 
@@ -144,7 +157,7 @@ class OperationGenerator:
         name = self._random.choice(NAMES)
         index = self._partition.txn_statuses.get(name, (None, 1))[1]
         makers = [self.of_any_client] * 3
-        makers += [lambda: model.Prepare(name, self.part())] * 4 + [lambda: self._resolve(name)] * 3
+        makers += [lambda: self._prepare(name)] * 4 + [lambda: self._resolve(name)] * 3
         if self._uses("TTLs"):
             makers.append(self._expire)
         if self._uses("commits"):
@@ -172,8 +185,9 @@ def _write(key, change):
 
 def _step(operation):
     match operation:
-        case model.Prepare(name, part):
-            return steps.encode_prepare(steps.Prepare(name, 1000, b"home", _transaction(part)))
+        case model.Prepare(name, part, piece):
+            step = steps.Prepare(name, 1000, b"home", _transaction(part), piece)
+            return steps.encode_prepare(step)
         case model.Commit(name, part, ticket, writes):
             step = steps.Commit(name, ticket, writes, [7], [b"elsewhere"], _transaction(part))
             return steps.encode_commit(step)

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from kvstore.client.txn.compare import PARALLEL_ATTEMPTS_MAX, REJECTION_ERRORS, conflict_backoff_s
 from kvstore.client.txn.key_queue import KeyQueueTurn
+from kvstore.client.txn.pacing import SLICE_KEYS, TxnDeadline
 from kvstore.client.txn.transaction import AsyncTransaction
 from kvstore.client.values import V
 from kvstore.errors import (
@@ -41,7 +42,7 @@ class TxnAttempts(Generic[V]):
         self._client = client
         self._fence = fence
         self._timeout_s = client._core.checked_timeout_s(timeout_s)
-        self._deadline_s = 0.0
+        self._deadline = TxnDeadline(timeout_s, self._timeout_s)
         self._count = 0
         self._began_s = 0.0
         self._turn = KeyQueueTurn(client._core.txn_queues)
@@ -52,16 +53,16 @@ class TxnAttempts(Generic[V]):
         """Begins the next attempt."""
         loop = asyncio.get_running_loop()
         if not self._count:
-            self._deadline_s = loop.time() + self._timeout_s
+            self._deadline.end_s = loop.time() + self._timeout_s
         else:
             if self._last._ranges:
                 # Its ranges would block the next attempt's writes.
                 await self._last.wait_until_applied()
             now_s = loop.time()
-            await self._turn.wait_for_turn(self._keys, now_s + (self._deadline_s - now_s) / 2)
+            await self._turn.wait_for_turn(self._keys, now_s + (self._deadline.end_s - now_s) / 2)
         self._began_s = loop.time()
-        left_s = max(self._deadline_s - self._began_s, 0.001)
-        self._last = AsyncTransaction(self._client, self._fence, left_s, self._turn)
+        left_s = max(self._deadline.end_s - self._began_s, 0.001)
+        self._last = AsyncTransaction(self._client, self._fence, left_s, self._turn, self._deadline)
         self._count += 1
         return await self._last.__aenter__()
 
@@ -146,7 +147,7 @@ class TxnAttempts(Generic[V]):
         deadline. Giving up is better than timing out, which would leave the outcome of the
         transaction unknown.
         """
-        self._keys.update(dict.fromkeys(self._last._keys))
+        self._keys.update(dict.fromkeys(self._last._keys[:SLICE_KEYS]))  # enough to queue by
         now_s = asyncio.get_running_loop().time()
         took_s = now_s - self._began_s
         wait_s = (
@@ -154,7 +155,7 @@ class TxnAttempts(Generic[V]):
             if self._turn
             else 0.0
         )
-        if now_s + wait_s + took_s >= self._deadline_s:
+        if now_s + wait_s + took_s >= self._deadline.end_s:
             message = f"none of {self._count} attempts committed in time; the last: {conflict}"
             raise TransactionConflict(message, conflict.key) from None
         await asyncio.sleep(wait_s)

@@ -15,6 +15,9 @@ from kvstore.codec.limits import Limits
 from kvstore.codec.routing import ANCHOR_PREFIX, key_hash
 from kvstore.codec.transaction import (
     OPERATIONS_MAX,
+    RANGE_BYTES_MAX,
+    RANGE_KEYS_MAX,
+    RANGES_MAX,
     Comparison,
     Operations,
     PartitionTransaction,
@@ -39,6 +42,8 @@ class TxnPart:
     keys: list[bytes] = field(default_factory=list)
     arguments: list[bytes] = field(default_factory=list)
     ranges: list[RangeCheck] = field(default_factory=list)
+    range_sizes: list[int] = field(default_factory=list)
+    """The bytes of the keys and records in each of `ranges`."""
     anchor: bytes = b""
     """A key that identifies the partition, for a part that has only range checks."""
 
@@ -95,7 +100,7 @@ def primary_of(parts: TxnParts) -> PartitionId:
 
 
 def check_limits(parts: TxnParts, limits: Limits, prefix_bytes: int) -> None:
-    """Raises InvalidArgument if a node would reject a part, or if the total size is too large.
+    """Raises InvalidArgument if a part does not fit a log entry, or if the total size is too large.
 
     The error omits the first `prefix_bytes` bytes of keys.
     """
@@ -105,6 +110,9 @@ def check_limits(parts: TxnParts, limits: Limits, prefix_bytes: int) -> None:
         where = f"in the partition of key {part.key[prefix_bytes:]!r}"
         check_limit(len(part.comparisons), OPERATIONS_MAX, f"reads {where}")
         check_limit(len(part.keys), OPERATIONS_MAX, f"writes {where}")
+        if part.ranges:
+            keys = sum([check.count for check in part.ranges])
+            check_range_limits(len(part.ranges), keys, sum(part.range_sizes))
         # A prepare refers to the primary, and the commit refers to all other partitions.
         referenced = parts.keys() - {primary} if partition == primary else {primary}
         size = len(part.key) + len(encode_transaction(part.transaction))
@@ -112,6 +120,13 @@ def check_limits(parts: TxnParts, limits: Limits, prefix_bytes: int) -> None:
         check_limit(size, operation_bytes_max(limits), f"bytes {where}")
         total += size
     check_limit(total, TRANSACTION_BYTES_MAX, "bytes in all")
+
+
+def check_range_limits(pages: int, keys: int, size: int) -> None:
+    """Raises InvalidArgument if the ranges of one partition cannot be checked by one log entry."""
+    check_limit(pages, RANGES_MAX, "pages of ranges in one partition")
+    check_limit(keys, RANGE_KEYS_MAX, "keys in the ranges that it reads in one partition")
+    check_limit(size, RANGE_BYTES_MAX, "bytes in the ranges that it reads in one partition")
 
 
 def check_limit(number: int, limit: int, what: str) -> None:

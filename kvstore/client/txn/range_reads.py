@@ -10,22 +10,25 @@ from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.dispatch.outcomes import gather_outcomes
 from kvstore.client.dispatch.read_sections import ProvisionalScans
 from kvstore.client.scan.ranges import ScanRange
+from kvstore.client.txn.pacing import TxnDeadline
 from kvstore.client.txn.parts import TxnPart, anchor_of, check_limit
 from kvstore.client.txn.write_buffer import WriteBuffer
 from kvstore.client.values import record_of
 from kvstore.cluster.ids import PartitionId
 from kvstore.codec.record import HEADER_BYTES, Record
 from kvstore.codec.scan import Page, Scan, encode_scan
+from kvstore.codec.steps import LARGE_BYTES_MAX, LARGE_KEYS_MAX
 from kvstore.codec.transaction import (
     KEYS_END,
     RANGE_BYTES_MAX,
     RANGE_KEYS_MAX,
-    RANGES_MAX,
     RangeCheck,
 )
 
-_PAGE_KEYS_MAX: Final = 4096
-_PAGE_BYTES_MAX: Final = 4 << 20
+PAGE_KEYS_MAX: Final = 4096
+PAGE_BYTES_MAX: Final = 4 << 20
+PAGES_MAX: Final = 4096
+"""The limit on a transaction's pages in one partition."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,32 +57,60 @@ class RangePage:
         return sum(len(key) + HEADER_BYTES + len(each.value) for key, each in self.records.items())
 
 
+class _RangeTotals:
+    """Counts the pages that a transaction reads, and enforces the limits on them."""
+
+    def __init__(self) -> None:
+        self.keys = 0
+        self.size = 0
+        self._by_partition: dict[PartitionId, tuple[int, int, int]] = {}
+
+    def add(self, partition: PartitionId, keys: int, size: int) -> None:
+        """Counts a page with `keys` keys and `size` bytes. Raises InvalidArgument."""
+        pages, its_keys, its_size = self._by_partition.get(partition, (0, 0, 0))
+        pages, its_keys, its_size = pages + 1, its_keys + keys, its_size + size
+        self._by_partition[partition] = pages, its_keys, its_size
+        self.keys, self.size = self.keys + keys, self.size + size
+        check_limit(pages, PAGES_MAX, "pages of ranges in one partition")
+        if its_keys > RANGE_KEYS_MAX or its_size > RANGE_BYTES_MAX:  # too much for one log entry
+            check_limit(self.keys, LARGE_KEYS_MAX, "keys in the ranges that it reads")
+            check_limit(self.size, LARGE_BYTES_MAX, "bytes in the ranges that it reads")
+
+    def copy(self) -> _RangeTotals:
+        """Returns totals that later pages do not affect."""
+        other = _RangeTotals()
+        other.keys, other.size = self.keys, self.size
+        other._by_partition = self._by_partition.copy()
+        return other
+
+
 class RangeReads:
     """The range checks of one transaction, by partition."""
 
     def __init__(self) -> None:
         self._checks: dict[PartitionId, dict[RangeCheck, int]] = {}
         """The range checks, each with the size of the records that it covers."""
+        self.totals = _RangeTotals()
 
     def __bool__(self) -> bool:
         return bool(self._checks)
 
     def add(self, pages: Sequence[RangePage]) -> None:
         """Adds the range checks of `pages`, or raises InvalidArgument if they exceed a limit."""
-        added: dict[PartitionId, dict[RangeCheck, int]] = {}
-        for page in pages:
-            if page.start < page.end:
-                earlier = self._checks.get(page.partition, {})
-                added.setdefault(page.partition, earlier.copy())[page.check] = page.size
-        for checks in added.values():
-            _check_limits(len(checks), sum(each.count for each in checks), sum(checks.values()))
-        self._checks |= added
+        added = {(each.partition, each.check): each.size for each in pages if each.start < each.end}
+        totals = self.totals.copy()
+        for (partition, check), size in added.items():
+            if check not in self._checks.get(partition, ()):
+                totals.add(partition, check.count, size)
+        self.totals = totals
+        for (partition, check), size in added.items():
+            self._checks.setdefault(partition, {})[check] = size
 
     def add_to(self, parts: dict[PartitionId, TxnPart], partitions: int) -> None:
         """Adds the range checks to `parts` as conditions. `partitions` is the partition count."""
         for partition, checks in self._checks.items():
             part = parts.setdefault(partition, TxnPart(anchor=anchor_of(partition, partitions)))
-            part.ranges = list(checks)
+            part.ranges, part.range_sizes = list(checks), list(checks.values())
 
 
 def bounds_of(key_range: ScanRange) -> tuple[bytes, bytes]:
@@ -94,15 +125,16 @@ def records_in(pages: Sequence[RangePage]) -> Iterator[tuple[bytes, Record]]:
 
 
 async def read_pages(
-    dispatcher: Dispatcher, key_range: ScanRange, writes: WriteBuffer, deadline_s: float
+    dispatcher: Dispatcher, key_range: ScanRange, writes: WriteBuffer, deadline: TxnDeadline
 ) -> list[RangePage]:
     """Reads `key_range` in all its partitions. The commit must validate the returned pages.
 
     If the range has a limit, each partition is read until it has supplied that many keys,
     not counting the keys that the transaction's buffered `writes` affect.
     """
+    totals = _RangeTotals()
     reads = [
-        _read_partition(dispatcher, PartitionId(number), key_range, writes, deadline_s)
+        _read_partition(dispatcher, PartitionId(number), key_range, writes, deadline, totals)
         for number in key_range.partitions(dispatcher.partitions)
     ]
     pages: list[RangePage] = []
@@ -118,16 +150,21 @@ async def _read_partition(
     partition: PartitionId,
     rest: ScanRange,
     writes: WriteBuffer,
-    deadline_s: float,
+    deadline: TxnDeadline,
+    totals: _RangeTotals,
 ) -> list[RangePage]:
     pages: list[RangePage] = []
-    keys = size = unwritten = 0
+    unwritten = 0
     while True:
-        limit = _PAGE_KEYS_MAX if pages or rest.limit is None else min(rest.limit, _PAGE_KEYS_MAX)
-        scan = Scan(rest.start, rest.end, limit, _PAGE_BYTES_MAX, reverse=rest.reverse)
+        limit = PAGE_KEYS_MAX if pages or rest.limit is None else min(rest.limit, PAGE_KEYS_MAX)
+        scan = Scan(rest.start, rest.end, limit, PAGE_BYTES_MAX, reverse=rest.reverse)
         dispatcher._check_open()
         page: Page = await dispatcher.query(
-            ProvisionalScans, partition, encode_scan(scan), deadline_s, None
+            ProvisionalScans,
+            partition,
+            encode_scan(scan),
+            deadline.of_request(dispatcher.loop),
+            None,
         )
         rows = zip(page.keys, page.records, strict=True)
         covered = range_up_to(rest, page.keys[-1]) if page.more else rest
@@ -135,10 +172,10 @@ async def _read_partition(
             RangePage(partition, *bounds_of(covered), {k: record_of(k, each) for k, each in rows})
         )
         unwritten += sum(key not in writes for key in page.keys)
+        totals.add(partition, len(page.keys), pages[-1].size)
+        deadline.allow_for(totals.keys, totals.size)
         if not page.more or (rest.limit is not None and unwritten >= rest.limit):
             return pages
-        keys, size = keys + len(page.keys), size + pages[-1].size
-        _check_limits(len(pages), keys, size)
         rest = rest.rest_after(page.keys[-1])
 
 
@@ -149,9 +186,3 @@ def range_up_to(key_range: ScanRange, last: bytes) -> ScanRange:
         if key_range.reverse
         else replace(key_range, end=last + b"\0")
     )
-
-
-def _check_limits(ranges: int, keys: int, size: int) -> None:
-    check_limit(ranges, RANGES_MAX, "pages of ranges in one partition")
-    check_limit(keys, RANGE_KEYS_MAX, "keys in the ranges that it reads in one partition")
-    check_limit(size, RANGE_BYTES_MAX, "bytes in the ranges that it reads in one partition")

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from asyncio import Future, wait
+from asyncio import Future, sleep, wait
 from collections.abc import Iterable
 from dataclasses import replace
-from typing import TYPE_CHECKING, Any, Self, cast
+from itertools import chain, starmap
+from typing import TYPE_CHECKING, Any, Final, Self, cast
 
 from kvstore.client.dispatch.core import ClientCore, DispatcherAndDeadline
 from kvstore.client.dispatch.levels import require_versioned_rules
@@ -14,13 +15,15 @@ from kvstore.client.txn.compare import (
     compare_unchanged,
     compare_value,
     find_changed_key,
-    parts_validating,
     read_records,
     read_ttl_ms,
     revision_of,
 )
 from kvstore.client.txn.key_queue import KeyQueueTurn
-from kvstore.client.txn.parts import TxnPart, TxnParts, check_limits
+from kvstore.client.txn.large_commit import LargeCommit
+from kvstore.client.txn.pacing import SLICE_KEYS, TxnDeadline, in_turns, slices_of
+from kvstore.client.txn.parts import TxnPart, TxnParts
+from kvstore.client.txn.pieces import TxnSize, is_large, size_of
 from kvstore.client.txn.range_reads import (
     RangePage,
     RangeReads,
@@ -29,8 +32,15 @@ from kvstore.client.txn.range_reads import (
     read_pages,
     records_in,
 )
+from kvstore.client.txn.snapshot_check import confirm_in_snapshot
 from kvstore.client.txn.transaction_writes import TransactionWrites
-from kvstore.client.txn.two_phase import TwoPhaseCommit, not_applied_error, require_two_phase_commit
+from kvstore.client.txn.two_phase import (
+    TwoPhaseCommit,
+    changed_key_error,
+    not_applied_error,
+    require_two_phase_commit,
+    too_slow_error,
+)
 from kvstore.client.txn.write_buffer import WriteBuffer
 from kvstore.client.values import ByKey, V
 from kvstore.cluster.ids import PartitionId
@@ -45,11 +55,9 @@ from kvstore.codec.transaction import (
     encode_transaction,
 )
 from kvstore.errors import (
-    DeadlineExceeded,
     InvalidArgument,
     KVStoreError,
     OutcomeUnknown,
-    TransactionConflict,
 )
 from kvstore.operations import Append, Delete, Increment, Put, Touch
 from kvstore.operations.arguments import as_bytes, checked_flag
@@ -60,6 +68,9 @@ if TYPE_CHECKING:
     from kvstore.client.dispatch.dispatcher import Dispatcher
     from kvstore.client.view import ClientView
     from kvstore.codec.change import Fence
+
+_READ_KEYS: Final = 4 * SLICE_KEYS
+"""The number of keys that a transaction requests at a time."""
 
 
 class AsyncTransaction(TransactionWrites[V]):
@@ -75,17 +86,22 @@ class AsyncTransaction(TransactionWrites[V]):
         fence: Fence | None,
         timeout_s: float | None,
         turn: KeyQueueTurn | None = None,
+        deadline: TxnDeadline | None = None,
     ) -> None:
         """Creates a transaction. Called by `AsyncClient.begin` and `AsyncClient.run`.
 
         `run` passes `turn`, a place in the client's per-key queues, so that the transaction
-        can wait behind this client's other transactions on the same keys.
+        can wait behind this client's other transactions on the same keys. It also passes the
+        `deadline` that all its attempts share.
         """
         self._client = client
         self._core: ClientCore = client._core
         self._fence = fence
         self._timeout_s = timeout_s
-        self._begun: DispatcherAndDeadline | None = None
+        self._deadline = deadline or TxnDeadline(timeout_s, self._core.timeout_s)
+        self._dispatcher: Dispatcher | None = None
+        """None until the transaction has begun."""
+        self._read_bytes = 0
         self._read_set: dict[bytes, Record | None] = {}
         """The records read from the cluster, by key."""
         self._conditions: list[Comparison] = []
@@ -111,11 +127,11 @@ class AsyncTransaction(TransactionWrites[V]):
         return f"<{type(self).__name__}, {state}: {done}>"
 
     async def __aenter__(self) -> Self:
-        if self._begun is not None:
+        if self._dispatcher is not None:
             raise InvalidArgument(
                 "the transaction has begun already; call `kv.begin()` again for another one"
             )
-        self._begun = await self._core.begin(self._timeout_s)
+        self._dispatcher, self._deadline.end_s = await self._core.begin(self._timeout_s)
         return self
 
     async def __aexit__(self, kind: type[BaseException] | None, *_error: object) -> None:
@@ -138,12 +154,13 @@ class AsyncTransaction(TransactionWrites[V]):
         """Returns a dict of the values of `keys`, in the given order. Absent keys are omitted."""
         named = await self._read_missing(keys)
         values: ByKey[V] = ByKey()
-        for name, full in named.items():
-            value = self._client._decode_value(
-                name, self._writes.value_of(full, self._read_set[full])
-            )
-            if value is not None:
+
+        def decode(name: bytes) -> None:
+            stored = self._writes.value_of(named[name], self._read_set[named[name]])
+            if (value := self._client._decode_value(name, stored)) is not None:
                 values[name] = value
+
+        await in_turns(named, decode)
         return values
 
     async def get_many_records(self, keys: Iterable[bytes | str]) -> ByKey[Record]:
@@ -208,8 +225,14 @@ class AsyncTransaction(TransactionWrites[V]):
         """
         key_range = parse_range(self._client._prefix, prefix, start, end, limit)
         values = await self._scan(replace(key_range, reverse=checked_flag("reverse", reverse)))
-        named = [(self._strip_prefix(key), value) for key, value in values]
-        return [(key, cast("V", self._client._decode_value(key, value))) for key, value in named]
+        rows: list[tuple[bytes, V]] = []
+
+        def decode(row: tuple[bytes, bytes]) -> None:
+            key = self._strip_prefix(row[0])
+            rows.append((key, cast("V", self._client._decode_value(key, row[1]))))
+
+        await in_turns(values, decode)
+        return rows
 
     async def count(
         self,
@@ -232,12 +255,13 @@ class AsyncTransaction(TransactionWrites[V]):
             return []
         await self._queue_for([start])
         pages = await self._read_pages(key_range)
-        self._require_open()  # another task may have committed without validating this read
         stored = dict(records_in(pages))
-        keys = stored.keys() | self._writes.keys_between(start, end)
+        written = [key for key in self._writes.keys_between(start, end) if key not in stored]
         rows: list[tuple[bytes, bytes]] = []
         try:
-            for key in sorted(keys, reverse=key_range.reverse):
+            for count, key in enumerate(sorted([*stored, *written], reverse=key_range.reverse), 1):
+                if not count % SLICE_KEYS:
+                    await sleep(0)
                 if (value := self._writes.value_of(key, stored.get(key))) is not None:
                     rows.append((key, value))
                 if len(rows) == key_range.limit:
@@ -245,14 +269,16 @@ class AsyncTransaction(TransactionWrites[V]):
                     break
         finally:
             # Record the read even if a buffered write raises, since that error depends on it.
-            self._ranges.add(pages)
+            if not self._is_over:
+                self._ranges.add(pages)
+        self._require_open()  # another task may have committed without validating this read
         return rows
 
     async def _read_pages(self, key_range: ScanRange) -> list[RangePage]:
         dispatcher, deadline_s = self._context
         await require_versioned_rules(dispatcher, deadline_s, "a range in a transaction")
         self._range_starts.append(key_range.start)
-        return await read_pages(dispatcher, key_range, self._writes, deadline_s)
+        return await read_pages(dispatcher, key_range, self._writes, self._deadline)
 
     async def _read_missing(self, keys: Iterable[bytes | str]) -> dict[bytes, bytes]:
         """Reads the `keys` that were not read yet.
@@ -261,22 +287,33 @@ class AsyncTransaction(TransactionWrites[V]):
         """
         if isinstance(keys, bytes | str):
             raise InvalidArgument(f"keys must be a list or another iterable, not {keys!r}")
-        named = {as_bytes("key", key): self._client._full_key(key) for key in keys}
+        limits, named = self._require_open()[0].routing.limits, dict[bytes, bytes]()
+
+        def add(key: bytes | str) -> None:
+            full = named[as_bytes("key", key)] = self._client._full_key(key)
+            limits.check_key(full)
+
+        await in_turns(list(keys), add)
         await self._read([full for full in named.values() if full not in self._read_set])
         return named
 
-    async def _read(self, keys: Iterable[bytes]) -> None:
-        dispatcher, deadline_s = self._require_open()
-        for key in keys:
-            dispatcher.routing.limits.check_key(key)
-        wanted = list(keys)
-        if not wanted:
-            return
-        await self._queue_for(wanted)
-        records = await read_records(dispatcher, wanted, deadline_s)
-        self._require_open()  # another task may have committed without validating these reads
-        for key, record in records.items():
-            self._read_set.setdefault(key, record)  # of two concurrent reads, keep the first
+    async def _read(self, keys: list[bytes]) -> None:
+        if keys:
+            self._allow_for(len(keys))
+            await self._queue_for(keys[:SLICE_KEYS])
+        for some in slices_of(keys, _READ_KEYS):
+            dispatcher, deadline_s = self._require_open()
+            records = await read_records(dispatcher, some, deadline_s)
+            self._require_open()  # another task may have committed without validating these reads
+            for key, record in records.items():
+                self._read_set.setdefault(key, record)  # of two concurrent reads, keep the first
+                self._read_bytes += 0 if record is None else len(record.value)
+
+    def _allow_for(self, more_keys: int = 0, more_bytes: int = 0) -> None:
+        """Extends the deadline, if it may grow, for the transaction's size and that much more."""
+        ranges, writes = self._ranges.totals, len(self._writes.operations)
+        keys = len(self._read_set) + len(self._conditions) + ranges.keys + writes
+        self._deadline.allow_for(keys + more_keys, self._read_bytes + ranges.size + more_bytes)
 
     async def _queue_for(self, keys: list[bytes]) -> None:
         """Before the first read, waits for this client's other transactions on `keys`."""
@@ -336,9 +373,8 @@ class AsyncTransaction(TransactionWrites[V]):
         for start, end in self._writes.deleted_ranges:
             pages = await self._read_pages(ScanRange(start, None if end == KEYS_END else end))
             self._ranges.add(pages)
-            for key, _record in records_in(pages):
-                if key not in self._writes.by_key:
-                    self._writes.delete(key, dispatcher.routing.limits)
+            keys = [key for key, _record in records_in(pages) if key not in self._writes.by_key]
+            await in_turns(keys, lambda key: self._writes.delete(key, dispatcher.routing.limits))
 
     # --- commit
 
@@ -348,12 +384,12 @@ class AsyncTransaction(TransactionWrites[V]):
             raise InvalidArgument(
                 "the transaction is over and has committed; this call is not part of it"
             )
-        if self._begun is None or self._is_over:
+        if self._dispatcher is None or self._is_over:
             raise InvalidArgument(
                 "the transaction is over; its reads and writes belong in the function passed to "
                 "`run`, or inside `async with kv.begin() as txn:`"
             )
-        return self._begun
+        return self._dispatcher, self._deadline.of_request(self._dispatcher.loop)
 
     async def commit(self, *, in_order: bool = False) -> None:
         """Commits now, instead of at the end of the `begin` block.
@@ -387,30 +423,53 @@ class AsyncTransaction(TransactionWrites[V]):
         self._failure, self._is_committed = None, True
 
     async def _commit_writes(self, *, in_order: bool) -> None:
-        dispatcher, deadline_s = self._require_open()
+        dispatcher, _ = self._require_open()
         self._is_over = True
+        self._allow_for()
         await self._look_up_deleted_ranges(dispatcher)
-        parts = self._validation_parts(dispatcher)
-        for written in self._writes.operations:
-            parts.setdefault(dispatcher.partition_of(written[1]), TxnPart()).add(*written)
-        check_limits(parts, dispatcher.routing.limits, len(self._client._prefix))
+        parts = await self._parts(dispatcher, self._writes.operations)
+        large_size = await self._size_if_large(parts)
+        deadline_s = self._context[1]
         if self._writes.keeps_ttl:
             await require_versioned_rules(dispatcher, deadline_s, "keep_ttl")
         if dispatcher.loop.time() > deadline_s:
-            raise DeadlineExceeded(
-                "the transaction took longer than its timeout; nothing was applied. Give it a "
-                "larger `timeout_s`, or move slow work out of it"
-            )
-        self._has_sent_writes = True
-        await self._commit_parts(parts, in_order=in_order)
+            raise too_slow_error()
+        if large_size is None:
+            self._has_sent_writes = True
+            await self._commit_parts(parts, in_order=in_order)
+            return
+        run = LargeCommit(self._core, dispatcher, parts, self._deadline, len(self._client._prefix))
+        await run.split()
+        self._has_sent_writes, self._intents_released = True, run.intents_released
+        await run.run(large_size, in_order=in_order)
 
-    def _validation_parts(self, dispatcher: Dispatcher) -> dict[PartitionId, TxnPart]:
-        """Returns per-partition conditions that all keys and ranges read are unchanged."""
-        parts = parts_validating(dispatcher, self._read_set)
-        for each in self._conditions:
-            parts.setdefault(dispatcher.partition_of(each.key), TxnPart()).comparisons.append(each)
+    async def _parts(
+        self, dispatcher: Dispatcher, writes: Iterable[tuple[int, bytes, bytes]]
+    ) -> dict[PartitionId, TxnPart]:
+        """Returns each partition's share of `writes`, with the conditions that all keys and ranges
+        read are unchanged."""
+        parts: dict[PartitionId, TxnPart] = {}
+
+        def part_of(key: bytes) -> TxnPart:
+            partition = dispatcher.partition_of(key)
+            return parts.get(partition) or parts.setdefault(partition, TxnPart())
+
+        comparisons = chain(starmap(compare_unchanged, self._read_set.items()), self._conditions)
+        await in_turns(comparisons, lambda each: part_of(each.key).comparisons.append(each))
         self._ranges.add_to(parts, dispatcher.partitions)
+        await in_turns(writes, lambda each: part_of(each[1]).add(*each))
         return parts
+
+    async def _size_if_large(self, parts: TxnParts) -> TxnSize | None:
+        """Returns the size of a large transaction, or None if each part gets one log entry.
+
+        Raises InvalidArgument beyond a limit.
+        """
+        size = size_of(parts)
+        self._allow_for(more_bytes=size.bytes)
+        dispatcher, deadline_s = self._context
+        prefix_bytes = len(self._client._prefix)
+        return size if await is_large(dispatcher, parts, size, prefix_bytes, deadline_s) else None
 
     async def _commit_parts(self, parts: TxnParts, *, in_order: bool) -> None:
         """Commits `parts`: a single partition with one log entry, several by two-phase commit."""
@@ -433,20 +492,23 @@ class AsyncTransaction(TransactionWrites[V]):
         Raises TransactionConflict unless all reads were valid at a single point in time.
         """
         self._is_over = True
-        dispatcher, deadline_s = self._context
+        self._allow_for()
+        dispatcher, _ = self._context
         # A refused commit may still hold the keys that it was to write.
         await self.wait_until_applied()
         states: set[tuple[int, int]] = set()
-        changed = await find_changed_key(dispatcher, self._read_set, deadline_s, states)
+        changed = await self._find_changed_key(states)
         if changed is not None:
-            raise _conflict_error(self._strip_prefix(changed))
+            raise changed_key_error(changed)
         has_only_keys = not self._ranges and not self._conditions
         if has_only_keys and (len(states) <= 1 or None not in self._read_set.values()):
             return
         # A key that is absent, or not in a range, may have been created and deleted between two
-        # reads. Only a commit through the partitions can confirm the reads.
-        parts = self._validation_parts(dispatcher)
-        check_limits(parts, dispatcher.routing.limits, len(self._client._prefix))
+        # reads. Only a commit through the partitions, or a snapshot, can confirm the reads.
+        parts = await self._parts(dispatcher, ())
+        if await self._size_if_large(parts) is not None:
+            await confirm_in_snapshot(self._core, parts, self._deadline, len(self._client._prefix))
+            return
         try:
             await self._commit_parts(parts, in_order=in_order)
         except OutcomeUnknown:
@@ -460,26 +522,31 @@ class AsyncTransaction(TransactionWrites[V]):
         write to the same partition. After a failed commit, it waits until the keys are unlocked.
         """
         if self._intents_released is not None and not self._intents_released.done():
-            dispatcher, deadline_s = self._context
-            await wait(
-                (self._intents_released,), timeout=max(0.0, deadline_s - dispatcher.loop.time())
-            )
+            left_s = self._deadline.end_s - self._context[0].loop.time()
+            await wait((self._intents_released,), timeout=max(0.0, left_s))
 
     @property
     def _context(self) -> DispatcherAndDeadline:
         """The dispatcher and the deadline, available even after the transaction has ended."""
-        return self._begun or self._require_open()
+        dispatcher = self._dispatcher or self._require_open()[0]
+        return dispatcher, self._deadline.of_request(dispatcher.loop)
 
     async def changed(self) -> bytes | None:
         """Returns a key that has changed since the transaction read it, or None.
 
         Keys that were read only as part of a range are not checked.
         """
-        if self._begun is None:
-            return None
-        dispatcher, deadline_s = self._begun
-        changed = await find_changed_key(dispatcher, self._read_set, deadline_s)
-        return None if changed is None else self._strip_prefix(changed)
+        return None if self._dispatcher is None else await self._find_changed_key(set())
+
+    async def _find_changed_key(self, states: set[tuple[int, int]]) -> bytes | None:
+        """Implements `changed`. Adds the partitions and revisions of the rereads to `states`."""
+        for keys in slices_of(list(self._read_set), _READ_KEYS):
+            dispatcher, deadline_s = self._context
+            found = {key: self._read_set[key] for key in keys}
+            changed = await find_changed_key(dispatcher, found, deadline_s, states)
+            if changed is not None:
+                return self._strip_prefix(changed)
+        return None
 
     async def _conflicting_key(self) -> bytes | None:
         """Returns the changed key that made the commit fail with a conflict; None if unknown."""
@@ -501,12 +568,7 @@ class AsyncTransaction(TransactionWrites[V]):
         )
         result = decode_branch_result(encoded_result)
         if result.branch is Branch.ELSE:
-            raise _conflict_error(await self._conflicting_key())
+            raise changed_key_error(await self._conflicting_key())
         if result.branch is Branch.FAILED:
             key = self._strip_prefix(part.key_at(result.position))
             raise rejection_error(f"key {key!r}", decode_change_result(result.body))
-
-
-def _conflict_error(key: bytes | None) -> TransactionConflict:
-    what = "a key" if key is None else f"key {key!r}"
-    return TransactionConflict(f"{what} has changed since it was read; nothing was applied", key)

@@ -40,7 +40,13 @@ from kvstore.codec.steps import (
     encode_prepare,
     encode_resolve,
 )
-from kvstore.errors import KVStoreError, OutcomeUnknown, TransactionConflict, Unavailable
+from kvstore.errors import (
+    DeadlineExceeded,
+    KVStoreError,
+    OutcomeUnknown,
+    TransactionConflict,
+    Unavailable,
+)
 from kvstore.operations.operation import rejection_error, undecodable_error
 
 TIMEOUT_MS_MAX = INTENT_MS_MAX
@@ -162,7 +168,7 @@ class TwoPhaseCommit:
             try:
                 if isinstance(result, BaseException):
                     raise result
-                results[partition] = self._decode_result(partition, result)
+                results[partition] = self._decode_result(self._parts[partition], result)
             except OutcomeUnknown:
                 # A prepare applies nothing, and the primary will never be asked to commit.
                 raise not_applied_error(
@@ -190,7 +196,7 @@ class TwoPhaseCommit:
         )
         try:
             commits = self._send(OperationKind.COMMIT, self._primary, encode_commit(step))
-            decision = self._decode_result(self._primary, await commits)
+            decision = self._decode_result(self._parts[self._primary], await commits)
         except Exception as problem:
             if not decided.done():
                 decided.set_exception(problem)
@@ -224,9 +230,8 @@ class TwoPhaseCommit:
             kind, key, step, deadline_s, interval_s, receipts
         )
 
-    def _decode_result(self, partition: PartitionId, response: tuple[int, bytes]) -> StepResult:
-        """Decodes the result of a prepare or commit in `partition`, or raises its error."""
-        part = self._parts[partition]
+    def _decode_result(self, part: TxnPart, response: tuple[int, bytes]) -> StepResult:
+        """Decodes the result of a prepare or commit of `part`, or raises its error."""
         try:
             result = decode_step_result(response[1])
             if result.status is StepStatus.DONE:
@@ -258,27 +263,29 @@ class TwoPhaseCommit:
         partition, which holds the decision, is told to forget the transaction.
         """
         with contextlib.suppress(KVStoreError):  # on failure, the nodes take over
-            resolves: list[Awaitable[Any]] = []
-            interval_s = _RESOLVE_EVERY_S if len(self._cleanups) > _BATCH_RESOLVES_ABOVE else 0.0
             try:
-                for partition in self._maybe_prepared:
-                    number = results[partition].number if results else 0
-                    step = encode_resolve(Resolve(self._id, number, writes))
-                    resolves.append(
-                        self._send_cleanup(OperationKind.RESOLVE, partition, step, interval_s)
-                    )
-                for partition, (revision, _) in zip(
-                    self._maybe_prepared, await gather(*resolves), strict=True
-                ):
-                    self.last_revisions[partition] = revision
+                await self._send_resolves(results, writes)
             finally:
                 self.intents_released.set_result(None)
-            if index and resolves:
+            if index and self._maybe_prepared:
                 forget = encode_forget(self._id, index)
                 sent = self._send_cleanup(
                     OperationKind.FORGET, self._primary, forget, _FORGET_EVERY_S
                 )
                 sent.add_done_callback(_ignore_result)
+
+    async def _send_resolves(self, results: Mapping[PartitionId, StepResult], writes: int) -> None:
+        """Resolves the intents of all prepared partitions. Raises KVStoreError if one is left."""
+        resolves: list[Awaitable[Any]] = []
+        interval_s = _RESOLVE_EVERY_S if len(self._cleanups) > _BATCH_RESOLVES_ABOVE else 0.0
+        for partition in self._maybe_prepared:
+            number = results[partition].number if results else 0
+            step = encode_resolve(Resolve(self._id, number, writes))
+            resolves.append(self._send_cleanup(OperationKind.RESOLVE, partition, step, interval_s))
+        for partition, (revision, _) in zip(
+            self._maybe_prepared, await gather(*resolves), strict=True
+        ):
+            self.last_revisions[partition] = revision
 
 
 def require_two_phase_commit(dispatcher: Dispatcher) -> None:
@@ -295,6 +302,26 @@ def not_applied_error(dispatcher: Dispatcher, problem: str) -> KVStoreError:
     return closed_error() if dispatcher.closed else Unavailable(f"{problem}; nothing was applied")
 
 
+def too_slow_error() -> DeadlineExceeded:
+    """Returns the error for a transaction whose timeout has passed before its commit."""
+    return DeadlineExceeded(
+        "the transaction took longer than its timeout; nothing was applied. Give it a "
+        "larger `timeout_s`, or move slow work out of it"
+    )
+
+
+def changed_key_error(key: bytes | None) -> TransactionConflict:
+    """Returns the conflict for a key that has changed. `key` is None if it is not known."""
+    what = "a key" if key is None else f"key {key!r}"
+    return TransactionConflict(f"{what} has changed since it was read; nothing was applied", key)
+
+
+def changed_range_error(start: bytes) -> TransactionConflict:
+    """Returns the conflict for a range that has changed."""
+    message = f"the range that starts at {start!r} has changed since it was read"
+    return TransactionConflict(f"{message}; nothing was applied", None)
+
+
 def _ignore_result(done: Future[Any]) -> None:
     """Retrieves a future's exception, so that asyncio does not log it."""
     if not done.cancelled():
@@ -308,11 +335,10 @@ def _conflict_error(part: TxnPart, result: StepResult, prefix_bytes: int) -> Tra
         key = result.rest[prefix_bytes:]
         message = f"another transaction holds key {key!r}"
     elif result.status is StepStatus.CHANGED and result.number >= len(part.comparisons):
-        start = part.ranges[result.number - len(part.comparisons)].start[prefix_bytes:]
-        message = f"the range that starts at {start!r} has changed since it was read"
+        check = part.ranges[result.number - len(part.comparisons)]
+        return changed_range_error(check.start[prefix_bytes:])
     elif result.status is StepStatus.CHANGED:
-        key = part.comparisons[result.number].key[prefix_bytes:]
-        message = f"key {key!r} has changed since it was read"
+        return changed_key_error(part.comparisons[result.number].key[prefix_bytes:])
     elif result.status is StepStatus.FULL:
         message = f"the partition of key {part.key[prefix_bytes:]!r} has too many transactions open"
     else:

@@ -173,11 +173,11 @@ class RecoveryService:
         return replace(copy, intents=(*self._intents(state),), commits=(*self._commits(state),))
 
     def _intents(self, state: PartitionState) -> Iterator[TransactionPart]:
-        for name, intent in state.intents.items():
+        for intent in state.intents.transactions():
             key = next(iter((*intent.claims.written, *intent.claims.read)), b"")
             primary = self._partition(intent.step.primary)
             yield TransactionPart(
-                public_txn_name(name), primary, intent.index, _key_if_readable(key)
+                public_txn_name(intent.step.id), primary, intent.index, _key_if_readable(key)
             )
 
     def _commits(self, state: PartitionState) -> Iterator[TransactionPart]:

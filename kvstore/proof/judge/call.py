@@ -123,7 +123,7 @@ class MixedCall:
     accesses: list[KeyAccess] = field(default_factory=list)
     scope: AtomicScope = AtomicScope.CALL
     is_spread: bool = False
-    """Whether the call is a cross-partition transaction."""
+    """Whether the call is a transaction that may use two-phase commit."""
     is_session_read: bool = False
     staleness_s: float | None = None
     """For a stale read, the maximum age of the data that it accepts; otherwise None."""

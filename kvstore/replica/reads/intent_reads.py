@@ -13,6 +13,9 @@ That suffices for single keys. A scan must also show one point in time. A write 
 partition may have been caused by a transaction that committed after the scan checked its
 status. So any write invalidates the scan's checks, and the scan then pauses writes and checks
 again.
+
+The first remaining piece of a large transaction stands for all of them. Once the partition applies
+that piece, earlier checks no longer count, so no response has only some of the pieces.
 """
 
 from __future__ import annotations
@@ -65,7 +68,7 @@ class IntentReads:
         unknown = [
             intent
             for intent in blocking
-            if intent.index <= checks.index
+            if (intent.index <= checks.index or intent.step.piece > 1)
             and checks.uncommitted.get(intent.step.id) != intent.index
         ]
         checks.pending = len(unknown)
@@ -125,8 +128,9 @@ def blocking_intents(state: PartitionState, request: ReadRequest) -> list[Intent
     if request.scan is not None:
         blocking = intents.written_between(request.scan.start, request.scan.end)
     else:
-        found = {key: intent for key in request.keys if (intent := intents.writer(key)) is not None}
-        blocking = list({intent.step.id: intent for intent in found.values()}.values())
+        blocking = [intent for key in request.keys if (intent := intents.writer(key)) is not None]
+    txn_ids = dict.fromkeys([intent.step.id for intent in blocking])
+    blocking = [first for txn_id in txn_ids if (first := intents.first_of(txn_id)) is not None]
     min_index = request.min_index if isinstance(request, (SessionRead, StaleRead)) else None
     return (
         blocking

@@ -131,7 +131,7 @@ class AdminService:
             weight=view.weight,
             access_epoch=host.meta.access.epoch,
             open_transactions=sum(
-                len(replica.state.intents)
+                len(replica.state.intents.transactions())
                 for replica in host.replicas.values()
                 if replica.is_leader and replica.state is not None
             ),

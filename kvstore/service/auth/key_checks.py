@@ -12,10 +12,16 @@ from typing import Final, NamedTuple
 
 from kvstore.codec.byteslist import encode_positions
 from kvstore.codec.change import ACTIONS, decode_change
-from kvstore.codec.command import OPERATIONS, SIMPLE_KINDS, Command, RequiredPermission
+from kvstore.codec.command import (
+    OPERATIONS,
+    SIMPLE_KINDS,
+    Command,
+    OperationKind,
+    RequiredPermission,
+)
 from kvstore.codec.routing import ANCHOR_PREFIX
 from kvstore.codec.scan import Scan, ViewAction
-from kvstore.codec.steps import transaction_in
+from kvstore.codec.steps import INTENT_MS_MAX, Prepare, decode_prepare, transaction_in
 from kvstore.codec.transaction import PartitionTransaction
 from kvstore.security.access import Rights
 from kvstore.service.auth.caller_context import describe_range
@@ -106,6 +112,8 @@ def require_read_permission(query: Sequence[bytes] | Scan, rights: Rights) -> No
 
 def _check(kind: int, key: bytes, argument: bytes, rights: Rights) -> MissingPermission | None:
     """Returns the first permission that an operation needs and `rights` lack, or None."""
+    if kind == OperationKind.PREPARE:
+        return _check_prepare(decode_prepare(argument), rights)
     right = OPERATIONS[kind].right
     if (
         right is RequiredPermission.PARTS
@@ -167,6 +175,14 @@ def _check_cleanup(key: bytes, argument: bytes, rights: Rights) -> MissingPermis
     partition in which it has only read ranges.
     """
     return None if key.startswith(ANCHOR_PREFIX) else _check_end(key, argument, rights)
+
+
+def _check_prepare(step: Prepare, rights: Rights) -> MissingPermission | None:
+    """Checks the permissions for a prepare. Only a user who writes may lock keys for long."""
+    missing = _check_transaction(step.transaction, rights)
+    if missing is None and step.abort_after_ms > INTENT_MS_MAX:
+        return _check_write(step.primary, b"", rights)
+    return missing
 
 
 def _check_transaction(

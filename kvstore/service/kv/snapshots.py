@@ -14,7 +14,7 @@ from random import Random
 from kvstore.client import AsyncClient
 from kvstore.cluster.ids import GroupId, Index, group_of
 from kvstore.codec.limits import check_versioned_rules
-from kvstore.control.intent_resolver import IntentResolver
+from kvstore.control.intent_resolver import APPLYING_PIECES, IntentResolver
 from kvstore.errors import InvalidArgument, PermissionDenied, Unavailable
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.replica.reads.cluster_snapshots import PAUSE_S_MAX, LocalSnapshot
@@ -84,12 +84,15 @@ class SnapshotCalls:
         writes."""
         self._snapshots.require_capacity(user)
         results = await self._confirm_leaderships(groups, left_s)
-        me = self._view.me
+        me, problem, replicas = self._view.me, _first_problem(results), self._view.host.replicas
+        led = [replicas[group] for group in groups if group in replicas]
+        if not problem and not await self._resolver.wait_for_pieces(led):
+            problem = APPLYING_PIECES
         return pb.SnapshotResponse(
             leaders=[
                 me if each.status is SectionStatus.OK else each.leader or 0 for each in results
             ],
-            problem=_first_problem(results),
+            problem=problem,
             wait_ms=math.ceil(self._snapshots.cooldown_s(user) * 1000),
         )
 

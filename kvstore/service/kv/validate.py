@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterable
 from typing import Final
 
 from kvstore.cluster.ids import PartitionId
+from kvstore.cluster.levels import LARGE_TRANSACTIONS
 from kvstore.codec.byteslist import CodecError, decode_list
 from kvstore.codec.change import (
     ACTIONS,
@@ -28,7 +29,12 @@ from kvstore.codec.command import (
     OperationKind,
     decode_command,
 )
-from kvstore.codec.limits import SECTION_OPERATIONS_MAX, Limits, check_versioned_rules
+from kvstore.codec.limits import (
+    SECTION_OPERATIONS_MAX,
+    Limits,
+    check_large_transactions,
+    check_versioned_rules,
+)
 from kvstore.codec.routing import partition_for
 from kvstore.codec.scan import Scan, decode_scan
 from kvstore.codec.steps import (
@@ -154,16 +160,20 @@ def _check_step(
         prepare = decode_prepare(argument)
         transaction = prepare.transaction
         limits.check_key(prepare.primary)
-        if partition_for(prepare.primary, partitions) == partition:
+        if prepare.piece:
+            check_large_transactions(limits.level)
+        elif partition_for(prepare.primary, partitions) == partition:
             raise InvalidArgument(
                 "the primary partition of a transaction decides, and does not prepare"
             )
     elif kind == OperationKind.COMMIT:
         commit = decode_commit(argument)
         transaction = commit.transaction
-        if len(commit.keys) >= partitions:
+        # The commit of a large transaction names the primary partition, too.
+        named_max = partitions if limits.level >= LARGE_TRANSACTIONS else partitions - 1
+        if len(commit.keys) > named_max:
             raise InvalidArgument(
-                f"a commit names {len(commit.keys)} other partitions; the limit is {partitions - 1}"
+                f"a commit names {len(commit.keys)} prepared partitions; the limit is {named_max}"
             )
         for key in commit.keys:
             limits.check_key(key)

@@ -13,6 +13,8 @@ from kvstore.cluster.ids import Index
 from kvstore.codec.command import OperationKind
 from kvstore.codec.steps import (
     WRITES_MAX,
+    Prepare,
+    Resolve,
     StepResult,
     StepStatus,
     TxnStatus,
@@ -107,20 +109,18 @@ class TwoPhaseApplier:
         A retry gets the same result.
         """
         step = decode_prepare(argument)
-        intent, mode = self._intents.get(step.id), RunMode.PREPARE
+        name = step.intent_name
+        intent, mode = self._intents.get(name), RunMode.PREPARE
         if intent is None:
             claims = claims_of(step.transaction)
-            refusal = self._conflict(claims) or self._check_ranges(step.transaction)
+            refusal = self._refusal_to_lock(step, claims, index)
             if refusal is not None:
                 return refusal
-            ranges = len(self._intents.ranges) + len(claims.ranges)
-            if len(self._intents) >= INTENTS_MAX or ranges > LOCKED_RANGES_MAX:
-                return StepResult(StepStatus.FULL)
             intent = Intent(index, clock_ms, step, claims)
         elif rules and step.transaction != intent.step.transaction:
             # No client sends this. A few bytes would run a large part again.
             return StepResult(StepStatus.ABORTED)
-        elif rules:
+        elif rules or step.piece:
             mode = RunMode.REPEAT
         else:
             # Release 0.2.0 checks the transaction again, and loses the intent if that fails.
@@ -128,8 +128,36 @@ class TwoPhaseApplier:
         result = self._attempt(intent.step.transaction, mode, intent.clock_ms)
         if result.status is not StepStatus.DONE:
             return result
-        self._intents.set(step.id, intent)
+        self._intents.set(name, intent)
         return StepResult(StepStatus.DONE, intent.index, result.writes, step.id, result.rest)
+
+    def _refusal_to_lock(self, step: Prepare, claims: KeyClaims, index: Index) -> StepResult | None:
+        """Returns why the new prepare `step` may not lock its `claims`, or None if it may."""
+        if not self._is_next(step, index):
+            return StepResult(StepStatus.ABORTED)
+        refusal = self._conflict(claims, step.id) or self._check_ranges(step.transaction)
+        if refusal is not None:
+            return refusal
+        ranges = len(self._intents.ranges) + len(claims.ranges)
+        if len(self._intents) >= INTENTS_MAX or ranges > LOCKED_RANGES_MAX:
+            return StepResult(StepStatus.FULL)
+        if step.piece and not self._intents.has_room_for_piece(step):
+            return StepResult(StepStatus.FULL)
+        return None
+
+    def _is_next(self, step: Prepare, index: Index) -> bool:
+        """Returns whether the new prepare `step`, in the entry at `index`, continues what this
+        partition holds of its transaction.
+
+        Pieces come in order, each in a later entry, so that a log index names one piece. A late
+        copy of a piece, and a piece that follows an abort, are refused unless they are the first.
+        """
+        pieces = self._intents.pieces_of(step.id)
+        if not pieces:
+            return step.piece <= 1 and self._intents.get(step.id) is None
+        last = pieces[-1]
+        is_same = step.primary == last.step.primary
+        return is_same and step.piece == last.step.piece + 1 and index > last.index
 
     def _commit(self, argument: bytes, index: Index, clock_ms: int) -> StepResult:
         """Commits the transaction in its primary partition, and applies the local part."""
@@ -166,13 +194,28 @@ class TwoPhaseApplier:
         the writes are discarded.
         """
         step = decode_resolve(argument)
-        intent = self._intents.get(step.id)
+        intent = self._intents.first_of(step.id)
         if intent is None:
             return StepResult(StepStatus.DONE)
+        if intent.step.piece:
+            return self._resolve_piece(step, intent)
         self._intents.set(step.id, None)
         # A transaction that changes no key may still raise a fence.
         if not (step.writes or rules) or intent.index != step.intent:
             return StepResult(StepStatus.DONE)
+        return self._apply_prepared(step, intent)
+
+    def _resolve_piece(self, step: Resolve, first: Intent) -> StepResult:
+        """Applies the `first` remaining piece of a large transaction if `step` names that piece,
+        or discards all pieces if `step` names none."""
+        if not step.intent:
+            self._intents.discard_pieces(step.id)
+        elif step.intent == first.index:
+            self._intents.set(first.step.intent_name, None)
+            return self._apply_prepared(step, first)
+        return StepResult(StepStatus.HELD if step.intent > first.index else StepStatus.DONE)
+
+    def _apply_prepared(self, step: Resolve, intent: Intent) -> StepResult:
         first = len(self._journal)
         result = self._attempt(intent.step.transaction, RunMode.RESOLVE, intent.clock_ms)
         if result.status is not StepStatus.DONE:
@@ -197,6 +240,6 @@ class TwoPhaseApplier:
             status, txn_status.index, txn_status.writes, txn_id, encode_txn_status(txn_status)
         )
 
-    def _conflict(self, claims: KeyClaims) -> StepResult | None:
-        key = self._intents.find_conflict(claims)
+    def _conflict(self, claims: KeyClaims, own_id: bytes = b"") -> StepResult | None:
+        key = self._intents.find_conflict(claims, own_id)
         return None if key is None else StepResult(StepStatus.HELD, rest=key)

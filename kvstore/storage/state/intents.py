@@ -7,6 +7,7 @@ also locks the key ranges that the transaction has read, including keys that do 
 
 ```
 intents  keyspace prefix | 16 bytes id     u64 index | u64 clock ms | argument of the prepare
+         keyspace prefix | id | u16 number the same for a piece; the number is big-endian
 statuses keyspace prefix | 16 bytes id     codec/steps.py
          keyspace prefix | floor           also a status: its index is the floor
 ```
@@ -29,6 +30,9 @@ from kvstore.codec.byteslist import CodecError
 from kvstore.codec.change import decode_change
 from kvstore.codec.command import CLIENT_KINDS, Command, OperationKind
 from kvstore.codec.steps import (
+    LARGE_BYTES_MAX,
+    LARGE_KEYS_MAX,
+    PIECES_MAX,
     Prepare,
     TxnStatus,
     TxnStatusKind,
@@ -42,7 +46,13 @@ from kvstore.codec.steps import (
 from kvstore.codec.transaction import KEYS_END, Operations, PartitionTransaction, RangeCheck
 from kvstore.storage.engine.engine import Engine
 from kvstore.storage.engine.keys import Keyspace
-from kvstore.storage.state.locked_ranges import LockedKeys, LockedRanges, first_key_in_ranges
+from kvstore.storage.state.locked_ranges import (
+    LockedKeys,
+    LockedRanges,
+    first_key_in_ranges,
+    with_keys,
+    without_keys,
+)
 from kvstore.storage.state.staged_table import StagedTable
 
 INTENTS_MAX = 4096
@@ -52,6 +62,14 @@ LOCKED_RANGES_MAX = 1 << 14
 TXN_STATUSES_MAX = 1 << 16
 """The limit on transaction statuses that one partition stores. At the limit, old aborts are
 evicted. If there is no abort to evict, the partition decides no more transactions."""
+LARGE_TRANSACTIONS_MAX: Final = 64
+"""The limit on large transactions that hold keys in one partition."""
+PIECES_KEYS_MAX: Final = 2 * LARGE_KEYS_MAX
+"""The limit on the comparisons and operations in one transaction's pieces in one partition."""
+PIECES_BYTES_MAX: Final = LARGE_BYTES_MAX + (4 << 20)
+"""The limit on the size of these pieces, each of which repeats a key of the primary partition."""
+_SHARES: Final = 2
+"""A partition has room for this many transactions of the maximum size."""
 _FLOOR: Final = b"floor"
 _INTENT: Final = Struct("<QQ")
 
@@ -99,6 +117,49 @@ class Intent:
         self.clock_ms = clock_ms
         self.step = step
         self.claims = claims
+
+
+class Pieces:
+    """The pieces of one large transaction that a partition holds."""
+
+    def __init__(self) -> None:
+        self.intents: list[Intent] = []
+        """The pieces, in order."""
+        self.written: list[bytes] = []
+        """The keys that the pieces write, in order."""
+        self.keys = 0
+        self.size = 0
+
+    def add(self, intent: Intent) -> None:
+        """Adds a piece."""
+        insort(self.intents, intent, key=_piece_number)
+        self.written = with_keys(self.written, intent.claims.written)
+        self.keys += _keys_in(intent.step)
+        self.size += _size_of(intent.step)
+
+    def remove(self, intent: Intent) -> None:
+        """Removes a piece that was added."""
+        del self.intents[bisect_left(self.intents, intent.step.piece, key=_piece_number)]
+        self.written = without_keys(self.written, intent.claims.written)
+        self.keys -= _keys_in(intent.step)
+        self.size -= _size_of(intent.step)
+
+
+def _piece_number(intent: Intent) -> int:
+    return intent.step.piece
+
+
+def _keys_in(step: Prepare) -> int:
+    return len(step.transaction.comparisons) + len(step.transaction.then.kinds)
+
+
+def _size_of(step: Prepare) -> int:
+    """Returns the bytes of the keys, values and range bounds in `step`."""
+    transaction = step.transaction
+    size = sum(map(len, transaction.then.keys)) + sum(map(len, transaction.then.arguments))
+    size += sum([len(each.key) + len(each.operand) for each in transaction.comparisons])
+    size += sum([len(each.start) + len(each.optional_end or b"") for each in transaction.ranges])
+    return size + len(step.primary)
 
 
 def must_refuse_for_intent(intents: Intents, command: Command) -> bool:
@@ -191,7 +252,9 @@ class Intents(StagedTable[Intent]):
     def __init__(self, engine: Engine, group: GroupId, generation: int) -> None:
         self._writers: dict[bytes, Intent] = {}
         self._written: list[bytes] = []
-        """The keys of `_writers`, in order."""
+        """The keys of `_writers` in order, except those of large transactions."""
+        self._large: dict[bytes, Pieces] = {}
+        """The large transactions, by id."""
         self.ranges = LockedRanges()
         self._readers: dict[bytes, dict[bytes, Intent]] = {}
         self._fenced: dict[bytes, dict[bytes, list[int]]] = {}
@@ -203,6 +266,43 @@ class Intents(StagedTable[Intent]):
         if key in self._writers or key in self._readers:
             return True
         return isinstance(key, bytes) and key in self.ranges
+
+    def pieces_of(self, txn_id: bytes) -> Sequence[Intent]:
+        """Returns the pieces of a large transaction that are not resolved yet, in order."""
+        pieces = self._large.get(txn_id)
+        return () if pieces is None else pieces.intents
+
+    def first_of(self, txn_id: bytes) -> Intent | None:
+        """Returns the intent of a transaction, or its first piece that is not resolved yet."""
+        pieces = self._large.get(txn_id)
+        return self.get(txn_id) if pieces is None else pieces.intents[0]
+
+    def transactions(self) -> list[Intent]:
+        """Returns the `first_of` each prepared transaction."""
+        whole = [intent for intent in self._rows.values() if not intent.step.piece]
+        return whole + [pieces.intents[0] for pieces in self._large.values()]
+
+    def has_room_for_piece(self, step: Prepare) -> bool:
+        """Returns whether the piece `step` is within the limits on its transaction, and on all
+        large transactions together."""
+        own = self._large.get(step.id)
+        keys, size, everyone = _keys_in(step), _size_of(step), list(self._large.values())
+        if own is None:
+            if len(everyone) >= LARGE_TRANSACTIONS_MAX:
+                return False
+        elif own.keys + keys > PIECES_KEYS_MAX or own.size + size > PIECES_BYTES_MAX:
+            return False
+        return (
+            sum([len(each.intents) for each in everyone]) < _SHARES * PIECES_MAX
+            and sum([each.keys for each in everyone]) + keys <= _SHARES * PIECES_KEYS_MAX
+            and sum([each.size for each in everyone]) + size <= _SHARES * PIECES_BYTES_MAX
+        )
+
+    def discard_pieces(self, txn_id: bytes) -> None:
+        """Removes all pieces of a large transaction."""
+        pieces = self._large.pop(txn_id)  # first, so that no piece is removed from it alone
+        for intent in pieces.intents:
+            self.set(intent.step.intent_name, None)
 
     def locked_keys(self) -> LockedKeys:
         """Returns all keys that prepared transactions have locked now."""
@@ -232,7 +332,7 @@ class Intents(StagedTable[Intent]):
     @property
     def oldest_writer_index(self) -> int:
         """The log index of the oldest prepared transaction that writes; 0 if there is none."""
-        return min([intent.index for intent in self._writers.values()], default=0)
+        return min([each.index for each in self._rows.values() if each.claims.written], default=0)
 
     def is_fenced(self, lock: bytes, token: int) -> bool:
         """Returns whether a prepared transaction will write under an older fencing token.
@@ -253,12 +353,12 @@ class Intents(StagedTable[Intent]):
             other != token for tokens in self._fenced.get(lock, {}).values() for other in tokens
         )
 
-    def find_conflict(self, claims: KeyClaims) -> bytes | None:
+    def find_conflict(self, claims: KeyClaims, own_id: bytes = b"") -> bytes | None:
         """Returns the first key or lock in `claims` that conflicts with a prepared transaction, if
         any.
 
         The conflicting transaction is not returned, because replicas could name different ones if
-        several share the key.
+        several share the key. A range may cover the writes of the large transaction `own_id`.
         """
         for key in claims.written:
             if key in self:
@@ -269,44 +369,67 @@ class Intents(StagedTable[Intent]):
         for lock, token in claims.fences:
             if self.is_fenced(lock, token):
                 return lock
-        return self.written_in(claims.ranges)
+        return self.written_in(claims.ranges, own_id)
 
-    def written_in(self, ranges: Sequence[RangeCheck]) -> bytes | None:
-        """Returns the first key in `ranges` that a prepared transaction will write, if any."""
-        return first_key_in_ranges(self._written, ranges)
+    def written_in(self, ranges: Sequence[RangeCheck], own_id: bytes = b"") -> bytes | None:
+        """Returns a key in `ranges` that a prepared transaction will write, if any. Ignores the
+        large transaction `own_id`."""
+        key = first_key_in_ranges(self._written, ranges)
+        if ranges:
+            for txn_id in sorted(self._large):  # all replicas must name the same key
+                if key is None and txn_id != own_id:
+                    key = first_key_in_ranges(self._large[txn_id].written, ranges)
+        return key
 
     def written_between(self, start: bytes, end: bytes | None) -> list[Intent]:
         """Returns the prepared transactions that write keys in start ≤ key < end.
 
-        None is unbounded.
+        None is unbounded. Of a large transaction, the list has all pieces.
         """
-        written = self._written
-        first, last = (
-            bisect_left(written, start),
-            bisect_left(written, KEYS_END if end is None else end),
-        )
-        intents = [self._writers[key] for key in written[first:last]]
-        return list({intent.step.id: intent for intent in intents}.values())
+        written, bound = self._written, KEYS_END if end is None else end
+        first, last = bisect_left(written, start), bisect_left(written, bound)
+        writers = [self._writers[key] for key in written[first:last]]
+        intents = list({intent.step.id: intent for intent in writers}.values())
+        for pieces in self._large.values():
+            if bisect_left(pieces.written, start) < bisect_left(pieces.written, bound):
+                intents += pieces.intents
+        return intents
 
     def _put(self, name: bytes, value: Intent | None) -> None:
         before = self._rows.get(name)
         super()._put(name, value)
         if before is not None:
             self._release_locks(name, before.claims)
+            self._remove_from_order(before)
         if value is not None:
+            self._add_to_order(value)
             for key in value.claims.written:
                 self._writers[key] = value
-                insort(self._written, key)
             self.ranges.add(value.claims.ranges)
             for key in value.claims.read:
                 self._readers.setdefault(key, {})[name] = value
             for lock, token in value.claims.fences:
                 self._fenced.setdefault(lock, {}).setdefault(name, []).append(token)
 
+    def _add_to_order(self, intent: Intent) -> None:
+        if intent.step.piece:
+            self._large.setdefault(intent.step.id, Pieces()).add(intent)
+        else:
+            for key in intent.claims.written:
+                insort(self._written, key)
+
+    def _remove_from_order(self, intent: Intent) -> None:
+        if not intent.step.piece:
+            for key in intent.claims.written:
+                del self._written[bisect_left(self._written, key)]
+        elif (pieces := self._large.get(intent.step.id)) is not None:
+            pieces.remove(intent)
+            if not pieces.intents:
+                del self._large[intent.step.id]
+
     def _release_locks(self, name: bytes, claims: KeyClaims) -> None:
         for key in claims.written:
             del self._writers[key]
-            del self._written[bisect_left(self._written, key)]
         self.ranges.remove(claims.ranges)
         _drop(self._readers, claims.read, name)
         _drop(self._fenced, [lock for lock, _token in claims.fences], name)

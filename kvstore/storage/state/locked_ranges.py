@@ -62,3 +62,29 @@ def first_key_in_ranges(keys: list[bytes], ranges: Sequence[RangeCheck]) -> byte
         if at < len(keys) and keys[at] < each.end:
             return keys[at]
     return None
+
+
+def with_keys(keys: list[bytes], more: Sequence[bytes]) -> list[bytes]:
+    """Returns the sorted `keys` together with `more`.
+
+    This copies `keys` once, whereas inserting the keys one by one would move it for each.
+    """
+    merged: list[bytes] = []
+    start = 0
+    for key in sorted(more):
+        end = bisect_left(keys, key, start)
+        merged += keys[start:end]
+        merged.append(key)
+        start = end
+    return merged + keys[start:]
+
+
+def without_keys(keys: list[bytes], gone: Sequence[bytes]) -> list[bytes]:
+    """Returns the sorted `keys` without `gone`, all of which are among them."""
+    rest: list[bytes] = []
+    start = 0
+    for key in sorted(gone):
+        end = bisect_left(keys, key, start)
+        rest += keys[start:end]
+        start = end + 1
+    return rest + keys[start:]

@@ -155,12 +155,12 @@ class PartitionState:
         """Returns the encoded status (codec/steps.py) of each transaction; None if unknown."""
         txn_statuses: list[TxnStatus | None] = []
         for name in txn_ids:
-            intent = self.intents.get(name)
-            txn_statuses.append(
-                self.txn_statuses.get(name)
-                if intent is None
-                else TxnStatus(TxnStatusKind.HELD, intent.index)
-            )
+            intent, decided = self.intents.first_of(name), self.txn_statuses.get(name)
+            # The primary partition of a large transaction has both pieces and the outcome.
+            if intent is None or (intent.step.piece and decided is not None):
+                txn_statuses.append(decided)
+            else:
+                txn_statuses.append(TxnStatus(TxnStatusKind.HELD, intent.index))
         return [
             None if txn_status is None else encode_txn_status(txn_status)
             for txn_status in txn_statuses

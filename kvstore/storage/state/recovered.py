@@ -35,8 +35,8 @@ def fast_forward_partition(
     """
     batch = state.engine.new_batch()
     batch.delete_range(state.history.prefix, state.history.end)
-    for name, _intent in list(state.intents.items()):
-        if public_txn_name(name) not in committed:
+    for name, intent in list(state.intents.items()):
+        if public_txn_name(intent.step.id) not in committed:
             state.intents.set(name, None)
     state.txn_statuses.set_floor(index)
     state.write_tables(batch)

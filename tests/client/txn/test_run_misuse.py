@@ -334,7 +334,8 @@ def reads_and_a_write(count: int) -> Any:
 async def test_a_transaction_beyond_a_limit_sends_no_write(
     kv: AsyncClient, cluster: FakeCluster, function: Any, words: str
 ) -> None:
-    with pytest.raises(InvalidArgument, match=words):
+    """The fake cluster is below the feature level of large transactions."""
+    with pytest.raises(InvalidArgument, match=words + ".*finish the upgrade"):
         await kv.run(function)
     assert not any(node.sections(kv_pb2.SECTION_KIND_WRITE) for node in cluster.nodes.values())
 

@@ -145,7 +145,7 @@ async def test_a_scan_with_a_limit_conflicts_only_up_to_its_last_key(
 
 
 async def test_scans_agree_with_a_dict(table: Table, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(range_reads, "_PAGE_KEYS_MAX", 3)
+    monkeypatch.setattr(range_reads, "PAGE_KEYS_MAX", 3)
     random, names = Random(1), [b"%02d" % number for number in range(40)]
     model = {table.x: b"10", table.y: b"20"} | dict.fromkeys(random.sample(names, 25), b"1")
     await table.kv.put_many(model)
@@ -203,11 +203,11 @@ def test_the_blocking_client_applies_its_codec_to_ranges_in_transactions(
         assert list(kv.scan_keys()) == [b"a/2", b"b/1"]
 
 
-def test_a_transactions_ranges_may_hold_at_most_10000_keys(cluster: LocalCluster) -> None:
+def test_a_transactions_ranges_may_hold_more_keys_than_a_log_entry_checks(cluster: LocalCluster) -> None:
     with Client(cluster.endpoints, timeout_s=60) as client:
         kv = client.prefixed("ranges/{limit}")
         kv.put_many({b"%05d" % number: b"" for number in range(10_001)})
         assert kv.run(lambda txn: txn.count(start="00001")) == 10_000
-        with pytest.raises(InvalidArgument, match=r"10001 keys in the ranges .* limit is 10000"):
-            kv.run(lambda txn: txn.count())
-        kv.delete_range(start="")
+        assert kv.run(lambda txn: txn.count()) == 10_001
+        kv.run(lambda txn: txn.delete_range(start=""))
+        assert kv.count() == 0

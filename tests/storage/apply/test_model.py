@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 from random import Random
 
+import pytest
 from hypothesis import Phase, given, settings
 from hypothesis import strategies as st
 
@@ -25,7 +26,7 @@ from kvstore.codec.command import (
 from kvstore.codec.read_only import encode_read_only_refusal
 from kvstore.codec.record import decode_record
 from kvstore.codec.results import CommandOutcome, decode_results
-from kvstore.codec.steps import StepStatus, decode_step_result, keys_of
+from kvstore.codec.steps import ID_BYTES, StepStatus, decode_step_result, keys_of
 from kvstore.codec.watch.history import RetentionCommand, encode_retention
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
 from kvstore.storage.state.partition_state import PartitionState
@@ -109,7 +110,8 @@ class ReplicaWithModel:
         else:
             assert extra[0] == status, operation
         if isinstance(operation, model.Prepare) and status is StepStatus.DONE:
-            intent, result = self.model.intents[operation.name], decode_step_result(extra)
+            intent = self.model.intents[model.intent_name(operation.name, operation.piece)]
+            result = decode_step_result(extra)
             writes = sum(key is not None for key, *_ in intent.promised)
             assert (result.number, result.writes) == (intent.number, writes)
 
@@ -154,7 +156,7 @@ def played(seed, features, marked_from):
         twins.model.rules = RULES if place >= marked_from else 0
         twins.next_entry()
     for name, intent in list(twins.model.intents.items()):
-        twins.command([model.Resolve(name, intent.number, 1)])
+        twins.command([model.Resolve(name[:ID_BYTES], intent.number, 1)])
     return twins
 
 
@@ -165,6 +167,16 @@ def played(seed, features, marked_from):
     marked_from=st.sampled_from([0, ENTRIES // 2, ENTRIES]),
 )
 def test_a_replica_matches_the_model(seed, features, marked_from):
+    check_log(seed, features, marked_from)
+
+
+@pytest.mark.parametrize("features", [{"ranges"}, {"counters", "TTLs", "fences"}, set(FEATURES)])
+def test_the_pieces_of_large_transactions_match_the_model(features):
+    for seed in range(EXAMPLES // 8):
+        check_log(seed, {"pieces", "transactions", *features}, 0)
+
+
+def check_log(seed, features, marked_from):
     twins = played(seed, features, marked_from)
     if not marked_from:
         for lock in set(LOCKS):

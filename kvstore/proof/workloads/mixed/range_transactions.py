@@ -15,7 +15,7 @@ from kvstore.proof.judge.call import AccessAction, Feature, KeyAccess, MixedCall
 from kvstore.proof.judge.finding import Violation
 from kvstore.proof.workloads.mixed import reads
 from kvstore.proof.workloads.mixed.actor import Actor
-from kvstore.proof.workloads.mixed.transactions import run_once, run_with_retries
+from kvstore.proof.workloads.mixed.transactions import has_small_pieces, run_once, run_with_retries
 from kvstore.proof.workloads.mixed.writes import (
     draw_action,
     draw_fence,
@@ -92,6 +92,7 @@ async def _run_steps(actor: Actor, steps: list[_Step], *, is_fenced: bool) -> No
         isinstance(each, _DeleteRange) for each in steps
     )
     call.is_spread = shared.spans_partitions(keys) or (is_wide and shared.partitions > 1)
+    call.is_spread |= has_small_pieces()
     call.features = (Feature.RANGE_TRANSACTION, *features_of(call.accesses))
     if is_fenced and call.accesses:
         actor.with_fence(call, await draw_fence(actor))

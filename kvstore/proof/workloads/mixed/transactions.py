@@ -6,8 +6,10 @@ from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Final
 
+from kvstore.client.txn import pieces
 from kvstore.client.txn.transaction import AsyncTransaction
 from kvstore.codec.record import Record
+from kvstore.codec.transaction import OPERATIONS_MAX
 from kvstore.errors import ConditionFailed, InvalidArgument, NotANumber, TransactionConflict
 from kvstore.operations import Compare, Get
 from kvstore.proof.judge.call import AccessAction, Feature, KeyAccess, MixedCall, RefusalReason
@@ -68,6 +70,7 @@ async def run_accesses(actor: Actor, feature: Feature, accesses: list[KeyAccess]
         features.append(feature)
     if feature is Feature.FENCED_TRANSACTION:
         actor.with_fence(call, await draw_fence(actor))
+    call.is_spread |= has_small_pieces()
     call.features = (*features, *features_of(accesses))
     retrying, once = (
         partial(each, body=partial(_run_attempt, call)) for each in (run_with_retries, run_once)
@@ -77,6 +80,14 @@ async def run_accesses(actor: Actor, feature: Feature, accesses: list[KeyAccess]
         forms += [retrying, _run_compare_and_do]
     with actor.recording(call):
         await actor.random.choice(forms)(actor, call)
+
+
+def has_small_pieces() -> bool:
+    """Returns whether the simulation has made pieces so small that any transaction may be large.
+
+    A large transaction uses two-phase commit even within one partition.
+    """
+    return pieces.PIECE_KEYS < OPERATIONS_MAX
 
 
 def _draw_keys(actor: Actor, feature: Feature) -> list[bytes]:

@@ -1,0 +1,228 @@
+"""Two-phase commit of a large transaction, which is prepared in pieces (docs/transactions.md).
+
+Every partition prepares its pieces in order, the primary too. The commit holds only the decision.
+Then every partition applies its pieces in order. Few pieces are in flight at a time, so that other
+callers' writes do not queue up behind them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from typing import Any, Final
+
+from kvstore.client.dispatch.core import ClientCore
+from kvstore.client.dispatch.dispatcher import Dispatcher
+from kvstore.client.dispatch.outcomes import gather_outcomes
+from kvstore.client.txn import two_phase
+from kvstore.client.txn.pacing import TxnDeadline, allowance_s
+from kvstore.client.txn.parts import TxnPart, TxnParts, anchor_of
+from kvstore.client.txn.pieces import TxnSize, split
+from kvstore.client.txn.resolve import TxnStatusReads
+from kvstore.client.txn.two_phase import TwoPhaseCommit, not_applied_error, too_slow_error
+from kvstore.cluster.ids import PartitionId
+from kvstore.codec.command import OperationKind
+from kvstore.codec.steps import (
+    PIECE_MS_MAX,
+    Prepare,
+    Resolve,
+    StepResult,
+    StepStatus,
+    encode_abort,
+    encode_prepare,
+    encode_resolve,
+)
+from kvstore.errors import DeadlineExceeded, KVStoreError, OutcomeUnknown
+from kvstore.operations.operation import operation_bytes_max
+
+COMMITS_MAX: Final = 2
+"""The number of large transactions that one client commits at a time."""
+_PIECES_IN_FLIGHT: Final = 2
+_RETRY_DELAYS_S: Final = (0.01, 0.03, 0.1, 0.2, 0.3)
+"""The delays before a piece that has met another transaction is sent again. Most transactions end
+within milliseconds, and giving up would waste all earlier pieces."""
+_RETRIED: Final = (bytes((StepStatus.HELD,)), bytes((StepStatus.FULL,)))
+_NAMING_KEY_BYTES_MAX: Final = 256
+"""The commit names each partition by a key. A longer one is replaced, to keep the entry small."""
+_STEP_FRAMING_BYTES: Final = 64
+
+
+class _CommitSlots(asyncio.Semaphore):
+    """Limits one client's concurrent large commits, which would all time out together."""
+
+    async def close(self) -> None:
+        """Does nothing: commits end when their requests fail."""
+
+
+class LargeCommit(TwoPhaseCommit):
+    """One attempt to commit a large transaction, which must have a write."""
+
+    def __init__(
+        self,
+        core: ClientCore,
+        dispatcher: Dispatcher,
+        parts: TxnParts,
+        deadline: TxnDeadline,
+        prefix_bytes: int,
+    ) -> None:
+        # Nodes grant a long timeout only to a user who may write the primary's key.
+        primary = max(partition for partition, part in parts.items() if part.keys)
+        named = {
+            partition: TxnPart(
+                anchor=part.key
+                if partition == primary or len(part.key) <= _NAMING_KEY_BYTES_MAX
+                else anchor_of(partition, dispatcher.partitions)
+            )
+            for partition, part in parts.items()
+        }
+        super().__init__(
+            dispatcher, core.random, named, deadline.end_s, core.txn_cleanups, prefix_bytes
+        )
+        self._primary, self._others = primary, sorted(parts)
+        self._core = core
+        self._whole_parts = parts
+        self._deadline = deadline
+        self._pieces: dict[PartitionId, list[TxnPart]] = {}
+        self._indexes: dict[PartitionId, list[int]] = {partition: [] for partition in parts}
+        """The log index of each prepared piece."""
+        self._abort_at_s = 0.0
+        self._unanswered = 0
+        """The number of pieces that were sent, and whose outcome is not known."""
+        self._has_failed = False
+
+    async def run(self, size: TxnSize, *, in_order: bool) -> None:
+        """Commits the transaction of `size`, after `split`, and waits until its keys are unlocked.
+
+        Raises the errors of `commit`.
+        """
+        slots = self._core.shared(_CommitSlots, COMMITS_MAX)
+        try:
+            await self._wait_for_turn(slots)
+        except BaseException:
+            self.intents_released.set_result(None)
+            raise
+        self.intents_released.add_done_callback(lambda _: slots.release())
+        hold_s = two_phase.TIMEOUT_MS_MAX / 1000 + allowance_s(size.keys, size.bytes)
+        self._abort_at_s = self._dispatcher.loop.time() + min(hold_s, PIECE_MS_MAX / 1000)
+        try:
+            await self.commit(in_order=in_order)
+        except KVStoreError:
+            await self.wait_until_resolved()  # or the next attempt would meet these pieces
+            raise
+        await self.wait_until_resolved()
+
+    async def _wait_for_turn(self, slots: _CommitSlots) -> None:
+        """Takes one of the client's `slots`. Also reads from the primary partition, which gives the
+        commit a recent ticket: an old one would be refused after all pieces."""
+        dispatcher = self._dispatcher
+        try:
+            async with asyncio.timeout_at(self._deadline.end_s):
+                await slots.acquire()
+        except TimeoutError:
+            raise DeadlineExceeded(
+                f"the client commits {COMMITS_MAX} large transactions at a time, and this one did "
+                "not get its turn before the timeout; nothing was applied"
+            ) from None
+        try:
+            dispatcher._check_open()
+            deadline_s = self._deadline.of_request(dispatcher.loop)
+            await dispatcher.query(TxnStatusReads, self._primary, self._id, deadline_s)
+        except BaseException:
+            slots.release()
+            raise
+
+    async def split(self) -> None:
+        """Splits the transaction into pieces. Raises InvalidArgument if one key has too much."""
+        bytes_max = operation_bytes_max(self._dispatcher.routing.limits) - _STEP_FRAMING_BYTES
+        bytes_max -= len(self._parts[self._primary].key)
+        for partition, part in self._whole_parts.items():
+            room = bytes_max - len(self._parts[partition].key)
+            self._pieces[partition] = await split(part, room, self._prefix_bytes)
+
+    async def _prepare(self, partitions: Sequence[PartitionId]) -> dict[PartitionId, StepResult]:
+        """Prepares all pieces of `partitions`. The result of each partition has the index of its
+        last piece, and the number of all its writes."""
+        results: dict[PartitionId, StepResult] = {}
+
+        async def prepare_pieces(partition: PartitionId) -> None:
+            indexes, writes = self._indexes[partition], 0
+            for number, piece in enumerate(self._pieces[partition], 1):
+                if self._has_failed:
+                    return
+                if number == 1:
+                    self._maybe_prepared.append(partition)
+                result = await self._prepare_piece(partition, number, piece)
+                indexes.append(result.number)
+                writes += result.writes
+            results[partition] = StepResult(StepStatus.DONE, indexes[-1], writes)
+
+        await self._for_each(partitions, prepare_pieces)
+        return results
+
+    async def _prepare_piece(
+        self, partition: PartitionId, number: int, piece: TxnPart
+    ) -> StepResult:
+        primary, delays_s = self._parts[self._primary].key, iter(_RETRY_DELAYS_S)
+        while True:
+            now_s = self._dispatcher.loop.time()
+            if now_s > self._deadline.end_s:
+                raise too_slow_error()
+            left_s = min(self._abort_at_s, self._deadline.end_s) - now_s
+            step = Prepare(self._id, max(1, int(left_s * 1000)), primary, piece.transaction, number)
+            self._unanswered += 1
+            try:
+                response = await self._send(OperationKind.PREPARE, partition, encode_prepare(step))
+            except OutcomeUnknown:
+                problem = f"partition {partition} did not prepare in time"
+                raise not_applied_error(self._dispatcher, problem) from None
+            self._unanswered -= 1
+            delay_s = next(delays_s, left_s)
+            if response[1][:1] not in _RETRIED or 2 * delay_s >= left_s or self._has_failed:
+                return self._decode_result(piece, response)
+            await asyncio.sleep(delay_s * self._core.random.uniform(0.5, 1.5))
+
+    def _send(
+        self, kind: OperationKind, partition: PartitionId, step: bytes
+    ) -> asyncio.Future[Any]:
+        self._dispatcher._check_open()
+        deadline_s = self._deadline.of_request(self._dispatcher.loop)
+        return self._dispatcher.write(kind, self._parts[partition].key, step, deadline_s)
+
+    async def _send_resolves(self, results: Mapping[PartitionId, StepResult], writes: int) -> None:
+        if not results:
+            await self._discard()
+            return
+
+        async def resolve_pieces(partition: PartitionId) -> None:
+            for index in self._indexes[partition]:
+                step = encode_resolve(Resolve(self._id, index, writes))
+                await self._send_cleanup(OperationKind.RESOLVE, partition, step, 0.0)
+
+        await self._for_each(self._others, resolve_pieces)
+
+    async def _discard(self) -> None:
+        steps: list[Awaitable[Any]] = []
+        if self._unanswered:
+            # A piece may arrive after its resolve. With an abort, the nodes need not wait it out.
+            abort = encode_abort(self._id)
+            steps.append(self._send_cleanup(OperationKind.ABORT, self._primary, abort, 0.0))
+        await asyncio.gather(super()._send_resolves({}, 0), *steps)
+
+    async def _for_each(
+        self, partitions: Sequence[PartitionId], job: Callable[[PartitionId], Awaitable[None]]
+    ) -> None:
+        """Runs `job` for `partitions`, a few at a time. Raises the first error once the jobs that
+        are under way have ended."""
+        waiting = iter(partitions)
+
+        async def work() -> None:
+            try:
+                for partition in waiting:
+                    await job(partition)
+            except BaseException:
+                self._has_failed = True
+                raise
+
+        for outcome in await gather_outcomes([work() for _ in range(_PIECES_IN_FLIGHT)]):
+            if outcome is not None:
+                raise outcome

@@ -1,0 +1,66 @@
+"""The pace of large transactions: a deadline that grows with their size, and work in slices."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import Final, TypeVar
+
+T = TypeVar("T")
+
+SLICE_KEYS: Final = 1024
+"""The number of keys after which a transaction lets the event loop run other tasks."""
+ALLOWANCE_S_MAX: Final = 90.0
+_S_PER_KEY: Final = 0.001
+_S_PER_BYTE: Final = 0.5 / (1 << 20)
+_SMALL_BYTES: Final = 4 << 20
+
+
+def allowance_s(keys: int, size: int) -> float:
+    """Returns the extra time for a transaction with `keys` reads and writes, and `size` bytes."""
+    if keys <= SLICE_KEYS and size <= _SMALL_BYTES:
+        return 0.0
+    return min(ALLOWANCE_S_MAX, keys * _S_PER_KEY + size * _S_PER_BYTE)
+
+
+class TxnDeadline:
+    """The deadline of a transaction, shared by all its attempts.
+
+    A timeout that the caller has chosen is fixed. The client's default timeout grows with the
+    transaction, and then also limits each request, so that a dead cluster is noticed as early.
+    """
+
+    __slots__ = ("_allowance_s", "_default_s", "end_s")
+
+    def __init__(self, timeout_s: float | None, default_s: float) -> None:
+        self._default_s = default_s if timeout_s is None else None
+        self._allowance_s = 0.0
+        self.end_s = 0.0
+        """When the transaction must end, on the event loop's clock. Set by each attempt."""
+
+    def allow_for(self, keys: int, size: int) -> None:
+        """Makes time for a transaction with `keys` reads and writes, and `size` bytes."""
+        more_s = allowance_s(keys, size) - self._allowance_s
+        if self._default_s is not None and more_s > 0:
+            self._allowance_s += more_s
+            self.end_s += more_s
+
+    def of_request(self, loop: asyncio.AbstractEventLoop) -> float:
+        """Returns the deadline of a request that the transaction sends now."""
+        if self._default_s is None or not self._allowance_s:
+            return self.end_s
+        return min(self.end_s, loop.time() + self._default_s)
+
+
+def slices_of(items: Sequence[T], size: int) -> Iterator[Sequence[T]]:
+    """Yields `items` in slices of `size`."""
+    for first in range(0, len(items), size):
+        yield items[first : first + size]
+
+
+async def in_turns(items: Iterable[T], handle: Callable[[T], object]) -> None:
+    """Calls `handle` for each item, and lets other tasks run after each SLICE_KEYS of them."""
+    for count, item in enumerate(items, 1):
+        handle(item)
+        if not count % SLICE_KEYS:
+            await asyncio.sleep(0)

@@ -1,0 +1,170 @@
+"""Decides whether a transaction is large, and splits its parts into pieces of one log entry."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Final
+
+from kvstore.client.dispatch.dispatcher import Dispatcher
+from kvstore.client.txn.pacing import in_turns
+from kvstore.client.txn.parts import TxnPart, TxnParts, check_limit, check_limits
+from kvstore.cluster.levels import LARGE_TRANSACTIONS
+from kvstore.codec.steps import LARGE_BYTES_MAX, LARGE_KEYS_MAX, PIECES_MAX
+from kvstore.codec.transaction import OPERATIONS_MAX, RANGES_MAX, Comparison
+from kvstore.errors import InvalidArgument
+
+PIECE_KEYS = OPERATIONS_MAX
+"""A piece ends at this many writes or comparisons, or at four times as many keys in its ranges."""
+_PIECE_BYTES: Final = 1 << 20
+_PIECE_RANGE_BYTES: Final = 4 << 20
+_PIECES_AT_ONCE: Final = 4
+"""A transaction that would fill more pieces is sent in pieces even if each part fits an entry.
+Otherwise the nodes would apply all its parts at once, and other writes would wait for that."""
+_BYTES_AT_ONCE: Final = 8 << 20
+_FRAMING_BYTES: Final = 9
+"""The most bytes that encode an operation or a comparison, besides its key and operand."""
+
+
+@dataclass(slots=True)
+class TxnSize:
+    """The size of a transaction, of one of its pieces, or of all that it does with one key."""
+
+    writes: int = 0
+    comparisons: int = 0
+    bytes: int = 0
+    range_keys: int = 0
+    range_bytes: int = 0
+
+    @property
+    def keys(self) -> int:
+        """The number of reads and writes."""
+        return self.writes + self.comparisons + self.range_keys
+
+
+def size_of(parts: TxnParts) -> TxnSize:
+    """Returns the size of the transaction that consists of `parts`."""
+    size = TxnSize()
+    for part in parts.values():
+        size.writes += len(part.keys)
+        size.comparisons += len(part.comparisons)
+        size.bytes += sum(map(len, part.keys)) + sum(map(len, part.arguments))
+        size.bytes += sum([len(each.key) + len(each.operand) for each in part.comparisons])
+        size.bytes += sum([len(each.start) + len(each.optional_end or b"") for each in part.ranges])
+        size.range_keys += sum([each.count for each in part.ranges])
+        size.range_bytes += sum(part.range_sizes)
+    return size
+
+
+async def is_large(
+    dispatcher: Dispatcher, parts: TxnParts, size: TxnSize, prefix_bytes: int, deadline_s: float
+) -> bool:
+    """Returns whether to treat the transaction of `parts` as large, instead of giving each part
+    one log entry. Raises InvalidArgument if neither is possible."""
+    try:
+        check_limits(parts, dispatcher.routing.limits, prefix_bytes)
+    except InvalidArgument as refusal:
+        if dispatcher.routing.map.level < LARGE_TRANSACTIONS:
+            await dispatcher.refresh(deadline_s)  # the upgrade may have finished since the last map
+        if dispatcher.routing.map.level < LARGE_TRANSACTIONS:
+            advice = "or finish the upgrade: larger ones need release 0.4.0 on all nodes"
+            raise InvalidArgument(f"{refusal}, {advice}") from None
+        if size.writes:  # a transaction that only reads sends no pieces
+            _check_large_limits(size)
+        return True
+    weight = size.writes + size.comparisons + size.range_keys // 4
+    is_light = weight <= _PIECES_AT_ONCE * PIECE_KEYS and size.bytes <= _BYTES_AT_ONCE
+    if is_light and all(len(part.keys) <= PIECE_KEYS for part in parts.values()):
+        return False
+    try:
+        _check_large_limits(size)
+    except InvalidArgument:
+        return False  # it has hundreds of parts, and each fits into an entry
+    return dispatcher.routing.map.level >= LARGE_TRANSACTIONS
+
+
+def _check_large_limits(size: TxnSize) -> None:
+    check_limit(size.writes, LARGE_KEYS_MAX, "writes")
+    check_limit(size.comparisons, LARGE_KEYS_MAX, "reads")
+    check_limit(size.bytes, LARGE_BYTES_MAX, "bytes of keys, values and conditions")
+    check_limit(size.range_keys, LARGE_KEYS_MAX, "keys in the ranges that it reads")
+    check_limit(size.range_bytes, LARGE_BYTES_MAX, "bytes in the ranges that it reads")
+
+
+async def split(part: TxnPart, bytes_max: int, prefix_bytes: int) -> list[TxnPart]:
+    """Splits `part` into pieces of at most `bytes_max` encoded bytes. Raises InvalidArgument.
+
+    All operations and comparisons of a key go into one piece, because a partition checks each piece
+    against the stored records alone. Keys keep the order of their first writes. The range checks
+    come last, because a locked range would refuse the transaction's own writes.
+    """
+    sizes = await _sizes_by_key(part)
+    pieces: list[TxnPart] = []
+    piece_of: dict[bytes, TxnPart] = {}
+    filled = TxnSize()
+
+    def place(key: bytes) -> None:
+        size = sizes[key]
+        if max(size.writes, size.comparisons) > OPERATIONS_MAX or size.bytes > bytes_max:
+            where = f"key {key[prefix_bytes:]!r}"
+            check_limit(size.writes, OPERATIONS_MAX, f"writes of {where}")
+            check_limit(size.comparisons, OPERATIONS_MAX, f"conditions on {where}")
+            check_limit(size.bytes, bytes_max, f"bytes for {where}")
+        if (
+            not pieces
+            or filled.writes + size.writes > PIECE_KEYS
+            or filled.comparisons + size.comparisons > PIECE_KEYS
+            or filled.bytes + size.bytes > _PIECE_BYTES
+        ):
+            pieces.append(TxnPart())
+            filled.writes = filled.comparisons = filled.bytes = 0
+        filled.writes += size.writes
+        filled.comparisons += size.comparisons
+        filled.bytes += size.bytes
+        piece_of[key] = pieces[-1]
+
+    await in_turns(sizes, place)
+    writes = zip(part.kinds, part.keys, part.arguments, strict=True)
+    await in_turns(writes, lambda each: piece_of[each[1]].add(*each))
+    await in_turns(part.comparisons, lambda each: piece_of[each.key].comparisons.append(each))
+    pieces += _range_pieces(part)
+    where = f"in the partition of key {part.key[prefix_bytes:]!r}"
+    check_limit(len(pieces), PIECES_MAX, f"pieces {where}")
+    return pieces
+
+
+async def _sizes_by_key(part: TxnPart) -> dict[bytes, TxnSize]:
+    sizes: dict[bytes, TxnSize] = {}
+
+    def add(key: bytes, operand: bytes) -> TxnSize:
+        size = sizes.get(key)
+        if size is None:
+            size = sizes[key] = TxnSize()
+        size.bytes += len(key) + len(operand) + _FRAMING_BYTES
+        return size
+
+    def add_write(write: tuple[bytes, bytes]) -> None:
+        add(*write).writes += 1
+
+    def add_comparison(comparison: Comparison) -> None:
+        add(comparison.key, comparison.operand).comparisons += 1
+
+    await in_turns(zip(part.keys, part.arguments, strict=True), add_write)
+    await in_turns(part.comparisons, add_comparison)
+    return sizes
+
+
+def _range_pieces(part: TxnPart) -> list[TxnPart]:
+    pieces: list[TxnPart] = []
+    keys = size = 0
+    for check, check_size in zip(part.ranges, part.range_sizes, strict=True):
+        keys, size = keys + check.count, size + check_size
+        if (
+            not pieces
+            or len(pieces[-1].ranges) >= min(PIECE_KEYS, RANGES_MAX // 2)  # bounds may be long
+            or keys > 4 * PIECE_KEYS
+            or size > _PIECE_RANGE_BYTES
+        ):
+            pieces.append(TxnPart(anchor=part.key))
+            keys, size = check.count, check_size
+        pieces[-1].ranges.append(check)
+    return pieces

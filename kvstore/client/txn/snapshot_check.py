@@ -1,0 +1,71 @@
+"""Confirms the reads of a large transaction that writes nothing, against a cluster snapshot.
+
+If a snapshot shows everything as the transaction has read it, the transaction takes effect at the
+moment of that snapshot. Unlike a commit, this locks no key.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from kvstore.client.dispatch.core import ClientCore
+from kvstore.client.snapshot.coordinator import take_snapshot
+from kvstore.client.snapshot.views import KEYS_AT_ONCE, SnapshotViews
+from kvstore.client.txn.pacing import TxnDeadline, slices_of
+from kvstore.client.txn.parts import TxnParts
+from kvstore.client.txn.range_reads import PAGE_BYTES_MAX, PAGE_KEYS_MAX
+from kvstore.client.txn.two_phase import changed_key_error, changed_range_error
+from kvstore.client.values import record_of
+from kvstore.cluster.ids import PartitionId
+from kvstore.codec.scan import Scan
+from kvstore.codec.transaction import Comparison, RangeCheck
+from kvstore.errors import ResourceExhausted, SnapshotExpired, Unavailable
+
+
+async def confirm_in_snapshot(
+    core: ClientCore, parts: TxnParts, deadline: TxnDeadline, prefix_bytes: int
+) -> None:
+    """Raises TransactionConflict unless all conditions of `parts` hold in a new snapshot."""
+    loop = (await core.begin(None))[0].loop
+    try:
+        views = await take_snapshot(core, max(0.001, deadline.of_request(loop) - loop.time()))
+        try:
+            for partition, part in parts.items():
+                for some in slices_of(part.comparisons, KEYS_AT_ONCE):
+                    key = await _changed_key(views, partition, some, deadline.of_request(loop))
+                    if key is not None:
+                        raise changed_key_error(key[prefix_bytes:])
+                for check in part.ranges:
+                    if not await _is_unchanged(views, partition, check, deadline.of_request(loop)):
+                        raise changed_range_error(check.start[prefix_bytes:])
+        finally:
+            await views.close()
+    except (ResourceExhausted, SnapshotExpired) as problem:
+        raise Unavailable(
+            f"the reads of the transaction could not be confirmed: {problem}"
+        ) from problem
+
+
+async def _changed_key(
+    views: SnapshotViews, partition: PartitionId, checks: Sequence[Comparison], deadline_s: float
+) -> bytes | None:
+    records = await views.records(partition, [each.key for each in checks], deadline_s)
+    for check, stored in zip(checks, records, strict=True):
+        if not check.holds_for(None if stored is None else record_of(check.key, stored)):
+            return check.key
+    return None
+
+
+async def _is_unchanged(
+    views: SnapshotViews, partition: PartitionId, check: RangeCheck, deadline_s: float
+) -> bool:
+    start, count, highest = check.start, 0, 0
+    while count <= check.count and highest <= check.revision:
+        scan = Scan(start, check.optional_end, PAGE_KEYS_MAX, PAGE_BYTES_MAX)
+        page = await views.page(partition, scan, deadline_s)
+        for key, stored in zip(page.keys, page.records, strict=True):
+            count, highest = count + 1, max(highest, record_of(key, stored).mod_revision)
+        if not page.more:
+            break
+        start = page.keys[-1] + b"\0"
+    return (count, highest) == (check.count, check.revision)
