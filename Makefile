@@ -93,7 +93,7 @@ chaos: $(READY_DEV) ## Inject all kinds of faults into real clusters while they 
 		tests/chaos/test_outages.py tests/chaos/test_elastic_rounds.py tests/chaos/test_chaos_runs.py \
 		tests/chaos/test_near_cache_rounds.py tests/chaos/test_backup_rounds.py \
 		tests/chaos/test_hundred_nodes.py tests/archive/test_random_times.py \
-		tests/mirror/test_command.py -m chaos -s
+		tests/mirror -m chaos -s
 
 chaos-redis: $(READY_DEV) ## Kill nodes and Redis gateways under MULTI, scripts, queues and Celery (5 minutes)
 	$(BIN)/python -m pytest tests/chaos/test_redis_rounds.py tests/chaos/test_redis_groups.py \
