@@ -2,6 +2,9 @@
 
 The stream watches only the keys that were read, and keys with similar prefixes. So a client that
 reads a small part of a cluster costs the nodes little, however much others write.
+
+A merged prefix may reach beyond the user's permissions. After the first refusal, the stream starts
+over, and from then on asks a node before it merges.
 """
 
 from __future__ import annotations
@@ -10,6 +13,7 @@ import asyncio
 import math
 from asyncio import Future, Task
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from kvstore.client.cache.near_prefixes import PrefixSet
@@ -17,7 +21,9 @@ from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.transport.retry import backoff_s
 from kvstore.client.watch.feed import Feed, FeedSubscription
 from kvstore.client.watch.feeds import feeds_of
-from kvstore.errors import ClientClosed, KVStoreError
+from kvstore.client.watch.poll import EventPoller
+from kvstore.codec.scan import prefix_end
+from kvstore.errors import ClientClosed, KVStoreError, PermissionDenied
 
 if TYPE_CHECKING:
     from kvstore.client.dispatch.core import ClientCore
@@ -108,6 +114,8 @@ class InvalidationStream:
         """The previous generation of `_changed`."""
         self._prefixes = PrefixSet()
         """The prefixes that are watched."""
+        self._was_denied = False
+        """Whether a node has refused to watch the prefixes."""
         self._unwatched: dict[bytes, None] = {}
         """Keys that were read but are not watched yet."""
         self._subscription: FeedSubscription | None = None
@@ -170,6 +178,8 @@ class InvalidationStream:
                 return
             except KVStoreError as problem:
                 self._mark_stopped(str(problem))
+                if isinstance(problem, PermissionDenied):
+                    self._was_denied, self._prefixes, self._unwatched = True, PrefixSet(), {}
             failures += 1
             await asyncio.sleep(backoff_s(failures, self._core.random))
 
@@ -183,11 +193,13 @@ class InvalidationStream:
         self._problem = ""
         self._feed = feed = feeds.feed(keys_only=True)
         failed: Future[None] = dispatcher.loop.create_future()
+        poller = EventPoller(dispatcher, self._core.random, keys_only=True, previous=False)
         began_s = dispatcher.loop.time()
         try:
             while not failed.done():
-                if self._unwatched or self._subscription is None:
-                    self._widen(feed, failed)
+                if self._unwatched or (self._prefixes and self._subscription is None):
+                    await self._add_unwatched(poller)
+                    self._resubscribe(feed, failed)
                 pause_s = (dispatcher.loop.time() - began_s) / 10
                 pause_s = min(max(pause_s, WIDEN_S_MIN), WIDEN_S_MAX)
                 await asyncio.wait((failed,), timeout=pause_s)
@@ -197,11 +209,29 @@ class InvalidationStream:
                 self._subscription.close()
                 self._subscription = None
 
-    def _widen(self, feed: Feed, failed: Future[None]) -> None:
-        """Resubscribes at the current positions, adding the keys that are not watched yet."""
-        for key in self._unwatched:
-            self._prefixes.add(key)
-        self._unwatched.clear()
+    async def _add_unwatched(self, poller: EventPoller) -> None:
+        """Extends the prefixes to the unwatched keys. The caller must resubscribe at once."""
+        keys, self._unwatched = self._unwatched, {}
+        if self._was_denied:
+            may_read = partial(self._may_read, poller)
+            self._prefixes = await self._prefixes.with_readable(keys, may_read)
+        else:
+            for key in keys:
+                self._prefixes.add(key)
+
+    async def _may_read(self, poller: EventPoller, prefix: bytes) -> bool:
+        """Polls `prefix` once in one partition. Returns False if the node refuses that."""
+        partition = self.partitions[0]
+        positions = {partition.number: partition.revision}
+        try:
+            for replica in poller.sources.assign(positions)[0]:
+                await poller.poll(replica, positions, [(prefix, prefix_end(prefix))], 0)
+        except PermissionDenied:
+            return False
+        return True
+
+    def _resubscribe(self, feed: Feed, failed: Future[None]) -> None:
+        """Subscribes to the prefixes anew, at the current positions."""
         for each in self.partitions:
             # Earlier changes to the new keys are unknown.
             each.complete_from = each.next_complete_from = each.revision

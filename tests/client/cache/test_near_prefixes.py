@@ -34,3 +34,20 @@ def test_similar_keys_merge_into_one_prefix_and_unrelated_keys_keep_their_own() 
     assert b"config" in starts
     assert prefixes.covers(b"user/5000/name")
     assert not prefixes.covers(b"queue/1")
+
+
+async def test_prefixes_merge_only_within_what_the_user_may_read() -> None:
+    async def may_read(prefix: bytes) -> bool:
+        asked.append(prefix)
+        return prefix.startswith(readable)
+
+    asked: list[bytes] = []
+    readable = (b"a", *(b"tenant/%02d/" % number for number in range(40)))
+    keys = [prefix + name for prefix in readable for name in (b"x", b"y")]
+    empty = PrefixSet()
+    prefixes = await empty.with_readable(keys, may_read)
+    assert [start for start, _ in prefixes.ranges] == list(readable)
+    assert not empty.covers(keys[0])
+    asked.clear()
+    assert (await prefixes.with_readable([b"tenant/40/x"], may_read)).covers(b"tenant/40/x")
+    assert asked == []

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from kvstore import Fenced, Unauthenticated
+from kvstore import Fenced, PermissionDenied, Unauthenticated
 from kvstore.client.admin.access import UserManager
 from kvstore.security import wrong_tokens
 from kvstore.security.access import Role
@@ -65,3 +65,36 @@ async def test_waiting_calls_with_a_revoked_token_fail_as_unauthenticated_despit
         assert [type(end) for end in ends] == [Unauthenticated] * 3
         with pytest.raises(Unauthenticated):
             await kv.get(LOCK)
+
+
+async def test_a_near_cache_serves_a_user_with_many_prefixes_even_after_one_is_revoked(
+    cluster: AuthCluster,
+) -> None:
+    async def until_cached(keys: list[bytes]) -> None:
+        hits = 0
+        while hits < len(keys):
+            before = kv.near_cache_status().hits
+            for key in keys:
+                await kv.get(key, consistency="session")
+            hits = kv.near_cache_status().hits - before
+            await asyncio.sleep(0.05)
+
+    tenants = tuple(b"tenant/%02d/" % number for number in range(40))
+    keys = [tenant + name for tenant in tenants for name in (b"a", b"b")]
+    await cluster.create_user("root", Role("admin", write=tenants, is_admin=True))
+    await cluster.create_user("app", Role("tenants", read=tenants))
+    async with (
+        asyncio.timeout(120),
+        cluster.client("root") as root,
+        cluster.client("app", near_cache_bytes=1 << 20) as kv,
+    ):
+        await until_cached(keys)
+        await UserManager(root).set_role(Role("tenants", read=tenants[1:]))
+        with pytest.raises(PermissionDenied):  # noqa: PT012 - until the cache has noticed
+            while True:
+                await kv.get(keys[0], consistency="session")
+                await asyncio.sleep(0.05)
+        await until_cached(keys[2:])
+        await root.put(keys[2], "new")
+        while await kv.get(keys[2], consistency="session") != b"new":
+            await asyncio.sleep(0.05)
