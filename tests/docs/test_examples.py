@@ -8,6 +8,9 @@ import asyncio
 import gc
 import inspect
 import re
+import subprocess
+import sys
+import textwrap
 from pathlib import Path
 from types import CodeType
 from typing import Any
@@ -95,3 +98,13 @@ def test_an_exception_in_a_task_or_callback_fails_an_example(start: str) -> None
     block = f"import asyncio\nasyncio.{start}\nawait asyncio.sleep(0)"
     with in_background() as background, pytest.raises(AssertionError, match="Error"):
         _run(block, ",".join(background.cluster.endpoints))
+
+
+def test_the_work_queue_passes_mypy(tmp_path: Path) -> None:
+    (block,) = (each.values[0] for each in EXAMPLES if each.id.startswith("A work queue"))
+    program = tmp_path / "work_queue.py"
+    head = "from kvstore import AsyncClient\nasync def main() -> None:\n    kv = AsyncClient()\n"
+    program.write_text(head + textwrap.indent(block, "    "))
+    command = sys.executable, "-m", "mypy", program
+    done = subprocess.run(command, cwd=PAGE.parents[1], capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout
