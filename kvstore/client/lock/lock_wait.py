@@ -123,7 +123,8 @@ class LockWaiter:
     @property
     def _left_s(self) -> float:
         """The timeout for the next call."""
-        return max(_CALL_S_MIN, self._deadline_s - self._now_s()[0])
+        left_s = self._deadline_s - self._now_s()[0]
+        return max(_CALL_S_MIN, min(left_s, self._timeout_s))  # rounding may exceed the limit
 
     @property
     def _is_past_deadline(self) -> bool:

@@ -52,6 +52,8 @@ class GuestWorkloads(Enum):
     """The mixed workload."""
     CONTENTION = auto()
     """The contention workload, which checks that no caller starves."""
+    COORDINATION = auto()
+    """Elections and registrations."""
 
 
 @dataclass(frozen=True, slots=True)

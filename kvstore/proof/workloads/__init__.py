@@ -6,6 +6,7 @@
 
 from __future__ import annotations
 
+import logging
 from importlib import import_module
 from pkgutil import iter_modules
 from typing import Final
@@ -15,6 +16,9 @@ from kvstore.proof.workloads.workload import Workload
 from kvstore.spelling.values import split_list
 
 __all__ = ["WORKLOADS", "Workload", "workloads_named"]
+
+# Workloads lose locks on purpose. Without a handler, Python would print each warning.
+logging.getLogger("kvstore.client").addHandler(logging.NullHandler())
 
 for _module in iter_modules(__path__):
     import_module(f"{__name__}.{_module.name}")

@@ -20,6 +20,7 @@ from kvstore.proof.simulation.config import FaultProfile, GuestWorkloads
 from kvstore.proof.simulation.runtime.machine import SimulatedMachine
 from kvstore.proof.simulation.runtime.process_loop import ProcessLoop
 from kvstore.proof.workloads import WORKLOADS, Workload
+from kvstore.proof.workloads.coordination import CoordinationWorkload
 from kvstore.proof.workloads.mixed import MixedWorkload
 from kvstore.proof.workloads.mixed.contention import ContentionWorkload
 from kvstore.proof.workloads.session import WorkloadSession
@@ -35,6 +36,8 @@ _WORKLOADS_MAX: Final = 4
 """The most workloads per seed, not counting watches."""
 _WATCH_SHARE: Final = 0.5
 """Share of seeds with watches. Seeds in which nodes join and leave always have them."""
+_ELECTION_S_MAX: Final = 5.0
+"""Short enough for an election to end within the liveness phase, even without a majority."""
 _STEPS_MAX: Final = 10
 """The most steps per session."""
 _CANCEL_SHARE: Final = 0.05
@@ -154,6 +157,10 @@ def draw_guests(
         settings = GuestSettings(
             [ContentionWorkload(b"")], 1, 1.5, 0.1, count(_FIRST_CLIENT), is_steady=True
         )
+    elif profile.guests is GuestWorkloads.COORDINATION:
+        guests = 2
+        elections = CoordinationWorkload(b"", _ELECTION_S_MAX)
+        settings = GuestSettings([elections], 4, 0.3, 0.1, count(_FIRST_CLIENT))
     else:
         guests, settings = _draw_guest_settings(cluster, random)
     every = [GuestClient(cluster, number, journal, settings) for number in range(1, guests + 1)]
@@ -167,7 +174,8 @@ def _draw_guest_settings(cluster: SimulatedCluster, random: Random) -> tuple[int
     once.
     """
     guests, sessions = random.randint(1, 4), random.randint(1, 3)
-    others = [name for name in WORKLOADS if name not in (WatchWorkload.name, MixedWorkload.name)]
+    special = WatchWorkload.name, MixedWorkload.name, CoordinationWorkload.name
+    others = [name for name in WORKLOADS if name not in special]
     names = random.sample(others, random.randint(1, _WORKLOADS_MAX))
     if cluster.config.is_elastic or cluster.kernel.random("watches").random() < _WATCH_SHARE:
         names.append(WatchWorkload.name)

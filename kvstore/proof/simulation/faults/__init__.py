@@ -106,6 +106,9 @@ PROFILES: Final = {
             guests=GuestWorkloads.MIXED,
             upgrade_share=1.0,
         ),
+        FaultProfile(
+            "coordination", _BASIC_KINDS, noisy_network=True, guests=GuestWorkloads.COORDINATION
+        ),
         FaultProfile("recovery", (), noisy_network=True, is_disaster=True),
         FaultProfile("progress", (), guests=GuestWorkloads.CONTENTION, upgrade_share=0.0),
         FaultProfile(
