@@ -37,7 +37,7 @@ RELEASED_PYTHON := $(CURDIR)/$(RELEASED)/venv/bin/python
 MUTANTS ?=
 
 .DEFAULT_GOAL := help
-.PHONY: help environment demo test test-processes test-units test-tools chaos chaos-redis chaos-docker chaos-storage simulate mutants soak wheel test-compiled test-upgrade test-installation test-kubernetes check format proto docs clean
+.PHONY: help environment demo test test-processes test-units test-tools chaos chaos-redis chaos-docker chaos-storage simulate mutants soak wheel test-compiled test-wheel test-wheel-built test-upgrade test-installation test-kubernetes check format proto docs clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z%-]+:.*## / {printf "make %-14s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -136,7 +136,18 @@ test-compiled: $(COMPILED_READY) ## Compare compiled and interpreted simulations
 	$(BIN)/python -m tools.same_traces --against $(COMPILED_PYTHON)
 	rm -rf $(COMPILED)/tests $(COMPILED)/pyproject.toml
 	cp -r tests pyproject.toml $(COMPILED)
-	$(RUN_COMPILED) pytest tests/process -m 'process and not chaos' \
+	$(RUN_COMPILED) pytest tests/process tests/hosts -m 'process and not chaos' \
+		--numprocesses 2 --dist worksteal
+
+# Without C optimization, which would take most of the time, and in a folder of its own.
+test-wheel: ## Build the wheel quickly, and test it in real hosts and under interrupts (7 minutes)
+	$(MAKE) --no-print-directory test-wheel-built COMPILED=build/unoptimized OPTIMIZE=no
+
+test-wheel-built: $(COMPILED_READY)
+	$(BIN)/python -m tools.same_traces --against $(COMPILED_PYTHON) --seeds 3
+	rm -rf $(COMPILED)/tests $(COMPILED)/pyproject.toml
+	cp -r tests pyproject.toml $(COMPILED)
+	$(RUN_COMPILED) pytest tests/hosts tests/client/sync/test_interrupts.py \
 		--numprocesses 2 --dist worksteal
 
 $(RELEASED)/.ready:
