@@ -19,6 +19,7 @@ from kvstore.client.txn import large_commit, pacing, pieces
 from kvstore.client.txn.large_commit import LargeCommit
 from kvstore.codec.command import OperationKind, decode_command
 from kvstore.codec.steps import INTENT_MS_MAX, LARGE_KEYS_MAX, transaction_in
+from kvstore.control.intent_resolver import IntentResolver
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from tests.simulation.stage import a_stage, replica_of
 from tests.simulation.test_mixed import WITHOUT_FAULTS, reports
@@ -157,6 +158,21 @@ def test_all_pieces_appear_if_the_client_dies_while_they_are_applied(stage, keys
             stage.transfer(partition, stage.others(stage.leader(partition))[0])
     stage.until(lambda: not intents(stage))
     assert values(other, keys) == {b"new"}
+
+
+def test_a_commit_between_the_check_and_the_pause_of_a_snapshot_is_seen_whole(stage, monkeypatch):
+    async def finds_none(*_):
+        return True
+
+    monkeypatch.setattr(IntentResolver, "wait_for_pieces", finds_none)
+    other, dying = with_old_values(stage, TAGGED), stage.program()
+    dying.start_until(dying.kv.run(put_all(TAGGED, "new")), from_step(RESOLVE))
+
+    async def read_snapshot():
+        async with other.kv.snapshot() as snapshot:
+            return set((await snapshot.get_many(TAGGED)).values())
+
+    assert other.run(read_snapshot()) == {b"new"}
 
 
 def test_a_transaction_may_outlast_the_default_timeout_but_not_its_own(stage, monkeypatch):

@@ -7,14 +7,17 @@ import math
 import pytest
 
 from kvstore.cluster.ids import Index
+from kvstore.codec.command import OperationKind
 from kvstore.codec.read_level import split_bound
 from kvstore.codec.record import record_value
 from kvstore.codec.scan import Scan, ViewAction, decode_page
+from kvstore.codec.steps import Resolve, encode_resolve
 from kvstore.replica.reads.write_pauses import PAUSE_S_MAX
 from kvstore.replica.requests import ReadRequest, SectionStatus, SessionRead, StaleRead
 from tests.replica.participant import Participant, prepare
 from tests.replica.world import RAFT, TICK_S, stale_value_of, value_of
 from tests.storage.apply.test_changes import put
+from tests.storage.apply.test_pieces import piece
 
 PAGE = Scan(b"", None, limit=100, bytes_max=1 << 20)
 VIEW = Scan(b"", None, limit=100, bytes_max=1 << 20, view=7, view_action=ViewAction.OPEN)
@@ -119,3 +122,14 @@ def test_the_leader_queries_the_primary_partition_for_stale_and_session_reads(
     world.report_txn_status(b"T", committed=committed)
     assert value_of(of_session) == value
     assert stale_value_of(fresh) == (0.0, value)
+
+
+def test_a_response_never_has_only_some_pieces_of_a_large_transaction(world):
+    found = world.read(lambda reply: ReadRequest(reply, 0, [b"data", b"one", b"two"]))
+    large = b"L" * 16
+    for number, key in enumerate([b"one", b"two"], 1):
+        world.step((OperationKind.PREPARE, key, piece(number, put(key, b"new"), name=large)))
+    first = world.replica.state.intents.first_of(large)
+    world.step((OperationKind.RESOLVE, b"one", encode_resolve(Resolve(large, first.index, 2))))
+    world.report_txn_status(b"T", committed=False)
+    assert found.status is None
