@@ -23,6 +23,11 @@ def exercise() -> str:
     with mine.lock("lock") as lock:
         mine.run(lambda txn: txn.put("b", txn.get("a")), fence=lock.fence)
     assert mine.get("b") == b"19"
+    with mine.register("service", "here", ttl=60):
+        for term in mine.campaign("leader", "me", ttl=60):
+            assert not term.lost.wait(0.01)
+            assert (mine.get("service"), mine.lock("leader").holder()) == (b"here", b"me")
+            break
     return "ok"
 
 

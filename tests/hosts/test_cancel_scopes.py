@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+from contextlib import aclosing
 from typing import Any
 
 import anyio
@@ -30,6 +31,17 @@ async def take_lock(kv: AsyncClient) -> None:
         pass
 
 
+async def register_and_lead(kv: AsyncClient) -> None:
+    campaign = kv.campaign("scopes-leader", "me", ttl=1)
+    async with kv.register("scopes-service", "here"), aclosing(campaign) as terms:
+        await anext(terms)
+
+
+async def read_snapshot(kv: AsyncClient) -> None:
+    async with kv.snapshot() as snapshot:
+        await snapshot.get_many(KEYS)
+
+
 async def refill_and_delete(kv: AsyncClient) -> None:
     await kv.put_many(dict.fromkeys(KEYS, "1"))
     await kv.delete_range(prefix="scopes/")
@@ -43,6 +55,8 @@ CALLS = {
     "delete_range": refill_and_delete,
     "status": lambda kv: kv.status(),
     "lock": take_lock,
+    "register and campaign": register_and_lead,
+    "snapshot": read_snapshot,
 }
 
 

@@ -153,3 +153,20 @@ async def main():
 anyio.run(main)
 """
     assert output_of("-c", program) == "ok ok"
+
+
+def test_a_forked_child_leaves_the_registration_and_the_term_to_its_parent() -> None:
+    program = """
+import os
+from application import kv
+
+with kv.register("hosts/service", "here", ttl=60):
+    for term in kv.campaign("hosts/leader", "parent", ttl=60):
+        if not (child := os.fork()):
+            assert term.lost.is_set()
+            break
+        assert os.waitpid(child, 0)[1] == 0
+        print(kv.get("hosts/service"), kv.lock("hosts/leader").holder(), term.lost.is_set())
+        break
+"""
+    assert output_of("-c", program) == "b'here' b'parent' False"
