@@ -55,7 +55,7 @@ def _lines() -> Iterator[str]:
         yield from _group(name, commands)
     yield "## Not supported\n"
     yield "These commands, and their subcommands unless listed above, reply with an error that"
-    yield "names their topic. There are also no keyspace notifications, and no eviction.\n"
+    yield "names their topic. There is also no eviction.\n"
     yield "| topic | commands |\n| --- | --- |"
     yield from (f"| {topic} | {names} |" for topic, names in TOPICS.items())
     yield "\n## Metrics\n"

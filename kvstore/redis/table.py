@@ -9,9 +9,10 @@ from kvstore.redis.commands import bits, database, expiry, keyless, keys, lcs, s
 from kvstore.redis.commands import help as help_texts
 from kvstore.redis.geo import members, search
 from kvstore.redis.hyperloglog import commands as hyperloglog
+from kvstore.redis.notifications.lookups import observed
 from kvstore.redis.streams import administration, claims, delivery, information
 
-COMMAND_GROUPS: Final = (
+_GROUPS: Final = (
     strings.group,
     lcs.group,
     bits.group,
@@ -30,3 +31,4 @@ COMMAND_GROUPS: Final = (
     keyless.group,
     help_texts.group,
 )
+COMMAND_GROUPS: Final = tuple(map(observed, _GROUPS))

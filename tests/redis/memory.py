@@ -39,7 +39,9 @@ class MemoryClient:
         self.now_ms += round(seconds * 1000)
         for key, record in list(self.records.items()):
             if 0 < record.expiry_ms <= self.now_ms:
-                self.write(key, None)
+                del self.records[key]
+                self.revision += 1
+                self._report(ChangeKind.EXPIRY, key, None)
 
     def write(
         self, key: bytes, value: bytes | None, ttl: float | None = None, keep_ttl: bool = False
@@ -51,7 +53,9 @@ class MemoryClient:
             if keep_ttl and old:
                 expiry_ms = old.expiry_ms
             self.records[key] = Record(value, 1, self.revision, self.revision, expiry_ms)
-        kind = ChangeKind.DELETE if value is None else ChangeKind.PUT
+        self._report(ChangeKind.DELETE if value is None else ChangeKind.PUT, key, value)
+
+    def _report(self, kind: ChangeKind, key: bytes, value: bytes | None) -> None:
         for watch in self.watches:
             if watch.covers(key):
                 watch.changes.put_nowait(Change(kind, key, value, self.revision, 0))
@@ -134,9 +138,11 @@ class MemoryClient:
         for entry in [(key, self.records[key].value) for key in keys]:
             yield entry
 
-    async def scan_records(self, **bounds: Any) -> AsyncIterator[tuple[bytes, Record]]:
+    async def scan_records(
+        self, *, limit: int | None = None, **bounds: Any
+    ) -> AsyncIterator[tuple[bytes, Record]]:
         await self.round_trip()
-        for entry in [(key, self.records[key]) for key in self._keys(**bounds)]:
+        for entry in [(key, self.records[key]) for key in self._keys(**bounds)[:limit]]:
             yield entry
 
     async def scan_keys(self, **options: Any) -> AsyncIterator[bytes]:

@@ -6,12 +6,13 @@ from fractions import Fraction
 from typing import Final
 
 from kvstore.redis.collections import sampling
-from kvstore.redis.collections.access import load, save
+from kvstore.redis.collections.access import load
 from kvstore.redis.core.command import CommandFlag, CommandGroup
 from kvstore.redis.core.cursors import parse_cursor
 from kvstore.redis.core.numbers import add_ints, add_long_doubles, parse_int, parse_long_double
 from kvstore.redis.core.replies import OK, PairsReply, RedisError, Reply, wrong_arity
 from kvstore.redis.core.transaction import RedisTransaction
+from kvstore.redis.notifications.events import save_change
 from kvstore.redis.structures.maps import Item, RedisHash
 
 group: Final = CommandGroup[RedisTransaction]("hash")
@@ -22,7 +23,7 @@ async def _set_fields(txn: RedisTransaction, arguments: list[bytes], command: st
         raise wrong_arity(command)
     fields = await load(txn, arguments[0], RedisHash)
     added = await fields.update(dict(zip(arguments[1::2], arguments[2::2], strict=True)))
-    await save(txn, fields)
+    await save_change(txn, fields, "hset")
     return added
 
 
@@ -52,7 +53,7 @@ async def _hincrby(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     number = 0 if old is None else parse_int(old, "ERR hash value is not an integer")
     number = add_ints(number, increment)
     await fields.update({field: b"%d" % number})
-    await save(txn, fields)
+    await save_change(txn, fields, "hincrby")
     return number
 
 
@@ -66,7 +67,7 @@ async def _hincrbyfloat(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     number = Fraction() if old is None else parse_long_double(old, "ERR hash value is not a float")
     total = add_long_doubles(number, increment)
     await fields.update({field: total})
-    await save(txn, fields)
+    await save_change(txn, fields, "hincrbyfloat")
     return total
 
 
@@ -74,7 +75,7 @@ async def _hincrbyfloat(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
 async def _hdel(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     fields = await load(txn, arguments[0], RedisHash)
     if removed := await fields.map.remove_all(arguments[1:]):
-        await save(txn, fields)
+        await save_change(txn, fields, "hdel")
     return removed
 
 

@@ -5,13 +5,14 @@ from __future__ import annotations
 from itertools import groupby
 from typing import Final
 
-from kvstore.redis.collections.access import load, save
+from kvstore.redis.collections.access import load
 from kvstore.redis.collections.arguments import parse_choice, slice_bounds
 from kvstore.redis.collections.sampling import parse_signed
 from kvstore.redis.core.command import CommandFlag, CommandGroup
 from kvstore.redis.core.numbers import parse_count, parse_int
 from kvstore.redis.core.replies import OK, RedisError, Reply, syntax_error
 from kvstore.redis.core.transaction import RedisTransaction
+from kvstore.redis.notifications.events import save_change
 from kvstore.redis.structures.structure import RedisList
 
 group: Final = CommandGroup[RedisTransaction]("list")
@@ -48,7 +49,7 @@ async def _lset(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     if position is None:
         raise RedisError("ERR index out of range")
     await elements.tree.splice(position, position + 1, [element])
-    await save(txn, elements)
+    await save_change(txn, elements, "lset")
     return OK
 
 
@@ -66,7 +67,7 @@ async def _ltrim(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     start, stop = slice_bounds(start, end, len(elements))
     await elements.tree.splice(stop, len(elements))
     await elements.tree.splice(0, start)
-    await save(txn, elements)
+    await save_change(txn, elements, "ltrim")
     return OK
 
 
@@ -101,7 +102,7 @@ async def _linsert(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     if not found:
         return -1 if elements else 0
     await elements.tree.splice(found[0] + is_after, found[0] + is_after, [element])
-    await save(txn, elements)
+    await save_change(txn, elements, "linsert")
     return len(elements)
 
 
@@ -117,7 +118,7 @@ async def _lrem(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
         kept = [each for each in await elements.tree.slice(start, stop) if each != arguments[2]]
         await elements.tree.splice(start, stop, kept)
     if found:
-        await save(txn, elements)
+        await save_change(txn, elements, "lrem")
     return len(found)
 
 

@@ -10,6 +10,7 @@ from kvstore.redis.core.layout import ValueType
 from kvstore.redis.core.numbers import parse_database
 from kvstore.redis.core.replies import OK, RedisError, Reply, syntax_error
 from kvstore.redis.core.transaction import RedisTransaction
+from kvstore.redis.notifications.events import notify, notify_if_new
 
 group: Final = CommandGroup[RedisTransaction]("generic", CommandFlag.WRITE)
 
@@ -28,6 +29,8 @@ async def _rename(txn: RedisTransaction, source: bytes, target: bytes, *, replac
         )
     txn.put(target, value.kind, value.payload, await txn.ttl_ms(source))
     txn.delete(source)
+    notify(txn, "rename_from", source)
+    notify(txn, "rename_to", target)
     return 1
 
 
@@ -56,6 +59,8 @@ async def _copy(
         payload = await txn.buffer.pages.copy(
             payload, root_location(txn, source), root_location(target_txn, target)
         )
+    if database != txn.database:
+        await notify_if_new(target_txn, target)
     target_txn.put(target, value.kind, payload, await txn.ttl_ms(source))
     return 1
 
@@ -71,7 +76,9 @@ async def _copy_command(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
             database = parse_database(number)
         else:
             raise syntax_error()
-    return await _copy(txn, arguments[0], database, arguments[1], replaces=replaces)
+    if copied := await _copy(txn, arguments[0], database, arguments[1], replaces=replaces):
+        notify(txn.in_database(database), "copy_to", arguments[1])
+    return copied
 
 
 @group.command("MOVE", 3, difference=_COPY_DIFFERENCE)
@@ -79,4 +86,6 @@ async def _move(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     key, database = arguments[0], parse_database(arguments[1])
     if moved := await _copy(txn, key, database, key, replaces=False):
         txn.delete(key)
+        notify(txn, "move_from", key)
+        notify(txn.in_database(database), "move_to", key)
     return moved

@@ -18,11 +18,15 @@ from kvstore.redis.core.command import TWO_KEYS, CommandFlag, CommandGroup
 from kvstore.redis.core.numbers import parse_count, parse_timeout_s
 from kvstore.redis.core.replies import NULL_ARRAY, Reply, wrong_arity
 from kvstore.redis.core.transaction import RedisTransaction
+from kvstore.redis.notifications.events import notify, save_change
 from kvstore.redis.structures.structure import RedisList
 
 group: Final = CommandGroup[RedisTransaction]("list", CommandFlag.WRITE)
 
 _ENDS: Final = (b"LEFT", b"RIGHT")
+_PUSHES: Final = ("lpush", "rpush")
+"""The keyspace events, for each of the two ends."""
+_POPS: Final = ("lpop", "rpop")
 
 
 async def _push(
@@ -34,7 +38,7 @@ async def _push(
         return 0
     position = len(elements) if at_end else 0
     await elements.tree.splice(position, position, new if at_end else new[::-1])
-    await save(txn, elements)
+    await save_change(txn, elements, _PUSHES[at_end])
     return len(elements)
 
 
@@ -52,7 +56,7 @@ async def _pop_first(txn: RedisTransaction, pop: MultiPop) -> tuple[bytes, list[
             popped = await elements.tree.slice(start, stop)
             if popped:
                 await elements.tree.splice(start, stop)
-                await save(txn, elements)
+                await save_change(txn, elements, _POPS[pop.from_end])
             return key, popped[::-1] if pop.from_end else popped
     return None
 
@@ -108,10 +112,13 @@ async def _move(
     start, stop = pop_bounds(len(elements), 1, from_end=from_end)
     moved = await elements.tree.slice(start, stop)
     await elements.tree.splice(start, stop)
+    notify(txn, _PUSHES[to_end], destination)
     # Do not save a list in the middle of a rotation: if it is empty, it would lose its TTL.
     if destination != source:
-        await save(txn, elements)
+        await save_change(txn, elements, _POPS[from_end])
         elements = await load(txn, destination, RedisList)
+    else:
+        notify(txn, _POPS[from_end], source)
     position = len(elements) if to_end else 0
     await elements.tree.splice(position, position, moved)
     await save(txn, elements)

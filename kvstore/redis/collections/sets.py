@@ -7,13 +7,14 @@ from functools import partial
 from typing import Final
 
 from kvstore.redis.collections import sampling
-from kvstore.redis.collections.access import create, load, save
+from kvstore.redis.collections.access import create, load
 from kvstore.redis.collections.arguments import numkeys_spec, parse_numkeys
 from kvstore.redis.core.command import ALL_KEYS, TWO_KEYS, CommandFlag, CommandGroup
 from kvstore.redis.core.cursors import parse_cursor
 from kvstore.redis.core.numbers import parse_count, parse_int
 from kvstore.redis.core.replies import RedisError, Reply, SetReply, syntax_error
 from kvstore.redis.core.transaction import RedisTransaction
+from kvstore.redis.notifications.events import save_change
 from kvstore.redis.structures.maps import Item, RedisSet
 
 group: Final = CommandGroup[RedisTransaction]("set")
@@ -42,7 +43,7 @@ def _in_reply_order(members: Collection[bytes]) -> list[bytes]:
 async def _sadd(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     members = await load(txn, arguments[0], RedisSet)
     if added := await members.add_all(arguments[1:]):
-        await save(txn, members)
+        await save_change(txn, members, "sadd")
     return added
 
 
@@ -50,7 +51,7 @@ async def _sadd(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
 async def _srem(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     members = await load(txn, arguments[0], RedisSet)
     if removed := await members.map.remove_all(arguments[1:]):
-        await save(txn, members)
+        await save_change(txn, members, "srem")
     return removed
 
 
@@ -78,7 +79,7 @@ async def _spop(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     members = await load(txn, key, RedisSet)
     if popped := await sampling.sample(members, size, _names):
         await members.map.remove_all(popped)
-        await save(txn, members)
+        await save_change(txn, members, "spop")
     return SetReply(_in_reply_order(popped)) if count else next(iter(popped), None)
 
 
@@ -145,11 +146,13 @@ async def _reply(operation: SetOperation, txn: RedisTransaction, keys: list[byte
     return SetReply(_in_reply_order(await _combine(txn, keys, operation)))
 
 
-async def _store(operation: SetOperation, txn: RedisTransaction, keys: list[bytes]) -> Reply:
+async def _store(
+    event: str, operation: SetOperation, txn: RedisTransaction, keys: list[bytes]
+) -> Reply:
     members = await _combine(txn, keys[1:], operation)
     destination = create(txn, keys[0], RedisSet)
     await destination.add_all(members)
-    await save(txn, destination)
+    await save_change(txn, destination, event)
     return len(members)
 
 
@@ -157,9 +160,15 @@ group.command("SMEMBERS", 2, CommandFlag.READONLY)(partial(_reply, _union))
 group.command("SUNION", -2, CommandFlag.READONLY, ALL_KEYS)(partial(_reply, _union))
 group.command("SINTER", -2, CommandFlag.READONLY, ALL_KEYS)(partial(_reply, _intersection))
 group.command("SDIFF", -2, CommandFlag.READONLY, ALL_KEYS)(partial(_reply, _difference))
-group.command("SUNIONSTORE", -3, CommandFlag.WRITE, ALL_KEYS)(partial(_store, _union))
-group.command("SINTERSTORE", -3, CommandFlag.WRITE, ALL_KEYS)(partial(_store, _intersection))
-group.command("SDIFFSTORE", -3, CommandFlag.WRITE, ALL_KEYS)(partial(_store, _difference))
+group.command("SUNIONSTORE", -3, CommandFlag.WRITE, ALL_KEYS)(
+    partial(_store, "sunionstore", _union)
+)
+group.command("SINTERSTORE", -3, CommandFlag.WRITE, ALL_KEYS)(
+    partial(_store, "sinterstore", _intersection)
+)
+group.command("SDIFFSTORE", -3, CommandFlag.WRITE, ALL_KEYS)(
+    partial(_store, "sdiffstore", _difference)
+)
 
 
 @group.command("SINTERCARD", -3, CommandFlag.READONLY, numkeys_spec(0))

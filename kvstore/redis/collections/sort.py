@@ -9,12 +9,13 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
-from kvstore.redis.collections.access import create, load, save
+from kvstore.redis.collections.access import create, load
 from kvstore.redis.core.command import CommandFlag, CommandGroup
 from kvstore.redis.core.layout import ValueType
 from kvstore.redis.core.numbers import parse_float, parse_int
 from kvstore.redis.core.replies import RedisError, Reply, syntax_error
 from kvstore.redis.core.transaction import RedisTransaction
+from kvstore.redis.notifications.events import notify_if_new, save_change
 from kvstore.redis.structures.maps import RedisHash, RedisSet
 from kvstore.redis.structures.sorted_set import SortedSet
 from kvstore.redis.structures.structure import RedisList
@@ -131,9 +132,11 @@ async def _sort(txn: RedisTransaction, arguments: list[bytes], *, may_store: boo
     values = [value for row in zip(*columns, strict=True) for value in row]
     if options.destination is None:
         return values
+    if values:
+        await notify_if_new(txn, options.destination)
     stored = create(txn, options.destination, RedisList)
     await stored.tree.splice(0, 0, [value or b"" for value in values])
-    await save(txn, stored)
+    await save_change(txn, stored, "sortstore")
     return len(values)
 
 

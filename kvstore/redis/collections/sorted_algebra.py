@@ -156,7 +156,7 @@ async def _store(
     arguments: list[bytes],
 ) -> Reply:
     request = await _parse(txn, command, arguments[1:], options)
-    return await store_sorted_set(txn, arguments[0], await operation(request))
+    return await store_sorted_set(txn, arguments[0], await operation(request), command.lower())
 
 
 def _register_commands(

@@ -7,13 +7,14 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Final
 
-from kvstore.redis.collections.access import create, load, save
+from kvstore.redis.collections.access import create, load
 from kvstore.redis.collections.arguments import slice_bounds
 from kvstore.redis.collections.sorted_sets import scored_reply
 from kvstore.redis.core.command import TWO_KEYS, CommandFlag, CommandGroup
 from kvstore.redis.core.numbers import parse_float, parse_int
 from kvstore.redis.core.replies import RedisError, Reply, syntax_error
 from kvstore.redis.core.transaction import RedisTransaction
+from kvstore.redis.notifications.events import save_change
 from kvstore.redis.structures.sorted_set import ScoredMember, SortedSet
 
 group: Final = CommandGroup[RedisTransaction]("sorted-set")
@@ -137,14 +138,18 @@ group.command("ZREVRANGEBYLEX", -4, CommandFlag.READONLY)(partial(_range, _by_me
 async def _zrangestore(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     query = _RangeQuery(None, None)
     query.parse(arguments[4:], is_stored=True)
-    return await store_sorted_set(txn, arguments[0], dict(await query.run(txn, *arguments[1:4])))
+    return await store_sorted_set(
+        txn, arguments[0], dict(await query.run(txn, *arguments[1:4])), "zrangestore"
+    )
 
 
-async def store_sorted_set(txn: RedisTransaction, key: bytes, scores: dict[bytes, float]) -> int:
-    """Replaces `key` with a sorted set, and returns its size."""
+async def store_sorted_set(
+    txn: RedisTransaction, key: bytes, scores: dict[bytes, float], event: str
+) -> int:
+    """Replaces `key` with a sorted set, publishes the keyspace `event`, and returns the size."""
     destination = create(txn, key, SortedSet)
     await destination.replace_members({}, scores)
-    await save(txn, destination)
+    await save_change(txn, destination, event)
     return len(scores)
 
 
@@ -158,14 +163,22 @@ group.command("ZCOUNT", 4, CommandFlag.READONLY)(partial(_count, _by_score))
 group.command("ZLEXCOUNT", 4, CommandFlag.READONLY)(partial(_count, _by_member))
 
 
-async def _remove(by: ParseRange, txn: RedisTransaction, arguments: list[bytes]) -> Reply:
+async def _remove(
+    event: str, by: ParseRange, txn: RedisTransaction, arguments: list[bytes]
+) -> Reply:
     find = by(*arguments[1:])
     members = await load(txn, arguments[0], SortedSet)
     if removed := await members.remove_range(*await find(members)):
-        await save(txn, members)
+        await save_change(txn, members, event)
     return len(removed)
 
 
-group.command("ZREMRANGEBYRANK", 4, CommandFlag.WRITE)(partial(_remove, _by_rank))
-group.command("ZREMRANGEBYSCORE", 4, CommandFlag.WRITE)(partial(_remove, _by_score))
-group.command("ZREMRANGEBYLEX", 4, CommandFlag.WRITE)(partial(_remove, _by_member))
+group.command("ZREMRANGEBYRANK", 4, CommandFlag.WRITE)(
+    partial(_remove, "zremrangebyrank", _by_rank)
+)
+group.command("ZREMRANGEBYSCORE", 4, CommandFlag.WRITE)(
+    partial(_remove, "zremrangebyscore", _by_score)
+)
+group.command("ZREMRANGEBYLEX", 4, CommandFlag.WRITE)(
+    partial(_remove, "zremrangebylex", _by_member)
+)

@@ -7,7 +7,7 @@ from functools import partial
 from typing import Final
 
 from kvstore.redis.collections import sampling
-from kvstore.redis.collections.access import load, save
+from kvstore.redis.collections.access import load
 from kvstore.redis.collections.arguments import (
     KEYS_BEFORE_TIMEOUT,
     MultiPop,
@@ -27,6 +27,7 @@ from kvstore.redis.core.replies import (
     syntax_error,
 )
 from kvstore.redis.core.transaction import RedisTransaction
+from kvstore.redis.notifications.events import save_change
 from kvstore.redis.structures.sorted_set import ScoredMember, SortedSet
 
 group: Final = CommandGroup[RedisTransaction]("sorted-set")
@@ -90,7 +91,7 @@ async def add_members(
         await members.replace_members(
             {member: old[member] for member in updated.keys() & old}, updated
         )
-        await save(txn, members)
+        await save_change(txn, members, "zincr" if b"INCR" in options else "zadd")
     if b"INCR" in options:
         return new
     return changed if b"CH" in options else len(members) - before
@@ -106,7 +107,7 @@ async def _zrem(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     members = await load(txn, arguments[0], SortedSet)
     if removed := await members.scores(arguments[1:]):
         await members.replace_members(removed, {})
-        await save(txn, members)
+        await save_change(txn, members, "zrem")
     return len(removed)
 
 
@@ -177,7 +178,7 @@ async def _pop_first(
         if members := await load(txn, key, SortedSet):
             start, stop = pop_bounds(len(members), pop.amount, from_end=pop.from_end)
             if popped := await members.remove_range(start, stop):
-                await save(txn, members)
+                await save_change(txn, members, "zpopmax" if pop.from_end else "zpopmin")
             return key, popped[::-1] if pop.from_end else popped
     return None
 

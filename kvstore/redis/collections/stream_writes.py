@@ -5,12 +5,13 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-from kvstore.redis.collections.access import load, save
+from kvstore.redis.collections.access import load
 from kvstore.redis.collections.stream_ids import PART_BITS, PART_MAX, format_id, parse_id
 from kvstore.redis.core.command import CommandFlag, CommandGroup
 from kvstore.redis.core.numbers import parse_int
 from kvstore.redis.core.replies import OK, RedisError, Reply, syntax_error, wrong_arity
 from kvstore.redis.core.transaction import RedisTransaction
+from kvstore.redis.notifications.events import notify, save_change
 from kvstore.redis.structures.stream import BLOCK_ENTRIES, ID_MAX, RedisStream, StreamMetadata
 
 group: Final = CommandGroup[RedisTransaction]("stream", CommandFlag.WRITE)
@@ -134,8 +135,10 @@ async def _xadd(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
             "ERR The ID specified in XADD is equal or smaller than the target stream top item"
         )
     await stream.append(entry_id, words[1:])
-    await options.trim(stream)
-    await save(txn, stream)
+    trimmed = await options.trim(stream)
+    await save_change(txn, stream, "xadd")
+    if trimmed:
+        notify(txn, "xtrim", stream.key)
     return format_id(entry_id)
 
 
@@ -145,7 +148,7 @@ async def _xtrim(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     options.parse(arguments[1:], is_add=False)
     stream = await load(txn, arguments[0], RedisStream)
     if removed := await options.trim(stream):
-        await save(txn, stream)
+        await save_change(txn, stream, "xtrim")
     return removed
 
 
@@ -155,7 +158,7 @@ async def _xdel(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     if not stream.collection.exists:
         return 0
     if removed := sum([await stream.remove(parse_id(word)) for word in arguments[1:]]):
-        await save(txn, stream)
+        await save_change(txn, stream, "xdel")
     return removed
 
 
@@ -175,7 +178,7 @@ async def _xsetid(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
         )
     added = old.entries_added if added is None else added
     stream.metadata = StreamMetadata(last_id, deleted_id or old.max_deleted_id, added)
-    await save(txn, stream)
+    await save_change(txn, stream, "xsetid")
     return OK
 
 

@@ -14,6 +14,7 @@ from kvstore.redis.core.layout import ValueType
 from kvstore.redis.core.numbers import parse_count, parse_int
 from kvstore.redis.core.replies import RedisError, Reply, syntax_error
 from kvstore.redis.core.transaction import RedisTransaction
+from kvstore.redis.notifications.events import notify
 
 group: Final = CommandGroup[RedisTransaction]("bitmap")
 
@@ -69,6 +70,7 @@ async def _setbit(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     _write_bits(value, offset, 1, int(bit))
     if bytes(value) != old:
         txn.put(key, ValueType.STRING, bytes(value))
+        notify(txn, "setbit", key)
     return previous
 
 
@@ -137,8 +139,10 @@ async def _bitop(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
         result = reduce(_OPERATORS[operation], numbers)
     if length:
         txn.put(target, ValueType.STRING, result.to_bytes(length, "little"), None)
-    else:
+        notify(txn, "set", target)
+    elif await txn.lookup(target) is not None:
         txn.delete(target)
+        notify(txn, "del", target)
     return length
 
 
@@ -206,6 +210,7 @@ async def _bitfield(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     replies = [each.run(value) for each in fields]
     if ends and bytes(value) != old:
         txn.put(key, ValueType.STRING, bytes(value))
+        notify(txn, "setbit", key)
     return replies
 
 

@@ -9,6 +9,7 @@ from kvstore.redis.core.command import CommandFlag, CommandGroup
 from kvstore.redis.core.numbers import INT_MAX, INT_MIN, parse_int
 from kvstore.redis.core.replies import RedisError, Reply, decode_text
 from kvstore.redis.core.transaction import RedisTransaction
+from kvstore.redis.notifications.events import notify
 
 group: Final = CommandGroup[RedisTransaction]("expiry")
 
@@ -27,6 +28,12 @@ def parse_ttl_ms(
     if time_ms < (1 if must_be_positive else INT_MIN) or expiry_ms > INT_MAX:
         raise RedisError(f"ERR invalid expire time in '{command}' command")
     return expiry_ms - now_ms
+
+
+async def change_ttl(txn: RedisTransaction, key: bytes, ttl_ms: int | None) -> None:
+    """Sets or removes the TTL of the existing `key`, and publishes the keyspace event."""
+    await txn.set_ttl(key, ttl_ms)
+    notify(txn, "persist" if ttl_ms is None else "expire" if ttl_ms > 0 else "del", key)
 
 
 def _parse_conditions(words: list[bytes]) -> set[bytes]:
@@ -59,7 +66,7 @@ async def _expire(
         }
         if not all(is_met[each] for each in conditions):
             return 0
-    await txn.set_ttl(key, ttl_ms)
+    await change_ttl(txn, key, ttl_ms)
     return 1
 
 
@@ -93,5 +100,5 @@ async def _persist(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     (key,) = arguments
     if await txn.lookup(key) is None or await txn.ttl_ms(key) is None:
         return 0
-    await txn.set_ttl(key, None)
+    await change_ttl(txn, key, None)
     return 1

@@ -42,12 +42,19 @@ _SUBCOMMANDS: Final = {
         "CHANNELS [<pattern>]": "Lists the channels that have subscribers on this gateway.",
         "NUMPAT": "Counts the patterns that have subscribers on this gateway.",
         "NUMSUB [<channel> ...]": "Counts each channel's subscribers on this gateway.",
+        "SHARDCHANNELS [<pattern>]": "As CHANNELS, for shard channels.",
+        "SHARDNUMSUB [<channel> ...]": "As NUMSUB, for shard channels.",
     },
     "SCRIPT": {
         "EXISTS <sha1> ...": "Returns 1 for each script that is loaded.",
         "FLUSH [ASYNC|SYNC]": "Removes all loaded scripts.",
         "KILL": "Stops and undoes your slow scripts on this gateway.",
         "LOAD <script>": "Stores a script for EVALSHA, and returns its SHA-1.",
+    },
+    "SLOWLOG": {
+        "GET [<count>]": "Returns the newest slow commands: 10 by default, or all for -1.",
+        "LEN": "Returns the number of entries.",
+        "RESET": "Removes all entries.",
     },
     "XGROUP": {
         "CREATE <key> <group> <id>|$ [MKSTREAM] [ENTRIESREAD <count>]": "Adds a group.",

@@ -10,9 +10,12 @@ from kvstore.redis.core.numbers import parse_count, parse_int
 from kvstore.redis.core.replies import OK, RedisError, Reply, wrong_arity
 from kvstore.redis.core.store import check_key_length
 from kvstore.redis.core.transaction import RedisTransaction
+from kvstore.redis.notifications.channels import SHARD
 
 group: Final = CommandGroup[RedisTransaction]("server")
 pubsub_group: Final = CommandGroup[RedisTransaction]("pubsub")
+
+_NO_REPLICAS: Final = "Replies OK and has no effect, as in Valkey. Reads always go to a leader."
 
 
 @pubsub_group.command(
@@ -27,6 +30,17 @@ async def _publish(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     txn.store.check_size(len(message))
     txn.buffer.messages.append((check_key_length(txn.store.layout.channel(channel)), message))
     return txn.store.count_subscribers(channel)
+
+
+@pubsub_group.command("SPUBLISH", 3, keys=NO_KEYS, difference="As PUBLISH.")
+async def _spublish(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
+    return await _publish(txn, [SHARD + arguments[0], arguments[1]])
+
+
+@group.command("READWRITE", 1, keys=NO_KEYS, difference=_NO_REPLICAS)
+@group.command("READONLY", 1, keys=NO_KEYS, difference=_NO_REPLICAS)
+async def _choose_replicas(_txn: RedisTransaction, _arguments: list[bytes]) -> Reply:
+    return OK
 
 
 @group.command("PING", -1, keys=NO_KEYS, difference="Does not ask the cluster.")

@@ -7,6 +7,7 @@ from typing import Final
 from kvstore.redis.core.command import ALL_KEYS, CommandFlag, CommandGroup
 from kvstore.redis.core.replies import Reply
 from kvstore.redis.core.transaction import RedisTransaction
+from kvstore.redis.notifications.events import notify
 
 group: Final = CommandGroup[RedisTransaction]("generic")
 
@@ -14,12 +15,13 @@ group: Final = CommandGroup[RedisTransaction]("generic")
 @group.command("UNLINK", -2, CommandFlag.WRITE, ALL_KEYS)
 @group.command("DEL", -2, CommandFlag.WRITE, ALL_KEYS)
 async def _delete(txn: RedisTransaction, keys: list[bytes]) -> Reply:
-    deleted = 0
+    deleted = []
     for key in keys:
         if await txn.lookup(key) is not None:
             txn.delete(key)
-            deleted += 1
-    return deleted
+            deleted.append(key)
+    notify(txn, "del", *deleted)
+    return len(deleted)
 
 
 @group.command("TOUCH", -2, CommandFlag.READONLY, ALL_KEYS)

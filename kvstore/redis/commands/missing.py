@@ -6,9 +6,7 @@ from typing import Final
 
 TOPICS: Final = {
     "Redis replication": "FAILOVER, PSYNC, REPLCONF, REPLICAOF, SLAVEOF, SYNC",
-    "Redis Cluster": "ASKING, CLUSTER, READONLY, READWRITE, MIGRATE",
-    "sharded pub/sub": "SPUBLISH, SSUBSCRIBE, SUNSUBSCRIBE, PUBSUB SHARDCHANNELS, "
-    "PUBSUB SHARDNUMSUB",
+    "Redis Cluster": "ASKING, CLUSTER, MIGRATE",
     "the Lua debugger": "SCRIPT DEBUG",
     "modules": "MODULE",
     "functions": "FCALL, FCALL_RO, FUNCTION",
@@ -18,7 +16,7 @@ TOPICS: Final = {
     "swapping databases": "SWAPDB",
     "controlling the server": "CLIENT PAUSE, CLIENT UNPAUSE, CONFIG REWRITE, SHUTDOWN",
     "inspecting Redis internals": "DEBUG, LATENCY, LOLWUT, MEMORY, MONITOR, OBJECT, PFDEBUG, "
-    "PFSELFTEST, SLOWLOG",
+    "PFSELFTEST",
 }
 
 UNSUPPORTED: Final = {name: topic for topic, names in TOPICS.items() for name in names.split(", ")}

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from fractions import Fraction
+from functools import partial
 from typing import Final, NamedTuple
 
-from kvstore.redis.commands.expiry import TTL_OPTIONS, parse_ttl_ms
+from kvstore.redis.commands.expiry import TTL_OPTIONS, change_ttl, parse_ttl_ms
 from kvstore.redis.core.buffer import KEEP_TTL, TtlMs
 from kvstore.redis.core.command import ALL_KEYS, CommandFlag, CommandGroup
 from kvstore.redis.core.layout import ValueType
@@ -18,6 +19,7 @@ from kvstore.redis.core.numbers import (
 )
 from kvstore.redis.core.replies import OK, RedisError, Reply, syntax_error, wrong_arity
 from kvstore.redis.core.transaction import RedisTransaction
+from kvstore.redis.notifications.events import notify
 
 group: Final = CommandGroup[RedisTransaction]("string")
 
@@ -79,11 +81,20 @@ async def _set(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
         exists = await txn.lookup(key) is not None
         if options.condition == (b"NX" if exists else b"XX"):
             return previous
+    _write(txn, key, value, ttl_ms)
+    return previous if options.returns_previous else OK
+
+
+def _write(txn: RedisTransaction, key: bytes, value: bytes, ttl_ms: TtlMs) -> None:
+    """Sets `key`, or deletes it if the TTL has already ended."""
     if isinstance(ttl_ms, int) and ttl_ms <= 0:
         txn.delete(key)
-    else:
-        txn.put(key, ValueType.STRING, value, ttl_ms)
-    return previous if options.returns_previous else OK
+        notify(txn, "del", key)
+        return
+    txn.put(key, ValueType.STRING, value, ttl_ms)
+    notify(txn, "set", key)
+    if isinstance(ttl_ms, int):
+        notify(txn, "expire", key)
 
 
 @group.command("SETNX", 3, CommandFlag.WRITE)
@@ -91,28 +102,16 @@ async def _setnx(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     return await _msetnx(txn, arguments)
 
 
-@group.command("SETEX", 4, _BLIND_WRITE)
-async def _setex(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
+async def _set_with_ttl(
+    command: str, unit: bytes, txn: RedisTransaction, arguments: list[bytes]
+) -> Reply:
     key, time, value = arguments
-    txn.put(
-        key,
-        ValueType.STRING,
-        value,
-        SetOptions(expiry=b"EX", time=time).ttl_ms("setex", txn.now_ms),
-    )
+    _write(txn, key, value, SetOptions(expiry=unit, time=time).ttl_ms(command, txn.now_ms))
     return OK
 
 
-@group.command("PSETEX", 4, _BLIND_WRITE)
-async def _psetex(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
-    key, time, value = arguments
-    txn.put(
-        key,
-        ValueType.STRING,
-        value,
-        SetOptions(expiry=b"PX", time=time).ttl_ms("psetex", txn.now_ms),
-    )
-    return OK
+group.command("SETEX", 4, _BLIND_WRITE)(partial(_set_with_ttl, "setex", b"EX"))
+group.command("PSETEX", 4, _BLIND_WRITE)(partial(_set_with_ttl, "psetex", b"PX"))
 
 
 @group.command("GETSET", 3, CommandFlag.WRITE)
@@ -125,6 +124,7 @@ async def _getdel(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     value = await txn.get(arguments[0], ValueType.STRING)
     if value is not None:
         txn.delete(arguments[0])
+        notify(txn, "del", arguments[0])
     return value
 
 
@@ -136,9 +136,9 @@ async def _getex(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     if value is not None and options.expiry:
         ttl_ms = options.ttl_ms("getex", txn.now_ms)
         if isinstance(ttl_ms, int):
-            await txn.set_ttl(key, ttl_ms)
+            await change_ttl(txn, key, ttl_ms)
         elif await txn.ttl_ms(key) is not None:
-            await txn.set_ttl(key, None)
+            await change_ttl(txn, key, None)
     return value
 
 
@@ -154,6 +154,7 @@ async def _mset(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
         raise wrong_arity("mset")
     for key, value in zip(arguments[::2], arguments[1::2], strict=True):
         txn.put(key, ValueType.STRING, value, None)
+    notify(txn, "set", *arguments[::2])
     return OK
 
 
@@ -178,6 +179,7 @@ async def _append(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     key, suffix = arguments
     value = (await txn.get(key, ValueType.STRING) or b"") + suffix
     txn.put(key, ValueType.STRING, value)
+    notify(txn, "append", key)
     return len(value)
 
 
@@ -208,6 +210,7 @@ async def _setrange(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
         txn.store.check_size(offset + len(piece))
         value = value[:offset].ljust(offset, b"\0") + piece + value[offset + len(piece) :]
         txn.put(key, ValueType.STRING, value)
+        notify(txn, "setrange", key)
     return len(value)
 
 
@@ -215,6 +218,7 @@ async def _increment(txn: RedisTransaction, key: bytes, increment: int) -> int:
     value = await txn.get(key, ValueType.STRING)
     number = add_ints(0 if value is None else parse_int(value), increment)
     txn.put(key, ValueType.STRING, b"%d" % number)
+    notify(txn, "incrby", key)
     return number
 
 
@@ -248,4 +252,5 @@ async def _incrbyfloat(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     number = Fraction(0) if value is None else parse_long_double(value)
     total = add_long_doubles(number, parse_long_double(increment))
     txn.put(key, ValueType.STRING, total)
+    notify(txn, "incrbyfloat", key)
     return total

@@ -37,6 +37,11 @@ class UserStore:
         self.page_cache = PageCache()
         self.databases_to_sweep: set[bytes] = set()
         """The prefixes of the databases that are known to have large collections."""
+        self.notified = b""
+        """The flags of `notify-keyspace-events`, or empty if commands publish no events."""
+        self.count_lookups: Callable[[int, int], None] = lambda _hits, _misses: None
+        self.script_context: object = None
+        """What a script passes instead of a connection to commands such as INFO."""
 
     def key(self, database: int, name: bytes) -> bytes:
         """Returns the cluster key for the Redis key `name`. Raises RedisError if it is too long."""

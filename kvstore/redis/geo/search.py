@@ -55,7 +55,8 @@ async def _search(txn: RedisTransaction, query: GeoQuery, options: list[bytes]) 
     scores = {
         each.member: each.distance if query.stores_distances else each.score for each in matches
     }
-    return await store_sorted_set(txn, query.destination, scores)
+    event = "geosearchstore" if query.command == "GEOSEARCHSTORE" else "georadiusstore"
+    return await store_sorted_set(txn, query.destination, scores, event)
 
 
 def _describe(match: _Match, details: set[bytes]) -> Reply:

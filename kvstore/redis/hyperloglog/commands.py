@@ -12,6 +12,7 @@ from kvstore.redis.core.replies import OK, Reply
 from kvstore.redis.core.transaction import RedisTransaction
 from kvstore.redis.hyperloglog import sketch
 from kvstore.redis.hyperloglog.encoding import HyperLogLog, decode
+from kvstore.redis.notifications.events import notify
 
 group: Final = CommandGroup[RedisTransaction]("hyperloglog")
 
@@ -33,6 +34,7 @@ async def _pfadd(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
             await asyncio.sleep(0)
     if has_changed:
         txn.put(key, ValueType.STRING, counter.encode())
+        notify(txn, "pfadd", key)
     return int(has_changed)
 
 
@@ -66,4 +68,5 @@ async def _pfcount(txn: RedisTransaction, keys: list[bytes]) -> Reply:
 @group.command("PFMERGE", -2, CommandFlag.WRITE, ALL_KEYS)
 async def _pfmerge(txn: RedisTransaction, keys: list[bytes]) -> Reply:
     txn.put(keys[0], ValueType.STRING, (await _union(txn, keys)).encode())
+    notify(txn, "pfadd", keys[0])
     return OK

@@ -82,6 +82,11 @@ class ScriptRun:
             return _as_script_error(str(error))
         if refusal := self._refusal_reason(call, words[0]):
             return RedisError(refusal)
+        if CommandFlag.CONNECTION in call.command.flags:
+            try:
+                return await call.command.function(self._txn.store.script_context, call.arguments)
+            except RedisError as error:
+                return error
         buffer = self._txn.buffer
         savepoint = buffer.savepoint()
         reply = await call.run(self._txn)
@@ -94,11 +99,11 @@ class ScriptRun:
 
     def _refusal_reason(self, call: CommandCall, typed_name: bytes) -> str | None:
         name, flags = call.command.name, call.command.flags
-        if flags & (CommandFlag.NOSCRIPT | CommandFlag.CONNECTION):
+        if CommandFlag.NOSCRIPT in flags:
             return _NOT_ALLOWED
         if CommandFlag.BLOCKING in flags and name not in _ALLOWED_BLOCKING:
             return _NOT_ALLOWED
-        if not self._may_write and (CommandFlag.WRITE in flags or name == "PUBLISH"):
+        if not self._may_write and (CommandFlag.WRITE in flags or name in ("PUBLISH", "SPUBLISH")):
             return "ERR Write commands are not allowed from read-only scripts."
         if name in ("XREAD", "XREADGROUP") and _has_block_option(call.arguments):
             name = decode_text(typed_name)

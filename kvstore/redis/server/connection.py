@@ -63,6 +63,7 @@ class RedisConnection(asyncio.Protocol):
         session = self._session
         if session.is_closing:
             return
+        self._shared.statistics.input_bytes += len(data)
         self._parser.feed(data)
         self._wake()
         buffered = len(self._parser)
@@ -201,9 +202,19 @@ class RedisConnection(asyncio.Protocol):
             replies = [await run_command(session, request)]
         else:
             replies = await run_pipelined(session, calls)
-        if not is_blocking:
-            statistics.observe(time.monotonic() - session.active_s, len(calls))
+        self._record_duration(calls, is_blocking)
         return replies
+
+    def _record_duration(self, calls: list[CommandCall], is_blocking: bool) -> None:
+        session, statistics = self._session, self._shared.statistics
+        took_s = max(time.monotonic() - session.active_s - session.blocked_s, 0.0)
+        session.blocked_s = 0.0
+        if not is_blocking:
+            statistics.observe(took_s, len(calls))
+        share_us = statistics.count_duration(calls, took_s)
+        if session.login is not None and 0 <= session.login.slow_log.threshold_us <= share_us:
+            for call in calls:
+                session.login.slow_log.add(call, share_us, session.address, session.name)
 
     def _batch_pipelined(self, first: CommandCall) -> list[CommandCall]:
         """Returns `first` and the pipelined commands after it that can share its transaction."""

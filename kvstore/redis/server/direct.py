@@ -11,14 +11,17 @@ from kvstore.redis.core.replies import OK, Reply, wrong_type
 from kvstore.redis.core.store import UserStore, ttl_s
 
 
-def is_direct(call: CommandCall) -> bool:
-    """Returns whether `call` needs no transaction: GET, or SET with at most EX or PX."""
+def is_direct(call: CommandCall, notified: bytes) -> bool:
+    """Returns whether `call` needs no transaction: GET, or SET with at most EX or PX.
+
+    A command needs a transaction to publish an event of the classes `notified`.
+    """
     name, arguments = call.command.name, call.arguments
-    if name == "SET":
+    if name == "SET" and not notified:
         return len(arguments) == 2 or (
             len(arguments) == 4 and arguments[2].upper() in (b"EX", b"PX")
         )
-    return name == "GET"
+    return name == "GET" and b"m" not in notified
 
 
 async def run_direct(store: UserStore, key: bytes, call: CommandCall) -> Reply:
@@ -29,6 +32,7 @@ async def run_direct(store: UserStore, key: bytes, call: CommandCall) -> Reply:
     arguments = call.arguments
     if call.command.name == "GET":
         stored = await store.client.get(key)
+        store.count_lookups(int(stored is not None), int(stored is None))
         if stored is None:
             return None
         kind, payload = unpack_value(stored)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from typing import Final
 
 from kvstore import Unavailable
@@ -18,7 +19,9 @@ from kvstore.redis.server.users import login_required
 
 _ALLOWED_BEFORE_LOGIN: Final = frozenset({"AUTH", "HELLO", "QUIT", "RESET"})
 _NEVER_QUEUED: Final = frozenset({"EXEC", "DISCARD", "MULTI", "WATCH", "QUIT", "RESET"})
-_SUBSCRIBING: Final = frozenset({"SUBSCRIBE", "PSUBSCRIBE", "UNSUBSCRIBE", "PUNSUBSCRIBE"})
+_SUBSCRIBING: Final = frozenset(
+    f"{kind}{verb}SUBSCRIBE" for kind in ("", "P", "S") for verb in ("", "UN")
+)
 _ALLOWED_WHILE_SUBSCRIBED: Final = _SUBSCRIBING | {"PING", "QUIT", "RESET"}
 _UNSHARED_FLAGS: Final = CommandFlag.CONNECTION | CommandFlag.BLOCKING | CommandFlag.ALONE
 
@@ -63,7 +66,7 @@ async def run_command(session: RedisSession, call: CommandCall) -> Reply:
                 raise login_required()
         if session.queued is not None and name not in _NEVER_QUEUED:
             return _queue(session.queued, call)
-        if session.protocol == 2 and (session.channels or session.patterns):
+        if session.protocol == 2 and session.subscriptions:
             if name not in _ALLOWED_WHILE_SUBSCRIBED:
                 raise RedisError(
                     f"ERR Can't execute '{name.lower().replace(' ', '|')}': only (P|S)SUBSCRIBE / "
@@ -74,7 +77,7 @@ async def run_command(session: RedisSession, call: CommandCall) -> Reply:
         if CommandFlag.CONNECTION in call.command.flags:
             return await call.command.function(session, call.arguments)
         user = session.user
-        if is_direct(call):
+        if is_direct(call, user.store.notified):
             key = user.store.key(session.database, call.arguments[0])
             if name == "GET" or not user.scheduler.is_busy(key):
                 return await run_direct(user.store, key, call)
@@ -117,3 +120,4 @@ async def _wait_blocked(
         return await session.user.waiters.wait(session.waiter)
     finally:
         session.waiter = None
+        session.blocked_s = time.monotonic() - session.active_s

@@ -6,20 +6,31 @@ import asyncio
 import socket
 import ssl
 from dataclasses import dataclass
-from typing import Final, Self
+from functools import partial
+from typing import Any, Final, Self
 
 from kvstore.redis.commands.missing import UNSUPPORTED
+from kvstore.redis.core.command import CommandGroup
 from kvstore.redis.core.layout import PREFIX_DEFAULT, KeyLayout
 from kvstore.redis.scripting.commands import ScriptCommands
-from kvstore.redis.server.commands import clients, information, multi, pubsub
+from kvstore.redis.server.commands import clients, config, information, monitoring, multi, pubsub
 from kvstore.redis.server.connection import RedisConnection
 from kvstore.redis.server.limits import CONNECTIONS_MAX_DEFAULT
-from kvstore.redis.server.session import GatewayState
+from kvstore.redis.server.session import GatewayState, ScriptContext
 from kvstore.redis.server.statistics import GatewayStatistics
 from kvstore.redis.server.users import IDLE_S, ClientFactory, GatewayUsers
 from kvstore.redis.table import COMMAND_GROUPS
 
-_GROUPS: Final = (*COMMAND_GROUPS, multi.group, pubsub.group, clients.group, information.group)
+_GROUPS: Final[tuple[CommandGroup[Any], ...]] = (
+    *COMMAND_GROUPS,
+    multi.group,
+    pubsub.group,
+    pubsub.inspection_group,
+    clients.group,
+    information.group,
+    config.group,
+    monitoring.group,
+)
 ALL_COMMANDS: Final = ScriptCommands(_GROUPS, UNSUPPORTED).table
 """All commands that a connection may send."""
 
@@ -58,6 +69,7 @@ class RedisGateway:
         self.shared = GatewayState(
             self._scripting.table, users, statistics, settings.connections_max
         )
+        users.make_script_context = partial(ScriptContext, self.shared)
         self._timeout_s = settings.timeout_s
         self._connections: set[RedisConnection] = set()
         self._servers: list[asyncio.Server] = []

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Final, Protocol
 
 import structlog
 
@@ -52,6 +52,26 @@ class GatewayState:
         return sum(session.waiter is not None for session in self.sessions.values())
 
 
+class UserContext(Protocol):
+    """The part of a connection that commands such as INFO need. A script has that part too."""
+
+    shared: GatewayState
+    local_address: str
+
+    @property
+    def user(self) -> GatewayUser:
+        """The user whose permissions apply."""
+
+
+@dataclass(slots=True)
+class ScriptContext:
+    """The UserContext of a user's scripts."""
+
+    shared: GatewayState
+    user: GatewayUser
+    local_address: str = ""
+
+
 class RedisSession:
     """The state of one client connection."""
 
@@ -74,6 +94,10 @@ class RedisSession:
         """The stored keys of WATCH with their revisions, or 0 for an absent key."""
         self.channels: dict[bytes, None] = {}
         self.patterns: dict[bytes, None] = {}
+        self.shard_channels: dict[bytes, None] = {}
+        """By stored name, as in `Subscriptions.channels`."""
+        self.blocked_s = 0.0
+        """How long the current command has been blocked."""
         self.waiter: BlockedCommand | None = None
         """The command that is blocked."""
         self.replies_to_skip = 0.0
@@ -95,7 +119,7 @@ class RedisSession:
     @property
     def subscriptions(self) -> int:
         """The number of channels and patterns to which the connection subscribes."""
-        return len(self.channels) + len(self.patterns)
+        return len(self.channels) + len(self.patterns) + len(self.shard_channels)
 
     def set_user(self, user: GatewayUser | None) -> None:
         """Logs the connection in as `user`, or out if that is None, and releases the previous user.
@@ -110,7 +134,11 @@ class RedisSession:
 
     def unsubscribe_all(self) -> None:
         """Ends all subscriptions, without telling the client."""
-        for names, is_pattern in ((self.channels, False), (self.patterns, True)):
+        for names, is_pattern in (
+            (self.channels, False),
+            (self.shard_channels, False),
+            (self.patterns, True),
+        ):
             for name in names:
                 self.user.subscriptions.remove(self, name, is_pattern=is_pattern)
             names.clear()
@@ -142,6 +170,7 @@ class RedisSession:
         """Passes what was written to the transport, unless the connection has closed."""
         output, self._output = self._output, bytearray()
         if output and not self.transport.is_closing():
+            self.shared.statistics.output_bytes += len(output)
             self.transport.write(output)
 
     def push(self, message: PushMessage) -> None:

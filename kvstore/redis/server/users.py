@@ -16,6 +16,10 @@ from kvstore.redis.collections.sweeper import sweep_forever
 from kvstore.redis.core.layout import KeyLayout
 from kvstore.redis.core.replies import RedisError
 from kvstore.redis.core.store import UserStore
+from kvstore.redis.monitoring.expired_keys import ExpiredKeys
+from kvstore.redis.monitoring.key_counts import KeyCounts
+from kvstore.redis.monitoring.slow_log import SlowLog
+from kvstore.redis.notifications.setting import NotificationSetting
 from kvstore.redis.server.blocking import BlockedCommands
 from kvstore.redis.server.limits import TOKENS_MAX
 from kvstore.redis.server.scheduler import JobScheduler
@@ -48,15 +52,27 @@ class GatewayUser:
     blocked commands and subscriptions.
     """
 
-    def __init__(self, store: UserStore, timeout_s: float, statistics: GatewayStatistics) -> None:
+    def __init__(
+        self,
+        store: UserStore,
+        timeout_s: float,
+        statistics: GatewayStatistics,
+        notifications: NotificationSetting,
+    ) -> None:
         self.store = store
+        store.count_lookups = statistics.count_lookups
+        self.notifications = notifications
+        self.key_counts = KeyCounts(store)
+        self.expired_keys = ExpiredKeys(store)
+        self.slow_log = SlowLog()
         self.scheduler = JobScheduler(store, timeout_s, statistics)
         self.waiters = BlockedCommands(store.client)
-        self.subscriptions = Subscriptions(store.client, store.layout)
+        self.subscriptions = Subscriptions(store.client, store.layout, notifications)
         self.scheduler.on_written = self.waiters.wake
         self.connections = 0
         self.idle_since_s = 0.0
         self._sweeper = asyncio.create_task(sweep_forever(store))
+        self._setting_poller = asyncio.create_task(notifications.poll_forever())
 
     def release(self) -> None:
         """Records that a connection no longer uses the login."""
@@ -66,7 +82,10 @@ class GatewayUser:
     async def aclose(self) -> None:
         """Ends the user's background work."""
         self._sweeper.cancel()
-        await asyncio.wait([self._sweeper])
+        self._setting_poller.cancel()
+        await asyncio.wait([self._sweeper, self._setting_poller])
+        await self.key_counts.aclose()
+        await self.expired_keys.aclose()
         await self.scheduler.aclose()
         await self.waiters.aclose()
         await self.subscriptions.aclose()
@@ -84,6 +103,7 @@ class GatewayUsers:
         *,
         allows_anonymous: bool,
     ) -> None:
+        self.make_script_context: Callable[[GatewayUser], object] = lambda _user: None
         self._connect = connect
         self._layout = layout
         self._timeout_s = timeout_s
@@ -193,7 +213,11 @@ class GatewayUsers:
     async def _new_user(self, client: AsyncClient) -> GatewayUser:
         value_bytes_max = (await client.cluster_map()).settings.value_bytes_max
         store = UserStore(client, self._layout, value_bytes_max, self.count_subscribers)
-        return GatewayUser(store, self._timeout_s, self._statistics)
+        notifications = NotificationSetting(store)
+        await notifications.load()
+        user = GatewayUser(store, self._timeout_s, self._statistics, notifications)
+        store.script_context = self.make_script_context(user)
+        return user
 
     def count_subscribers(self, channel: bytes) -> int:
         """Returns how many subscriptions of all users match `channel`."""

@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from typing import Final
 
-from kvstore.redis.collections.access import load, save
+from kvstore.redis.collections.access import load
 from kvstore.redis.collections.stream_ids import parse_id
 from kvstore.redis.core.command import CommandFlag, CommandGroup
 from kvstore.redis.core.numbers import parse_int
 from kvstore.redis.core.replies import OK, RedisError, Reply
 from kvstore.redis.core.transaction import RedisTransaction
+from kvstore.redis.notifications.events import save_change
 from kvstore.redis.streams.groups import UNKNOWN, ConsumerGroup, find_group
 from kvstore.redis.streams.lookup import require_group, subcommand_error
 from kvstore.redis.structures.stream import ID_MAX, RedisStream
@@ -53,7 +54,7 @@ async def _create(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     if await find_group(stream, name) is not None:
         raise RedisError("BUSYGROUP Consumer Group name already exists")
     await ConsumerGroup(stream, name).set_position(last_id, entries_read)
-    await save(txn, stream)
+    await save_change(txn, stream, "xgroup-create")
     return OK
 
 
@@ -68,7 +69,7 @@ async def _set_id(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     symbols = {b"$": stream.metadata.last_id, b"-": 0, b"+": ID_MAX}
     last_id = symbols[position] if position in symbols else parse_id(position)
     await consumers.set_position(last_id, entries_read)
-    await save(txn, stream)
+    await save_change(txn, stream, "xgroup-setid")
     return OK
 
 
@@ -80,7 +81,7 @@ async def _destroy(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     if consumers is None:
         return 0
     await consumers.destroy()
-    await save(txn, stream)
+    await save_change(txn, stream, "xgroup-destroy")
     return 1
 
 
@@ -91,7 +92,7 @@ async def _create_consumer(txn: RedisTransaction, arguments: list[bytes]) -> Rep
     if await consumers.has_consumer(consumer):
         return 0
     await consumers.touch_consumer(consumer, txn.now_ms)
-    await save(txn, consumers.stream)
+    await save_change(txn, consumers.stream, "xgroup-createconsumer")
     return 1
 
 
@@ -102,5 +103,5 @@ async def _delete_consumer(txn: RedisTransaction, arguments: list[bytes]) -> Rep
     if not await consumers.has_consumer(consumer):
         return 0
     pending = await consumers.remove_consumer(consumer)
-    await save(txn, consumers.stream)
+    await save_change(txn, consumers.stream, "xgroup-delconsumer")
     return pending

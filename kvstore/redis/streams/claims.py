@@ -12,6 +12,7 @@ from kvstore.redis.core.command import CommandFlag, CommandGroup
 from kvstore.redis.core.numbers import INT_MAX, parse_int
 from kvstore.redis.core.replies import RedisError, Reply, decode_text, syntax_error
 from kvstore.redis.core.transaction import RedisTransaction
+from kvstore.redis.notifications.events import notify
 from kvstore.redis.streams.groups import ConsumerGroup, Delivery, find_entries
 from kvstore.redis.streams.lookup import load_group
 
@@ -85,8 +86,8 @@ class _Claims:
         elif not self._changes:
             return
         await consumers.update_pending(self._old, self._changes)
-        if self.claimed:
-            await consumers.touch_consumer(options.consumer, self.now_ms)
+        if self.claimed and await consumers.touch_consumer(options.consumer, self.now_ms):
+            notify(txn, "xgroup-createconsumer", consumers.stream.key)
         await save(txn, consumers.stream)
 
 

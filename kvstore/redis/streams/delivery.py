@@ -11,6 +11,7 @@ from kvstore.redis.core.command import CommandFlag, CommandGroup
 from kvstore.redis.core.numbers import INT_MAX, parse_int
 from kvstore.redis.core.replies import NULL_ARRAY, RedisError, Reply, syntax_error
 from kvstore.redis.core.transaction import RedisTransaction
+from kvstore.redis.notifications.events import notify
 from kvstore.redis.streams.groups import ConsumerGroup, Delivery, find_entries, find_group
 from kvstore.redis.streams.lookup import load_group
 from kvstore.redis.streams.progress import read_history
@@ -111,7 +112,8 @@ async def _xreadgroup(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
             entries = await _deliver_again(consumers, read, after_id, txn.now_ms)
         elif not (entries := await _deliver_new(consumers, read, txn.now_ms)):
             continue
-        await consumers.touch_consumer(read.consumer, txn.now_ms)
+        if await consumers.touch_consumer(read.consumer, txn.now_ms):
+            notify(txn, "xgroup-createconsumer", key)
         await save(txn, consumers.stream)
         found.append((key, entries))
     if found:

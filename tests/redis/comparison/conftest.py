@@ -58,16 +58,16 @@ class Connection:
 
     async def __call__(self, *words: bytes) -> Any:
         self._writer.write(encode(list(words), 2))
-        return await self._reply()
+        return await self.reply()
 
-    async def _reply(self) -> Any:
+    async def reply(self) -> Any:
         line = (await self._reader.readuntil(b"\r\n"))[:-2].decode("latin-1")
         kind, rest = line[0], line[1:]
         if kind in "$=" and rest != "-1":
             return (await self._reader.readexactly(int(rest) + 2))[:-2]
-        if kind in "*~%" and rest != "-1":
+        if kind in "*~%>" and rest != "-1":
             count = int(rest) * (2 if kind == "%" else 1)
-            return [kind, *[await self._reply() for _ in range(count)]]
+            return [kind, *[await self.reply() for _ in range(count)]]
         return line
 
 

@@ -269,6 +269,8 @@ DBSIZE | x
 ECHO <v>
 PING <v> | <v>
 PUBLISH <k> <v>
+SPUBLISH <k> <v>
+PUBSUB SHARDNUMSUB <k> | <k>
 """.strip().splitlines()
 
 

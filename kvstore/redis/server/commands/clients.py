@@ -170,6 +170,7 @@ def _describe(session: RedisSession) -> bytes:
         "db": session.database,
         "sub": len(session.channels),
         "psub": len(session.patterns),
+        "ssub": len(session.shard_channels),
         "multi": -1 if queued is None else len(queued.calls),
         "cmd": session.last_command.lower().replace(" ", "|"),
         "resp": session.protocol,

@@ -3,46 +3,73 @@
 from __future__ import annotations
 
 from functools import partial
-from typing import Final
+from typing import Final, NamedTuple
 
 from kvstore.redis.core.command import NO_KEYS, CommandFlag, CommandGroup
 from kvstore.redis.core.glob import compile_glob
 from kvstore.redis.core.replies import PushMessage, RedisError, Reply, wrong_arity
 from kvstore.redis.core.store import check_key_length
+from kvstore.redis.notifications.channels import SHARD
 from kvstore.redis.server.limits import SUBSCRIPTIONS_MAX
-from kvstore.redis.server.session import RedisSession
+from kvstore.redis.server.session import RedisSession, UserContext
 
 group: Final = CommandGroup[RedisSession]("pubsub", CommandFlag.CONNECTION | CommandFlag.NOSCRIPT)
+inspection_group: Final = CommandGroup[UserContext]("pubsub", CommandFlag.CONNECTION)
 
 _LOCAL: Final = "Sees only the subscribers of this gateway that use the same token."
 
 
-async def _subscribe(kind: bytes, session: RedisSession, names: list[bytes]) -> Reply:
-    is_pattern, user = kind == b"psubscribe", session.user
+class _Kind(NamedTuple):
+    """A kind of subscription: to a channel, a pattern or a shard channel."""
+
+    letter: bytes
+    """What precedes SUBSCRIBE and UNSUBSCRIBE in the names of its commands."""
+    stored_prefix: bytes = b""
+
+    @property
+    def is_pattern(self) -> bool:
+        return self.letter == b"p"
+
+    def subscribed(self, session: RedisSession) -> dict[bytes, None]:
+        """Returns the stored names to which `session` subscribes in this way."""
+        if self.stored_prefix:
+            return session.shard_channels
+        return session.patterns if self.is_pattern else session.channels
+
+    def confirmation(self, session: RedisSession, verb: bytes, name: bytes | None) -> PushMessage:
+        """Returns the confirmation of a command. Shard channels are counted apart."""
+        shards = len(session.shard_channels)
+        count = shards if self.stored_prefix else session.subscriptions - shards
+        return PushMessage([self.letter + verb, name, count])
+
+
+async def _subscribe(kind: _Kind, session: RedisSession, names: list[bytes]) -> Reply:
+    user, stored_names = session.user, [kind.stored_prefix + name for name in names]
     if session.subscriptions + len(names) > SUBSCRIPTIONS_MAX:
         raise RedisError(f"ERR a connection may have {SUBSCRIPTIONS_MAX} subscriptions")
-    for name in names:
-        check_key_length(user.store.layout.channel(name))
+    if not kind.letter and any(name.startswith(SHARD) for name in names):
+        raise RedisError("ERR the start of the channel's name is reserved for shard channels")
+    for stored in stored_names:
+        check_key_length(user.store.layout.channel(stored))
     confirmations = []
-    async with user.subscriptions.subscribing() as revision:
-        for name in names:
-            user.subscriptions.add(session, name, revision, is_pattern=is_pattern)
-            (session.patterns if is_pattern else session.channels)[name] = None
-            confirmations.append(PushMessage([kind, name, session.subscriptions]))
+    async with user.subscriptions.subscribing(stored_names, is_pattern=kind.is_pattern) as revision:
+        for name, stored in zip(names, stored_names, strict=True):
+            user.subscriptions.add(session, stored, revision, is_pattern=kind.is_pattern)
+            kind.subscribed(session)[stored] = None
+            confirmations.append(kind.confirmation(session, b"subscribe", name))
     return _send_confirmations(session, confirmations)
 
 
-async def _unsubscribe(kind: bytes, session: RedisSession, names: list[bytes]) -> Reply:
-    is_pattern = kind == b"punsubscribe"
-    subscribed = session.patterns if is_pattern else session.channels
+async def _unsubscribe(kind: _Kind, session: RedisSession, names: list[bytes]) -> Reply:
+    subscribed = kind.subscribed(session)
     confirmations = []
-    for name in names or list(subscribed):
-        if name in subscribed:
-            del subscribed[name]
-            session.user.subscriptions.remove(session, name, is_pattern=is_pattern)
-        confirmations.append(PushMessage([kind, name, session.subscriptions]))
+    for name in names or [stored.removeprefix(kind.stored_prefix) for stored in subscribed]:
+        if (stored := kind.stored_prefix + name) in subscribed:
+            del subscribed[stored]
+            session.user.subscriptions.remove(session, stored, is_pattern=kind.is_pattern)
+        confirmations.append(kind.confirmation(session, b"unsubscribe", name))
     return _send_confirmations(
-        session, confirmations or [PushMessage([kind, None, session.subscriptions])]
+        session, confirmations or [kind.confirmation(session, b"unsubscribe", None)]
     )
 
 
@@ -52,26 +79,31 @@ def _send_confirmations(session: RedisSession, confirmations: list[PushMessage])
     return confirmations[-1]
 
 
-group.command("SUBSCRIBE", -2, keys=NO_KEYS)(partial(_subscribe, b"subscribe"))
-group.command("PSUBSCRIBE", -2, keys=NO_KEYS)(partial(_subscribe, b"psubscribe"))
-group.command("UNSUBSCRIBE", -1, keys=NO_KEYS)(partial(_unsubscribe, b"unsubscribe"))
-group.command("PUNSUBSCRIBE", -1, keys=NO_KEYS)(partial(_unsubscribe, b"punsubscribe"))
+for _kind in (_Kind(b""), _Kind(b"p"), _Kind(b"s", SHARD)):
+    _letter = _kind.letter.upper().decode()
+    group.command(f"{_letter}SUBSCRIBE", -2, keys=NO_KEYS)(partial(_subscribe, _kind))
+    group.command(f"{_letter}UNSUBSCRIBE", -1, keys=NO_KEYS)(partial(_unsubscribe, _kind))
 
 
-@group.command("PUBSUB CHANNELS", -2, keys=NO_KEYS, difference=_LOCAL)
-async def _channels(session: RedisSession, arguments: list[bytes]) -> Reply:
+async def _channels(context: UserContext, arguments: list[bytes], *, is_shard: bool) -> Reply:
     if len(arguments) > 1:
-        raise wrong_arity("pubsub channels")
+        raise wrong_arity("pubsub shardchannels" if is_shard else "pubsub channels")
     matches = compile_glob(arguments[0] if arguments else b"*")
-    return [channel for channel in session.user.subscriptions.channels if matches(channel)]
+    return list(filter(matches, context.user.subscriptions.channel_names(is_shard=is_shard)))
 
 
-@group.command("PUBSUB NUMSUB", -2, keys=NO_KEYS, difference=_LOCAL)
-async def _numsub(session: RedisSession, names: list[bytes]) -> Reply:
-    channels = session.user.subscriptions.channels
-    return [each for name in names for each in (name, len(channels.get(name, ())))]
+async def _numsub(stored_prefix: bytes, context: UserContext, names: list[bytes]) -> Reply:
+    channels = context.user.subscriptions.channels
+    return [each for name in names for each in (name, len(channels.get(stored_prefix + name, ())))]
 
 
-@group.command("PUBSUB NUMPAT", 2, keys=NO_KEYS, difference=_LOCAL)
-async def _numpat(session: RedisSession, _arguments: list[bytes]) -> Reply:
-    return len(session.user.subscriptions.patterns)
+_inspection = partial(inspection_group.command, keys=NO_KEYS, difference=_LOCAL)
+_inspection("PUBSUB CHANNELS", -2)(partial(_channels, is_shard=False))
+_inspection("PUBSUB SHARDCHANNELS", -2)(partial(_channels, is_shard=True))
+_inspection("PUBSUB NUMSUB", -2)(partial(_numsub, b""))
+_inspection("PUBSUB SHARDNUMSUB", -2)(partial(_numsub, SHARD))
+
+
+@_inspection("PUBSUB NUMPAT", 2)
+async def _numpat(context: UserContext, _arguments: list[bytes]) -> Reply:
+    return len(context.user.subscriptions.patterns)
