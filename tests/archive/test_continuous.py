@@ -13,6 +13,7 @@ import time
 from contextlib import asynccontextmanager
 from functools import partial
 from pathlib import Path
+from unittest.mock import AsyncMock
 from urllib.request import ProxyHandler, build_opener
 
 import pytest
@@ -23,7 +24,7 @@ from kvstore.archive.recorder import Recorder, Schedule
 from kvstore.archive.store import DirectoryStore
 from kvstore.archive.timeline import Gap, Period
 from kvstore.cli.backups.backup_jobs import write_backup
-from kvstore.client.admin import changed_keys
+from kvstore.client.admin import changed_keys, increments
 from kvstore.errors import ConfigurationError
 from kvstore.local.plan import HOST, free_ports
 from tests.archive.conftest import (
@@ -179,10 +180,8 @@ def test_a_damaged_or_missing_file_is_named_and_nothing_is_restored(
     command, recorded, target, at_target, folder, tmp_path, harm, victim
 ):
     shutil.copytree(recorded, folder)
-    increments = increments_in(folder)
-    path = {"base": next(folder.glob("bases/*")), "middle": increments[-3]}.get(
-        victim, increments[-1]
-    )
+    files = increments_in(folder)
+    path = {"base": next(folder.glob("bases/*")), "middle": files[-3]}.get(victim, files[-1])
     harm(path)
     name = str(path).rpartition("/")[2][:12]
     restored = command("restore", str(folder), *at_target)
@@ -281,10 +280,12 @@ async def test_an_idle_cluster_gets_no_snapshot_and_its_backup_no_file(
     clusters, source, folder, monkeypatch
 ):
     async with recording(clusters[0], folder):
-        monkeypatch.setattr("kvstore.client.admin.increments.take_snapshot", None)
+        take_snapshot = AsyncMock(wraps=increments.take_snapshot)
+        monkeypatch.setattr(increments, "take_snapshot", take_snapshot)
         files, since_ms = sorted(folder.glob("[bi]*/**/*")), now_ms()
         await eventually(lambda: end_ms(folder) > since_ms + 1000)
         assert sorted(folder.glob("[bi]*/**/*")) == files
+        take_snapshot.assert_not_called()
 
 
 async def test_more_changes_than_can_be_noted_lead_to_a_gap_and_a_new_base(

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.archive.names import Base, Increment
+from kvstore.archive.names import Base, Cause, Increment, Interruption
 from kvstore.archive.retention import delete_old_files
 from kvstore.archive.store import DirectoryStore
 from kvstore.archive.timeline import Timeline
@@ -29,7 +29,7 @@ class Archive:
         self._number = 1
         self._follows = ""
 
-    def add_increment(self, changes, *, expiry_ms=0, writer=1) -> Path:
+    def add_increment(self, changes, *, expiry_ms=0, writer=1, interruption=None) -> Path:
         self._number += 1
         time_ms, file = 1000 * self._number, io.BytesIO()
         mark = StoredMark("c1", 0, (100 + self._number,), (time_ms,), time_ms, self._follows)
@@ -40,7 +40,9 @@ class Archive:
         )
         increment.finish([(b"witness", 7)])
         self._follows = mark.fingerprint
-        return self._store(Increment(self._number, writer, time_ms, file.tell()).name, file)
+        return self._store(
+            Increment(self._number, writer, time_ms, file.tell(), interruption).name, file
+        )
 
     def add_base(self, data) -> Path:
         """Adds a base, and the empty increment that completes it."""
@@ -54,8 +56,8 @@ class Archive:
         mark = self._number
         return self._store(Base(mark, mark, 1, 1000 * mark, encoder.bytes).name, file)
 
-    def state_at(self, second: int | None) -> dict[bytes, bytes]:
-        return state_at(self.folder, second and 1000 * second, self.folder / "state")
+    def state_at(self, second: float | None) -> dict[bytes, bytes]:
+        return state_at(self.folder, second and round(1000 * second), self.folder / "state")
 
     def delete_old_files(self, now_s: int, keep_s: int) -> int:
         return delete_old_files(Timeline(DirectoryStore(self.folder)), 1000 * now_s, 1000 * keep_s)
@@ -100,6 +102,15 @@ def test_a_ttl_counts_from_the_restored_mark(archive):
     with BackupReader.open(archive.folder / "state") as reader:
         ((_key, record),) = next(reader.chunks())
     assert decode_record(record).expiry_ms == 500
+
+
+def test_a_time_in_a_gap_is_refused_and_the_times_around_it_are_restored(archive):
+    archive.add_base({b"key": b"before"})
+    archive.add_increment({b"key": b"after"}, interruption=Interruption(Cause.STALL, 2250))
+    assert archive.state_at(2.25) == {b"key": b"before"}
+    assert archive.state_at(3) == {b"key": b"after"}
+    with pytest.raises(ConfigurationError, match="the backup did not run"):
+        archive.state_at(2.5)
 
 
 def test_an_increment_of_another_history_is_not_applied(archive, tmp_path):
