@@ -7,12 +7,12 @@ from typing import Final
 
 from kvstore.redis.collections import sampling
 from kvstore.redis.collections.access import load
+from kvstore.redis.collections.saving import save_change
 from kvstore.redis.core.command import CommandFlag, CommandGroup
 from kvstore.redis.core.cursors import parse_cursor
 from kvstore.redis.core.numbers import add_ints, add_long_doubles, parse_int, parse_long_double
 from kvstore.redis.core.replies import OK, PairsReply, RedisError, Reply, wrong_arity
 from kvstore.redis.core.transaction import RedisTransaction
-from kvstore.redis.notifications.events import save_change
 from kvstore.redis.structures.maps import Item, RedisHash
 
 group: Final = CommandGroup[RedisTransaction]("hash")

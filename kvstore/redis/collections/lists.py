@@ -8,11 +8,11 @@ from typing import Final
 from kvstore.redis.collections.access import load
 from kvstore.redis.collections.arguments import parse_choice, slice_bounds
 from kvstore.redis.collections.sampling import parse_signed
+from kvstore.redis.collections.saving import save_change
 from kvstore.redis.core.command import CommandFlag, CommandGroup
 from kvstore.redis.core.numbers import parse_count, parse_int
 from kvstore.redis.core.replies import OK, RedisError, Reply, syntax_error
 from kvstore.redis.core.transaction import RedisTransaction
-from kvstore.redis.notifications.events import save_change
 from kvstore.redis.structures.structure import RedisList
 
 group: Final = CommandGroup[RedisTransaction]("list")

@@ -14,11 +14,12 @@ from kvstore.redis.collections.arguments import (
     parse_multi_pop,
     pop_bounds,
 )
+from kvstore.redis.collections.saving import save_change
 from kvstore.redis.core.command import TWO_KEYS, CommandFlag, CommandGroup
 from kvstore.redis.core.numbers import parse_count, parse_timeout_s
 from kvstore.redis.core.replies import NULL_ARRAY, Reply, wrong_arity
 from kvstore.redis.core.transaction import RedisTransaction
-from kvstore.redis.notifications.events import notify, save_change
+from kvstore.redis.notifications.events import notify
 from kvstore.redis.structures.structure import RedisList
 
 group: Final = CommandGroup[RedisTransaction]("list", CommandFlag.WRITE)

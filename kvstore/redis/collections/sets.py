@@ -9,12 +9,12 @@ from typing import Final
 from kvstore.redis.collections import sampling
 from kvstore.redis.collections.access import create, load
 from kvstore.redis.collections.arguments import numkeys_spec, parse_numkeys
+from kvstore.redis.collections.saving import save_change
 from kvstore.redis.core.command import ALL_KEYS, TWO_KEYS, CommandFlag, CommandGroup
 from kvstore.redis.core.cursors import parse_cursor
 from kvstore.redis.core.numbers import parse_count, parse_int
 from kvstore.redis.core.replies import RedisError, Reply, SetReply, syntax_error
 from kvstore.redis.core.transaction import RedisTransaction
-from kvstore.redis.notifications.events import save_change
 from kvstore.redis.structures.maps import Item, RedisSet
 
 group: Final = CommandGroup[RedisTransaction]("set")

@@ -10,12 +10,13 @@ from functools import partial
 from typing import Final
 
 from kvstore.redis.collections.access import create, load
+from kvstore.redis.collections.saving import save_change
 from kvstore.redis.core.command import CommandFlag, CommandGroup
 from kvstore.redis.core.layout import ValueType
 from kvstore.redis.core.numbers import parse_float, parse_int
 from kvstore.redis.core.replies import RedisError, Reply, syntax_error
 from kvstore.redis.core.transaction import RedisTransaction
-from kvstore.redis.notifications.events import notify_if_new, save_change
+from kvstore.redis.notifications.events import notify_if_new
 from kvstore.redis.structures.maps import RedisHash, RedisSet
 from kvstore.redis.structures.sorted_set import SortedSet
 from kvstore.redis.structures.structure import RedisList

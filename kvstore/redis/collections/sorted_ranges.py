@@ -9,12 +9,12 @@ from typing import Final
 
 from kvstore.redis.collections.access import create, load
 from kvstore.redis.collections.arguments import slice_bounds
+from kvstore.redis.collections.saving import save_change
 from kvstore.redis.collections.sorted_sets import scored_reply
 from kvstore.redis.core.command import TWO_KEYS, CommandFlag, CommandGroup
 from kvstore.redis.core.numbers import parse_float, parse_int
 from kvstore.redis.core.replies import RedisError, Reply, syntax_error
 from kvstore.redis.core.transaction import RedisTransaction
-from kvstore.redis.notifications.events import save_change
 from kvstore.redis.structures.sorted_set import ScoredMember, SortedSet
 
 group: Final = CommandGroup[RedisTransaction]("sorted-set")

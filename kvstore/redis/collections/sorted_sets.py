@@ -15,6 +15,7 @@ from kvstore.redis.collections.arguments import (
     parse_multi_pop,
     pop_bounds,
 )
+from kvstore.redis.collections.saving import save_change
 from kvstore.redis.core.command import CommandFlag, CommandGroup
 from kvstore.redis.core.cursors import parse_cursor
 from kvstore.redis.core.numbers import parse_count, parse_float, parse_timeout_s
@@ -27,7 +28,6 @@ from kvstore.redis.core.replies import (
     syntax_error,
 )
 from kvstore.redis.core.transaction import RedisTransaction
-from kvstore.redis.notifications.events import save_change
 from kvstore.redis.structures.sorted_set import ScoredMember, SortedSet
 
 group: Final = CommandGroup[RedisTransaction]("sorted-set")

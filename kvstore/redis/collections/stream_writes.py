@@ -6,12 +6,13 @@ from dataclasses import dataclass
 from typing import Final
 
 from kvstore.redis.collections.access import load
+from kvstore.redis.collections.saving import save_change
 from kvstore.redis.collections.stream_ids import PART_BITS, PART_MAX, format_id, parse_id
 from kvstore.redis.core.command import CommandFlag, CommandGroup
 from kvstore.redis.core.numbers import parse_int
 from kvstore.redis.core.replies import OK, RedisError, Reply, syntax_error, wrong_arity
 from kvstore.redis.core.transaction import RedisTransaction
-from kvstore.redis.notifications.events import notify, save_change
+from kvstore.redis.notifications.events import notify
 from kvstore.redis.structures.stream import BLOCK_ENTRIES, ID_MAX, RedisStream, StreamMetadata
 
 group: Final = CommandGroup[RedisTransaction]("stream", CommandFlag.WRITE)

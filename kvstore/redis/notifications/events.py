@@ -6,11 +6,8 @@ import secrets
 from collections.abc import Iterator, Sequence
 from typing import Final
 
-from kvstore.redis.collections.access import save
-from kvstore.redis.core.layout import ValueType
 from kvstore.redis.core.transaction import RedisTransaction
 from kvstore.redis.notifications.channels import EVENTS, KeyspaceEvent
-from kvstore.redis.structures.structure import RedisCollection
 
 _EVENTS_BY_CLASS: Final = {
     b"g": "copy_to del expire move_from move_to persist rename_from rename_to",
@@ -48,20 +45,6 @@ async def notify_if_new(txn: RedisTransaction, key: bytes) -> None:
     """
     if b"n" in txn.store.notified and await txn.lookup(key) is None:
         notify(txn, "new", key)
-
-
-async def save_change(txn: RedisTransaction, changed: RedisCollection, event: str) -> None:
-    """Saves a collection, and publishes `event`, followed by `del` if that deletes the key.
-
-    A new collection that stays empty causes no `event`.
-    """
-    if txn.store.notified:
-        remains = len(changed) > 0 or changed.KIND is ValueType.STREAM
-        if remains or changed.collection.exists:
-            notify(txn, event, changed.key)
-        if not remains and await txn.lookup(changed.key) is not None:
-            notify(txn, "del", changed.key)
-    await save(txn, changed)
 
 
 def _batches(keys: Sequence[bytes], bytes_max: int) -> Iterator[Sequence[bytes]]:

@@ -5,12 +5,12 @@ from __future__ import annotations
 from typing import Final
 
 from kvstore.redis.collections.access import load
+from kvstore.redis.collections.saving import save_change
 from kvstore.redis.collections.stream_ids import parse_id
 from kvstore.redis.core.command import CommandFlag, CommandGroup
 from kvstore.redis.core.numbers import parse_int
 from kvstore.redis.core.replies import OK, RedisError, Reply
 from kvstore.redis.core.transaction import RedisTransaction
-from kvstore.redis.notifications.events import save_change
 from kvstore.redis.streams.groups import UNKNOWN, ConsumerGroup, find_group
 from kvstore.redis.streams.lookup import require_group, subcommand_error
 from kvstore.redis.structures.stream import ID_MAX, RedisStream
