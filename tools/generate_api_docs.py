@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Final
 
 import kvstore
+from kvstore.client.admin.read_only import ReadOnlyPrefix
 from kvstore.client.admin.status import NodeShape, Shape
 from kvstore.client.values import ByKey
 from kvstore.cluster.partition.map import ClusterMap
@@ -127,6 +128,7 @@ OTHER_TYPES: Final = (
     NodeShape,
     NodeReport,
     ProcessState,
+    ReadOnlyPrefix,
     ConfigurationError,
 )
 """The types that calls return or raise, but that `kvstore` does not export."""
