@@ -5,46 +5,93 @@ prepared (its intent). One command with many such steps can therefore take too l
 and the leader cannot tell the client to resend some of them later. However, anybody may resolve
 an intent, and resolving it again does nothing. So the leader proposes copies of the excess
 steps in separate log entries, ahead of the original command.
+
+The leader does the same for resolves that ride on other writes, if a TTL may be involved. A command
+removes expired keys only at its start, when the resolves have not yet unlocked them.
 """
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
 
-from kvstore.codec.command import OperationKind, decode_command, encode_command, kinds_of
+from kvstore.codec.change import TTL_MS_MAX, decode_change, needs_clock
+from kvstore.codec.command import (
+    OperationKind,
+    decode_command,
+    encode_command,
+    kinds_of,
+    with_clock,
+)
 from kvstore.codec.steps import decode_resolve
-from kvstore.codec.transaction import OPERATIONS_MAX
+from kvstore.codec.transaction import OPERATIONS_MAX, Operations
 from kvstore.codec.weight import COMPLEX_WEIGHT_MAX
 from kvstore.storage.state.partition_state import PartitionState
 
 _RESOLVE: Final = int(OperationKind.RESOLVE)
+_CLEANUP: Final = bytes((OperationKind.RESOLVE, OperationKind.FORGET))
 _BYTES_PER_WEIGHT: Final = 4 << 10
 
 
-def resolves_ahead(state: PartitionState, data: bytes) -> list[bytes]:
-    """Returns commands to propose before `data`, so that no entry applies too many writes.
-
-    `data` is a valid, encoded command. It may contain several *resolve* operations, each of
-    which applies the writes of a prepared transaction. If they are too much work for one
-    log entry, the returned commands perform the first of these resolves ahead of time.
-    `data` itself stays unchanged. The list is usually empty.
-    """
-    if kinds_of(data).count(_RESOLVE) < 2:
-        return []
+def resolves_in(data: bytes) -> Sequence[bytes]:
+    """Returns the arguments of the resolves in the valid, encoded command `data`."""
+    if _RESOLVE not in kinds_of(data):
+        return ()
     command = decode_command(data)
+    pairs = zip(command.kinds, command.arguments, strict=True)
+    return [step for kind, step in pairs if kind == _RESOLVE]
+
+
+def resolves_ahead(
+    state: PartitionState, data: bytes, resolves: Sequence[bytes], clock_ms: int
+) -> list[bytes]:
+    """Returns commands that perform some of the `resolves` of the command `data` ahead of it.
+
+    No entry then applies too many writes, and the other operations of `data` find no key that has
+    expired by `clock_ms`. `data` itself stays unchanged. The list is usually empty.
+    """
     ahead: list[bytes] = []
     steps: list[bytes] = []
     total = 0
-    for kind, step in zip(command.kinds, command.arguments, strict=True):
-        weight = _weight_of(state, step) if kind == _RESOLVE else 0
+    for step in resolves:
+        weight = _weight_of(state, step)
         if steps and total + weight > COMPLEX_WEIGHT_MAX:
-            kinds = bytes((_RESOLVE,)) * len(steps)
-            ahead.append(encode_command(kinds, [b""] * len(steps), steps, knows_intents=True))
+            ahead.append(_command_of(steps))
             steps, total = [], 0
         if weight:
             steps.append(step)
             total += weight
+    if kinds_of(data).translate(None, _CLEANUP) and _may_unlock_expired(state, resolves, clock_ms):
+        ahead.append(with_clock(_command_of(resolves, timed=True), clock_ms))
     return ahead
+
+
+def _command_of(steps: Sequence[bytes], *, timed: bool = False) -> bytes:
+    kinds = bytes((_RESOLVE,)) * len(steps)
+    return encode_command(kinds, [b""] * len(steps), steps, timed=timed, knows_intents=True)
+
+
+def _may_unlock_expired(state: PartitionState, resolves: Sequence[bytes], clock_ms: int) -> bool:
+    """Returns whether a key may be past its TTL once `resolves` have been applied."""
+    if state.expiries.may_be_due(clock_ms):
+        return True
+    for step in resolves:
+        resolve = decode_resolve(step)
+        intent = state.intents.get(resolve.id)
+        if intent is None:
+            if resolve.intent > state.applied_index or state.intents.pieces_of(resolve.id):
+                return True
+        elif _shortest_ttl_ms(intent.step.transaction.then) <= clock_ms - intent.clock_ms:
+            return True
+    return False
+
+
+def _shortest_ttl_ms(operations: Operations) -> int:
+    shortest_ms = TTL_MS_MAX
+    for kind, argument in zip(operations.kinds, operations.arguments, strict=True):
+        if kind == OperationKind.CHANGE and needs_clock(argument):
+            shortest_ms = min(shortest_ms, decode_change(argument).ttl_ms or TTL_MS_MAX)
+    return shortest_ms
 
 
 def _weight_of(state: PartitionState, step: bytes) -> int:

@@ -13,7 +13,7 @@ from kvstore.codec.command import with_rules
 from kvstore.replica.admission import STOPPED
 from kvstore.replica.context import HostContext
 from kvstore.replica.expiry import KeyExpirer
-from kvstore.replica.heavy_resolves import resolves_ahead
+from kvstore.replica.heavy_resolves import resolves_ahead, resolves_in
 from kvstore.replica.part import HostPart
 from kvstore.replica.reads.leadership_checks import LeadershipChecks
 from kvstore.replica.replica import Replica
@@ -115,8 +115,11 @@ class Proposer(HostPart):
 
     def _prepare_command(self, replica: Replica, command: bytes) -> bytes:
         """Returns `command` in the form that enters the log. Raises ProposalRefused."""
-        for resolves in () if replica.state is None else resolves_ahead(replica.state, command):
-            replica.core.propose(with_rules(resolves) if self.tags_rules_version else resolves)
+        state = replica.state
+        if state is not None and (resolves := resolves_in(command)):
+            self._reservations.note_resolves(state, resolves)
+            for ahead in resolves_ahead(state, command, resolves, self._expirer.clock_ms(replica)):
+                replica.core.propose(with_rules(ahead) if self.tags_rules_version else ahead)
         command = self._expirer.prepare_command(replica, command)
         if replica.state is None or not self.tags_rules_version:
             return command

@@ -23,7 +23,7 @@ from typing import Final
 
 from kvstore.cluster.ids import GroupId
 from kvstore.codec.command import SIMPLE_KINDS, OperationKind, decode_command, with_operations
-from kvstore.codec.steps import decode_prepare
+from kvstore.codec.steps import decode_prepare, decode_resolve
 from kvstore.replica.context import HostContext
 from kvstore.replica.part import HostPart
 from kvstore.storage.state.intents import Intents, KeyClaims, claims_in
@@ -44,6 +44,8 @@ class _PartitionReservations:
     """Keys that prepares may not write either."""
     locks: dict[bytes, tuple[int, float]] = field(default_factory=dict)
     """By lock: the fencing token of a write that waits for intents with older tokens."""
+    resolving: dict[bytes, float] = field(default_factory=dict)
+    """The transactions whose resolves have been proposed. Their locks block no later entry."""
     sorted_keys: tuple[list[bytes], list[bytes]] | None = None
     """The sorted keys of `from_readers` and `from_writers`, once a command has needed them."""
 
@@ -72,6 +74,10 @@ class _PartitionReservations:
         is_writer = first_key_in_ranges(sorted(claims.written), claims.ranges) is not None
         return first_key_in_ranges(from_writers if is_writer else from_readers, claims.ranges)
 
+    def _is_locked(self, key: bytes, intents: Intents) -> bool:
+        """Returns whether an entry that is proposed now will find `key` locked."""
+        return key in intents and not (self.resolving and intents.is_freed_by(key, self.resolving))
+
     def reserve_for_write(self, keys: Iterable[bytes], intents: Intents, until_s: float) -> None:
         """Reserves the locked keys of a plain write, so that a retry of the write succeeds.
 
@@ -80,7 +86,7 @@ class _PartitionReservations:
         reservations of those keys end.
         """
         for key in keys:
-            if key in intents:
+            if self._is_locked(key, intents):
                 self.from_readers[key] = self.from_writers[key] = until_s
             elif key in self.from_readers:
                 del self.from_readers[key]
@@ -95,9 +101,10 @@ class _PartitionReservations:
         does not hold back transactions that write the key.
         """
         for key in keys:
-            if key in intents and intents.writer(key) is None:
+            is_locked = self._is_locked(key, intents)
+            if is_locked and intents.writer(key) is None:
                 self.from_readers[key] = until_s
-            elif key not in intents and key not in self.from_writers:
+            elif not is_locked and key not in self.from_writers:
                 self.from_readers.pop(key, None)
 
     def reserve_fenced_locks(self, claims: KeyClaims, intents: Intents, until_s: float) -> None:
@@ -116,7 +123,8 @@ class _PartitionReservations:
         self.from_readers = {key: end for key, end in self.from_readers.items() if end > now_s}
         self.from_writers = {key: end for key, end in self.from_writers.items() if end > now_s}
         self.locks = {lock: each for lock, each in self.locks.items() if each[1] > now_s}
-        return bool(self.from_readers or self.locks)
+        self.resolving = {name: end for name, end in self.resolving.items() if end > now_s}
+        return bool(self.from_readers or self.locks or self.resolving)
 
 
 class Reservations(HostPart):
@@ -132,6 +140,17 @@ class Reservations(HostPart):
         reserved = self._reservations_of(state)
         if reserved is not None:
             reserved.reserve_for_write(keys, state.intents, self._monotonic_s() + RESERVED_S)
+
+    def note_resolves(self, state: PartitionState, steps: Iterable[bytes]) -> None:
+        """Records the resolve `steps` that are about to be proposed.
+
+        The writes that follow them find the keys unlocked, and so must not reserve them.
+        """
+        reserved = self._reservations_of(state)
+        for step in steps:
+            txn_id = decode_resolve(step).id
+            if reserved is not None and state.intents.get(txn_id) is not None:
+                reserved.resolving[txn_id] = self._monotonic_s() + RESERVED_S
 
     def enforce(self, state: PartitionState, data: bytes) -> bytes:
         """Applies the reservations to the command `data`, and returns the command to propose.

@@ -8,7 +8,7 @@ import pytest
 
 from kvstore.cluster.levels import ELASTIC
 from kvstore.cluster.raft.messages import AppendRequest
-from kvstore.codec.change import Action, Fence
+from kvstore.codec.change import Action, Fence, decode_change_result
 from kvstore.codec.steps import StepStatus, decode_step_result
 from kvstore.codec.transaction import KEYS_END, RangeCheck
 from kvstore.replica.reservations import RESERVED_S
@@ -132,3 +132,21 @@ def test_reservations_do_not_rewrite_commands_while_older_nodes_may_run():
     world.do(put(b"other", b"1"))
     sent = {entry.data for each in wire.messages_of(AppendRequest) for entry in each.entries}
     assert sent == {command_of(put(b"other", b"1"))}
+
+
+@pytest.mark.parametrize("write", [put(K, b"1"), transaction([], [put(K, b"1")])])
+def test_a_write_that_carries_the_resolve_of_its_key_reserves_nothing(world, write):
+    world.step(prepare(b"first", get(K)))
+    world.do(resolve(b"first"), write)
+    assert world.step(prepare(b"later", get(K))).status is DONE
+
+
+@pytest.mark.parametrize("is_set_by_transaction", [False, True])
+def test_a_write_that_carries_a_resolve_finds_no_expired_key(world, is_set_by_transaction):
+    brief = change(K, Action.PUT, b"5", ttl_ms=TICK_MS)
+    if not is_set_by_transaction:
+        world.do(brief)
+    prepared = world.step(prepare(b"first", brief if is_set_by_transaction else get(K)))
+    world.tick(2)
+    _, counted = world.do(resolve(b"first", prepared.number), increment(K, 1))
+    assert decode_change_result(counted).number == 1

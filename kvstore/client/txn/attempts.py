@@ -8,7 +8,12 @@ from inspect import isawaitable
 from types import AsyncGeneratorType, CoroutineType, GeneratorType
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
-from kvstore.client.txn.compare import PARALLEL_ATTEMPTS_MAX, REJECTION_ERRORS, conflict_backoff_s
+from kvstore.client.txn.compare import (
+    PARALLEL_ATTEMPTS_MAX,
+    REJECTION_ERRORS,
+    conflict_backoff_s,
+    leave_queues,
+)
 from kvstore.client.txn.key_queue import KeyQueueTurn
 from kvstore.client.txn.pacing import SLICE_KEYS, TxnDeadline
 from kvstore.client.txn.transaction import AsyncTransaction
@@ -74,7 +79,7 @@ class TxnAttempts(Generic[V]):
         """
         if self._count:
             self._last._is_over = True
-            self._turn.leave_after(self._last._intents_released)
+            leave_queues(self._turn, self._last._two_phase)
 
     def check_function_ran(self, result: object, transaction: object) -> None:
         """Raises InvalidArgument if the user's transaction function has not actually run.

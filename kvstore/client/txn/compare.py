@@ -116,7 +116,14 @@ async def transact_across_partitions(
                 took_s = dispatcher.loop.time() - began_s
                 await asyncio.sleep(conflict_backoff_s(attempts, took_s, core.random))
     finally:
-        turn.leave_after(None if run is None else run.intents_released)
+        leave_queues(turn, run)
+
+
+def leave_queues(turn: KeyQueueTurn, run: TwoPhaseCommit | None) -> None:
+    """Lets the client's next transactions on the same keys proceed once `run` has unlocked them."""
+    if run is not None and turn:
+        run.hurry()
+    turn.leave_after(None if run is None else run.intents_released)
 
 
 def _parts_of(

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from asyncio import Future, sleep, wait
+from asyncio import sleep
 from collections.abc import Iterable
 from dataclasses import replace
 from itertools import chain, starmap
@@ -118,8 +118,8 @@ class AsyncTransaction(TransactionWrites[V]):
         self._failure: Exception | None = None
         """The error of a failed commit, or OutcomeUnknown while the commit is in flight."""
         self._turn = turn
-        self._intents_released: Future[None] | None = None
-        """Completes when the transaction's intents are released. None if it never had any."""
+        self._two_phase: TwoPhaseCommit | None = None
+        """The last two-phase commit of the transaction, if any."""
 
     def __repr__(self) -> str:
         state = "over" if self._is_over else "open"
@@ -440,7 +440,7 @@ class AsyncTransaction(TransactionWrites[V]):
             return
         run = LargeCommit(self._core, dispatcher, parts, self._deadline, len(self._client._prefix))
         await run.split()
-        self._has_sent_writes, self._intents_released = True, run.intents_released
+        self._has_sent_writes, self._two_phase = True, run
         await run.run(large_size, in_order=in_order)
 
     async def _parts(
@@ -483,7 +483,7 @@ class AsyncTransaction(TransactionWrites[V]):
         run = TwoPhaseCommit(
             dispatcher, core.random, parts, deadline_s, core.txn_cleanups, prefix_bytes
         )
-        self._intents_released = run.intents_released
+        self._two_phase = run
         await run.commit(in_order=in_order)
 
     async def _confirm_reads(self, *, in_order: bool) -> None:
@@ -521,9 +521,8 @@ class AsyncTransaction(TransactionWrites[V]):
         Reads need no such wait. It makes watches deliver the transaction's writes before any later
         write to the same partition. After a failed commit, it waits until the keys are unlocked.
         """
-        if self._intents_released is not None and not self._intents_released.done():
-            left_s = self._deadline.end_s - self._context[0].loop.time()
-            await wait((self._intents_released,), timeout=max(0.0, left_s))
+        if self._two_phase is not None and not self._two_phase.intents_released.done():
+            await self._two_phase.wait_until_resolved()
 
     @property
     def _context(self) -> DispatcherAndDeadline:

@@ -2,7 +2,8 @@
 
 All partitions but one prepare: each stores an *intent*, the transaction's locks and pending writes.
 The last one, the primary partition, then decides with one log entry, and the caller can continue.
-The other partitions resolve their intents right afterwards.
+The other partitions resolve their intents right afterwards. If the client keeps writing, these
+resolves ride on its next writes, which saves messages and log entries.
 
 If the client dies in between, the nodes finish or abort the transaction.
 """
@@ -123,8 +124,19 @@ class TwoPhaseCommit:
 
     async def wait_until_resolved(self) -> None:
         """Waits until the prepared partitions have released their locks, or until the deadline."""
+        self.hurry()
         left_s = self._deadline_s - self._dispatcher.loop.time()
         await asyncio.wait((self.intents_released,), timeout=max(0.0, left_s))
+
+    def hurry(self) -> None:
+        """Sends the resolves that wait for a ride, because a caller waits for them."""
+        if not self.intents_released.done() and not self._is_batching:
+            for partition in self._maybe_prepared:
+                self._dispatcher.hurry_resolves(partition)
+
+    @property
+    def _is_batching(self) -> bool:
+        return len(self._cleanups) > _BATCH_RESOLVES_ABOVE
 
     async def _commit(self, in_order: bool) -> dict[PartitionId, StepResult]:
         ticket = self._dispatcher.routing.floors[self._primary]
@@ -277,11 +289,13 @@ class TwoPhaseCommit:
     async def _send_resolves(self, results: Mapping[PartitionId, StepResult], writes: int) -> None:
         """Resolves the intents of all prepared partitions. Raises KVStoreError if one is left."""
         resolves: list[Awaitable[Any]] = []
-        interval_s = _RESOLVE_EVERY_S if len(self._cleanups) > _BATCH_RESOLVES_ABOVE else 0.0
+        waits_for_ride = bool(results) and self._dispatcher.expects_write
+        interval_s = _RESOLVE_EVERY_S if self._is_batching or waits_for_ride else 0.0
         for partition in self._maybe_prepared:
             number = results[partition].number if results else 0
             step = encode_resolve(Resolve(self._id, number, writes))
             resolves.append(self._send_cleanup(OperationKind.RESOLVE, partition, step, interval_s))
+            self._dispatcher.let_resolves_ride(partition, to_node=not self._is_batching)
         for partition, (revision, _) in zip(
             self._maybe_prepared, await gather(*resolves), strict=True
         ):

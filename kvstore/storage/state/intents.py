@@ -19,7 +19,7 @@ that may have begun before the floor is not allowed to commit, because it may ha
 from __future__ import annotations
 
 from bisect import bisect_left, insort
-from collections.abc import Iterable, Sequence
+from collections.abc import Container, Iterable, Sequence
 from dataclasses import dataclass, field
 from heapq import heapify, heappop, heappush
 from struct import Struct
@@ -321,6 +321,13 @@ class Intents(StagedTable[Intent]):
                 if any(each.start <= key < each.end for each in intent.claims.ranges):
                     return intent
         return None
+
+    def is_freed_by(self, key: bytes, names: Container[bytes]) -> bool:
+        """Returns whether only the intents with these `names` have locked `key`."""
+        writer = self._writers.get(key)
+        if writer is not None and writer.step.intent_name not in names:
+            return False
+        return key not in self.ranges and all(name in names for name in self._readers.get(key, ()))
 
     def writer(self, key: bytes) -> Intent | None:
         """Returns the prepared transaction that will write `key`, if any.
