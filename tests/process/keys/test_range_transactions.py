@@ -203,7 +203,7 @@ def test_the_blocking_client_applies_its_codec_to_ranges_in_transactions(
         assert list(kv.scan_keys()) == [b"a/2", b"b/1"]
 
 
-def test_a_transactions_ranges_may_hold_more_keys_than_a_log_entry_checks(cluster: LocalCluster) -> None:
+def test_a_transactions_ranges_may_exceed_one_log_entry(cluster: LocalCluster) -> None:
     with Client(cluster.endpoints, timeout_s=60) as client:
         kv = client.prefixed("ranges/{limit}")
         kv.put_many({b"%05d" % number: b"" for number in range(10_001)})
