@@ -79,13 +79,19 @@ def test_every_feature_has_a_workload_action() -> None:
     assert workload.FEATURE_ACTIONS.keys() == set(Feature)
 
 
-def test_every_pair_of_features_overlaps_on_one_key() -> None:
+def test_every_pair_of_features_overlaps_on_one_key(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Once few pairs are missing, the workload uses only their features, to find them sooner."""
     met: Counter[str] = Counter()
+    actions = workload.FEATURE_ACTIONS
     for report in reports(WITHOUT_FAULTS):
         assert (report.failure, report.undecided) == (None, 0), f"seed {report.seed}"
         met.update(report.meetings)
         if met.keys() == FEATURE_PAIRS:
             return
+        if len(missing := FEATURE_PAIRS - met.keys()) <= 3:
+            names = {name for pair in missing for name in pair.split(" + ")} | {Feature.PUT.value}
+            few = {each: action for each, action in actions.items() if each.value in names}
+            monkeypatch.setattr(workload, "FEATURE_ACTIONS", few)
     pytest.fail(f"never met: {sorted(FEATURE_PAIRS - met.keys())}")
 
 
