@@ -14,8 +14,15 @@ import pytest
 from kvstore.backup.reader import BackupReader
 from kvstore.cli.backups.restore_jobs import backup_rows
 from kvstore.cli.files.importer import Importer
+from kvstore.redis.collections.access import load, save
+from kvstore.redis.collections.stream_ids import PART_BITS
+from kvstore.redis.core.command import CommandGroup, CommandTable
 from kvstore.redis.core.layout import unpack_value
+from kvstore.redis.core.transaction import RedisTransaction
+from kvstore.redis.structures.stream import ID_BYTES, RedisStream, StreamMetadata
+from kvstore.redis.table import COMMAND_GROUPS
 from kvstore.redis.tree.cache import PageCache
+from kvstore.redis.tree.node import TreeNode
 from tests.backup.files import write_file
 from tests.redis.collections.test_large import CountingClient, stored, sweep
 from tests.redis.conftest import Commands
@@ -30,11 +37,26 @@ def redis() -> Commands:
     return redis
 
 
+filling = CommandGroup("tests")
+
+
+@filling.command("FILL", 3)
+async def _append_entries(txn: RedisTransaction, arguments: list[bytes]) -> None:
+    """Appends entries with the ids 1-0, 2-0 and so on, many times faster than XADD."""
+    stream = await load(txn, arguments[0], RedisStream)
+    numbers = range(len(stream) + 1, len(stream) + 1 + int(arguments[1]))
+    fields = TreeNode(0, [b"payload", bytes(20)]).encode()
+    entries = [(number << PART_BITS).to_bytes(ID_BYTES) + fields for number in numbers]
+    await stream.tree.splice(len(stream), len(stream), entries)
+    stream.metadata = StreamMetadata(numbers[-1] << PART_BITS, 0, numbers[-1])
+    await save(txn, stream)
+
+
 async def fill(redis: Commands, entries: int, pending: int) -> None:
     """Creates the stream `jobs`. The consumers `a` and `b` of group `g` share `pending` entries."""
-    for start in range(1, entries + 1, 1000):
-        numbers = range(start, min(start + 1000, entries + 1))
-        await redis.multi(*(f"XADD jobs {n} payload {n:020}" for n in numbers))
+    redis.table = CommandTable([*COMMAND_GROUPS, filling], {})
+    for added in range(0, entries, 10_000):
+        await redis("FILL jobs", min(entries - added, 10_000))
     await redis("XGROUP CREATE jobs g 0")
     for turn in range(20):
         await redis(f"XREADGROUP GROUP g {'ab'[turn % 2]} COUNT {pending // 20} STREAMS jobs >")
@@ -65,7 +87,7 @@ async def cost_of_a_job(entries: int, pending: int) -> Counter[str]:
     ("entries", "pending"),
     [
         (5000, 4000),
-        pytest.param(1_000_000, 100_000, marks=[pytest.mark.chaos, pytest.mark.timeout(1800)]),
+        pytest.param(1_000_000, 100_000, marks=pytest.mark.chaos),
     ],
 )
 async def test_reading_and_acknowledging_in_a_large_stream_cost_at_most_five_times_as_much(
