@@ -23,6 +23,7 @@ BENCHMARKS: Final = {
     "path": ("path", "the path of one put and one get, step by step"),
     "redis": ("redis.run", "the Redis gateway and a Valkey that is as durable"),
     "redis-collections": ("redis_collections", "Redis collections with a million members"),
+    "redis-import": ("redis.importing", "an import from Redis, compared with one from a file"),
     "restart": ("restart", "a restart after a crash, with many small entries in the log"),
     "scaling": ("scaling", "the cost of many partitions, many keys and large values"),
     "scraping": ("monitoring.scraping", "the duration of a scrape of metrics"),

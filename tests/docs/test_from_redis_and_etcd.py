@@ -8,13 +8,13 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from redis import Redis
 
 from kvstore import Client, LocalCluster
+from tests.cli.from_redis.servers import redis_server
 from tests.conftest import Command
 
 PAGE = (Path(__file__).parents[2] / "docs" / "from-redis-and-etcd.md").read_text()
-*PROGRAMS, COPY = re.findall(r"^```python\n(.*?)^```$", PAGE, re.DOTALL | re.MULTILINE)
+PROGRAMS = re.findall(r"^```python\n(.*?)^```$", PAGE, re.DOTALL | re.MULTILINE)
 CALLS = re.findall(r"\| `([^`]*kv\.[^`]*)` \| `([^`]*)` \|$", PAGE, re.MULTILINE)
 """Each Python call of the table, with its command."""
 
@@ -44,28 +44,24 @@ def test_an_example_program_runs(node: LocalCluster, program: str) -> None:
     exec(program, {"endpoints": node.endpoints})
 
 
-def test_the_migration_script_copies_every_redis_type_with_its_ttl(node: LocalCluster) -> None:
-    """Another database of the gateway stands in for the Redis server."""
-    url = node.start_redis(timeout_s=60)
-    address = re.sub(r"/\d*$", "", url)
-    with (
-        Redis.from_url(f"{address}/1", socket_timeout=60) as source,
-        Redis.from_url(f"{address}/0", socket_timeout=60) as target,
-    ):
-        source.set("string", b"\xff", ex=3600)
-        source.hset("hash", mapping={"a": 1, "b": 2})
-        source.sadd("set", "a", "b")
-        source.zadd("zset", {"a": 1.5})
-        source.rpush("list", *range(501))
-        source.xadd("stream", {"a": 1}, id="7-1")
-        for _ in range(2):
-            exec(COPY, {"source": source, "target": target})
+def test_the_commands_import_a_server_and_an_rdb_file(
+    node: LocalCluster, command: Command, tmp_path: Path
+) -> None:
+    def run(line: str, url: str) -> None:
+        words = shlex.split(re.sub(r"redis://\S+", url, line), comments=True)
+        finished = command("--endpoints", node.endpoints, "--timeout", "30", *words[1:])
+        assert finished.code == 0, (line, finished.err)
 
-        assert target.get("string") == b"\xff"
-        assert 3000 < target.ttl("string") < 4000
-        assert target.hgetall("hash") == {b"a": b"1", b"b": b"2"}
-        assert target.ttl("hash") == -1
-        assert target.smembers("set") == {b"a", b"b"}
-        assert target.zscore("zset", "a") == 1.5
-        assert target.lrange("list", 0, -1) == [b"%d" % number for number in range(501)]
-        assert target.xrange("stream") == [(b"7-1", {b"a": b"1"})]
+    *live, from_file = re.findall(r"^kvstore import redis://.*", PAGE, re.MULTILINE)
+    (options,) = re.findall(r"^redis-server .* (--dbfilename .*) &$", PAGE, re.MULTILINE)
+    with Client(node.endpoints, timeout_s=30) as kv:
+        with redis_server(tmp_path) as server:
+            server.db().set("greeting", "hello")
+            for line in live:
+                run(line, server.url)
+            assert kv.get("redis/0/greeting") == b"hello"
+            server.db().set("greeting", "saved")
+            server.db().save()
+        with redis_server(tmp_path, *shlex.split(options)) as server:
+            run(from_file, server.url)
+        assert kv.get("redis/0/greeting") == b"saved"

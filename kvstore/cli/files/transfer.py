@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import re
 import time
 from argparse import Namespace
 from contextlib import nullcontext
+from importlib.util import find_spec
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -13,16 +15,18 @@ from kvstore.cli.options import Options, require_standard_input
 from kvstore.cli.parser import Parser, argument_bytes
 from kvstore.cli.printing import print_message, reporting_applied_write
 from kvstore.cli.progress import progress
-from kvstore.errors import KVStoreError
+from kvstore.errors import ConfigurationError, KVStoreError
 
 if TYPE_CHECKING:
     from kvstore.cli.files.row_layout import FileLayout
 
 _FORMATS = ("jsonl", "json", "csv", "tsv", "parquet")
+_FILE_OPTIONS = ("key", "value", "encoding", "delimiter", "format", "spreadsheet", "dry-run")
+_URL = re.compile(r"(?:redis|valkey)s?:/|[\w+]+://.*@", re.IGNORECASE)
 
 
 def add_import(parser: Parser) -> None:
-    """Put all rows of a file.
+    """Put all rows of a file, or copy a Redis server.
 
     FILE holds JSON Lines, a JSON array, CSV, TSV or Parquet, and may be compressed by gzip or xz.
     - is standard input. --format etcd and --format consul decode the dumps of those stores.
@@ -35,6 +39,11 @@ def add_import(parser: Parser) -> None:
     exit code 2. The message names its line and says what to do. All rows before it are stored. You
     can repeat an import: it puts the same values again.
 
+    If FILE is a redis:// or rediss:// URL, the command copies that running Redis or Valkey for
+    kvstore redis to serve. REDISCLI_AUTH may hold the password. Another run copies only what
+    differs, and deletes the imported keys that Redis has deleted. Keys that cannot be copied are
+    listed, and the exit code is then 1.
+
     examples:
       kvstore import users.jsonl
       kvstore import cities.csv --key 'city/{country}/{name}' --dry-run | head
@@ -44,7 +53,10 @@ def add_import(parser: Parser) -> None:
       kvstore import title.basics.tsv.gz --key tconst --no-quotes
       etcdctl get --prefix '' -w json | kvstore import - --format etcd
       consul kv export | kvstore import - --format consul --key 'consul/{key}'
+      kvstore import redis://10.0.0.5:6379
+      kvstore import rediss://reader@cache.example.com --prefix cache/ --verify
     """
+    parser.add_argument("file", metavar="FILE", type=_path_or_url)
     _add_layout(parser, (*_FORMATS, "etcd", "consul"))
     for flag, quotes, text in (
         ("--no-quotes", False, "Double quotes are ordinary characters, as in much TSV."),
@@ -53,6 +65,9 @@ def add_import(parser: Parser) -> None:
         parser.add_argument(flag, dest="quotes", action="store_const", const=quotes, help=text)
     parser.switch("--spreadsheet", "Remove the apostrophes that export --spreadsheet added.")
     parser.switch("--dry-run", "Print the rows as JSON Lines, and put nothing.")
+    text = "For Redis: the prefix of the gateway that will serve the keys. [default: redis/]"
+    parser.option("--prefix PREFIX", text, argument_bytes)
+    parser.switch("--verify", "For Redis: write nothing, and list the keys that differ.")
     parser.extra_argument_hint = "--key {}"
     parser.set_defaults(run=_import)
 
@@ -79,6 +94,7 @@ def add_export(parser: Parser) -> None:
       kvstore export prices.csv --delimiter ';' --encoding utf-8-sig --spreadsheet
       kvstore export - | kvstore import - --endpoints 10.0.0.9:7001
     """
+    parser.add_argument("file", metavar="FILE", type=Path)
     _add_layout(parser, _FORMATS)
     parser.switch("--spreadsheet", "Put an apostrophe before cells that look like formulas.")
     parser.option("--prefix P", "Only keys with the prefix P.", argument_bytes)
@@ -87,8 +103,12 @@ def add_export(parser: Parser) -> None:
     parser.set_defaults(run=_export, quotes=None)
 
 
+def _path_or_url(text: str) -> Path | str:
+    """Leaves a URL as text. A mistyped one counts too, since errors about files quote the name."""
+    return text if _URL.match(text) else Path(text)
+
+
 def _add_layout(parser: Parser, formats: tuple[str, ...]) -> None:
-    parser.add_argument("file", metavar="FILE", type=Path)
     add = parser.option
     add("--key FIELD", "The field of the key, or text with fields in braces: 'user/{id}'.")
     add("--value FIELD", "The field of the value. [default: with --key, the whole row]")
@@ -119,7 +139,37 @@ def _layout(args: Namespace) -> FileLayout:
     )
 
 
-def _import(options: Options, args: Namespace) -> None:
+def _import(options: Options, args: Namespace) -> int | None:
+    if isinstance(args.file, str):
+        return _import_redis(options, args)
+    if args.verify or args.prefix is not None:
+        raise ConfigurationError(
+            "--prefix and --verify need a redis:// URL; for a file, use --key 'PREFIX{key}'"
+        )
+    _import_file(options, args)
+    return None
+
+
+def _import_redis(options: Options, args: Namespace) -> int:
+    from kvstore.cli.from_redis.address import parse_url  # noqa: PLC0415 - not for --help
+    from kvstore.redis.core.layout import PREFIX_DEFAULT  # noqa: PLC0415
+
+    address = parse_url(args.file)
+    for name in _FILE_OPTIONS:
+        if getattr(args, name.replace("-", "_")):
+            raise ConfigurationError(f"--{name} is for files; Redis takes --prefix and --verify")
+    if args.quotes is not None or not args.header:
+        raise ConfigurationError("options of CSV are for files; Redis takes --prefix and --verify")
+    if args.prefix == b"":
+        raise ConfigurationError("--prefix must not be empty")
+    if not (find_spec("redis") and find_spec("msgpack")):
+        raise ConfigurationError("redis:// needs the extra redis: pip install '.[redis]'")
+    from kvstore.cli.from_redis.job import import_redis  # noqa: PLC0415 - needs the extra
+
+    return import_redis(options, address, args.prefix or PREFIX_DEFAULT, verify=args.verify)
+
+
+def _import_file(options: Options, args: Namespace) -> None:
     from kvstore.cli.files.importer import Importer, describe_speed, safe_to_import  # noqa: PLC0415 - not for --help
     from kvstore.cli.files.input_file import InputFile  # noqa: PLC0415
     from kvstore.cli.files.row_reader import read_rows, row_noun  # noqa: PLC0415

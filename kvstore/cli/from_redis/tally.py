@@ -1,0 +1,31 @@
+"""Counts what an import has done, and lists the keys that need the user's attention."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+
+
+@dataclass(slots=True)
+class Tally:
+    """The counts of an import or a verification."""
+
+    show_progress: Callable[[int], None]
+    """Gets the number of the server's keys that are done."""
+    show_key: Callable[[int, bytes, str], None]
+    """Gets the database and the name of a key, and what is wrong with it."""
+    done: int = 0
+    copied: int = 0
+    unchanged: int = 0
+    deleted: int = 0
+    listed: int = 0
+
+    def advance(self, keys: int = 0) -> None:
+        """Counts `keys` as done. Without any, shows that the import is still working."""
+        self.done += keys
+        self.show_progress(self.done)
+
+    def list_key(self, database: int, name: bytes, problem: str) -> None:
+        """Reports a key in which the cluster differs from the server."""
+        self.listed += 1
+        self.show_key(database, name, problem)

@@ -1,0 +1,423 @@
+"""`kvstore import redis://…`, from a real Redis into a real node with a running gateway."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import time
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+from urllib.parse import urlsplit
+
+import pytest
+
+from kvstore import AsyncClient, Client, LocalCluster, Unavailable
+from kvstore.cli.from_redis import spool
+from kvstore.cli.from_redis.source import RedisSource
+from kvstore.cli.from_redis.target import STAGING, GatewayTarget
+from kvstore.local.plan import HOST, free_ports
+from kvstore.redis.collections.sweeper import sweep
+from kvstore.redis.tree.layout import PAGES
+from kvstore.security.certificates import create_certificates
+from tests.cli.from_redis.servers import Server, redis_server
+from tests.conftest import Command, Finished, error_line
+
+pytestmark = pytest.mark.process
+
+LARGE = [b"member %05d" % (number * 7919 % 3000) for number in range(3000)]
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
+    with LocalCluster(nodes=1, partitions=4, data_dir=tmp_path_factory.mktemp("node")) as cluster:
+        yield cluster
+
+
+@pytest.fixture(scope="module")
+def gateway(node: LocalCluster) -> Iterator[Server]:
+    with Server(urlsplit(node.start_redis(timeout_s=60)).port) as server:
+        yield server
+
+
+@pytest.fixture
+def kv(node: LocalCluster) -> Iterator[Client]:
+    with Client(node.endpoints, timeout_s=60) as client:
+        client.delete_range(prefix="")
+        yield client
+
+
+@pytest.fixture
+def source(tmp_path: Path) -> Iterator[Server]:
+    with redis_server(tmp_path) as server:
+        yield server
+
+
+class Import:
+    """Runs the command. `counts` has its counts that are not 0, and `listed` the keys it listed."""
+
+    def __init__(self, command: Command, endpoints: str, url: str) -> None:
+        self._command, self._endpoints, self.url = command, endpoints, url
+
+    def plain(self, *options: str) -> Finished:
+        shared = ("--endpoints", self._endpoints, "--timeout", "60")
+        return self._command(*shared, "import", self.url, *options)
+
+    def __call__(self, *options: str) -> int:
+        finished = self.plain("--output", "json", *options)
+        assert finished.out, finished.err
+        *keys, summary = map(json.loads, finished.out.splitlines())
+        self.listed = {each["key"]: each["problem"] for each in keys}
+        self.counts = {name: n for name, n in summary.items() if n and name != "seconds"}
+        return finished.code
+
+
+@pytest.fixture
+def run(command: Command, node: LocalCluster, kv: Client, source: Server) -> Import:
+    return Import(command, node.endpoints, source.url)
+
+
+def after(monkeypatch: pytest.MonkeyPatch, owner: type, name: str, act: Callable[..., Any]) -> None:
+    """Calls `act` with the arguments of each call of an async method, when that has returned."""
+    method = getattr(owner, name)
+
+    async def patched(self: Any, *arguments: Any) -> Any:
+        result = await method(self, *arguments)
+        act(*arguments)
+        return result
+
+    monkeypatch.setattr(owner, name, patched)
+
+
+def fill(server: Server) -> int:
+    """Writes small and large keys of every type, and returns their number."""
+    redis = server.db()
+    redis.mset({b"": b"", b"\xff\xffp": b"\xffKVh\x00", b"marked": b"\xffKV\x00h", "number": 7})
+    redis.set("expiring", "v", ex=3600)
+    redis.pfadd("visitors", *LARGE)
+    redis.geoadd("places", (13.361389, 38.115556, "Palermo", 15.087269, 37.502669, "Catania"))
+    for size, members in (("small", LARGE[:3]), ("medium", LARGE[:500]), ("{large}", LARGE)):
+        redis.hset(f"{size} hash", mapping={each: each[::-1] for each in members})
+        redis.sadd(f"{size} set", *members)
+        redis.rpush(f"{size} list", *members, *members[:2])
+        redis.zadd(f"{size} zset", {each: at % 50 / 3 for at, each in enumerate(members)})
+        redis.expire(f"{size} hash", 3600)
+    redis.zadd("small zset", {"low": "-inf", "high": "inf"})
+    with redis.pipeline() as pipeline:
+        for number in range(1, 301):
+            pipeline.xadd("stream", {"n": number, "text": "x" * 50}, id=f"{number}-1")
+        pipeline.execute()
+    for group in ("workers", "idle"):
+        redis.xgroup_create("stream", group, "0")
+    redis.xreadgroup("workers", "ada", {"stream": ">"}, count=200)
+    redis.xclaim("stream", "workers", "bob", 0, ["2-1"], idle=500_000, retrycount=7)
+    redis.xgroup_createconsumer("stream", "workers", "new")
+    redis.xack("stream", "workers", "1-1")
+    redis.xdel("stream", "3-1", "300-1")  # the first stays pending
+    redis.xgroup_create("empty stream", "waiting", "$", mkstream=True)
+    server.db(15).set("last", "database")
+    return redis.dbsize() + 1
+
+
+def test_all_types_arrive_and_a_second_run_writes_nothing(
+    run: Import, source: Server, gateway: Server, kv: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(spool, "PAGE_BYTES", 50_000)
+    keys = fill(source)
+    assert (run(), run.counts) == (0, {"copied": keys})
+    for database in (0, 15):
+        assert gateway.contents(database) == source.contents(database)
+    copy = gateway.db()
+    assert 3000 < copy.ttl("expiring") <= 3600 >= copy.ttl("{large} hash") > 3000
+    assert list(copy.hgetall("small hash")) == LARGE[:3]
+    (claimed,) = copy.xpending_range("stream", "workers", "-", "+", 9, "bob")
+    assert 499_000 < claimed["time_since_delivered"] < 800_000
+
+    visitors = source.db().pfcount("visitors")  # Redis now caches the count in the value
+    before = list(kv.scan_records())
+    assert (run(), run.counts) == (0, {"unchanged": keys})
+    assert (run("--verify"), run.counts) == (0, {"equal": keys})
+    assert list(kv.scan_records()) == before
+
+    assert copy.pfcount("visitors") == visitors
+    for redis in (source.db(), copy):  # the copies are usable, not merely readable
+        assert redis.delete("visitors")
+        assert redis.geodist("places", "Palermo", "Catania") == 166274.1516
+        assert redis.hset("{large} hash", mapping={LARGE[9]: "changed", "new": "field"}) == 1
+        assert redis.zrem("{large} zset", *LARGE[::100]) == redis.srem("{large} set", *LARGE[:30])
+        assert len(redis.xreadgroup("workers", "new", {"stream": ">"})[0][1]) == 99
+    assert gateway.contents() == source.contents()
+
+
+def test_verify_lists_each_change_and_a_second_run_copies_only_those(
+    run: Import, source: Server, gateway: Server
+) -> None:
+    keys, redis = fill(source), source.db()
+    run()
+    redis.set("number", 8)
+    redis.set("new", "key")
+    redis.pfadd("visitors", *range(100))
+    redis.hset("small hash", LARGE[0], "changed")
+    redis.lmove("{large} list", "{large} list")
+    redis.zincrby("{large} zset", 1, LARGE[5])
+    redis.xclaim("stream", "workers", "bob", 0, ["150-1"], justid=True)
+    redis.delete("small set", "{large} set", "medium list")
+    redis.set("medium list", "now a string")
+    redis.persist("expiring")
+    redis.expire("{large} hash", 7200)
+    redis.expire("marked", 7200)
+    source.db(15).flushdb()
+    different = ["number", "small hash", "{large} list", "{large} zset", "stream", "medium list"]
+    assert run("--verify") == 1
+    assert run.listed == {
+        "new": "only in Redis",
+        "visitors": "the value differs",
+        **dict.fromkeys(different, "the value differs"),
+        **dict.fromkeys(["expiring", "{large} hash", "marked"], "the TTL differs"),
+        **dict.fromkeys(["small set", "{large} set", "last"], "only in kvstore"),
+    }
+    assert (run(), run.counts) == (0, {"copied": 11, "deleted": 3, "unchanged": keys - 13})
+    assert (gateway.contents(), gateway.contents(15)) == (source.contents(), {})
+    assert run("--verify") == 0
+
+
+def test_a_key_is_deleted_only_while_it_has_a_value_that_an_import_wrote(
+    run: Import, source: Server, gateway: Server, kv: Client
+) -> None:
+    source.db().mset({"changed": 1, "twice": 1})
+    run()
+    source.db().set("twice", 2)
+    run()
+    gateway.db().mset({"changed": "by a program", "own": "key"})
+    source.db().flushall()
+    assert (run(), run.counts) == (1, {"deleted": 1, "listed": 1})
+    assert "has changed in kvstore" in run.listed["changed"]
+    assert sorted(gateway.db().keys()) == [b"changed", b"own"]
+    assert kv.count(prefix="redis/imports/") == 0
+
+
+def test_a_restarted_or_different_server_deletes_nothing(
+    run: Import, gateway: Server, source: Server, tmp_path: Path
+) -> None:
+    with redis_server(tmp_path) as first:
+        first.db().set("precious", "v")
+        run.url = first.url
+        run()
+    run.url = source.url
+    assert (run(), run.counts) == (0, {})
+    with redis_server(tmp_path, port=first.port):
+        run.url = first.url
+        assert run() == 1
+    assert "Redis has restarted" in run.listed["precious"]
+    assert gateway.db().get("precious") == b"v"
+
+
+def test_a_restart_during_the_import_deletes_nothing(
+    run: Import, source: Server, kv: Client, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def restart() -> None:
+        source.db().shutdown(nosave=True)
+        source.enter_context(redis_server(tmp_path, port=source.port))
+
+    source.db().set("precious", "v")
+    run()
+    after(monkeypatch, RedisSource, "connect", restart)
+    assert "has restarted during the import" in error_line(run.plain())
+    assert kv.get("redis/0/precious") == b"v"
+
+
+def test_keys_that_do_not_fit_are_listed_and_the_rest_goes_on(
+    run: Import, source: Server, gateway: Server
+) -> None:
+    redis, too_large = source.db(), bytes((1 << 20) + 1)
+    redis.mset({"fits": too_large[1:], "string": too_large, "n" * 5000: "v", "small": "v"})
+    redis.rpush("list", "first", too_large)
+    source.db(16).set("beyond", "v")
+    assert (run(), run.counts) == (1, {"copied": 2, "listed": 4})
+    assert set(run.listed) == {"string", "list", "n" * 5000, "beyond"}
+    assert sorted(gateway.db().keys()) == [b"fits", b"small"]
+    line = b"database 16, key beyond: not copied: the gateway has only the databases 0 to 15\n"
+    assert line in run.plain().out
+
+
+def test_types_of_modules_and_ttls_of_fields_are_reported(
+    run: Import, source: Server, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Redis 7.0 has neither, so its replies are rewritten."""
+    call = RedisSource._call
+
+    async def newer(self: RedisSource, database: int, *words: Any) -> Any:
+        reply = await call(self, database, *words)
+        if words[0] == "INFO":
+            return reply.replace(b",avg_ttl", b",subexpiry=2,avg_ttl")
+        return reply.replace(b"\xa6stream", b"\xa9ReJSON-RL") if isinstance(reply, bytes) else reply
+
+    monkeypatch.setattr(RedisSource, "_call", newer)
+    source.db().hset("hash", "field", "v")
+    finished = run.plain()
+    assert finished.code == 1
+    assert "2 hashes of database 0 have fields with TTLs" in finished.err
+    source.db().xadd("document", {"a": 1})
+    run()
+    assert run.listed == {"document": "not copied: the gateway lacks the type ReJSON-RL"}
+
+
+def test_a_prefix_and_a_database_can_be_chosen(run: Import, source: Server, kv: Client) -> None:
+    source.db(0).set("other", "v")
+    source.db(3).mset({f"key {number}": number for number in range(2500)})
+    run.url += "/3"
+    assert "database 0 is left out" in run.plain("--prefix", "{app}/").err
+    assert kv.count(prefix="{app}/3/") == 2500 == kv.count() - kv.count(prefix="{app}/imports/")
+    source.db(3).flushdb()
+    assert (run("--prefix", "{app}/"), run.counts, kv.count()) == (0, {"deleted": 2500}, 0)
+
+
+def test_an_interrupted_copy_leaves_the_old_collection_and_no_lasting_garbage(
+    run: Import,
+    source: Server,
+    gateway: Server,
+    kv: Client,
+    node: LocalCluster,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    async def sweep_database() -> None:
+        async with AsyncClient(node.endpoints, timeout_s=60) as client:
+            await sweep(client, b"redis/0/")
+
+    def fail_once_staged(*_arguments: object) -> None:
+        if kv.count(prefix=b"redis/0/" + STAGING):
+            raise Unavailable("no majority")
+
+    source.db().rpush("list", "old")
+    run()
+    source.db().rpush("list", *LARGE)
+    monkeypatch.setattr(spool, "PAGE_BYTES", 50_000)
+    with monkeypatch.context() as patch:
+        after(patch, GatewayTarget, "_run", fail_once_staged)
+        assert run.plain().code == 3
+    assert gateway.contents() == {b"list": ([b"old"], False)}
+    asyncio.run(sweep_database())
+    assert kv.count(prefix=b"redis/0/" + PAGES) > 0  # an import may still be at work
+    (staged,) = kv.scan_keys(prefix=b"redis/0/" + STAGING)
+    assert 0 < kv.ttl(staged) <= 600
+    kv.delete(staged)
+    asyncio.run(sweep_database())
+    assert list(kv.scan_keys(prefix="redis/0/")) == [b"redis/0/list"]
+
+    assert run() == 0
+    asyncio.run(sweep_database())
+    assert gateway.contents() == source.contents()
+    pages = kv.scan_keys(prefix=b"redis/0/" + PAGES)
+    assert len({kv.read(key).receipt.partition for key in [*pages, b"redis/0/list"]}) == 1
+
+
+def test_a_damaged_copy_is_found_and_replaced(run: Import, source: Server, kv: Client) -> None:
+    source.db().sadd("set", *LARGE)
+    run()
+    kv.delete(min(kv.scan_keys(prefix=b"redis/0/" + PAGES)))
+    assert (run("--verify"), run(), run("--verify")) == (1, 0, 0)
+
+
+def test_collections_may_change_while_they_are_read(
+    run: Import, source: Server, gateway: Server, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def change(_database: int, *words: Any) -> None:
+        if words[0] == "HSCAN":
+            source.db().set("replaced", "by a string")
+        elif words[0] == "LRANGE":
+            source.db().delete("deleted")
+
+    source.db().hset("replaced", mapping=dict.fromkeys(LARGE, "v"))
+    source.db().rpush("deleted", *LARGE)
+    after(monkeypatch, RedisSource, "_call", change)
+    assert run() == 0
+    assert gateway.contents() == {b"replaced": (b"by a string", False)}
+
+
+def test_members_that_a_scan_repeats_count_once(
+    run: Import, source: Server, gateway: Server, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    pages = RedisSource.pages
+
+    async def twice(*arguments: Any) -> Any:
+        async for page in pages(*arguments):
+            yield page
+            yield page
+
+    monkeypatch.setattr(RedisSource, "pages", twice)
+    source.db().hset("hash", mapping=dict.fromkeys(LARGE, "v"))
+    assert (run(), run("--verify")) == (0, 0)
+    assert gateway.db().hlen("hash") == len(LARGE)
+
+
+def test_no_reply_of_redis_is_much_larger_than_a_page(
+    run: Import, source: Server, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    call, sizes = RedisSource._call, []
+
+    async def measured(*arguments: Any) -> Any:
+        reply = await call(*arguments)
+        sizes.append(len(repr(reply)))
+        return reply
+
+    monkeypatch.setattr(RedisSource, "_call", measured)
+    value = "x" * 50_000
+    source.db().mset(dict.fromkeys(range(80), value))
+    source.db().rpush("list", *[value] * 80)
+    assert (run(), run.counts) == (0, {"copied": 81})
+    assert max(sizes) < 1_500_000
+
+
+def test_a_ttl_keeps_running_during_the_import(
+    run: Import, source: Server, kv: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    source.db().set("key", "v", ex=1000)
+    source.db().set("for ever", "v", ex=10**10)
+    after(monkeypatch, GatewayTarget, "encode", lambda _collections: time.sleep(0.5))
+    run()
+    assert kv.ttl("redis/0/key") <= 999.5
+    assert run("--verify") == 0
+
+
+def test_the_documented_rights_suffice_and_the_password_is_never_shown(
+    run: Import, source: Server, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    keys = fill(source)
+    source.db().execute_command("ACL SETUSER ada on >secret ~* +@read +info +select")
+    run.url = source.url.replace("//", "//ada:secret2@")
+    wrong = run.plain()
+    run.url = source.url.replace("//", "//ada@")
+    monkeypatch.setenv("REDISCLI_AUTH", "secret")
+    denied = run.plain()
+    source.db().execute_command("ACL SETUSER ada +eval")
+    right = run.plain()
+    assert (wrong.code, denied.code, right.code) == (5, 5, 0)
+    assert "REDISCLI_AUTH" in error_line(wrong)
+    assert "+eval" in error_line(denied)
+    assert b"keys: %d copied" % keys in right.out
+    assert "secret" not in repr((wrong, denied, right))
+
+
+def test_tls_checks_the_certificate_of_the_server(run: Import, kv: Client, tmp_path: Path) -> None:
+    create_certificates(tmp_path, ["server"], hosts=[HOST])
+    plain_port, port = free_ports(HOST, 2)
+    options = f"--tls-port {port} --tls-cert-file server.pem --tls-key-file server.key"
+    options += " --tls-auth-clients no"
+    with redis_server(tmp_path, *options.split(), port=plain_port) as server:
+        server.db().set("key", "v")
+        run.url = f"rediss://{HOST}:{port}"
+        assert "certificate verify failed" in error_line(run.plain())
+        run.url += f"?ssl_ca_certs={tmp_path}/ca.pem"
+        assert run() == 0
+    assert kv.get("redis/0/key") == b"v"
+
+
+def test_a_cluster_node_and_a_stopped_server_are_explained(run: Import, tmp_path: Path) -> None:
+    port, bus_port = free_ports(HOST, 2)
+    options = ("--cluster-enabled", "yes", "--cluster-port", str(bus_port))
+    with redis_server(tmp_path, *options, port=port) as server:
+        run.url = server.url
+        assert "runs in cluster mode" in error_line(run.plain())
+    finished = run.plain()
+    assert finished.code == 3
+    assert error_line(finished).startswith(f"Redis at {HOST}:{port}: ")

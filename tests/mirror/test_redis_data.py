@@ -1,0 +1,90 @@
+"""Consumer groups, HyperLogLogs and geo sets survive a backup and a standby's promotion."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from kvstore import AsyncClient, LocalCluster
+from kvstore.redis.collections.sweeper import sweep
+from kvstore.redis.server.gateway import GatewaySettings, RedisGateway
+from tests.conftest import Command
+from tests.mirror.sites import Sites, crash
+from tests.redis.server.conftest import Peer
+
+ENTRIES = 300
+FIRST = [
+    *(f"XADD jobs {number}-1 payload {'x' * 100}" for number in range(1, ENTRIES + 1)),
+    "XGROUP CREATE jobs workers 0",
+    "XREADGROUP GROUP workers ada COUNT 200 STREAMS jobs >",
+    "PFADD visitors " + " ".join(map(str, range(2000))),
+    "GEOADD places " + " ".join(f"{n / 100} {n / 50} place{n}" for n in range(600)),
+]
+LATER = [
+    "XACK jobs workers 1-1 2-1",
+    "XCLAIM jobs workers bob 0 3-1 RETRYCOUNT 5",
+    "XDEL jobs 4-1",
+    "XGROUP CREATE jobs auditors $",
+    "PFADD few a b c",
+    "GEOADD places 13.36 38.11 Palermo",
+]
+READS = [
+    "XINFO STREAM jobs FULL COUNT 0",
+    "PFCOUNT visitors few",
+    "GEOSEARCH places FROMMEMBER Palermo BYRADIUS 9000 km ASC WITHDIST",
+]
+
+
+async def send(client: AsyncClient, requests: list[str]) -> list[Any]:
+    """Runs `requests` on a new gateway, which closes `client` afterwards."""
+    await sweep(client, b"redis/0/")
+    async with RedisGateway(lambda _token: client, GatewaySettings(timeout_s=60)) as gateway:
+        peer = Peer(gateway)
+        replies = await peer.pipeline(*requests)
+        peer.close()
+    assert not [each for each in replies if isinstance(each, str) and each.startswith("-")]
+    return replies
+
+
+async def check_copy(client: AsyncClient, expected: list[Any]) -> None:
+    *found, (pending, *_), ((_, entries),) = await send(
+        client, [*READS, "XPENDING jobs workers", "XREADGROUP GROUP workers bob STREAMS jobs >"]
+    )
+    assert found == expected
+    assert (pending, len(entries), len(found[2])) == (198, 100, 601)
+
+
+def test_a_promoted_standby_has_them(sites: Sites) -> None:
+    sites.run(send(sites.kv.client(sites.a), FIRST))
+    mirror = sites.mirror()
+    mirror.catch_up()
+    expected = sites.run(send(sites.kv.client(sites.a), LATER + READS))[len(LATER) :]
+    mirror.catch_up()
+    mirror.end_process()
+    crash(sites.a)
+    sites.promote(sites.kv.b)
+    sites.run(check_copy(sites.kv.b, expected))
+
+
+@pytest.mark.process
+def test_a_restored_backup_has_them(command: Command, tmp_path: Path) -> None:
+    def run(*words: str, on: LocalCluster) -> None:
+        finished = command("--endpoints", on.endpoints, "--timeout", "60", *words)
+        assert finished.code == 0, finished.err
+
+    async def write(endpoints: str) -> list[Any]:
+        replies = await send(AsyncClient(endpoints, timeout_s=60), FIRST + LATER + READS)
+        return replies[-len(READS) :]
+
+    async def check(endpoints: str) -> None:
+        await check_copy(AsyncClient(endpoints, timeout_s=60), expected)
+
+    with LocalCluster(nodes=1, partitions=2, data_dir=tmp_path / "old") as old:
+        expected = asyncio.run(write(old.endpoints))
+        run("backup", str(tmp_path / "backup"), on=old)
+    with LocalCluster(nodes=1, partitions=3, data_dir=tmp_path / "new") as new:
+        run("restore", str(tmp_path / "backup"), on=new)
+        asyncio.run(check(new.endpoints))
