@@ -62,7 +62,7 @@ class Proposer(HostPart):
         replica = self._leader_replica(group, request)
         if replica is None:
             return
-        if not self._space.accepts(request.command):
+        if not self._space.accepts(request.command, replica.stored_records):
             request.settle(self._out_of_space())
             return
         self._admission.expire_in(request, expires_in_ticks)

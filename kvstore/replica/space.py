@@ -7,16 +7,16 @@
 ```
 
 Votes, log bounds, entries in flight and engine flushes need space too, so a node refuses new writes
-before the disk is full. At SHORT, a leader accepts only deletes, which free space, and keys still
-expire. At NONE, a leader accepts no writes, and a follower accepts no entries; its leader resends
-them later. Reads and elections continue.
+before the disk is full. At SHORT, a leader accepts only deletes and other writes that shrink the
+data, and keys still expire. At NONE, a leader accepts no writes, and a follower accepts no entries;
+its leader resends them later. Reads and elections continue.
 """
 
 from __future__ import annotations
 
 from enum import IntEnum, unique
 
-from kvstore.replica.deletes import only_deletes
+from kvstore.replica.deletes import ReadRecords, frees_space
 
 
 @unique
@@ -64,9 +64,11 @@ class SpaceMonitor:
             self._refused_by = by
             self._update()
 
-    def accepts(self, command: bytes) -> bool:
-        """Whether there is space for `command`, a valid client write."""
-        return self.space is Space.ENOUGH or (self.space is Space.SHORT and only_deletes(command))
+    def accepts(self, command: bytes, read: ReadRecords) -> bool:
+        """Whether there is space for `command`, a valid client write to the partition of `read`."""
+        return self.space is Space.ENOUGH or (
+            self.space is Space.SHORT and frees_space(command, read)
+        )
 
     @property
     def is_short(self) -> bool:

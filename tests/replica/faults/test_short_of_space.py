@@ -88,9 +88,9 @@ def test_a_command_that_stores_a_value_is_rejected_even_if_it_also_deletes(world
     for storing in (
         put(KEY),
         change(Action.PUT, b"new"),
-        transaction(delete(KEY), put(KEY)),
+        transaction(delete(KEY), put(KEY, b"new")),
         transaction(change(Action.PUT, b"new"), delete(KEY)),
-        prepare(put(KEY)),
+        prepare(put(KEY, b"new")),
     ):
         assert write(world, delete(b"other"), storing) is SectionStatus.OVERLOADED
 
@@ -115,3 +115,28 @@ def test_the_engine_is_flushed_although_nothing_is_written(world: World, eighths
 def test_below_half_of_the_reserve_deletes_are_refused_too(world: World) -> None:
     leave_free(world, RESERVE_BYTES // 4, Space.NONE)
     assert write(world, delete(KEY)) is SectionStatus.OVERLOADED
+
+
+def replace(*operations: Operation) -> Operation:
+    kinds, keys, arguments = zip(*operations, strict=True)
+    then = Operations(bytes(kinds), list(keys), list(arguments))
+    argument = encode_transaction(PartitionTransaction([], then, Operations()))
+    return OperationKind.TRANSACTION, KEY, argument
+
+
+@pytest.mark.parametrize(
+    ("operation", "status"),
+    [
+        (change(Action.PUT, b"o"), SectionStatus.OK),
+        (replace(put(KEY, b"longer"), delete(b"page")), SectionStatus.OK),
+        (replace(put(KEY, b"o"), put(b"new", b"")), SectionStatus.OVERLOADED),
+        (replace(put(KEY, bytes(200)), delete(b"page"), delete(b"page")), SectionStatus.OVERLOADED),
+    ],
+    ids=["shorter value", "merged pages", "new key", "repeated delete"],
+)
+def test_a_write_is_applied_while_space_is_short_if_it_shrinks_the_data(
+    world: World, operation: Operation, status: SectionStatus
+) -> None:
+    assert write(world, put(b"page", bytes(100))) is SectionStatus.OK
+    leave_free(world, RESERVE_BYTES * 3 // 4, Space.SHORT)
+    assert write(world, operation) is status
