@@ -16,6 +16,7 @@ from kvstore.redis.core.transaction import RedisTransaction
 from kvstore.redis.table import COMMAND_GROUPS
 from tests.redis.memory import VALUE_BYTES_MAX, MemoryClient
 
+TIMEOUT_S = 1000
 COMMAND_TABLE = CommandTable(COMMAND_GROUPS, UNSUPPORTED)
 
 
@@ -50,11 +51,11 @@ class Commands:
             calls = [self.table.parse(words_of(each)) for each in requests]
         except RedisError as error:
             return [f"-{error}"]
-        async with self.client.begin() as native:
-            buffer = TransactionBuffer(self.store, native)
-            txn = RedisTransaction(buffer, self.database, self.protocol, may_block=may_block)
-            replies = [await call.run(txn) for call in calls]
-            await buffer.flush()
+        buffer = TransactionBuffer(self.store, TIMEOUT_S)
+        txn = RedisTransaction(buffer, self.database, self.protocol, may_block=may_block)
+        replies = [await call.run(txn) for call in calls]
+        if buffer.has_effects:
+            await (await buffer.flush()).commit()
         self.database = txn.database
         return [f"-{each}" if isinstance(each, RedisError) else each for each in replies]
 

@@ -28,6 +28,8 @@ class MemoryClient:
         """What the next read of a transaction sees, as from a leader that has been replaced."""
         self.watches: list[MemoryWatch] = []
         self.recovery_index = 0
+        self.snapshots = 0
+        self.round_trips = 0
 
     def recover(self, lost: Iterable[bytes] = ()) -> None:
         """Loses the keys `lost`, and makes the revisions jump."""
@@ -61,6 +63,7 @@ class MemoryClient:
                 watch.changes.put_nowait(Change(kind, key, value, self.revision, 0))
 
     async def round_trip(self, *, writes: bool = False) -> None:
+        self.round_trips += 1
         await asyncio.sleep(self.latency_s)
         if writes and self.failures:
             raise self.failures.pop(0)
@@ -75,13 +78,13 @@ class MemoryClient:
     async def get(self, key: bytes, **_options: Any) -> bytes | None:
         return (await self.get_many([key])).get(key)
 
-    async def get_record(self, key: bytes) -> Record | None:
+    async def get_record(self, key: bytes, **_options: Any) -> Record | None:
         return (await self.get_many_records([key])).get(key)
 
-    async def get_many(self, keys: Iterable[bytes]) -> dict[bytes, bytes]:
+    async def get_many(self, keys: Iterable[bytes], **_options: Any) -> dict[bytes, bytes]:
         return {key: each.value for key, each in (await self.get_many_records(keys)).items()}
 
-    async def get_many_records(self, keys: Iterable[bytes]) -> dict[bytes, Record]:
+    async def get_many_records(self, keys: Iterable[bytes], **_options: Any) -> dict[bytes, Record]:
         await self.round_trip()
         return {key: self.records[key] for key in keys if key in self.records}
 
@@ -90,7 +93,7 @@ class MemoryClient:
         receipt = SimpleNamespace(revision=self.revision, partition=partition_for(key, PARTITIONS))
         return SimpleNamespace(receipt=receipt)
 
-    async def ttl(self, key: bytes) -> float | None:
+    async def ttl(self, key: bytes, **_options: Any) -> float | None:
         await self.round_trip()
         if key not in self.records:
             return 0.0
@@ -106,16 +109,20 @@ class MemoryClient:
         keep_ttl: bool = False,
         if_absent: bool = False,
         if_revision: int | None = None,
+        if_value: bytes | None = None,
         timeout_s: float | None = None,
     ) -> int:
         await self.round_trip(writes=True)
         found = self.records[key].mod_revision if key in self.records else 0
         if (if_absent and found) or if_revision not in (None, found):
             raise ConditionFailed("the key has changed")
-        self.commits += if_revision is not None
+        if if_value is not None and (not found or self.records[key].value != if_value):
+            raise ConditionFailed("the value has changed")
+        is_commit = if_revision is not None or if_value is not None
+        self.commits += is_commit
         self.write(key, value, ttl, keep_ttl)
         revision = self.revision
-        if if_revision is not None:
+        if is_commit:
             await self.round_trip()
         return revision
 
@@ -171,8 +178,29 @@ class MemoryClient:
             except TransactionConflict:
                 continue
 
+    def snapshot(self, **_options: Any) -> MemorySnapshot:
+        return MemorySnapshot(self)
+
     def watch(self, key: bytes | None = None, *, prefix: bytes = b"", **_: Any) -> MemoryWatch:
         return MemoryWatch(self, key, prefix)
+
+
+class MemorySnapshot:
+    def __init__(self, client: MemoryClient) -> None:
+        self._client = client
+        self._copy = MemoryClient()
+        self.get_many, self.ttl = self._copy.get_many, self._copy.ttl
+
+    async def __aenter__(self) -> Self:
+        client, copy = self._client, self._copy
+        await client.round_trip()
+        client.snapshots += 1
+        copy.records, copy.now_ms = dict(client.records), client.now_ms
+        copy.latency_s = client.latency_s
+        return self
+
+    async def __aexit__(self, *_error: object) -> None:
+        pass
 
 
 class MemoryTransaction:
@@ -181,6 +209,7 @@ class MemoryTransaction:
     def __init__(self, client: MemoryClient) -> None:
         self._client = client
         self._found: dict[bytes, Record | None] = {}
+        self._values: dict[bytes, bytes] = {}
         self._writes: list[tuple[Any, ...]] = []
         self._is_over = False
 
@@ -209,14 +238,28 @@ class MemoryTransaction:
     ) -> None:
         self._writes.append((key, value, ttl, keep_ttl))
 
+    def expect(self, key: bytes, seen: Record | bytes | None) -> None:
+        if isinstance(seen, bytes):
+            self._values[key] = seen
+        else:
+            self._found.setdefault(key, seen)
+
+    async def wait_until_applied(self) -> None:
+        pass
+
     def delete(self, key: bytes) -> None:
         self._writes.append((key, None))
 
     def touch(self, key: bytes, ttl: float | None) -> None:
-        self._writes.append((key, self._found[key].value, ttl))
+        self._writes.append(
+            (key, self._values[key] if key in self._values else self._found[key].value, ttl)
+        )
 
     async def changed(self) -> bytes | None:
         records = self._client.records
+        for key, value in self._values.items():
+            if key not in records or records[key].value != value:
+                return key
         return next((key for key, old in self._found.items() if records.get(key) != old), None)
 
     async def commit(self, *, in_order: bool = False) -> None:

@@ -108,9 +108,14 @@ async def _xread(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     read = _parse_read(arguments)
     found: list[tuple[bytes, Reply]] = []
     seen: list[int] = []
+    earlier_ends, txn.stream_ends = txn.stream_ends, {}
     for key, word in zip(read.keys, read.ids, strict=True):
         stream = await load(txn, key, RedisStream)
         seen.append(_parse_last_seen_id(stream, word))
+        if read.block_ms is not None:
+            if word == b"$":
+                seen[-1] = min(seen[-1], earlier_ends.get(txn.stored_key(key), seen[-1]))
+            txn.stream_ends[txn.stored_key(key)] = stream.metadata.last_id
         start = await stream.count_below(seen[-1] + 1)
         if entries := await _entries(stream, start, start + (read.limit or len(stream))):
             found.append((key, entries))

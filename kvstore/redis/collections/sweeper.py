@@ -9,9 +9,9 @@ from __future__ import annotations
 
 import asyncio
 import itertools
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import aclosing, suppress
-from typing import Final
+from typing import Final, NamedTuple
 
 import structlog
 
@@ -36,7 +36,12 @@ ROUNDS_PER_FULL_SWEEP: Final = 12
 MIRROR_STATE_NAME: Final = b".kvstore-mirror"
 """Appended to a mirror's prefix, this is the key of the mirror's state in the target cluster."""
 _PAUSE_FACTOR: Final = 4
-"""The pause lasts at least this many times as long as the round before it."""
+"""The pause lasts at least this many times as long as the round has spent on live collections."""
+_ENTRIES_PER_BATCH: Final = 2048
+_ROOTS_PER_READ: Final = 256
+_STEPS_AT_ONCE: Final = 8
+_LIVE_PAGES_TO_SKIP: Final = 256
+"""A scan for the pages of deleted collections starts anew after this many other pages in a row."""
 _DELETES_PER_STEP: Final = 256
 
 _Check = Callable[[AsyncTransaction], Awaitable[bool]]
@@ -44,35 +49,44 @@ _Check = Callable[[AsyncTransaction], Awaitable[bool]]
 _log: Final = structlog.get_logger("kvstore.redis")
 
 
+class SweepResult(NamedTuple):
+    """What a sweep of one database has found."""
+
+    has_pages: bool
+    checking_s: float
+    """The time spent on finding that collections are in use."""
+
+
 async def sweep_forever(store: UserStore) -> None:
     """Keeps deleting unused pages of collections, in all databases that the user may write.
 
     Runs until it is cancelled.
     """
-    clock = asyncio.get_running_loop().time
     for number in itertools.count():
-        began_s = clock()
+        pause_s = 0.0
         if number % ROUNDS_PER_FULL_SWEEP == 0:
             store.databases_to_sweep.update(store.key(each, b"") for each in range(DATABASES))
         databases, store.databases_to_sweep = store.databases_to_sweep, set()
         for database in sorted(databases):
             try:
                 with suppress(PermissionDenied, ReadOnly):
-                    if await sweep(store.client, database):
+                    result = await sweep(store.client, database)
+                    pause_s += _PAUSE_FACTOR * result.checking_s
+                    if result.has_pages:
                         store.databases_to_sweep.add(database)
             except KVStoreError as error:
                 _log.warning("sweep failed", database=database, error=str(error))
                 store.databases_to_sweep.add(database)
-        await asyncio.sleep(max(PAUSE_S, _PAUSE_FACTOR * (clock() - began_s)))
+        await asyncio.sleep(max(PAUSE_S, pause_s))
 
 
-async def sweep(kv: AsyncClient, database: bytes) -> bool:
-    """Deletes the unused pages in one database. Returns whether to sweep it again soon."""
+async def sweep(kv: AsyncClient, database: bytes) -> SweepResult:
+    """Deletes the unused pages in one database."""
     try:
         return await _DatabaseSweep(kv, database, (await kv.cluster_map()).recovery_index).run()
     except _MirrorTarget as found:
         _log.info("a mirror's target is not swept", database=database, state_key=found.args[0])
-        return False
+        return SweepResult(has_pages=False, checking_s=0.0)
 
 
 class _MirrorTarget(Exception):
@@ -94,44 +108,141 @@ class _DatabaseSweep:
         self._state_keys: list[bytes] | None = None
         """The keys that would hold a mirror's state, as far as the user may read them."""
 
-    async def run(self) -> bool:
-        """Deletes the unused pages, and returns whether the database had any pages."""
-        kv, database = self._kv, self._database
-        has_pages = False
+    async def run(self) -> SweepResult:
+        """Deletes the unused pages."""
+        kv, database, clock = self._kv, self._database, asyncio.get_running_loop().time
+        has_pages, checking_s, began_s = False, 0.0, clock()
         records = kv.scan_records(start=database + layout.GARBAGE, end=database + layout.PAGES)
         async with aclosing(records):
-            async for key, record in records:
+            while batch := await _take(records, _ENTRIES_PER_BATCH):
                 has_pages = True
-                with suppress(TransactionConflict):  # one busy key must not hold up the others
+                entries = {k: v for k, v in batch if k.startswith(database + layout.REGISTRY)}
+                abandoned = await self._find_abandoned(entries)
+                checking_s += (clock() - began_s) * (len(entries) - len(abandoned)) / len(batch)
+                await self._sweep_collections(abandoned)
+                for key, record in batch:
                     if key.startswith(database + layout.GARBAGE):
-                        await self._sweep_garbage_list(key, record)
-                    elif key.startswith(database + layout.REGISTRY):
-                        await self._sweep_collection(key, record)
-        return has_pages
+                        with suppress(TransactionConflict):
+                            await self._sweep_garbage_list(key, record)
+                began_s = clock()
+        return SweepResult(has_pages, checking_s)
 
-    async def _sweep_collection(self, key: bytes, entry: Record) -> None:
-        """Deletes all pages of a collection, if the collection was deleted or overwritten.
+    def _id_in(self, key: bytes) -> bytes:
+        """Returns the id of the collection whose registry entry is stored under `key`."""
+        return key.removeprefix(self._database + layout.REGISTRY)
 
-        `entry` is the collection's registry entry, stored under `key`.
+    async def _find_abandoned(self, entries: Mapping[bytes, Record]) -> dict[bytes, Record]:
+        """Returns the registry `entries` whose collections seem to be deleted or overwritten."""
+        abandoned = {}
+        keys = list(entries)
+        for start in range(0, len(keys), _ROOTS_PER_READ):
+            some = keys[start : start + _ROOTS_PER_READ]
+            roots = await self._kv.get_many({self._database + entries[key].value for key in some})
+            for key in some:
+                entry = entries[key]
+                root_key = self._database + entry.value
+                is_live = _holds_collection(roots.get(root_key), self._id_in(key))
+                # A recovery may have lost the root's partition, or half of a RENAME. Only within
+                # one partition does an entry that survived prove that its root would have, too.
+                if entry.mod_revision <= self._recovery and not await self._share_partition(
+                    key, root_key
+                ):
+                    if is_live:
+                        with suppress(TransactionConflict):
+                            await self._renew_entry(key, entry, root_key)
+                elif not is_live:
+                    abandoned[key] = entry
+        return abandoned
+
+    async def _sweep_collections(self, entries: Mapping[bytes, Record]) -> None:
+        """Deletes the pages of the collections with these registry `entries`, and the entries.
+
+        Small collections share a step, and several steps run at once. A collection's entry is
+        deleted only when all its earlier steps have succeeded.
         """
-        collection_id = key.removeprefix(self._database + layout.REGISTRY)
-        root_key = self._database + entry.value
+        steps: list[dict[bytes, list[bytes]]] = [{}]
+        skipped: set[bytes] = set()
+        size = 0
+        async with aclosing(self._keys_of(list(entries))) as keys:
+            async for owner, key in keys:
+                if owner in skipped:
+                    continue
+                steps[-1].setdefault(owner, []).append(key)
+                size += 1
+                if size >= _DELETES_PER_STEP and key == owner and len(steps) < _STEPS_AT_ONCE:
+                    steps.append({})
+                    size = 0
+                elif size >= _DELETES_PER_STEP * (1 if key == owner else 2):
+                    skipped |= await self._run_steps(steps, entries)
+                    steps, size = [{}], 0
+        await self._run_steps(steps, entries)
 
-        async def is_abandoned(txn: AsyncTransaction) -> bool:
+    async def _keys_of(self, owners: list[bytes]) -> AsyncGenerator[tuple[bytes, bytes], None]:
+        """Yields the keys of the pages, and then of the registry entry, of each collection.
+
+        `owners` are the keys of the entries, in order. Each key comes with its owner. Pages sort as
+        the entries do, so one scan finds those of many collections.
+        """
+        prefixes = [self._database + layout.PAGES + self._id_in(owner) for owner in owners]
+        index = 0
+        while index < len(owners):
+            live_pages = 0
+            scan = self._kv.scan_keys(start=prefixes[index], end=prefixes[-1] + b"\xff")
+            async with aclosing(scan):
+                async for key in scan:
+                    while key > prefixes[index] and not key.startswith(prefixes[index]):
+                        yield owners[index], owners[index]
+                        index += 1
+                    if key.startswith(prefixes[index]):
+                        live_pages = 0
+                        yield owners[index], key
+                    elif (live_pages := live_pages + 1) == _LIVE_PAGES_TO_SKIP:
+                        break
+                else:
+                    for owner in owners[index:]:
+                        yield owner, owner
+                    return
+
+    async def _run_steps(
+        self, steps: Sequence[Mapping[bytes, list[bytes]]], entries: Mapping[bytes, Record]
+    ) -> set[bytes]:
+        """Runs `steps` at once. Returns the owners whose keys were not deleted."""
+        if not steps[0]:
+            return set()
+        await self._readable_state_keys()
+        running = [self._run_step(step, entries) for step in steps if step]
+        skipped: set[bytes] = set()
+        for result in await asyncio.gather(*running, return_exceptions=True):
+            if isinstance(result, BaseException):
+                raise result
+            skipped |= result
+        return skipped
+
+    async def _run_step(
+        self, step: Mapping[bytes, list[bytes]], entries: Mapping[bytes, Record]
+    ) -> set[bytes]:
+        """Deletes the keys of each owner in `step`. Returns the owners for which it did not."""
+
+        async def are_abandoned(txn: AsyncTransaction) -> bool:
             # RENAME changes the root and its registry entry atomically, so both must be read.
-            found = await txn.get_many_records([key, root_key])
-            root = found[root_key].value if root_key in found else None
-            return found.get(key) == entry and not _holds_collection(root, collection_id)
+            root_keys = {owner: self._database + entries[owner].value for owner in step}
+            found = await txn.get_many_records([*step, *root_keys.values()])
+            for key, root_key in root_keys.items():
+                root = found[root_key].value if root_key in found else None
+                if found.get(key) != entries[key] or _holds_collection(root, self._id_in(key)):
+                    return False
+            return True
 
-        is_live = _holds_collection(await self._kv.get(root_key), collection_id)
-        # A recovery may have lost the root's partition, or half of a RENAME. Only within one
-        # partition does an entry that survived prove that its root would have survived, too.
-        if entry.mod_revision <= self._recovery and not await self._share_partition(key, root_key):
-            if is_live:
-                await self._renew_entry(key, entry, root_key)
-        elif not is_live:
-            prefix = self._database + layout.PAGES + collection_id
-            await self._delete_prefix(prefix, key, is_abandoned)
+        keys = [key for each in step.values() for key in each]
+        with suppress(TransactionConflict):
+            if await self._delete_if(are_abandoned, keys, retries=len(step) == 1):
+                return set()
+        if len(step) == 1:
+            return set(step)
+        owners = list(step)  # one busy key must not hold up the others
+        halves = owners[: len(owners) // 2], owners[len(owners) // 2 :]
+        first, second = [{owner: step[owner] for owner in half} for half in halves]
+        return await self._run_step(first, entries) | await self._run_step(second, entries)
 
     async def _renew_entry(self, key: bytes, entry: Record, root_key: bytes) -> None:
         """Rewrites a registry entry, to record that its root has existed since the recovery."""
@@ -168,19 +279,9 @@ class _DatabaseSweep:
             if not await self._delete_if(is_unleased, keys[start : start + _DELETES_PER_STEP]):
                 return
 
-    async def _delete_prefix(self, prefix: bytes, last: bytes, is_unused: _Check) -> None:
-        """Deletes the keys with `prefix` and then the key `last`, as long as `is_unused`."""
-        step: list[bytes] = []
-        async with aclosing(self._kv.scan_keys(prefix=prefix)) as keys:
-            async for key in keys:
-                step.append(key)
-                if len(step) == _DELETES_PER_STEP:
-                    if not await self._delete_if(is_unused, step):
-                        return
-                    step = []
-        await self._delete_if(is_unused, [*step, last])
-
-    async def _delete_if(self, is_unused: _Check, keys: Sequence[bytes]) -> bool:
+    async def _delete_if(
+        self, is_unused: _Check, keys: Sequence[bytes], *, retries: bool = True
+    ) -> bool:
         """Deletes `keys` in a transaction that checks `is_unused`. Returns whether it did."""
         state_keys = await self._readable_state_keys()
         if (await self._kv.cluster_map()).recovery_index != self._recovery:
@@ -195,7 +296,10 @@ class _DatabaseSweep:
                 txn.delete(key)
             return True
 
-        return await self._kv.run(delete)
+        if retries:
+            return await self._kv.run(delete)
+        async with self._kv.begin() as txn:
+            return await delete(txn)
 
     async def _readable_state_keys(self) -> list[bytes]:
         """Returns the keys that would hold a mirror's state. Raises _MirrorTarget if one does."""
@@ -212,6 +316,16 @@ class _DatabaseSweep:
     async def _share_partition(self, one: bytes, other: bytes) -> bool:
         first, second = await self._kv.read(one), await self._kv.read(other)
         return first.receipt.partition == second.receipt.partition
+
+
+async def _take(
+    records: AsyncIterator[tuple[bytes, Record]], count: int
+) -> list[tuple[bytes, Record]]:
+    """Returns the next `count` of `records`, or fewer at their end."""
+    taken: list[tuple[bytes, Record]] = []
+    while len(taken) < count and (record := await anext(records, None)) is not None:
+        taken.append(record)
+    return taken
 
 
 def _holds_collection(stored: bytes | None, collection_id: bytes) -> bool:

@@ -6,23 +6,29 @@ can undo the writes of a command that fails.
 
 from __future__ import annotations
 
+import asyncio
 import time
 from collections.abc import Iterable
 from enum import Enum
 from typing import Final, NamedTuple
 
-from kvstore import (
-    AsyncClient,
-    AsyncTransaction,
-    ConditionFailed,
-    DeadlineExceeded,
-    Record,
-    TransactionConflict,
-)
+from kvstore import AsyncSnapshot, AsyncTransaction, ConditionFailed
 from kvstore.redis.core.layout import pack_value, unpack_value
+from kvstore.redis.core.reads import (
+    KEYS_PER_TURN,
+    LARGE_BYTES_MIN,
+    LARGE_KEYS_MIN,
+    TransactionReads,
+    key_changed_error,
+)
 from kvstore.redis.core.store import UserStore, ttl_s
+from kvstore.redis.tree.ahead import PagesAhead
+from kvstore.redis.tree.errors import BudgetExceeded
 from kvstore.redis.tree.pages import PageBuffer
 
+WRITTEN_KEYS_MAX: Final = 131_072
+"""The cluster's limit for one transaction. The buffer checks it to stop a script early."""
+_COMMANDS_PER_TURN: Final = 256
 MESSAGE_TTL_S: Final = 10
 """The TTL of a channel's key. It can be short, since subscribers use the change stream."""
 
@@ -52,89 +58,106 @@ Savepoint = tuple[int, int, int]
 class TransactionBuffer:
     """Buffers the reads and writes of the Redis commands that share one kvstore transaction.
 
-    Reads go through the transaction `kv_txn`, and writes are held back until `flush`.
+    The kvstore transaction begins only when the commands have run, in `commit`.
     """
 
-    def __init__(self, store: UserStore, kv_txn: AsyncTransaction) -> None:
+    def __init__(
+        self,
+        store: UserStore,
+        timeout_s: float,
+        *,
+        snapshot: AsyncSnapshot[bytes] | None = None,
+        may_predict: bool = False,
+        ahead: PagesAhead | None = None,
+    ) -> None:
+        """Begins an attempt that reads from `snapshot`, or else the current values.
+
+        With `may_predict`, recent values are not read again. `ahead` has the pages that earlier
+        attempts at the same commands have written ahead of their commits.
+        """
         self.store = store
-        self.kv_txn = kv_txn
         self.now_ms = time.time_ns() // 1_000_000
+        self.reads = TransactionReads(store, timeout_s, snapshot, may_predict)
         self.writes: dict[bytes, BufferedWrite] = {}
-        self.pages = PageBuffer(store.client, store.page_cache, store.value_bytes_max)
+        self.pages = PageBuffer(
+            self.reads, store.page_cache, store.value_bytes_max, ahead or PagesAhead(store.client)
+        )
         self.messages: list[tuple[bytes, bytes]] = []
         """The stored keys of channels, each with a message to publish."""
-        self._fetched: dict[bytes, Record | None] = {}
-        self._stored_ttls_ms: dict[bytes, int | None] = {}
+        self._fetches_left: int | None = None
+        """In a trial run, how many more round trips it may make."""
+        self._guessed: dict[bytes, None] = {}
+        """In a trial run, the unknown keys that were taken as absent instead of being fetched."""
+        self.touched: dict[bytes, None] = {}
+        """The keys that were read or written since `begin_job`."""
+        self.written_bytes = 0
+        """The memory of the buffered values, including overwritten ones that are not freed yet."""
         self._undo: list[tuple[bytes, BufferedWrite | None]] = []
-        self._linearizable_reads: list[bytes] = []
-        """The key that `fetch_linearizable` has read, if any."""
+        self._compacted_bytes = 0
+        self._steps = 0
+        self._commands = 0
 
-    @property
-    def needs_commit(self) -> bool:
-        """Whether there is anything to write, or a read that only a commit can confirm.
+    def begin_job(self, touched: dict[bytes, None]) -> None:
+        """Begins the commands of one connection. The keys that they use are added to `touched`."""
+        self.touched = touched
+        self.now_ms = time.time_ns() // 1_000_000
 
-        Even a single read in a kvstore transaction may be outdated, because the leader serves it
-        without confirming its leadership.
+    # --- reading
+
+    async def fetch(self, keys: Iterable[bytes], unpredicted: Iterable[bytes] = ()) -> None:
+        """Reads the `keys` that are not buffered yet, in at most one round trip.
+
+        The records of the keys `unpredicted` are read in any case, for their revisions.
         """
-        has_unconfirmed_reads = len(self._fetched) > len(self._linearizable_reads)
-        return bool(self.writes or self.messages or self._stored_ttls_ms or has_unconfirmed_reads)
-
-    async def fetch_linearizable(self, key: bytes) -> None:
-        """Reads `key` linearizably, as the transaction's first read.
-
-        If no other read or write follows, the transaction then needs no commit.
-        """
-        self._fetched[key] = await self.store.client.get_record(key)
-        self._linearizable_reads = [key]
-
-    async def find_changed_key(self) -> bytes | None:
-        """Returns a key that has changed since it was read, or None."""
-        return (
-            await self._recheck_linearizable_reads(self.store.client) or await self.kv_txn.changed()
-        )
-
-    async def _recheck_linearizable_reads(
-        self, reader: AsyncClient | AsyncTransaction
-    ) -> bytes | None:
-        """Rereads the key that `fetch_linearizable` read, and returns it if it has changed."""
-        for key in self._linearizable_reads:
-            if _revision((await reader.get_many_records([key])).get(key)) != self.revision(key):
-                return key
-        return None
-
-    async def fetch(self, keys: Iterable[bytes]) -> None:
-        """Reads the `keys` that are not buffered yet, in one round trip."""
-        missing = [key for key in keys if key not in self._fetched and key not in self.writes]
-        if missing:
-            found = await self.kv_txn.get_many_records(missing)
-            for key in missing:
-                self._fetched[key] = found.get(key)
-
-    def revision(self, key: bytes) -> int:
-        """Returns the revision at which `key` was fetched, or 0 if the key was absent."""
-        return _revision(self._fetched[key])
+        reads = self.reads
+        missing = [key for key in keys if key not in reads.values and key not in self.writes]
+        if self._fetches_left == 0:
+            return
+        if missing := reads.predict(missing) + list(unpredicted):
+            if self._fetches_left is not None:
+                self._fetches_left -= 1
+            await reads.fetch(missing)
 
     async def read(self, key: bytes) -> bytes | None:
         """Returns the value of the cluster key `key`, including buffered writes; None if absent."""
+        self._steps += 1
+        if not self._steps % KEYS_PER_TURN:
+            await asyncio.sleep(0)
+        self.touched[key] = None
         if (write := self.writes.get(key)) is not None:
             return write.value
-        if key not in self._fetched:
+        reads = self.reads
+        if key not in reads.values:
+            if self._fetches_left == 0:
+                self._guessed[key] = None
+                reads.is_large = reads.is_large or len(self._guessed) >= LARGE_KEYS_MIN
+                return None
             await self.fetch([key])
-        return self._fetched_value(key)
-
-    def _fetched_value(self, key: bytes) -> bytes | None:
-        record = self._fetched.get(key)
-        return None if record is None else record.value
+        reads.used[key] = None
+        return reads.values[key]
 
     async def ttl_ms(self, key: bytes) -> int | None:
         """Returns the remaining TTL of the existing `key`, or None if it has no TTL."""
         if (write := self.writes.get(key)) is not None and write.ttl_ms is not KEEP_TTL:
             return write.ttl_ms
-        if key not in self._stored_ttls_ms:
-            # The commit fails if the key has changed since it was read, so this TTL belongs to it.
-            left_s = await self.store.client.ttl(key)
-            self._stored_ttls_ms[key] = None if left_s is None else max(1, round(left_s * 1000))
-        return self._stored_ttls_ms[key]
+        return await self.reads.ttl_ms(key)
+
+    def begin_trial(self, fetches: int) -> None:
+        """Begins a trial run. After `fetches` round trips, it takes unknown keys as absent."""
+        self._fetches_left = fetches
+
+    async def end_trial(self) -> bool:
+        """Ends a trial run, and fetches the keys it took as absent. Returns whether all were."""
+        guessed, self._guessed, self._fetches_left = self._guessed, {}, None
+        reads = self.reads
+        if guessed:
+            await reads.fetch(list(guessed))
+        if any(reads.values[key] is not None for key in guessed):
+            return False
+        reads.used.update(guessed)
+        return True
+
+    # --- writing
 
     def write(self, key: bytes, value: bytes | None, ttl_ms: TtlMs) -> None:
         """Buffers a put of `value`, or a delete if it is None. To keep a TTL, read the key
@@ -144,10 +167,17 @@ class TransactionBuffer:
         if ttl_ms is KEEP_TTL:
             if earlier is not None:
                 ttl_ms = earlier.ttl_ms
-            elif self._fetched[key] is None:
+            elif self.reads.values.get(key) is None:
                 ttl_ms = None
+        if earlier is None and len(self.writes) >= WRITTEN_KEYS_MAX:
+            raise BudgetExceeded(
+                f"the command or transaction writes more keys than the limit of {WRITTEN_KEYS_MAX};"
+                " nothing was applied. Split it into smaller ones"
+            )
         self._undo.append((key, earlier))
+        self.touched[key] = None
         self.writes[key] = BufferedWrite(value, ttl_ms)
+        self.written_bytes += len(value or b"")
 
     def savepoint(self) -> Savepoint:
         """Returns a marker of the writes so far, for `roll_back` and `written_since`."""
@@ -161,72 +191,130 @@ class TransactionBuffer:
         """Undoes the writes since `savepoint`."""
         writes, messages, page_edits = savepoint
         del self.messages[messages:]
-        del self.pages.edits[page_edits:]
+        self.pages.roll_back(page_edits)
         while len(self._undo) > writes:
             key, earlier = self._undo.pop()
+            self.written_bytes -= len(self.writes[key].value or b"")
             if earlier is None:
                 del self.writes[key]
             else:
                 self.writes[key] = earlier
 
+    async def end_command(self, savepoint: Savepoint) -> None:
+        """Does the housekeeping between commands. Savepoints after `savepoint` become invalid.
+
+        Notices when the transaction has become large, frees memory, and lets other connections run.
+        """
+        if len(self._undo) + len(self.messages) >= LARGE_KEYS_MIN:
+            self.reads.is_large = True
+        size = self.written_bytes + self.pages.budget.page_bytes
+        if size >= LARGE_BYTES_MIN + self._compacted_bytes * 9 // 8:
+            self._compact(savepoint)
+        self._commands += 1
+        if not self._commands % _COMMANDS_PER_TURN:
+            await asyncio.sleep(0)
+
+    def _compact(self, savepoint: Savepoint) -> None:
+        """Frees the values and pages that were written since `savepoint` and then overwritten."""
+        first: dict[bytes, BufferedWrite | None] = {}
+        for key, earlier in self._undo[savepoint[0] :]:
+            if key not in first:
+                first[key] = earlier
+            elif earlier is not None:
+                self.written_bytes -= len(earlier.value or b"")
+        self._undo[savepoint[0] :] = first.items()
+        self.pages.compact(savepoint[2])
+        self._compacted_bytes = self.written_bytes + self.pages.budget.page_bytes
+        if self._compacted_bytes >= LARGE_BYTES_MIN:
+            self.reads.is_large = True
+
+    # --- committing
+
     @property
-    def is_single_put(self) -> bool:
-        """Whether the transaction has read one key, and only gives that key a new value."""
-        if len(self._fetched) != 1 or len(self.writes) != 1 or self.messages or self.pages.edits:
+    def has_effects(self) -> bool:
+        """Whether there is anything to write or to publish."""
+        return bool(self.writes or self.messages)
+
+    async def commit(self, *, in_order: bool = False) -> None:
+        """Commits the writes, or else confirms the reads. Raises TransactionConflict."""
+        if not self.has_effects:
+            await self.reads.confirm(is_atomic=True, in_order=in_order)
+            return
+        if self._is_single_put():
+            await self._commit_single_put()
+        else:
+            kv_txn = await self.flush()
+            await kv_txn.commit(in_order=in_order)
+            self.pages.ahead.note_commit(kv_txn)
+            if self.messages:  # otherwise the connection's next message could overtake them
+                await kv_txn.wait_until_applied()
+        self._remember_writes()
+
+    def _is_single_put(self) -> bool:
+        """Whether the transaction only gives a new value to the one key that it has read."""
+        reads = self.reads
+        if len(reads.used) != 1 or len(self.writes) != 1 or self.messages or self.pages.edits:
             return False
         ((key, (value, _ttl_ms)),) = self.writes.items()
-        return key in self._fetched and value is not None and value is not self._fetched_value(key)
+        return key in reads.used and value is not None and value is not reads.values[key]
 
-    async def commit_single_put(self, timeout_s: float) -> None:
+    async def _commit_single_put(self) -> None:
         """Commits the only write as a conditional put, which is cheaper than a transaction."""
-        if timeout_s <= 0:
-            raise DeadlineExceeded("the command took longer than the timeout; nothing was applied")
         ((key, (value, ttl_ms)),) = self.writes.items()
+        seen = self.reads.seen(key)
+        revision = 0 if seen is None else None if isinstance(seen, bytes) else seen.mod_revision
         try:
             await self.store.client.put(
                 key,
                 value or b"",
                 ttl=None if ttl_ms is KEEP_TTL else ttl_s(ttl_ms),
                 keep_ttl=ttl_ms is KEEP_TTL,
-                if_revision=self.revision(key),
-                timeout_s=timeout_s,
+                if_revision=revision,
+                if_value=seen if isinstance(seen, bytes) else None,
+                timeout_s=self.reads.time_left_s(),
             )
         except ConditionFailed:
             raise key_changed_error(key) from None
 
-    async def flush(self) -> None:
-        """Passes the writes to the kvstore transaction, which is then ready to commit."""
-        # The commit confirms only what the kvstore transaction itself has read.
-        if self.needs_commit and (changed := await self._recheck_linearizable_reads(self.kv_txn)):
-            raise key_changed_error(changed)
+    async def flush(self) -> AsyncTransaction[bytes]:
+        """Returns a kvstore transaction with all reads and writes, which is ready to commit."""
+        kv_txn = await self.reads.begin()
+        await self.reads.add_to(kv_txn)
         if self.pages.edits:
-            await self._flush_pages()
-        for key, (value, ttl_ms) in self.writes.items():
+            await self._flush_pages(kv_txn)
+        for count, (key, (value, ttl_ms)) in enumerate(self.writes.items(), 1):
             if value is None:
-                self.kv_txn.delete(key)
+                kv_txn.delete(key)
             elif ttl_ms is KEEP_TTL:
-                self.kv_txn.put(key, value, keep_ttl=True)
-            elif value is self._fetched_value(key):
-                self.kv_txn.touch(key, ttl_s(ttl_ms))
+                kv_txn.put(key, value, keep_ttl=True)
+            elif key in self.reads.used and value is self.reads.values[key]:
+                kv_txn.touch(key, ttl_s(ttl_ms))
             else:
-                self.kv_txn.put(key, value, ttl=ttl_s(ttl_ms))
+                kv_txn.put(key, value, ttl=ttl_s(ttl_ms))
+            if not count % KEYS_PER_TURN:
+                await asyncio.sleep(0)
         for key, message in self.messages:
-            self.kv_txn.put(key, message, ttl=MESSAGE_TTL_S)
+            kv_txn.put(key, message, ttl=MESSAGE_TTL_S)
+        return kv_txn
 
-    async def _flush_pages(self) -> None:
+    async def _flush_pages(self, kv_txn: AsyncTransaction[bytes]) -> None:
         self.store.databases_to_sweep.update(edit.location.database for edit in self.pages.edits)
-        for place, old, new in await self.pages.flush(self.kv_txn):
+        for place, old, new in await self.pages.flush(kv_txn):
             key = place.database + place.key
             write = self.writes[key]
             kind, payload = unpack_value(write.value or b"")
             if payload == old:
                 self.writes[key] = write._replace(value=pack_value(kind, new))
 
-
-def key_changed_error(key: bytes) -> TransactionConflict:
-    """Returns the conflict for a key that has changed since an attempt read it."""
-    return TransactionConflict(f"key {key!r} has changed since it was read", key)
-
-
-def _revision(record: Record | None) -> int:
-    return 0 if record is None else record.mod_revision
+    def _remember_writes(self) -> None:
+        recent = self.store.recent
+        if self.reads.is_large:
+            recent.clear()
+            return
+        if self.reads.has_predictions:
+            recent.note_correct()
+        for key, (value, ttl_ms) in self.writes.items():
+            if ttl_ms is KEEP_TTL:
+                recent.put_keeping_ttl(key, value)
+            else:
+                recent.put(key, value, ttl_ms)

@@ -8,11 +8,11 @@ hash, where every gateway can find it.
 from __future__ import annotations
 
 import hashlib
-from contextlib import suppress
 from typing import Final
 
-from kvstore import AsyncClient, PermissionDenied, ReadOnly
+from kvstore import AsyncClient
 from kvstore.redis.core.layout import KeyLayout
+from kvstore.redis.core.optional_writes import OptionalWrites
 from kvstore.redis.core.replies import RedisError
 
 CURSOR_TTL_S: Final = 3600
@@ -32,7 +32,8 @@ def parse_cursor(data: bytes) -> int:
 class CursorStore:
     """Maps the numeric cursors of SCAN to the keys at which the scans resume, for one user."""
 
-    def __init__(self, client: AsyncClient, layout: KeyLayout) -> None:
+    def __init__(self, client: AsyncClient, layout: KeyLayout, writes: OptionalWrites) -> None:
+        self._writes = writes
         self._client = client
         self._layout = layout
         self._cache: dict[int, bytes] = {}
@@ -43,9 +44,7 @@ class CursorStore:
         """Stores `position`, the key at which a scan resumes, and returns its cursor as digits."""
         digest = hashlib.blake2b(position, digest_size=8).digest()
         number = int.from_bytes(digest) >> (64 - _CURSOR_BITS) or 1
-        with suppress(PermissionDenied, ReadOnly):
-            key = self._layout.cursor(database, number)
-            await self._client.put(key, position, ttl=CURSOR_TTL_S)
+        await self._writes.put(self._layout.cursor(database, number), position, CURSOR_TTL_S)
         self._add_to_cache(number, position)
         return b"%d" % number
 

@@ -2,18 +2,22 @@
 
 from __future__ import annotations
 
+import itertools
 from collections.abc import Callable
 from typing import Final
 
 from kvstore import AsyncClient
 from kvstore.redis.core.cursors import CursorStore
 from kvstore.redis.core.layout import KeyLayout
+from kvstore.redis.core.optional_writes import OptionalWrites
+from kvstore.redis.core.recent import RecentValues
 from kvstore.redis.core.replies import RedisError
 from kvstore.redis.tree.cache import PageCache
 
 KEY_BYTES_MAX: Final = 4096
 TTL_MS_MAX: Final = 36_500 * 86_400_000
 """The longest TTL: 100 years. Longer TTLs are reduced to this."""
+_NUMBERS: Final = itertools.count()
 
 
 class UserStore:
@@ -33,7 +37,11 @@ class UserStore:
         self.value_bytes_max = value_bytes_max
         self.count_subscribers = count_subscribers
         """Returns how many of this gateway's subscriptions match a channel."""
-        self.cursors = CursorStore(client, layout)
+        self.number = next(_NUMBERS)
+        """Identifies the user in caches that all users share."""
+        self.optional_writes = OptionalWrites(client)
+        self.cursors = CursorStore(client, layout, self.optional_writes)
+        self.recent = RecentValues()
         self.page_cache = PageCache()
         self.databases_to_sweep: set[bytes] = set()
         """The prefixes of the databases that are known to have large collections."""

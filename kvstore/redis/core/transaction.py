@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from typing import NamedTuple
 
 from kvstore.redis.core.buffer import KEEP_TTL, TransactionBuffer, TtlMs
@@ -21,13 +21,18 @@ class CommandBlocked(Exception):
     """Raised when a blocking command, such as BLPOP, must wait until one of its keys changes."""
 
     def __init__(
-        self, keys: list[bytes], timeout_s: float | None, arguments: list[bytes] | None
+        self,
+        keys: list[bytes],
+        timeout_s: float | None,
+        arguments: list[bytes] | None,
+        wakes_on_delete: bool,
     ) -> None:
         super().__init__()
         self.keys = keys
         """The stored keys that the command waits for."""
         self.timeout_s = timeout_s
         self.arguments = arguments
+        self.wakes_on_delete = wakes_on_delete
 
 
 class RedisTransaction:
@@ -51,6 +56,20 @@ class RedisTransaction:
         """The RESP version (2 or 3), for the few replies whose structure depends on it."""
         self.may_block = may_block
         """Whether commands may block. False in MULTI and in scripts."""
+        self.waited_keys: Collection[bytes] = ()
+        """If the command has blocked, the stored keys that it waits for.
+
+        A value of another type under such a key does not end the wait: `get` finds the key absent.
+        """
+        self.hidden_keys: Collection[bytes] = ()
+        """The waited keys whose turn has yet to come, so that no element may be popped there."""
+        self.stream_ends: dict[bytes, int] = {}
+        """The last ids of streams, by stored key. They carry `$` from one XREAD to the next."""
+
+    @property
+    def was_blocked(self) -> bool:
+        """Whether the command has blocked, and now runs again because a key has changed."""
+        return bool(self.waited_keys)
 
     def in_database(self, database: int) -> RedisTransaction:
         """Returns the same transaction with `database` selected, and with blocking disabled."""
@@ -71,13 +90,18 @@ class RedisTransaction:
 
     async def get(self, key: bytes, kind: ValueType) -> bytes | None:
         """Returns the payload of `key`, or None. Raises WRONGTYPE if it is not of that `kind`."""
-        stored = await self.buffer.read(self.stored_key(key))
+        stored_key = self.stored_key(key)
+        if stored_key in self.hidden_keys and kind is not ValueType.STREAM:
+            return None
+        stored = await self.buffer.read(stored_key)
         if stored is None:
             return None
         found, payload = unpack_value(stored)
-        if found is not kind:
-            raise wrong_type()
-        return payload
+        if found is kind:
+            return payload
+        if stored_key in self.waited_keys:
+            return None
+        raise wrong_type()
 
     async def ttl_ms(self, key: bytes) -> int | None:
         """Returns the remaining TTL of `key`, or None without a TTL.
@@ -113,13 +137,15 @@ class RedisTransaction:
         *,
         otherwise: Reply = NULL_ARRAY,
         arguments: list[bytes] | None = None,
+        wakes_on_delete: bool = False,
     ) -> Reply:
         """Blocks the Redis command until one of `keys` changes. Use as `return txn.block(...)`.
 
-        The command runs again after each such change, with `arguments` if they are given. After
-        `timeout_s`, the client gets a null array. In contexts where Redis commands may not
-        block, this method returns `otherwise` instead.
+        The command runs again after each such change, with `arguments` if they are given. A delete
+        counts only with `wakes_on_delete`. After `timeout_s`, the client gets a null array. In
+        contexts where Redis commands may not block, this method returns `otherwise` instead.
         """
         if not self.may_block:
             return otherwise
-        raise CommandBlocked([self.stored_key(key) for key in keys], timeout_s, arguments)
+        stored_keys = [self.stored_key(key) for key in keys]
+        raise CommandBlocked(stored_keys, timeout_s, arguments, wakes_on_delete)

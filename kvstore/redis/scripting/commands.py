@@ -14,6 +14,7 @@ from kvstore.redis.scripting.library import ScriptLibrary
 from kvstore.redis.scripting.pool import ScriptWorkerPool
 from kvstore.redis.scripting.run import ScriptRun, check_syntax
 from kvstore.redis.scripting.script import LuaScript
+from kvstore.redis.scripting.trials import run_with_trials
 
 _EVAL: Final = "Has limits on time and memory, and blocks no other keys: see redis-scripts.md."
 _FLUSH: Final = "Other gateways notice within a second."
@@ -77,9 +78,13 @@ class ScriptCommands:
                 may_write = False
             elif not may_write:
                 raise RedisError("ERR Can not execute a script with write flag using *_ro command.")
-        async with self.pool.borrow_worker(txn.store) as worker:
-            run = ScriptRun(txn, self.table, script, may_write=may_write)
-            return await run.execute(worker, keys, arguments)
+
+        async def run() -> Reply:
+            async with self.pool.borrow_worker(txn.store) as worker:
+                script_run = ScriptRun(txn, self.table, script, may_write=may_write)
+                return await script_run.execute(worker, keys, arguments)
+
+        return await run_with_trials(txn.buffer, run)
 
     async def _load(self, txn: RedisTransaction, arguments: list[bytes]) -> Reply:
         txn.store.check_size(len(arguments[0]))

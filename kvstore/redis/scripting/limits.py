@@ -14,7 +14,7 @@ LUA_BYTES_MAX: Final = 64 << 20
 PROCESS_BYTES_MAX: Final = 512 << 20
 """The limit on a worker's address space. It bounds libraries that allocate outside of Lua."""
 WRITTEN_BYTES_MAX: Final = 256 << 20
-"""The limit on the gateway's memory for one script's writes, including overwritten values."""
+"""The limit on the gateway's memory for one script's values and messages."""
 REPLY_DEPTH_MAX: Final = 100
 LOG_LINES_MAX: Final = 100
 LOG_LINE_BYTES_MAX: Final = 1024

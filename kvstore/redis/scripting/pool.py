@@ -23,6 +23,10 @@ _INHERITED_VARIABLES: Final = ("LD_LIBRARY_PATH", "PYTHONHOME", "SYSTEMROOT")
 _KILLABLE_AFTER_S: Final = 0.1
 
 
+class ScriptKilled(RedisError):
+    """The error for a script that SCRIPT KILL has stopped."""
+
+
 def script_stopped_error(reason: str) -> RedisError:
     """Returns the error for a script that was not allowed to finish."""
     return RedisError(f"ERR the script was stopped, and has no effect: {reason}")
@@ -148,7 +152,7 @@ class ScriptWorkerPool:
         before_s = asyncio.get_running_loop().time() - _KILLABLE_AFTER_S
         slow = [w for w, owner in self._busy.items() if owner is user and w.since_s <= before_s]
         for worker in slow:
-            worker.kill(RedisError("ERR Script killed by user with SCRIPT KILL..."))
+            worker.kill(ScriptKilled("ERR Script killed by user with SCRIPT KILL..."))
         return bool(slow)
 
     async def close_idle(self, idle_s: float = 0) -> None:

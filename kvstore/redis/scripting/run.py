@@ -46,7 +46,9 @@ class ScriptRun:
         self._table = table
         self._script = script
         self._may_write = may_write
-        self._written_bytes = 0
+        self._savepoint = txn.buffer.savepoint()
+        self._messages = len(txn.buffer.messages)
+        self._published_bytes = 0
 
     async def execute(
         self, worker: ScriptWorker, keys: list[bytes], arguments: list[bytes]
@@ -88,13 +90,12 @@ class ScriptRun:
             except RedisError as error:
                 return error
         buffer = self._txn.buffer
-        savepoint = buffer.savepoint()
         reply = await call.run(self._txn)
-        if buffer.savepoint() != savepoint:
-            values = (buffer.writes[key].value for key in buffer.written_since(savepoint))
-            self._written_bytes += sum(map(len, [*words, *filter(None, values)]))
-            if self._written_bytes > limits.WRITTEN_BYTES_MAX:
-                raise script_stopped_error(f"it has written {limits.WRITTEN_BYTES_MAX >> 20} MiB")
+        await buffer.end_command(self._savepoint)
+        self._published_bytes += sum(len(each) for _, each in buffer.messages[self._messages :])
+        self._messages = len(buffer.messages)
+        if buffer.written_bytes + self._published_bytes > limits.WRITTEN_BYTES_MAX:
+            raise script_stopped_error(f"it has written {limits.WRITTEN_BYTES_MAX >> 20} MiB")
         return reply
 
     def _refusal_reason(self, call: CommandCall, typed_name: bytes) -> str | None:

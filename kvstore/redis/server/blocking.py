@@ -1,96 +1,87 @@
-"""Keeps blocked commands waiting, and runs them again when one of their keys changes.
+"""Keeps blocked commands waiting, and watches their keys.
 
-A waiter first watches its keys and then tries again, so it misses no change. The waiters of a key
-try in the order of their arrival. Each attempt is an ordinary transaction, so two gateways never
-deliver the same element.
+As in Redis, the transaction that writes a key also serves the commands that wait for it, in the
+order of their arrival (attempt.py). For writes through other gateways, a watch wakes the key: the
+scheduler then runs a transaction that only serves. Either way, no element is delivered twice.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
-from kvstore import AsyncClient, ChangeKind, HistoryGone, KVStoreError, ReadOnly
+from kvstore import AsyncClient, ChangeKind, HistoryGone, KVStoreError
 from kvstore.redis.core.command import CommandCall
-from kvstore.redis.core.replies import NULL_ARRAY, RedisError
+from kvstore.redis.core.replies import NULL_ARRAY
 from kvstore.redis.core.transaction import CommandBlocked
 from kvstore.redis.server.failures import is_temporary
-from kvstore.redis.server.job import JobReplies, JobRequest, JobResult
-from kvstore.redis.server.scheduler import JobScheduler
+from kvstore.redis.server.job import CommandJob, JobReplies, JobResult
 
 RETRY_S: Final = 0.2
 """The pause after the cluster was unavailable."""
+_LINGER_S: Final = 0.5
+"""How long a watch outlives its last waiter, which is likely to block again."""
+_LINGERING_MAX: Final = 64
+_LAST_READ_S: Final = 1.0
+"""How long an XREAD that has timed out waits for one last read of its streams."""
 
 
 class BlockedCommand:
     """A blocking command, such as BLPOP, that runs again whenever one of its keys changes."""
 
-    def __init__(self, work: JobRequest, blocked: CommandBlocked, scheduler: JobScheduler) -> None:
-        (call,) = work.calls
+    def __init__(
+        self, job: CommandJob, blocked: CommandBlocked, stream_ends: Mapping[bytes, int]
+    ) -> None:
+        self.work = job.work
+        (self.call,) = job.work.calls
         if blocked.arguments is not None:
-            call = CommandCall(call.command, blocked.arguments)
+            self.call = CommandCall(self.call.command, blocked.arguments)
         self.result: asyncio.Future[JobResult] = asyncio.get_running_loop().create_future()
         self.keys = dict.fromkeys(blocked.keys)
+        self.all_keys = dict.fromkeys(job.keys) | self.keys
+        """The keys that the command waits for, and its destination."""
         self.timeout_s = blocked.timeout_s
-        self._work = work._replace(calls=[call])
-        self._has_destination = len(call.keys) > len(blocked.keys)
-        self._scheduler = scheduler
-        self.attempt: asyncio.Future[JobResult] | None = None
-        self._has_missed_a_change = False
+        self.wakes_on_delete = blocked.wakes_on_delete
+        self.stream_ends = stream_ends
+        self.seen: dict[bytes, bytes | None] = {}
+        """For each key, the value with which the command has last stayed blocked."""
+        self.is_being_served = False
+        """Whether a transaction that has not ended is running or has run the command."""
         self._fallback_result: JobResult | None = None
 
-    def wake(self) -> None:
-        """Tries the command again."""
-        if self.attempt is not None:
-            self._has_missed_a_change = True
-        elif not self.result.done():
-            self._has_missed_a_change = False
-            self.attempt = self._scheduler.submit(self._work)
-            self.attempt.add_done_callback(self._on_attempt_done)
+    @property
+    def is_waiting(self) -> bool:
+        """Whether a transaction may serve the command."""
+        return not (self.is_being_served or self.result.done())
 
     def end(self, problem: Exception | None = None) -> None:
         """Ends the wait with `problem`, or else as if it had timed out.
 
-        An attempt in progress may have popped an element, so its result takes precedence.
+        A transaction in progress may have popped an element, so its result takes precedence.
         """
-        self._fallback_result = problem or JobReplies([NULL_ARRAY], self._work.database)
-        if self.attempt is None:
-            self._finish(self._fallback_result)
+        timed_out = JobReplies([NULL_ARRAY], self.work.database, self.stream_ends)
+        self._fallback_result = problem or timed_out
+        if not self.is_being_served:
+            self.settle(None)
 
-    def abandon(self) -> None:
-        """Ends the wait of a disconnected client, and cancels any attempt that has not started."""
-        self.end()
-        if self.attempt is not None:
-            self.attempt.cancel()
-
-    def _on_attempt_done(self, attempt: asyncio.Future[JobResult]) -> None:
-        self.attempt = None
-        result = None if attempt.cancelled() else attempt.result()
-        if result is not None and not self._should_keep_waiting(result):
-            self._finish(result)
-        elif self._fallback_result is not None:
-            self._finish(self._fallback_result)
-        elif self._has_missed_a_change:
-            self.wake()
-        elif isinstance(result, KVStoreError):
-            asyncio.get_running_loop().call_later(RETRY_S, self.wake)
-
-    def _should_keep_waiting(self, result: JobResult) -> bool:
-        """Returns whether the command stays blocked after an attempt with this `result`."""
-        if isinstance(result, Exception):
-            # A restore makes a prefix read-only for a while, and its writes wake the waiters.
-            return isinstance(result, CommandBlocked | ReadOnly) or is_temporary(result)
-        # A value of another type under a key does not end the wait.
-        (reply,) = result.replies
-        is_wrong_type = isinstance(reply, RedisError) and str(reply).startswith("WRONGTYPE")
-        return is_wrong_type and not self._has_destination
-
-    def _finish(self, result: JobResult) -> None:
-        if not self.result.done():
+    def settle(self, result: JobResult | None) -> None:
+        """Takes the `result` of a transaction. With None, the command stays blocked."""
+        self.is_being_served = False
+        if result is None:
+            result = self._fallback_result
+        if result is not None and not self.result.done():
             self.result.set_result(result)
+
+
+class JobBlocked(Exception):
+    """The result of a job whose command has blocked. Pass `waiter` to `BlockedCommands.wait`."""
+
+    def __init__(self, waiter: BlockedCommand) -> None:
+        super().__init__()
+        self.waiter = waiter
 
 
 @dataclass(slots=True)
@@ -99,82 +90,107 @@ class _WatchedKey:
 
     task: asyncio.Task[None]
     waiters: dict[BlockedCommand, None] = field(default_factory=dict)
-    is_wake_scheduled: bool = False
-
-    def wake(self, _attempts: object = None) -> None:
-        self.is_wake_scheduled = False
-        for waiter in self.waiters:
-            waiter.wake()
+    commits: int = 0
 
 
 class BlockedCommands:
     """The blocked commands of one user. Commands that wait for the same key share one watch."""
 
-    def __init__(self, client: AsyncClient) -> None:
+    def __init__(
+        self, client: AsyncClient, wake: Callable[[bytes], asyncio.Future[JobResult] | None]
+    ) -> None:
+        """`wake` schedules a transaction that serves the waiters of a key, and returns its end."""
         self._client = client
+        self._wake = wake
         self._keys: dict[bytes, _WatchedKey] = {}
+        self._lingering: dict[bytes, asyncio.TimerHandle] = {}
         self._tasks: set[asyncio.Task[None]] = set()
 
-    async def wait(self, waiter: BlockedCommand) -> JobResult:
-        """Waits until `waiter` has a result, and returns that result."""
-        already_watched = [key for key in waiter.keys if key in self._keys]
+    def __bool__(self) -> bool:
+        return bool(self._keys)
+
+    def of(self, key: bytes) -> list[BlockedCommand]:
+        """Returns the commands that wait for the stored `key`, in the order of their arrival."""
+        watched = self._keys.get(key)
+        return [] if watched is None else list(watched.waiters)
+
+    def has(self, key: bytes) -> bool:
+        """Returns whether any command waits for the stored `key`."""
+        watched = self._keys.get(key)
+        return watched is not None and bool(watched.waiters)
+
+    def note_commit(self, keys: Iterable[bytes]) -> None:
+        """Records that this gateway has written `keys`."""
+        for key in keys if self._keys else ():
+            if key in self._keys:
+                self._keys[key].commits += 1
+
+    def commits_to(self, key: bytes) -> int | None:
+        """Returns how often this gateway has written `key` while watching it; None if unwatched."""
+        return self._keys[key].commits if key in self._keys else None
+
+    def add(self, waiter: BlockedCommand) -> None:
+        """Queues `waiter`. Call before another transaction of this gateway can use its keys."""
         for key in waiter.keys:
             if key not in self._keys:
                 task = asyncio.create_task(self._watch(key))
                 self._keys[key] = _WatchedKey(task)
                 self._tasks.add(task)
                 task.add_done_callback(partial(self._on_watch_done, key))
+            elif key in self._lingering:
+                self._lingering.pop(key).cancel()
             self._keys[key].waiters[waiter] = None
-        self.wake(already_watched)  # they may have changed since the command's first attempt
-        timer = None
-        if waiter.timeout_s is not None:
-            timer = asyncio.get_running_loop().call_later(waiter.timeout_s, waiter.end)
+        waiter.result.add_done_callback(lambda _result: self._remove(waiter))
+
+    async def wait(self, waiter: BlockedCommand) -> JobResult:
+        """Waits until `waiter` has a result or times out, and returns the result."""
         try:
+            if waiter.timeout_s is not None:
+                await asyncio.wait([waiter.result], timeout=waiter.timeout_s)
+                if waiter.stream_ends and not waiter.result.done():
+                    await self._read_streams_again(waiter)
+                waiter.end()
             return await waiter.result
         finally:
-            if timer is not None:
-                timer.cancel()
-            self._remove(waiter)
+            waiter.result.cancel()
 
-    def wake(self, keys: Iterable[bytes]) -> None:
-        """Wakes the commands that are blocked on `keys`, which are given as stored in the cluster.
-
-        If any command blocked on a key is already being retried, the wake-up for that key is
-        delayed until the retry finishes, so that no command overtakes an earlier one.
-        """
-        if not self._keys:
-            return
-        for key in keys:
-            watched = self._keys.get(key)
-            if watched is None or watched.is_wake_scheduled:
-                continue
-            attempts = [each.attempt for each in watched.waiters if each.attempt is not None]
-            if attempts:
-                watched.is_wake_scheduled = True
-                asyncio.gather(*attempts, return_exceptions=True).add_done_callback(watched.wake)
-            else:
-                watched.wake()
+    async def _read_streams_again(self, waiter: BlockedCommand) -> None:
+        """Looks for entries that the watch has yet to report. The next `$` would skip them."""
+        if reads := [each for each in map(self._wake, waiter.keys) if each is not None]:
+            await asyncio.wait(reads, timeout=_LAST_READ_S)
 
     async def aclose(self) -> None:
-        """Waits for the watches to close. All waiters must have ended."""
+        """Closes the watches. All waiters must have ended."""
+        for key in list(self._keys):
+            self._close(key)
         await asyncio.gather(*self._tasks, return_exceptions=True)
 
     def _remove(self, waiter: BlockedCommand) -> None:
+        loop = asyncio.get_running_loop()
         for key in waiter.keys:
             watched = self._keys.get(key)
-            if watched is not None:
-                watched.waiters.pop(waiter, None)
+            if watched is not None and waiter in watched.waiters:
+                del watched.waiters[waiter]
                 if not watched.waiters:
-                    self._keys.pop(key).task.cancel()
+                    self._lingering[key] = loop.call_later(_LINGER_S, self._close, key)
+        while len(self._lingering) > _LINGERING_MAX:
+            self._close(next(iter(self._lingering)))
+
+    def _close(self, key: bytes) -> None:
+        if key in self._lingering:
+            self._lingering.pop(key).cancel()
+        self._keys.pop(key).task.cancel()
 
     async def _watch(self, key: bytes) -> None:
         while True:
             try:
                 async with self._client.watch(key, keys_only=True) as watch:
-                    self.wake([key])
+                    self._wake(key)  # it may have changed since its waiters read it
                     while changes := await watch.take():
-                        if any(change.kind is ChangeKind.PUT for change in changes):
-                            self.wake([key])
+                        if any(change.kind is ChangeKind.PUT for change in changes) or (
+                            not self.has(key) or any(each.wakes_on_delete for each in self.of(key))
+                        ):
+                            self._wake(key)
             except KVStoreError as problem:
                 if not is_temporary(problem) and not isinstance(problem, HistoryGone):
                     raise
@@ -184,5 +200,7 @@ class BlockedCommands:
         self._tasks.discard(task)
         problem = None if task.cancelled() else task.exception()
         if isinstance(problem, Exception) and key in self._keys and self._keys[key].task is task:
-            for waiter in self._keys.pop(key).waiters:
+            waiters = self.of(key)
+            self._close(key)
+            for waiter in waiters:
                 waiter.end(problem)

@@ -114,7 +114,7 @@ class RedisConnection(asyncio.Protocol):
         self._wake()
         self._session.has_input_ended = True
         if self._session.waiter is not None:
-            self._session.waiter.abandon()
+            self._session.waiter.end()
 
     def _count_input(self, buffered: int) -> None:
         self._shared.input_bytes += buffered - self._counted_bytes
@@ -135,7 +135,12 @@ class RedisConnection(asyncio.Protocol):
                     await self._input
                     served = 0
                     continue
-                await self._send(await self._run(request))
+                stream_ends = session.stream_ends
+                replies = await self._run(request)
+                if session.stream_ends is stream_ends:
+                    session.stream_ends = None
+                session.is_pipelining = bool(self._parser)
+                await self._send(replies)
                 served += 1
                 if not served % _REQUESTS_PER_TURN:
                     await asyncio.sleep(0)

@@ -47,4 +47,5 @@ async def run_direct(store: UserStore, key: bytes, call: CommandCall) -> Reply:
     stored = pack_value(ValueType.STRING, arguments[1])
     store.check_size(len(stored))
     await store.client.put(key, stored, ttl=ttl_s(ttl_ms))
+    store.recent.put(key, stored, ttl_ms)
     return OK

@@ -7,14 +7,14 @@ from typing import Final
 
 from kvstore import Unavailable
 from kvstore.redis.core.command import CommandCall, CommandFlag
-from kvstore.redis.core.replies import NULL_ARRAY, RedisError, Reply
-from kvstore.redis.core.transaction import CommandBlocked
-from kvstore.redis.server.blocking import BlockedCommand
+from kvstore.redis.core.replies import RedisError, Reply
+from kvstore.redis.server.blocking import BlockedCommand, JobBlocked
 from kvstore.redis.server.direct import is_direct, run_direct
 from kvstore.redis.server.failures import error_reply, is_outcome_unknown
 from kvstore.redis.server.job import JobReplies, JobRequest, JobResult, TooSlowToShare
 from kvstore.redis.server.limits import QUEUED_MAX, REQUEST_BYTES_MAX
 from kvstore.redis.server.session import MultiQueue, RedisSession
+from kvstore.redis.server.stream_ends import StreamEnds
 from kvstore.redis.server.users import login_required
 
 _ALLOWED_BEFORE_LOGIN: Final = frozenset({"AUTH", "HELLO", "QUIT", "RESET"})
@@ -100,24 +100,27 @@ def _queue(queued: MultiQueue, call: CommandCall) -> Reply:
 
 
 async def _run_in_transaction(session: RedisSession, call: CommandCall) -> Reply:
+    user, ends = session.user, session.stream_ends
     work = JobRequest([call], session.database, session.protocol, may_block=True)
-    result = await session.user.scheduler.submit(work)
-    if isinstance(result, CommandBlocked):
-        if session.is_closing or session.has_input_ended:
-            return NULL_ARRAY
-        result = await _wait_blocked(session, work, result)
+    if ends is not None and ends.still_hold(is_pipelined=session.is_pipelining):
+        work = work._replace(stream_ends=ends.ids)
+    result = await user.scheduler.submit(work)
+    if isinstance(result, JobBlocked):
+        result = await _wait_blocked(session, result.waiter)
     if isinstance(result, Exception):
         return error_reply(result)
     session.database = result.database
+    if result.stream_ends:
+        session.stream_ends = StreamEnds(result.stream_ends, user.scheduler)
     return result.replies[0]
 
 
-async def _wait_blocked(
-    session: RedisSession, work: JobRequest, blocked: CommandBlocked
-) -> JobResult:
-    session.waiter = BlockedCommand(work, blocked, session.user.scheduler)
+async def _wait_blocked(session: RedisSession, waiter: BlockedCommand) -> JobResult:
+    session.waiter = waiter
+    if session.is_closing or session.has_input_ended:
+        waiter.end()
     try:
-        return await session.user.waiters.wait(session.waiter)
+        return await session.user.scheduler.waiters.wait(waiter)
     finally:
         session.waiter = None
         session.blocked_s = time.monotonic() - session.active_s

@@ -3,18 +3,22 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections.abc import Mapping, Sequence
 from types import MappingProxyType
 from typing import Final, NamedTuple
 
-from kvstore.redis.core.buffer import TransactionBuffer
 from kvstore.redis.core.command import CommandCall, CommandFlag
 from kvstore.redis.core.layout import KeyLayout
+from kvstore.redis.core.reads import LARGE_BYTES_MIN, LARGE_KEYS_MIN
 from kvstore.redis.core.replies import Reply
-from kvstore.redis.core.store import KEY_BYTES_MAX
-from kvstore.redis.core.transaction import CommandBlocked, RedisTransaction
+from kvstore.redis.core.store import KEY_BYTES_MAX, UserStore
+from kvstore.redis.tree.ahead import PagesAhead
 
-_LONG_JOB_ARGUMENTS: Final = 4096
+_SNAPSHOT_KEYS_MIN: Final = 4096
+"""A job that only reads this many keys uses a snapshot at once."""
+_SNAPSHOT_AFTER_CONFLICTS: Final = 2
+_NONE: Final[Mapping[bytes, int]] = MappingProxyType({})
 
 
 class JobRequest(NamedTuple):
@@ -24,10 +28,12 @@ class JobRequest(NamedTuple):
     database: int
     protocol: int
     may_block: bool = False
-    watched: Mapping[bytes, int] = MappingProxyType({})
+    watched: Mapping[bytes, int] = _NONE
     """The stored keys of WATCH with their revisions, or 0 for an absent key."""
     is_pipeline: bool = False
     """Whether the calls are only pipelined, and so may run separately after a failure."""
+    stream_ends: Mapping[bytes, int] = _NONE
+    """The ids that `$` stands for in XREAD, by stored key, if not the streams' last ids."""
 
 
 class JobReplies(NamedTuple):
@@ -36,6 +42,8 @@ class JobReplies(NamedTuple):
     replies: list[Reply]
     database: int
     """The database that is selected afterwards."""
+    stream_ends: Mapping[bytes, int] = _NONE
+    """The last ids of the streams that a blocking XREAD has read, by stored key."""
 
 
 class WatchedKeyChanged(Exception):
@@ -46,96 +54,103 @@ class TooSlowToShare(Exception):
     """The commands are so slow that a shared transaction might time out. Each must run alone."""
 
 
-class NeedsMoreTime(Exception):
-    """A job has spent much of its timeout on a large collection, and must rerun with more time."""
-
-
 JobResult = JobReplies | Exception
-"""A job's result, including CommandBlocked and WatchedKeyChanged. Other exceptions are failures."""
+"""A job's result, including WatchedKeyChanged and JobBlocked. Other exceptions are failures."""
 
 
 class CommandJob:
-    """Commands that must run in one transaction, with the keys, size and attempts that the
-    scheduler tracks for them.
+    """Commands that must run in one transaction, and what the scheduler knows about them.
+
+    A job without commands only serves the blocked commands of a key.
     """
 
-    def __init__(
-        self, work: JobRequest, layout: KeyLayout, loop: asyncio.AbstractEventLoop
-    ) -> None:
+    def __init__(self, work: JobRequest, store: UserStore, loop: asyncio.AbstractEventLoop) -> None:
         self.work = work
         self.result: asyncio.Future[JobResult] = loop.create_future()
         """The job's future. Cancelling it withdraws a job that has not started."""
-        self._loop = loop
         self.submitted_s = loop.time()
+        self.patience = 1.125
+        """For how many timeouts after its submission the job may begin an attempt.
+
+        That is more than one, so that the job outlasts an earlier job that times out.
+        """
         self.attempts = 0
+        self.conflicts = 0
+        """The attempts that failed because another transaction changed a key of this job."""
+        self.conflict_key: bytes | None = None
+        """The key on which the job keeps conflicting. It shares only with other users of it."""
         self.runs_alone = False
-        self.is_long = False
-        """Whether the job changes so many pages that it needs LONG_TIMEOUT_S."""
+        self.is_large = False
+        """Whether the job needs LONG_TIMEOUT_S."""
+        self.woken_key: bytes | None = None
+        """For a job without commands, the key whose blocked commands it serves."""
+        self.waiters_max = sys.maxsize
+        """How many blocked commands the job may serve."""
         self.size = 0
         self.keys = set(work.watched)
         """The stored keys that the job is expected to use."""
         self.reads: list[bytes] = []
         """The stored keys that the job is expected to read: a subset of `keys`."""
-        self.written: list[bytes] = []
-        """The stored keys that the job's last attempt wrote."""
+        self.touched: dict[bytes, None] = {}
+        """The stored keys and channels that the job's last attempt used, declared or not."""
         self.has_effects = False
         """Whether the job's last attempt wrote or published anything."""
+        self.is_read_only = not work.watched
+        """Whether the job's commands are declared to only read, and no keys are under WATCH."""
+        self.may_use_snapshot = not work.watched and bool(work.calls)
+        self.may_predict = True
+        """Whether an attempt may start from recent values instead of reading them."""
+        self.ahead = PagesAhead(store.client)
+        knows_database = True
         for call in work.calls:
-            if call.command.name == "SELECT":
-                break  # later keys are in a database that is not known yet
-            self._add_call(call, layout)
+            knows_database = knows_database and call.command.name != "SELECT"
+            self._add_call(call)
+            if knows_database:
+                self._add_keys(call, store.layout)
+        if self.size >= LARGE_BYTES_MIN or len(self.keys) >= LARGE_KEYS_MIN:
+            self.is_large = self.runs_alone = True
 
-    @property
-    def is_read_only(self) -> bool:
-        """Whether the job's commands only read, and no keys are under WATCH."""
-        calls = self.work.calls
-        return not self.work.watched and all(
-            CommandFlag.READONLY in each.command.flags for each in calls
-        )
-
-    def _add_call(self, call: CommandCall, layout: KeyLayout) -> None:
-        """Adds the keys of `call` to the job's keys, and its size to the job's size.
-
-        Also decides whether the job must run alone, without sharing a transaction.
-        """
+    def _add_call(self, call: CommandCall) -> None:
         flags = call.command.flags
-        is_read = CommandFlag.NO_PREFETCH not in flags
-        for name in call.keys:
-            key = layout.key(self.work.database, name)
-            self.keys.add(key)
-            if is_read and len(key) <= KEY_BYTES_MAX:
-                self.reads.append(key)
-        if len(call.arguments) > _LONG_JOB_ARGUMENTS and not self.work.is_pipeline:
-            self.is_long = True
-        self.runs_alone = self.runs_alone or self.is_long or CommandFlag.ALONE in flags
+        if CommandFlag.READONLY not in flags:
+            self.is_read_only = False
+        if CommandFlag.WRITE in flags:
+            self.may_use_snapshot = False
+        if CommandFlag.ALONE in flags:
+            self.runs_alone = True
         self.size += sum(map(len, call.arguments))
 
-    async def attempt(self, buffer: TransactionBuffer, until_s: float) -> JobResult:
-        """Runs the job's commands in the transaction of `buffer`, and returns their result.
+    def _add_keys(self, call: CommandCall, layout: KeyLayout) -> None:
+        is_read = CommandFlag.NO_PREFETCH not in call.command.flags
+        for name in call.keys:
+            key = layout.key(self.work.database, name)
+            if is_read and len(key) <= KEY_BYTES_MAX and key not in self.keys:
+                self.reads.append(key)
+            self.keys.add(key)
+        if call.command.name == "PUBLISH":
+            self.keys.add(layout.channel(call.arguments[0]))
 
-        Raises TooSlowToShare if a command ends after `until_s`.
-        """
-        work, savepoint = self.work, buffer.savepoint()
-        self.written, self.has_effects = [], False
-        if work.watched and await self._has_watched_changed(buffer):
-            return WatchedKeyChanged()
-        txn = RedisTransaction(buffer, work.database, work.protocol, may_block=work.may_block)
-        replies = []
-        try:
-            for call in work.calls:
-                replies.append(await call.run(txn))
-                if self._loop.time() > until_s:
-                    raise TooSlowToShare
-        except CommandBlocked as blocked:
-            buffer.roll_back(savepoint)
-            return blocked.with_traceback(None)
-        self.written = buffer.written_since(savepoint)
-        self.has_effects = buffer.savepoint() != savepoint
-        return JobReplies(replies, txn.database)
-
-    async def _has_watched_changed(self, buffer: TransactionBuffer) -> bool:
-        await buffer.fetch(self.work.watched)
-        return any(
-            key in buffer.writes or revision != buffer.revision(key)
-            for key, revision in self.work.watched.items()
+    @property
+    def needs_snapshot(self) -> bool:
+        """Whether the job seems to only read, and could otherwise starve beside a busy writer."""
+        return self.may_use_snapshot and (
+            self.conflicts >= (1 if self.is_large else _SNAPSHOT_AFTER_CONFLICTS)
+            or (self.is_read_only and len(self.reads) >= _SNAPSHOT_KEYS_MIN)
         )
+
+    def can_share_with(self, other: CommandJob) -> bool:
+        """Returns whether the two jobs may run in one transaction."""
+        return (
+            not (self.runs_alone or other.runs_alone)
+            and self.needs_snapshot == other.needs_snapshot
+            and (self.conflict_key is None or self.conflict_key in other.keys)
+            and (other.conflict_key is None or other.conflict_key in self.keys)
+        )
+
+    def declare_touched(self, read: Mapping[bytes, None]) -> None:
+        """Adds the keys of the last attempt to the job's keys. `read` has those that were read.
+
+        The next attempt then fetches them at once, and takes turns with their other users.
+        """
+        self.reads += [key for key in self.touched if key in read and key not in self.keys]
+        self.keys.update(self.touched)

@@ -26,8 +26,6 @@ QUEUED_MAX: Final = 100_000
 CONNECTIONS_MAX_DEFAULT: Final = 10_000
 TOKENS_MAX: Final = 256
 """The most distinct login tokens in use. Each token has its own connections to the nodes."""
-LONG_TIMEOUT_S: Final = 60.0
-"""The timeout of a command that changes much of a large collection."""
 SHARED_CALLS_MAX: Final = 256
 """The most commands that the gateway batches into one transaction outside of MULTI."""
 SHARED_BYTES_MAX: Final = 1 << 20

@@ -4,6 +4,9 @@ A job begins at once unless a running transaction uses one of its keys. All jobs
 the same key then run together in the next transaction, so many commands on a busy key need only
 one commit. Jobs that arrive while that transaction is reading its keys can still join it.
 
+Sharing never changes a job's result or its deadline. A job fails only for its own conflicts, and
+runs again alone after a failure that another job may have caused.
+
 Transactions can still conflict with those of other Redis gateways. The gateway that loses such
 a conflict retries at once. The one that wins pauses before its next transaction on those keys,
 so that the gateways take turns.
@@ -12,76 +15,45 @@ so that the gateways take turns.
 from __future__ import annotations
 
 import asyncio
-import math
 import random
-from collections.abc import Callable, Iterable
+from collections.abc import Coroutine
 from contextlib import suppress
-from typing import Final
+from typing import Any, Final
 
-from kvstore import KVStoreError, TransactionConflict, Unavailable
-from kvstore.redis.core.buffer import TransactionBuffer, key_changed_error
+from kvstore import AsyncSnapshot, KVStoreError, ReadOnly, TransactionConflict, Unavailable
+from kvstore.redis.core.buffer import TransactionBuffer
+from kvstore.redis.core.reads import LONG_TIMEOUT_S, key_changed_error
 from kvstore.redis.core.store import UserStore
-from kvstore.redis.server.failures import is_outcome_unknown
-from kvstore.redis.server.job import (
-    CommandJob,
-    JobRequest,
-    JobResult,
-    NeedsMoreTime,
-    TooSlowToShare,
-)
-from kvstore.redis.server.limits import LONG_TIMEOUT_S, SHARED_BYTES_MAX, SHARED_CALLS_MAX
+from kvstore.redis.server.attempt import Attempt, JobBatch, KeysInUse
+from kvstore.redis.server.blocking import RETRY_S, BlockedCommands
+from kvstore.redis.server.failures import is_outcome_unknown, is_temporary
+from kvstore.redis.server.job import CommandJob, JobReplies, JobRequest, JobResult, TooSlowToShare
 from kvstore.redis.server.statistics import GatewayStatistics
+from kvstore.redis.tree.errors import BudgetExceeded
 
 _ORDERED_AFTER_ATTEMPTS: Final = 3
 """After this many attempts, partitions prepare in order, so one competing transaction wins."""
-_PIPELINE_ATTEMPTS_MAX: Final = 2
+_SEPARATE_AFTER_CONFLICTS: Final = 2
+"""After this many conflicts, a pipeline is split, and a job stops holding up other keys."""
+_PATIENCE_AFTER_SHARING: Final = 1.5
+"""The patience of a job that may have lost its time to another job."""
 _CONTENDED_S: Final = 0.25
 """For this long after a conflict on a key, the winner pauses to give other gateways a turn."""
 _PAUSE_S_MAX: Final = 0.05
-
-
-class _JobBatch:
-    """The jobs that share one transaction, and the keys that they use.
-
-    A job is a sequence of commands from one connection.
-    """
-
-    def __init__(self, first: CommandJob) -> None:
-        self.jobs: list[CommandJob] = []
-        self.keys: set[bytes] = set()
-        self.reads: set[bytes] = set()
-        self.calls = 0
-        self.size = 0
-        self.add(first)
-
-    def can_add(self, job: CommandJob) -> bool:
-        return (
-            not (job.runs_alone or self.jobs[0].runs_alone)
-            and self.calls + len(job.work.calls) <= SHARED_CALLS_MAX
-            and self.size + job.size <= SHARED_BYTES_MAX
-        )
-
-    def add(self, job: CommandJob) -> None:
-        job.attempts += 1
-        self.jobs.append(job)
-        self.keys |= job.keys
-        self.reads.update(job.reads)
-        self.calls += len(job.work.calls)
-        self.size += job.size
+_SNAPSHOTS_MAX: Final = 8
+"""Half of the snapshots that a user may have open."""
 
 
 class JobScheduler:
     """Runs one user's commands in transactions, and retries them after conflicts.
 
     Jobs (the commands of one connection) that use the same keys share a transaction or take turns.
+    A job that has not begun its last attempt within about one timeout fails, and an attempt has
+    one timeout. So a job ends within two timeouts, unless it is large.
     """
 
     def __init__(self, store: UserStore, timeout_s: float, statistics: GatewayStatistics) -> None:
-        self.on_written: Callable[[Iterable[bytes]], None] = lambda _keys: None
-        """A callback for the stored keys that a commit has put.
-
-        Runs before results are delivered.
-        """
+        self.waiters = BlockedCommands(store.client, self._wake)
         self._loop = asyncio.get_running_loop()
         self._store = store
         self._timeout_s = timeout_s
@@ -91,72 +63,128 @@ class JobScheduler:
         self._waiting: list[CommandJob] = []
         self._reserved_keys: set[bytes] = set()
         """The keys of waiting jobs. Later jobs may not take them."""
+        self._expiry_timer: asyncio.TimerHandle | None = None
+        self._wake_jobs: dict[bytes, CommandJob] = {}
+        """For each key, the last job that was submitted to serve its blocked commands."""
         self._contended_until_s: dict[bytes, float] = {}
         """Keys with recent conflicts, in the order of their last conflict."""
+        self._snapshots = 0
         self._tasks: set[asyncio.Task[None]] = set()
 
     def is_busy(self, key: bytes) -> bool:
-        """Returns whether a running transaction uses the stored `key`."""
-        return key in self._busy_keys
+        """Returns whether a running transaction uses the stored `key`, or a job waits for it."""
+        return key in self._busy_keys or key in self._reserved_keys
 
     def submit(self, work: JobRequest) -> asyncio.Future[JobResult]:
         """Schedules the commands in `work` to run in a transaction, and returns their future
         result.
         """
-        job = CommandJob(work, self._store.layout, self._loop)
+        job = CommandJob(work, self._store, self._loop)
         self._admit([job])
         return job.result
 
     async def aclose(self) -> None:
-        """Drops the waiting jobs, and cancels the running transactions."""
+        """Drops the waiting jobs, and cancels the running transactions and the watches."""
+        await self.waiters.aclose()
         self._waiting.clear()
+        if self._expiry_timer is not None:
+            self._expiry_timer.cancel()
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
+
+    # --- the queue
+
+    def _wake(self, key: bytes) -> asyncio.Future[JobResult] | None:
+        """Schedules a job that serves the commands blocked on `key`, and returns its future."""
+        if not self.waiters.has(key) and key not in self._busy_keys:  # a running job may block
+            return None
+        job = self._wake_jobs.get(key)
+        if job is None or job.attempts:
+            job = self._wake_jobs[key] = self._new_wake_job(key)
+            self._admit([job])
+        return job.result
+
+    def _new_wake_job(self, key: bytes) -> CommandJob:
+        job = CommandJob(JobRequest([], 0, 2), self._store, self._loop)
+        job.woken_key, job.keys, job.reads = key, {key}, [key]
+        return job
 
     def _admit(self, jobs: list[CommandJob]) -> None:
         """Starts the `jobs` whose keys no running transaction uses. The others wait, in order.
 
         Jobs that have keys in common are grouped into one transaction.
         """
-        batches: list[_JobBatch] = []
-        batch_of: dict[bytes, _JobBatch] = {}
+        batches: list[JobBatch] = []
+        batch_of: dict[bytes, JobBatch] = {}
         for job in jobs:
             if job.result.cancelled():
+                self._finish(job, JobReplies([], 0))
                 continue
             if not job.keys.isdisjoint(self._busy_keys) or not job.keys.isdisjoint(
                 self._reserved_keys
             ):
                 self._defer(job)
                 continue
-            related = {batch_of[key] for key in job.keys if key in batch_of}
+            if job.woken_key is not None and not (
+                self.waiters.has(job.woken_key) or job.woken_key in batch_of
+            ):
+                self._finish(job, JobReplies([], 0))
+                continue
+            related = {batch_of[key] for key in job.keys if key in batch_of} if batch_of else set()
             if not related:
-                batches.append(_JobBatch(job))
+                batches.append(JobBatch(job, self._busy_keys))
                 batch = batches[-1]
             elif (batch := related.pop()).can_add(job) and not related:
                 batch.add(job)
             else:
                 self._defer(job)
                 continue
-            for key in job.keys:
-                batch_of[key] = batch
+            batch_of.update(dict.fromkeys(job.keys, batch))
         self._busy_keys.update(batch_of)
         for batch in batches:
-            task = self._loop.create_task(self._run(batch))
-            self._tasks.add(task)
-            task.add_done_callback(self._tasks.discard)
+            self._start(self._run(batch))
+
+    def _start(self, coroutine: Coroutine[Any, Any, None]) -> None:
+        task = self._loop.create_task(coroutine)
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
 
     def _defer(self, job: CommandJob) -> None:
         self._waiting.append(job)
         self._reserved_keys |= job.keys
+        if self._expiry_timer is None:
+            self._expiry_timer = self._loop.call_later(self._timeout_s / 8, self._expire_waiting)
 
-    def _add_latecomers(self, batch: _JobBatch) -> None:
+    def _take_waiting(self) -> list[CommandJob]:
+        jobs, self._waiting, self._reserved_keys = self._waiting, [], set()
+        return jobs
+
+    def _expire_waiting(self) -> None:
+        self._expiry_timer = None
+        self._admit(self._fail_overdue(self._take_waiting()))
+
+    def _fail_overdue(self, jobs: list[CommandJob]) -> list[CommandJob]:
+        """Fails the `jobs` that have no time for another attempt, and returns the others."""
+        others = []
+        for job in jobs:
+            if self._has_time(job):
+                others.append(job)
+            else:
+                problem = "earlier commands on the same keys did not end in time"
+                self._finish(job, Unavailable(f"{problem}; nothing was applied"))
+        return others
+
+    def _has_time(self, job: CommandJob) -> bool:
+        timeout_s = max(self._timeout_s, LONG_TIMEOUT_S) if job.is_large else self._timeout_s
+        return self._loop.time() < job.submitted_s + job.patience * timeout_s
+
+    def _add_latecomers(self, batch: JobBatch) -> None:
         """Adds waiting jobs to the running transaction `batch`, if it already has all their keys.
 
         A job is not added if it would overtake an earlier job on one of its keys.
         """
-        jobs, self._waiting, self._reserved_keys = self._waiting, [], set()
-        for job in jobs:
+        for job in self._take_waiting():
             if (
                 job.keys <= batch.keys
                 and job.keys.isdisjoint(self._reserved_keys)
@@ -167,136 +195,204 @@ class JobScheduler:
             else:
                 self._defer(job)
 
-    async def _run(self, batch: _JobBatch) -> None:
+    def _finish(self, job: CommandJob, result: JobResult) -> None:
+        if not job.result.done():
+            job.result.set_result(result)
+        if job.ahead.has_pages:
+            self._start(job.ahead.release())
+        if (key := job.woken_key) is not None:
+            if self._wake_jobs.get(key) is job:
+                del self._wake_jobs[key]
+            if isinstance(result, Exception):
+                self._loop.call_later(RETRY_S, self._wake, key)
+
+    # --- attempts
+
+    async def _run(self, batch: JobBatch) -> None:
         """Makes one attempt at `batch`, delivers its results, and starts the jobs that are to be
         retried or that waited for its keys.
         """
+        self._statistics.transactions += 1
         began_s = self._loop.time()
-        to_retry: list[CommandJob] = []
+        snapshot = await self._take_snapshot(batch) if batch.jobs[0].needs_snapshot else None
+        attempt = Attempt(batch, self._new_buffer(batch, snapshot), self.waiters)
+        problem = await self._try(attempt, is_snapshot=snapshot is not None)
+        if snapshot is not None:
+            self._snapshots -= 1
+            self._start(snapshot.__aexit__())
         pause_factor = 0.0
         """How long to leave the keys to other gateways, in multiples of this attempt's time."""
-        try:
-            results = await self._attempt(batch)
-        except TransactionConflict as conflict:
-            to_retry = self._after_conflict(batch, conflict)
-            pause_factor = random.random() / 4
-        except NeedsMoreTime:
-            to_retry = batch.jobs
-            to_retry[0].is_long = to_retry[0].runs_alone = True
-        except Exception as problem:
-            to_retry = self._after_failure(batch.jobs, problem)
-        else:
-            for job, result in zip(batch.jobs, results, strict=True):
-                _finish(job, result)
-            if self._contended_until_s and self._is_contended(batch):
+        if problem is None:
+            to_retry = self._after_commit(attempt)
+            if self._contended_until_s and self._is_contended(attempt):
                 pause_factor = 1 + random.random()
+        else:
+            to_retry = self._after_problem(attempt, problem)
+            if isinstance(problem, TransactionConflict):
+                pause_factor = random.random() / 4
         if pause_factor:
             await asyncio.sleep(min(pause_factor * (self._loop.time() - began_s), _PAUSE_S_MAX))
         self._busy_keys -= batch.keys
         if to_retry or not batch.keys.isdisjoint(self._reserved_keys):
-            jobs, self._waiting, self._reserved_keys = to_retry + self._waiting, [], set()
-            self._admit(jobs)
+            self._admit(self._fail_overdue(_in_retry_order(to_retry, self._take_waiting())))
 
-    async def _attempt(self, batch: _JobBatch) -> list[JobResult]:
-        """Runs `batch` in one transaction. Raises TransactionConflict if it should run again."""
-        self._statistics.transactions += 1
+    async def _take_snapshot(self, batch: JobBatch) -> AsyncSnapshot[bytes] | None:
+        """Returns a snapshot, or None if the cluster gives none quickly."""
+        if self._snapshots >= _SNAPSHOTS_MAX:
+            return None
+        self._snapshots += 1
+        with suppress(KVStoreError):
+            return await self._store.client.snapshot(timeout_s=self._timeout_s / 2).__aenter__()
+        self._snapshots -= 1
+        for job in batch.jobs:
+            job.may_use_snapshot = False
+        return None
+
+    def _new_buffer(
+        self, batch: JobBatch, snapshot: AsyncSnapshot[bytes] | None
+    ) -> TransactionBuffer:
         jobs = batch.jobs
-        timeout_s = self._timeout_of(jobs[0])
-        deadline_s = self._loop.time() + timeout_s
-        # Avoid `async with`, which would always commit on exit. No cleanup is needed, since a
-        # transaction holds nothing before its commit.
-        kv_txn = await self._store.client.begin(timeout_s=timeout_s).__aenter__()
-        buffer = TransactionBuffer(self._store, kv_txn)
+        last_s = min(job.submitted_s for job in jobs) + 2 * self._timeout_s
+        buffer = TransactionBuffer(
+            self._store,
+            min(self._timeout_s, last_s - self._loop.time()),
+            snapshot=snapshot,
+            may_predict=not batch.is_read_only and all(job.may_predict for job in jobs),
+            ahead=jobs[0].ahead,
+        )
+        buffer.reads.is_large = jobs[0].is_large
+        return buffer
+
+    async def _try(self, attempt: Attempt, *, is_snapshot: bool) -> Exception | None:
+        """Runs and commits `attempt`. Returns the error if it fails."""
         failure = None
         try:
-            results = await self._run_commands(buffer, batch)
+            await self._prefetch(attempt, is_snapshot=is_snapshot)
+            await attempt.run_jobs(self._timeout_s / 4)
         except Exception as problem:
             failure = problem  # compiled code must not await in a handler
+        if is_snapshot and attempt.buffer.has_effects:
+            return KeysInUse()  # the jobs run again, on current values
         if failure is not None:
-            raise await _classify_failure(failure, buffer)
-        if buffer.is_single_put:
-            await buffer.commit_single_put(deadline_s - self._loop.time())
-        elif buffer.needs_commit:
-            await kv_txn.commit(
-                in_order=any(job.attempts > _ORDERED_AFTER_ATTEMPTS for job in jobs)
-            )
-        self.on_written([key for key, write in buffer.writes.items() if write.value is not None])
-        return results
+            return await _classify_failure(failure, attempt.buffer)
+        try:
+            attempts = max(job.attempts for job in attempt.batch.jobs)
+            await attempt.commit(in_order=attempts > _ORDERED_AFTER_ATTEMPTS)
+        except Exception as problem:
+            failure = problem
+        if failure is None or is_outcome_unknown(failure):
+            return failure
+        if attempt.buffer.reads.has_predictions:  # a wrong one may have caused even a refusal
+            return await _classify_failure(failure, attempt.buffer)
+        return failure
 
-    async def _run_commands(self, buffer: TransactionBuffer, batch: _JobBatch) -> list[JobResult]:
-        """Runs the commands of `batch` in `buffer` without committing, and returns their results.
-
-        Raises TooSlowToShare or NeedsMoreTime if the commands took so long that the transaction
-        might time out before it commits.
-        """
-        clock, jobs = self._loop.time, batch.jobs
-        if len(batch.reads) == 1 and all(job.is_read_only for job in jobs):
+    async def _prefetch(self, attempt: Attempt, *, is_snapshot: bool) -> None:
+        """Reads the declared keys, and lets the jobs join that arrive meanwhile."""
+        batch, buffer = attempt.batch, attempt.buffer
+        if is_snapshot:
+            await buffer.fetch(batch.reads)
+        elif len(batch.reads) == 1 and batch.is_read_only:
             # This takes one round trip and conflicts with no writer. Nothing confirms the read
             # afterwards, so it may be too old for a job that arrives meanwhile.
-            await buffer.fetch_linearizable(*batch.reads)
+            await buffer.reads.fetch_linearizable(*batch.reads)
         else:
-            await buffer.fetch(batch.reads)
-            if not batch.keys.isdisjoint(self._reserved_keys):
+            joinable_until_s = self._loop.time() + self._timeout_s / 4
+            watched = [key for job in batch.jobs for key in job.work.watched]
+            await buffer.fetch(batch.reads, unpredicted=watched)
+            if self._loop.time() < joinable_until_s and not batch.keys.isdisjoint(
+                self._reserved_keys
+            ):
                 self._add_latecomers(batch)
                 await buffer.fetch(batch.reads)
-        until_s = clock() + self._timeout_s / 4
-        is_shared = len(jobs) > 1 or jobs[0].work.is_pipeline
-        results = [await job.attempt(buffer, until_s if is_shared else math.inf) for job in jobs]
-        if buffer.is_single_put:
-            return results
-        may_be_long = bool(buffer.pages.edits) and not jobs[0].is_long
-        if not may_be_long or clock() <= until_s:
-            await buffer.flush()
-        if may_be_long and clock() > until_s:
-            raise TooSlowToShare if is_shared else NeedsMoreTime
-        return results
 
-    def _timeout_of(self, job: CommandJob) -> float:
-        return max(self._timeout_s, LONG_TIMEOUT_S) if job.is_long else self._timeout_s
+    # --- outcomes
 
-    def _after_conflict(self, batch: _JobBatch, conflict: TransactionConflict) -> list[CommandJob]:
+    def _after_commit(self, attempt: Attempt) -> list[CommandJob]:
+        """Delivers the results, and returns jobs for the blocked commands that are left over."""
+        for job, result in zip(attempt.batch.jobs, attempt.results, strict=True):
+            self._finish(job, result)
+        attempt.settle_committed()
+        return [self._new_wake_job(key) for key in dict.fromkeys(attempt.unserved_keys)]
+
+    def _after_problem(self, attempt: Attempt, problem: Exception) -> list[CommandJob]:
+        """Handles `problem`, which has ended `attempt`, and returns the jobs to retry."""
+        jobs, reads = attempt.batch.jobs, attempt.buffer.reads
+        attempt.settle_failed(problem if is_outcome_unknown(problem) else None)
+        for job in jobs:
+            job.declare_touched(reads.used)
+        if reads.is_large and not attempt.batch.is_shared:
+            jobs[0].is_large = jobs[0].runs_alone = True
+        if isinstance(problem, KeysInUse):
+            return jobs
+        if isinstance(problem, TransactionConflict):
+            return self._after_conflict(attempt, problem)
+        if is_outcome_unknown(problem):
+            unconfirmed = Unavailable("the command's reads could not be confirmed in time")
+            for job in jobs:
+                self._finish(job, problem if job.has_effects else unconfirmed)
+            return []
+        if len(jobs) > 1:
+            return self._separate(attempt.batch, problem)
+        return self._after_lone_failure(attempt, jobs[0], problem)
+
+    def _after_conflict(self, attempt: Attempt, conflict: TransactionConflict) -> list[CommandJob]:
         """Returns the jobs that have time for another attempt, and fails the others."""
         self._statistics.conflicts += 1
-        now_s = self._loop.time()
-        to_retry = []
+        batch, key, to_retry = attempt.batch, conflict.key, []
+        is_named = key is not None and any(key in job.keys for job in batch.jobs)
         for job in batch.jobs:
-            should_split = job.work.is_pipeline and job.attempts >= _PIPELINE_ATTEMPTS_MAX
-            if now_s - job.submitted_s < self._timeout_of(job) and not should_split:
-                job.keys.update(job.written)  # scripts use keys that they have not declared
+            job.may_predict = False
+            if is_named and key not in job.keys:
+                job.patience = _PATIENCE_AFTER_SHARING
+            elif not attempt.buffer.reads.has_predictions:
+                job.conflicts += 1
+            is_stuck = job.conflicts >= _SEPARATE_AFTER_CONFLICTS
+            if is_stuck and key in job.keys:
+                job.conflict_key = key
+            if self._has_time(job) and not (is_stuck and job.work.is_pipeline):
                 to_retry.append(job)
             else:
                 problem = f"{job.attempts} attempts conflicted with other clients: {conflict}"
-                _finish(job, TransactionConflict(problem))
+                self._finish(job, TransactionConflict(problem))
         self._forget_old_conflicts()
-        for key in batch.keys if conflict.key is None else [conflict.key]:
-            self._contended_until_s.pop(key, None)
-            self._contended_until_s[key] = now_s + _CONTENDED_S
+        for each in batch.keys if key is None else [key]:
+            self._contended_until_s.pop(each, None)
+            self._contended_until_s[each] = self._loop.time() + _CONTENDED_S
         return to_retry
 
-    def _after_failure(self, jobs: list[CommandJob], problem: Exception) -> list[CommandJob]:
-        """Handles `problem`, which ended an attempt to run `jobs`; returns the jobs to retry.
-
-        If there are several jobs and a single one may have caused the problem, each job is
-        retried separately. Otherwise all jobs fail.
-        """
-        if (
-            len(jobs) > 1
-            and not isinstance(problem, Unavailable)
-            and not is_outcome_unknown(problem)
-        ):
-            for job in jobs:
-                job.runs_alone = True
-            return jobs
-        for job in jobs:
-            if is_outcome_unknown(problem) and not job.has_effects:
-                _finish(job, Unavailable("the command's reads could not be confirmed in time"))
+    def _separate(self, batch: JobBatch, problem: Exception) -> list[CommandJob]:
+        """Returns the jobs to retry alone, after a `problem` that one of them may have caused."""
+        to_retry = []
+        for job in batch.jobs:
+            if isinstance(problem, Unavailable) and job.keys >= batch.keys:
+                self._finish(job, problem)
             else:
-                _finish(job, problem)
+                job.runs_alone, job.patience = True, _PATIENCE_AFTER_SHARING
+                to_retry.append(job)
+        if isinstance(problem, Unavailable):  # a job with fewer keys may need no absent leader
+            to_retry.sort(key=lambda job: len(job.keys))
+        return to_retry
+
+    def _after_lone_failure(
+        self, attempt: Attempt, job: CommandJob, problem: Exception
+    ) -> list[CommandJob]:
+        """Fails `job`, unless a blocked command that it has served may have caused `problem`."""
+        key = job.woken_key
+        waiters_max = 0 if key is None else 1
+        if len(attempt.served) > waiters_max:
+            job.waiters_max, job.runs_alone = waiters_max, True
+            job.patience = _PATIENCE_AFTER_SHARING
+            return [job]
+        # A restore makes a prefix read-only for a while, and its writes wake the waiters.
+        if key is not None and not (is_temporary(problem) or isinstance(problem, ReadOnly)):
+            for waiter in list(attempt.served) or self.waiters.of(key):
+                waiter.end(problem)
+        self._finish(job, problem)
         return []
 
-    def _is_contended(self, batch: _JobBatch) -> bool:
+    def _is_contended(self, attempt: Attempt) -> bool:
         self._forget_old_conflicts()
-        return any(key in self._contended_until_s for job in batch.jobs for key in job.written)
+        return any(key in self._contended_until_s for key in attempt.buffer.writes)
 
     def _forget_old_conflicts(self) -> None:
         now_s, until_s = self._loop.time(), self._contended_until_s
@@ -304,21 +400,26 @@ class JobScheduler:
             del until_s[oldest]
 
 
+def _in_retry_order(to_retry: list[CommandJob], waiting: list[CommandJob]) -> list[CommandJob]:
+    """Returns all jobs. If one keeps conflicting on a key, the jobs without that key go first."""
+    jobs = to_retry + waiting
+    if contended := {job.conflict_key for job in to_retry} - {None}:
+        jobs.sort(key=lambda job: not contended.isdisjoint(job.keys))
+    return jobs
+
+
 async def _classify_failure(problem: Exception, buffer: TransactionBuffer) -> Exception:
-    """Returns the error for an attempt that has failed with `problem` before its commit.
+    """Returns the error for an attempt that has failed with `problem`, and applied nothing.
 
     That is TransactionConflict if inconsistent reads may have caused the problem.
     """
     if is_outcome_unknown(problem):  # from a write outside the transaction, such as saving a cursor
         return Unavailable(f"the command was interrupted: {problem}")
-    if isinstance(problem, Unavailable | TooSlowToShare | NeedsMoreTime):
+    if isinstance(problem, Unavailable | TooSlowToShare | KeysInUse):
         return problem
+    if isinstance(problem, BudgetExceeded) and not buffer.reads.has_predictions:
+        return problem  # a command this large would meet a change in every attempt
     key = None
     with suppress(KVStoreError):
-        key = await buffer.find_changed_key()
+        key = await buffer.reads.find_changed_key()
     return problem if key is None else key_changed_error(key)
-
-
-def _finish(job: CommandJob, result: JobResult) -> None:
-    if not job.result.cancelled():
-        job.result.set_result(result)

@@ -14,6 +14,7 @@ from kvstore.redis.core.replies import PushMessage, RedisError, Reply, encode
 from kvstore.redis.server.blocking import BlockedCommand
 from kvstore.redis.server.limits import SUBSCRIBER_BYTES_MAX
 from kvstore.redis.server.statistics import GatewayStatistics
+from kvstore.redis.server.stream_ends import StreamEnds
 from kvstore.redis.server.users import GatewayUser, GatewayUsers, login_required
 
 _log: Final = structlog.get_logger("kvstore.redis")
@@ -100,6 +101,10 @@ class RedisSession:
         """How long the current command has been blocked."""
         self.waiter: BlockedCommand | None = None
         """The command that is blocked."""
+        self.stream_ends: StreamEnds | None = None
+        """Where the previous command has stopped reading, if that was a blocking XREAD."""
+        self.is_pipelining = False
+        """Whether the current command had arrived before the previous one ended."""
         self.replies_to_skip = 0.0
         """How many replies to suppress, as set by CLIENT REPLY."""
         self.is_closing = False

@@ -20,7 +20,6 @@ from kvstore.redis.monitoring.expired_keys import ExpiredKeys
 from kvstore.redis.monitoring.key_counts import KeyCounts
 from kvstore.redis.monitoring.slow_log import SlowLog
 from kvstore.redis.notifications.setting import NotificationSetting
-from kvstore.redis.server.blocking import BlockedCommands
 from kvstore.redis.server.limits import TOKENS_MAX
 from kvstore.redis.server.scheduler import JobScheduler
 from kvstore.redis.server.statistics import GatewayStatistics
@@ -66,9 +65,7 @@ class GatewayUser:
         self.expired_keys = ExpiredKeys(store)
         self.slow_log = SlowLog()
         self.scheduler = JobScheduler(store, timeout_s, statistics)
-        self.waiters = BlockedCommands(store.client)
         self.subscriptions = Subscriptions(store.client, store.layout, notifications)
-        self.scheduler.on_written = self.waiters.wake
         self.connections = 0
         self.idle_since_s = 0.0
         self._sweeper = asyncio.create_task(sweep_forever(store))
@@ -87,7 +84,7 @@ class GatewayUser:
         await self.key_counts.aclose()
         await self.expired_keys.aclose()
         await self.scheduler.aclose()
-        await self.waiters.aclose()
+        await self.store.optional_writes.aclose()
         await self.subscriptions.aclose()
 
 

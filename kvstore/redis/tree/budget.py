@@ -24,13 +24,14 @@ class WorkBudget:
     """
 
     def __init__(self) -> None:
-        self._page_bytes = 0
+        self.page_bytes = 0
+        """The size of the pages in memory."""
         self._visited_bytes = 0
 
     def charge_page(self, size: int) -> None:
         """Counts a page of `size` bytes that the transaction keeps in memory against the limit."""
-        self._page_bytes += size
-        if self._page_bytes > PAGE_BYTES_MAX:
+        self.page_bytes += size
+        if self.page_bytes > PAGE_BYTES_MAX:
             raise _budget_error(f"needs more than {PAGE_BYTES_MAX >> 20} MiB of pages")
 
     async def charge_entries(self, entries: Sequence[bytes]) -> None:

@@ -6,21 +6,16 @@ are written before the transaction commits.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
-from typing import Final, NamedTuple
+from collections.abc import Mapping, Sequence
+from typing import NamedTuple
 
-from kvstore import AsyncClient, AsyncTransaction
+from kvstore import AsyncTransaction
 from kvstore.redis.tree import layout
+from kvstore.redis.tree.ahead import StoredPages
 from kvstore.redis.tree.cache import TreePage
-from kvstore.redis.tree.errors import StalePage
 from kvstore.redis.tree.layout import RootLocation
 from kvstore.redis.tree.node import TreeNode
 from kvstore.redis.tree.root import decode_root
-
-LEASE_S: Final = 600.0
-"""How long pages written before the commit are protected from the sweeper."""
-_PAGES_PER_LIST: Final = 8192
-_PAGES_PER_CALL: Final = 128
 
 
 class CollectionEdit(NamedTuple):
@@ -56,46 +51,38 @@ class CollectionChanges:
         """Returns the cluster key of this collection's page with the number `page`."""
         return layout.page_key(self.location.database, self.id, page)
 
-    def write_in_txn(self, txn: AsyncTransaction[bytes]) -> None:
-        """Adds all changes to `txn`. Pages are overwritten in place."""
+    def as_edit(self) -> CollectionEdit:
+        """Returns one edit with the same effect as the merged ones."""
+        deleted = list(self.deleted)
+        return CollectionEdit(
+            self.id, self._old_location, self.location, self.payload, self.written, deleted
+        )
+
+    def write_in_txn(self, txn: AsyncTransaction[bytes], deletes_max: int) -> None:
+        """Adds all changes to `txn`. Pages are overwritten in place.
+
+        Deleted pages beyond `deletes_max` are left to the sweeper.
+        """
         self._update_registry(txn)
         for number, page in self.written.items():
             txn.put(self.page_key(number), page.data)
-        for number in self.deleted:
+        deleted = list(self.deleted)
+        for number in deleted[:deletes_max]:
             txn.delete(self.page_key(number))
+        self._list_as_garbage(txn, deleted[deletes_max:])
 
-    async def write_before_commit(
-        self, kv: AsyncClient[bytes], txn: AsyncTransaction[bytes]
-    ) -> None:
+    async def write_before_commit(self, stored: StoredPages, txn: AsyncTransaction[bytes]) -> None:
         """Writes the changed pages ahead of the commit, because there are too many for `txn`.
 
-        The pages get new numbers, and the root in `payload` is updated to refer to them.
-
-        The new pages are first listed as garbage, with a lease that keeps the garbage collector
-        (the sweeper) from deleting them for now. `txn` deletes these lists, and lists the old
-        pages as garbage instead. So the sweeper deletes the old pages if `txn` commits, and the
-        new pages if it does not.
+        The pages get new numbers, and the root in `payload` is updated to refer to them. `txn`
+        lists the old pages as garbage.
         """
         self._update_registry(txn)
-        database = self.location.database
         if self._old_location is not None:
-            for name, pages in self._garbage_lists([*self.written, *self.deleted]):
-                txn.put(database + layout.GARBAGE + name, pages)
-        self._renumber()
-        numbers = list(self.written)
-        for name, pages in self._garbage_lists(numbers):
-            lease, garbage = database + layout.LEASES + name, database + layout.GARBAGE + name
-            await kv.put(lease, b"", ttl=LEASE_S)
-            await kv.put(garbage, pages)
-            if await txn.get(lease) is None:
-                raise StalePage("the lease of the new pages has expired")
-            txn.delete(lease)
-            txn.delete(garbage)
-        for start in range(0, len(numbers), _PAGES_PER_CALL):
-            batch = numbers[start : start + _PAGES_PER_CALL]
-            await kv.put_many(
-                {self.page_key(number): self.written[number].data for number in batch}
-            )
+            self._list_as_garbage(txn, [*self.written, *self.deleted])
+        await stored.begin_attempt(len(self.written))
+        self._renumber(stored)
+        await stored.write({number: page.data for number, page in self.written.items()}, txn)
 
     def _update_registry(self, txn: AsyncTransaction[bytes]) -> None:
         """Updates the registry entry that tells the sweeper which key holds this collection."""
@@ -105,13 +92,13 @@ class CollectionChanges:
         elif self.location != self._old_location:
             txn.put(entry, self.location.key)
 
-    def _garbage_lists(self, numbers: Sequence[int]) -> Iterator[tuple[bytes, bytes]]:
-        """Yields the names and values of new garbage lists that contain the page `numbers`."""
-        for start in range(0, len(numbers), _PAGES_PER_LIST):
-            pages = layout.encode_garbage_list(numbers[start : start + _PAGES_PER_LIST])
-            yield layout.new_garbage_list_name(self.id), pages
+    def _list_as_garbage(self, txn: AsyncTransaction[bytes], numbers: Sequence[int]) -> None:
+        for name, pages in layout.new_garbage_lists(self.id, numbers):
+            txn.put(
+                self.location.database + layout.GARBAGE + name, layout.encode_garbage_list(pages)
+            )
 
-    def _renumber(self) -> None:
+    def _renumber(self, stored: StoredPages) -> None:
         """Gives each changed page a new number, and updates the links to it, up to the root.
 
         Assumes that the parent of every changed page is either the root or a changed page.
@@ -128,10 +115,8 @@ class CollectionChanges:
                     page = (
                         TreePage.from_node(renumbered(child.node)) if child.node.height else child
                     )
-                    node.pages[index], node.checksums[index] = (
-                        layout.new_page_number(),
-                        page.checksum,
-                    )
+                    node.pages[index] = stored.number_for(page.checksum)
+                    node.checksums[index] = page.checksum
                     self.written[node.pages[index]] = page
             return node
 

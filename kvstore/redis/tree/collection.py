@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from functools import partial
 
-from kvstore.redis.tree import layout
 from kvstore.redis.tree.cache import TreePage
 from kvstore.redis.tree.changes import CollectionEdit
 from kvstore.redis.tree.errors import UnreadableCollection
@@ -69,7 +68,7 @@ class StoredCollection:
         if len(self.trees) > VERSION_1_TREES_MAX and not any(map(len, self.trees[1:])):
             del root.nodes[1:]  # a stream without groups keeps version 1
         if any(tree.has_pages for tree in self.trees):
-            root.id = self._id or layout.new_collection_id(self.location)
+            root.id = self._id or self._pages.new_id(self.location)
         payload = root.encode()
         if collection_id := root.id or self._id:
             old_location = self.location if self._id else None

@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 import secrets
 import struct
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Final, NamedTuple
 
 RESERVED: Final = b"\xff\xff"
@@ -21,6 +21,7 @@ GARBAGE: Final = RESERVED + b"g"
 """Lists of pages that the sweeper deletes, unless the list has a lease."""
 LEASES: Final = RESERVED + b"l"
 
+_PAGES_PER_LIST: Final = 8192
 _TAG_BYTES_MAX: Final = 200
 _RANDOM_BYTES: Final = 12
 _HASH_TAG: Final = re.compile(rb"[^{]*\{([^}]+)\}")
@@ -71,12 +72,15 @@ def page_key(database: bytes, collection_id: bytes, page: int) -> bytes:
     return b"%b%b%b%016x" % (database, PAGES, collection_id, page)
 
 
-def new_garbage_list_name(collection_id: bytes) -> bytes:
-    """Returns a unique name for a garbage list, which lists pages to delete.
+def new_garbage_lists(
+    collection_id: bytes, pages: Sequence[int]
+) -> Iterator[tuple[bytes, Sequence[int]]]:
+    """Divides the numbers of `pages` into garbage lists, and yields each with a unique name.
 
-    The list's lease, which keeps the sweeper from deleting those pages, has the same name.
+    A list's lease, which keeps the sweeper from deleting its pages, has the same name.
     """
-    return collection_id + _random_hex()
+    for start in range(0, len(pages), _PAGES_PER_LIST):
+        yield collection_id + _random_hex(), pages[start : start + _PAGES_PER_LIST]
 
 
 def garbage_list_owner(name: bytes) -> bytes:

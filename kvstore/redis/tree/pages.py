@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
-from typing import Final, NamedTuple
+from collections.abc import Iterable, Mapping, Sequence
+from typing import Final, NamedTuple, Protocol
 
 from xxhash import xxh3_64_intdigest
 
-from kvstore import AsyncClient, AsyncTransaction
+from kvstore import AsyncTransaction
 from kvstore.redis.tree import layout
+from kvstore.redis.tree.ahead import PagesAhead
 from kvstore.redis.tree.budget import WorkBudget
 from kvstore.redis.tree.cache import PageCache, TreePage
 from kvstore.redis.tree.changes import CollectionChanges, CollectionEdit
@@ -27,6 +28,13 @@ _PAGES_PER_READ: Final = 64
 
 PageLink = tuple[int, int]
 """The number and the checksum of a page."""
+
+
+class PageSource(Protocol):
+    """Where pages are read: the cluster, or a snapshot of it."""
+
+    async def get_many(self, keys: Sequence[bytes]) -> Mapping[bytes, bytes]:
+        """Returns the values of the `keys` that exist."""
 
 
 class RootUpdate(NamedTuple):
@@ -48,15 +56,21 @@ class PageBuffer:
     node holds the checksums of its children.
     """
 
-    def __init__(self, kv: AsyncClient[bytes], cache: PageCache, value_bytes_max: int) -> None:
-        self._kv = kv
+    def __init__(
+        self, source: PageSource, cache: PageCache, value_bytes_max: int, ahead: PagesAhead
+    ) -> None:
+        self._source = source
+        self.ahead = ahead
+        self._new_ids: set[bytes] = set()
         self._cache = cache
         self._value_bytes_max = value_bytes_max
         self._loaded: dict[tuple[bytes, int], TreePage] = {}
         """The pages that were read or written, by key and checksum."""
+        self._stored: set[tuple[bytes, int]] = set()
+        """The loaded pages that were read."""
         self.budget = WorkBudget()
         self.edits: list[CollectionEdit] = []
-        """The buffered page changes. Removing edits from the end of the list undoes them."""
+        """The buffered page changes, in order."""
 
     async def read(
         self, database: bytes, collection_id: bytes, links: Sequence[PageLink]
@@ -69,7 +83,7 @@ class PageBuffer:
         missing = [version for version in wanted if not self._load_from_cache(*version)]
         for start in range(0, len(missing), _PAGES_PER_READ):
             batch = missing[start : start + _PAGES_PER_READ]
-            found = await self._kv.get_many([key for key, _ in batch])
+            found = await self._source.get_many([key for key, _ in batch])
             for key, checksum in batch:
                 data = found.get(key)
                 if data is None or xxh3_64_intdigest(data) != checksum:
@@ -80,6 +94,7 @@ class PageBuffer:
                 page = TreePage(decode_node(data)[0], data, checksum)
                 self._cache.put(key, page)
                 self._add_loaded(key, page)
+                self._stored.add((key, checksum))
         return [self._loaded[version] for version in wanted]
 
     def _load_from_cache(self, key: bytes, checksum: int) -> bool:
@@ -91,11 +106,21 @@ class PageBuffer:
         page = self._cache.get(key, checksum)
         if page is not None:
             self._add_loaded(key, page)
+            self._stored.add((key, checksum))
         return page is not None
 
     def _add_loaded(self, key: bytes, page: TreePage) -> None:
-        self.budget.charge_page(len(page.data))
-        self._loaded[key, page.checksum] = page
+        if (key, page.checksum) not in self._loaded:
+            self.budget.charge_page(len(page.data))
+            self._loaded[key, page.checksum] = page
+
+    def new_id(self, location: RootLocation) -> bytes:
+        """Returns the id for a new collection at `location`."""
+        collection_id = self.ahead.id_for(location)
+        if collection_id in self._new_ids:
+            collection_id = layout.new_collection_id(location)
+        self._new_ids.add(collection_id)
+        return collection_id
 
     def write(self, edit: CollectionEdit) -> None:
         """Buffers one command's page changes. Raises ElementTooLarge if a page exceeds the
@@ -109,6 +134,20 @@ class PageBuffer:
         for number, page in edit.written.items():
             self._add_loaded(layout.page_key(edit.location.database, edit.id, number), page)
         self.edits.append(edit)
+
+    def roll_back(self, count: int) -> None:
+        """Undoes all edits but the first `count`."""
+        del self.edits[count:]
+
+    def compact(self, count: int) -> None:
+        """Merges the edits after the first `count`, and frees the page versions that they drop."""
+        self.edits[count:] = [changes.as_edit() for changes in _merge(self.edits[count:])]
+        kept = {version: self._loaded[version] for version in self._stored}
+        for edit in self.edits:
+            for number, page in edit.written.items():
+                kept[layout.page_key(edit.location.database, edit.id, number), page.checksum] = page
+        self._loaded = kept
+        self.budget.page_bytes = sum(len(page.data) for page in kept.values())
 
     def rename(self, payload: bytes, source: RootLocation, target: RootLocation) -> None:
         """Records that the collection with root `payload` moves to another key of its database."""
@@ -130,7 +169,7 @@ class PageBuffer:
             pages = await self.read(source.database, root.id, links)
             copied.update((number, page) for (number, _), page in zip(links, pages, strict=True))
             level = [page.node for page in pages]
-        root.id = layout.new_collection_id(target)
+        root.id = self.new_id(target)
         payload = root.encode()
         self.write(CollectionEdit(root.id, None, target, payload, copied, ()))
         return payload
@@ -142,20 +181,18 @@ class PageBuffer:
         commit, under new page numbers. Its root must then be replaced to point to those pages.
         In all other cases, flushing leaves the root unchanged.
         """
-        edits_by_id: dict[bytes, list[CollectionEdit]] = {}
-        for edit in self.edits:
-            edits_by_id.setdefault(edit.id, []).append(edit)
         new_roots = []
         pages_left, bytes_left = COMMIT_PAGES_MAX, COMMIT_BYTES_MAX
-        for changes in map(CollectionChanges, edits_by_id.values()):
-            count = len(changes.written) + len(changes.deleted)
+        for changes in _merge(self.edits):
             size = sum(len(page.data) for page in changes.written.values())
-            if count <= pages_left and size <= bytes_left:
-                pages_left, bytes_left = pages_left - count, bytes_left - size
-                changes.write_in_txn(txn)
+            if len(changes.written) <= pages_left and size <= bytes_left:
+                pages_left, bytes_left = pages_left - len(changes.written), bytes_left - size
+                changes.write_in_txn(txn, pages_left)
+                pages_left = max(0, pages_left - len(changes.deleted))
             else:
                 old = changes.payload
-                await changes.write_before_commit(self._kv, txn)
+                stored = self.ahead.of(changes.location.database, changes.id)
+                await changes.write_before_commit(stored, txn)
                 if changes.payload != old:
                     new_roots.append(RootUpdate(changes.location, old, changes.payload))
             for number, page in changes.written.items():
@@ -163,6 +200,14 @@ class PageBuffer:
             for number in changes.deleted:
                 self._cache.discard(changes.page_key(number))
         return new_roots
+
+
+def _merge(edits: Iterable[CollectionEdit]) -> list[CollectionChanges]:
+    """Returns the merged changes of each collection."""
+    edits_by_id: dict[bytes, list[CollectionEdit]] = {}
+    for edit in edits:
+        edits_by_id.setdefault(edit.id, []).append(edit)
+    return [CollectionChanges(each) for each in edits_by_id.values()]
 
 
 def child_links(nodes: Iterable[TreeNode]) -> list[PageLink]:

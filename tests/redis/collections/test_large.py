@@ -21,11 +21,11 @@ from kvstore.redis.core.layout import MARKER
 from kvstore.redis.core.transaction import RedisTransaction
 from kvstore.redis.structures import maps
 from kvstore.redis.tree import budget, layout, pages
+from kvstore.redis.tree.ahead import LEASE_S
 from kvstore.redis.tree.cache import PageCache
-from kvstore.redis.tree.changes import LEASE_S
 from kvstore.redis.tree.errors import BudgetExceeded
 from tests.backup.files import write_file
-from tests.redis.conftest import Commands, words_of
+from tests.redis.conftest import TIMEOUT_S, Commands, words_of
 from tests.redis.memory import VALUE_BYTES_MAX, MemoryClient
 from tests.support import virtual_time
 
@@ -56,11 +56,9 @@ async def sweep(redis: Commands) -> None:
 
 async def uncommitted(redis: Commands, *request: Any) -> Any:
     """Runs a command up to its commit, and returns the transaction of the client."""
-    native = redis.client.begin()
-    buffer = TransactionBuffer(redis.store, native)
+    buffer = TransactionBuffer(redis.store, TIMEOUT_S)
     await redis.table.parse(words_of(request)).run(RedisTransaction(buffer, 0, 2))
-    await buffer.flush()
-    return native
+    return await buffer.flush()
 
 
 # --- cost
@@ -71,7 +69,7 @@ class CountingClient(MemoryClient):
         super().__init__()
         self.cost: Counter[str] = Counter()
 
-    async def get_many_records(self, keys: Iterable[bytes]) -> Any:
+    async def get_many_records(self, keys: Iterable[bytes], **_options: Any) -> Any:
         records = await super().get_many_records(keys)
         size = sum(len(record.value) for record in records.values())
         self.cost.update(reads=1, records=len(records), bytes=size)
@@ -474,3 +472,36 @@ async def test_cached_pages_do_not_outlast_a_restore() -> None:
     await redis("RPUSH other", *ELEMENTS)
     assert not newer_keys & stored(redis)
     assert await redis("LRANGE other 0 -1") == ELEMENTS
+
+
+# --- the sweeper's throughput
+
+
+async def test_a_sweep_of_many_collections_takes_few_round_trips(redis: Commands) -> None:
+    for number in range(400):
+        await redis("RPUSH", number, *[b"x" * 3000] * (600 if number == 100 else 4))
+    live = [100, *range(1, 400, 40)]
+    await redis("DEL", *(number for number in range(400) if number not in live))
+    before = redis.client.round_trips
+    await sweep(redis)
+    assert redis.client.round_trips - before < 100
+    assert len(stored(redis)) < 700
+    assert [len(await redis("LRANGE", each, 0, -1)) for each in live] == [600] + [4] * 10
+
+
+@pytest.mark.usefixtures("small_steps")
+async def test_a_step_that_fails_keeps_the_entry_of_its_collection_and_holds_up_no_other(
+    redis: Commands, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def conflict_once(_function: Any) -> None:
+        monkeypatch.delattr(redis.client, "run")
+        raise TransactionConflict("busy")
+
+    for name in "ab":
+        await redis("RPUSH", name, *ELEMENTS)
+    await redis("DEL a b")
+    redis.client.run = conflict_once
+    await sweep(redis)
+    assert sum(layout.REGISTRY in key for key in stored(redis)) == 1
+    await sweep(redis)
+    assert not stored(redis)

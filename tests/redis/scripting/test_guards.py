@@ -16,6 +16,7 @@ from tests.redis.server.conftest import Peer
 pytestmark = pytest.mark.process
 
 STOPPED = "-ERR the script was stopped, and has no effect: "
+HOARD = "function() local s = 'x' while true do s = s .. s end end"
 ENDLESS_LOOP = "while true do end"
 
 
@@ -60,6 +61,11 @@ async def test_the_duration_is_limited(peer: Peer, monkeypatch: pytest.MonkeyPat
     [
         "local s = 'x' while true do s = s .. s end",
         "local t, s = {}, ('x'):rep(2^20) for i = 1, 1e9 do t[i] = cmsgpack.pack(s, i) end",
+        f"coroutine.wrap({HOARD})()",
+        f"coroutine.resume(coroutine.create({HOARD}))",
+        f"pcall({HOARD})",
+        f"xpcall(coroutine.wrap({HOARD}), function() return 'hidden' end)",
+        f"xpcall(function() pcall({HOARD}) end, function() return 'hidden' end)",
     ],
 )
 async def test_memory_is_limited(peer: Peer, script: str) -> None:
@@ -71,7 +77,7 @@ async def test_the_bytes_that_a_script_writes_are_limited(
     peer: Peer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(limits, "WRITTEN_BYTES_MAX", 4 << 20)
-    script = "while true do redis.call('setrange', 'k', 1000000, 'x') end"
+    script = "for i = 1, 1e9 do redis.call('setrange', i, 1000000, 'x') end"
     assert await stop_reason(peer, script) == "it has written 4 MiB"
 
 

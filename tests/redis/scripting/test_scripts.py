@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from kvstore import PermissionDenied, TransactionConflict, Unavailable
+from kvstore import PermissionDenied, ResourceExhausted, TransactionConflict, Unavailable
 from kvstore.redis.scripting import library, pool
 from kvstore.redis.scripting.script import sha1_of
-from kvstore.redis.server.gateway import RedisGateway
+from kvstore.redis.server.gateway import GatewaySettings, RedisGateway
 from tests.redis.memory import MemoryClient
 from tests.redis.server.conftest import Peer
 
@@ -58,7 +58,7 @@ async def test_an_error_keeps_earlier_writes(peer: Peer) -> None:
 async def test_pcall_cannot_hide_a_failure_of_the_cluster(
     peer: Peer, kv: MemoryClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def unavailable(_keys: Any) -> None:
+    async def unavailable(_keys: Any, **_options: Any) -> None:
         raise Unavailable("no leader")
 
     script = "redis.call('set', 'k', 1) pcall(redis.call, 'get', 'other') return 1"
@@ -126,3 +126,97 @@ async def test_without_the_extra_the_error_says_what_to_install(
 ) -> None:
     monkeypatch.setattr(pool, "find_spec", lambda _name: None)
     assert "pip install lupa msgpack" in await peer("EVAL", "return 1", 0)
+
+
+async def test_a_user_cannot_run_a_script_that_they_have_neither_sent_nor_read(
+    kv: MemoryClient,
+) -> None:
+    class Restricted(MemoryClient):
+        async def get(self, key: bytes, **options: Any) -> bytes | None:
+            raise PermissionDenied("not covered")
+
+    clients = {None: kv, "kvstore_restricted": Restricted()}
+    async with RedisGateway(clients.__getitem__, GatewaySettings(timeout_s=90)) as gateway:
+        owner, other = Peer(gateway), Peer(gateway)
+        sha1 = await owner("SCRIPT LOAD", "return 'secret'")
+        assert await other("AUTH kvstore_restricted") == "OK"
+        assert await other.pipeline(f"EVALSHA {sha1.decode()} 0") == [NO_SCRIPT]
+        assert await other("SCRIPT EXISTS", sha1) == [0]
+
+
+@pytest.mark.usefixtures("without_cache")
+async def test_a_script_runs_although_a_full_disk_cannot_store_it(
+    peer: Peer, kv: MemoryClient
+) -> None:
+    kv.failures = [ResourceExhausted("short of space")] * 2
+    assert await peer("EVAL_RO", "return 1", 0) == 1
+    assert await peer("EVALSHA_RO", await peer("SCRIPT LOAD", "return 2"), 0) == 2
+
+
+DRAIN = """
+local count = 0
+for _, id in ipairs(redis.call('lrange', KEYS[1], 0, -1)) do
+  local child = redis.call('get', 'job:' .. id)
+  redis.call('incr', 'runs')
+  count = count + redis.call('del', 'job:' .. id, child or '')
+end
+return count
+"""
+
+
+async def test_many_undeclared_keys_take_few_round_trips(peer: Peer, kv: MemoryClient) -> None:
+    for number in range(300):
+        kv.write(b"redis/0/job:%d" % number, b"child:%d" % number)
+        kv.write(b"redis/0/child:%d" % number, b"data")
+    await peer("RPUSH ids", *range(300))
+    before = kv.round_trips
+    assert await peer("EVAL", DRAIN, 1, "ids") == 600
+    assert kv.round_trips - before < 40
+    assert await peer("GET runs") == b"300"
+
+
+async def test_an_error_of_a_trial_run_counts_for_nothing(peer: Peer, kv: MemoryClient) -> None:
+    for number in range(1, 31):
+        kv.write(b"redis/0/%d" % number, b"1")
+    script = "local sum = 0 for i = 1, 30 do sum = sum + redis.call('get', i) end return sum"
+    assert await peer("EVAL", script, 0) == 30
+
+
+async def test_a_key_that_a_trial_run_took_as_absent_is_checked_by_the_commit(
+    peer: Peer, kv: MemoryClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    read = kv.get_many_records
+
+    async def create_after_read(keys: Any, **_options: Any) -> Any:
+        found = await read(keys)
+        if b"redis/0/" + b"x" * 30 in keys and not found:
+            kv.write(b"redis/0/" + b"x" * 30, b"1")
+        return found
+
+    monkeypatch.setattr(kv, "get_many_records", create_after_read)
+    script = """local found = 0
+    for i = 1, 30 do found = found + redis.call('exists', ('x'):rep(i)) end
+    return redis.call('incrby', 'found', found)"""
+    assert await peer("EVAL", script, 0) == 1
+
+
+async def test_scripts_that_publish_on_one_channel_do_not_conflict(gateway: RedisGateway) -> None:
+    script = "redis.call('incr', KEYS[1]) return redis.call('publish', 'news', KEYS[1])"
+    replies = await asyncio.gather(*(Peer(gateway)("EVAL", script, 1, n) for n in range(3)))
+    assert (replies, gateway.shared.statistics.conflicts) == ([0] * 3, 0)
+
+
+async def test_a_script_that_reads_a_busy_undeclared_key_ends_and_fails_no_neighbor(
+    gateway: RedisGateway, peer: Peer
+) -> None:
+    async def count(busy: Peer) -> None:
+        while True:
+            await busy("INCR hot")
+
+    counting = asyncio.create_task(count(Peer(gateway)))
+    script = """local hot = redis.call('get', 'hot')
+    for i = 1, 100 do redis.call('get', KEYS[1]) end
+    return redis.call('incr', KEYS[1])"""
+    replies = await asyncio.gather(peer("EVAL", script, 1, "total"), Peer(gateway)("INCR total"))
+    counting.cancel()
+    assert sorted(replies) == [1, 2]

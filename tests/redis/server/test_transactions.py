@@ -128,7 +128,7 @@ async def test_a_command_that_joins_overtakes_no_other(gateway: RedisGateway) ->
 async def test_a_late_command_gets_no_read_from_before_its_arrival(
     gateway: RedisGateway, peer: Peer, kv: Any
 ) -> None:
-    async def slow_response(key: bytes) -> Any:
+    async def slow_response(key: bytes, **_options: Any) -> Any:
         record = kv.records.get(key)
         await asyncio.sleep(1)
         return record
@@ -168,32 +168,24 @@ async def test_a_command_that_the_cluster_refuses_fails_alone(
 async def test_slow_commands_do_not_use_up_the_time_of_a_shared_transaction(
     gateway: RedisGateway, peer: Peer, kv: Any
 ) -> None:
-    async def slow_ttl(_key: bytes) -> None:
+    async def slow_ttl(_key: bytes, **_options: Any) -> None:
         await asyncio.sleep(3)
 
     kv.ttl = slow_ttl
+    await peer("SET a 0 EX 100")
     assert await peer.pipeline("INCR a", "TTL a", "INCR a") == [1, -1, 2]
-    assert await peer.pipeline("INCR a", "TTL a", "INCR a") == [3, -1, 4]
-    assert kv.commits == 3
+    assert kv.commits == 2
     requests = ["INCR a", "INCR a", "TTL a", "INCR a"]
-    assert await asyncio.gather(*(Peer(gateway)(each) for each in requests)) == [5, 6, -1, 7]
-    assert kv.commits == 6
+    assert await asyncio.gather(*(Peer(gateway)(each) for each in requests)) == [3, 4, -1, 5]
+    assert kv.commits == 5
 
 
-async def test_a_slow_change_to_a_large_collection_gets_more_time(peer: Peer, kv: Any) -> None:
-    timeouts_s = []
-
-    def begin(timeout_s: float) -> Any:
-        timeouts_s.append(timeout_s)
-        return type(kv).begin(kv)
-
-    async def slow_ttl(_key: bytes) -> None:
-        await asyncio.sleep(3)
-
-    await peer("RPUSH a", *[bytes(1000)] * 100)
-    kv.begin, kv.ttl = begin, slow_ttl
+async def test_a_large_command_may_take_longer_than_the_timeout(peer: Peer, kv: Any) -> None:
+    await peer("RPUSH a", *[b"%04d" % number * 1000 for number in range(1200)])
+    kv.latency_s = 0.01
+    began_s = asyncio.get_running_loop().time()
     assert await peer("COPY a b") == 1
-    assert timeouts_s == [5, 60]
+    assert asyncio.get_running_loop().time() - began_s > 5
 
 
 def _raise(problem: Exception) -> None:
@@ -255,7 +247,7 @@ async def test_a_read_of_several_keys_is_atomic(peer: Peer, kv: Any) -> None:
     await peer("MSET a 1 b 1")
     read = kv.get_many_records
 
-    async def read_torn(keys: Any) -> Any:
+    async def read_torn(keys: Any, **_options: Any) -> Any:
         kv.get_many_records = read
         torn = await read([b"redis/0/a"])
         await kv.put_many({b"redis/0/a": b"2", b"redis/0/b": b"2"})

@@ -6,6 +6,7 @@ from collections.abc import AsyncIterator, Iterable, Mapping, Sequence
 from contextlib import asynccontextmanager
 
 from kvstore.redis.tree import layout
+from kvstore.redis.tree.ahead import PagesAhead
 from kvstore.redis.tree.cache import PageCache
 from kvstore.redis.tree.collection import StoredCollection
 from kvstore.redis.tree.layout import RootLocation
@@ -43,12 +44,15 @@ class MemoryCollection:
 
     def open(self) -> StoredCollection:
         return StoredCollection(
-            PageBuffer(self, self.cache, 1 << 20), ROOT_LOCATION, self.root, self.separators
+            PageBuffer(self, self.cache, 1 << 20, PagesAhead(self)),
+            ROOT_LOCATION,
+            self.root,
+            self.separators,
         )
 
     @asynccontextmanager
     async def changing(self) -> AsyncIterator[StoredCollection]:
-        pages = PageBuffer(self, self.cache, 1 << 20)
+        pages = PageBuffer(self, self.cache, 1 << 20, PagesAhead(self))
         collection = StoredCollection(pages, ROOT_LOCATION, self.root, self.separators)
         yield collection
         self.root = collection.save()

@@ -176,7 +176,7 @@ async def test_a_truncated_or_newer_root_is_refused() -> None:
         with pytest.raises(UnreadableCollection, match="damaged"):
             decode_root(root[:end])
     with pytest.raises(UnreadableCollection, match="upgrade"):
-        decode_root(b"\x02" + root[1:])
+        decode_root(b"\x03" + root[1:])
 
 
 @pytest.mark.parametrize("database", [b"redis/0/", b"{app}/0/"])

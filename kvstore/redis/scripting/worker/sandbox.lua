@@ -13,8 +13,9 @@ local getinfo = debug.getinfo
 local KEPT = {
   "_VERSION", "assert", "collectgarbage", "coroutine", "error", "gcinfo", "getfenv",
   "getmetatable", "ipairs", "math", "next", "pairs", "rawequal", "rawget", "rawset", "select",
-  "setfenv", "string", "table", "tonumber", "tostring", "type", "unpack", "xpcall",
+  "setfenv", "string", "table", "tonumber", "tostring", "type", "unpack",
 }
+local OUT_OF_MEMORY = "not enough memory"
 local READ_ONLY = "Attempt to modify a readonly table"
 
 local globals = {}
@@ -42,9 +43,15 @@ function globals.setmetatable(table, ...)
   return setmetatable(table, ...)
 end
 
+-- Running out of memory stops the script. Whatever could catch that error raises it again.
+local function unless_out_of_memory(succeeded, ...)
+  if not succeeded and ... == OUT_OF_MEMORY then error(OUT_OF_MEMORY, 0) end
+  return succeeded, ...
+end
+
 function globals.loadstring(source, name)
   if byte(source) == 27 then return nil, "binary chunks are not allowed" end
-  local chunk, problem = loadstring(source, name)
+  local chunk, problem = unless_out_of_memory(loadstring(source, name))
   return chunk and setfenv(chunk, environment), problem
 end
 
@@ -59,7 +66,28 @@ local function with_message(succeeded, ...)
   return false, message_of((...)) or (...)
 end
 
-function globals.pcall(...) return with_message(pcall(...)) end
+function globals.pcall(...) return with_message(unless_out_of_memory(pcall(...))) end
+
+function globals.xpcall(body, handler)
+  return unless_out_of_memory(xpcall(body, function(problem)
+    if problem == OUT_OF_MEMORY then return problem end
+    return handler(problem)
+  end))
+end
+
+local create, resume = coroutine.create, coroutine.resume
+
+function coroutine.resume(...) return unless_out_of_memory(resume(...)) end
+
+local function results_or_error(succeeded, ...)
+  if not succeeded then error((...), 3) end
+  return ...
+end
+
+function coroutine.wrap(body)
+  local thread = create(body)
+  return function(...) return results_or_error(unless_out_of_memory(resume(thread, ...))) end
+end
 
 local function fail(message) error({ err = "ERR " .. message }) end
 
@@ -76,6 +104,7 @@ local function current_line()
 end
 
 local function describe(problem)
+  if problem == OUT_OF_MEMORY then return problem end
   last_line = current_line()
   if type(problem) ~= "table" then return "ERR " .. tostring(problem) end
   local message = message_of(problem)
@@ -88,7 +117,7 @@ local function library(name, members)
   for member in gmatch(names_of(name), "%S+") do
     members[member] = function(...)
       local succeeded, results, count = pcall(invoke, name, member, { ... }, select("#", ...))
-      if not succeeded then error("not enough memory", 0) end
+      if not succeeded then error(OUT_OF_MEMORY, 0) end
       if results then return unpack(results, 1, count) end
       if name == "redis" then fail(count) end
       error("user_script:" .. current_line() .. ": " .. count, 0)

@@ -1,0 +1,59 @@
+"""Stores what a command would like other gateways to find, such as a cursor or a script.
+
+The command works without the write. So it is not refused, and hardly delayed, if the user may not
+write, or the cluster is read-only or short of space.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from typing import Final
+
+from kvstore import AsyncClient, KVStoreError
+
+_WAIT_S: Final = 0.5
+_PENDING_MAX: Final = 256
+
+
+class OptionalWrites:
+    """One user's writes that may fail."""
+
+    def __init__(self, client: AsyncClient) -> None:
+        self._client = client
+        self._pending: set[asyncio.Task[bool]] = set()
+        self._overdue: set[asyncio.Task[bool]] = set()
+
+    async def put(
+        self, key: bytes, value: bytes, ttl_s: float | None = None, *, if_absent: bool = False
+    ) -> bool:
+        """Starts a put, and returns whether it has succeeded within a short time.
+
+        Does not wait while an earlier put is overdue.
+        """
+        if len(self._pending) >= _PENDING_MAX and self._overdue:
+            return False
+        task = asyncio.create_task(self._put(key, value, ttl_s, if_absent=if_absent))
+        self._pending.add(task)
+        task.add_done_callback(self._forget)
+        if not self._overdue:
+            await asyncio.wait([task], timeout=_WAIT_S)
+        if not task.done():
+            self._overdue.add(task)
+        return task.done() and not task.cancelled() and task.result()
+
+    async def aclose(self) -> None:
+        """Cancels the puts that are still under way."""
+        for task in self._pending:
+            task.cancel()
+        await asyncio.gather(*self._pending, return_exceptions=True)
+
+    async def _put(self, key: bytes, value: bytes, ttl_s: float | None, *, if_absent: bool) -> bool:
+        with suppress(KVStoreError):
+            await self._client.put(key, value, ttl=ttl_s, if_absent=if_absent)
+            return True
+        return False
+
+    def _forget(self, task: asyncio.Task[bool]) -> None:
+        self._pending.discard(task)
+        self._overdue.discard(task)

@@ -1,0 +1,338 @@
+"""Sharing a transaction, or a gateway, changes no command's result, order or deadline."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from typing import Any
+
+import pytest
+
+from kvstore import OutcomeUnknown, PermissionDenied, ResourceExhausted, Unavailable
+from kvstore.redis.core import buffer
+from kvstore.redis.server.gateway import RedisGateway
+from kvstore.redis.tree import budget, pages
+from kvstore.redis.tree.layout import RESERVED
+from tests.redis.memory import MemoryTransaction
+from tests.redis.server.conftest import Peer
+from tests.redis.server.test_waiting import blocked
+
+
+def now_s() -> float:
+    return asyncio.get_running_loop().time()
+
+
+@asynccontextmanager
+async def repeating(action: Callable[[], Awaitable[Any]], pause_s: float) -> AsyncIterator[None]:
+    async def repeat() -> None:
+        while True:
+            await action()
+            await asyncio.sleep(pause_s)
+
+    task = asyncio.create_task(repeat())
+    try:
+        yield
+    finally:
+        task.cancel()
+
+
+def change_before_each_commit(kv: Any, monkeypatch: pytest.MonkeyPatch, key: bytes) -> None:
+    commit = MemoryTransaction.commit
+
+    async def change_and_commit(txn: MemoryTransaction, **options: Any) -> None:
+        kv.write(key, b"%d" % kv.revision)
+        await commit(txn, **options)
+
+    monkeypatch.setattr(MemoryTransaction, "commit", change_and_commit)
+
+
+# --- deadlines and conflicts
+
+
+async def test_commands_that_wait_for_a_key_end_within_two_timeouts(
+    gateway: RedisGateway, peer: Peer, kv: Any
+) -> None:
+    async def unavailable(*_keys: Any, **_options: Any) -> None:
+        await asyncio.sleep(5)
+        raise Unavailable("no leader")
+
+    await peer("PING")
+    kv.get_many_records = unavailable
+    began_s, request = now_s(), ["MULTI", *["RPUSH jobs a"] * 200, "EXEC"]
+    replies = await asyncio.gather(*(Peer(gateway).pipeline(*request) for _ in range(6)))
+    assert {each[-1][:9] for each in replies} == {"-TRYAGAIN"}
+    assert now_s() - began_s <= 10
+
+
+async def test_a_command_that_keeps_conflicting_holds_up_no_command_on_its_other_keys(
+    gateway: RedisGateway, peer: Peer, kv: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await peer("PING")
+    change_before_each_commit(kv, monkeypatch, b"redis/0/hot")
+    began_s = now_s()
+    unlucky = asyncio.create_task(Peer(gateway).pipeline("MULTI", "GET hot", "INCR a", "EXEC"))
+    await asyncio.sleep(0)
+    assert [await peer("INCR a") for _ in range(3)] == [1, 2, 3]
+    assert now_s() - began_s < 0.1
+    assert (await unlucky)[-1].startswith("-TRYAGAIN")
+
+
+async def test_a_partition_without_a_leader_fails_only_the_commands_that_need_it(
+    gateway: RedisGateway, peer: Peer, kv: Any
+) -> None:
+    read = kv.get_many_records
+
+    async def read_or_time_out(keys: Any, **options: Any) -> Any:
+        if b"redis/0/away" in keys:
+            await asyncio.sleep(options.get("timeout_s", 5))
+            raise Unavailable("no leader")
+        return await read(keys)
+
+    await peer("PING")
+    kv.get_many_records = read_or_time_out
+    replies = await asyncio.gather(Peer(gateway)("RENAME a away"), Peer(gateway)("INCR a"))
+    assert replies == ["-TRYAGAIN no leader", 1]
+
+
+@pytest.mark.parametrize("keys", [2, 5000])
+async def test_a_read_ends_beside_a_busy_writer(
+    peer: Peer, kv: Any, monkeypatch: pytest.MonkeyPatch, keys: int
+) -> None:
+    change_before_each_commit(kv, monkeypatch, b"redis/0/1")
+    assert len(await peer("MGET", *range(keys))) == keys
+    assert kv.snapshots == 1
+
+
+async def test_a_read_of_pages_ends_beside_a_busy_writer(
+    peer: Peer, other_gateway: RedisGateway, kv: Any
+) -> None:
+    writer = Peer(other_gateway)
+    await writer("RPUSH list", *[b"%04d" % number * 500 for number in range(500)])
+    async with repeating(lambda: writer("LSET list -1", kv.revision), 0):
+        assert len(await peer("LRANGE list 0 -1")) == 500
+
+
+async def test_transactions_that_publish_on_one_channel_share_a_commit(
+    gateway: RedisGateway, kv: Any
+) -> None:
+    requests = [("MULTI", f"SET {n} 1", "PUBLISH news text", "EXEC") for n in range(20)]
+    await asyncio.gather(*(Peer(gateway).pipeline(*each) for each in requests))
+    assert kv.commits <= 2
+
+
+async def test_a_transaction_that_publishes_replies_when_its_messages_are_applied(
+    peer: Peer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(MemoryTransaction, "wait_until_applied", lambda _txn: asyncio.sleep(1))
+    await peer.pipeline("MULTI", "SET a 1", "SET b 1", "EXEC")
+    assert now_s() < 1
+    await peer.pipeline("MULTI", "SET a 1", "PUBLISH news text", "EXEC")
+    assert now_s() > 1
+
+
+# --- blocked clients
+
+
+async def test_a_blocked_client_is_served_in_the_transaction_of_the_push(
+    gateway: RedisGateway, peer: Peer, kv: Any
+) -> None:
+    early = await blocked(gateway, "BLPOP jobs 0")
+    replies = await asyncio.gather(peer("RPUSH jobs a"), Peer(gateway)("BLPOP jobs 0.1"))
+    assert (replies, await early.reply(), kv.commits) == ([1, None], [b"jobs", b"a"], 1)
+
+
+async def test_a_later_command_does_not_take_what_another_gateway_has_pushed(
+    gateway: RedisGateway, other_gateway: RedisGateway, peer: Peer, kv: Any
+) -> None:
+    early = await blocked(gateway, "BLPOP jobs 0")
+    delayed = kv.watches.pop()
+    await Peer(other_gateway)("RPUSH jobs a")
+    assert (await peer("LPOP jobs"), await early.reply()) == (None, [b"jobs", b"a"])
+    kv.watches.append(delayed)
+
+
+@pytest.mark.parametrize(
+    ("request_", "push"),
+    [
+        ("BLPOP a b 0", "RPUSH b x"),
+        ("BZPOPMIN a b 0", "ZADD b 1 x"),
+        ("XREAD BLOCK 0 STREAMS a b $ $", "XADD b 1 x x"),
+    ],
+)
+async def test_a_key_of_another_type_does_not_hide_the_next_key(
+    gateway: RedisGateway, peer: Peer, request_: str, push: str
+) -> None:
+    waiter = await blocked(gateway, request_)
+    await peer("SET a text")
+    await peer(push)
+    assert "b'x'" in str(await waiter.reply())
+
+
+async def test_a_blocked_client_that_is_refused_fails_neither_the_push_nor_the_next_client(
+    gateway: RedisGateway, peer: Peer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    put = MemoryTransaction.put
+
+    def put_unless_forbidden(txn: Any, key: bytes, *rest: Any, **options: Any) -> None:
+        if b"forbidden" in key:
+            raise PermissionDenied("not covered")
+        put(txn, key, *rest, **options)
+
+    monkeypatch.setattr(MemoryTransaction, "put", put_unless_forbidden)
+    refused = await blocked(gateway, "BRPOPLPUSH jobs forbidden 0")
+    following = await blocked(gateway, "BLPOP jobs 0")
+    assert await peer("RPUSH jobs a b") == 2
+    assert await refused.reply() == "-NOPERM not covered"
+    assert await following.reply() == [b"jobs", b"a"]
+
+
+async def test_a_blocked_client_learns_that_its_pop_may_have_happened(
+    gateway: RedisGateway, peer: Peer, kv: Any
+) -> None:
+    waiter = await blocked(gateway, "BLPOP jobs 0")
+    kv.failures = [OutcomeUnknown("late")]
+    assert [(await peer("RPUSH jobs a"))[:8], (await waiter.reply())[:8]] == ["-UNKNOWN"] * 2
+
+
+@pytest.mark.parametrize(
+    ("is_pipelined", "is_same_gateway"), [(True, True), (True, False), (False, True)]
+)
+async def test_repeated_xread_misses_no_entry(
+    gateway: RedisGateway,
+    other_gateway: RedisGateway,
+    peer: Peer,
+    kv: Any,
+    is_pipelined: bool,
+    is_same_gateway: bool,
+) -> None:
+    writer, request = (
+        Peer(gateway if is_same_gateway else other_gateway),
+        "XREAD BLOCK 20 STREAMS s $",
+    )
+
+    async def read() -> list[Any]:
+        if is_pipelined:
+            return await peer.pipeline(*[request] * 400)
+        return [await peer(request) for _ in range(400)]
+
+    reading, added = asyncio.create_task(read()), []
+    for steps in range(100):
+        await asyncio.sleep(0.03 + steps * kv.latency_s / 4)
+        added.append(await writer("XADD s * n 1"))
+    replies = filter(None, await reading)
+    assert [entry for reply in replies for _, entries in reply for entry, _ in entries] == added
+
+
+async def test_xread_gets_no_entry_that_was_acknowledged_before_it(
+    gateway: RedisGateway, peer: Peer
+) -> None:
+    writer = Peer(gateway)
+    assert await peer("XREAD BLOCK 20 STREAMS s $") is None
+    await writer("XADD s 1 n 1")
+    writer.send("XLEN s")
+    assert await peer("XREAD BLOCK 20 STREAMS s $") is None
+
+
+# --- remembered values
+
+
+async def test_a_write_does_not_read_what_the_gateway_remembers(peer: Peer, kv: Any) -> None:
+    await peer.pipeline("INCR a", "RPUSH jobs a")
+    kv.get_many_records = None
+    assert await peer.pipeline("INCR a", "RPUSH jobs b", "EXPIRE a 10") == [2, 2, 1]
+
+
+@pytest.mark.parametrize(
+    ("request_", "reply"),
+    [
+        ("APPEND a x", 6),
+        ("SETNX gone 1", 1),
+        ("SETNX new 1", 0),
+        ("DEL new", 1),
+        ("LPUSH gone x", 1),
+        ("MSETNX gone 1 empty 1", 1),
+        ("EXPIRE empty 10", 0),
+        ("PERSIST same", 1),
+        ("BLPOP new 1", "-WRONGTYPE Operation against a key holding the wrong kind of value"),
+    ],
+)
+async def test_no_reply_comes_from_an_outdated_remembered_value(
+    peer: Peer, kv: Any, request_: str, reply: Any
+) -> None:
+    await peer("MSET a 1 gone 1 same 1 empty", b"")
+    await peer("DEL new")
+    for name, value in [(b"a", b"other"), (b"gone", None), (b"empty", None), (b"new", b"1")]:
+        kv.write(b"redis/0/" + name, value)
+    kv.write(b"redis/0/same", b"1", 100)
+    assert await peer(request_) == reply
+
+
+async def test_gateways_that_alternate_on_keys_stop_predicting(
+    gateway: RedisGateway, other_gateway: RedisGateway
+) -> None:
+    peers = [Peer(gateway), Peer(other_gateway)]
+    assert [await peers[n % 2]("INCR a") for n in range(200)] == list(range(1, 201))
+    assert gateway.shared.statistics.conflicts < 10
+
+
+# --- limits and space
+
+
+async def test_overwritten_pages_and_values_do_not_count_against_the_limit(
+    peer: Peer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(budget, "PAGE_BYTES_MAX", 8 << 20)
+    elements = [f"{number:0100}" for number in range(6000)]
+    await peer.pipeline("MULTI", *(f"RPUSH list {each}" for each in elements), "EXEC")
+    assert await peer("LRANGE list 0 -1") == [each.encode() for each in elements]
+
+
+async def test_too_many_keys_are_refused_with_the_limit(
+    peer: Peer, kv: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(buffer, "WRITTEN_KEYS_MAX", 10)
+    reply = await peer("MSET", *range(22))
+    assert (reply[:4], "the limit of 10;" in reply, kv.records) == ("-ERR", True, {})
+
+
+async def test_scan_works_although_a_full_disk_cannot_store_its_cursor(peer: Peer, kv: Any) -> None:
+    await peer("MSET", *range(300))
+    kv.failures = [ResourceExhausted("short of space")]
+    cursor, first = await peer("SCAN 0")
+    assert len(first + (await peer("SCAN", cursor))[1]) == 150
+
+
+def page_count(kv: Any) -> int:
+    return sum(RESERVED in key for key in kv.records)
+
+
+async def test_a_copy_succeeds_beside_a_writer_and_leaves_no_garbage(
+    peer: Peer, other_gateway: RedisGateway, kv: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(pages, "COMMIT_PAGES_MAX", 16)
+    writer = Peer(other_gateway)
+    await writer("RPUSH list", *[b"x" * 2000] * 400)
+    before = page_count(kv)
+    async with repeating(lambda: writer("LSET list 7", b"%02000d" % kv.revision), 0.02):
+        assert await peer("COPY list copy") == 1
+    await asyncio.sleep(10)
+    assert page_count(kv) == 2 * before
+    monkeypatch.setattr(peer.protocol._session.user.store.page_cache, "get", lambda *_: None)
+    assert (await peer("LRANGE copy 0 -1"))[8:] == [b"x" * 2000] * 392
+
+
+async def test_a_failed_copy_leaves_no_pages(
+    peer: Peer, kv: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def refuse(_txn: Any, **_options: Any) -> None:
+        raise PermissionDenied("not covered")
+
+    monkeypatch.setattr(pages, "COMMIT_PAGES_MAX", 16)
+    await peer("RPUSH list", *[b"x" * 2000] * 400)
+    before = page_count(kv)
+    with monkeypatch.context() as patch:
+        patch.setattr(MemoryTransaction, "commit", refuse)
+        assert await peer("COPY list copy") == "-NOPERM not covered"
+    await asyncio.sleep(10)
+    assert page_count(kv) == before
