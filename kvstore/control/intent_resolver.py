@@ -44,6 +44,7 @@ ABORTS_KEPT_MS = 60_000
 """How long an abort is remembered. A client whose step arrives even later must start over."""
 _REQUEST_TIMEOUT_S: Final = 1.0
 """The timeout of requests to other partitions."""
+_PIECE_PAUSE_S_MAX: Final = 0.25
 _SCAN_TICKS: Final = 4
 _TASKS_MAX: Final = 256
 
@@ -208,20 +209,34 @@ class IntentResolver:
 
         Returns a log index at which none is left, or 0 if this node cannot apply them now.
         """
-        ticks = int(_REQUEST_TIMEOUT_S * 1000 / self._tick_ms)
-        while replica.is_leader and self._host.replicas.get(replica.group) is replica:
+        is_applied = True
+        while is_applied and _first_intent(replica, txn_id) is not None:
             async with self._piece_turn:
-                piece = _first_intent(replica, txn_id)
-                if piece is None:
-                    return replica.core.applied
-                index, answer = self._resolve(replica, piece, txn_status), _Answer()
-                if not index:
-                    break
-                request = ReadRequest(answer, 0, [])
-                self._host.cluster_snapshots.await_applied(replica, index, request, ticks)
-                if not await answer.is_ok:
-                    break
-        return Index(0)
+                is_applied = await self._resolve_first_piece(replica, txn_id, txn_status)
+        return replica.core.applied if is_applied else Index(0)
+
+    async def _resolve_first_piece(
+        self, replica: Replica, txn_id: bytes, txn_status: TxnStatus
+    ) -> bool:
+        """Applies the next piece of a committed transaction, if any. Returns False on failure.
+
+        Then pauses for as long as that took: the client and the other nodes apply pieces too, and
+        this node follows their partitions.
+        """
+        if not replica.is_leader or self._host.replicas.get(replica.group) is not replica:
+            return False
+        piece, began_s = _first_intent(replica, txn_id), self._host.monotonic_s()
+        if piece is None:
+            return True
+        index, answer = self._resolve(replica, piece, txn_status), _Answer()
+        if not index:
+            return False
+        request, ticks = ReadRequest(answer, 0, []), int(_REQUEST_TIMEOUT_S * 1000 / self._tick_ms)
+        self._host.cluster_snapshots.await_applied(replica, index, request, ticks)
+        if not await answer.is_ok:
+            return False
+        await asyncio.sleep(min(_PIECE_PAUSE_S_MAX, self._host.monotonic_s() - began_s))
+        return True
 
     async def wait_for_pieces(self, replicas: Sequence[Replica]) -> bool:
         """Waits briefly until `replicas` have applied all large transactions that have committed.
