@@ -21,7 +21,8 @@ async def state_to_resume(
     if record is None:
         async for key in target.client.scan_keys(prefix=target.prefix, limit=1):
             raise InvalidArgument(
-                f"it has key {key[:100]!r}, and is not a mirror of this prefix; {OVERWRITE_HINT}"
+                f"it has key {key[:100]!r}, and is not a mirror of this prefix. If it was promoted,"
+                f" or the direction is wrong, it may have the newest data; {OVERWRITE_HINT}"
             )
         return fresh
     found = decode_state(record.value)

@@ -45,6 +45,11 @@ from kvstore.cluster.levels import VERSIONED_RULES
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.mirror.claims import find_upstream, refusal, state_to_resume
 from kvstore.mirror.expiries import TargetExpiries
+from kvstore.mirror.overlaps import (
+    end_narrower_mirrors,
+    require_no_other_owner,
+    require_no_wider_mirror,
+)
 from kvstore.mirror.sides import Warn, label_errors, require_distinct
 from kvstore.mirror.state import MirrorState, decode_state
 from kvstore.mirror.stored_increment import StoredIncrement, Update, apply_updates
@@ -134,7 +139,8 @@ class Mirror:
         """Claims the target, which stops any other mirror that writes the same prefix there.
 
         Raises InvalidArgument if the target may have keys that the source lacks, unless `overwrite`
-        is set. Also raises it if the source is a standby of the target.
+        is set, which also stops the mirrors of longer prefixes. Always raises it if the source is a
+        standby of the target, or if the target is a standby for a shorter prefix.
         """
         source, target, prefix = self._source, self.target, self.target.prefix
         source_id, target_id = await require_distinct(source, target.client)
@@ -146,6 +152,7 @@ class Mirror:
             async with source.watch(prefix=prefix, keys_only=True):
                 pass
         upstream = await find_upstream(source, prefix, target_id, scan=overwrite)
+        await self._clear_the_way(overwrite=overwrite)
 
         async def choose(record: Record | None) -> MirrorState:
             self._cluster = await target.client.cluster_map()
@@ -161,6 +168,16 @@ class Mirror:
         self._is_started = True
         await find_upstream(source, prefix, target_id)  # two mirrors may have started at once
         await self._stored.delete_leftovers()
+
+    async def _clear_the_way(self, *, overwrite: bool) -> None:
+        """Makes sure that no other prefix's mirror shares keys with a new mirror."""
+        client, prefix = self.target.client, self.target.prefix
+        with label_errors("target"):
+            if overwrite or await client.get(self.target.key) is None:
+                await require_no_wider_mirror(client, prefix)
+                await require_no_other_owner(client, prefix)
+            if overwrite:
+                await end_narrower_mirrors(client, prefix)
 
     def close(self) -> None:
         """Stops watching both clusters."""

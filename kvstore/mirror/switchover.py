@@ -24,6 +24,7 @@ from kvstore import (
     InvalidArgument,
     KVStoreError,
     PermissionDenied,
+    ReadOnly,
     Record,
     Unavailable,
 )
@@ -32,6 +33,7 @@ from kvstore.client.admin.positions import Position
 from kvstore.client.admin.read_only import lift_read_only, read_only_prefixes, set_read_only
 from kvstore.cluster.levels import READ_ONLY_PREFIXES
 from kvstore.mirror.mirror import Mirror
+from kvstore.mirror.overlaps import require_no_other_owner, require_no_wider_mirror
 from kvstore.mirror.promotion import load_state, promote
 from kvstore.mirror.sides import Warn, current_revisions, label_errors, require_distinct
 from kvstore.mirror.state import MirrorState
@@ -54,6 +56,10 @@ class SwitchoverResult:
     roles: int = 0
 
 
+class _Overtaken(InvalidArgument):
+    """Another command has taken charge of the source before this run could decide."""
+
+
 class Switchover:
     """One run of a switchover. `mirror` shows the progress of the copy."""
 
@@ -61,6 +67,8 @@ class Switchover:
         self.mirror: Final = Mirror(source, target, prefix, warn)
         self._source, self._target, self._prefix, self._warn = source, target, prefix, warn
         self._owner = self.mirror.target.key
+        self._name = f"switchover {secrets.token_hex(4)}"
+        """Begins the reason of the read-only state, and so tells this run's from another's."""
         self._now_s = asyncio.get_running_loop().time
 
     async def run(
@@ -86,6 +94,8 @@ class Switchover:
         try:
             await self._make_source_a_standby()
             ended_s = await self._finish(source_id, refuse_older_tokens=refuse_older_tokens)
+        except _Overtaken:
+            raise
         except BaseException:
             self._warn("the source stays read-only: repeat the command to finish the switchover")
             raise
@@ -102,11 +112,20 @@ class Switchover:
                 f"it is a standby of cluster {state.source}: switch over from that cluster, or run"
                 " `kvstore promote` here first"
             )
-        for each in await read_only_prefixes(self._source):
-            overlaps = each.prefix.startswith(self._prefix) or self._prefix.startswith(each.prefix)
-            if overlaps and each.owner != self._owner:
-                raise InvalidArgument(f"prefix {each.prefix!r} is read-only: {each.reason}")
+        await require_no_other_owner(self._source, self._prefix)
+        await require_no_wider_mirror(self._source, self._prefix)
+        await self._require_write_permission()
         return False
+
+    async def _require_write_permission(self) -> None:
+        """Refuses a user who may only read, such as a mirror's, before a running mirror stops."""
+        try:
+            with suppress(ReadOnly):
+                await self._source.delete(self._owner + b"/0")  # never exists
+        except PermissionDenied:
+            raise PermissionDenied(
+                "this user may not write the keys, and so may not make them read-only"
+            ) from None
 
     async def _come_close(self) -> None:
         previous_s = float("inf")
@@ -147,7 +166,7 @@ class Switchover:
     async def _apply_last_mark(self) -> None:
         """Makes the source read-only and the target equal, or else leaves the source writable."""
         try:
-            await self._set_read_only(f"a switchover to {await self._endpoints()} is in progress")
+            await self._set_read_only(f"{self._name} to {await self._endpoints()} is in progress")
             try:
                 async with asyncio.timeout(READ_ONLY_S_MAX):
                     await self.mirror.catch_up(always_mark=True)
@@ -161,18 +180,29 @@ class Switchover:
 
     async def _cancel(self) -> None:
         """Makes the source writable again, unless another process relies on the opposite."""
-        with suppress(KVStoreError):
-            if not await self._has_successor():
-                await lift_read_only(self._source, self._prefix)
-                return
-        self._warn(
-            "the source may still be read-only: repeat the command or, unless the target has taken"
-            " over, run `kvstore promote --force` on the source"
-        )
+        is_lifted = False
+        try:
+            with suppress(KVStoreError):
+                if not await self._has_successor():
+                    await lift_read_only(self._source, self._prefix)
+                    is_lifted = True
+        finally:
+            if not is_lifted:
+                self._warn(
+                    "the source may still be read-only: repeat the command or, unless the target"
+                    " has taken over, run `kvstore promote --force` on the source"
+                )
+
+    async def _read_only_by_this_run(self) -> set[bool]:
+        """Returns, for each read-only state of the prefix, whether this run has set it."""
+        found = await read_only_prefixes(self._source)
+        return {e.reason.startswith(self._name) for e in found if e.prefix == self._prefix}
 
     async def _has_successor(self) -> bool:
-        """Returns whether another switchover or a promotion is known to have claimed the target."""
+        """Returns whether another switchover or a promotion is known to have taken over."""
         if await load_state(self._source, self._prefix) is not None:
+            return True
+        if await self._read_only_by_this_run() == {False}:
             return True
         try:
             found = await load_state(self._target, self._prefix)
@@ -199,9 +229,12 @@ class Switchover:
 
         async def choose(record: Record | None) -> MirrorState:
             if record is not None:
-                raise InvalidArgument("another switchover or a mirror has claimed it")
-            if all(each.owner != self._owner for each in await read_only_prefixes(self._source)):
-                raise InvalidArgument("somebody has made it writable again")
+                raise _Overtaken("another switchover or a mirror has claimed it")
+            if await self._read_only_by_this_run() != {True}:
+                raise _Overtaken(
+                    "another command has lifted or taken over its read-only state, so the target"
+                    " may lack writes, and this run has not switched over"
+                )
             return state.for_target(await self._source.cluster_map())
 
         await MirrorTarget(self._source, self._prefix, "source").claim(choose)

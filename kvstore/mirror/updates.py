@@ -7,12 +7,19 @@ from collections.abc import AsyncGenerator, Iterable, Mapping
 from contextlib import aclosing
 from typing import Final
 
-from kvstore import InvalidArgument, Record
+from kvstore import InvalidArgument, Record, Unavailable
 from kvstore.client.admin.increments import Entry, Mark
 from kvstore.client.admin.positions import SourceWentBack
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.mirror.claims import require_no_loop
-from kvstore.mirror.sides import is_state_key, label_errors, labelled, merge_by_key
+from kvstore.mirror.sides import (
+    STATE_KEY_SUFFIX,
+    is_state_key,
+    label_errors,
+    labelled,
+    merge_by_key,
+)
+from kvstore.mirror.state import decode_state
 from kvstore.mirror.stored_increment import BATCH_BYTES, BATCH_KEYS, Update
 from kvstore.mirror.target import MirrorTarget
 
@@ -70,10 +77,16 @@ class MarkUpdates:
 
     def _differs(self, entry: Entry, copy: Record | None) -> bool:
         original = entry.record
-        if original is None or original.expiry_ms:
+        if original is None:
             return True
-        if copy is not None and copy.value == original.value and not copy.expiry_ms:
-            return False
+        if copy is None and original.expiry_ms:
+            return True  # the key may have expired only in the target
+        if (
+            copy
+            and copy.value == original.value
+            and bool(copy.expiry_ms) == bool(original.expiry_ms)
+        ):
+            return bool(original.expiry_ms)  # the clusters' TTLs cannot be compared
         _require_changed_since(self._target.state.mark, entry, original)
         return True
 
@@ -83,6 +96,7 @@ class MarkUpdates:
         with label_errors("source"):
             value = None if entry.record is None else entry.record.value
             require_no_loop(entry.key, value, self._cluster.cluster_id)
+            _require_no_half_increment(entry.key, value)
         return False
 
     def _update(self, entry: Entry) -> Update:
@@ -97,6 +111,13 @@ class MarkUpdates:
                 f" {limits.value_bytes_max} (--value-bytes-max of the first start)"
             )
         return Update(key, record.value, record.expiry_ms)
+
+
+def _require_no_half_increment(key: bytes, value: bytes | None) -> None:
+    """Raises Unavailable if the source is itself a standby, and is between two marks."""
+    state = decode_state(value) if value and key.endswith(STATE_KEY_SUFFIX) else None
+    if state is not None and state.has_whole_increment:
+        raise Unavailable("it is a standby, whose own mirror is in the middle of an increment")
 
 
 def _require_changed_since(mark: Mapping[int, int] | None, entry: Entry, record: Record) -> None:

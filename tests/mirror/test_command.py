@@ -97,6 +97,11 @@ def test_each_side_has_its_own_credentials(command: Command, tmp_path: Path) -> 
         assert (differing.code, differing.out.splitlines()[0]) == (1, b"app/a: only in the source")
         with mirroring(*mirror) as process:
             assert copy.get("app/a") == b"1"
+            claim = copy.get_record("app/.kvstore-mirror").value
+            refused = command("switchover", *mirror)
+            assert error_line(refused).startswith("source: ")
+            assert "may not write" in refused.err
+            assert json.loads(claim)["owner"].encode() in copy.get("app/.kvstore-mirror")
             process.send_signal(signal.SIGINT)
             assert process.wait() == 130
 

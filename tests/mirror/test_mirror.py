@@ -245,6 +245,49 @@ def test_two_prefixes_can_be_mirrored_in_opposite_directions(sites: Sites) -> No
     assert not sites.differences()
 
 
+def test_overwrite_ends_the_mirror_of_a_longer_prefix(sites: Sites) -> None:
+    a, b = sites.kv.a, sites.kv.b
+    sites.run(a.put_many({"app/key": "old", "other": "v"}))
+    narrow = sites.mirror(b"app/")
+    narrow.catch_up()
+    sites.run(b.put(b"app/" + STATE_KEY_SUFFIX + b"/9000000000000", "a stored chunk"))
+    sites.mirror_once(overwrite=True)
+    sites.promote(b)
+    sites.run(b.put("app/key", "new"))
+    sites.run(a.put("app/key", "stale"))
+    with pytest.raises(Fenced):
+        narrow.result()
+    with pytest.raises(InvalidArgument, match="If it was promoted"):
+        sites.mirror(b"app/").result()
+    assert sites.contents(b, reserved=True) == {b"app/key": b"new", b"other": b"v"}
+
+
+@pytest.mark.parametrize("overwrite", [False, True])
+def test_no_mirror_starts_within_the_prefix_of_another(sites: Sites, overwrite: bool) -> None:
+    wide = sites.mirror()
+    wide.catch_up()
+    with pytest.raises(InvalidArgument, match=r"^target: it is a standby .* for all keys"):
+        sites.mirror(b"app/", overwrite=overwrite).result()
+    wide.catch_up()
+
+
+def test_a_key_with_a_ttl_reveals_a_rollback_after_a_gap(sites: Sites) -> None:
+    (node,) = sites.a.machines.values()
+    sites.run(sites.kv.a.put("session", "old", ttl=1000))
+    volume = node.files.copy(), node.engine.after_crash()
+    sites.run(sites.kv.a.put_many({"session": "new", "order": "lost"}, ttl=1000))
+    sites.mirror_once()
+    crash(sites.a)
+    node.files, node.engine = volume
+    start(sites.a)
+    sites.wait(3)
+    writer = sites.process()
+    sites.result(writer.start(writer.a.put_many(numbered(50), ttl=1000)))
+    with pytest.raises(InvalidArgument, match=r"b'session' differs.*rolled back"):
+        sites.mirror_once()
+    assert sites.contents(sites.kv.b) == {b"session": b"new", b"order": b"lost"}
+
+
 def test_a_write_with_an_unknown_outcome_cannot_land_after_newer_ones(sites: Sites) -> None:
     sites.run(sites.kv.a.put("key", "old"))
     mirror = sites.mirror()

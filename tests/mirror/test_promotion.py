@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import closing, suppress
 from functools import partial
 from itertools import count
 from random import Random
@@ -15,12 +15,13 @@ import pytest
 from kvstore import Change, Fence, Fenced, InvalidArgument, KVStoreError, Put
 from kvstore.mirror import mirror as mirror_module
 from kvstore.mirror import stored_increment, updates
+from kvstore.mirror.mirror import Mirror
 from kvstore.mirror.promotion import finish_restored_standby, promote
 from kvstore.mirror.sides import STATE_KEY_SUFFIX
 from kvstore.proof.workloads.mixed import MixedWorkload
 from kvstore.proof.workloads.session import OperationJournal, WorkloadSession
 from kvstore.redis.server.gateway import GatewaySettings, RedisGateway
-from tests.mirror.sites import Sites, crash, numbered, start, two_sites
+from tests.mirror.sites import Sites, a_site, crash, numbered, start, two_sites
 from tests.redis.server.conftest import Peer
 
 OLD, NEW = numbered(20, b"old"), numbered(20, b"new")
@@ -56,6 +57,31 @@ def test_promote_finishes_a_whole_increment_and_drops_an_incomplete_one(
     kill_in_increment(sites, is_whole=is_whole)
     sites.promote(sites.kv.b)
     assert sites.contents(sites.kv.b, reserved=True) == result
+
+
+@pytest.mark.usefixtures("small_batches")
+@pytest.mark.parametrize("has_copy", [False, True])
+def test_the_standby_of_a_standby_gets_no_half_increment(sites: Sites, has_copy: bool) -> None:
+    c = sites.kv.client(a_site(sites.kernel, "c", 1, partitions=2))
+    sites.run(sites.kv.a.put_many(OLD))
+    sites.mirror_once()
+    sites.wait(4)
+
+    async def mirror_to_c() -> None:
+        with closing(Mirror(sites.kv.b, c, b"", sites.kv.warnings.append)) as mirror:
+            await mirror.start()
+            await mirror.catch_up()
+
+    if has_copy:
+        sites.run(mirror_to_c())
+    kill_in_increment(sites, is_whole=True)
+    waiting = sites.kv.start(mirror_to_c())
+    sites.until(lambda: sites.kv.warnings or waiting.done())
+    assert sites.contents(c) == (OLD if has_copy else {})
+    assert "in the middle of an increment" in sites.kv.warnings[0]
+    sites.promote(sites.kv.b)
+    sites.result(waiting)
+    assert sites.contents(c) == NEW
 
 
 @pytest.mark.usefixtures("small_batches")

@@ -10,11 +10,12 @@ import pytest
 
 from kvstore import AsyncClient, Fence, Fenced, InvalidArgument, Put, ReadOnly, Unavailable
 from kvstore.client.admin.access import UserManager
-from kvstore.client.admin.read_only import set_read_only
+from kvstore.client.admin.read_only import lift_read_only, set_read_only
 from kvstore.mirror.promotion import load_state
-from kvstore.mirror.switchover import READ_ONLY_S_MAX
+from kvstore.mirror.sides import STATE_KEY_SUFFIX
+from kvstore.mirror.switchover import READ_ONLY_S_MAX, Switchover
 from kvstore.security.access import Role
-from tests.mirror.sites import Process, Sites, crash, numbered, start
+from tests.mirror.sites import Process, Sites, a_site, crash, numbered, start
 
 
 def is_writable(sites: Sites, client: AsyncClient, prefix: bytes = b"") -> bool:
@@ -180,10 +181,78 @@ def test_a_superseded_switchover_lifts_the_read_only_state_only_for_a_mirror(
     assert is_writable(sites, sites.kv.a) == (successor == "mirror")
 
 
+def until_decision(sites: Sites, switchover: Process) -> None:
+    """Runs the switchover until it has applied the last mark, and stops its process."""
+    until_last_mark(sites, switchover)
+    is_closed = []
+
+    def stop() -> None:
+        is_closed.append(True)
+        switchover.loop.pause()
+
+    switchover.mirror.close = stop
+    sites.until(lambda: is_closed)
+
+
+@pytest.mark.parametrize("is_repeated", [False, True])
+def test_a_switchover_that_stood_still_does_not_decide_after_the_source_was_writable(
+    sites: Sites, is_repeated: bool
+) -> None:
+    a, first = sites.kv.a, sites.switchover()
+    until_decision(sites, first)
+    sites.run(lift_read_only(a, b""))
+    sites.run(a.put("acknowledged", "v"))
+    if is_repeated:
+        sites.run(set_read_only(a, b"", owner=STATE_KEY_SUFFIX, reason="switchover 2 has begun"))
+    first.loop.resume()
+    with pytest.raises(InvalidArgument, match="this run has not switched over"):
+        first.result()
+    assert not first.warnings
+    sites.switchover().result()
+    assert sites.contents(sites.kv.b) == {b"acknowledged": b"v"}
+
+
+def test_a_cancelled_switchover_leaves_the_source_read_only_for_one_to_another_cluster(
+    sites: Sites,
+) -> None:
+    c, first = a_site(sites.kernel, "c", 1, partitions=2), sites.switchover()
+    until_last_mark(sites, first)
+    first.loop.pause()
+    sites.wait(4)
+    second = sites.process()
+
+    async def switch_to_c() -> None:
+        switchover = Switchover(second.a, second.client(c), b"", second.warnings.append)
+        second.mirror = switchover.mirror
+        await switchover.run()
+
+    second.task = second.start(switch_to_c())
+    sites.until(lambda: hasattr(second, "mirror"))
+    until_decision(sites, second)
+    first.loop.call_soon(first.task.cancel)
+    first.loop.resume()
+    sites.until(first.task.done)
+    assert not is_writable(sites, sites.kv.a)
+    second.loop.resume()
+    second.result()
+
+
+def test_a_switchover_back_needs_the_same_prefix(sites: Sites) -> None:
+    sites.run(sites.kv.a.put_many({"app/key": "v", "other": "v"}))
+    sites.switchover(b"app/").result()
+    with pytest.raises(InvalidArgument, match=r"^target: prefix b'app/' is read-only"):
+        sites.mirror(back=True, overwrite=True).result()
+    with pytest.raises(InvalidArgument, match=r"^target: it is a standby .* the prefix b'app/'"):
+        sites.switchover(b"app/k", back=True).result()
+    assert sites.contents(sites.kv.a) == {b"app/key": b"v", b"other": b"v"}
+
+
 def test_a_switchover_refuses_a_standby_and_a_prefix_that_is_being_restored(sites: Sites) -> None:
     sites.mirror_once(b"app/")
     with pytest.raises(InvalidArgument, match=r"^source: it is a standby"):
         sites.switchover(b"app/", back=True).result()
+    with pytest.raises(InvalidArgument, match=r"^source: it is a standby"):
+        sites.switchover(b"app/orders/", back=True).result()
     sites.run(set_read_only(sites.kv.a, b"app/orders/", owner=b"x", reason="a restore runs"))
     with pytest.raises(InvalidArgument, match="a restore runs"):
         sites.switchover(b"app/").result()
