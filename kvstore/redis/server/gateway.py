@@ -14,9 +14,10 @@ from kvstore.redis.core.command import CommandGroup
 from kvstore.redis.core.layout import PREFIX_DEFAULT, KeyLayout
 from kvstore.redis.scripting.commands import ScriptCommands
 from kvstore.redis.server.commands import clients, config, information, monitoring, multi, pubsub
+from kvstore.redis.server.commands.context import ScriptContext
 from kvstore.redis.server.connection import RedisConnection
 from kvstore.redis.server.limits import CONNECTIONS_MAX_DEFAULT
-from kvstore.redis.server.session import GatewayState, ScriptContext
+from kvstore.redis.server.session import GatewayState
 from kvstore.redis.server.statistics import GatewayStatistics
 from kvstore.redis.server.users import IDLE_S, ClientFactory, GatewayUsers
 from kvstore.redis.table import COMMAND_GROUPS

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import time
 from dataclasses import dataclass, field
-from typing import Final, Protocol
+from typing import Final
 
 import structlog
 
@@ -51,26 +51,6 @@ class GatewayState:
     def blocked_connections(self) -> int:
         """The number of connections that wait in a blocking command."""
         return sum(session.waiter is not None for session in self.sessions.values())
-
-
-class UserContext(Protocol):
-    """The part of a connection that commands such as INFO need. A script has that part too."""
-
-    shared: GatewayState
-    local_address: str
-
-    @property
-    def user(self) -> GatewayUser:
-        """The user whose permissions apply."""
-
-
-@dataclass(slots=True)
-class ScriptContext:
-    """The UserContext of a user's scripts."""
-
-    shared: GatewayState
-    user: GatewayUser
-    local_address: str = ""
 
 
 class RedisSession:

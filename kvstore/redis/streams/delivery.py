@@ -8,6 +8,7 @@ from typing import Final
 from kvstore.redis.collections.access import load, save
 from kvstore.redis.collections.stream_ids import format_id, parse_id
 from kvstore.redis.core.command import CommandFlag, CommandGroup
+from kvstore.redis.core.layout import ValueType
 from kvstore.redis.core.numbers import INT_MAX, parse_int
 from kvstore.redis.core.replies import NULL_ARRAY, RedisError, Reply, syntax_error
 from kvstore.redis.core.transaction import RedisTransaction
@@ -21,6 +22,8 @@ group: Final = CommandGroup[RedisTransaction]("stream", CommandFlag.WRITE)
 
 _NEW_ENTRIES: Final = ID_MAX
 """The id that `>` stands for."""
+_LIMIT_AFTER_BLOCKING: Final = 1000
+"""The most entries that a command without COUNT gets once it has blocked."""
 
 
 @dataclass(slots=True)
@@ -104,6 +107,10 @@ def _parse_position(word: bytes) -> int:
 )
 async def _xreadgroup(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     read = _parse_read(arguments)
+    if txn.was_blocked:
+        await _check_still_exists(txn, read)
+        if read.limit == INT_MAX:
+            read.limit = _LIMIT_AFTER_BLOCKING
     found: list[tuple[bytes, Reply]] = []
     for key, word in zip(read.keys, read.ids, strict=True):
         consumers = await load_group(txn, key, read.group, " in XREADGROUP with GROUP option")
@@ -120,7 +127,19 @@ async def _xreadgroup(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
         return dict(found) if txn.protocol == 3 else [[*each] for each in found]
     if read.block_ms is None:
         return NULL_ARRAY
-    return txn.block(read.keys, read.block_ms / 1000 or None)
+    return txn.block(read.keys, read.block_ms / 1000 or None, wakes_on_delete=True)
+
+
+async def _check_still_exists(txn: RedisTransaction, read: _GroupRead) -> None:
+    """Raises RedisError if a stream or its group was removed while the command was blocked."""
+    for key in read.keys:
+        value = await txn.lookup(key)
+        if value is None or value.kind is not ValueType.STREAM:
+            raise RedisError("UNBLOCKED the stream key no longer exists")
+        if await find_group(await load(txn, key, RedisStream), read.group) is None:
+            raise RedisError(
+                "NOGROUP the consumer group this client was blocked on no longer exists"
+            )
 
 
 async def _deliver_new(consumers: ConsumerGroup, read: _GroupRead, now_ms: int) -> list[Reply]:

@@ -16,8 +16,8 @@ from kvstore.redis.core.command import NO_KEYS, CommandFlag, CommandGroup
 from kvstore.redis.core.numbers import parse_int
 from kvstore.redis.core.replies import OK, RedisError, Reply, VerbatimString, decode_text
 from kvstore.redis.monitoring.key_counts import SMALL_KEYS_MAX, DatabaseCount
+from kvstore.redis.server.commands.context import UserContext
 from kvstore.redis.server.commands.information import REDIS_VERSION
-from kvstore.redis.server.session import UserContext
 from kvstore.redis.server.statistics import GatewayStatistics
 
 group: Final = CommandGroup[UserContext]("server", CommandFlag.CONNECTION)

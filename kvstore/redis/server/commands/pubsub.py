@@ -10,8 +10,9 @@ from kvstore.redis.core.glob import compile_glob
 from kvstore.redis.core.replies import PushMessage, RedisError, Reply, wrong_arity
 from kvstore.redis.core.store import check_key_length
 from kvstore.redis.notifications.channels import SHARD
+from kvstore.redis.server.commands.context import UserContext
 from kvstore.redis.server.limits import SUBSCRIPTIONS_MAX
-from kvstore.redis.server.session import RedisSession, UserContext
+from kvstore.redis.server.session import RedisSession
 
 group: Final = CommandGroup[RedisSession]("pubsub", CommandFlag.CONNECTION | CommandFlag.NOSCRIPT)
 inspection_group: Final = CommandGroup[UserContext]("pubsub", CommandFlag.CONNECTION)
