@@ -84,6 +84,9 @@ class TransactionBuffer:
         )
         self.messages: list[tuple[bytes, bytes]] = []
         """The stored keys of channels, each with a message to publish."""
+        self.hits = 0
+        """The keys that read-only commands have found. They count only if the attempt commits."""
+        self.misses = 0
         self._fetches_left: int | None = None
         """In a trial run, how many more round trips it may make."""
         self._guessed: dict[bytes, None] = {}

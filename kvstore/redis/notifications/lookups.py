@@ -28,7 +28,8 @@ async def _read(command: RedisCommand, txn: RedisTransaction, arguments: list[by
     reply = await command.function(txn, arguments)
     keys = CommandCall(command, arguments).keys
     missing = [key for key in keys if await txn.buffer.read(txn.stored_key(key)) is None]
-    txn.store.count_lookups(len(keys) - len(missing), len(missing))
+    txn.buffer.hits += len(keys) - len(missing)
+    txn.buffer.misses += len(missing)
     notify(txn, "keymiss", *missing)
     return reply
 

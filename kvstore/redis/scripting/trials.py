@@ -23,7 +23,7 @@ FETCHES_BEFORE_TRIAL: Final = 8
 
 async def run_with_trials(buffer: TransactionBuffer, run: Callable[[], Awaitable[Reply]]) -> Reply:
     """Calls `run` until a run has seen only real values, and returns the reply of that run."""
-    savepoint = buffer.savepoint()
+    savepoint, lookups = buffer.savepoint(), (buffer.hits, buffer.misses)
     for _ in range(_TRIALS_MAX):
         buffer.begin_trial(FETCHES_BEFORE_TRIAL)
         try:
@@ -35,4 +35,5 @@ async def run_with_trials(buffer: TransactionBuffer, run: Callable[[], Awaitable
             if await buffer.end_trial():
                 return reply
         buffer.roll_back(savepoint)
+        buffer.hits, buffer.misses = lookups
     return await run()

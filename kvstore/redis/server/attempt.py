@@ -126,6 +126,7 @@ class Attempt:
             await self.buffer.reads.confirm(is_atomic=False, in_order=in_order)
             return
         await self.buffer.commit(in_order=in_order)
+        self.buffer.store.count_lookups(self.buffer.hits, self.buffer.misses)
 
     def settle_committed(self) -> None:
         """Replies to the commands that were served, and queues those that have blocked."""

@@ -108,6 +108,16 @@ async def test_info_counts_commands_lookups_and_bytes_since_resetstat(
     assert gateway.shared.statistics.calls["GET"] == 3
 
 
+async def test_a_command_that_runs_again_counts_its_lookups_once(
+    gateway: RedisGateway, peer: Peer, other_gateway: RedisGateway
+) -> None:
+    await peer("SET n 1")
+    await Peer(other_gateway)("SET n 2")
+    await peer.pipeline("MULTI", "STRLEN n", "INCR n", "EXEC")
+    assert gateway.shared.statistics.transactions == 2
+    assert (await info(peer))["keyspace_hits"] == "1"
+
+
 async def test_the_slow_log_keeps_the_latest_slow_commands_shortened(peer: Peer) -> None:
     await peer("CONFIG SET slowlog-log-slower-than 0 slowlog-max-len 3")
     await peer("CLIENT SETNAME worker")
