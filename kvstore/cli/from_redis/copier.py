@@ -7,16 +7,17 @@ from __future__ import annotations
 
 import asyncio
 import time
+from collections.abc import AsyncIterator
 from contextlib import closing
 from typing import Final, NamedTuple
 
 from kvstore import Record
-from kvstore.cli.from_redis.elements import Digest
+from kvstore.cli.from_redis.elements import Digest, Elements
 from kvstore.cli.from_redis.journal import Journal
 from kvstore.cli.from_redis.source import KINDS, KeyChanged, RedisSource, SourceKey
 from kvstore.cli.from_redis.spool import Spool
 from kvstore.cli.from_redis.tally import Tally
-from kvstore.cli.from_redis.target import GatewayTarget
+from kvstore.cli.from_redis.target import GatewayTarget, collection_length
 from kvstore.cli.from_redis.tasks import for_each, run_all
 from kvstore.redis.core.layout import DATABASES, ValueType, pack_value, unpack_value
 from kvstore.redis.core.replies import RedisError
@@ -133,9 +134,14 @@ class DatabaseCopier:
         now_s = time.monotonic()
         for source, key, stored in different:
             by_ttl.setdefault(_ttl_ms(source, now_s), {})[key] = stored or b""
-        put_many = self._target.client.put_many
-        await run_all(put_many(values, ttl=ttl_s(ttl_ms)) for ttl_ms, values in by_ttl.items())
+        await run_all(self._put(values, ttl_s(ttl_ms)) for ttl_ms, values in by_ttl.items())
         self._tally.copied += len(different)
+
+    async def _put(self, values: dict[bytes, bytes], ttl: float | None) -> None:
+        if len(values) == 1:  # most keys with a TTL; a single put costs less
+            await self._target.client.put(*values.popitem(), ttl=ttl)
+        else:
+            await self._target.client.put_many(values, ttl=ttl)
 
     async def _has_same_value(self, copy: _Copy, record: Record) -> bool:
         if record.value == copy.stored:
@@ -187,39 +193,60 @@ class DatabaseCopier:
         """Copies a collection. Returns True if Redis has replaced or deleted it meanwhile."""
         try:
             async with self._large_turns:
-                with closing(Spool(KINDS[copy.source.type_name])) as spool:
-                    await self._copy_large(copy, record, spool)
+                await self._copy_large(copy.source, copy.key, record)
         except KeyChanged:
             return True
         except RedisError as problem:
             self._leave_out(copy.source.name, str(problem))
+        finally:
+            self._tally.unfinished.pop(copy.source.name, None)
         self._tally.advance(1)
         return False
 
-    async def _copy_large(self, copy: _Copy, record: Record | None, spool: Spool) -> None:
-        digest = Digest(spool.kind)
-        async for page in self._source.pages(self._database, copy.source):
-            elements = spool.without_repeats(page)
-            if record is not None:
-                digest.add(elements)
-            if not self._only_verifies:
-                await self._target.add_to_spool(spool, elements)
-            self._tally.advance()
-        deadline_s = await self._source.deadline_s(self._database, copy.source.name)
-        source = copy.source._replace(deadline_s=deadline_s)
-        if record is not None and await self._has_digest(source, record, digest):
-            await self._copy_ttl(source, copy.key, record)
+    async def _copy_large(self, source: SourceKey, key: bytes, record: Record | None) -> None:
+        if record is not None and await self._has_same_elements(source, record):
+            await self._copy_ttl(await self._with_current_ttl(source), key, record)
         elif self._only_verifies:
-            self._list_difference(source, record)
-        elif not spool.count and spool.kind is not ValueType.STREAM:
-            raise KeyChanged
+            self._list_difference(await self._with_current_ttl(source), record)
         else:
-            await self._write_large(source, spool)
+            with closing(Spool(KINDS[source.type_name])) as spool:
+                async for elements in self._read_large(source, spool):
+                    await self._target.add_to_spool(spool, elements)
+                if not spool.count and spool.kind is not ValueType.STREAM:
+                    raise KeyChanged
+                await self._write_large(await self._with_current_ttl(source), spool)
+
+    async def _has_same_elements(self, source: SourceKey, record: Record) -> bool:
+        kind = KINDS[source.type_name]
+        if collection_length(record.value, kind) != source.length:
+            return False
+        digest = Digest(kind)
+        with closing(Spool(kind)) as spool:
+            async for elements in self._read_large(source, spool):
+                digest.add(elements)
+        return await self._has_digest(source, record, digest)
+
+    async def _read_large(self, source: SourceKey, spool: Spool) -> AsyncIterator[Elements]:
+        """Yields each element of a collection once. That counts as half of the key's work."""
+        count = 0
+        async for page in self._source.pages(self._database, source):
+            elements = spool.without_repeats(page)
+            yield elements
+            count += len(elements)
+            self._tally.advance_within(source.name, min(count / (source.length or 1), 1) / 2)
+
+    async def _with_current_ttl(self, source: SourceKey) -> SourceKey:
+        """Reads the TTL again. Raises KeyChanged, since the pages of a deleted key just end."""
+        return source._replace(
+            deadline_s=await self._source.deadline_s(self._database, source.name)
+        )
 
     async def _write_large(self, source: SourceKey, spool: Spool) -> None:
-        target, staged = self._target, b""
-        async for staged in target.stage(self._database, source.name, spool):  # noqa: B007 - used below
-            self._tally.advance()
+        def advance(entries: int) -> None:
+            self._tally.advance_within(source.name, (1 + entries / (spool.count or 1)) / 2)
+
+        target = self._target
+        staged = await target.stage(self._database, source.name, spool, advance)
         await self._journal.add([(source.name, await target.client.get(staged) or b"")])
         await target.publish(self._database, source.name, staged, _ttl_ms(source, time.monotonic()))
         self._tally.copied += 1

@@ -23,6 +23,7 @@ from kvstore.codec.text import to_cell
 from kvstore.errors import ConfigurationError
 from kvstore.redis.core.layout import DATABASES
 
+_STEPS_PER_KEY: Final = 1000
 _FIELD_TTL_FIGURES: Final = ("subexpiry", "keys_with_volatile_items")
 """What Redis and Valkey call their count of hashes whose fields have TTLs."""
 
@@ -64,7 +65,7 @@ class _Job:
     def __init__(
         self, options: Options, address: RedisAddress, prefix: bytes, verify: bool
     ) -> None:
-        self.tally = Tally(lambda _done: None, self._show_key)
+        self.tally = Tally(lambda _position, _done: None, self._show_key)
         self.loses_field_ttls = False
         self._options = options
         self._source = RedisSource(address, options.timeout_s or DEFAULT_TIMEOUT_S)
@@ -77,9 +78,12 @@ class _Job:
             sizes = await self._survey()
             value_bytes_max = (await client.cluster_map()).settings.value_bytes_max
             label = "comparing" if self._verify else "importing"
+            total = sum(sizes.values()) * _STEPS_PER_KEY
             async with aclosing(GatewayTarget(client, self._prefix, value_bytes_max)) as target:
-                with progress(sum(sizes.values()), label=label, unit="keys") as advance:
-                    self.tally.show_progress = lambda done: advance(done, done)
+                with progress(total, label=label, unit="keys") as advance:
+                    self.tally.show_progress = lambda at, done: advance(
+                        min(int(at * _STEPS_PER_KEY), total), done
+                    )
                     for database in sorted({*sizes, *filter(self._is_chosen, range(DATABASES))}):
                         await self._run_database(target, database, has_keys=database in sizes)
             await source.require_same_process()

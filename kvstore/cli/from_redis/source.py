@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 from collections.abc import AsyncIterator, Sequence
 from typing import Any, Final, NamedTuple
@@ -46,6 +47,8 @@ for index, key in ipairs(KEYS) do
     if length <= string_bytes_max then
       value, bytes_left = redis.call('GET', key), bytes_left - length
     end
+  elseif kind == 'stream' then
+    length = redis.call('XLEN', key)
   elseif reader then
     length = redis.call(reader[1], key)
     local bytes = length <= 512 and redis.call('MEMORY', 'USAGE', key, 'SAMPLES', 0)
@@ -76,7 +79,7 @@ class SourceKey(NamedTuple):
     deadline_s: float | None
     """When the key expires, by `time.monotonic`."""
     length: int
-    """The bytes of a string, or the elements of a collection other than a stream."""
+    """The bytes of a string, or the number of members or entries of a collection."""
     value: Any
     """A string or all elements. None if the value is too large to read at once, or a stream."""
 
@@ -247,11 +250,15 @@ class RedisSource:
         if database not in self._clients:
             self._clients[database] = self._new_client(database)
         try:
-            return await self._clients[database].execute_command(*words)  # type: ignore[no-untyped-call]
+            reply = await self._clients[database].execute_command(*words)  # type: ignore[no-untyped-call]
         except (exceptions.RedisError, OSError) as problem:
             if str(problem).startswith(("WRONGTYPE", "NOGROUP", "no such key")):
                 raise KeyChanged from None
             raise self._describe(problem) from None
+        # redis-py uses asyncio.wait_for, which can swallow a cancellation in Python 3.11.
+        if (task := asyncio.current_task()) and task.cancelling():
+            raise asyncio.CancelledError
+        return reply
 
     def _new_client(self, database: int) -> Redis:
         address = self.address

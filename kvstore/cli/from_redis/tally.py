@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 
 @dataclass(slots=True)
 class Tally:
     """The counts of an import or a verification."""
 
-    show_progress: Callable[[int], None]
-    """Gets the number of the server's keys that are done."""
+    show_progress: Callable[[float, int], None]
+    """Gets the number of the server's keys that are done, with and without unfinished ones."""
     show_key: Callable[[int, bytes, str], None]
     """Gets the database and the name of a key, and what is wrong with it."""
     done: int = 0
@@ -19,11 +19,18 @@ class Tally:
     unchanged: int = 0
     deleted: int = 0
     listed: int = 0
+    unfinished: dict[bytes, float] = field(default_factory=dict)
+    """The share that is done of each large collection in progress."""
 
     def advance(self, keys: int = 0) -> None:
         """Counts `keys` as done. Without any, shows that the import is still working."""
         self.done += keys
-        self.show_progress(self.done)
+        self.show_progress(self.done + sum(self.unfinished.values()), self.done)
+
+    def advance_within(self, name: bytes, share: float) -> None:
+        """Shows that `share` of the large collection `name` is done."""
+        self.unfinished[name] = share
+        self.advance()
 
     def list_key(self, database: int, name: bytes, problem: str) -> None:
         """Reports a key in which the cluster differs from the server."""

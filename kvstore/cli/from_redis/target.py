@@ -7,7 +7,7 @@ deletes the pages that an interrupted import leaves behind.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Final, TypeVar
 
@@ -34,8 +34,9 @@ from kvstore.redis.server.job import JobRequest
 from kvstore.redis.server.scheduler import JobScheduler
 from kvstore.redis.server.statistics import GatewayStatistics
 from kvstore.redis.tree.collection import StoredCollection
-from kvstore.redis.tree.errors import StalePage
+from kvstore.redis.tree.errors import StalePage, UnreadableCollection
 from kvstore.redis.tree.layout import RootLocation, new_collection_id
+from kvstore.redis.tree.root import decode_root
 
 STAGING: Final = b"\xff\x02"
 """The bytes after a database's prefix that mark a staging key."""
@@ -87,8 +88,13 @@ class GatewayTarget:
         spool.metadata, trees = await self._run(0, convert)
         spool.add(trees)
 
-    async def stage(self, database: int, name: bytes, spool: Spool) -> AsyncIterator[bytes]:
-        """Writes the collection in `spool`, and yields its staging key after each step."""
+    async def stage(
+        self, database: int, name: bytes, spool: Spool, advance: Callable[[int], None]
+    ) -> bytes:
+        """Writes the collection in `spool`, and returns its staging key.
+
+        `advance` is called with the number of entries that have been written.
+        """
         prefix = self.layout.key(database, b"")
         final = RootLocation(prefix, self.layout.key(database, name).removeprefix(prefix))
         # The id's hash tag puts the pages into the partition of the final key.
@@ -106,9 +112,12 @@ class GatewayTarget:
             self.store.check_size(len(stored))
             txn.buffer.write(key, stored, STAGING_TTL_MS)
 
-        for number, step in enumerate(spool.steps()):
-            await self._run(database, partial(append, number == 0, step))
-            yield key
+        written = 0
+        for step in spool.steps():
+            await self._run(database, partial(append, written == 0, step))
+            written += sum(map(len, step.values()))
+            advance(written)
+        return key
 
     async def publish(self, database: int, name: bytes, staged: bytes, ttl_ms: int | None) -> None:
         """Replaces the key `name` by the collection under the staging key `staged`."""
@@ -170,6 +179,15 @@ class GatewayTarget:
         if isinstance(problem, Exception):
             raise problem
         return results[-1]
+
+
+def collection_length(stored: bytes, kind: ValueType) -> int | None:
+    """Returns the length of the collection in the value `stored`; None if it is not of `kind`."""
+    found, payload = unpack_value(stored)
+    try:
+        return decode_root(payload).nodes[0].count if found is kind else None
+    except UnreadableCollection:
+        return None
 
 
 async def _read_staged(txn: RedisTransaction, key: bytes) -> bytes:

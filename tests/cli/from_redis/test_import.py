@@ -4,16 +4,19 @@ from __future__ import annotations
 
 import asyncio
 import json
+import signal
 import time
 from collections.abc import Callable, Iterator
+from contextlib import nullcontext, suppress
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
 import pytest
+from redis.asyncio import Redis as AsyncRedis
 
 from kvstore import AsyncClient, Client, LocalCluster, Unavailable
-from kvstore.cli.from_redis import spool
+from kvstore.cli.from_redis import job, spool
 from kvstore.cli.from_redis.source import RedisSource
 from kvstore.cli.from_redis.target import STAGING, GatewayTarget
 from kvstore.local.plan import HOST, free_ports
@@ -309,6 +312,37 @@ def test_an_interrupted_copy_leaves_the_old_collection_and_no_lasting_garbage(
     assert gateway.contents() == source.contents()
     pages = kv.scan_keys(prefix=b"redis/0/" + PAGES)
     assert len({kv.read(key).receipt.partition for key in [*pages, b"redis/0/list"]}) == 1
+
+
+def test_ctrl_c_ends_the_import_even_if_redis_py_swallows_the_cancellation(
+    run: Import, source: Server, kv: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    execute = AsyncRedis.execute_command
+
+    async def swallowing(self: AsyncRedis, *words: Any) -> Any:
+        if words[0] == "EVAL":
+            signal.raise_signal(signal.SIGINT)
+            with suppress(asyncio.CancelledError):
+                await asyncio.Event().wait()
+        return await execute(self, *words)
+
+    source.db().set("key", "v")
+    monkeypatch.setattr(AsyncRedis, "execute_command", swallowing)
+    assert (run.plain().code, kv.count()) == (130, 0)
+
+
+def test_progress_advances_within_a_large_collection(
+    run: Import, source: Server, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def recorded(total: int, **_names: str) -> Any:
+        return nullcontext(lambda position, _keys: shares.append(position / total))
+
+    shares: list[float] = []
+    monkeypatch.setattr(job, "progress", recorded)
+    source.db().rpush("list", *LARGE)
+    run()
+    assert shares == sorted(shares)
+    assert (len(set(shares)) > 5, shares[-1]) == (True, 1)
 
 
 def test_a_damaged_copy_is_found_and_replaced(run: Import, source: Server, kv: Client) -> None:
