@@ -296,8 +296,8 @@ def _check_native_fields(fields: Mapping[str, object]) -> None:
         )
     if more := [name for name in fields if name not in _NATIVE_FIELDS]:
         raise ValueError(
-            f"the row has {abbreviated(more[0])} beside key, value and {TTL_FIELD}; --value value"
-            " leaves that out"
+            f"the row has {abbreviated(more[0]) or 'a field without a name'} beside key, value and"
+            f" {TTL_FIELD}; --value value leaves that out"
         )
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import pickle
+import re
 import shutil
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
@@ -42,6 +43,9 @@ _GROUP_BYTES: Final = 16 << 20
 _GROUP_CELLS: Final = 300_000
 """A row group ends at `_GROUP_BYTES`, or at this many cells."""
 _EXACT_FLOAT_MAX: Final = 1 << 53
+_INTERVAL_BYTES: Final = 12
+_PANDAS_INDEX: Final = re.compile(r"__index_level_\d+__")
+"""The column in which pandas saves the row numbers of a table that was filtered or sorted."""
 
 
 # --- reading
@@ -64,11 +68,11 @@ def parquet_rows(
                 pre_buffer=False,
                 page_checksum_verification=True,
             )
-            names = mapper.field_names(table.schema_arrow.names)
-            if repeated := [name for name, times in Counter(names).items() if times > 1]:
-                raise LineError(1, f"several columns have the name {abbreviated(repeated[0])!r}")
+            columns = _choose_columns(table, mapper)
+            names = list(columns)
             value_columns = [at for at, name in enumerate(names) if name == mapper.value_field]
-            for batch in table.iter_batches(_READ_ROWS, use_threads=False):
+            for whole in table.iter_batches(_READ_ROWS, use_threads=False):
+                batch = whole.select(list(columns.values()))
                 if any(batch[at].null_count for at in value_columns):
                     warn("some values are null, and are stored as the text null")
                 for cells in _json_rows(batch, number + 1):
@@ -78,6 +82,49 @@ def parquet_rows(
             if getattr(problem, "errno", None):  # from the system, not about the file's contents
                 raise
             raise LineError(number + 1, f"cannot be read as Parquet: {problem}") from problem
+
+
+def _choose_columns(table: Any, mapper: RowMapper) -> dict[str, int]:
+    """Returns the positions of the columns to read, by their field names. Raises LineError."""
+    schema = table.schema_arrow
+    names = mapper.field_names(schema.names)
+    if repeated := [name for name, times in Counter(names).items() if times > 1]:
+        raise LineError(1, f"several columns have the name {abbreviated(repeated[0])!r}")
+    named = [f"{each}.".casefold() for each in (*mapper.key_fields, mapper.value_field) if each]
+    columns: dict[str, int] = {}
+    for at, name in enumerate(names):
+        is_named = any(each.startswith(f"{name}.".casefold()) for each in named)
+        if _PANDAS_INDEX.fullmatch(name) and not is_named:
+            continue
+        if (is_named or mapper.value_field is None) and (kind := _opaque_type(table, schema[at])):
+            raise LineError(
+                1,
+                f"column {abbreviated(name)} has the type {kind}, which cannot be read: convert it"
+                " to text, or choose other columns by --key and --value",
+            )
+        columns[name] = at
+    return columns
+
+
+def _opaque_type(table: Any, field: Any) -> str | None:
+    """Returns the name of a type in `field` of which Arrow shows only the internal encoding."""
+    kind = field.type
+    # An extension is a type if its library is loaded, and otherwise a note in the metadata.
+    extension = getattr(kind, "extension_name", "").encode()
+    if b"pandas.period" in (extension, (field.metadata or {}).get(b"ARROW:extension:name")):
+        return "Period"
+    if pa.types.is_fixed_size_binary(kind) and kind.byte_width == _INTERVAL_BYTES:
+        is_interval = (
+            leaf.name == field.name and leaf.converted_type == "INTERVAL" for leaf in table.schema
+        )
+        return "INTERVAL" if any(is_interval) else None
+    parts = [kind.field(at) for at in range(kind.num_fields)]
+    # Arrow shows the annotation of a group only in the text of the schema.
+    if any(part.name == "metadata" for part in parts) and (
+        f" {field.name} (Variant" in str(table.schema)
+    ):
+        return "VARIANT"
+    return next(filter(None, (_opaque_type(table, part) for part in parts)), None)
 
 
 def _json_rows(batch: Any, first: int) -> Iterator[tuple[object, ...]]:
@@ -98,8 +145,8 @@ def _json_values(column: Any) -> list[object]:
     kind = column.type
     if pa.types.is_dictionary(kind):
         return _json_values(column.dictionary_decode())
-    if pa.types.is_nested(kind):
-        return _nested_values(column)
+    if pa.types.is_nested(getattr(kind, "storage_type", kind)):
+        return _nested_values(getattr(column, "storage", column))
     if pa.types.is_duration(kind):
         column = column.cast(pa.duration("us"), safe=False)
     elif pa.types.is_temporal(kind):  # Python's types have no nanoseconds, and end in 9999

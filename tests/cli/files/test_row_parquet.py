@@ -225,3 +225,33 @@ def test_keys_pass_from_an_export_to_an_import_through_a_pipe(cluster):
         subprocess.run(line, shell=True, check=True, capture_output=True, timeout=120)
         assert kv.get(b"arrived/\xff") == b"\xfe"
         assert 3000 < kv.ttl(b"arrived/\xff") <= 3600
+
+
+@pytest.mark.parametrize(
+    ("expression", "kind"),
+    [
+        ("INTERVAL 3 DAY", "INTERVAL"),
+        ("{'waits': [INTERVAL 3 DAY]}", "INTERVAL"),
+        ("{'a': 1}::VARIANT", "VARIANT"),
+    ],
+)
+def test_a_column_is_refused_rather_than_stored_in_its_internal_encoding(path, expression, kind):
+    from_duckdb(path, f"SELECT 1 AS id, 'Ada' AS name, {expression} AS extra")
+    for options in ({}, {"value": "Extra"}):
+        with pytest.raises(ConfigurationError, match=f"column extra has the type {kind}"):
+            read(path, key="id", **options)
+    assert read(path, key="id", value="name") == [(b"1", b"Ada", 0)]
+
+
+def test_a_period_of_pandas_is_not_stored_as_a_number(path):
+    month = pyarrow.field("month", "int64", metadata={"ARROW:extension:name": "pandas.period"})
+    pyarrow.parquet.write_table(pyarrow.table({"month": [600]}, pyarrow.schema([month])), path)
+    with pytest.raises(ConfigurationError, match="column month has the type Period"):
+        read(path, key="month")
+
+
+def test_the_row_numbers_of_pandas_are_left_out_unless_they_are_named(path):
+    from_duckdb(path, "SELECT 'a' AS key, 'x' AS value, 7 AS __index_level_0__")
+    assert read(path) == [(b"a", b"x", 0)]
+    assert read(path, key="key") == [(b"a", b'{"key": "a", "value": "x"}', 0)]
+    assert read(path, key="__index_level_0__", value="value") == [(b"7", b"x", 0)]
