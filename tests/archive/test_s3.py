@@ -114,6 +114,16 @@ def server(tmp_path_factory) -> Iterator[ObjectStore]:
                 store.kill_last()
 
 
+def test_a_backup_before_a_recovery_is_uploaded(command, server, source: Client, at_source):
+    url = "s3://backups/survivors.backup"
+    source.put("order/1", "paid")
+    recover = ("recover", "--rolled-back", "--dry-run", "--backup", url, *at_source)
+    done = command(*recover)
+    assert done.code == 0, done.err
+    assert command("restore", url, "--check").out.startswith(f"{url} is intact: 1 ".encode())
+    assert "leave out --backup" in command(*recover).err
+
+
 def test_a_backup_of_several_parts_is_uploaded_and_restored(
     command, server, source: Client, target, at_source, at_target
 ):

@@ -151,6 +151,8 @@ def test_a_backup_of_a_crashed_survivor_restores_its_writes(
 
         assert tried.code == 0, tried.err
         assert b"last contact with a leader: not since the node started" in tried.out
+        again = command(*options, "recover", "--lost", "n2,n3", "--yes", "--backup", file)
+        assert error_line(again).endswith("if an earlier run has written it, leave out --backup")
     with LocalCluster(1, data_dir=tmp_path / "new") as cluster, Client(cluster.endpoints) as kv:
         restored = command("--endpoints", cluster.endpoints, "restore", file, "--verify")
         assert restored.code == 0, restored.err

@@ -9,6 +9,8 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from kvstore.backup.file_io import is_standard_output
+from kvstore.cli.backups.backup import parse_location
 from kvstore.cli.exits import ExitCode
 from kvstore.cli.options import Options, Output
 from kvstore.cli.parser import Parser
@@ -37,6 +39,7 @@ def add_recover(parser: Parser) -> None:
     be lost, and asks. It can be interrupted and repeated. Afterwards, add nodes with --join.
 
     With --backup, it first saves what the survivors hold in a file that kvstore restore reads.
+    FILE may be s3://BUCKET/NAME.
 
     If it was interrupted and the lost nodes have returned, run it without --lost. That ends the
     recovery with all nodes, and loses no acknowledged write.
@@ -58,7 +61,7 @@ def add_recover(parser: Parser) -> None:
     parser.switch("--rolled-back", "The nodes run on an earlier copy of their volumes.")
     parser.switch("--dry-run", "Only show the plan, the age of each copy, and what may be lost.")
     text = "First back up the newest surviving copy of each partition, even with --dry-run."
-    parser.add_argument("--backup", metavar="FILE", type=Path, help=text)
+    parser.add_argument("--backup", metavar="FILE", type=parse_location, help=text)
     parser.switch("--yes", "Do not ask.")
     text = "Keep all login tokens, although a lost revocation may have made one valid again."
     parser.switch("--keep-tokens", text)
@@ -67,6 +70,8 @@ def add_recover(parser: Parser) -> None:
 
 
 def _recover(options: Options, args: Namespace) -> int:
+    if isinstance(args.backup, Path) and is_standard_output(args.backup):
+        raise ConfigurationError("the plan goes to standard output: give --backup a file")
     report = _RecoveryPrinter(options, args)
 
     async def survey_and_plan(client: AsyncClient) -> tuple[Survey, RecoveryPlan | None]:
@@ -133,17 +138,17 @@ async def _survey(recovery: ClusterRecovery, args: Namespace) -> Survey:
 
 
 async def _back_up(
-    recovery: ClusterRecovery, survey: Survey, plan: RecoveryPlan, file: Path
+    recovery: ClusterRecovery, survey: Survey, plan: RecoveryPlan, file: Path | str
 ) -> None:
-    from kvstore.backup.file_io import is_standard_output  # noqa: PLC0415 - not for --help
-    from kvstore.backup.writer import BackupWriter  # noqa: PLC0415
+    from kvstore.cli.backups.backup_jobs import new_backup  # noqa: PLC0415 - not for --help
+    from kvstore.cli.service import abort_on_sigterm  # noqa: PLC0415
     from kvstore.client.admin.survivor_backup import back_up_survivors  # noqa: PLC0415
 
-    if is_standard_output(file):
-        raise ConfigurationError("the plan goes to standard output: give --backup a file")
     now_ms = time.time_ns() // 1_000_000
-    with BackupWriter(file) as writer, status_updates() as progress:
-        footer = await back_up_survivors(recovery.calls, survey, plan, writer, now_ms, progress)
+    advice = "choose another name or, if an earlier run has written it, leave out --backup"
+    with abort_on_sigterm(), status_updates() as progress:
+        async with new_backup(file, advice) as writer:
+            footer = await back_up_survivors(recovery.calls, survey, plan, writer, now_ms, progress)
     records = pluralize(footer.records, "record", "records")
     print_message(
         f"backed up {records} to {file}: each partition at its own moment, with users and roles"

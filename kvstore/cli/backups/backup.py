@@ -44,7 +44,7 @@ def add_backup(parser: Parser) -> None:
       kvstore backup s3://backups/monday.backup
       kvstore backup --continuous s3://backups/shop --keep 30d
     """
-    parser.add_argument("file", metavar="FILE", type=_parse_location)
+    parser.add_argument("file", metavar="FILE", type=parse_location)
     parser.switch("--force", "Replace FILE if it exists.")
     parser.switch("--compress", "Compress with zlib: smaller, and slower.")
     parser.switch("--per-partition", "Read each partition at its own moment, and pause no writes.")
@@ -58,7 +58,7 @@ def add_backup(parser: Parser) -> None:
     parser.set_defaults(run=_backup)
 
 
-def _parse_location(text: str) -> Path | str:
+def parse_location(text: str) -> Path | str:
     """Returns an s3:// URL as it is, and any other text as a path."""
     if text.startswith("s3://"):
         return text
@@ -127,7 +127,7 @@ def add_restore(parser: Parser) -> None:
       kvstore restore s3://backups/shop --list
       kvstore restore s3://backups/shop --at '2026-12-26 14:02:59' --prefix redis/0/ --replace
     """
-    parser.add_argument("file", metavar="FILE", type=_parse_location)
+    parser.add_argument("file", metavar="FILE", type=parse_location)
     parser.switch("--list", "Only show which times of a continuous backup can be restored.")
     text = "The time to restore from a continuous backup; local time, unless it has an offset."
     parser.option("--at TIME", text, _parse_time)

@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 import time
 from argparse import Namespace
-from collections.abc import AsyncGenerator, Iterator
-from contextlib import aclosing, contextmanager
+from collections.abc import AsyncGenerator, AsyncIterator, Iterator
+from contextlib import aclosing, asynccontextmanager, contextmanager
 from importlib.metadata import version
 from pathlib import Path
 from typing import Final
@@ -82,26 +82,54 @@ def _write_file(options: Options, args: Namespace) -> _Written:
 
 
 def _write_object(options: Options, args: Namespace) -> _Written:
-    """Writes the backup to a temporary file, and uploads it when it is complete."""
-
     async def write(client: AsyncClient) -> _Written:
-        with abort_on_sigterm(), open_store(folder) as store, store.draft() as draft:
-            require_unused_name(store)
-            encoder = BackupEncoder(draft, store.draft_folder, compress=args.compress)
-            header, footer = await write_backup(client, encoder, per_partition=args.per_partition)
-            require_unused_name(store)
-            await asyncio.to_thread(store.publish, draft, name)
+        advice = None if args.force else "choose another name, or give --force"
+        with abort_on_sigterm():
+            async with _new_object(args.file, advice, compress=args.compress) as encoder:
+                header, footer = await write_backup(
+                    client, encoder, per_partition=args.per_partition
+                )
         return header, footer, encoder.bytes
 
-    def require_unused_name(store: Store) -> None:
-        if not args.force and store.has(name):
-            raise ConfigurationError(f"{args.file} exists: choose another name, or give --force")
-
-    folder, name = split_url(args.file)
-    if not name:
-        raise ConfigurationError(f"{args.file} names no object: write s3://BUCKET/NAME")
     with _reporting_failure(f"nothing was written to {args.file}"):
         return options.run(write)
+
+
+@asynccontextmanager
+async def new_backup(file: Location, advice: str) -> AsyncIterator[BackupEncoder]:
+    """Yields the encoder of a new file or object. If the name is taken, raises ConfigurationError
+    with `advice`."""
+    if not isinstance(file, Path):
+        async with _new_object(file, advice) as encoder:
+            yield encoder
+    elif file.is_file() and not is_stream(file):
+        raise ConfigurationError(f"{file} exists: {advice}")
+    else:
+        with errors_with_path(file), BackupWriter(file) as writer:
+            yield writer
+
+
+@asynccontextmanager
+async def _new_object(
+    url: str, advice: str | None, *, compress: bool = False
+) -> AsyncIterator[BackupEncoder]:
+    """Yields the encoder of a temporary file, and then uploads that file.
+
+    If the object exists, raises ConfigurationError with `advice`, or replaces it if that is None.
+    """
+
+    def require_unused_name(store: Store) -> None:
+        if advice is not None and store.has(name):
+            raise ConfigurationError(f"{url} exists: {advice}")
+
+    folder, name = split_url(url)
+    if not name:
+        raise ConfigurationError(f"{url} names no object: write s3://BUCKET/NAME")
+    with open_store(folder) as store, store.draft() as draft:
+        require_unused_name(store)
+        yield BackupEncoder(draft, store.draft_folder, compress=compress)
+        require_unused_name(store)
+        await asyncio.to_thread(store.publish, draft, name)
 
 
 @contextmanager

@@ -12,7 +12,7 @@ from importlib.metadata import version
 from typing import Final
 
 from kvstore.backup.file_format import BackupFooter, BackupHeader
-from kvstore.backup.writer import BackupWriter
+from kvstore.backup.writer import BackupEncoder
 from kvstore.client.admin.survivors import POLL_S, RecoveryCalls, Survey, SurvivingCopy
 from kvstore.cluster.ids import Index, Term
 from kvstore.cluster.recovery import RecoveryPlan
@@ -33,7 +33,7 @@ async def back_up_survivors(
     calls: RecoveryCalls,
     survey: Survey,
     plan: RecoveryPlan,
-    writer: BackupWriter,
+    writer: BackupEncoder,
     now_ms: int,
     on_progress: Callable[[str], None],
 ) -> BackupFooter:
@@ -58,7 +58,7 @@ async def back_up_survivors(
 
 
 async def _write_partitions(
-    calls: RecoveryCalls, survey: Survey, writer: BackupWriter, on_progress: Callable[[str], None]
+    calls: RecoveryCalls, survey: Survey, writer: BackupEncoder, on_progress: Callable[[str], None]
 ) -> None:
     """Writes one section for each partition. A partition without a copy gets an empty section."""
     partitions = len(survey.map.partitions)
@@ -81,7 +81,7 @@ async def _write_partitions(
 
 
 async def _write_copy(
-    calls: RecoveryCalls, copy: SurvivingCopy, partitions: int, writer: BackupWriter
+    calls: RecoveryCalls, copy: SurvivingCopy, partitions: int, writer: BackupEncoder
 ) -> str | None:
     """Writes the section of one partition. Returns why it is incomplete, or None."""
     request = pb.ReadCopyRequest(partition_id=copy.partition)
