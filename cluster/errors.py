@@ -18,6 +18,8 @@ FROZEN_ADVICE = (
 """What to tell an operator whose nodes are frozen."""
 RECOVERED_TWICE = "the cluster was recovered twice, and has split"
 """The start of the message that reports two running clusters with the same id."""
+LOST_NODES_SERVE = "nodes that were declared lost run as a second cluster"
+"""The start of the warning of a recovered cluster whose lost nodes have gone on without it."""
 UNKNOWN_TO_RECOVERY = "was recovered by nodes that did not know this one"
 """The end of the message that refuses a node whose data may be newer than the cluster's."""
 

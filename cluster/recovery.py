@@ -15,7 +15,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
-from kvstore.cluster.errors import RECOVERED_TWICE
+from kvstore.cluster.errors import LOST_NODES_SERVE, RECOVERED_TWICE
 from kvstore.cluster.ids import (
     META_GROUP,
     GroupId,
@@ -203,6 +203,25 @@ def describe_split(one: ClusterMap, other: ClusterMap) -> str | None:
     return (
         f"{RECOVERED_TWICE} into [{parts[0]}] and [{parts[1]}], which have different data: back"
         " up each part through its own endpoints, then stop one for good, and restart its clients"
+    )
+
+
+def describe_rival(own: ClusterMap, found: ClusterMap) -> str | None:
+    """Returns a warning if `found` comes from nodes that the recovered cluster `own` has declared
+    lost, and that have removed one of its nodes in turn.
+
+    Lost nodes normally exit when they call a survivor, but they never call one that they removed.
+    """
+    if (
+        own.cluster_id != found.cluster_id
+        or found.recovery_index >= own.recovery_index
+        or not any(found.has_replaced(node.replica) for node in own.nodes)
+    ):
+        return None
+    nodes = ", ".join([f"{each.node_id} at {each.address}" for each in found.nodes])
+    return (
+        f"{LOST_NODES_SERVE}, [{nodes}], which has different data: back up each part through its"
+        " own endpoints, then stop one for good, and restart its clients"
     )
 
 

@@ -48,6 +48,18 @@ def from_json(value: object, name: str) -> bytes:
     raise ValueError(f'{name} is neither a string nor {{"base64": "…"}}')
 
 
+def to_shell_word(data: bytes) -> str:
+    """Returns `data` as a word for a shell. Bytes that cannot be displayed need the form $'…'."""
+    import shlex  # noqa: PLC0415 - most commands start faster without
+
+    text = to_cell(data)
+    if text.encode() == data:
+        return shlex.quote(text)
+    # Unlike a hexadecimal escape, an octal one has a fixed length in every shell.
+    parts = [chr(c) if 32 <= c < 127 and c not in b"'\\!" else f"\\{c:03o}" for c in data]
+    return f"$'{''.join(parts)}'"
+
+
 def to_cell(data: bytes) -> str:
     """Returns `data` for display, escaping invalid UTF-8, control codes and layout controls."""
     return data.decode(errors="backslashreplace").translate(_CONTROLS)

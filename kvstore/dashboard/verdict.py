@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-import shlex
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from enum import StrEnum, unique
 from statistics import mode
 from typing import TYPE_CHECKING, Final
 
-from kvstore.cluster.errors import FROZEN_ADVICE
+from kvstore.cluster.errors import FROZEN_ADVICE, RECOVERED_TWICE
 from kvstore.cluster.ids import NodeId
-from kvstore.codec.text import to_cell
+from kvstore.codec.text import to_cell, to_shell_word
 from kvstore.dashboard.security import security_of
 
 if TYPE_CHECKING:
@@ -78,7 +77,8 @@ def _summarize_recovery(status: ClusterStatus) -> HealthSummary | None:
     """Summarizes a state that `kvstore recover` has left and that needs an operator, if any."""
     if status.split:
         advice = f"{status.split[0].upper()}{status.split[1:]}."
-        return HealthSummary(Severity.TROUBLE, "The cluster was recovered twice", (advice,))
+        state = "was recovered twice" if RECOVERED_TWICE in status.split else "has split"
+        return HealthSummary(Severity.TROUBLE, f"The cluster {state}", (advice,))
     if frozen := status.frozen_nodes:
         sentence = f"{_format_names(frozen)} {'is' if len(frozen) == 1 else 'are'} frozen"
         advice = f"They wait for `kvstore recover` to finish: {FROZEN_ADVICE}."
@@ -131,7 +131,7 @@ def lagging_nodes(status: ClusterStatus) -> dict[NodeId, int]:
 
 def describe_read_only(entry: ReadOnlyPrefix) -> str:
     """Says which keys are read-only and why, and names the command that lifts the prefix."""
-    option = f" --prefix {shlex.quote(to_cell(entry.prefix))}" if entry.prefix else ""
+    option = f" --prefix {to_shell_word(entry.prefix)}" if entry.prefix else ""
     return (
         f"{_keys_of(entry)} are read-only: {entry.reason.removesuffix('.')}. To allow writes again:"
         f" kvstore promote --force{option}"

@@ -31,19 +31,19 @@ async def keep_calling(
     handshake: PeerHandshake,
     addresses: Iterable[str],
     dependencies: NodeDependencies,
+    on_removed: Callable[[str], None],
 ) -> None:
     """Sends `handshake` to `addresses` until cancelled, so that empty nodes learn of this one.
 
     The receivers' replica ids are ones that no node has, so running nodes refuse the calls, and do
-    not take the caller for a working peer.
+    not take the caller for a working peer. `on_removed` is called with the message of a node whose
+    cluster has removed this one.
     """
     peers = {
         ReplicaId(REPLICA_MAX - number): (address,)
         for number, address in enumerate(islice(addresses, _CALLED_MAX))
     }
-    links = dependencies.open_peer_links(
-        me, lambda _to: handshake, lambda _refusal: None, dependencies.random
-    )
+    links = dependencies.open_peer_links(me, lambda _to: handshake, on_removed, dependencies.random)
     try:
         links.set_peers(peers)
         while True:

@@ -5,6 +5,7 @@
 | a node without data | calls it, so that it joins this cluster instead of founding another |
 | a removed node with its old data | calls it, so that it learns of its removal, and exits |
 | a separately recovered part of this cluster | refuses clients for as long as that part responds |
+| lost nodes that have removed a survivor in turn | warns in its log and its status |
 
 A node watches if its cluster was recovered, if it runs with `--auto-join`, or while the meta group
 has no leader, since a recovery may then be near. It knows the addresses from its settings, and from
@@ -25,7 +26,7 @@ import structlog
 from kvstore.client.transport.channel import GET_MAP, call_once
 from kvstore.cluster.ids import META_GROUP, ReplicaId
 from kvstore.cluster.partition.map import ClusterMap, InvalidMap
-from kvstore.cluster.recovery import describe_split
+from kvstore.cluster.recovery import describe_rival, describe_split
 from kvstore.errors import Unavailable
 from kvstore.generated.kvstore.v1 import admin_pb2
 from kvstore.net.http2.handler import Handler
@@ -71,6 +72,7 @@ class FormerPeers:
         self._links: PeerLinks | None = None
         self._called: dict[ReplicaId, tuple[str]] = {}
         self._split: str | None = None
+        self._rival: str | None = None
         self._is_checked = host.meta.map is None or not host.meta.map.recovery_index
         """Whether the node may serve: a recovered node first looks for another part."""
 
@@ -83,14 +85,15 @@ class FormerPeers:
         self._ticks += 1
         if is_due and cluster_map is not None and (self._task is None or self._task.done()):
             addresses = self._addresses_to_watch(cluster_map)
-            if addresses or self._called or self._split:
+            if addresses or self._called or self.warnings():
                 self._task = asyncio.create_task(self._check(cluster_map, addresses))
             else:
                 self._is_checked = True
 
     def warnings(self) -> list[str]:
         """Returns the warning for the node's status, if the cluster has split."""
-        return [self._split] if self._split else []
+        warning = self._split or self._rival
+        return [warning] if warning else []
 
     def guard(self, methods: Methods) -> Methods:
         """Returns `methods`, with the calls on keys refused while the cluster is split.
@@ -140,13 +143,16 @@ class FormerPeers:
 
     async def _check(self, own: ClusterMap, addresses: dict[ReplicaId, str]) -> None:
         found = await asyncio.gather(*map(self._fetch_map, addresses.values()))
-        splits = [describe_split(own, each) for each in found if isinstance(each, ClusterMap)]
-        split = next(filter(None, splits), None)
+        maps = [each for each in found if isinstance(each, ClusterMap)]
+        split = next(filter(None, (describe_split(own, each) for each in maps)), None)
+        rival = next(filter(None, (describe_rival(own, each) for each in maps)), None)
+        if rival and not (split or self._rival):
+            _log.critical("the cluster has split", reason=rival)
         if split and not self._split:
             _log.critical("the node refuses clients", reason=split)
         elif self._split and not split:
             _log.warning("the other part of the cluster no longer responds: the node serves again")
-        self._split, self._is_checked = split, True
+        self._split, self._rival, self._is_checked = split, rival, True
         self._call(
             {
                 replica: (address,)

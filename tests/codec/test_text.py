@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import json
+import subprocess
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvstore.codec.text import from_json, to_cell, to_json
+from kvstore.codec.text import from_json, to_cell, to_json, to_shell_word
 
 
 @given(st.binary())
@@ -44,3 +45,9 @@ def test_an_invalid_json_value_is_refused_with_the_name_of_its_field(
 @given(st.binary())
 def test_a_table_cell_contains_no_control_characters(data: bytes) -> None:
     assert not any(c < " " or "\x7f" <= c < "\xa0" for c in to_cell(data))
+
+
+@pytest.mark.parametrize("data", [b"", b"app/", "New Zürich's".encode(), b"\xffa1'\\!$x", b"a\n1"])
+def test_a_shell_reads_a_word_as_the_original_bytes(data):
+    script = f"printf %s {to_shell_word(data)}".encode()
+    assert subprocess.check_output(["bash", "-c", script]) == data

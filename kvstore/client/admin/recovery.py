@@ -33,7 +33,7 @@ from kvstore.cluster.partition.map import ClusterMap
 from kvstore.cluster.recovery import RecoveryPlan, plan_recovery
 from kvstore.cluster.revisions import revision_floor
 from kvstore.codec.meta import decode_map, encode_map
-from kvstore.errors import OutcomeUnknown, Unavailable
+from kvstore.errors import InvalidArgument, OutcomeUnknown, Unavailable
 from kvstore.generated.kvstore.v1 import recovery_pb2 as pb
 from kvstore.net.methods import Method
 from kvstore.net.wire.recovery import survivor_from_wire
@@ -115,8 +115,12 @@ class ClusterRecovery:
         survivors = [survivor_from_wire(report) for report in survey.reports.values()]
         now_us = max(self._now_us(), *(report.attempt for report in survey.reports.values()))
         return plan_recovery(
-            survivors, now_us, self._recovery_id, is_rolled_back=self._is_rolled_back
+            survivors, now_us, self._recovery_id, is_rolled_back=self._was_rolled_back(survey)
         )
+
+    def _was_rolled_back(self, survey: Survey) -> bool:
+        """Returns whether this run, or an interrupted one, was told of a rollback."""
+        return self._is_rolled_back or any(each.rolled_back for each in survey.reports.values())
 
     def is_needed(self, survey: Survey) -> bool:
         """Returns whether a Raft group needs recovery, or nodes are still frozen."""
@@ -135,7 +139,10 @@ class ClusterRecovery:
                 address,
                 FREEZE,
                 pb.FreezeRequest(
-                    cluster_id=own.cluster_id, replica_id=own.replica_id, attempt=attempt
+                    cluster_id=own.cluster_id,
+                    replica_id=own.replica_id,
+                    attempt=attempt,
+                    rolled_back=self._was_rolled_back(survey),
                 ),
             ),
             lambda report: report.attempt == attempt,
@@ -215,6 +222,8 @@ class ClusterRecovery:
             status = await fetch_status(
                 self.calls.connections, replace(new, nodes=nodes), STEP_S_MAX
             )
+            if status.split:  # no other run would help
+                raise InvalidArgument(f"the recovery is done, but {status.split}")
             return [] if status.is_healthy else ["the groups"]
 
         await wait.until(waiting)

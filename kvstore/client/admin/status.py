@@ -11,7 +11,7 @@ from kvstore.client.admin.hot_keys import HotSpot, find_hot_spots
 from kvstore.client.transport.channel import STATUS
 from kvstore.client.transport.connection import ConnectionPool
 from kvstore.client.transport.retry import classify_error
-from kvstore.cluster.errors import FROZEN, RECOVERED_TWICE, REJOINING
+from kvstore.cluster.errors import FROZEN, LOST_NODES_SERVE, RECOVERED_TWICE, REJOINING
 from kvstore.cluster.ids import (
     META_GROUP,
     GroupId,
@@ -225,9 +225,12 @@ class ClusterStatus:
 
     @property
     def split(self) -> str | None:
-        """A node's report that a separately recovered part of the cluster is running, if any."""
+        """A node's report that another part of the cluster runs with different data, if any."""
         warnings = (each for node in self.nodes for each in node.warnings or ())
-        return next((each for each in warnings if each.startswith(RECOVERED_TWICE)), None)
+        return next(
+            (each for each in warnings if each.startswith((RECOVERED_TWICE, LOST_NODES_SERVE))),
+            None,
+        )
 
     @property
     def older_nodes(self) -> tuple[NodeId, ...]:

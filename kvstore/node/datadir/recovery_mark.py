@@ -34,6 +34,8 @@ class RecoveryMark:
     attempt: int
     plan: bytes = b""
     """The serialized `ThawRequest`; empty until it has arrived."""
+    is_rolled_back: bool = False
+    """Whether the recovery was started with `--rolled-back`."""
 
 
 def is_frozen(files: FileSystem, path: str) -> bool:
@@ -51,7 +53,8 @@ def read_recovery_mark(files: FileSystem, path: str) -> RecoveryMark:
     file_path = posixpath.join(path, RECOVERY_NAME)
     try:
         fields = decode_with_checksum(read_file(files, file_path, _BYTES_MAX))
-        return RecoveryMark(fields["attempt"], base64.b64decode(fields["plan"]))
+        plan = base64.b64decode(fields["plan"])
+        return RecoveryMark(fields["attempt"], plan, fields.get("rolled_back", False))
     except (KeyError, DamagedFile) as problem:
         raise CorruptionError(f"{file_path} is damaged: {problem}") from problem
 
@@ -59,9 +62,10 @@ def read_recovery_mark(files: FileSystem, path: str) -> RecoveryMark:
 def write_recovery_mark(files: FileSystem, path: str, mark: RecoveryMark) -> None:
     """Durably replaces the RECOVERY file. Raises OSError."""
     plan = base64.b64encode(mark.plan).decode()
-    write_file(
-        files, path, RECOVERY_NAME, encode_with_checksum({"attempt": mark.attempt, "plan": plan})
-    )
+    fields: dict[str, object] = {"attempt": mark.attempt, "plan": plan}
+    if mark.is_rolled_back:
+        fields["rolled_back"] = True
+    write_file(files, path, RECOVERY_NAME, encode_with_checksum(fields))
 
 
 def remove_recovery_mark(files: FileSystem, path: str) -> None:

@@ -24,7 +24,6 @@ from kvstore.generated.kvstore.v1 import admin_pb2, recovery_pb2
 from kvstore.net.wire.map import map_to_wire
 from kvstore.net.wire.peer import PeerHandshake
 from kvstore.node.callers import CallerLog, keep_calling
-from kvstore.node.datadir.data_directory import DataDirectory
 from kvstore.node.datadir.recovery_mark import (
     RecoveryMark,
     is_frozen,
@@ -32,7 +31,7 @@ from kvstore.node.datadir.recovery_mark import (
     remove_recovery_mark,
 )
 from kvstore.node.dependencies import NodeDependencies, Server
-from kvstore.node.local_member import LocalMember, find_local_member
+from kvstore.node.local_member import LocalMember, find_local_member, incarnation_ended_error
 from kvstore.node.policies import raft_config
 from kvstore.node.recovery.copies import CopyReader
 from kvstore.node.recovery.logged_meta import LoggedMetaState, entries_after
@@ -144,21 +143,41 @@ class _FrozenNode:
         _log.warning(_FROZEN_MESSAGE)
         with closing(CopyReader(replicas, dependencies.random)) as copies:
             await self.server.start(callers.recording(self._methods(recovery, copies)))
-            await self._call_peers_until(planned, storage.directory, local_member)
+            await self._call_peers_until(planned, recovery, local_member)
             await self.server.stop(_CALLS_GRACE_S)
 
     async def _call_peers_until(
-        self, planned: asyncio.Event, directory: DataDirectory, local_member: LocalMember
+        self, planned: asyncio.Event, recovery: RecoveryService, local_member: LocalMember
     ) -> None:
-        """Waits for the plan, and meanwhile keeps emptied nodes from founding another cluster."""
+        """Waits for the plan, and meanwhile keeps emptied nodes from founding another cluster.
+
+        Raises IncarnationEnded if the cluster has gone on without this node, so no plan will come.
+        """
+        directory, cluster_map = recovery.directory, recovery.meta.map
         me, own = local_member.me, self.settings.advertised_address
-        handshake = PeerHandshake(directory.cluster_id or "", directory.incarnation, 0, own)
+        handshake = PeerHandshake(
+            directory.cluster_id or "",
+            directory.incarnation,
+            0,
+            own,
+            recovery_index=cluster_map.recovery_index if cluster_map else 0,
+        )
         others = [at for replica, at in local_member.addresses.items() if replica != me]
-        calls = asyncio.create_task(keep_calling(me, handshake, others, self.dependencies))
+        refusals: list[str] = []
+
+        def on_removed(reason: str) -> None:
+            refusals.append(reason)
+            planned.set()
+
+        calls = asyncio.create_task(
+            keep_calling(me, handshake, others, self.dependencies, on_removed)
+        )
         try:
             await planned.wait()
         finally:
             calls.cancel()
+        if not (recovery.mark and recovery.mark.plan):
+            raise incarnation_ended_error(refusals[0], directory, self.settings.data_dir)
 
     async def carry_out_plan(self, storage: NodeStorage, mark: RecoveryMark) -> None:
         """Rewrites the state of each group according to the recovery plan in `mark`.

@@ -99,6 +99,7 @@ class RecoveryService:
             incarnation=directory.incarnation,
             address=self.address,
             attempt=self.mark.attempt if self.mark else 0,
+            rolled_back=self.mark is not None and self.mark.is_rolled_back,
             map=encode_map(replace(cluster_map, recoveries=())) if cluster_map else b"",
             recoveries=lineage_to_wire(cluster_map.recoveries if cluster_map else ()),
             level=self.dependencies.level,
@@ -136,7 +137,7 @@ class RecoveryService:
             raise Unavailable("this node is still carrying out an earlier plan")
         # Earlier releases would overlook the mark, so they must refuse the directory.
         directory.record_cluster(VERSIONED_RULES, directory.peers)
-        self._write_mark(RecoveryMark(request.attempt))
+        self._write_mark(RecoveryMark(request.attempt, is_rolled_back=request.rolled_back))
         return pb.FreezeResponse()
 
     async def thaw(self, request: pb.ThawRequest, _context: Context) -> pb.ThawResponse:

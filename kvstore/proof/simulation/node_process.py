@@ -103,6 +103,11 @@ class NodeProcess:
         A refusal is legitimate if the data is corrupt or may be the last copy, if the disk fails,
         or if the node was removed. Any other refusal raises Violation.
         """
+        if isinstance(problem, IncarnationEnded):  # a frozen node has learned of its removal
+            self._on_node_failed(problem)
+            if self._machine.loop is not None:
+                self._machine.exit(self._machine.loop)
+            return False
         machine = self._machine
         machine.record("refuse", type(problem).__name__)
         machine.log("refuse", str(problem))

@@ -15,6 +15,7 @@ from kvstore.client.admin.recovery import ClusterRecovery
 from kvstore.client.admin.survivor_backup import READ_COPY, back_up_survivors
 from kvstore.client.admin.survivors import SURVEY, Survey
 from kvstore.client.snapshot.coordinator import take_snapshot
+from kvstore.cluster.errors import LOST_NODES_SERVE
 from kvstore.cluster.levels import LEVEL, VERSIONED_RULES
 from kvstore.cluster.recovery import plan_recovery
 from kvstore.codec.backup import decode_rows
@@ -206,7 +207,19 @@ def check_survivor_ignores_its_removal(stage: ClusterDriver) -> None:
     stage.pass_time(15.0)
 
     assert (n1.replica_id, set_aside(n1)) == (1, [])
-    assert values(stage, stage.open_client(via=["n1"])) == [b"old", b"old"]
+    kv = stage.open_client(via=["n1"])
+    assert values(stage, kv) == [b"old", b"old"]
+    status = stage.run_in_app(kv.status)
+    assert (status.is_healthy, summarize_health(status).sentence) == (
+        False,
+        "The cluster has split",
+    )
+    assert str(status.split).startswith(f"{LOST_NODES_SERVE}, [n2 at ")
+    with pytest.raises(InvalidArgument, match="the recovery is done, but nodes that were declared"):
+        stage.recover((), is_rolled_back=True, via=["n1"])
+
+    stage.lose([*LOST, "n4"])
+    stage.wait_until("the warning ends", lambda: stage.run_in_app(kv.status).is_healthy)
 
 
 @staged
@@ -313,6 +326,36 @@ def test_an_interrupted_recovery_ends_without_loss_if_the_lost_nodes_return(
 
     assert (len(stage.plans[0].map.nodes), stage.plans[0].at_risk) == (3, ())
     assert values(stage, kv) == [b"new", b"old"]
+
+
+@staged
+def test_the_run_that_ends_an_interrupted_rollback_knows_of_the_rollback(
+    stage: ClusterDriver,
+) -> None:
+    start_with_data(stage)
+    first = ClusterRecovery(stage.open_client()._core, (), lambda: 1, is_rolled_back=True)
+    second = ClusterRecovery(stage.open_client()._core, (), lambda: 2)
+    for run in (first, second):
+        stage.run_in_app(partial(run.freeze, stage.run_in_app(run.survey), print))
+    stage.recover(())
+
+    assert (stage.plans[0].is_meta_at_risk, stage.plans[0].at_risk) == (True, (0, 1))
+
+
+@staged
+def test_a_frozen_node_exits_if_the_next_run_has_declared_it_lost(stage: ClusterDriver) -> None:
+    start_with_data(stage)
+    stage.lose(["n3"])
+    freeze(stage, "n2", 7)
+    stage.lose(["n2"])
+    stage.recover(LOST)
+    (n2,) = stage.nodes(["n2"])
+    n2.start()
+    stage.wait_until("n2 exits", lambda: n2.refusals > 0)
+
+    stage.use_auto_join([n2])
+    n2.start()
+    stage.wait_until("n2 joins", lambda: n2.replica_id > 100)
 
 
 # Two recoveries

@@ -12,7 +12,7 @@ class SurveyRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class SurveyResponse(_message.Message):
-    __slots__ = ("node_id", "cluster_id", "replica_id", "incarnation", "address", "attempt", "map", "access", "caller_token_id", "copies", "recoveries", "level", "peers", "uptime_s")
+    __slots__ = ("node_id", "cluster_id", "replica_id", "incarnation", "address", "attempt", "map", "access", "caller_token_id", "copies", "recoveries", "level", "peers", "uptime_s", "rolled_back")
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     REPLICA_ID_FIELD_NUMBER: _ClassVar[int]
@@ -27,6 +27,7 @@ class SurveyResponse(_message.Message):
     LEVEL_FIELD_NUMBER: _ClassVar[int]
     PEERS_FIELD_NUMBER: _ClassVar[int]
     UPTIME_S_FIELD_NUMBER: _ClassVar[int]
+    ROLLED_BACK_FIELD_NUMBER: _ClassVar[int]
     node_id: str
     cluster_id: str
     replica_id: int
@@ -41,7 +42,8 @@ class SurveyResponse(_message.Message):
     level: int
     peers: _containers.RepeatedCompositeFieldContainer[_map_pb2.Node]
     uptime_s: float
-    def __init__(self, node_id: _Optional[str] = ..., cluster_id: _Optional[str] = ..., replica_id: _Optional[int] = ..., incarnation: _Optional[int] = ..., address: _Optional[str] = ..., attempt: _Optional[int] = ..., map: _Optional[bytes] = ..., access: _Optional[bytes] = ..., caller_token_id: _Optional[str] = ..., copies: _Optional[_Iterable[_Union[ReplicaCopy, _Mapping]]] = ..., recoveries: _Optional[_Iterable[_Union[_map_pb2.RecoveryRecord, _Mapping]]] = ..., level: _Optional[int] = ..., peers: _Optional[_Iterable[_Union[_map_pb2.Node, _Mapping]]] = ..., uptime_s: _Optional[float] = ...) -> None: ...
+    rolled_back: bool
+    def __init__(self, node_id: _Optional[str] = ..., cluster_id: _Optional[str] = ..., replica_id: _Optional[int] = ..., incarnation: _Optional[int] = ..., address: _Optional[str] = ..., attempt: _Optional[int] = ..., map: _Optional[bytes] = ..., access: _Optional[bytes] = ..., caller_token_id: _Optional[str] = ..., copies: _Optional[_Iterable[_Union[ReplicaCopy, _Mapping]]] = ..., recoveries: _Optional[_Iterable[_Union[_map_pb2.RecoveryRecord, _Mapping]]] = ..., level: _Optional[int] = ..., peers: _Optional[_Iterable[_Union[_map_pb2.Node, _Mapping]]] = ..., uptime_s: _Optional[float] = ..., rolled_back: bool = ...) -> None: ...
 
 class ReadCopyRequest(_message.Message):
     __slots__ = ("partition_id", "copy_id", "start")
@@ -106,14 +108,16 @@ class TransactionPart(_message.Message):
     def __init__(self, name: _Optional[bytes] = ..., partition_id: _Optional[int] = ..., index: _Optional[int] = ..., key: _Optional[bytes] = ...) -> None: ...
 
 class FreezeRequest(_message.Message):
-    __slots__ = ("cluster_id", "replica_id", "attempt")
+    __slots__ = ("cluster_id", "replica_id", "attempt", "rolled_back")
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     REPLICA_ID_FIELD_NUMBER: _ClassVar[int]
     ATTEMPT_FIELD_NUMBER: _ClassVar[int]
+    ROLLED_BACK_FIELD_NUMBER: _ClassVar[int]
     cluster_id: str
     replica_id: int
     attempt: int
-    def __init__(self, cluster_id: _Optional[str] = ..., replica_id: _Optional[int] = ..., attempt: _Optional[int] = ...) -> None: ...
+    rolled_back: bool
+    def __init__(self, cluster_id: _Optional[str] = ..., replica_id: _Optional[int] = ..., attempt: _Optional[int] = ..., rolled_back: bool = ...) -> None: ...
 
 class FreezeResponse(_message.Message):
     __slots__ = ()
