@@ -149,6 +149,18 @@ def in_batches(updates: Iterable[Update]) -> Iterator[list[Update]]:
         yield batch
 
 
+def stored_batches(
+    state_key: bytes, chunks: int, read: Callable[[bytes], bytes]
+) -> Iterator[list[Update]]:
+    """Yields the batches of an increment in a copy of the standby, whose values `read` returns."""
+    data = bytearray()
+    for number in range(chunks):
+        data += read(b"%b/9%012d" % (state_key, number))
+        if len(data) >= _LENGTH.size + _LENGTH.unpack_from(data)[0]:
+            yield _decode(bytes(data))
+            data.clear()
+
+
 def _encode(batch: Sequence[Update]) -> bytes:
     keys, values, ttls_ms = zip(*batch, strict=True)
     ttls = struct.pack(f"<{len(batch)}Q", *ttls_ms)
