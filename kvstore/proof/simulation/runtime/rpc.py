@@ -82,8 +82,8 @@ class SimulatedCallContext:
         return dict(self._credentials.login.headers)
 
     def add_done_callback(self, callback: Callable[[SimulatedCallContext], None]) -> None:
-        """Calls `callback` once the response is sent, which is immediate in the simulation."""
-        callback(self)
+        """Calls `callback` once the response is sent, which takes no time in the simulation."""
+        self._loop.call_soon(callback, self)  # like gRPC, never during this call
 
     def time_remaining(self) -> float | None:
         """Returns the seconds until the deadline, or None if there is no deadline."""
