@@ -159,7 +159,7 @@ class Mirror:
             fresh = MirrorState(
                 owner=self._owner, source=source_id, upstream=upstream, is_switching=is_switching
             )
-            fresh = fresh.for_target(self._cluster)
+            fresh = fresh.changed(may_have_had_ttls=False).for_target(self._cluster)
             state = fresh if overwrite else await state_to_resume(target, record, fresh)
             return state.for_target(self._cluster)
 
@@ -319,6 +319,8 @@ class Mirror:
         async with aclosing(updates.batches(expired)) as batches:
             async for batch in batches:
                 held += batch
+                if any(each.ttl_ms for each in batch):
+                    state = state.changed(may_have_had_ttls=True)
                 may_commit = may_commit and _fits_into_transaction(held)
                 if not may_commit:
                     chunks, held = await self._send(held, chunks), []

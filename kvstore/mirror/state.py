@@ -44,6 +44,8 @@ class MirrorState(BaseModel):
     """The length of the stored increment. The increment is whole unless a full copy goes on."""
     expiries_since: dict[int, int] | None = None
     """The target's own revisions, after which a key may have expired only in the target."""
+    may_have_had_ttls: bool = True
+    """False only if the target has never got a key with a TTL, so that none can have expired."""
     refusal: str = ""
     """Why mirroring has stopped for good, if it has."""
     is_switching: bool = False

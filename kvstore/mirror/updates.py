@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncGenerator, Iterable, Mapping
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from typing import Final
 
-from kvstore import InvalidArgument, Record, Unavailable
+from kvstore import InvalidArgument, PermissionDenied, Record, Unavailable
 from kvstore.client.admin.increments import Entry, Mark
 from kvstore.client.admin.positions import SourceWentBack
 from kvstore.cluster.partition.map import ClusterMap
@@ -40,6 +40,8 @@ class MarkUpdates:
 
     async def batches(self, more_keys: Iterable[bytes]) -> AsyncGenerator[list[Update], None]:
         """Yields the updates for the mark's changes and `more_keys`, and continues a full copy."""
+        if self._target.state.upstream:
+            await self._require_source_at_mark()
         async with aclosing(labelled("source", self._mark.changes(more_keys))) as changes:
             async for entries in changes:
                 yield [
@@ -79,16 +81,25 @@ class MarkUpdates:
         original = entry.record
         if original is None:
             return True
-        if copy is None and original.expiry_ms:
-            return True  # the key may have expired only in the target
-        if (
-            copy
-            and copy.value == original.value
-            and bool(copy.expiry_ms) == bool(original.expiry_ms)
-        ):
+        state = self._target.state
+        if copy is None:
+            if not state.may_have_had_ttls:
+                _require_after_mark(state.mark, entry, original.create_revision)
+            elif not original.expiry_ms:  # any other key may have expired only in the target
+                _require_after_mark(state.mark, entry, original.mod_revision)
+            return True
+        if copy.value == original.value and bool(copy.expiry_ms) == bool(original.expiry_ms):
             return bool(original.expiry_ms)  # the clusters' TTLs cannot be compared
-        _require_changed_since(self._target.state.mark, entry, original)
+        _require_after_mark(state.mark, entry, original.mod_revision)
         return True
+
+    async def _require_source_at_mark(self) -> None:
+        """Checks the source's own mirrors whose prefix includes ours. Changes reveal the others."""
+        prefix = self._target.prefix
+        for length in range(len(prefix) + 1):
+            with label_errors("source"), suppress(PermissionDenied):
+                key, _partition, record = await self._mark.read(prefix[:length] + STATE_KEY_SUFFIX)
+                _require_no_half_increment(key, None if record is None else record.value)
 
     def _is_mirrored(self, entry: Entry) -> bool:
         if not is_state_key(entry.key):
@@ -120,10 +131,10 @@ def _require_no_half_increment(key: bytes, value: bytes | None) -> None:
         raise Unavailable("it is a standby, whose own mirror is in the middle of an increment")
 
 
-def _require_changed_since(mark: Mapping[int, int] | None, entry: Entry, record: Record) -> None:
-    """Raises SourceWentBack if a key that differs in the standby is older than the `mark`."""
-    if mark is not None and record.mod_revision <= mark[entry.partition]:
+def _require_after_mark(mark: Mapping[int, int] | None, entry: Entry, revision: int) -> None:
+    """Raises SourceWentBack if the standby lacks a write whose `revision` predates `mark`."""
+    if mark is not None and revision <= mark[entry.partition]:
         raise SourceWentBack(
-            f"key {entry.key[:100]!r} differs, although the source has no change of it: the source"
-            " was rolled back, or somebody has written to the target"
+            f"key {entry.key[:100]!r} differs by a write that the target should have got: the"
+            " source was rolled back, or somebody has written to the target"
         )

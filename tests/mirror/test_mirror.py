@@ -288,6 +288,44 @@ def test_a_key_with_a_ttl_reveals_a_rollback_after_a_gap(sites: Sites) -> None:
     assert sites.contents(sites.kv.b) == {b"session": b"new", b"order": b"lost"}
 
 
+@pytest.mark.parametrize("ttl", [None, 1000])
+def test_a_key_that_was_created_at_a_reused_revision_reveals_a_rollback_after_a_gap(
+    sites: Sites, ttl: int | None
+) -> None:
+    (node,) = sites.a.machines.values()
+    volume = node.files.copy(), node.engine.after_crash()
+    sites.run(sites.kv.a.put_many(orders := numbered(20)))
+    sites.mirror_once()
+    crash(sites.a)
+    node.files, node.engine = volume
+    start(sites.a)
+    sites.wait(3)
+    writer = sites.process()
+    for _ in range(10):
+        sites.result(writer.start(writer.a.put_many(numbered(8, prefix=b"hot"), ttl=ttl)))
+    with pytest.raises(InvalidArgument, match=r"b'hot.* differs.*rolled back"):
+        sites.mirror_once()
+    assert sites.contents(sites.kv.b) == orders
+
+
+def test_a_key_that_expired_only_in_the_standby_is_no_sign_of_a_rollback(sites: Sites) -> None:
+    sites.run(sites.kv.a.put_many({"renewed": "v", "kept": "v"}, ttl=5))
+    sites.mirror_once()
+    sites.run(sites.kv.a.touch("renewed", 1000))
+    sites.run(sites.kv.a.touch("kept", None))
+    lose_history(sites)
+    assert "comparing all keys" in sites.mirror_once().warnings[0]
+    assert not sites.differences()
+
+
+def test_an_increment_may_exceed_the_memory_that_a_node_has_for_responses() -> None:
+    with two_sites() as sites:
+        sites.mirror_once()
+        sites.run(sites.kv.a.put_many(large := numbered(20, bytes(1 << 20))))
+        assert not sites.mirror_once().warnings
+        assert sites.contents(sites.kv.b) == large
+
+
 def test_a_write_with_an_unknown_outcome_cannot_land_after_newer_ones(sites: Sites) -> None:
     sites.run(sites.kv.a.put("key", "old"))
     mirror = sites.mirror()

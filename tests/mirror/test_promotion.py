@@ -60,15 +60,17 @@ def test_promote_finishes_a_whole_increment_and_drops_an_incomplete_one(
 
 
 @pytest.mark.usefixtures("small_batches")
-@pytest.mark.parametrize("has_copy", [False, True])
-def test_the_standby_of_a_standby_gets_no_half_increment(sites: Sites, has_copy: bool) -> None:
+@pytest.mark.parametrize(("has_copy", "prefix"), [(False, b""), (True, b""), (True, b"00")])
+def test_the_standby_of_a_standby_gets_no_half_increment(
+    sites: Sites, has_copy: bool, prefix: bytes
+) -> None:
     c = sites.kv.client(a_site(sites.kernel, "c", 1, partitions=2))
     sites.run(sites.kv.a.put_many(OLD))
     sites.mirror_once()
     sites.wait(4)
 
     async def mirror_to_c() -> None:
-        with closing(Mirror(sites.kv.b, c, b"", sites.kv.warnings.append)) as mirror:
+        with closing(Mirror(sites.kv.b, c, prefix, sites.kv.warnings.append)) as mirror:
             await mirror.start()
             await mirror.catch_up()
 

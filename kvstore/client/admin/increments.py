@@ -102,10 +102,10 @@ class Mark:
             async for key, record in rows:
                 yield self._entry(key, partition_of(key), record)
 
-    async def _read_witnesses(self) -> list[Entry]:
-        partition_of = self._views.dispatcher.partition_of
-        reads = (self._read_some(partition_of(key), [key]) for key in self._witnesses)
-        return [entry for (entry,) in await all_or_first_error(reads)]
+    async def read(self, key: bytes) -> Entry:
+        """Returns the entry of any `key`, even outside the prefix."""
+        (entry,) = await self._read_some(self._views.dispatcher.partition_of(key), [key])
+        return entry
 
     async def _read_some(self, partition: int, keys: list[bytes]) -> list[Entry]:
         """Reads as many of `keys` as fit into one response, and removes them from the list."""
@@ -203,7 +203,7 @@ class Increments:
         try:
             mark = Mark(self._core, views, self._prefix, self.position, self._changed)
             await self._catch_up(mark.revisions)
-            found = await mark._read_witnesses()
+            found = await all_or_first_error(mark.read(e.key) for e in self.position.witnesses)
             for witness, entry in zip(self.position.witnesses, found, strict=True):
                 witness.require_intact(entry.record, may_have_changed=witness.key in self._changed)
             yield mark
