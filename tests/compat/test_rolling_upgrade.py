@@ -15,14 +15,26 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager
 from importlib.metadata import version
 from pathlib import Path
+from typing import Any
 
 import pytest
 from opentelemetry.sdk.trace import TracerProvider
 
-from kvstore import AsyncClient, ClientTraces, InvalidArgument, LocalCluster, ReadOnly
+from kvstore import (
+    AsyncClient,
+    AsyncTransaction,
+    ClientTraces,
+    InvalidArgument,
+    LocalCluster,
+    ReadOnly,
+)
 from kvstore.client.admin.read_only import lift_read_only, set_read_only
 from kvstore.client.admin.scrub import ScrubVerdict
+from kvstore.client.txn import two_phase
+from kvstore.client.txn.large_commit import LargeCommit
+from kvstore.client.txn.two_phase import TwoPhaseCommit
 from kvstore.cluster.levels import LEVEL
+from kvstore.codec.steps import PIECE_MS_MAX
 from tests.compat import upgrade_load
 from tests.compat.released import RELEASES
 from tests.process.test_traces import Collector
@@ -128,6 +140,36 @@ async def _read_only_prefix_stops_all_clients(kv: AsyncClient, endpoints: str) -
     await kv.put("frozen/key", "new", if_absent=True)
 
 
+async def _put_5000(txn: AsyncTransaction[bytes]) -> None:
+    for number in range(5000):
+        txn.put(f"{{large}}/{number}", "new")
+
+
+async def _the_release_meets_a_large_transaction(kv: AsyncClient, endpoints: str) -> None:
+    """Asserts that a program of the release sees no piece before the commit, and all after it."""
+
+    async def get_last() -> str:
+        command = (RELEASED, "-P", "-m", "kvstore", "get", "{large}/4999", "--endpoints", endpoints)
+        found = await asyncio.to_thread(subprocess.run, command, capture_output=True, text=True)
+        return found.stdout.strip()
+
+    async def read_and_decide(commit: LargeCommit, *arguments: Any) -> None:
+        seen.append(await get_last())
+        await TwoPhaseCommit._decide(commit, *arguments)
+
+    async def leave_to_nodes(commit: LargeCommit, *_: Any) -> None:
+        commit.intents_released.set_result(None)
+
+    seen: list[str] = []
+    await kv.put("{large}/4999", "old")
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(two_phase, "TIMEOUT_MS_MAX", PIECE_MS_MAX)
+        patch.setattr(LargeCommit, "_decide", read_and_decide)
+        patch.setattr(LargeCommit, "_resolve_intents", leave_to_nodes)
+        await kv.run(_put_5000)
+    assert (seen[-1], await get_last()) == ("old", "new")
+
+
 def _the_release_refuses(data: Path) -> None:
     """Asserts that the release refuses the data: once the level has risen, there is no
     downgrade."""
@@ -161,6 +203,8 @@ async def test_a_rolling_upgrade_under_load_loses_nothing(
                 assert status.level == RELEASE.level
                 with pytest.raises(InvalidArgument, match="finish the upgrade"):
                     await set_read_only(kv, b"frozen/", owner=b"", reason="too early")
+                with pytest.raises(InvalidArgument, match="finish the upgrade"):
+                    await kv.run(_put_5000)
                 assert status.older_nodes == (cluster.node_ids[place:] if place else ())
                 await asyncio.to_thread(getattr(cluster, how), node)
                 await all_advance()
@@ -174,6 +218,7 @@ async def test_a_rolling_upgrade_under_load_loses_nothing(
                 await kv.put("watched", "by all")
                 assert (await anext(aiter(changes))).value == b"by all"
             await _read_only_prefix_stops_all_clients(kv, cluster.endpoints)
+            await _the_release_meets_a_large_transaction(kv, cluster.endpoints)
             await all_advance()
             await load.finish()
             await load.verify()
