@@ -1,0 +1,39 @@
+"""A client can be installed wherever Python runs: native packages are required only where they
+have wheels."""
+
+import tomllib
+from pathlib import Path
+
+import pytest
+from packaging.requirements import Requirement
+
+PROJECT = tomllib.loads((Path(__file__).parents[1] / "pyproject.toml").read_text("utf-8"))
+
+
+@pytest.mark.parametrize(
+    ("python", "system", "machine", "expected"),
+    [
+        ("3.11", "linux", "x86_64", {"rocksdict", "uvloop", "moka-py"}),
+        ("3.14", "linux", "aarch64", {"rocksdict", "uvloop", "moka-py"}),
+        ("3.14", "darwin", "arm64", {"rocksdict", "uvloop", "moka-py"}),
+        ("3.15", "linux", "x86_64", {"uvloop", "moka-py"}),
+        ("3.15", "darwin", "arm64", {"uvloop", "moka-py"}),
+        ("3.14", "win32", "AMD64", {"moka-py"}),
+        ("3.14", "linux", "s390x", set()),
+    ],
+)
+def test_native_packages_are_required_only_where_they_have_wheels(
+    python: str, system: str, machine: str, expected: set[str]
+) -> None:
+    environment = {
+        "python_version": python,
+        "python_full_version": f"{python}.0",
+        "sys_platform": system,
+        "platform_machine": machine,
+    }
+    required = {
+        each.name
+        for each in map(Requirement, PROJECT["project"]["dependencies"])
+        if each.marker is None or each.marker.evaluate(environment)
+    }
+    assert required & {"rocksdict", "uvloop", "moka-py"} == expected
