@@ -4,10 +4,7 @@ from __future__ import annotations
 
 import os
 import signal
-import sys
 from argparse import Namespace
-from collections.abc import Callable
-from contextlib import suppress
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
@@ -18,13 +15,10 @@ from kvstore.cli.printing import print_message, shortened
 from kvstore.errors import ConfigurationError
 
 if TYPE_CHECKING:
-    from subprocess import Popen
-
     from kvstore import AsyncClient
     from kvstore.client.lock.campaign import Term
 
 _KILL_AFTER_S: Final = 5.0
-_PR_SET_PDEATHSIG: Final = 1
 
 
 def add_lock(parser: Parser) -> None:
@@ -96,53 +90,23 @@ async def _lock_and_run(args: Namespace, client: AsyncClient) -> int:
 async def _run_command(args: Namespace, term: Term) -> int:
     """Runs the command until it exits or the lock is lost, and returns the exit code."""
     import asyncio  # noqa: PLC0415 - not for --help
-    import subprocess  # noqa: PLC0415
+
+    from kvstore.cli.keys.lock_job import Job  # noqa: PLC0415
 
     lock = {
         "KVSTORE_LOCK_NAME": os.fsdecode(args.name),
         "KVSTORE_LOCK_TOKEN": str(term.fence.token),
     }
-    # A process group lets signals reach the command's children too, but cannot read the terminal.
-    has_group = os.name == "posix" and not os.isatty(0)
-    command = subprocess.Popen(  # noqa: ASYNC220, S603 - the user's own command
-        args.command,
-        env=os.environ | lock,
-        process_group=0 if has_group else None,
-        preexec_fn=_die_with_parent(),  # noqa: PLW1509
-    )
-    send = partial(_send_signal, command, has_group)
-    loop = asyncio.get_running_loop()
-    if os.name == "posix":
-        for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-            is_from_terminal = number == signal.SIGINT and not has_group  # the command has it too
-            if signal.getsignal(number) is not signal.SIG_IGN:  # as under nohup
-                loop.add_signal_handler(number, send, 0 if is_from_terminal else number)
-    exited = loop.run_in_executor(None, command.wait)
-    lost = asyncio.create_task(term.lost.wait())
-    await asyncio.wait((exited, lost), return_when=asyncio.FIRST_COMPLETED)
-    lost.cancel()
-    if not term.lost.is_set():
-        code = await exited
-        return code if code >= 0 else 128 - code
-    send(signal.SIGTERM)
-    print_message(f"lock {shortened(args.name)} was lost; stopping the command")
-    await asyncio.wait((exited,), timeout=_KILL_AFTER_S)
-    send(getattr(signal, "SIGKILL", signal.SIGTERM))
-    await exited
-    return ExitCode.UNKNOWN
-
-
-def _send_signal(command: Popen[bytes], has_group: bool, number: int) -> None:
-    with suppress(ProcessLookupError, PermissionError):  # it has exited
-        if has_group:
-            os.killpg(command.pid, number)
-        else:
-            command.send_signal(number)
-
-
-def _die_with_parent() -> Callable[[], object] | None:
-    """Returns a function for a child process, which has Linux kill it if `kvstore lock` dies."""
-    import ctypes  # noqa: PLC0415 - not for --help
-
-    is_linux = sys.platform == "linux"
-    return partial(ctypes.CDLL(None).prctl, _PR_SET_PDEATHSIG, signal.SIGKILL) if is_linux else None
+    with Job(args.command, os.environ | lock) as job:
+        job.pass_signals_on()
+        exited, lost = asyncio.create_task(job.wait()), asyncio.create_task(term.lost.wait())
+        await asyncio.wait((exited, lost), return_when=asyncio.FIRST_COMPLETED)
+        lost.cancel()
+        if not term.lost.is_set():
+            return await exited
+        job.send(signal.SIGTERM)
+        print_message(f"lock {shortened(args.name)} was lost; stopping the command")
+        await asyncio.wait((exited,), timeout=_KILL_AFTER_S)
+        job.send(getattr(signal, "SIGKILL", signal.SIGTERM))
+        exited.cancel()
+        return ExitCode.UNKNOWN

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import signal
 import subprocess
 import sys
@@ -17,6 +18,13 @@ pytestmark = pytest.mark.process
 
 Start = Callable[..., "subprocess.Popen[str]"]
 SLEEP = ("sh", "-c", "echo started; sleep 600; echo finished")
+SLOW_TO_STOP = """(trap 'echo stopping; read line; echo stopped; exit' TERM; echo started
+while :; do sleep 0.1; done) 2>/dev/null; true"""
+"""A script whose child goes on after SIGTERM, until it has read a line."""
+IN_TERMINAL = """import os, sys
+os.close(os.open(sys.argv[1], os.O_RDWR))
+os.execv(sys.executable, [sys.executable, *sys.argv[2:]])"""
+"""Runs Python with a controlling terminal that is not its standard input."""
 
 
 @pytest.fixture
@@ -26,17 +34,29 @@ def kv(background: BackgroundCluster) -> Iterator[Client]:
 
 
 @pytest.fixture
+def terminal() -> Iterator[tuple[int, str]]:
+    """The keyboard of a new terminal, and the terminal's name."""
+    keyboard, device = os.openpty()
+    yield keyboard, os.ttyname(device)
+    os.close(device)
+    os.close(keyboard)
+
+
+@pytest.fixture
 def start(background: BackgroundCluster) -> Iterator[Start]:
     """Starts `kvstore lock job` with the given words."""
 
-    def start(*words: str) -> subprocess.Popen[str]:
+    def start(*words: str, tty: str = "", pass_fds: tuple[int, ...] = ()) -> subprocess.Popen[str]:
+        python = (sys.executable, "-c", IN_TERMINAL, tty) if tty else (sys.executable,)
         options = "--timeout", "60", "--endpoints", ",".join(background.cluster.endpoints)
         process = subprocess.Popen(
-            [sys.executable, "-m", "kvstore", "lock", "job", *options, *words],
-            stdin=subprocess.DEVNULL,
+            [*python, "-m", "kvstore", "lock", "job", *options, *words],
+            stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.PIPE,
             text=True,
+            pass_fds=pass_fds,
+            start_new_session=True,
         )
         stack.enter_context(process)
         stack.callback(process.terminate)
@@ -93,9 +113,56 @@ def test_a_signal_ends_a_waiter_and_is_passed_on_by_the_holder(
     assert kv.lock("job").holder() is None
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="needs PR_SET_PDEATHSIG")
-def test_the_command_dies_with_kvstore(start: Start) -> None:
-    process = start("--", "sh", "-c", "echo started; exec sleep 600")
+@pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
+@pytest.mark.parametrize("in_terminal", [False, True])
+@pytest.mark.parametrize("is_lost", [False, True])
+def test_the_children_of_a_script_get_time_to_stop(
+    start: Start, kv: Client, terminal: tuple[int, str], in_terminal: bool, is_lost: bool
+) -> None:
+    process = start("--ttl", "6s", "--", "sh", "-c", SLOW_TO_STOP, tty=terminal[1] * in_terminal)
+    assert process.stdout.readline() == "started\n"
+    if is_lost:
+        kv.delete("job")
+    else:
+        process.terminate()
+    assert process.stdout.readline() == "stopping\n"
+    with pytest.raises(subprocess.TimeoutExpired):
+        process.wait(0.3)
+    assert kv.exists("job") != is_lost
+    assert process.communicate("\n", timeout=60)[0] == "stopped\n"
+    assert process.returncode == (4 if is_lost else 128 + signal.SIGTERM)
+
+
+def test_a_child_that_ignores_sigterm_is_killed_when_the_lock_is_lost(
+    start: Start, kv: Client
+) -> None:
+    process = start("--ttl", "6s", "--", "sh", "-c", "(trap '' TERM; echo started; sleep 600); :")
+    assert process.stdout.readline() == "started\n"
+    kv.delete("job")
+    assert (process.communicate(timeout=60)[0], process.returncode) == ("", 4)
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="opening a terminal must attach to it")
+def test_the_command_can_ask_for_a_password_while_its_input_is_a_pipe(
+    start: Start, terminal: tuple[int, str]
+) -> None:
+    keyboard, name = terminal
+    process = start("--", "sh", "-c", "read word </dev/tty; echo $word", tty=name)
+    os.write(keyboard, b"secret\n")
+    assert process.communicate(timeout=60) == ("secret\n", "")
+
+
+def test_the_command_inherits_open_files(start: Start) -> None:
+    reader, writer = os.pipe()
+    process = start("--", "cat", f"/dev/fd/{reader}", pass_fds=(reader,))
+    os.write(writer, b"input")
+    os.close(writer)
+    os.close(reader)
+    assert process.communicate(timeout=60) == ("input", "")
+
+
+def test_the_command_and_its_children_die_with_kvstore(start: Start) -> None:
+    process = start("--", "sh", "-c", "sleep 1; (echo started; sleep 600); true")
     assert process.stdout.readline() == "started\n"
     process.kill()
     assert process.communicate(timeout=60) == ("", "")
