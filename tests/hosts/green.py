@@ -4,8 +4,10 @@ WHEN says when the library patches the process: "first", "after import", "after 
 """
 
 import importlib
+import logging
 import os
 import sys
+from contextlib import suppress
 
 name, when = sys.argv[1:]
 library = importlib.import_module(name)
@@ -24,6 +26,7 @@ def result_of(greenlet):
 
 patch_if("first")
 from kvstore import Client  # noqa: E402
+from kvstore.net.native import unpatched  # noqa: E402
 
 patch_if("after import")
 import application  # noqa: E402
@@ -60,6 +63,43 @@ def wait_in_vain() -> None:
 
 
 result_of(library.spawn(wait_in_vain))
+
+
+def time_out_after_success(block) -> None:
+    """The timeout is noticed only when the hub runs again, after the client has done its part."""
+    library.spawn(unpatched("time", "sleep"), 0.3)
+    with suppress(TimeoutError), library.Timeout(0.01, TimeoutError()), block:
+        pass
+
+
+result_of(library.spawn(time_out_after_success, kv.lock("late", ttl=600)))
+result_of(library.spawn(time_out_after_success, kv.register("late/web", "here", ttl=600)))
+for key in ("late", "late/web"):
+    kv.wait_for(key, "gone")
+
+
+class SlowHandler(logging.Handler):
+    """Yields while it holds its lock, like a handler that sends records over the network."""
+
+    def emit(self, record: logging.LogRecord) -> None:
+        library.sleep(0.1)
+        logged.append(record.name)
+
+
+def log_busily() -> None:
+    while "kvstore.client" not in logged:
+        logging.getLogger("application").warning("busy")
+        library.sleep(0.01)
+
+
+if when != "never":
+    logged = []
+    logging.root.addHandler(SlowHandler())
+    with library.Timeout(30):
+        with kv.lock("lost"):
+            kv.delete("lost")
+            logger = library.spawn(log_busily)
+        result_of(logger)
 
 
 def open_files_after(clients: int) -> int:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 from collections.abc import AsyncGenerator, Callable
 from typing import Final
 
@@ -44,6 +45,7 @@ class Term:
         self.fence = lock.fence
         self.lost = _LostEvent(lock)
         self._lock = lock
+        self._pid = os.getpid()
         self._is_resigned: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._watcher = asyncio.create_task(self._end_when_lost())
 
@@ -64,7 +66,8 @@ class Term:
         self.lost.set()
         if not self._is_resigned.done():
             self._is_resigned.set_result(None)
-        if not self._lock._is_inherited:
+        # After a fork, the watcher belongs to the parent's event loop, which does not run here.
+        if self._pid == os.getpid():
             await asyncio.wait((self._watcher,))
 
 

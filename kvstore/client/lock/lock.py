@@ -22,7 +22,7 @@ from typing import TYPE_CHECKING, Final, Self
 from kvstore.client.lock.holder import checked_holder, holder_in, new_owner
 from kvstore.client.lock.lock_queue import LockQueue, LockQueueHead
 from kvstore.client.lock.lock_wait import ClockPair, LockWaiter
-from kvstore.client.lock.renewals import checked_renewed_ttl_s, log, run_shielded
+from kvstore.client.lock.renewals import Renewals, checked_renewed_ttl_s, log, run_shielded
 from kvstore.client.transport.fork import register_fork_handler, reset_if_forked
 from kvstore.codec.change import Fence
 from kvstore.errors import (
@@ -41,6 +41,7 @@ if TYPE_CHECKING:
 LOCK_TTL_S: Final = 10.0
 """The default TTL of a lock."""
 _CALL_S_MIN: Final = 0.001
+_CLOSED: Final = "the client is closed; the lock was not acquired"
 _KEY_IS_GONE: Final = "its key has expired, or was changed by others"
 
 
@@ -106,11 +107,11 @@ class Lock:
         self._lost_reason: str | None = None
         self._renewer: Task[None] | None = None
         self._is_inherited = False
-        """Whether the parent held the lock when this process was forked."""
+        """Whether this process was forked, directly or not, from the one that held the lock."""
         register_fork_handler(self, Lock._on_fork)
 
     def _on_fork(self) -> None:
-        self._is_inherited = self._token is not None
+        self._is_inherited |= self._token is not None
         self._random = SystemRandom()
         self._owner, self._token, self._renewer = b"", None, None
 
@@ -207,18 +208,36 @@ class Lock:
             self._now_s,
             self._holder,
         )
-        try:
-            token = await waiter.wait(blocking=blocking)
-        except BaseException:
-            self._owner = b""
-            if waiter.may_hold:
-                await run_shielded(waiter.leave)
-            raise
+        token = await self._wait_or_leave(waiter, blocking=blocking)
         self._token, self._renewed_s = token, waiter.renewed_s
         self._renewer = self._loop.create_task(self._keep_renewing())
         self._next_waiters = None
         if waiter.was_queued:
             self._next_waiters = self._loop.create_task(self._prefetch_waiters(waiter.next_waiters))
+
+    async def _wait_or_leave(self, waiter: LockWaiter, *, blocking: bool) -> int:
+        """Returns the token. If the wait fails or the client is closed, leaves the queue instead,
+        so that the lock is not handed to a waiter that is gone."""
+        renewals, has_ended = self._client._core.shared(Renewals), asyncio.Event()
+
+        async def end() -> None:
+            waiter.give_up(ClientClosed(_CLOSED))
+            await has_ended.wait()
+
+        renewals.endings[end] = None
+        try:
+            token = 0 if renewals.is_closed else await waiter.wait(blocking=blocking)
+            if renewals.is_closed:
+                raise ClientClosed(_CLOSED)
+        except BaseException:
+            self._owner = b""
+            if waiter.may_hold:
+                await run_shielded(waiter.leave)
+            raise
+        finally:
+            del renewals.endings[end]
+            has_ended.set()
+        return token
 
     async def _renew(self, timeout_s: float) -> bool:
         """Renews the TTL. Returns False if the key no longer belongs to this holder."""

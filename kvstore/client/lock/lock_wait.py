@@ -33,7 +33,6 @@ from kvstore.client.lock.lock_queue import MARKER_TTL_S_MIN, LockQueue, LockQueu
 from kvstore.codec.change import Fence
 from kvstore.codec.record import Record
 from kvstore.errors import (
-    ClusterReplaced,
     Fenced,
     KVStoreError,
     LockTimeout,
@@ -101,9 +100,10 @@ class LockWaiter:
         """The version of the queue's marker key at the last failed attempt, or 0 if absent."""
         self._waiters = 1
         """An estimate of the queue's length: the marker renewals between the last two attempts."""
-        self._watch = HandoverWatch(queue, self._give_up)
+        self._watch = HandoverWatch(queue, self.give_up)
         self._interruption = asyncio.timeout(None)
-        self._replaced: ClusterReplaced | None = None
+        self._is_waiting = False
+        self._reason_to_give_up: KVStoreError | None = None
         self._entry_key = b""
         self._slots: asyncio.Semaphore | None = None
         """Limits the client's entries for this lock. None until this waiter has a slot."""
@@ -135,13 +135,14 @@ class LockWaiter:
 
         Raises LockTimeout at the deadline or, unless `blocking`, as soon as it would have to queue.
         """
-        self._blocking = blocking
+        self._blocking, self._is_waiting = blocking, True
         try:
             async with self._interruption:
                 return await self._wait()
         except TimeoutError as interrupted:
-            raise self._replaced or interrupted from None
+            raise self._reason_to_give_up or interrupted from None
         finally:
+            self._is_waiting = False
             self._watch.close()
             if self._slots is not None:
                 self._slots.release()
@@ -153,10 +154,10 @@ class LockWaiter:
         if not await self._queue.hand_over(self._owner, None) and self._holder:
             await self._queue.hand_over(self._owner + self._holder, None)
 
-    def _give_up(self, problem: ClusterReplaced) -> None:
+    def give_up(self, problem: KVStoreError) -> None:
         """Aborts `wait`, even during a call that would otherwise run until the deadline."""
-        if self._replaced is None:
-            self._replaced = problem
+        if self._is_waiting and self._reason_to_give_up is None:
+            self._reason_to_give_up = problem
             self._interruption.reschedule(0)
 
     async def _wait(self) -> int:

@@ -24,8 +24,8 @@ class Registration:
     the logger "kvstore.client", and retried. Leaving the block, or closing the client, deletes the
     key.
 
-    If another program stores a different value under the key, that value is left alone, and the
-    registration returns once the key is gone.
+    If another program stores a different value under the key, that value is left alone, a warning
+    is logged, and the registration returns once the key is gone.
     """
 
     key: bytes
@@ -81,21 +81,26 @@ class Registration:
         """Renews the key after each third of its TTL, and more often after a failure."""
         third_s = min(self._ttl_s / 3, TIMEOUT_S_MAX)
         problem: KVStoreError | None = None
+        is_ours = True
         while not isinstance(problem, ClientClosed):
             await asyncio.sleep(third_s if problem is None else third_s / 10)
             try:
-                await self._renew(third_s)
+                was_ours, is_ours = is_ours, await self._renew(third_s)
+                if was_ours and not is_ours:
+                    log.warning("%r has another value; do two processes register it?", self.key)
                 problem = None
             except KVStoreError as failure:
                 if problem is None:
                     log.warning("cannot renew %r; retrying: %s", self.key, failure)
                 problem = failure
 
-    async def _renew(self, timeout_s: float) -> None:
-        """Resets the TTL, or writes the key if it is absent. Leaves any other value alone."""
+    async def _renew(self, timeout_s: float) -> bool:
+        """Resets the TTL, or writes the key if it is absent. Returns False for another value."""
         client, key, value, ttl_s = self._client, self.key, self._value, self._ttl_s
         with suppress(ConditionFailed):
             if await client.touch(key, ttl_s, if_value=value, timeout_s=timeout_s):
-                return
+                return True
         with suppress(ConditionFailed):
             await client.put(key, value, ttl=ttl_s, if_absent=True, timeout_s=timeout_s)
+            return True
+        return False

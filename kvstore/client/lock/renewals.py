@@ -20,7 +20,7 @@ _RELEASE_S_MAX: Final = 2.0
 
 
 class Renewals:
-    """The terms and registrations that one client renews, and gives up when it is closed."""
+    """The terms, registrations and lock queue entries that a client gives up when it closes."""
 
     def __init__(self) -> None:
         self.endings: dict[Callable[[], Awaitable[None]], None] = {}
@@ -28,7 +28,7 @@ class Renewals:
         self.is_closed = False
 
     async def close(self) -> None:
-        """Ends all terms and registrations."""
+        """Ends all terms, registrations and waits for locks."""
         self.is_closed = True
         await asyncio.gather(*(end() for end in list(self.endings)))
 

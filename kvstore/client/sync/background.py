@@ -24,7 +24,7 @@ from kvstore.client.transport.fork import (
     register_fork_handler,
     reset_if_forked,
 )
-from kvstore.errors import ClientClosed, Unavailable
+from kvstore.errors import ClientClosed, KVStoreError, Unavailable
 from kvstore.net.native import NativeThread, new_rlock, thread_id, unpatched
 
 T = TypeVar("T")
@@ -85,6 +85,19 @@ class BackgroundLoop:
             job.close()  # it may not have begun
             raise
         return result
+
+    def clean_up(self, job: Coroutine[Any, Any, None]) -> None:
+        """Runs `job` on the loop, to its end even if the caller is interrupted.
+
+        Does nothing if the client is closed, because closing has cleaned up.
+        """
+        reset_if_forked()
+        try:
+            (self.handover or self.start()).run(partial(asyncio.shield, job))
+        except ClientClosed:
+            job.close()
+        except CalledFromOwnThread:  # by the garbage collector
+            self.call_soon(partial(asyncio.shield, job))
 
     def after_callers(self, function: Callable[[], object]) -> None:
         """Defers `function` so that threads that just got results can first submit new calls.
@@ -226,6 +239,14 @@ def _new_loop() -> tuple[asyncio.AbstractEventLoop, selectors.BaseSelector]:
     except OSError:
         selector.close()
         raise
+
+
+def may_hide_success(problem: BaseException) -> bool:
+    """Returns whether a job may have succeeded although `BackgroundLoop.run` raised `problem`.
+
+    Besides signal handlers, gevent and eventlet raise exceptions of any type in a waiting caller.
+    """
+    return is_interrupt(problem) or not isinstance(problem, KVStoreError | RuntimeError)
 
 
 def collected(keys: Iterable[T]) -> Iterable[T]:

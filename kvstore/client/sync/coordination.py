@@ -8,11 +8,9 @@ from collections.abc import Generator
 from contextlib import suppress
 from typing import Self
 
-from kvstore.client.interrupts import is_interrupt
 from kvstore.client.lock.campaign import Campaign, Term
 from kvstore.client.lock.registration import Registration
-from kvstore.client.sync.background import BackgroundLoop
-from kvstore.client.sync.waiters import CalledFromOwnThread
+from kvstore.client.sync.background import BackgroundLoop, may_hide_success
 from kvstore.codec.change import Fence
 from kvstore.errors import ClientClosed
 from kvstore.operations.arguments import TIMEOUT_S_MAX
@@ -41,14 +39,13 @@ class SyncRegistration:
         try:
             self._background.run(self._source.__aenter__(), self._source._timeout_s)
         except BaseException as problem:
-            if is_interrupt(problem):
+            if may_hide_success(problem):
                 self.__exit__()  # the key may have been written just before
             raise
         return self
 
     def __exit__(self, *_error: object) -> None:
-        with suppress(ClientClosed):
-            self._background.run(self._source.__aexit__())
+        self._background.clean_up(self._source.__aexit__())
 
 
 class SyncTerm:
@@ -80,8 +77,7 @@ class _LostEvent(threading.Event):
         return self._term.lost.is_set()
 
     def set(self) -> None:
-        with suppress(ClientClosed):
-            self._background.run(self._term._end())
+        self._background.clean_up(self._term._end())
 
     def wait(self, timeout: float | None = None) -> bool:
         if self.is_set():
@@ -106,9 +102,4 @@ def terms_of(
         while True:
             yield SyncTerm(background.run(campaign.next_term(), TIMEOUT_S_MAX), background)
     finally:
-        try:
-            background.run(campaign.resign())
-        except CalledFromOwnThread:  # by the garbage collector
-            background.call_soon(lambda: asyncio.ensure_future(campaign.resign()))
-        except ClientClosed:
-            pass  # closing the client has ended the term
+        background.clean_up(campaign.resign())

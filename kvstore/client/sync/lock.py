@@ -7,9 +7,8 @@ from collections.abc import Coroutine
 from contextlib import suppress
 from typing import Any, Self, TypeVar
 
-from kvstore.client.interrupts import is_interrupt
 from kvstore.client.lock.lock import Lock
-from kvstore.client.sync.background import BackgroundLoop
+from kvstore.client.sync.background import BackgroundLoop, may_hide_success
 from kvstore.errors import KVStoreError
 
 T = TypeVar("T")
@@ -58,14 +57,14 @@ class ThreadedLock:
         self._release_if_interrupted(self._lock.release())
 
     def _release_if_interrupted(self, job: Coroutine[Any, Any, T]) -> T:
-        """Runs `job`, and releases the lock if Ctrl-C interrupts it.
+        """Runs `job`, and releases the lock if Ctrl-C or a time limit interrupts the wait.
 
         Otherwise the client would keep renewing the lock forever.
         """
         try:
             return self._background.run(job, self._lock._timeout_s)
         except BaseException as problem:
-            if is_interrupt(problem):
+            if may_hide_success(problem):
                 with suppress(KVStoreError):
                     self._background.run(self._release_after_cancel())
             raise

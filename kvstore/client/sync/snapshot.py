@@ -3,15 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from contextlib import suppress
 from typing import TYPE_CHECKING, Generic, Self, TypeVar
 
-from kvstore.client.interrupts import is_interrupt
-from kvstore.client.sync.background import BackgroundLoop, collected
+from kvstore.client.sync.background import BackgroundLoop, collected, may_hide_success
 from kvstore.client.sync.scan import SyncScan
 from kvstore.client.values import ByKey, Codec, V
 from kvstore.codec.record import Record
-from kvstore.errors import ClientClosed
 
 if TYPE_CHECKING:
     from kvstore.client.snapshot.snapshot import AsyncSnapshot
@@ -49,15 +46,14 @@ class SyncSnapshot(Generic[V]):
         try:
             self._background.run(self._source.__aenter__())
         except BaseException as problem:
-            if is_interrupt(problem):
+            if may_hide_success(problem):
                 self.__exit__()  # the snapshot may have been taken just before
             raise
         return self
 
     def __exit__(self, *_error: object) -> None:
         if self._background.process is self._process:
-            with suppress(ClientClosed):
-                self._background.run(self._snapshot.__aexit__())
+            self._background.clean_up(self._snapshot.__aexit__())
 
     @property
     def revisions(self) -> dict[int, int]:

@@ -11,13 +11,19 @@ import sys
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from importlib import import_module
+from logging import LogRecord
 from typing import Any, Final, Protocol
 from weakref import WeakKeyDictionary
 
-from kvstore.net.native import new_lock, patching_library, unpatched
+from kvstore.client.lock.renewals import log
+from kvstore.net.native import new_lock, patching_library, thread_id, unpatched
 
 _MODULES: Final = sys.modules
+_MAIN_THREAD: Final = thread_id()
+_main_hubs: Final[dict[int, Callable[[Callable[[], None]], None]]] = {}
+"""For a process id, the function by which other threads call into the main thread's hub."""
 
 
 class CalledFromOwnThread(RuntimeError):
@@ -69,6 +75,8 @@ class _GreenWaiter:
     def __init__(self, semaphore: Any, call_in_hub: Callable[[Callable[[], None]], None]) -> None:
         self._semaphore = semaphore
         self._call_in_hub = call_in_hub
+        if thread_id() == _MAIN_THREAD:
+            _main_hubs[os.getpid()] = call_in_hub
 
     def acquire(self, blocking: bool, timeout: float, /) -> bool:
         return bool(self._semaphore.acquire(blocking, timeout))
@@ -110,3 +118,18 @@ def _relay_to(hub: object) -> _EventletRelay:
     if relay is None or relay.pid != os.getpid():
         relay = _relays[hub] = _EventletRelay()
     return relay
+
+
+def _log_in_main_thread(record: LogRecord) -> bool:
+    """A logging filter that passes the records of other threads to a greenlet of the main thread.
+
+    Monkey patching gives log handlers locks that cannot wake a waiter in another thread.
+    """
+    library, call_in_hub = patching_library(), _main_hubs.get(os.getpid())
+    if not library or call_in_hub is None or thread_id() == _MAIN_THREAD:
+        return True
+    call_in_hub(partial(_MODULES[library].spawn, log.handle, record))
+    return False
+
+
+log.addFilter(_log_in_main_thread)

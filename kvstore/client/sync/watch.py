@@ -5,12 +5,11 @@ from __future__ import annotations
 import math
 import threading
 import time
-from contextlib import suppress
 from typing import TYPE_CHECKING, Final, Generic, Self
 
 from kvstore.client.sync.background import BackgroundLoop
 from kvstore.client.values import V
-from kvstore.errors import ClientClosed, KVStoreError
+from kvstore.errors import KVStoreError
 
 if TYPE_CHECKING:
     from kvstore.client.watch.change import Change
@@ -103,8 +102,7 @@ class SyncWatch(Generic[V]):
     def close(self) -> None:
         """Ends the watch and all loops over it. Safe to call twice, and from any thread."""
         if self._background.process is self._process:
-            with suppress(ClientClosed):
-                self._background.run(self._source.aclose())
+            self._background.clean_up(self._source.aclose())
 
     @property
     def cursor(self) -> str:

@@ -6,8 +6,9 @@ import asyncio
 import threading
 from collections.abc import AsyncIterator, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import aclosing, contextmanager
+from contextlib import ExitStack, aclosing, closing, contextmanager
 from random import Random
+from types import SimpleNamespace
 
 import pytest
 
@@ -76,13 +77,15 @@ async def test_a_registration_returns_after_an_outage_and_logs_it_once(
     assert caplog.text.count("cannot renew") == 1
 
 
-async def test_a_registration_leaves_another_value_alone(
-    kv: AsyncClient, cluster: FakeCluster
+async def test_a_registration_leaves_another_value_alone_and_warns_once(
+    kv: AsyncClient, caplog: pytest.LogCaptureFixture
 ) -> None:
     async with kv.register(KEY, "old", ttl=0.3):
         await kv.put(KEY, "new")
+        await until(lambda: "another value" in caplog.text)
         await asyncio.sleep(0.3)
     assert (await kv.get(KEY), await kv.ttl(KEY)) == (b"new", None)
+    assert caplog.text.count("another value") == 1
 
 
 async def test_a_registration_uses_the_prefix_and_the_codec(kv: AsyncClient) -> None:
@@ -115,6 +118,35 @@ async def test_closing_the_client_ends_its_registrations_and_terms(
         assert cluster.data == {}
         with pytest.raises(ClientClosed):
             await anext(terms)
+
+
+@pytest.mark.parametrize("is_cancelled", [False, True])
+async def test_closing_the_client_withdraws_its_candidates(
+    kv: AsyncClient, other: AsyncClient, cluster: FakeCluster, is_cancelled: bool
+) -> None:
+    async with kv.lock(NAME, ttl=60):
+        waiting = [asyncio.ensure_future(anext(other.campaign(NAME, me, ttl=60))) for me in "ab"]
+        await until(lambda: len(queue_entries(cluster)) == 2)
+        if is_cancelled:
+            waiting[0].cancel()
+        await other.aclose()
+        assert not queue_entries(cluster)
+        _, second = await asyncio.gather(*waiting, return_exceptions=True)
+        assert isinstance(second, ClientClosed)
+    assert await kv.lock(NAME).acquire(blocking=False)
+
+
+async def test_a_closing_client_does_not_elect_its_own_next_candidate(
+    other: AsyncClient, cluster: FakeCluster
+) -> None:
+    async with aclosing(other.campaign(NAME, "a", ttl=60)) as terms:
+        await anext(terms)
+        waiting = asyncio.ensure_future(anext(other.campaign(NAME, "b", ttl=60)))
+        await until(lambda: bool(queue_entries(cluster)))
+        await other.aclose()
+        with pytest.raises(ClientClosed):
+            await waiting
+    assert NAME.encode() not in cluster.data
 
 
 async def test_candidates_take_turns_and_the_former_leader_is_fenced(
@@ -249,6 +281,29 @@ def test_the_blocking_client_registers_and_campaigns(background: BackgroundClust
             assert term.lost.wait()
         assert tokens[0] < tokens[1]
         assert background.cluster.data == {}
+
+
+@pytest.mark.parametrize("what", ["registration", "term"])
+def test_an_interrupt_does_not_stop_the_cleanup(
+    background: BackgroundCluster, monkeypatch: pytest.MonkeyPatch, what: str
+) -> None:
+    def interrupt(*_arguments: object) -> None:
+        raise KeyboardInterrupt
+
+    waiter = SimpleNamespace(acquire=interrupt, release=lambda: None)
+    with Client(background.cluster.endpoints, timeout_s=60) as kv, ExitStack() as block:
+        if what == "term":
+            next(block.enter_context(closing(kv.campaign(KEY, "a", ttl=600))))
+        else:
+            block.enter_context(kv.register(KEY, "here", ttl=600))
+        may_go_on = threading.Event()
+        kv._background.call_soon(may_go_on.wait)  # the interrupt comes before the cleanup begins
+        with monkeypatch.context() as patch:
+            patch.setattr("kvstore.client.sync.handover.new_waiter", lambda: waiter)
+            with pytest.raises(KeyboardInterrupt):
+                block.close()
+        may_go_on.set()
+        kv.wait_for(KEY, "gone", timeout_s=20)
 
 
 def test_closing_the_blocking_client_wakes_its_leader(background: BackgroundCluster) -> None:

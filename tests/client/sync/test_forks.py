@@ -322,3 +322,25 @@ def test_an_async_client_survives_a_child_that_shuts_down_the_inherited_event_lo
         asyncio.run(main())
         """,
     )
+
+
+@pytest.mark.parametrize("before", ["pass", "term.lost.set()", "daemonize()"])
+def test_a_child_can_exit_from_inside_a_campaign(
+    background: BackgroundCluster, before: str
+) -> None:
+    run(
+        background,
+        f"""
+        import signal
+
+        def daemonize():
+            if child := os.fork():
+                sys.exit(os.waitpid(child, 0)[1] != 0)
+
+        for term in kv.campaign("leader", "parent", ttl=60):
+            {before}
+            in_child(lambda: signal.alarm(20))
+            assert term.lost.is_set() or kv.lock("leader").holder() == b"parent"
+            break
+        """,
+    )
