@@ -173,7 +173,7 @@ def replace(cluster: FakeCluster) -> None:
 def impatient(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(routing, "REPLACED_S", 0.0)
     monkeypatch.setattr("kvstore.client.watch.feed.WAIT_MS", 10)
-    monkeypatch.setattr("kvstore.client.lock.lock._RELEASE_S_MAX", 0.01)
+    monkeypatch.setattr("kvstore.client.lock.renewals._RELEASE_S_MAX", 0.01)
 
 
 @pytest.mark.usefixtures("impatient")
