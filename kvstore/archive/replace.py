@@ -7,11 +7,9 @@ continues the work of an interrupted one.
 
 from __future__ import annotations
 
-import re
 import secrets
-import shlex
 import sqlite3
-from collections.abc import AsyncGenerator, Callable, Iterable, Iterator
+from collections.abc import AsyncGenerator, Callable, Iterable, Iterator, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import dataclass, field
 from enum import StrEnum, unique
@@ -19,24 +17,30 @@ from typing import Final
 
 from kvstore import AsyncClient, Fence, InvalidArgument, PermissionDenied, ReadOnly, Receipt
 from kvstore.archive.scratch import scratch_database
+from kvstore.archive.standby import SavedStandby
 from kvstore.archive.table import BackupTable, KeyPair
 from kvstore.backup.reader import BackupReader
 from kvstore.client.admin.read_only import lift_read_only, read_only_prefixes, set_read_only
 from kvstore.cluster.levels import READ_ONLY_PREFIXES
 from kvstore.codec.record import record_value
-from kvstore.codec.text import to_cell
+from kvstore.codec.text import to_cell, to_shell_word
 from kvstore.mirror.sides import STATE_KEY_SUFFIX, gather_all, is_state_key
-from kvstore.redis.tree.layout import REGISTRY, is_sweeper_key
+from kvstore.redis.core.buffer import MESSAGE_TTL_S
+from kvstore.redis.core.layout import KeyLayout, ValueType, unpack_value
+from kvstore.redis.tree.layout import PAGES, REGISTRY, is_sweeper_key
 
 EXAMPLES_MAX: Final = 5
 _OWNER: Final = b".kvstore-restore/"
 _BATCH_KEYS: Final = 2048
 _BATCH_BYTES: Final = 2 << 20
-_CHANNEL: Final = re.compile(rb"(?:(?!/\d+/)[^{])*\{channels\}/")
-"""Matches the key of a Redis gateway's channel, but no key in one of the gateway's databases."""
+_CHANNELS: Final = KeyLayout(b"").channel(b"")
+_PAGE: Final = b"/" + PAGES + b"{"
 _SCHEMA: Final = "CREATE TABLE writes (step INTEGER, key BLOB, value BLOB, ttl_ms INTEGER)"
-_HIDE_SWEEPER_KEYS, _WRITE_DATA, _PUT_SWEEPER_KEYS = _STEPS = range(3)
-"""In this order, a gateway's sweeper never takes a half-restored collection for garbage."""
+_STEPS: Final = range(6)
+_HIDE_SWEEPER_KEYS, _PUT_PAGES, _WRITE_DATA, _PUT_LISTS, _DELETE_PAGES, _PUT_SWEEPER_KEYS = _STEPS
+"""In this order, no root of a Redis collection lacks a page, which would fail its readers, and a
+gateway's sweeper never takes a half-restored collection for garbage. Lists come late, because a job
+queue's worker tries to pop as soon as it sees one, and may exit if the prefix is read-only."""
 
 _Write = tuple[bytes, bytes | None, int]
 """A key, its value or None to delete it, and its TTL in milliseconds or 0."""
@@ -67,7 +71,7 @@ class Tally:
 
 
 class Replacement:
-    """The restore of one prefix. Call `load`, then `plan` if wanted, and then `run`."""
+    """The restore of one prefix. Call `load`, then `plan`, and then `run`."""
 
     def __init__(
         self,
@@ -80,6 +84,8 @@ class Replacement:
         """`table` must be empty. With `only_add`, a key to overwrite or delete is an error."""
         self.has_begun = False
         """Whether `run` has left the prefix read-only or partly restored, if it has failed."""
+        self.is_read_only = False
+        """Whether `run` may have made the prefix read-only."""
         self._table = table
         self._prefix = prefix
         self._warn = warn
@@ -87,27 +93,33 @@ class Replacement:
         self._owner = prefix + _OWNER + secrets.token_hex(8).encode()
         self._origin = ""
         """The id of the backup's cluster."""
+        self._standby = SavedStandby(prefix)
 
     def load(self, reader: BackupReader, advance: Callable[[int], None]) -> None:
         """Reads the whole backup. Raises InvalidArgument if the prefix splits a collection."""
-        self._origin, done, is_torn = reader.header.cluster_id, 0, False
+        self._origin, done = reader.header.cluster_id, 0
         for chunk in reader.chunks():
-            for key, record in chunk:
-                if is_sweeper_key(key):
-                    self._require_whole_collection(key, record_value(record))
-                is_torn = is_torn or (is_state_key(key) and not key.endswith(STATE_KEY_SUFFIX))
-            self._table.add(row for row in chunk if row[0].startswith(self._prefix))
+            self._add(chunk)
             advance(done := done + len(chunk))
-        if is_torn:
-            self._warn(
-                "the backup is of a standby in the middle of an increment, so it may hold half of a"
-                " transaction. A restore of all keys into an empty cluster finishes the increment"
-            )
+        for key, record in self._standby.increments(self._table):
+            if record is None:
+                self._table.remove(key)
+            else:
+                self._add([(key, record)])
 
     async def plan(self, client: AsyncClient, advance: Callable[[int], None]) -> Tally:
         """Returns what `run` would do now. Raises InvalidArgument or ReadOnly if it must not."""
         await self._require_no_other_owner(client)
-        tally = Tally()
+        cluster, tally = await client.cluster_map(), Tally()
+        if not self._only_add:
+            self._standby.require_complete(cluster.cluster_id)
+            if cluster.cluster_id != self._origin:
+                self._warn(f"the backup is of another cluster, {self._origin}")
+        if cluster.level < READ_ONLY_PREFIXES:
+            self._warn(
+                "the prefix stays writable until all nodes run 0.4.0, so programs that write to it"
+                " now may spoil the restore"
+            )
         async for pair, effect in self._compare(client, advance):
             tally.add(pair.key, effect)
         if problem := self._refusal(tally):
@@ -134,6 +146,14 @@ class Replacement:
         if problem is not None:
             raise problem
         return tally
+
+    def _add(self, rows: Sequence[tuple[bytes, bytes]]) -> None:
+        for key, record in rows:
+            if is_sweeper_key(key):
+                self._require_whole_collection(key, record_value(record))
+            elif key.endswith(STATE_KEY_SUFFIX):
+                self._standby.add_state(key, record_value(record))
+        self._table.add(r for r in rows if r[0].startswith(self._prefix) or is_state_key(r[0]))
 
     def _refusal(self, tally: Tally) -> InvalidArgument | None:
         keys = tally.examples[Effect.OVERWRITE] or tally.examples[Effect.DELETE]
@@ -181,10 +201,6 @@ class Replacement:
     async def _make_read_only(self, client: AsyncClient) -> Fence | None:
         """Returns the fence for the restore's writes, or None if the cluster is too old for one."""
         if (await client.cluster_map()).level < READ_ONLY_PREFIXES:
-            self._warn(
-                "the prefix stays writable until all nodes run 0.4.0, so programs that write to it"
-                " now may spoil the restore"
-            )
             return None
         reason = (
             "kvstore restore --replace is putting it back. If that command was interrupted, run it"
@@ -193,7 +209,7 @@ class Replacement:
         receipts: list[Receipt] = []
         await client.count(prefix=self._owner, receipts=receipts)
         try:
-            self.has_begun = True
+            self.has_begun = self.is_read_only = True
             await set_read_only(client, self._prefix, owner=self._owner, reason=reason)
         except (InvalidArgument, PermissionDenied):
             self.has_begun = False
@@ -215,7 +231,7 @@ def lift_command(prefix: bytes) -> str:
 
 def prefix_option(prefix: bytes) -> str:
     """Returns the option that selects `prefix` in a shell, after a space; nothing for all keys."""
-    return f" --prefix {shlex.quote(to_cell(prefix))}" if prefix else ""
+    return f" --prefix {to_shell_word(prefix)}" if prefix else ""
 
 
 def _standby_error(state_key: bytes) -> InvalidArgument:
@@ -226,10 +242,12 @@ def _standby_error(state_key: bytes) -> InvalidArgument:
 
 
 def _is_message(pair: KeyPair) -> bool:
-    """Returns whether the key holds a pub/sub message, which a put would publish again."""
-    return _CHANNEL.match(pair.key) is not None and all(
-        record is None or record.expiry_ms for record in (pair.saved, pair.current)
-    )
+    """Returns whether the backup has a pub/sub message, which a put would publish again.
+
+    A gateway may have any prefix, so only the short TTL tells a message from other keys.
+    """
+    ttl_ms = pair.saved.expiry_ms if pair.saved else 0
+    return _CHANNELS in pair.key and 0 < ttl_ms <= 1000 * MESSAGE_TTL_S
 
 
 def _effect_on(pair: KeyPair, *, is_origin: bool) -> Effect:
@@ -248,13 +266,16 @@ def _effect_on(pair: KeyPair, *, is_origin: bool) -> Effect:
 def _steps_of(pair: KeyPair) -> Iterator[tuple[int, bytes, bytes | None, int]]:
     key, saved, current = pair
     value, ttl_ms = (None, 0) if saved is None else (saved.value, saved.expiry_ms)
-    if not is_sweeper_key(key):
-        yield _WRITE_DATA, key, value, ttl_ms
-        return
-    if current is not None:
-        yield _HIDE_SWEEPER_KEYS, key, None, 0
-    if saved is not None:
-        yield _PUT_SWEEPER_KEYS, key, value, ttl_ms
+    if is_sweeper_key(key):
+        if current is not None:
+            yield _HIDE_SWEEPER_KEYS, key, None, 0
+        if saved is not None:
+            yield _PUT_SWEEPER_KEYS, key, value, ttl_ms
+    elif _PAGE in key:
+        yield _DELETE_PAGES if saved is None else _PUT_PAGES, key, value, ttl_ms
+    else:
+        is_list = unpack_value(value or b"")[0] is ValueType.LIST
+        yield _PUT_LISTS if is_list else _WRITE_DATA, key, value, ttl_ms
 
 
 async def _write_all(

@@ -34,6 +34,15 @@ class BackupTable:
         """Adds keys with their encoded records, such as a chunk of a BackupReader."""
         self._database.executemany("REPLACE INTO records VALUES (?, ?)", rows)
 
+    def remove(self, key: bytes) -> None:
+        """Removes `key`, if the table has it."""
+        self._database.execute("DELETE FROM records WHERE key = ?", (key,))
+
+    def get(self, key: bytes) -> Record | None:
+        """Returns the record of `key`, if the table has it."""
+        row = self._database.execute("SELECT record FROM records WHERE key = ?", (key,)).fetchone()
+        return None if row is None else decode_record(row[0])
+
     async def pairs(self, client: AsyncClient, prefix: bytes) -> AsyncGenerator[KeyPair, None]:
         """Yields, in order, each key that is in the table, or in the cluster under `prefix`."""
         rows = self._database.execute("SELECT key, record FROM records ORDER BY key")

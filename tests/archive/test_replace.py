@@ -6,12 +6,18 @@ import asyncio
 import io
 import json
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 
 from kvstore import AsyncClient, ReadOnly, Unavailable
 from kvstore.archive import replace
 from kvstore.client.admin.read_only import lift_read_only, set_read_only
+from kvstore.mirror import stored_increment
+from kvstore.mirror.state import MirrorState
+from kvstore.mirror.stored_increment import Update
+from kvstore.redis.core.buffer import MESSAGE_TTL_S
+from kvstore.redis.core.layout import KeyLayout, ValueType, pack_value
 from kvstore.redis.tree.layout import PAGES, REGISTRY
 from tests.conftest import error_line
 
@@ -122,12 +128,14 @@ def test_ttls_are_put_back_unless_the_key_was_not_written_since(restore, source,
 
 
 def test_old_messages_are_not_published_again(restore, source):
-    data = [b"redis/0/{channels}/news", b"redis/lasting"]
-    for key in (b"redis/{channels}/news", *data):
+    data = [b"chat/{channels}/news", b"redis/0/{channels}/news", b"redis/lasting"]
+    for key in data:
         source.put(key, "old", ttl=600)
+    for prefix in (b"redis/", b"tenants/7/", b"{jobs}/"):
+        source.put(KeyLayout(prefix).channel(b"news"), "old", ttl=MESSAGE_TTL_S)
     run = restore({}, {})
-    source.delete_range(prefix="redis/")
-    assert run("--prefix=redis/", "--replace", "--yes").code == 0
+    source.delete_range(start="")
+    assert run("--replace", "--yes").code == 0
     assert list(source.scan_keys()) == data
 
 
@@ -137,6 +145,20 @@ def test_a_sweeper_finds_no_registry_entry_while_its_collection_is_incomplete(re
     assert run("--prefix=redis/0/", "--replace", "--yes").code == 0
     assert (writes[0], writes[-1]) == ((entry, None), (entry, b"list"))
     assert {root, page, b"redis/0/renamed"} == dict(writes[1:-1]).keys()
+
+
+def test_a_reader_finds_no_root_without_its_pages(restore, writes):
+    root, page, _entry = COLLECTION
+    later_page = b"redis/0/" + PAGES + b"{t}ia1"
+    run = restore(COLLECTION, {root: b"a new list", later_page: b"page"})
+    assert run("--prefix=redis/0/", "--replace", "--yes").code == 0
+    assert writes[:3] == [(page, b"page"), (root, b"root"), (later_page, None)]
+
+
+def test_a_queue_comes_back_after_the_other_keys(restore, writes):
+    saved = {b"redis/0/jobs": pack_value(ValueType.LIST, b"root"), b"redis/0/result": b"1"}
+    assert restore(saved, {})("--prefix=redis/0/", "--replace", "--yes").code == 0
+    assert writes == [*reversed(saved.items())]
 
 
 def test_a_prefix_that_has_a_root_without_its_pages_is_refused(restore, source):
@@ -173,14 +195,61 @@ def test_a_prefix_is_put_back_in_a_cluster_that_was_itself_restored(
     file = str(tmp_path / "a.backup")
     assert command("restore", file, *at_target).code == 0
     target.put_many(LATER)
-    assert command("restore", file, "--prefix=app/", "--replace", "--yes", *at_target).code == 0
+    finished = command("restore", file, "--prefix=app/", "--replace", "--yes", *at_target)
+    assert (finished.code, "the backup is of another cluster" in finished.err) == (0, True)
     assert dict(target.scan()) == RESTORED
 
 
-def test_a_standbys_backup_brings_no_mirror_state(restore, source):
-    reserved = {b"app/.kvstore-mirror": b"{}", b"app/.kvstore-mirror/9000000000000": b"chunk"}
-    finished = restore({**SAVED, **reserved})("--prefix=app/", "--replace", "--yes")
-    assert "may hold half of a transaction" in finished.err
+def standby_with_increment(**state) -> dict[bytes, bytes]:
+    """The keys of a standby that reaches SAVED once it has applied its stored increment."""
+    updates = [Update(b"app/changed", b"0"), Update(b"app/gone", None), Update(b"other", b"1")]
+    first, last = map(stored_increment._encode, (updates, [Update(b"app/changed", b"1")]))
+    chunks = first[:10], first[10:], last
+    fields = {"copy_from": None, "mark": {0: 1}, "stored_chunks": len(chunks), **state}
+    return {
+        **SAVED,
+        **dict.fromkeys((b"app/changed", b"app/gone", b"other"), b"before the increment"),
+        **{b".kvstore-mirror/9%012d" % number: each for number, each in enumerate(chunks)},
+        b".kvstore-mirror": MirrorState(owner="mirror", source="c1", **fields).encode(),
+    }
+
+
+def test_the_increment_in_a_standbys_backup_is_finished(
+    command, restore, source, target, at_target, tmp_path
+):
+    finished = restore(standby_with_increment())("--prefix=app/", "--replace", "--yes")
+    assert finished.code == 0, finished.err
+    assert dict(source.scan()) == RESTORED
+    assert command("restore", str(tmp_path / "a.backup"), "--verify", *at_target).code == 0
+    assert dict(target.scan()) == SAVED
+
+
+def test_the_incomplete_copy_of_a_standby_deletes_nothing(restore, source):
+    run = restore(standby_with_increment(copy_from=b"app/new", mark=None))
+    assert "full copy was incomplete" in error_line(run("--prefix=app/", "--replace", "--yes"))
+    assert dict(source.scan()) == LATER
+
+
+def test_the_standby_of_one_prefix_deletes_no_other_keys(restore, source):
+    cluster_id = source.cluster_map().cluster_id
+    state = MirrorState(owner="mirror", source=cluster_id, copy_from=None, mark={0: 1})
+    saved = {key: value for key, value in SAVED.items() if key.startswith(b"app/")}
+    run = restore({**saved, b"app/.kvstore-mirror": state.encode()})
+    assert "standby of only the prefix app/" in error_line(run("--replace", "--yes"))
+    assert run("--prefix=app/", "--replace", "--yes").code == 0
+    assert dict(source.scan()) == RESTORED
+
+
+def test_before_the_upgrade_is_finished_the_plan_says_that_writers_must_stop(
+    restore, source, monkeypatch
+):
+    monkeypatch.setattr(replace, "READ_ONLY_PREFIXES", 1000)
+    run = restore()
+    assert "the prefix stays writable" in run("--prefix=app/", "--replace").err
+    with monkeypatch.context() as patch:
+        patch.setattr(replace, "_write", AsyncMock(side_effect=Unavailable("no leader")))
+        assert "half restored: continue with" in run("--prefix=app/", "--replace", "--yes").err
+    assert run("--prefix=app/", "--replace", "--yes").code == 0
     assert dict(source.scan()) == RESTORED
 
 

@@ -39,10 +39,12 @@ def restore_prefix(options: Options, source: Source, args: Namespace) -> int:
             done = options.run(lambda client: _replace(client, replacement, reader))
         except BaseException:
             if replacement.has_begun:
+                again = f"kvstore restore {source.arguments}{prefix_option(prefix)} --replace"
                 print_message(
-                    "the prefix may be half restored, and stays read-only: continue with kvstore"
-                    f" restore {source.arguments}{prefix_option(prefix)} --replace, or give up with"
-                    f" {lift_command(prefix)}"
+                    f"the prefix may be half restored, and stays read-only: continue with {again},"
+                    f" or give up with {lift_command(prefix)}"
+                    if replacement.is_read_only
+                    else f"the prefix may be half restored: continue with {again}"
                 )
             raise
     added, overwritten, deleted, kept = (done.counts[each] for each in Effect)
