@@ -1,12 +1,13 @@
-"""The *head* of an archive: a small file that names its writer and its newest files.
+"""The *head* of an archive: a small file that names its writer, its bases and its newest files.
 
-Without the head, nobody could tell that the newest files are missing, or for how long an idle
-cluster stayed at the newest mark. A restore also works without it.
+Without the head, nobody could tell that the oldest or newest files are missing, or for how long an
+idle cluster stayed at the newest mark. A restore also works without it.
 """
 
 from __future__ import annotations
 
 import json
+from collections.abc import Sequence
 from dataclasses import asdict, dataclass
 from typing import Final
 
@@ -16,7 +17,8 @@ from kvstore.archive.store import Store
 from kvstore.errors import CorruptionError
 
 HEAD: Final = "head.json"
-_BYTES_MAX: Final = 4096
+BASES_MAX: Final = 1000
+_BYTES_MAX: Final = 32 << 10
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,6 +38,8 @@ class Head:
     """The name of the newest increment."""
     confirmed_ms: int = 0
     """The last time at which that increment's mark was known to be the cluster's state."""
+    kept_bases: Sequence[int] = ()
+    """The marks of the bases that must exist, in ascending order; at most the BASES_MAX oldest."""
 
     def encode(self) -> bytes:
         """Returns the contents of the file."""

@@ -105,7 +105,12 @@ class Base:
     def name(self) -> str:
         """The file's name in the store."""
         time = _encode_time(self.time_ms)
-        return f"{BASES}/{self.mark:012d}-{self.first}-{self.chain}-{time}-{self.size}.backup"
+        return f"{base_stem(self.mark)}-{self.first}-{self.chain}-{time}-{self.size}.backup"
+
+
+def base_stem(mark: int) -> str:
+    """Returns how the name of the base for `mark` begins."""
+    return f"{BASES}/{mark:012d}"
 
 
 def increment_stem(number: int) -> str:

@@ -13,7 +13,7 @@ from kvstore.archive import names
 from kvstore.archive.names import Base, Increment
 from kvstore.archive.store import Store
 from kvstore.archive.timeline import Timeline
-from kvstore.backup.increment_file import IncrementReader
+from kvstore.backup.increment_file import IncrementReader, StoredMark
 from kvstore.backup.reader import BackupReader
 from kvstore.errors import ConfigurationError, CorruptionError
 
@@ -57,6 +57,15 @@ def read_increment(store: Store, increment: Increment, file: BinaryIO) -> Increm
     return reader
 
 
+def require_successor(
+    store: Store, increment: Increment, mark: StoredMark, previous: StoredMark
+) -> None:
+    """Raises DamagedFile unless `increment`, which leads to `mark`, starts at `previous`."""
+    if not increment.begins_chain and mark.follows != previous.fingerprint:
+        path = store.describe(increment.name)
+        raise DamagedFile(f"{path} does not follow the increment before it", increment.name)
+
+
 def verify_increment(
     store: Store, increment: Increment, data: bytes | None = None
 ) -> IncrementReader:
@@ -98,12 +107,16 @@ def check_files(
     files: Iterable[Base | Increment],
     advance: Callable[[int], None] = lambda _files: None,
 ) -> None:
-    """Reads `files`, and reports the damaged ones to `timeline`."""
+    """Reads `files`, whose increments ascend, and reports the damaged ones to `timeline`."""
     store = timeline.store
+    previous: tuple[int, StoredMark] | None = None
     for done, (each, data) in enumerate(prefetched(store, files), 1):
         try:
             if isinstance(each, Increment):
-                verify_increment(store, each, data)
+                mark = verify_increment(store, each, data).mark
+                if previous is not None and previous[0] == each.number - 1:
+                    require_successor(store, each, mark, previous[1])
+                previous = each.number, mark
             else:
                 with open_file(store, each, data) as file:
                     for _chunk in BackupReader(file, store.describe(each.name)).chunks():
@@ -127,6 +140,6 @@ def check_newest_files(timeline: Timeline) -> bool:
         if each.size <= bytes_left:
             sample.append(each)
             bytes_left -= each.size
-    check_files(timeline, sample)
+    check_files(timeline, reversed(sample))
     oldest = increments[0].number if increments else first
     return len(sample) == len(candidates) and oldest <= timeline.bases[0].first

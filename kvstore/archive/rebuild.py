@@ -12,7 +12,13 @@ from itertools import groupby, takewhile
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from kvstore.archive.reading import DamagedFile, open_file, prefetched, read_increment
+from kvstore.archive.reading import (
+    DamagedFile,
+    open_file,
+    prefetched,
+    read_increment,
+    require_successor,
+)
 from kvstore.archive.scratch import scratch_database
 from kvstore.archive.store import Store
 from kvstore.archive.timeline import Choice, Timeline
@@ -78,10 +84,10 @@ def _load_increments(
     for number, (increment, data) in enumerate(prefetched(store, wanted), base.first):
         with open_file(store, increment, data) as file:
             reader = read_increment(store, increment, file)
-            if increment.number != number or (mark and reader.mark.follows != mark.fingerprint):
-                raise CorruptionError(
-                    f"{store.describe(increment.name)} does not follow the increment before it"
-                )
+            if increment.number != number:
+                raise CorruptionError(f"{store.describe(increment.name)} follows a missing file")
+            if mark is not None:
+                require_successor(store, increment, reader.mark, mark)
             mark, partitions = reader.mark, len(reader.mark.revisions)
             for chunk in reader.chunks():
                 rows = [(partition_for(key, partitions), key, record) for key, record in chunk]

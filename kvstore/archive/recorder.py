@@ -18,7 +18,7 @@ from typing import BinaryIO, Final, NoReturn, TypeVar
 from kvstore.archive.claim import BEAT_S, ArchiveRefused, Claim
 from kvstore.archive.marks import write_increment
 from kvstore.archive.names import Base, Cause, format_time
-from kvstore.archive.retention import delete_old_files
+from kvstore.archive.retention import delete_before, oldest_needed_base
 from kvstore.archive.store import Store
 from kvstore.archive.tail import BASE_AGE_MS_MAX, Tail, reaches_newest_mark
 from kvstore.archive.timeline import Timeline
@@ -278,7 +278,12 @@ class Recorder:
         timeline = await asyncio.to_thread(Timeline, self._store)
         timeline.problems.update(self._problems)
         keep_ms = round(1000 * self._schedule.keep_s)
-        await asyncio.to_thread(delete_old_files, timeline, now_ms, keep_ms)
+        if oldest := await asyncio.to_thread(oldest_needed_base, timeline, now_ms, keep_ms):
+            self._tail.give_up_before(oldest)
+            with suppress(OSError):  # a full disk has room for the head only afterwards
+                await asyncio.to_thread(self._claim.save, self._tail.head)
+            await asyncio.to_thread(delete_before, timeline, oldest)
+            self._has_news.set()
         if self._tail.is_restorable:
             is_whole = await asyncio.to_thread(reaches_newest_mark, timeline)
             if not is_whole and self._tail.base is base:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from itertools import chain, islice, takewhile
 from typing import Final
 
@@ -14,11 +14,10 @@ from kvstore.archive.timeline import Period, Timeline
 _DELETES_AT_ONCE: Final = 1000
 
 
-def delete_old_files(timeline: Timeline, now_ms: int, keep_ms: int) -> int:
-    """Deletes what precedes the newest intact base that is older than `keep_ms`.
+def oldest_needed_base(timeline: Timeline, now_ms: int, keep_ms: int) -> Base | None:
+    """Returns the newest intact base that is older than `keep_ms`, if any file precedes it.
 
-    Reads that base and its increments first, so that the last good base always stays. Returns the
-    number of deleted files.
+    Reads that base and its increments, so that the last good base always stays.
     """
     # A base from the future, or an old one after a recent one, shows that the clock was wrong.
     past = (base for base in timeline.bases if base.time_ms <= now_ms)
@@ -27,8 +26,18 @@ def delete_old_files(timeline: Timeline, now_ms: int, keep_ms: int) -> int:
         if next(_superseded(timeline, base), None) is None:
             break
         if _is_intact(timeline, base):
-            return _delete(timeline, _superseded(timeline, base))
-    return 0
+            return base
+    return None
+
+
+def delete_before(timeline: Timeline, base: Base) -> int:
+    """Deletes the files that precede `base`, and returns their number."""
+    deleted, rest = 0, _superseded(timeline, base)
+    while batch := list(islice(rest, _DELETES_AT_ONCE)):
+        timeline.store.require_open()
+        timeline.store.delete(batch)
+        deleted += len(batch)
+    return deleted
 
 
 def _superseded(timeline: Timeline, base: Base) -> Iterator[str]:
@@ -45,12 +54,3 @@ def _is_intact(timeline: Timeline, base: Base) -> bool:
     increments = takewhile(lambda each: each.number <= base.mark, timeline.increments(base.first))
     check_files(timeline, chain([base], increments))
     return any(isinstance(each, Period) for each in timeline.spans([base], base.time_ms))
-
-
-def _delete(timeline: Timeline, doomed: Iterable[str]) -> int:
-    deleted, rest = 0, iter(doomed)
-    while batch := list(islice(rest, _DELETES_AT_ONCE)):
-        timeline.store.require_open()
-        timeline.store.delete(batch)
-        deleted += len(batch)
-    return deleted

@@ -163,6 +163,7 @@ class DirectoryStore(Store):
     @contextmanager
     def draft(self) -> Iterator[BinaryIO]:
         """Yields a file in the store's own file system, so that `publish` only renames it."""
+        self.draft_folder.mkdir(exist_ok=True)  # a cleanup of empty directories may have taken it
         path = self.draft_folder / f"{secrets.token_hex(8)}.draft"
         file = path.open("xb")
         try:

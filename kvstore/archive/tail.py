@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Final, Self
 
 from kvstore.archive import names
-from kvstore.archive.head import Head
+from kvstore.archive.head import BASES_MAX, Head
 from kvstore.archive.marks import position_of
 from kvstore.archive.names import Base, Cause, Increment, Interruption
 from kvstore.archive.reading import DamagedFile, check_newest_files, open_file, verify_increment
@@ -40,6 +40,8 @@ class Tail:
     chain: int = 0
     base: Base | None = None
     """The newest base."""
+    kept_bases: list[int] = field(default_factory=list)
+    """The marks of all bases that must exist, in ascending order."""
     is_restorable: bool = False
     """Whether a base and its increments lead to the newest mark."""
     broken_by: Cause | None = Cause.FIRST
@@ -54,6 +56,8 @@ class Tail:
         """Reads the end of an archive. Blocks."""
         head, base = timeline.head, timeline.bases[-1] if timeline.bases else None
         tail = cls(_cluster_id(timeline), base=base, chain=base.chain if base else 0)
+        kept = {each.mark for each in timeline.bases}.union(head.kept_bases if head else ())
+        tail.kept_bases = sorted(kept)
         for increment in timeline.increments(base.mark if base else 0):
             tail._follow(increment)
         claimed = names.parse_increment(head.increment) if head else None
@@ -93,6 +97,7 @@ class Tail:
             base=base,
             increment=increment,
             confirmed_ms=self.confirmed_ms,
+            kept_bases=self.kept_bases[:BASES_MAX],
         )
 
     def needs_base(self, now_ms: int, age_ms_max: int) -> bool:
@@ -134,7 +139,12 @@ class Tail:
     def add_base(self, base: Base) -> None:
         """Records that `base` is stored."""
         self.base, self.cost_bytes = base, 0
+        self.kept_bases.append(base.mark)
         self.is_restorable = base.chain == self.chain and self.broken_by is None
+
+    def give_up_before(self, base: Base) -> None:
+        """Records that the bases before `base` are about to be deleted."""
+        self.kept_bases = [mark for mark in self.kept_bases if mark >= base.mark]
 
     def confirm(self, now_ms: int) -> None:
         """Records that the newest mark was still the cluster's state at `now_ms`."""

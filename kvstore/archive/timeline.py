@@ -64,9 +64,22 @@ class Timeline:
         if self.head is None:
             if head is not None or self.bases:
                 state = head or f"{store.describe(HEAD)} is missing"
-                self.report(HEAD, f"{state}: nothing shows whether the newest files are there")
-        elif self.head.base and self.head.base not in (base.name for base in self.bases):
-            self.report(self.head.base, f"{store.describe(self.head.base)} is missing")
+                self.report(HEAD, f"{state}: nothing shows whether all files are there")
+        else:
+            self._report_missing_bases(self.head)
+
+    def refreshed(self) -> Timeline:
+        """Returns the archive as it is now, with the known damage of the files that it still needs.
+
+        A running backup deletes old files, which a reader would otherwise take for missing.
+        """
+        fresh = Timeline(self.store)
+        bases = {base.name for base in fresh.bases}
+        start = names.increment_stem(min((base.first for base in fresh.bases), default=0))
+        for name, problem in self.problems.items():
+            if name in bases or (name.startswith(names.INCREMENTS) and name >= start):
+                fresh.report(name, problem)
+        return fresh
 
     def report(self, name: str, problem: str) -> None:
         """Records a damaged or missing file. Raises CorruptionError if there are too many."""
@@ -153,6 +166,16 @@ class Timeline:
                     f" --at '{format_time(gap.start_ms)}'"
                 )
         return f"{wanted} cannot be restored: {hint}"
+
+    def _report_missing_bases(self, head: Head) -> None:
+        missing = set(head.kept_bases) - {base.mark for base in self.bases}
+        if missing and isinstance(later := read_head(self.store)[0], Head):
+            missing &= set(later.kept_bases)  # the backup may just have deleted old files
+        for stem in map(names.base_stem, sorted(missing)):
+            if not head.base.startswith(stem):
+                self.report(stem, f"{self.store.describe(stem)}-*.backup is missing")
+        if head.base and head.base not in (base.name for base in self.bases):
+            self.report(head.base, f"{self.store.describe(head.base)} is missing")
 
     def _check_size(self, file: Base | Increment, size: int) -> None:
         if size != file.size:

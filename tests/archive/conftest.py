@@ -8,6 +8,7 @@ import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from functools import cache
 from pathlib import Path
 
 import pytest
@@ -67,7 +68,7 @@ def until(condition: Callable[[], object]) -> None:
     deadline_s = time.monotonic() + TIMEOUT_S
     while not condition():
         assert time.monotonic() < deadline_s
-        time.sleep(0.05)
+        time.sleep(0.1)
 
 
 def now_ms() -> int:
@@ -95,9 +96,11 @@ def time_of(increment: Path) -> int:
     return parse_increment("/".join(increment.parts[-3:])).time_ms
 
 
+_store_for_polling = cache(open_store)  # boto3 takes long to create a client
+
+
 def spans_of(location: Path | str) -> list:
-    with open_store(location) as store:
-        return list(Timeline(store).spans())
+    return list(Timeline(_store_for_polling(location)).spans())
 
 
 def end_ms(location: Path | str) -> int:

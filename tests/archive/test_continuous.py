@@ -136,7 +136,9 @@ def test_the_metrics_show_a_small_age_while_the_cluster_is_idle(at_source, folde
         assert metric(port, "written_bytes_total") > 0
 
 
-def test_old_files_go_and_every_listed_time_can_be_restored(source, at_source, folder, tmp_path):
+def test_old_files_go_and_every_listed_time_can_be_restored(
+    command, source, at_source, folder, tmp_path
+):
     source.put("first", "1")
     with backing_up(folder, "--keep=2s", *at_source):
         first = [*folder.glob("bases/*"), *increments_in(folder)]
@@ -148,6 +150,7 @@ def test_old_files_go_and_every_listed_time_can_be_restored(source, at_source, f
     assert all(state[b"first"] == b"1" for state in states)
     with pytest.raises(ConfigurationError, match="cannot be restored"):
         state_at(folder, period.start_ms - 1, tmp_path / "state")
+    assert command("restore", str(folder), "--check").code == 0
 
 
 @pytest.fixture(scope="module")
@@ -193,6 +196,16 @@ def test_a_damaged_or_missing_file_is_named_and_nothing_is_restored(
     for period in periods:
         for end in ("from", "to"):
             assert command("restore", str(folder), "--check", "--at", period[end]).code == 0
+
+
+def test_a_missing_older_base_is_named_even_after_a_restart(command, recorded, at_source, folder):
+    shutil.copytree(recorded, folder)
+    (base,) = folder.glob("bases/*")
+    base.unlink()
+    with backing_up(folder, *at_source):
+        pass
+    checked = command("restore", str(folder), "--check")
+    assert (checked.code, f"{base.name[:12]}-*.backup is missing" in checked.err) == (1, True)
 
 
 def test_a_backup_whose_newest_file_is_damaged_begins_a_new_chain(

@@ -8,16 +8,18 @@ from pathlib import Path
 
 import pytest
 
+from kvstore.archive.head import HEAD, Head
 from kvstore.archive.names import Base, Cause, Increment, Interruption
-from kvstore.archive.retention import delete_old_files
+from kvstore.archive.retention import delete_before, oldest_needed_base
 from kvstore.archive.store import DirectoryStore
 from kvstore.archive.timeline import Timeline
 from kvstore.backup.increment_file import IncrementReader, IncrementWriter, StoredMark
 from kvstore.backup.reader import BackupReader
 from kvstore.backup.writer import BackupEncoder
+from kvstore.cli.backups import continuous
 from kvstore.codec.record import decode_record, encode_record
 from kvstore.errors import ConfigurationError, CorruptionError
-from tests.archive.conftest import state_at
+from tests.archive.conftest import listed, state_at
 from tests.backup.files import chunks_of, header, write_section
 
 
@@ -60,7 +62,9 @@ class Archive:
         return state_at(self.folder, second and round(1000 * second), self.folder / "state")
 
     def delete_old_files(self, now_s: int, keep_s: int) -> int:
-        return delete_old_files(Timeline(DirectoryStore(self.folder)), 1000 * now_s, 1000 * keep_s)
+        timeline = Timeline(DirectoryStore(self.folder))
+        base = oldest_needed_base(timeline, 1000 * now_s, 1000 * keep_s)
+        return delete_before(timeline, base) if base else 0
 
     def _store(self, name: str, file: io.BytesIO) -> Path:
         path = self.folder / name
@@ -113,13 +117,14 @@ def test_a_time_in_a_gap_is_refused_and_the_times_around_it_are_restored(archive
         archive.state_at(2.5)
 
 
-def test_an_increment_of_another_history_is_not_applied(archive, tmp_path):
+def test_an_increment_of_another_history_is_neither_applied_nor_listed(command, archive, tmp_path):
     archive.add_base({})
     other = Archive(tmp_path)
     other._number, other._follows = 2, "0" * 16
     path = other.add_increment({b"foreign": b"1"})
     with pytest.raises(ConfigurationError, match=f"{path} does not follow"):
         archive.state_at(None)
+    assert [each["kind"] for each in listed(command, tmp_path)] == ["restorable", "gap"]
 
 
 def test_the_late_increments_of_a_replaced_writer_are_ignored(archive, tmp_path):
@@ -151,3 +156,41 @@ def test_files_go_only_when_no_time_within_keep_needs_them(archive):
     assert not first.exists()
     assert archive.delete_old_files(now_s=10_000, keep_s=10) == 0
     assert archive.state_at(4) == {b"a": b"2"}
+
+
+def test_old_files_that_go_during_a_check_are_not_missed(command, archive, monkeypatch):
+    archive.add_base({})
+    archive.add_increment({b"a": b"1"})
+    archive.add_base({b"a": b"1"})
+    head, check_files = archive.folder / HEAD, continuous.check_files
+    head.write_bytes(Head("c1", 1, kept_bases=[2, 4]).encode())
+
+    def delete_and_check(*arguments):
+        head.write_bytes(Head("c1", 1, kept_bases=[4]).encode())
+        assert archive.delete_old_files(now_s=14, keep_s=10) == 3
+        check_files(*arguments)
+
+    monkeypatch.setattr(continuous, "check_files", delete_and_check)
+    checked = command("restore", str(archive.folder), "--check")
+    assert (checked.code, checked.err) == (0, "")
+
+
+@pytest.mark.parametrize(
+    "time", ["T00:00:02Z", " 01:00:02.5 +0100", " 01:00:02,000000001+01:00", "T000002Z"]
+)
+def test_a_time_has_several_spellings(command, archive, time):
+    archive.add_base({})
+    assert command("restore", str(archive.folder), "--check", f"--at=1970-01-01{time}").code == 0
+
+
+@pytest.mark.parametrize("time", ["", " 14.02", " 14-02", " 14:02.59", "+01:00", " 14:02 CET"])
+def test_a_time_that_could_be_misread_is_refused(command, tmp_path, time):
+    assert "a time such as" in command("restore", str(tmp_path), f"--at=2026-12-26{time}").err
+
+
+def test_files_can_be_written_after_a_cleanup_of_empty_directories(tmp_path):
+    with DirectoryStore(tmp_path) as store:
+        store.lock()
+        store.draft_folder.rmdir()
+        store.replace("file", b"contents", None)
+    assert (tmp_path / "file").read_bytes() == b"contents"

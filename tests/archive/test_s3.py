@@ -25,6 +25,7 @@ from tests.conftest import error_line
 PROGRAMS = Path(__file__).parents[2] / "build" / "programs" / "bin"
 WEED = shutil.which("weed") or shutil.which("weed", path=PROGRAMS)
 KEY, SECRET = "tester", "only-for-tests"
+RIGHTS = {KEY: ["Admin"], "team": [f"{each}:backups/team/*" for each in ("Read", "Write", "List")]}
 
 pytestmark = [
     pytest.mark.process,
@@ -52,9 +53,11 @@ class ObjectStore:
         flags += [f"-ip={HOST}", f"-ip.bind={HOST}", "-master.telemetry=false", "-filer"]
         flags += ["-master.volumeSizeLimitMB=64", "-volume.max=50", "-volume.minFreeSpace=1MiB"]
         self._run("server", "-dir=.", "-filer.localSocket=filer.sock", *flags)
-        credentials = [{"accessKey": KEY, "secretKey": SECRET}]
-        user = {"name": KEY, "credentials": credentials, "actions": ["Admin"]}
-        (self._folder / "users.json").write_text(json.dumps({"identities": [user]}))
+        users = [
+            {"name": key, "credentials": [{"accessKey": key, "secretKey": SECRET}], "actions": may}
+            for key, may in RIGHTS.items()
+        ]
+        (self._folder / "users.json").write_text(json.dumps({"identities": users}))
         self.start_s3()
 
     def start_s3(self) -> None:
@@ -178,6 +181,14 @@ def test_a_continuous_backup_survives_an_outage_of_the_store_and_a_kill(
     assert listed(command, url)[-1]["kind"] == "restorable"
     assert command("restore", url, "--at", then, *at_target).code == 0
     assert dict(target.scan()) == {b"before": b"1", b"tick": b""}
+
+
+def test_the_rights_to_one_path_are_enough(command, server, at_source, monkeypatch):
+    monkeypatch.setenv("AWS_ACCESS_KEY_ID", "team")
+    with backing_up("s3://backups/team", *at_source):
+        pass
+    assert [each["kind"] for each in listed(command, "s3://backups/team")] == ["restorable"]
+    assert "access denied" in error_line(command("restore", "s3://backups/shop", "--list"))
 
 
 def test_old_objects_go(server, source, at_source, tmp_path):

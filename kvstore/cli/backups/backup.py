@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from argparse import Namespace
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -15,6 +16,7 @@ from kvstore.errors import ConfigurationError
 _INTERVAL_S_DEFAULT: Final = 1.0
 _INTERVAL_S_MAX: Final = 3600.0
 _KEEP_S_DEFAULT: Final = 7 * 86_400.0
+_TIME: Final = r"(\d{4}-?\d\d-?\d\d[Tt ]\d\d:?\d\d(?::?\d\d(?:[.,]\d+)?)?) ?(Z|[+-][\d:]+)?"
 
 
 def add_backup(parser: Parser) -> None:
@@ -150,10 +152,11 @@ def _parse_time(text: str) -> int:
 
     from kvstore.archive.names import unix_ms  # noqa: PLC0415
 
-    try:
-        return unix_ms(datetime.fromisoformat(text).astimezone())
-    except (ValueError, OverflowError, OSError):
-        raise ValueError("a time such as '2026-12-26 14:02:59' or 2026-12-26T13:02:59Z") from None
+    # `fromisoformat` alone reads 14.02 as 14:00:00.02, and 14-02 as 14:00 in another time zone.
+    if found := re.fullmatch(_TIME, text):
+        with suppress(ValueError, OverflowError, OSError):
+            return unix_ms(datetime.fromisoformat("".join(found.groups(""))).astimezone())
+    raise ValueError("a time such as '2026-12-26 14:02:59' or 2026-12-26T13:02:59Z")
 
 
 def _parse_partitions(text: str) -> frozenset[int]:

@@ -48,7 +48,12 @@ def list_times(options: Options, store: Store, *, check_all: bool) -> int:
             check_files(timeline, chain(timeline.bases, timeline.increments()), partial(advance, 0))
     elif not check_newest_files(timeline):
         print_message("of older files, only names and sizes were checked: --check reads them all")
-    _print_spans(options, list(timeline.spans()))
+    while True:
+        timeline = timeline.refreshed()
+        spans = list(timeline.spans())
+        if not timeline.bases or store.has(timeline.bases[0].name):  # or old files went meanwhile
+            break
+    _print_spans(options, spans)
     for problem in timeline.problems.values():
         print_message(problem)
     return ExitCode.NO if check_all and timeline.problems else ExitCode.DONE

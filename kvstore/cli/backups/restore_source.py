@@ -12,7 +12,7 @@ from tempfile import TemporaryDirectory
 from typing import BinaryIO, Final, NamedTuple
 
 from kvstore.archive.locations import Location, open_store, split_url
-from kvstore.archive.names import format_time
+from kvstore.archive.names import BASES, format_time
 from kvstore.archive.rebuild import rebuild
 from kvstore.archive.timeline import Timeline
 from kvstore.backup.file_io import errors_with_path
@@ -20,7 +20,7 @@ from kvstore.backup.reader import BackupReader
 from kvstore.cli.files.input_file import rereadable_file
 from kvstore.cli.printing import print_message
 from kvstore.cli.progress import progress
-from kvstore.errors import ConfigurationError, CorruptionError
+from kvstore.errors import ConfigurationError, CorruptionError, PermissionDenied
 
 _DOWNLOAD_BYTES: Final = 1 << 20
 
@@ -38,8 +38,14 @@ def is_directory(location: Location) -> bool:
     if isinstance(location, Path):
         return location.is_dir()
     folder, name = split_url(location)
-    with open_store(folder) as store:
-        return not name or not store.has(name)
+    try:
+        with open_store(folder) as store:
+            return not name or not store.has(name)
+    except PermissionDenied:  # rights to PATH/* do not cover an object named PATH
+        with open_store(location) as store:
+            if next(store.files(BASES), None) is None:
+                raise
+            return True
 
 
 @contextmanager
@@ -47,7 +53,8 @@ def backup_file(location: Location) -> Iterator[Source]:
     """Yields the backup at `location`, or a temporary copy of it. Errors name `location`."""
     with ExitStack() as stack:
         path = location if isinstance(location, Path) else stack.enter_context(_download(location))
-        yield Source(stack.enter_context(rereadable_file(path, _read_backup)), str(location))
+        file = stack.enter_context(rereadable_file(path, _read_backup))
+        yield Source(file, shlex.quote(str(location)))
 
 
 @contextmanager
@@ -63,7 +70,7 @@ def state_at(location: Location, at_ms: int | None) -> Iterator[Source]:
                     print_message(problem)
         time = format_time(mark.time_ms)
         print_message(f"using the mark of {time}")
-        yield Source(path, f"{location} --at {shlex.quote(time)}")
+        yield Source(path, shlex.join([str(location), "--at", time]))
 
 
 @contextmanager
