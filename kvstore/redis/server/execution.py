@@ -116,11 +116,11 @@ async def _run_in_transaction(session: RedisSession, call: CommandCall) -> Reply
 
 
 async def _wait_blocked(session: RedisSession, waiter: BlockedCommand) -> JobResult:
-    session.waiter = waiter
+    session.waiter, began_s = waiter, time.monotonic()
     if session.is_closing or session.has_input_ended:
         waiter.end()
     try:
         return await session.user.scheduler.waiters.wait(waiter)
     finally:
         session.waiter = None
-        session.blocked_s = time.monotonic() - session.active_s
+        session.blocked_s = time.monotonic() - began_s
