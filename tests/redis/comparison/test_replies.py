@@ -44,6 +44,8 @@ def has_one_valid_reply(words: Words) -> bool:
     """Samples are random, sets have no order, and each server has its own cursors."""
     if words[0] == b"SORT" and b"BY" in words:
         return words[1].startswith(b"l")
+    if words[:2] == [b"RENAME", b"s1"]:  # SORT would take the set for a list
+        return False
     if words[0] in SAMPLING:
         return words[2:3] == [b"0"]
     if words[0].endswith(b"SCAN"):
