@@ -34,6 +34,6 @@ async def run_with_trials(buffer: TransactionBuffer, run: Callable[[], Awaitable
         else:
             if await buffer.end_trial():
                 return reply
-        buffer.roll_back(savepoint)
         buffer.hits, buffer.misses = lookups
+        buffer.roll_back(savepoint)
     return await run()
