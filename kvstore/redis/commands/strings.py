@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from fractions import Fraction
 from functools import partial
 from typing import Final, NamedTuple
@@ -17,6 +18,7 @@ from kvstore.redis.core.numbers import (
     parse_int,
     parse_long_double,
 )
+from kvstore.redis.core.reads import KEYS_PER_TURN
 from kvstore.redis.core.replies import OK, RedisError, Reply, syntax_error, wrong_arity
 from kvstore.redis.core.transaction import RedisTransaction
 from kvstore.redis.notifications.events import notify
@@ -152,8 +154,10 @@ async def _mget(txn: RedisTransaction, keys: list[bytes]) -> Reply:
 async def _mset(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     if len(arguments) % 2:
         raise wrong_arity("mset")
-    for key, value in zip(arguments[::2], arguments[1::2], strict=True):
+    for count, (key, value) in enumerate(zip(arguments[::2], arguments[1::2], strict=True), 1):
         txn.put(key, ValueType.STRING, value, None)
+        if not count % KEYS_PER_TURN:
+            await asyncio.sleep(0)
     notify(txn, "set", *arguments[::2])
     return OK
 

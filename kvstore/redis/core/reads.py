@@ -14,12 +14,14 @@ from kvstore import AsyncSnapshot, AsyncTransaction, DeadlineExceeded, Record, T
 from kvstore.redis.core.store import UserStore
 
 LONG_TIMEOUT_S: Final = 60.0
-"""The least timeout of a large transaction."""
+"""The least timeout for each request of a large transaction, and for its retries."""
 LARGE_KEYS_MIN: Final = 2048
 LARGE_BYTES_MIN: Final = 4 << 20
 """A transaction is large if it has read or written this many keys or bytes."""
 KEYS_PER_TURN: Final = 1024
 """Loops over many keys let other connections run after this many."""
+_KEYS_PER_SNAPSHOT_READ: Final = 4096
+"""More at once would keep a node from its other requests."""
 _PREDICTED_KEYS_MAX: Final = 256
 _PREDICTED_BYTES_MAX: Final = 256 << 10
 
@@ -56,9 +58,13 @@ class TransactionReads:
         """The key whose read needs no confirmation, as long as it is the only one used."""
 
     def time_left_s(self) -> float:
-        """Returns the time until the deadline. Raises DeadlineExceeded if there is none."""
-        timeout_s = max(self._timeout_s, LONG_TIMEOUT_S) if self.is_large else self._timeout_s
-        left_s = self._began_s + timeout_s - asyncio.get_running_loop().time()
+        """Returns the timeout for the next request. Raises DeadlineExceeded after the deadline.
+
+        A large transaction has no deadline, since its commands alone may take long.
+        """
+        if self.is_large:
+            return max(self._timeout_s, LONG_TIMEOUT_S)
+        left_s = self._began_s + self._timeout_s - asyncio.get_running_loop().time()
         if left_s <= 0:
             raise DeadlineExceeded("the command took longer than the timeout; nothing was applied")
         return left_s
@@ -90,9 +96,11 @@ class TransactionReads:
         if self._snapshot is None:
             # A leader answers a transaction's reads without first confirming its leadership.
             await self._add(keys, await (await self.begin()).get_many_records(keys))
-        else:
-            found = dict(await self._snapshot.get_many(keys, timeout_s=self.time_left_s()))
-            self.values.update({key: found.get(key) for key in keys})
+            return
+        for start in range(0, len(keys), _KEYS_PER_SNAPSHOT_READ):
+            some = keys[start : start + _KEYS_PER_SNAPSHOT_READ]
+            found = await self._snapshot.get_many(some, timeout_s=self.time_left_s())
+            self.values.update({key: found.get(key) for key in some})
 
     async def fetch_records(self, keys: Iterable[bytes]) -> None:
         """Reads those of `keys` whose revisions are not known yet."""

@@ -6,7 +6,7 @@ from typing import Final
 
 CPU_S_MAX: Final = 2.0
 """The limit on a worker's CPU time for one run of a script."""
-ELAPSED_S_MAX: Final = 20.0
+ELAPSED_S_MAX: Final = 60.0
 """The time limit for one run of a script, including its commands."""
 WAIT_S_MAX: Final = 20.0
 """How long a script waits for a worker."""

@@ -86,6 +86,7 @@ class Attempt:
         self.results: list[JobResult] = []
         self._new_waiters: list[BlockedCommand] = []
         """The commands that have blocked in this attempt."""
+        self._pipelines_until_s = 0.0
         self._tried: list[BlockedCommand] = []
         self.served: dict[BlockedCommand, JobReplies | None] = {}
         """The blocked commands that have a reply if the attempt commits, or that are running."""
@@ -98,10 +99,12 @@ class Attempt:
         """Runs the jobs without committing.
 
         Raises TooSlowToShare if the batch is shared, and becomes large or takes over `shared_s`.
+        Before that, a pipeline stops early, and has fewer replies than commands.
         """
         if not self.batch.is_shared:
             await self._run_job(self.batch.jobs[0])
             return
+        self._pipelines_until_s = asyncio.get_running_loop().time() + shared_s / 2
         timeout = asyncio.timeout(shared_s)
         try:
             async with timeout:
@@ -186,6 +189,8 @@ class Attempt:
             await buffer.end_command(savepoint)
             if buffer.reads.is_large and self.batch.is_shared:
                 raise TooSlowToShare
+            if work.is_pipeline and asyncio.get_running_loop().time() > self._pipelines_until_s:
+                break
         is_xread = work.may_block and work.calls[0].command.name == "XREAD"
         return JobReplies(replies, txn.database, txn.stream_ends if is_xread else {})
 

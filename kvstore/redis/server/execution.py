@@ -47,7 +47,8 @@ async def run_pipelined(session: RedisSession, calls: list[CommandCall]) -> list
     work = JobRequest(calls, session.database, session.protocol, is_pipeline=True)
     result = await session.user.scheduler.submit(work)
     if isinstance(result, JobReplies):
-        return result.replies
+        rest = calls[len(result.replies) :]
+        return result.replies + await run_pipelined(session, rest) if rest else result.replies
     if isinstance(result, Unavailable) or is_outcome_unknown(result):
         return [error_reply(result)] * len(calls)
     if isinstance(result, TooSlowToShare):

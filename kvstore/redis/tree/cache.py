@@ -7,9 +7,13 @@ from typing import Final, NamedTuple
 
 from xxhash import xxh3_64_intdigest
 
+from kvstore.redis.tree.layout import RootLocation
 from kvstore.redis.tree.node import TreeNode
+from kvstore.redis.tree.root import CollectionRoot, decode_root
 
 CACHE_BYTES: Final = 32 << 20
+_ROOTS_MAX: Final = 64
+_ROOT_BYTES_MAX: Final = 32 << 10
 _OBJECT_BYTES: Final = 64
 """The approximate memory that Python adds to each entry."""
 
@@ -46,6 +50,25 @@ class PageCache:
     def __init__(self, bytes_max: int = CACHE_BYTES) -> None:
         self._pages: OrderedDict[bytes, TreePage] = OrderedDict()
         self._free_bytes = bytes_max
+        self._roots: dict[RootLocation, tuple[bytes, CollectionRoot]] = {}
+        """The last root that was used at each location, encoded and decoded."""
+
+    def decode_root(self, location: RootLocation, payload: bytes) -> CollectionRoot:
+        """Returns a copy of the root that `payload` encodes. Raises UnreadableCollection."""
+        known = self._roots.get(location)
+        if known is not None and known[0] == payload:
+            return known[1].copy()
+        root = decode_root(payload)
+        self.put_root(location, payload, root.copy())
+        return root
+
+    def put_root(self, location: RootLocation, payload: bytes, root: CollectionRoot) -> None:
+        """Remembers that `payload` encodes `root`, which must not be modified afterwards."""
+        self._roots.pop(location, None)
+        if len(payload) <= _ROOT_BYTES_MAX:
+            self._roots[location] = payload, root
+            if len(self._roots) > _ROOTS_MAX:
+                del self._roots[next(iter(self._roots))]
 
     def get(self, key: bytes, checksum: int) -> TreePage | None:
         """Returns the page under `key` if the cached version has this checksum."""

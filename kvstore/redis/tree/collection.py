@@ -11,7 +11,7 @@ from kvstore.redis.tree.errors import UnreadableCollection
 from kvstore.redis.tree.layout import RootLocation
 from kvstore.redis.tree.node import TreeNode
 from kvstore.redis.tree.pages import PageBuffer
-from kvstore.redis.tree.root import VERSION_1_TREES_MAX, CollectionRoot, decode_root
+from kvstore.redis.tree.root import VERSION_1_TREES_MAX, CollectionRoot
 from kvstore.redis.tree.tree import CountedTree
 
 
@@ -34,7 +34,7 @@ class StoredCollection:
         entry prefix that the tree's branch nodes store as a separator.
         """
         root = (
-            decode_root(payload)
+            pages.cache.decode_root(location, payload)
             if payload
             else CollectionRoot(b"", b"", [TreeNode() for _ in separator_bytes])
         )
@@ -70,6 +70,7 @@ class StoredCollection:
         if any(tree.has_pages for tree in self.trees):
             root.id = self._id or self._pages.new_id(self.location)
         payload = root.encode()
+        self._pages.cache.put_root(self.location, payload, root)
         if collection_id := root.id or self._id:
             old_location = self.location if self._id else None
             kept = payload if root.id else b""

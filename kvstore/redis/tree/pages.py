@@ -62,7 +62,7 @@ class PageBuffer:
         self._source = source
         self.ahead = ahead
         self._new_ids: set[bytes] = set()
-        self._cache = cache
+        self.cache = cache
         self._value_bytes_max = value_bytes_max
         self._loaded: dict[tuple[bytes, int], TreePage] = {}
         """The pages that were read or written, by key and checksum."""
@@ -92,7 +92,7 @@ class PageBuffer:
                         " still writing it, restore or delete its collection"
                     )
                 page = TreePage(decode_node(data)[0], data, checksum)
-                self._cache.put(key, page)
+                self.cache.put(key, page)
                 self._add_loaded(key, page)
                 self._stored.add((key, checksum))
         return [self._loaded[version] for version in wanted]
@@ -103,7 +103,7 @@ class PageBuffer:
         """
         if (key, checksum) in self._loaded:
             return True
-        page = self._cache.get(key, checksum)
+        page = self.cache.get(key, checksum)
         if page is not None:
             self._add_loaded(key, page)
             self._stored.add((key, checksum))
@@ -196,9 +196,9 @@ class PageBuffer:
                 if changes.payload != old:
                     new_roots.append(RootUpdate(changes.location, old, changes.payload))
             for number, page in changes.written.items():
-                self._cache.put(changes.page_key(number), page)
+                self.cache.put(changes.page_key(number), page)
             for number in changes.deleted:
-                self._cache.discard(changes.page_key(number))
+                self.cache.discard(changes.page_key(number))
         return new_roots
 
 

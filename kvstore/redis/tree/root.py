@@ -25,6 +25,10 @@ class CollectionRoot:
     """Metadata that the collection's type defines. At most 255 bytes."""
     nodes: list[TreeNode]
 
+    def copy(self) -> CollectionRoot:
+        """Returns a root that may be changed without affecting this one."""
+        return CollectionRoot(self.id, self.metadata, [node.copy_range() for node in self.nodes])
+
     def encode(self) -> bytes:
         """Returns the stored form of the root."""
         version = 1 if len(self.nodes) <= VERSION_1_TREES_MAX else VERSION

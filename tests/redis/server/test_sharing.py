@@ -336,3 +336,12 @@ async def test_a_failed_copy_leaves_no_pages(
         assert await peer("COPY list copy") == "-NOPERM not covered"
     await asyncio.sleep(10)
     assert page_count(kv) == before
+
+
+async def test_a_slow_pipeline_commits_in_parts_without_running_twice(
+    gateway: RedisGateway, peer: Peer, kv: Any
+) -> None:
+    await peer.pipeline(*(f"SET {number} 1 EX 1000" for number in range(100)))
+    kv.latency_s, before = 0.02, gateway.shared.statistics.transactions
+    assert await peer.pipeline(*(f"PERSIST {number}" for number in range(100))) == [1] * 100
+    assert 2 <= gateway.shared.statistics.transactions - before <= 8
