@@ -1,4 +1,4 @@
-"""Starts the servers that are compared: gateways, and Valkey with two replicas."""
+"""Starts the servers that are compared: gateways, one Redis, and Valkey with two replicas."""
 
 from __future__ import annotations
 
@@ -17,14 +17,25 @@ _READY_S: Final = 60.0
 
 
 @contextmanager
-def gateways(endpoints: str, count: int) -> Iterator[list[str]]:
+def gateways(endpoints: str, count: int, *flags: str) -> Iterator[list[str]]:
     """Yields the addresses of `count` gateways."""
     ports = free_ports(HOST, count)
-    command = [sys.executable, "-m", "kvstore", "redis", f"--endpoints={endpoints}"]
+    command = [sys.executable, "-m", "kvstore", "redis", f"--endpoints={endpoints}", *flags]
     with _running([[*command, f"--listen={HOST}:{port}"] for port in ports]):
         for port in ports:
             _wait_for(port, b"role:master")
         yield [f"{HOST}:{port}" for port in ports]
+
+
+@contextmanager
+def durable_redis(folder: Path) -> Iterator[str]:
+    """Starts one Redis that syncs every write, and yields its address."""
+    (port,) = free_ports(HOST, 1)
+    command = ["redis-server", "--bind", HOST, "--port", str(port), "--save", ""]
+    command += ["--dir", str(folder), "--appendonly", "yes", "--appendfsync", "always"]
+    with _running([command]):
+        _wait_for(port, b"role:master")
+        yield f"{HOST}:{port}"
 
 
 @contextmanager
