@@ -5,6 +5,8 @@
 # every docker-compose up. docs/operating.md explains how to remove the nodes again.
 #
 # docker-compose --profile redis up -d adds the Redis gateway, on port 6379 or KVSTORE_REDIS_PORT.
+# KVSTORE_REDIS_PREFIX is its --prefix. KVSTORE_VALUE_BYTES_MAX, such as 4MiB, sets the limit on
+# values at the first start of the cluster.
 #
 # Nodes advertise their container addresses. If a client cannot reach these, as with Docker Desktop,
 # it falls back to each node's published port.
@@ -23,6 +25,7 @@ x-node: &node
 
 x-environment: &environment
   KVSTORE_AUTO_JOIN: "true"
+  KVSTORE_VALUE_BYTES_MAX: "${KVSTORE_VALUE_BYTES_MAX:-}"
   KVSTORE_INITIAL_NODES: "n1=${KVSTORE_NET:-172.28.70}.11:7001,n2=${KVSTORE_NET:-172.28.70}.12:7001,n3=${KVSTORE_NET:-172.28.70}.13:7001"
 
 services:
@@ -58,7 +61,7 @@ services:
   redis:
     <<: *node
     profiles: [redis]
-    command: [redis, --listen, "0.0.0.0:6379", --allow-anonymous]
+    command: [redis, --listen, "0.0.0.0:6379", --allow-anonymous, "--prefix=${KVSTORE_REDIS_PREFIX:-redis/}"]
     environment:
       KVSTORE_ENDPOINTS: "${KVSTORE_NET:-172.28.70}.11:7001,${KVSTORE_NET:-172.28.70}.12:7001,${KVSTORE_NET:-172.28.70}.13:7001"
     ports: ["127.0.0.1:${KVSTORE_REDIS_PORT:-6379}:6379"]

@@ -275,11 +275,13 @@ class LocalCluster:
         remove_node(self.endpoints, node_id, stop, self._ready_timeout_s, self._progress, tls)
         self._delete_node(node_id)
 
-    def start_redis(self, port: int | None = None, *, timeout_s: float | None = None) -> str:
+    def start_redis(
+        self, port: int | None = None, *, timeout_s: float | None = None, prefix: str | None = None
+    ) -> str:
         """Starts a Redis gateway unless one is running, and returns its URL. `down` stops it.
 
-        `port` defaults to a free port, and `timeout_s` is the gateway's `--timeout`. Raises the
-        same errors as `up`.
+        `port` defaults to a free port, and `timeout_s` is the gateway's `--timeout`. `prefix` is
+        its `--prefix`, and defaults to that of the last start. Raises the same errors as `up`.
         """
         given = {
             "endpoints": self.endpoints,
@@ -288,7 +290,7 @@ class LocalCluster:
         }
         flags = [f"--{name}={value}" for name, value in given.items() if value is not None]
         with locked(self.data_dir):
-            return start_gateway(self.data_dir, flags, port, self._ready_timeout_s)
+            return start_gateway(self.data_dir, flags, port, prefix, self._ready_timeout_s)
 
     def stop(self, node_id: str) -> None:
         """Stops a node gracefully (SIGTERM), and waits until it has exited."""

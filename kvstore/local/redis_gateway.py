@@ -25,6 +25,7 @@ from kvstore.local.processes import (
 )
 
 GATEWAY_FOLDER: Final = "redis.gateway"
+_PREFIX_DEFAULT: Final = "redis/"
 _RECORD_FILE: Final = "process.json"
 _LOG_FILE: Final = "gateway.log"
 _STOP_TIMEOUT_S: Final = 20.0
@@ -41,15 +42,23 @@ class GatewayStatus(NamedTuple):
 
 
 def start_gateway(
-    cluster_folder: Path, flags: list[str], port: int | None, timeout_s: float
+    cluster_folder: Path, flags: list[str], port: int | None, prefix: str | None, timeout_s: float
 ) -> str:
     """Starts the Redis gateway unless it is running, waits until it replies, and returns its URL.
 
-    `flags` go to `kvstore redis`, and `port` defaults to a free port. Raises ConfigurationError if
-    the port is in use, and Unavailable if the gateway does not start within `timeout_s`.
+    `flags` go to `kvstore redis`, and `port` defaults to a free port. `prefix` defaults to that of
+    the last start. Raises ConfigurationError if the port is in use or the gateway runs with another
+    prefix, and Unavailable if the gateway does not start within `timeout_s`.
     """
     folder = cluster_folder / GATEWAY_FOLDER
     running = _running_gateway(folder)
+    last_prefix = _last_prefix(folder)
+    prefix = last_prefix if prefix is None else prefix
+    if running is not None and prefix != last_prefix:
+        raise ConfigurationError(
+            f"the Redis gateway already runs with the prefix {last_prefix}: run kvstore local down"
+            " first"
+        )
     if running is None:
         port = port or free_ports(HOST, 1)[0]
         if not is_port_free(HOST, port):
@@ -57,7 +66,7 @@ def start_gateway(
                 f"port {port}, where the Redis gateway would listen, is in use: stop what uses "
                 "it, or choose another --redis-port"
             )
-        running = _launch(folder, flags, port), port
+        running = _launch(folder, [*flags, f"--prefix={prefix}"], port, prefix), port
     process, port = running
     deadline_s = time.monotonic() + timeout_s
     while not _responds_to_ping(port):
@@ -89,14 +98,22 @@ def gateway_status(cluster_folder: Path) -> GatewayStatus | None:
     return GatewayStatus(state, serving, f"{HOST}:{port}", pid)
 
 
-def _launch(folder: Path, flags: list[str], port: int) -> ProcessIdentity:
+def _launch(folder: Path, flags: list[str], port: int, prefix: str) -> ProcessIdentity:
     command = [sys.executable, "-P", "-m", "kvstore", "redis", f"--listen={HOST}:{port}", *flags]
     # With the user's certificate, the gateway would give everyone that user's rights.
     environment = {k: v for k, v in os.environ.items() if not k.startswith("KVSTORE_TLS_")}
     folder.mkdir(mode=0o700, exist_ok=True)
     process = spawn(command, environment, folder / _LOG_FILE)
-    (folder / _RECORD_FILE).write_text(json.dumps({"port": port, "process": asdict(process)}))
+    record = {"port": port, "prefix": prefix, "process": asdict(process)}
+    (folder / _RECORD_FILE).write_text(json.dumps(record))
     return process
+
+
+def _last_prefix(folder: Path) -> str:
+    """Returns the prefix of the gateway's last start, so that a restart serves the same keys."""
+    with suppress(FileNotFoundError, ValueError, KeyError):
+        return str(json.loads((folder / _RECORD_FILE).read_text())["prefix"])
+    return _PREFIX_DEFAULT
 
 
 def _running_gateway(folder: Path) -> tuple[ProcessIdentity, int] | None:

@@ -334,3 +334,8 @@ def test_values_that_cannot_work_are_refused(values: dict[str, object], advice: 
     refused = helm("template", "kvstore", values=values)
     assert refused.returncode != 0
     assert advice in refused.stderr
+
+
+def test_gateways_take_a_prefix_with_a_hash_tag() -> None:
+    manifests = render({"redis": {"enabled": True, "prefix": "{jobs}/"}})
+    assert "--prefix={jobs}/" in container_of(manifests, "kvstore-redis")["args"]

@@ -147,6 +147,7 @@ def test_the_help_shows_each_default_once(command: Command) -> None:
 def test_a_local_cluster_starts_and_stops_its_gateway(command: Command, tmp_path: Path) -> None:
     folder = f"--data-dir={tmp_path / 'local'}"
     up = ("local", "up", "--nodes=1", "--partitions=2", "--base-port=0", "--redis-port=0", folder)
+    up += ("--redis-prefix={jobs}/", "--value-bytes-max=4MiB")
 
     def gateway_row() -> list[object]:
         last = command("local", "status", folder, "--output=json").out.splitlines()[-1]
@@ -157,13 +158,17 @@ def test_a_local_cluster_starts_and_stops_its_gateway(command: Command, tmp_path
         assert url in command("local", "up", "--redis-port=0", folder).err
         port = int(url.rpartition(":")[2])
         with connected(port) as redis:
-            assert redis("PING") == "+PONG"
+            assert redis(f"SETRANGE large {2 << 20} x") == f":{(2 << 20) + 1}"
+        other_prefix = command("local", "up", "--redis-prefix=other/", folder)
+        assert "already runs with the prefix {jobs}/" in other_prefix.err
         assert gateway_row() == ["redis", "running", True, f"{HOST}:{port}"]
         stop_gateway(tmp_path / "local", signal.SIGKILL)
         assert gateway_row() == ["redis", "down", False, f"{HOST}:{port}"]
         assert "--redis starts it" in command("local", "up", folder).err
         again = json.loads(command("local", "up", "--redis-port=0", folder, "--output=json").out)
         port = int(again["redis"].rpartition(":")[2])
+        with connected(port) as redis:
+            assert redis("EXISTS large") == ":1"
     finally:
         assert command("local", "down", "--delete-data", folder).code == 0
     assert not (tmp_path / "local").exists()

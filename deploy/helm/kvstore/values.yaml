@@ -18,7 +18,8 @@ partitions: 16
 # Copies of each partition, at most `founders`.
 replicationFactor: 3
 
-# Any other setting of a node (docs/running-nodes.md), such as `log_json: true`.
+# Any other setting of a node (docs/running-nodes.md), such as `log_json: true`, or
+# `value_bytes_max: 4Mi`, which is fixed at the first installation too.
 settings: {}
 # More variables for the nodes, such as OTEL_EXPORTER_OTLP_ENDPOINT.
 extraEnv: []
@@ -88,7 +89,9 @@ redis:
   port: 6379
   # A Secret with tls.crt and tls.key for the Redis port. Without it, that port is not encrypted.
   tlsSecretName: ""
-  # Such as --prefix=app/.
+  # Where the gateways keep their keys. A hash tag, such as "{jobs}/", suits job queues.
+  prefix: redis/
+  # Such as --timeout=10.
   extraArgs: []
   resources:
     requests: {cpu: 100m, memory: 128Mi}

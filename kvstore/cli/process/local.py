@@ -40,11 +40,13 @@ def add_up(parser: Parser) -> None:
       kvstore local up --nodes 5 --data-dir /tmp/five --base-port 7101
       kvstore local up --secure
       kvstore local up --redis
+      kvstore local up --redis-prefix '{jobs}/' --value-bytes-max 4MiB
       export KVSTORE_ENDPOINTS=$(kvstore local up --base-port 0)
     """
     parser.option("--nodes N", "Number of nodes. [default: 3]", integer())
     parser.option("--partitions N", "Number of partitions. [default: 16]", integer())
     parser.option("--replicas N", "Copies of each partition. [default: 3]", integer())
+    parser.option("--value-bytes-max N", "Largest value, up to 16MiB. [default: 1MiB]")
     text = "Zones of the nodes, in turn: a,b puts n1 and n3 into a, and n2 into b."
     parser.option("--zones NAME,…", text)
     parser.switch(
@@ -57,12 +59,14 @@ def add_up(parser: Parser) -> None:
     parser.switch("--redis", "Also start a Redis gateway. kvstore local down stops it.")
     text = "Port of the Redis gateway; implies --redis. 0: any free port. [default: 6379]"
     parser.option("--redis-port PORT", text, integer(0, 65535))
+    text = "Where the Redis gateway keeps its keys; implies --redis. [default: redis/]"
+    parser.option("--redis-prefix PREFIX", text)
     add_data_dir(parser)
     parser.set_defaults(run=_up)
 
 
 def _up(options: Options, args: Namespace) -> None:
-    folder, port = _folder(args), args.base_port
+    folder, port, size = _folder(args), args.base_port, args.value_bytes_max
     if port is None and not has_cluster(folder):
         port = 7001
     zones = split_list(args.zones or "")
@@ -77,6 +81,7 @@ def _up(options: Options, args: Namespace) -> None:
             replicas=args.replicas,
             data_dir=folder,
             base_port=port or None,
+            settings=None if size is None else {"value_bytes_max": size},
             node_settings=node_settings,
             secure=args.secure or None,
             progress=show,
@@ -106,11 +111,12 @@ def _up(options: Options, args: Namespace) -> None:
 
 def _start_redis(cluster: local.LocalCluster, args: Namespace) -> dict[str, str]:
     """Starts a Redis gateway if requested, and returns the gateway's field for the JSON output."""
-    if not args.redis and args.redis_port is None:
+    if not args.redis and args.redis_port is None and args.redis_prefix is None:
         if (gateway := gateway_status(cluster.data_dir)) and gateway.pid is None:
             print_message("the Redis gateway is down: --redis starts it")
         return {}
-    url = cluster.start_redis(_REDIS_PORT if args.redis_port is None else args.redis_port)
+    port = _REDIS_PORT if args.redis_port is None else args.redis_port
+    url = cluster.start_redis(port, prefix=args.redis_prefix)
     print_message(f"for Redis clients: {url}")
     if cluster.tls is not None:
         print_message("their password is a token, such as the output of kvstore user token admin")

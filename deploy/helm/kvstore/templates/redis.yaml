@@ -21,6 +21,9 @@ spec:
             - redis
             - --listen=0.0.0.0:6379
             - --metrics-listen=0.0.0.0:7010
+            {{- with .Values.redis.prefix }}
+            - {{ printf "--prefix=%s" . | quote }}
+            {{- end }}
             {{- if not .Values.auth.enabled }}
             - --allow-anonymous
             {{- end }}
