@@ -6,6 +6,8 @@ from typing import Final
 
 CPU_S_MAX: Final = 2.0
 """The limit on a worker's CPU time for one run of a script."""
+CPU_S_PER_CALL: Final = 0.0005
+"""What each command adds to that limit, since passing it to the gateway takes CPU time too."""
 ELAPSED_S_MAX: Final = 60.0
 """The time limit for one run of a script, including its commands."""
 WAIT_S_MAX: Final = 20.0

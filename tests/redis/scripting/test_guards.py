@@ -49,6 +49,13 @@ async def test_cpu_time_is_limited(
     assert await peer("EVAL", "return 1", 0) == 1
 
 
+async def test_commands_do_not_use_up_the_cpu_time(
+    peer: Peer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "CPU_S_MAX", 0.1)
+    assert await peer("EVAL", "for i = 1, 5000 do redis.call('ping') end return 1", 0) == 1
+
+
 async def test_the_duration_is_limited(peer: Peer, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "ELAPSED_S_MAX", 0.3)
     script = "while true do redis.call('dbsize') end"

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import os
-import signal
 import sys
 from contextlib import suppress
 
 from kvstore.redis.scripting.limits import PROCESS_BYTES_MAX
 from kvstore.redis.scripting.messages import OUT_OF_MEMORY_STATUS
+from kvstore.redis.scripting.worker.cpu_time import limit_cpu_time
 from kvstore.redis.scripting.worker.interpreter import Interpreter
 from kvstore.redis.scripting.worker.pipes import receive, send
 
@@ -22,15 +22,6 @@ def confine() -> None:
             resource.setrlimit(resource.RLIMIT_AS, (PROCESS_BYTES_MAX, PROCESS_BYTES_MAX))
         for name in ("CORE", "FSIZE", "NOFILE", "NPROC"):
             resource.setrlimit(getattr(resource, f"RLIMIT_{name}"), (0, 0))
-
-
-def limit_cpu_time(seconds: float) -> None:
-    """Has the kernel kill this process after `seconds` of CPU time.
-
-    That works even while C code runs, or after the gateway has died.
-    """
-    if sys.platform != "win32":
-        signal.setitimer(signal.ITIMER_PROF, seconds)
 
 
 def main(cpu_s_max: float) -> None:

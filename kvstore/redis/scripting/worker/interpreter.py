@@ -17,6 +17,7 @@ from kvstore.redis.scripting.messages import OUT_OF_MEMORY_STATUS, WorkerMessage
 from kvstore.redis.scripting.script import sha1_of
 from kvstore.redis.scripting.worker import bit, cmsgpack, cstruct
 from kvstore.redis.scripting.worker.cjson import CJson
+from kvstore.redis.scripting.worker.cpu_time import extend_cpu_time
 from kvstore.redis.scripting.worker.pipes import receive, send
 from kvstore.redis.scripting.worker.results import ResultConverter
 from kvstore.redis.scripting.worker.values import ScriptError, is_number, to_string
@@ -27,6 +28,7 @@ if source:byte() == 27 then return nil, "binary chunks are not allowed" end
 local chunk, problem = loadstring(source, name)
 return chunk and string.dump(chunk), problem
 """
+_CALLS_PER_EXTENSION: Final = 64
 _LOG_LEVELS: Final = range(4)
 
 
@@ -66,6 +68,7 @@ class Interpreter:
         self._lua = _new_runtime()
         self._protocol = 2
         self._log_lines = 0
+        self._calls = 0
         self._start, self._rawget, null = self._lua.execute(
             _SANDBOX, self._invoke, self._names, random.getrandbits(31)
         )
@@ -147,6 +150,9 @@ class Interpreter:
         words = [b"%.17g" % each if is_number(each) else each for each in arguments]
         if not all(isinstance(word, bytes) for word in words):
             return {b"err": b"ERR Lua redis lib command arguments must be strings or integers"}
+        self._calls += 1
+        if not self._calls % _CALLS_PER_EXTENSION:
+            extend_cpu_time(_CALLS_PER_EXTENSION * limits.CPU_S_PER_CALL)
         send(WorkerMessageKind.CALL, words, self._protocol)
         return receive()
 
