@@ -1,8 +1,8 @@
 """Finds the keys that only the cluster has, and deletes those that Redis has deleted.
 
-That Redis lacks a key proves nothing by itself: a gateway may have written the key, or Redis may
-have restarted without its data. So a key is deleted only if the journal shows that its present
-value came from the very process that now lacks it.
+That Redis lacks a key proves nothing by itself: a gateway may have written the key, or Redis or
+its primary may have restarted without its data. So a key is deleted only if the journal shows that
+its present value came from the very process that now lacks it.
 """
 
 from __future__ import annotations
@@ -80,7 +80,7 @@ class Deletions:
         imported."""
         absent = await self._absent(record)
         is_same = self._is_same_process(record)
-        reason = "it has changed in kvstore" if is_same else "Redis has restarted"
+        reason = "it has changed in kvstore" if is_same else "Redis has restarted or failed over"
         problem = f"only in kvstore, and not deleted: {reason} since it was imported"
         await self._list_existing(sorted(absent), problem)
         await self._forget(record, absent)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import time
 from collections.abc import AsyncIterator, Sequence
 from typing import Any, Final, NamedTuple
@@ -94,20 +95,25 @@ class RedisSource:
     def __init__(self, address: RedisAddress, timeout_s: float) -> None:
         self.address = address
         self.run_id = ""
-        """Identifies the server's process. A restarted server may have lost keys."""
+        """Changes whenever the server may have lost keys without a command to delete them."""
         self._timeout_s = timeout_s
         self._clients: dict[int, Redis] = {}
 
     async def connect(self) -> None:
         """Checks that the server can be imported, and learns its `run_id`."""
-        server = await self._info("server")
+        server = await self._info()
+        if "kvstore_version" in server:  # a copy onto itself would undo the writes made meanwhile
+            raise ConfigurationError(
+                f"{self.address} is a kvstore gateway; give the URL of the Redis server, or copy"
+                " between clusters with kvstore mirror"
+            )
         mode = server.get("redis_mode") or server.get("server_mode", "standalone")
         if mode != "standalone":
             raise ConfigurationError(
                 f"{self.address} runs in {mode} mode; import a standalone server, such as one that"
                 " serves the RDB file of a primary (docs/from-redis-and-etcd.md)"
             )
-        self.run_id = server.get("run_id", "")
+        self.run_id = _run_id(server)
 
     async def aclose(self) -> None:
         """Closes all connections."""
@@ -115,15 +121,18 @@ class RedisSource:
             await client.aclose()
 
     async def require_same_process(self) -> None:
-        """Raises Unavailable if the server has restarted since `connect`."""
-        if (await self._info("server")).get("run_id", "") != self.run_id:
-            raise Unavailable(f"Redis at {self.address} has restarted during the import")
+        """Raises Unavailable if the server may have lost keys since `connect`."""
+        if _run_id(await self._info()) != self.run_id:
+            raise Unavailable(
+                f"Redis at {self.address} has restarted or failed over during the import"
+            )
 
     async def keyspace(self) -> dict[int, dict[str, str]]:
         """Returns the figures of each database that has keys, such as "keys"."""
         return {
             int(name[2:]): dict(figure.split("=", 1) for figure in figures.split(","))
-            for name, figures in (await self._info("keyspace")).items()
+            for name, figures in (await self._info()).items()
+            if re.fullmatch(r"db\d+", name)
         }
 
     async def scan(self, database: int) -> AsyncIterator[list[bytes]]:
@@ -242,9 +251,18 @@ class RedisSource:
 
     # --- connections
 
-    async def _info(self, section: str) -> dict[str, str]:
-        lines = (await self._call(0, "INFO", section)).decode(errors="replace").splitlines()
-        return dict(line.split(":", 1) for line in lines if ":" in line)
+    async def _info(self) -> dict[str, str]:
+        """Returns the fields of INFO. Raises Unavailable while the server may lack keys."""
+        lines = (await self._call(0, "INFO")).decode(errors="replace").splitlines()
+        info = dict(line.split(":", 1) for line in lines if ":" in line)
+        if info.get("loading") == "1":
+            raise Unavailable(f"Redis at {self.address} is loading its data; import it afterwards")
+        if info.get("master_link_status") == "down":
+            raise Unavailable(
+                f"Redis at {self.address} is a replica without a link to its primary, so it may"
+                " lack writes; import the primary, or promote the replica with REPLICAOF NO ONE"
+            )
+        return info
 
     async def _call(self, database: int, *words: object) -> Any:
         if database not in self._clients:
@@ -291,6 +309,17 @@ class RedisSource:
                 f"{text}; an import needs +@read +eval +info +select on all keys"
             )
         return Unavailable(text)
+
+
+def _run_id(info: dict[str, str]) -> str:
+    """Identifies the server's process and, if it is or was a replica, the history it has copied.
+
+    A replica drops its keys when its primary restarts empty. On a primary, the replication id
+    proves nothing: it changes when the first replica connects.
+    """
+    run_id = info.get("run_id", "")
+    has_replicated = info.get("role") == "slave" or info.get("second_repl_offset", "-1") != "-1"
+    return f"{run_id}/{info.get('master_replid')}" if run_id and has_replicated else run_id
 
 
 def _deadline_s(ttl_ms: int, now_s: float) -> float | None:

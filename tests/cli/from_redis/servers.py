@@ -87,5 +87,5 @@ def redis_server(folder: Path, *options: str, port: int | None = None) -> Iterat
 
 def _answers(server: Server) -> bool:
     with suppress(RedisConnectionError):
-        return bool(server.db().ping())
+        return bool(server.db().info("server"))  # unlike PING, INFO works while Redis loads
     return False

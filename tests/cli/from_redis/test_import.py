@@ -225,8 +225,73 @@ def test_a_restart_during_the_import_deletes_nothing(
     source.db().set("precious", "v")
     run()
     after(monkeypatch, RedisSource, "connect", restart)
-    assert "has restarted during the import" in error_line(run.plain())
+    assert "has restarted or failed over during the import" in error_line(run.plain())
     assert kv.get("redis/0/precious") == b"v"
+
+
+def follow(replica: Server, primary: Server) -> None:
+    """Makes `replica` replicate `primary`, and waits until it has the primary's keys."""
+    primary.db().config_set("repl-diskless-sync-delay", 0)
+    replica.db().replicaof(HOST, primary.port)
+    while replica.db().info()["master_link_status"] != "up":
+        time.sleep(0.02)
+
+
+@pytest.mark.parametrize("is_promoted", [False, True])
+def test_a_replica_whose_primary_has_restarted_empty_deletes_nothing(
+    run: Import, source: Server, kv: Client, tmp_path: Path, is_promoted: bool
+) -> None:
+    (folder := tmp_path / "primary").mkdir()
+    with redis_server(folder) as primary:
+        primary.db().mset({"precious": "v", "deleted": "v"})
+        follow(source, primary)
+        run()
+        primary.db().delete("deleted")
+        assert primary.db().wait(1, 60_000) == 1
+        assert (run(), run.counts) == (0, {"unchanged": 1, "deleted": 1})
+    with redis_server(folder, port=primary.port) as primary:
+        follow(source, primary)
+        if is_promoted:
+            source.db().replicaof("NO", "ONE")
+        assert (source.db().dbsize(), run()) == (0, 1)
+    assert "restarted or failed over" in run.listed["precious"]
+    assert kv.get("redis/0/precious") == b"v"
+
+
+def test_deletes_are_followed_after_a_replica_has_connected_to_the_server(
+    run: Import, source: Server, tmp_path: Path
+) -> None:
+    source.db().set("deleted", "v")
+    run()
+    with redis_server(tmp_path) as replica:
+        follow(replica, source)
+    source.db().delete("deleted")
+    assert (run(), run.counts) == (0, {"deleted": 1})
+
+
+def test_a_replica_without_its_primary_is_refused(
+    run: Import, source: Server, tmp_path: Path
+) -> None:
+    with redis_server(tmp_path) as primary:
+        follow(source, primary)
+    while source.db().info()["master_link_status"] != "down":
+        time.sleep(0.02)
+    assert "replica without a link to its primary" in error_line(run.plain("--verify"))
+
+
+def test_a_server_that_is_loading_is_refused(run: Import, source: Server, tmp_path: Path) -> None:
+    source.db().mset(dict.fromkeys(LARGE, "v"))
+    source.db().save()
+    slowly = ("--key-load-delay", "50000", "--loading-process-events-interval-bytes", "1024")
+    with redis_server(tmp_path, *slowly) as loading:
+        run.url = loading.url
+        assert "is loading its data" in error_line(run.plain())
+
+
+def test_a_gateway_is_not_imported_into_itself(run: Import, gateway: Server, kv: Client) -> None:
+    run.url = gateway.url
+    for options in ((), ("--verify",)):
+        assert "is a kvstore gateway" in error_line(run.plain(*options))
 
 
 def test_keys_that_do_not_fit_are_listed_and_the_rest_goes_on(
