@@ -20,7 +20,7 @@ from typing import Final, NamedTuple
 from kvstore.cluster.ids import PartitionId
 from kvstore.cluster.partition.ranges import PARTITIONS_MAX
 from kvstore.codec.byteslist import ABSENT, length_at, string_at
-from kvstore.codec.command import BODY_AT
+from kvstore.codec.command import BODY_AT, kinds_of
 from kvstore.codec.results import REVISIONS_AT
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.replica.requests import SectionResult, SectionStatus
@@ -178,7 +178,7 @@ class LoadTracker:
         while self._until_sample < 0:
             position = count + self._until_sample
             if kind == _WRITE:
-                key, size = _sample_write(body, count, position)
+                key, size = _sample_write(body, position)
             else:
                 key, size = _sample_read(kind, body, result, position)
             self.bytes[partition] += size * self._stride
@@ -254,9 +254,11 @@ class LoadTracker:
         return [KeyLoad(key, weights[key] / span_s) for key in hottest]
 
 
-def _sample_write(body: bytes, count: int, position: int) -> tuple[bytes, int]:
-    """Returns the key of the operation at `position` in a command of `count` operations, and the
-    number of bytes that the operation writes (codec/command.py)."""
+def _sample_write(body: bytes, position: int) -> tuple[bytes, int]:
+    """Returns the key of the operation at `position` in a command, and the number of bytes that
+    the operation writes (codec/command.py)."""
+    count = len(kinds_of(body))
+    position %= count  # a client that reuses a request id gets the result of another command
     key, end = string_at(body, BODY_AT + count, position)
     return key, len(key) + length_at(body, end, position)
 

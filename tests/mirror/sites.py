@@ -66,7 +66,7 @@ class Process(SimulatedMachine):
 
     def __init__(self, sites: Sites, name: str) -> None:
         super().__init__(sites.kernel, name)
-        self._sites = sites
+        self._sites, self._clients = sites, count()
         self.start = self.new_process().create_task
         self.a, self.b = self.client(sites.a), self.client(sites.b)
         self.warnings: list[str] = []
@@ -77,7 +77,7 @@ class Process(SimulatedMachine):
     def client(self, cluster: SimulatedCluster) -> AsyncClient:
         return AsyncClient(
             cluster.endpoints,
-            random=self.kernel.random(f"{self.name} {len(self.channels)} {cluster.endpoints}"),
+            random=self.kernel.random(f"{self.name} {next(self._clients)}"),
             open_channel=partial(self.open_channel, cluster),
             boot_time=self.loop.time,
         )

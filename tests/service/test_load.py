@@ -47,6 +47,13 @@ def test_each_write_counts_for_its_partition_its_key_and_the_latencies() -> None
     assert not load.hottest(HotBy.READS, 9, NOW_S + 1)
 
 
+def test_the_result_of_an_earlier_command_with_the_same_id_is_harmless() -> None:
+    load = LoadTracker()
+    request = call(pb.SECTION_KIND_WRITE, puts(KEYS[:1]))
+    load.record_batch(request, done(encode_results([1, 2, 3])), NOW_S, NOW_S)
+    assert [each.key for each in load.hottest(HotBy.WRITES, 9, NOW_S + 1)] == KEYS[:1]
+
+
 @pytest.mark.parametrize(
     ("kind", "body", "result"),
     [

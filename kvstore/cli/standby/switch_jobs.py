@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import shlex
 from argparse import Namespace
 from contextlib import suppress
 from datetime import UTC, datetime
@@ -11,11 +10,12 @@ from typing import Final
 
 from kvstore.cli.exits import ExitCode
 from kvstore.cli.options import Options
-from kvstore.cli.printing import print_message, reporting_applied_write, shortened
+from kvstore.cli.printing import print_message, reporting_applied_write
 from kvstore.cli.progress import progress
 from kvstore.cli.service import abort_on_sigterm
 from kvstore.client import AsyncClient
 from kvstore.client.admin.read_only import ReadOnlyPrefix, lift_read_only, read_only_prefixes
+from kvstore.codec.text import to_shell_word
 from kvstore.errors import InvalidArgument, PermissionDenied
 from kvstore.mirror.mirror import Mirror
 from kvstore.mirror.promotion import load_state, mirrored_prefixes, promote
@@ -65,13 +65,9 @@ async def _describe_other_prefixes(
     with suppress(PermissionDenied):
         others.update(await mirrored_prefixes(client))
     if others := others - {prefix}:
-        flags = " or ".join(f"--prefix {_quoted(each)}" for each in sorted(others))
-        return f"the prefix {_quoted(prefix)} is neither mirrored nor read-only: give {flags}"
+        flags = " or ".join(f"--prefix {to_shell_word(each)}" for each in sorted(others))
+        return f"the prefix {to_shell_word(prefix)} is neither mirrored nor read-only: give {flags}"
     return "the cluster is no standby, or was promoted already: check --endpoints"
-
-
-def _quoted(prefix: bytes) -> str:
-    return shlex.quote(shortened(prefix) if prefix else "")
 
 
 def _show_promotion(state: MirrorState, options: Options) -> None:
