@@ -211,6 +211,7 @@ class IntentResolver:
         """
         is_applied = True
         while is_applied and _first_intent(replica, txn_id) is not None:
+            self._host.intent_reads.resume_writes(replica.group)
             async with self._piece_turn:
                 is_applied = await self._resolve_first_piece(replica, txn_id, txn_status)
         return replica.core.applied if is_applied else Index(0)

@@ -77,6 +77,10 @@ class IntentReads:
             self.check_status(replica, intent)
         return bool(unknown)
 
+    def resume_writes(self, group: GroupId) -> None:
+        """Ends a pause of writes for scans, because they have to wait for a large transaction."""
+        self._pauses.end(group)
+
     def take_waiting(self, group: GroupId, txn_id: bytes) -> list[ReadRequest]:
         """Removes and returns the reads that wait for the status of the transaction `txn_id`.
 

@@ -56,10 +56,15 @@ class WritePauses(HostPart):
     def end_finished(self) -> None:
         """Ends the pauses whose scans are answered, or whose time is up."""
         for group, pause in list(self._pauses.items()):
-            now_s = self._monotonic_s()
-            took_s = now_s - pause.began_s
+            took_s = self._monotonic_s() - pause.began_s
             if took_s >= PAUSE_S_MAX or all(each.is_settled for each in pause.scans):
-                del self._pauses[group]
-                self._next_s[group] = now_s + min(took_s, PAUSE_S_MAX)
-                pause.replica.is_paused = False
-                self._scheduler.schedule()
+                self.end(group)
+
+    def end(self, group: GroupId) -> None:
+        """Ends the pause of `group`, if any. A scan that still needs one begins another."""
+        pause = self._pauses.pop(group, None)
+        if pause is not None:
+            now_s = self._monotonic_s()
+            self._next_s[group] = now_s + min(now_s - pause.began_s, PAUSE_S_MAX)
+            pause.replica.is_paused = False
+            self._scheduler.schedule()
