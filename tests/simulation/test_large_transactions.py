@@ -21,6 +21,9 @@ from kvstore.codec.command import OperationKind, decode_command
 from kvstore.codec.steps import INTENT_MS_MAX, LARGE_KEYS_MAX, transaction_in
 from kvstore.control.intent_resolver import IntentResolver
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
+from kvstore.operations.arguments import TIMEOUT_S_MAX
+from kvstore.replica.reads.intent_reads import IntentReads
+from kvstore.replica.reads.write_pauses import WritePauses
 from tests.simulation.stage import a_stage, replica_of
 from tests.simulation.test_mixed import WITHOUT_FAULTS, reports
 from tests.simulation.test_smooth_moves import PARTITIONS
@@ -233,6 +236,69 @@ def test_a_transaction_that_only_reads_is_confirmed_without_locks(stage, is_chan
     stage.until(attempt.done)
     assert isinstance(attempt.exception(), TransactionConflict if is_changed else type(None))
     assert all(kind != PREPARE for _, sent in program.sent for kind, _ in operations_in(sent))
+
+
+def test_more_readers_than_snapshots_can_serve_are_confirmed_by_commits(stage):
+    program = with_old_values(stage, SPREAD)
+
+    async def read(txn):
+        return len(await txn.get_many([*SPREAD, "absent"]))
+
+    readers = [program.start(program.kv.run(read)) for _ in range(100)]
+    assert {stage.result(each) for each in readers} == {len(SPREAD)}
+
+
+@pytest.mark.parametrize("is_changed", [False, True])
+def test_a_delete_of_an_empty_range_still_confirms_the_reads(stage, is_changed):
+    program = with_old_values(stage, SPREAD)
+
+    async def clear(txn):
+        await txn.get_many(SPREAD)
+        txn.delete_range(prefix="none/")
+        if is_changed:
+            await program.kv.put(SPREAD[0], "new")
+
+    attempt = program.start(once(program.kv, clear))
+    stage.until(attempt.done)
+    assert isinstance(attempt.exception(), TransactionConflict if is_changed else type(None))
+
+
+def test_a_client_with_the_longest_default_timeout_retries_after_a_conflict(stage, monkeypatch):
+    monkeypatch.setattr(pacing, "allowance_s", lambda *_: 20.0)
+    program = with_old_values(stage, SPREAD)
+    program.kv._core.timeout_s = TIMEOUT_S_MAX
+
+    async def work(txn):
+        if await txn.get(SPREAD[0]) == b"old":
+            await program.kv.put(SPREAD[0], "changed")
+        await put_all(SPREAD, "new")(txn)
+
+    program.run(program.kv.run(work))
+    assert values(program, SPREAD) == {b"new"}
+
+
+def test_a_scan_does_not_pause_writes_while_it_waits_for_pieces(stage, monkeypatch):
+    keys = [f"{{u}}/{number}" for number in range(400)]
+    large, other = stage.program(), stage.program()
+    resume, pause, paused = IntentReads.resume, WritePauses.begin, []
+
+    def resume_after_the_commit(*arguments):
+        """Delays the first status check's result, so that the scan finds a write and pauses."""
+        monkeypatch.setattr(IntentReads, "resume", resume)
+        large.holds = from_step(RESOLVE)
+        large.held.pop().set_result(None)
+        other.start(other.kv.put("{u}other", "1"))
+        asyncio.get_running_loop().call_later(0.1, resume, *arguments)
+
+    monkeypatch.setattr(WritePauses, "begin", lambda *each: paused.append(pause(*each)))
+    large.start_until(large.kv.run(put_all(keys, "new")), from_step(COMMIT))
+    monkeypatch.setattr(IntentReads, "resume", resume_after_the_commit)
+    scan = other.start(other.kv.count(prefix="{u}/"))
+    stage.until(lambda: paused)
+    put = other.start(other.kv.put("{u}other", "2"))
+    stage.wait(0.1)
+    assert (put.done(), scan.done()) == (True, False)
+    assert stage.result(scan) == len(keys)
 
 
 def test_a_read_only_prefix_in_one_piece_refuses_the_whole_transaction(stage):

@@ -26,6 +26,7 @@ from kvstore.errors import (
     TransactionConflict,
     Unavailable,
 )
+from kvstore.operations.arguments import TIMEOUT_S_MAX
 
 if TYPE_CHECKING:
     from kvstore.client.view import ClientView
@@ -66,7 +67,7 @@ class TxnAttempts(Generic[V]):
             now_s = loop.time()
             await self._turn.wait_for_turn(self._keys, now_s + (self._deadline.end_s - now_s) / 2)
         self._began_s = loop.time()
-        left_s = max(self._deadline.end_s - self._began_s, 0.001)
+        left_s = min(max(self._deadline.end_s - self._began_s, 0.001), TIMEOUT_S_MAX)
         self._last = AsyncTransaction(self._client, self._fence, left_s, self._turn, self._deadline)
         self._count += 1
         return await self._last.__aenter__()

@@ -122,6 +122,15 @@ def check_limits(parts: TxnParts, limits: Limits, prefix_bytes: int) -> None:
     check_limit(total, TRANSACTION_BYTES_MAX, "bytes in all")
 
 
+def fits_log_entries(parts: TxnParts, limits: Limits) -> bool:
+    """Returns whether `parts` pass `check_limits`."""
+    try:
+        check_limits(parts, limits, 0)
+    except InvalidArgument:
+        return False
+    return True
+
+
 def check_range_limits(pages: int, keys: int, size: int) -> None:
     """Raises InvalidArgument if the ranges of one partition cannot be checked by one log entry."""
     check_limit(pages, RANGES_MAX, "pages of ranges in one partition")

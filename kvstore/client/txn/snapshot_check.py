@@ -6,13 +6,15 @@ moment of that snapshot. Unlike a commit, this locks no key.
 
 from __future__ import annotations
 
+from asyncio import get_running_loop
 from collections.abc import Sequence
+from typing import Final
 
 from kvstore.client.dispatch.core import ClientCore
 from kvstore.client.snapshot.coordinator import take_snapshot
 from kvstore.client.snapshot.views import KEYS_AT_ONCE, SnapshotViews
 from kvstore.client.txn.pacing import TxnDeadline, slices_of
-from kvstore.client.txn.parts import TxnParts
+from kvstore.client.txn.parts import TxnParts, fits_log_entries
 from kvstore.client.txn.range_reads import PAGE_BYTES_MAX, PAGE_KEYS_MAX
 from kvstore.client.txn.two_phase import changed_key_error, changed_range_error
 from kvstore.client.values import record_of
@@ -20,30 +22,55 @@ from kvstore.cluster.ids import PartitionId
 from kvstore.codec.scan import Scan
 from kvstore.codec.transaction import Comparison, RangeCheck
 from kvstore.errors import ResourceExhausted, SnapshotExpired, Unavailable
+from kvstore.operations.arguments import TIMEOUT_S_MAX
+
+_WAIT_S_MAX: Final = 1.0
+"""How long a transaction waits for a snapshot if a commit could confirm its reads, too."""
 
 
 async def confirm_in_snapshot(
     core: ClientCore, parts: TxnParts, deadline: TxnDeadline, prefix_bytes: int
-) -> None:
-    """Raises TransactionConflict unless all conditions of `parts` hold in a new snapshot."""
-    loop = (await core.begin(None))[0].loop
+) -> bool:
+    """Raises TransactionConflict unless all conditions of `parts` hold in a new snapshot.
+
+    Snapshots are rate-limited, and need all partitions. Returns False if none is available soon and
+    each part fits into a log entry, so that the caller can commit the parts instead.
+    """
+    dispatcher = (await core.begin(None))[0]
+    loop = dispatcher.loop
+    timeout_s = max(0.001, deadline.of_request(loop) - loop.time())
+    can_commit = fits_log_entries(parts, dispatcher.routing.limits)
     try:
-        views = await take_snapshot(core, max(0.001, deadline.of_request(loop) - loop.time()))
+        if can_commit:
+            views = await take_snapshot(core, min(timeout_s / 2, _WAIT_S_MAX))
+        else:
+            spare_s = max(0.0, deadline.end_s - loop.time() - timeout_s)
+            views = await take_snapshot(core, min(timeout_s, TIMEOUT_S_MAX), extra_wait_s=spare_s)
         try:
-            for partition, part in parts.items():
-                for some in slices_of(part.comparisons, KEYS_AT_ONCE):
-                    key = await _changed_key(views, partition, some, deadline.of_request(loop))
-                    if key is not None:
-                        raise changed_key_error(key[prefix_bytes:])
-                for check in part.ranges:
-                    if not await _is_unchanged(views, partition, check, deadline.of_request(loop)):
-                        raise changed_range_error(check.start[prefix_bytes:])
+            await _check_parts(views, parts, deadline, prefix_bytes)
         finally:
             await views.close()
-    except (ResourceExhausted, SnapshotExpired) as problem:
+    except (ResourceExhausted, SnapshotExpired, Unavailable) as problem:
+        if can_commit:
+            return False
         raise Unavailable(
             f"the reads of the transaction could not be confirmed: {problem}"
         ) from problem
+    return True
+
+
+async def _check_parts(
+    views: SnapshotViews, parts: TxnParts, deadline: TxnDeadline, prefix_bytes: int
+) -> None:
+    loop = get_running_loop()
+    for partition, part in parts.items():
+        for some in slices_of(part.comparisons, KEYS_AT_ONCE):
+            key = await _changed_key(views, partition, some, deadline.of_request(loop))
+            if key is not None:
+                raise changed_key_error(key[prefix_bytes:])
+        for check in part.ranges:
+            if not await _is_unchanged(views, partition, check, deadline.of_request(loop)):
+                raise changed_range_error(check.start[prefix_bytes:])
 
 
 async def _changed_key(

@@ -427,6 +427,9 @@ class AsyncTransaction(TransactionWrites[V]):
         self._is_over = True
         self._allow_for()
         await self._look_up_deleted_ranges(dispatcher)
+        if not self._writes.operations:  # it only deletes ranges, and they are empty
+            await self._confirm_reads(in_order=in_order)
+            return
         parts = await self._parts(dispatcher, self._writes.operations)
         large_size = await self._size_if_large(parts)
         deadline_s = self._context[1]
@@ -506,8 +509,10 @@ class AsyncTransaction(TransactionWrites[V]):
         # A key that is absent, or not in a range, may have been created and deleted between two
         # reads. Only a commit through the partitions, or a snapshot, can confirm the reads.
         parts = await self._parts(dispatcher, ())
-        if await self._size_if_large(parts) is not None:
-            await confirm_in_snapshot(self._core, parts, self._deadline, len(self._client._prefix))
+        large_size, prefix_bytes = await self._size_if_large(parts), len(self._client._prefix)
+        if large_size is not None and await confirm_in_snapshot(
+            self._core, parts, self._deadline, prefix_bytes
+        ):
             return
         try:
             await self._commit_parts(parts, in_order=in_order)
