@@ -25,6 +25,8 @@ _PAUSE_FACTOR: Final = 20
 _PAUSE_S_MIN: Final = 1.0
 _SCAN_SLICE_S: Final = 0.02
 _TTL_SAMPLES: Final = 8
+_TTLS_OVERDUE_S_MAX: Final = 600.0
+"""The TTL counts of large databases are dropped if no request renews them for this long."""
 
 
 class TtlCount(NamedTuple):
@@ -112,8 +114,11 @@ class KeyCounts:
         if counting.task is not None and self._is_quick and wait_s > 0:
             await asyncio.wait([counting.task], timeout=wait_s)
         large = [database for database, each in self._counts.items() if each.ttls is None]
-        if large and scans_large and self._scanning.may_start:
-            self._scanning.start(self._scan_large(large))
+        if self._scanning.may_start:
+            if self._clock() > self._scanning.due_s + _TTLS_OVERDUE_S_MAX:
+                self._large_ttls.clear()
+            if large and scans_large:
+                self._scanning.start(self._scan_large(large))
         return {
             database: DatabaseCount(keys, ttls or self._large_ttls.get(database))
             for database, (keys, ttls) in sorted(self._counts.items())

@@ -71,6 +71,18 @@ async def test_the_ttls_of_a_large_database_are_counted_only_if_the_section_is_n
         assert (await info(peer))["db0"] == f"keys=2000{expected}"
 
 
+@pytest.mark.parametrize("section", ["", "keyspace"])
+async def test_old_ttl_figures_of_a_large_database_are_left_out(
+    peer: Peer, kv: MemoryClient, section: str
+) -> None:
+    fill_large(kv)
+    await info(peer, "keyspace")
+    await asyncio.sleep(300)
+    assert "expires=500" in (await info(peer))["db0"]
+    await asyncio.sleep(86_400)
+    assert (await info(peer, section))["db0"] == "keys=2000"
+
+
 async def test_expired_keys_are_reported_only_while_they_are_counted(
     peer: Peer, kv: MemoryClient
 ) -> None:
