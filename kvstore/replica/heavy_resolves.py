@@ -23,7 +23,7 @@ from kvstore.codec.command import (
     kinds_of,
     with_clock,
 )
-from kvstore.codec.steps import decode_resolve
+from kvstore.codec.steps import Resolve, decode_resolve
 from kvstore.codec.transaction import OPERATIONS_MAX, Operations
 from kvstore.codec.weight import COMPLEX_WEIGHT_MAX
 from kvstore.storage.state.partition_state import PartitionState
@@ -52,9 +52,13 @@ def resolves_ahead(
     """
     ahead: list[bytes] = []
     steps: list[bytes] = []
+    discarded: set[bytes] = set()
     total = 0
     for step in resolves:
-        weight = _weight_of(state, step)
+        resolve = decode_resolve(step)
+        weight = 0 if resolve.id in discarded else _weight_of(state, resolve)
+        if not resolve.intent:
+            discarded.add(resolve.id)
         if steps and total + weight > COMPLEX_WEIGHT_MAX:
             ahead.append(_command_of(steps))
             steps, total = [], 0
@@ -94,9 +98,8 @@ def _shortest_ttl_ms(operations: Operations) -> int:
     return shortest_ms
 
 
-def _weight_of(state: PartitionState, step: bytes) -> int:
-    """Estimates the work (codec/weight.py) of applying the prepared writes that `step` resolves."""
-    resolve = decode_resolve(step)
+def _weight_of(state: PartitionState, resolve: Resolve) -> int:
+    """Estimates the work (codec/weight.py) of applying the prepared writes that `resolve` ends."""
     pieces = state.intents.pieces_of(resolve.id)
     if pieces and not resolve.intent:
         return sum([len(each.claims.written) + len(each.claims.read) for each in pieces]) + 1

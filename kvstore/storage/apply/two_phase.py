@@ -128,7 +128,8 @@ class TwoPhaseApplier:
         result = self._attempt(intent.step.transaction, mode, intent.clock_ms)
         if result.status is not StepStatus.DONE:
             return result
-        self._intents.set(name, intent)
+        if mode is RunMode.PREPARE:  # storing a piece takes time for all of its transaction's keys
+            self._intents.set(name, intent)
         return StepResult(StepStatus.DONE, intent.index, result.writes, step.id, result.rest)
 
     def _refusal_to_lock(self, step: Prepare, claims: KeyClaims, index: Index) -> StepResult | None:

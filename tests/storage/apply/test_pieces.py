@@ -13,15 +13,18 @@ from kvstore.codec.steps import (
     PIECE_MS_MAX,
     PIECES_MAX,
     Prepare,
+    Resolve,
     StepStatus,
     TxnStatusKind,
     decode_prepare,
     decode_txn_status,
     encode_prepare,
+    encode_resolve,
     public_txn_name,
 )
 from kvstore.codec.transaction import KEYS_END, Operations, PartitionTransaction, RangeCheck
 from kvstore.errors import Unavailable
+from kvstore.replica.heavy_resolves import resolves_ahead
 from kvstore.service.kv.validate import check_command
 from kvstore.storage.state import intents
 from kvstore.storage.state.partition_state import PartitionState
@@ -66,6 +69,22 @@ def test_a_range_may_cover_the_writes_of_its_own_transaction_only(partition):
 def test_a_piece_that_does_not_continue_its_transaction_is_refused(partition, number, primary):
     prepare(partition, 1, put(b"a", b"1"))
     assert prepare(partition, number, put(b"b", b"1"), primary=primary).status is StepStatus.ABORTED
+
+
+def test_a_repeated_piece_is_not_stored_again(partition, monkeypatch):
+    """Storing copies the list of all the transaction's keys, and one entry can repeat a small piece
+    thousands of times."""
+    first = prepare(partition, 1, put(b"a", b"1"))
+    monkeypatch.setattr(intents.Pieces, "add", lambda *_: pytest.fail("stored again"))
+    assert prepare(partition, 1, put(b"a", b"1")) == first
+
+
+def test_repeated_discards_of_a_large_transaction_need_no_log_entries_of_their_own(partition):
+    for number in range(1, 6):
+        prepare(partition, number, *[put(b"%d/%d" % (number, each), b"") for each in range(1024)])
+    steps = [encode_resolve(Resolve(T, 0, writes)) for writes in range(100)]
+    command = encode_command(bytes([OperationKind.RESOLVE]) * 100, [K] * 100, steps)
+    assert len(resolves_ahead(partition.state, command, steps, 0)) <= 1
 
 
 def test_pieces_are_applied_in_order_and_once(partition):
