@@ -9,7 +9,9 @@ from __future__ import annotations
 
 import asyncio
 import ctypes
+import errno
 import os
+import shutil
 import signal
 import sys
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -31,13 +33,22 @@ class Job:
 
     def __init__(self, command: Sequence[str], environment: Mapping[str, str]) -> None:
         self._has_group = os.name == "posix" and not _is_in_terminal()
-        self._command = Popen(  # noqa: S603 - the user's own command
-            command,
+        start = partial(
+            Popen,
             env=environment,
             close_fds=False,  # such as those of the shell's <(…); Python's own are not inherited
             process_group=0 if self._has_group else None,
-            preexec_fn=_die_with_parent(),  # noqa: PLW1509
+            preexec_fn=_die_with_parent(),
         )
+        try:
+            self._command = start(command)
+        except OSError as problem:
+            if problem.errno != errno.ENOEXEC or os.name != "posix":
+                raise
+            # Like a shell and execvp(3), take a file without #! for a shell script.
+            self._command = start(["/bin/sh", shutil.which(command[0]) or command[0], *command[1:]])
+        self._witness: Popen[bytes] | None = None
+        """A process in our own group, which dies of Ctrl-C, but not of a SIGINT for us alone."""
         self._guard = _start_guard(self._command.pid) if self._has_group else None
         self._known = {self._command.pid}
         """The processes that were last seen. Orphans cannot be found by their parent."""
@@ -51,6 +62,9 @@ class Job:
             self.send(getattr(signal, "SIGKILL", signal.SIGTERM))
         if self._guard is not None:
             self._guard.communicate(b"\n")
+        if self._witness is not None:
+            self._witness.communicate()
+            self._witness = None
         self._command.wait()
 
     def pass_signals_on(self) -> None:
@@ -59,9 +73,22 @@ class Job:
             return
         loop = asyncio.get_running_loop()
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-            is_from_terminal = number == signal.SIGINT and not self._has_group  # the job has it too
-            if signal.getsignal(number) is not signal.SIG_IGN:  # as under nohup
-                loop.add_signal_handler(number, self.send, 0 if is_from_terminal else number)
+            if signal.getsignal(number) is signal.SIG_IGN:  # as under nohup
+                continue
+            if number == signal.SIGINT and not self._has_group:
+                self._witness = _start_witness()
+                loop.add_signal_handler(number, self._pass_on_lone_sigint)
+            else:
+                loop.add_signal_handler(number, self.send, number)
+
+    def _pass_on_lone_sigint(self) -> None:
+        """Sends the job SIGINT, unless the whole process group has got it, as from Ctrl-C."""
+        witness = self._witness
+        if witness is not None:
+            self._witness = _start_witness()
+            witness.communicate()
+            if witness.returncode == 0:
+                self.send(signal.SIGINT)
 
     def send(self, number: int) -> None:
         """Sends the signal `number` to all processes of the job."""
@@ -138,6 +165,14 @@ def _start_guard(group: int) -> Popen[bytes] | None:
             start_new_session=True,
         )
     except FileNotFoundError:  # an image without a shell
+        return None
+
+
+def _start_witness() -> Popen[bytes] | None:
+    """Starts a process that exits with 0 when its input ends, unless a signal has killed it."""
+    try:
+        return Popen(["/bin/cat"], stdin=PIPE, stdout=DEVNULL, stderr=DEVNULL)
+    except OSError:  # such as an image without that program
         return None
 
 

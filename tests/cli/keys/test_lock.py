@@ -8,6 +8,7 @@ import subprocess
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
+from pathlib import Path
 
 import pytest
 
@@ -21,6 +22,11 @@ SLEEP = ("sh", "-c", "echo started; sleep 600; echo finished")
 SLOW_TO_STOP = """(trap 'echo stopping; read line; echo stopped; exit' TERM; echo started
 while :; do sleep 0.1; done) 2>/dev/null; true"""
 """A script whose child goes on after SIGTERM, until it has read a line."""
+SHOW_SIGNALS = """from signal import *
+pthread_sigmask(SIG_BLOCK, {SIGINT, SIGTERM})
+print("started")
+while sigwait({SIGINT, SIGTERM}) == SIGINT: print("SIGINT")
+print("SIGTERM")"""
 IN_TERMINAL = """import os, sys
 os.close(os.open(sys.argv[1], os.O_RDWR))
 os.execv(sys.executable, [sys.executable, *sys.argv[2:]])"""
@@ -150,6 +156,30 @@ def test_the_command_can_ask_for_a_password_while_its_input_is_a_pipe(
     process = start("--", "sh", "-c", "read word </dev/tty; echo $word", tty=name)
     os.write(keyboard, b"secret\n")
     assert process.communicate(timeout=60) == ("secret\n", "")
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="opening a terminal must attach to it")
+def test_in_a_terminal_the_command_gets_each_sigint_once(
+    start: Start, terminal: tuple[int, str]
+) -> None:
+    keyboard, name = terminal
+    process = start("--", sys.executable, "-uc", SHOW_SIGNALS, tty=name)
+    assert process.stdout.readline() == "started\n"
+    process.send_signal(signal.SIGINT)
+    assert process.stdout.readline() == "SIGINT\n"
+    os.write(keyboard, b"\x03")
+    assert process.stdout.readline() == "SIGINT\n"
+    process.terminate()
+    assert process.communicate(timeout=60) == ("SIGTERM\n", "")
+
+
+def test_a_script_without_a_shebang_runs_in_the_shell(start: Start, tmp_path: Path) -> None:
+    script = tmp_path / "report"
+    script.write_text('echo "$1"; exit 42')
+    script.chmod(0o755)
+    process = start("--", str(script), "two words")
+    assert process.communicate(timeout=60) == ("two words\n", "")
+    assert process.returncode == 42
 
 
 def test_the_command_inherits_open_files(start: Start) -> None:
