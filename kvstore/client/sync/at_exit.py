@@ -3,8 +3,12 @@
 from __future__ import annotations
 
 import atexit
+import threading
 from collections.abc import Callable
+from functools import partial
 from typing import Final
+
+from kvstore.errors import ClientClosed
 
 closers: Final[set[Callable[[], None]]] = set()
 """A function for each open client, which closes that client and removes itself from this set."""
@@ -23,8 +27,17 @@ class _LastExitHandler:
 
     def __del__(self) -> None:
         if self._is_exiting:  # multiprocessing also drops the handlers, in each new child
+            threading.excepthook = partial(_report_unless_closed, threading.excepthook)
             for close in list(closers):
                 close()
+
+
+def _report_unless_closed(
+    report: Callable[[threading.ExceptHookArgs], object], failure: threading.ExceptHookArgs
+) -> None:
+    """Lets a daemon thread end without a traceback if the exit closes the client that it uses."""
+    if not isinstance(failure.exc_value, ClientClosed):
+        report(failure)
 
 
 atexit.register(_LastExitHandler())

@@ -108,6 +108,32 @@ for _ in range(20): kv.increment("count")
     assert set(background.cluster.data) == {b"count"}
 
 
+def test_daemon_threads_end_quietly_at_exit(background: BackgroundCluster) -> None:
+    program = """
+import sys, threading
+from kvstore import Client
+from kvstore.client.sync.at_exit import closers
+kv = Client(sys.argv[1], timeout_s=20)
+ready = threading.Barrier(3)
+def watch():
+    with kv.watch(prefix="a") as changes:
+        ready.wait()
+        list(changes)
+        kv.get("a")
+def lead():
+    for term in kv.campaign("leader", "me"):
+        ready.wait()
+        term.lost.wait()
+threads = [threading.Thread(target=each, daemon=True) for each in (watch, lead)]
+for thread in threads: thread.start()
+ready.wait()
+closers.add(lambda: (kv.close(), [thread.join() for thread in threads], print("joined")))
+"""
+    command = [sys.executable, *WARNINGS, "-c", program, background.cluster.endpoints[0]]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    assert (done.stdout, done.stderr) == ("joined\n", "")
+
+
 def test_a_child_has_a_near_cache_of_its_own(background: BackgroundCluster) -> None:
     run(
         background,
