@@ -9,6 +9,7 @@ import resource
 import shutil
 import signal
 import subprocess
+import sys
 import time
 from contextlib import asynccontextmanager
 from functools import partial
@@ -127,6 +128,24 @@ def test_a_second_backup_or_another_cluster_is_refused(command, at_source, at_ta
     other = command("backup", "--continuous", str(folder), *at_target)
     assert "may be the last copy of its data" in error_line(other)
     assert sorted(folder.rglob("*")) == files
+
+
+@pytest.mark.parametrize("keep", ["30", "30.", "1e1"])
+def test_keep_needs_a_unit_because_30_might_mean_days_or_files(command, tmp_path, keep):
+    refused = command("backup", "--continuous", str(tmp_path / "archive"), "--keep", keep)
+    assert "with a unit" in refused.err
+    assert (refused.code, os.listdir(tmp_path)) == (2, [])
+
+
+def test_a_killed_restore_leaves_no_temporary_copy(tmp_path):
+    line = (sys.executable, "-m", "kvstore", "restore", "--check", "-")
+    environment = os.environ | {"TMPDIR": str(tmp_path)}
+    with subprocess.Popen(line, stdin=subprocess.PIPE, env=environment) as restore:
+        os.write(restore.stdin.fileno(), b"K")  # it then waits for the rest of the header
+        until(lambda: list(tmp_path.glob("*/standard-input")))
+        restore.kill()
+        restore.wait()
+    until(lambda: not os.listdir(tmp_path))
 
 
 def test_the_metrics_show_a_small_age_while_the_cluster_is_idle(at_source, folder):

@@ -54,7 +54,7 @@ def add_backup(parser: Parser) -> None:
     text = "With --continuous: how often to store the changes. [default: 1s]"
     parser.option("--interval TIME", text, duration(_INTERVAL_S_MAX))
     text = "With --continuous: how far back a restore can go. [default: 7d]"
-    parser.option("--keep TIME", text, duration())
+    parser.option("--keep TIME", text, _parse_keep)
     text = "With --continuous: serve /metrics and /healthz by HTTP."
     parser.option("--metrics-listen HOST:PORT", text)
     parser.set_defaults(run=_backup)
@@ -67,6 +67,13 @@ def parse_location(text: str) -> Path | str:
     if re.match(r"\w+://", text):
         raise ValueError("a path, or a URL that begins with s3://")
     return Path(text)
+
+
+def _parse_keep(text: str) -> float:
+    """Refuses a bare number: whoever means 30 days or 30 files would lose all but 30 seconds."""
+    if not text.rstrip()[-1:].isalpha():
+        raise ValueError("a time with a unit, such as 12h or 30d")
+    return duration()(text)
 
 
 def _backup(options: Options, args: Namespace) -> None:

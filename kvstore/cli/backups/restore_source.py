@@ -8,7 +8,6 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
 from pathlib import Path
-from tempfile import TemporaryDirectory
 from typing import BinaryIO, Final, NamedTuple
 
 from kvstore.archive.locations import Location, open_store, split_url
@@ -18,6 +17,7 @@ from kvstore.archive.timeline import Timeline
 from kvstore.backup.file_io import errors_with_path
 from kvstore.backup.reader import BackupReader
 from kvstore.cli.files.input_file import rereadable_file
+from kvstore.cli.files.temporary import temporary_directory
 from kvstore.cli.printing import print_message
 from kvstore.cli.progress import progress
 from kvstore.errors import ConfigurationError, CorruptionError, PermissionDenied
@@ -109,7 +109,7 @@ def _download(url: str) -> Iterator[Path]:
 
 @contextmanager
 def _temporary_file() -> Iterator[Path]:
-    with TemporaryDirectory(prefix="kvstore-") as folder:
+    with temporary_directory() as folder:
         yield Path(folder, "copy.backup")
 
 

@@ -12,10 +12,10 @@ import zlib
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
-from tempfile import TemporaryDirectory
 from typing import TYPE_CHECKING, BinaryIO, Final, Self, cast
 
 from kvstore.backup.file_io import STDIO, errors_with_path
+from kvstore.cli.files.temporary import temporary_directory
 from kvstore.errors import CorruptionError
 
 if TYPE_CHECKING:
@@ -85,10 +85,10 @@ def rereadable_file(path: Path, read_all: Callable[[BinaryIO, str], None]) -> It
         if path.is_file() and not file.is_compressed:
             yield path
             return
-        with TemporaryDirectory(prefix="kvstore-") as folder:
+        with temporary_directory() as folder:
             copy = Path(folder, "standard-input" if path == STDIO else path.name)
             try:
-                with errors_with_path(Path(folder)), copy.open("xb") as target:
+                with errors_with_path(folder), copy.open("xb") as target:
                     read_all(io.BufferedReader(_TeeReader(file.contents, target)), file.name)
             except DECOMPRESSION_ERRORS as problem:
                 raise CorruptionError(
