@@ -172,7 +172,8 @@ class Replacement:
             async for pair in pairs:
                 if pair.current is not None and pair.key.endswith(STATE_KEY_SUFFIX):
                     raise _standby_error(pair.key)
-                if not (is_state_key(pair.key) or _is_message(pair)):
+                is_in_transit = _is_message(pair) or (self._only_add and _may_be_new_message(pair))
+                if not (is_state_key(pair.key) or is_in_transit):
                     yield pair, _effect_on(pair, is_origin=is_origin)
                 advance(done := done + 1)
 
@@ -248,6 +249,12 @@ def _is_message(pair: KeyPair) -> bool:
     """
     ttl_ms = pair.saved.expiry_ms if pair.saved else 0
     return _CHANNELS in pair.key and 0 < ttl_ms <= 1000 * MESSAGE_TTL_S
+
+
+def _may_be_new_message(pair: KeyPair) -> bool:
+    """Returns whether only the cluster has the key, and the key looks like a pub/sub message."""
+    key, saved, current = pair
+    return _CHANNELS in key and saved is None and current is not None and current.expiry_ms > 0
 
 
 def _effect_on(pair: KeyPair, *, is_origin: bool) -> Effect:

@@ -139,6 +139,13 @@ def test_old_messages_are_not_published_again(restore, source):
     assert list(source.scan_keys()) == data
 
 
+def test_a_new_message_does_not_stop_a_restore_that_only_adds(restore, source):
+    run = restore({b"redis/0/lost": b"1"}, {})
+    source.put(KeyLayout().channel(b"news"), "new", ttl=600)
+    assert run("--prefix=redis/").code == 0
+    assert source.get("redis/0/lost") == b"1"
+
+
 def test_a_sweeper_finds_no_registry_entry_while_its_collection_is_incomplete(restore, writes):
     root, page, entry = COLLECTION
     run = restore(COLLECTION, {entry: b"renamed", b"redis/0/renamed": b"root"})
