@@ -91,6 +91,8 @@ class TransactionBuffer:
         """In a trial run, how many more round trips it may make."""
         self._guessed: dict[bytes, None] = {}
         """In a trial run, the unknown keys that were taken as absent instead of being fetched."""
+        self._earlier_guesses = 0
+        """The number of guessed keys at the end of the last turn."""
         self.touched: dict[bytes, None] = {}
         """The keys that were read or written since `begin_job`."""
         self.written_bytes = 0
@@ -125,7 +127,7 @@ class TransactionBuffer:
         """Returns the value of the cluster key `key`, including buffered writes; None if absent."""
         self._steps += 1
         if not self._steps % KEYS_PER_TURN:
-            await asyncio.sleep(0)
+            await self._end_turn()
         self.touched[key] = None
         if (write := self.writes.get(key)) is not None:
             return write.value
@@ -139,6 +141,20 @@ class TransactionBuffer:
         reads.used[key] = None
         return reads.values[key]
 
+    async def _end_turn(self) -> None:
+        """Lets other connections run. If a trial run finds no more keys, fetches the guessed ones.
+
+        Otherwise a script that loops until one of them changes would never end.
+        """
+        await asyncio.sleep(0)
+        if len(self._guessed) == self._earlier_guesses:
+            await self._fetch_guessed()
+        self._earlier_guesses = len(self._guessed)
+
+    async def _fetch_guessed(self) -> None:
+        if missing := [key for key in self._guessed if key not in self.reads.values]:
+            await self.reads.fetch(missing)
+
     async def ttl_ms(self, key: bytes) -> int | None:
         """Returns the remaining TTL of the existing `key`, or None if it has no TTL."""
         if (write := self.writes.get(key)) is not None and write.ttl_ms is not KEEP_TTL:
@@ -151,10 +167,9 @@ class TransactionBuffer:
 
     async def end_trial(self) -> bool:
         """Ends a trial run, and fetches the keys it took as absent. Returns whether all were."""
+        await self._fetch_guessed()
         guessed, self._guessed, self._fetches_left = self._guessed, {}, None
         reads = self.reads
-        if guessed:
-            await reads.fetch(list(guessed))
         if any(reads.values[key] is not None for key in guessed):
             return False
         reads.used.update(guessed)

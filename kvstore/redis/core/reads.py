@@ -12,6 +12,7 @@ from typing import Final
 
 from kvstore import AsyncSnapshot, AsyncTransaction, DeadlineExceeded, Record, TransactionConflict
 from kvstore.redis.core.store import UserStore
+from kvstore.redis.tree.errors import BudgetExceeded
 
 LONG_TIMEOUT_S: Final = 60.0
 """The least timeout for each request of a large transaction, and for its retries."""
@@ -20,8 +21,8 @@ LARGE_BYTES_MIN: Final = 4 << 20
 """A transaction is large if it has read or written this many keys or bytes."""
 KEYS_PER_TURN: Final = 1024
 """Loops over many keys let other connections run after this many."""
-_KEYS_PER_SNAPSHOT_READ: Final = 4096
-"""More at once would keep a node from its other requests."""
+VALUE_BYTES_MAX: Final = 1 << 30
+"""The limit on the values that an attempt fetches, all of which it keeps in memory."""
 _PREDICTED_KEYS_MAX: Final = 256
 _PREDICTED_BYTES_MAX: Final = 256 << 10
 
@@ -42,6 +43,7 @@ class TransactionReads:
         self.is_large = False
         """Whether the transaction has grown so large that it has LONG_TIMEOUT_S."""
         self._page_bytes = 0
+        self._value_bytes = 0
         self._snapshot = snapshot
         self._may_predict = may_predict and snapshot is None and store.recent.is_trusted
         self.values: dict[bytes, bytes | None] = {}
@@ -90,17 +92,23 @@ class TransactionReads:
         return others
 
     async def fetch(self, keys: list[bytes]) -> None:
-        """Reads `keys` in one round trip. Raises TransactionConflict if one was mispredicted."""
+        """Reads `keys`, many in each round trip. Raises TransactionConflict for a misprediction."""
         if len(self.values) + len(keys) >= LARGE_KEYS_MIN:
             self.is_large = True
-        if self._snapshot is None:
-            # A leader answers a transaction's reads without first confirming its leadership.
-            await self._add(keys, await (await self.begin()).get_many_records(keys))
-            return
-        for start in range(0, len(keys), _KEYS_PER_SNAPSHOT_READ):
-            some = keys[start : start + _KEYS_PER_SNAPSHOT_READ]
-            found = await self._snapshot.get_many(some, timeout_s=self.time_left_s())
-            self.values.update({key: found.get(key) for key in some})
+        for start in range(0, len(keys), KEYS_PER_TURN):
+            some = keys[start : start + KEYS_PER_TURN]
+            if self._snapshot is None:
+                # A leader answers a transaction's reads without first confirming its leadership.
+                await self._add(some, await (await self.begin()).get_many_records(some))
+            else:
+                found = await self._snapshot.get_many(some, timeout_s=self.time_left_s())
+                self.values.update({key: found.get(key) for key in some})
+            self._value_bytes += sum(len(self.values[key] or b"") for key in some)
+            if self._value_bytes > VALUE_BYTES_MAX:
+                raise BudgetExceeded(
+                    f"the keys of the command or transaction hold more than {VALUE_BYTES_MAX >> 20}"
+                    " MiB; nothing was applied. Split it into smaller ones"
+                )
 
     async def fetch_records(self, keys: Iterable[bytes]) -> None:
         """Reads those of `keys` whose revisions are not known yet."""

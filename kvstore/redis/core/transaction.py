@@ -26,6 +26,7 @@ class CommandBlocked(Exception):
         timeout_s: float | None,
         arguments: list[bytes] | None,
         wakes_on_delete: bool,
+        awaited: list[bytes] | None,
     ) -> None:
         super().__init__()
         self.keys = keys
@@ -33,6 +34,7 @@ class CommandBlocked(Exception):
         self.timeout_s = timeout_s
         self.arguments = arguments
         self.wakes_on_delete = wakes_on_delete
+        self.awaited = awaited
 
 
 class RedisTransaction:
@@ -138,14 +140,16 @@ class RedisTransaction:
         otherwise: Reply = NULL_ARRAY,
         arguments: list[bytes] | None = None,
         wakes_on_delete: bool = False,
+        awaited: list[bytes] | None = None,
     ) -> Reply:
         """Blocks the Redis command until one of `keys` changes. Use as `return txn.block(...)`.
 
         The command runs again after each such change, with `arguments` if they are given. A delete
         counts only with `wakes_on_delete`. After `timeout_s`, the client gets a null array. In
         contexts where Redis commands may not block, this method returns `otherwise` instead.
+        `awaited` has the arguments that decide whether the command blocks, if not all of them do.
         """
         if not self.may_block:
             return otherwise
         stored_keys = [self.stored_key(key) for key in keys]
-        raise CommandBlocked(stored_keys, timeout_s, arguments, wakes_on_delete)
+        raise CommandBlocked(stored_keys, timeout_s, arguments, wakes_on_delete, awaited)

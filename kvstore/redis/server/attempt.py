@@ -10,6 +10,7 @@ import asyncio
 from collections.abc import Iterable
 
 from kvstore.redis.core.buffer import Savepoint, TransactionBuffer
+from kvstore.redis.core.replies import NULL_ARRAY
 from kvstore.redis.core.transaction import CommandBlocked, RedisTransaction
 from kvstore.redis.server.blocking import BlockedCommand, BlockedCommands, JobBlocked
 from kvstore.redis.server.job import (
@@ -84,8 +85,8 @@ class Attempt:
         self.buffer = buffer
         self._waiters = waiters
         self.results: list[JobResult] = []
-        self._new_waiters: list[BlockedCommand] = []
-        """The commands that have blocked in this attempt."""
+        self._new_waiters: dict[BlockedCommand, CommandJob] = {}
+        """The commands that have blocked in this attempt, with their jobs."""
         self._pipelines_until_s = 0.0
         self._tried: list[BlockedCommand] = []
         self.served: dict[BlockedCommand, JobReplies | None] = {}
@@ -168,6 +169,8 @@ class Attempt:
 
     async def _run_commands(self, job: CommandJob, savepoint: Savepoint) -> JobResult:
         work, buffer = job.work, self.buffer
+        if work.is_abandoned():
+            return JobReplies([NULL_ARRAY], work.database)
         if work.watched and await self._has_watched_changed(job):
             return WatchedKeyChanged()
         txn = RedisTransaction(buffer, work.database, work.protocol, may_block=work.may_block)
@@ -180,8 +183,9 @@ class Attempt:
                 replies.append(await call.run(txn))
             except CommandBlocked as blocked:
                 buffer.roll_back(savepoint)
-                self._new_waiters.append(BlockedCommand(job, blocked, txn.stream_ends))
-                return JobBlocked(self._new_waiters[-1])
+                waiter = BlockedCommand(job, blocked, txn.stream_ends)
+                self._new_waiters[waiter] = job
+                return JobBlocked(waiter)
             if (self._waiters or self._new_waiters) and (
                 work.is_pipeline or len(replies) == len(work.calls)
             ):
@@ -212,18 +216,24 @@ class Attempt:
             del ready[key]
             value = await self.buffer.read(key)
             new_waiters = [each for each in self._new_waiters if key in each.keys]
+            unmet: set[tuple[bytes, ...]] = set()
             for waiter in self._waiters.of(key) + new_waiters:
                 if (
                     (value is None and not waiter.wakes_on_delete)
+                    or waiter.condition in unmet
                     or not waiter.is_waiting
-                    or (key in waiter.seen and waiter.seen[key] == value)
                 ):
+                    continue
+                if key in waiter.seen and waiter.seen[key] == value:
+                    unmet.add(waiter.condition)
                     continue
                 if len(self.served) >= job.waiters_max:
                     self.unserved_keys.append(key)
                     break
                 written = await self._run_waiter(job, waiter, ready)
                 waiter.seen[key] = value
+                if waiter not in self.served:
+                    unmet.add(waiter.condition)
                 ready |= {each: None for each in written if each != key and self._has_waiters(each)}
                 value = await self.buffer.read(key)
 
@@ -254,4 +264,6 @@ class Attempt:
         self.served[waiter] = JobReplies([reply], work.database, txn.stream_ends)
         if buffer.savepoint() != savepoint:
             self._popped.add(waiter)
+            if waiter in self._new_waiters:
+                self._new_waiters[waiter].has_effects = True
         return buffer.written_since(savepoint)

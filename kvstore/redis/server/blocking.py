@@ -45,6 +45,11 @@ class BlockedCommand:
         """The keys that the command waits for, and its destination."""
         self.timeout_s = blocked.timeout_s
         self.wakes_on_delete = blocked.wakes_on_delete
+        self.condition = (
+            self.call.command.name.encode(),
+            *(blocked.awaited or self.call.arguments),
+        )
+        """If one command stays blocked, so do the others with the same condition."""
         self.stream_ends = stream_ends
         self.seen: dict[bytes, bytes | None] = {}
         """For each key, the value with which the command has last stayed blocked."""
@@ -55,7 +60,7 @@ class BlockedCommand:
     @property
     def is_waiting(self) -> bool:
         """Whether a transaction may serve the command."""
-        return not (self.is_being_served or self.result.done())
+        return not (self.is_being_served or self.result.done() or self.work.is_abandoned())
 
     def end(self, problem: Exception | None = None) -> None:
         """Ends the wait with `problem`, or else as if it had timed out.

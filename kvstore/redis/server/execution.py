@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import time
 from typing import Final
 
@@ -24,6 +25,8 @@ _SUBSCRIBING: Final = frozenset(
 )
 _ALLOWED_WHILE_SUBSCRIBED: Final = _SUBSCRIBING | {"PING", "QUIT", "RESET"}
 _UNSHARED_FLAGS: Final = CommandFlag.CONNECTION | CommandFlag.BLOCKING | CommandFlag.ALONE
+_HALF_CLOSE_S: Final = 0.1
+"""For this long, a blocking command still runs for a client that has ended its input."""
 
 
 def can_share_transaction(session: RedisSession, call: CommandCall) -> bool:
@@ -105,6 +108,10 @@ async def _run_in_transaction(session: RedisSession, call: CommandCall) -> Reply
     work = JobRequest([call], session.database, session.protocol, may_block=True)
     if ends is not None and ends.still_hold(is_pipelined=session.is_pipelining):
         work = work._replace(stream_ends=ends.ids)
+    if CommandFlag.BLOCKING in call.command.flags:
+        clock = asyncio.get_running_loop().time
+        late_s = clock() + _HALF_CLOSE_S
+        work = work._replace(is_abandoned=lambda: session.has_input_ended and clock() > late_s)
     result = await user.scheduler.submit(work)
     if isinstance(result, JobBlocked):
         result = await _wait_blocked(session, result.waiter)

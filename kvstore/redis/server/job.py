@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from types import MappingProxyType
 from typing import Final, NamedTuple
 
@@ -21,6 +21,10 @@ _SNAPSHOT_AFTER_CONFLICTS: Final = 2
 _NONE: Final[Mapping[bytes, int]] = MappingProxyType({})
 
 
+def _never() -> bool:
+    return False
+
+
 class JobRequest(NamedTuple):
     """Commands that a connection submits to run in one transaction, with the connection's state."""
 
@@ -34,6 +38,8 @@ class JobRequest(NamedTuple):
     """Whether the calls are only pipelined, and so may run separately after a failure."""
     stream_ends: Mapping[bytes, int] = _NONE
     """The ids that `$` stands for in XREAD, by stored key, if not the streams' last ids."""
+    is_abandoned: Callable[[], bool] = _never
+    """For a blocking command, whether its client has left, so that it must not pop anything."""
 
 
 class JobReplies(NamedTuple):

@@ -20,7 +20,14 @@ from collections.abc import Coroutine
 from contextlib import suppress
 from typing import Any, Final
 
-from kvstore import AsyncSnapshot, KVStoreError, ReadOnly, TransactionConflict, Unavailable
+from kvstore import (
+    AsyncSnapshot,
+    KVStoreError,
+    ReadOnly,
+    SnapshotExpired,
+    TransactionConflict,
+    Unavailable,
+)
 from kvstore.redis.core.buffer import TransactionBuffer
 from kvstore.redis.core.reads import LONG_TIMEOUT_S, key_changed_error
 from kvstore.redis.core.store import UserStore
@@ -29,7 +36,7 @@ from kvstore.redis.server.blocking import RETRY_S, BlockedCommands
 from kvstore.redis.server.failures import is_outcome_unknown, is_temporary
 from kvstore.redis.server.job import CommandJob, JobReplies, JobRequest, JobResult, TooSlowToShare
 from kvstore.redis.server.statistics import GatewayStatistics
-from kvstore.redis.tree.errors import BudgetExceeded
+from kvstore.redis.tree.errors import BudgetExceeded, StalePage
 
 _ORDERED_AFTER_ATTEMPTS: Final = 3
 """After this many attempts, partitions prepare in order, so one competing transaction wins."""
@@ -273,6 +280,8 @@ class JobScheduler:
             failure = problem  # compiled code must not await in a handler
         if is_snapshot and attempt.buffer.has_effects:
             return KeysInUse()  # the jobs run again, on current values
+        if is_snapshot and isinstance(failure, SnapshotExpired | Unavailable):
+            return TransactionConflict(f"the snapshot was lost: {failure}")
         if failure is not None:
             return await _classify_failure(failure, attempt.buffer)
         try:
@@ -422,4 +431,7 @@ async def _classify_failure(problem: Exception, buffer: TransactionBuffer) -> Ex
     key = None
     with suppress(KVStoreError):
         key = await buffer.reads.find_changed_key()
+    if key is None and isinstance(problem, StalePage) and buffer.reads.has_predictions:
+        # A predicted root has no revision, so it may have changed and changed back.
+        return TransactionConflict("a collection has changed since it was read")
     return problem if key is None else key_changed_error(key)

@@ -127,7 +127,8 @@ async def _xreadgroup(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
         return dict(found) if txn.protocol == 3 else [[*each] for each in found]
     if read.block_ms is None:
         return NULL_ARRAY
-    return txn.block(read.keys, read.block_ms / 1000 or None, wakes_on_delete=True)
+    timeout_s = read.block_ms / 1000 or None
+    return txn.block(read.keys, timeout_s, wakes_on_delete=True, awaited=[read.group, *read.keys])
 
 
 async def _check_still_exists(txn: RedisTransaction, read: _GroupRead) -> None:

@@ -137,6 +137,7 @@ class PageBuffer:
 
     def roll_back(self, count: int) -> None:
         """Undoes all edits but the first `count`."""
+        self._new_ids -= {edit.id for edit in self.edits[count:] if edit.old_location is None}
         del self.edits[count:]
 
     def compact(self, count: int) -> None:

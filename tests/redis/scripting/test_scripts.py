@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import asyncio
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
 from kvstore import PermissionDenied, ResourceExhausted, TransactionConflict, Unavailable
-from kvstore.redis.scripting import library, pool
+from kvstore.redis.scripting import library, pool, run
 from kvstore.redis.scripting.script import sha1_of
 from kvstore.redis.server.gateway import GatewaySettings, RedisGateway
-from tests.redis.memory import MemoryClient
+from kvstore.redis.tree import pages
+from tests.redis.memory import MemoryClient, MemoryTransaction
 from tests.redis.server.conftest import Peer
 
 pytestmark = pytest.mark.process
@@ -180,6 +182,41 @@ async def test_an_error_of_a_trial_run_counts_for_nothing(peer: Peer, kv: Memory
         kv.write(b"redis/0/%d" % number, b"1")
     script = "local sum = 0 for i = 1, 30 do sum = sum + redis.call('get', i) end return sum"
     assert await peer("EVAL", script, 0) == 30
+
+
+async def test_a_trial_run_does_not_loop_until_a_limit_stops_it(
+    peer: Peer, other_gateway: RedisGateway, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    calls = Mock(side_effect=run.to_script)
+    monkeypatch.setattr(run, "to_script", calls)
+    await Peer(other_gateway)("RPUSH waiting a b c d")
+    script = """for i = 1, 9 do redis.call('get', string.rep('x', i)) end
+        while redis.call('llen', 'active') < 3 do
+            redis.call('rpoplpush', 'waiting', 'active')
+        end"""
+    await peer("EVAL", script, 0)
+    assert (await peer("LLEN active"), calls.call_count < 3000) == (3, True)
+
+
+async def test_the_retries_of_a_script_with_a_trial_run_store_a_copy_once(
+    peer: Peer, other_gateway: RedisGateway, kv: MemoryClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(pages, "COMMIT_PAGES_MAX", 16)
+    await Peer(other_gateway)("RPUSH list", *[b"x" * 2000] * 400)
+    before, commit = len(kv.records), MemoryTransaction.commit
+    conflicts = [TransactionConflict("changed")] * 5
+
+    async def conflict_at_first(txn: MemoryTransaction, **options: Any) -> None:
+        if conflicts:
+            raise conflicts.pop()
+        await commit(txn, **options)
+
+    monkeypatch.setattr(MemoryTransaction, "commit", conflict_at_first)
+    script = """for i = 1, 9 do redis.call('get', string.rep('x', i)) end
+        redis.call('copy', KEYS[1], KEYS[2]) return redis.call('exists', ARGV[1])"""
+    await Peer(other_gateway)("SET undeclared 1")
+    assert await peer("EVAL", script, 2, "list", "copy", "undeclared") == 1
+    assert len(kv.records) < 2.5 * before
 
 
 async def test_a_key_that_a_trial_run_took_as_absent_is_checked_by_the_commit(

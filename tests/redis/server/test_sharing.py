@@ -6,12 +6,20 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
-from kvstore import OutcomeUnknown, PermissionDenied, ResourceExhausted, Unavailable
-from kvstore.redis.core import buffer
+from kvstore import (
+    OutcomeUnknown,
+    PermissionDenied,
+    ResourceExhausted,
+    SnapshotExpired,
+    Unavailable,
+)
+from kvstore.redis.core import buffer, reads
 from kvstore.redis.server.gateway import RedisGateway
+from kvstore.redis.streams import delivery
 from kvstore.redis.tree import budget, pages
 from kvstore.redis.tree.layout import RESERVED
 from tests.redis.memory import MemoryTransaction
@@ -102,6 +110,20 @@ async def test_a_read_ends_beside_a_busy_writer(
     change_before_each_commit(kv, monkeypatch, b"redis/0/1")
     assert len(await peer("MGET", *range(keys))) == keys
     assert kv.snapshots == 1
+
+
+@pytest.mark.parametrize("problem", [SnapshotExpired("restarted"), Unavailable("no answer")])
+async def test_a_read_begins_again_when_its_snapshot_is_lost(
+    peer: Peer, kv: Any, problem: Exception
+) -> None:
+    def lost_snapshot(**_options: Any) -> Any:
+        del kv.snapshot
+        snapshot = kv.snapshot()
+        snapshot.get_many = AsyncMock(side_effect=problem)
+        return snapshot
+
+    kv.snapshot = lost_snapshot
+    assert (await peer("MGET", *range(5000)), kv.snapshots) == ([None] * 5000, 2)
 
 
 async def test_a_read_of_pages_ends_beside_a_busy_writer(
@@ -195,6 +217,30 @@ async def test_a_blocked_client_learns_that_its_pop_may_have_happened(
     assert [(await peer("RPUSH jobs a"))[:8], (await waiter.reply())[:8]] == ["-UNKNOWN"] * 2
 
 
+async def test_a_client_that_blocks_and_pops_in_one_transaction_learns_that_too(
+    gateway: RedisGateway, peer: Peer, kv: Any
+) -> None:
+    await peer("PING")
+    kv.failures = [OutcomeUnknown("late")]
+    replies = await asyncio.gather(Peer(gateway)("BLPOP jobs 0"), Peer(gateway)("RPUSH jobs a"))
+    assert [each[:8] for each in replies] == ["-UNKNOWN"] * 2
+
+
+async def test_a_write_to_a_stream_does_not_run_every_idle_consumer(
+    gateway: RedisGateway, peer: Peer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await peer.pipeline("XGROUP CREATE s big $ MKSTREAM", "XGROUP CREATE s small $")
+    consumers = [
+        await blocked(gateway, f"XREADGROUP GROUP {group} {number} BLOCK 0 STREAMS s >")
+        for number, group in enumerate(["big"] * 50 + ["small"])
+    ]
+    runs = AsyncMock(side_effect=delivery.load_group)
+    monkeypatch.setattr(delivery, "load_group", runs)
+    await peer.pipeline("XADD s 1 n 1", "XACK s big 1", "XADD s 2 n 2")
+    assert [number for number, each in enumerate(consumers) if await each.received()] == [0, 1, 50]
+    assert runs.call_count < 15
+
+
 @pytest.mark.parametrize(
     ("is_pipelined", "is_same_gateway"), [(True, True), (True, False), (False, True)]
 )
@@ -268,6 +314,24 @@ async def test_no_reply_comes_from_an_outdated_remembered_value(
     assert await peer(request_) == reply
 
 
+async def test_a_page_that_changes_and_changes_back_is_not_reported_as_damaged(
+    peer: Peer, other_gateway: RedisGateway, kv: Any
+) -> None:
+    writer, read = Peer(other_gateway), kv.get_many
+
+    async def read_during_a_change(keys: Any, **_options: Any) -> Any:
+        kv.get_many = read
+        await writer("LSET list 7 changed")
+        found = await read(keys)
+        await writer("LSET list 7", b"x" * 100)
+        return found
+
+    await writer("RPUSH list", *[b"x" * 100] * 500)
+    await peer("LLEN list")
+    kv.get_many = read_during_a_change
+    assert await peer("LSET list 8 mine") == "OK"
+
+
 async def test_gateways_that_alternate_on_keys_stop_predicting(
     gateway: RedisGateway, other_gateway: RedisGateway
 ) -> None:
@@ -294,6 +358,17 @@ async def test_too_many_keys_are_refused_with_the_limit(
     monkeypatch.setattr(buffer, "WRITTEN_KEYS_MAX", 10)
     reply = await peer("MSET", *range(22))
     assert (reply[:4], "the limit of 10;" in reply, kv.records) == ("-ERR", True, {})
+
+
+@pytest.mark.parametrize("command", ["MGET", "DEL"])
+async def test_too_large_values_are_refused_before_all_are_in_memory(
+    peer: Peer, kv: Any, monkeypatch: pytest.MonkeyPatch, command: str
+) -> None:
+    monkeypatch.setattr(reads, "VALUE_BYTES_MAX", 1 << 20)
+    for number in range(10_000):
+        kv.write(b"redis/0/%d" % number, b"x" * 1000)
+    reply = await peer(command, *range(10_000))
+    assert (reply[:4], "more than 1 MiB;" in reply, len(kv.records)) == ("-ERR", True, 10_000)
 
 
 async def test_scan_works_although_a_full_disk_cannot_store_its_cursor(peer: Peer, kv: Any) -> None:

@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 from typing import Any
 
+import pytest
+
 from kvstore import HistoryGone, PermissionDenied, Unavailable
 from kvstore.redis.server.gateway import RedisGateway
 from kvstore.redis.server.limits import SUBSCRIBER_BYTES_MAX
@@ -78,6 +80,30 @@ async def test_a_disconnected_waiter_pops_nothing(gateway: RedisGateway, peer: P
     (await blocked(gateway, "BLPOP jobs 0")).close()
     await peer("RPUSH jobs a")
     assert await peer("LLEN jobs") == 1
+
+
+@pytest.mark.parametrize("is_same_gateway", [True, False])
+async def test_a_client_that_disconnects_before_it_has_blocked_pops_nothing(
+    gateway: RedisGateway, peer: Peer, kv: Any, is_same_gateway: bool
+) -> None:
+    await peer("RPUSH model a")
+    kv.latency_s, impatient = 0.5, Peer(gateway)
+    impatient.send("BLPOP jobs 0")
+    await asyncio.sleep(0.2)
+    impatient.close()
+    if is_same_gateway:
+        await peer("RPUSH jobs a")
+    else:
+        kv.write(b"redis/0/jobs", kv.records[b"redis/0/model"].value)
+    assert await peer("LLEN jobs") == 1
+
+
+async def test_a_client_that_ends_its_input_at_once_still_gets_an_element(peer: Peer) -> None:
+    await peer("RPUSH jobs a")
+    peer.send("BLPOP jobs 0")
+    await asyncio.sleep(0)
+    peer.protocol.eof_received()
+    assert await peer.reply() == [b"jobs", b"a"]
 
 
 async def test_a_waiter_stays_blocked_through_a_key_of_another_type_and_an_outage(
