@@ -78,7 +78,7 @@ class RecentValues:
         self._store(key, value, self._values.get(key, (None, 0.0))[1])
 
     def clear(self) -> None:
-        """Forgets everything, after a change of more keys than are worth remembering."""
+        """Forgets all values."""
         self._values.clear()
         self._absences.clear()
         self._free_bytes = CACHE_BYTES

@@ -36,6 +36,7 @@ from kvstore.redis.server.blocking import RETRY_S, BlockedCommands
 from kvstore.redis.server.failures import is_outcome_unknown, is_temporary
 from kvstore.redis.server.job import CommandJob, JobReplies, JobRequest, JobResult, TooSlowToShare
 from kvstore.redis.server.statistics import GatewayStatistics
+from kvstore.redis.tree.ahead import PagesAhead
 from kvstore.redis.tree.errors import BudgetExceeded, StalePage
 
 _ORDERED_AFTER_ATTEMPTS: Final = 3
@@ -335,11 +336,11 @@ class JobScheduler:
             return jobs
         if isinstance(problem, TransactionConflict):
             return self._after_conflict(attempt, problem)
+        if isinstance(problem, Unavailable) or is_outcome_unknown(problem):
+            # A read finds that a partition is down. A commit would lock its other keys meanwhile.
+            self._store.recent.clear()
         if is_outcome_unknown(problem):
-            unconfirmed = Unavailable("the command's reads could not be confirmed in time")
-            for job in jobs:
-                self._finish(job, problem if job.has_effects else unconfirmed)
-            return []
+            return self._after_unknown_outcome(jobs, problem)
         if len(jobs) > 1:
             return self._separate(attempt.batch, problem)
         return self._after_lone_failure(attempt, jobs[0], problem)
@@ -368,6 +369,18 @@ class JobScheduler:
             self._contended_until_s.pop(each, None)
             self._contended_until_s[each] = self._loop.time() + _CONTENDED_S
         return to_retry
+
+    def _after_unknown_outcome(
+        self, jobs: list[CommandJob], problem: Exception
+    ) -> list[CommandJob]:
+        """Fails the `jobs` that may have written, and returns the others."""
+        # The commit may have taken these pages and ids, so no other attempt may use them.
+        self._start(jobs[0].ahead.release())
+        jobs[0].ahead = PagesAhead(self._store.client)
+        for job in jobs:
+            if job.has_effects:
+                self._finish(job, problem)
+        return [job for job in jobs if not job.has_effects]
 
     def _separate(self, batch: JobBatch, problem: Exception) -> list[CommandJob]:
         """Returns the jobs to retry alone, after a `problem` that one of them may have caused."""

@@ -81,8 +81,8 @@ class StoredPages:
 
     async def _store(self, numbers: list[int], pages: Mapping[int, bytes]) -> None:
         for name, listed in layout.new_garbage_lists(self._id, numbers):
-            self._lists[name] = listed
             await self._kv.put(self._database + layout.LEASES + name, b"", ttl=LEASE_S)
+            self._lists[name] = listed
             garbage = self._database + layout.GARBAGE + name
             await self._kv.put(garbage, layout.encode_garbage_list(listed))
         for start in range(0, len(numbers), _PAGES_PER_CALL):

@@ -17,7 +17,7 @@ from kvstore import (
     SnapshotExpired,
     Unavailable,
 )
-from kvstore.redis.core import buffer, reads
+from kvstore.redis.core import buffer, recent
 from kvstore.redis.server.gateway import RedisGateway
 from kvstore.redis.streams import delivery
 from kvstore.redis.tree import budget, pages
@@ -332,6 +332,13 @@ async def test_a_page_that_changes_and_changes_back_is_not_reported_as_damaged(
     assert await peer("LSET list 8 mine") == "OK"
 
 
+async def test_in_an_outage_only_the_first_write_skips_its_read(peer: Peer, kv: Any) -> None:
+    await peer("MSET a 1 b 1")
+    kv.failures = [OutcomeUnknown("late")] * 2
+    kv.get_many_records = AsyncMock(side_effect=Unavailable("no leader"))
+    assert [(await peer("INCR", key))[:8] for key in "ab"] == ["-UNKNOWN", "-TRYAGAI"]
+
+
 async def test_gateways_that_alternate_on_keys_stop_predicting(
     gateway: RedisGateway, other_gateway: RedisGateway
 ) -> None:
@@ -362,13 +369,13 @@ async def test_too_many_keys_are_refused_with_the_limit(
 
 @pytest.mark.parametrize("command", ["MGET", "DEL"])
 async def test_too_large_values_are_refused_before_all_are_in_memory(
-    peer: Peer, kv: Any, monkeypatch: pytest.MonkeyPatch, command: str
+    peer: Peer, kv: Any, command: str
 ) -> None:
-    monkeypatch.setattr(reads, "VALUE_BYTES_MAX", 1 << 20)
-    for number in range(10_000):
-        kv.write(b"redis/0/%d" % number, b"x" * 1000)
-    reply = await peer(command, *range(10_000))
-    assert (reply[:4], "more than 1 MiB;" in reply, len(kv.records)) == ("-ERR", True, 10_000)
+    value = b"x" * (1 << 20)
+    for number in range(5000):
+        kv.write(b"redis/0/%d" % number, value)
+    reply = await peer(command, *range(5000))
+    assert (reply[:4], "more than 1024 MiB;" in reply, len(kv.records)) == ("-ERR", True, 5000)
 
 
 async def test_scan_works_although_a_full_disk_cannot_store_its_cursor(peer: Peer, kv: Any) -> None:
@@ -411,6 +418,17 @@ async def test_a_failed_copy_leaves_no_pages(
         assert await peer("COPY list copy") == "-NOPERM not covered"
     await asyncio.sleep(10)
     assert page_count(kv) == before
+
+
+async def test_a_retry_does_not_rely_on_a_lease_that_was_refused(
+    gateway: RedisGateway, peer: Peer, kv: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(pages, "COMMIT_PAGES_MAX", 16)
+    monkeypatch.setattr(recent.RecentValues, "is_trusted", False)
+    await peer("RPUSH list", *[b"x" * 2000] * 400)
+    kv.failures = [ResourceExhausted("the queue is full")]
+    replies = await asyncio.gather(Peer(gateway)("COPY list copy"), Peer(gateway)("LLEN list"))
+    assert replies == [1, 400]
 
 
 async def test_a_slow_pipeline_commits_in_parts_without_running_twice(

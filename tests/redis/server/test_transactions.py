@@ -234,7 +234,7 @@ async def test_writes_with_an_unknown_outcome_are_never_repeated(
     kv.failures = [OutcomeUnknown("late")]
     requests = ["STRLEN a", "INCR a", "STRLEN a", "INCR a"]
     _, *shared = await asyncio.gather(*(Peer(gateway)(each) for each in requests))
-    assert [each.split()[0] for each in shared] == ["-UNKNOWN", "-TRYAGAIN", "-UNKNOWN"]
+    assert [str(each).split()[0] for each in shared] == ["-UNKNOWN", "0", "-UNKNOWN"]
     assert not kv.records
 
 
