@@ -23,7 +23,7 @@ try:
     from botocore.config import Config
 except ImportError as missing:
     raise ConfigurationError(
-        "s3:// needs boto3, which is not installed: pip install 'kvstore[s3]'"
+        "s3:// needs kvstore's extra `s3`: pip install boto3"
     ) from missing
 
 if TYPE_CHECKING:

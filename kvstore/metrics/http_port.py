@@ -9,9 +9,9 @@ from typing import Final, Self
 
 import structlog
 
+from kvstore.net.binding import bind
 from kvstore.net.closing import close_server
 from kvstore.net.http1 import TEXT_TYPE, HttpRequest, HttpResponse, HttpServer
-from kvstore.service.rpc.listener import bind
 
 METRICS_TYPE: Final = "text/plain; version=0.0.4; charset=utf-8"
 _HEAD_BYTES_MAX: Final = 16 << 10

@@ -14,6 +14,7 @@ from grpc_health.v1 import health_pb2
 from grpc_reflection.v1alpha import reflection_pb2
 
 from kvstore.codec.limits import MESSAGE_BYTES_MAX
+from kvstore.net.binding import bind
 from kvstore.net.http2.encrypted import TLS_FIRST_BYTES, EncryptedTransport
 from kvstore.net.http2.handler import Handler
 from kvstore.net.http2.serving import ServerLink
@@ -39,7 +40,6 @@ from kvstore.service.rpc.listener import (
     Listener,
     RejectedCallerLog,
     SilentConnections,
-    bind,
     can_accept_client,
     can_accept_peer,
     raise_open_files_limit,

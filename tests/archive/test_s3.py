@@ -151,7 +151,7 @@ def test_a_backup_of_several_parts_is_uploaded_and_restored(
 def test_mistakes_in_the_url_or_the_credentials_are_explained(command, server, monkeypatch):
     assert "has no backup" in error_line(command("restore", "s3://backups/absent", "--list"))
     assert "no bucket absent" in error_line(command("restore", "s3://absent/a"))
-    assert "names no object" in error_line(command("backup", "s3://backups"))
+    assert "names no object" in command("backup", "s3://backups").err
     monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "mistyped")
     assert "access denied" in error_line(command("restore", "s3://backups/absent", "--list"))
     monkeypatch.delitem(sys.modules, s3.__name__)

@@ -91,6 +91,9 @@ def test_commands_that_talk_to_a_cluster_work_on_windows(
     backup = str(tmp_path / "saved")
     for words in (("scan",), ("status",), ("explain", "other/key"), ("backup", backup)):
         kvstore_on("windows", *there, *words)
+    kvstore_on("windows", *there, "export", str(tmp_path / "keys.jsonl"))
+    kvstore_on("windows", "restore", "--check", backup)
+    assert not run_on("windows", "-c", "import kvstore.cli.standby.mirror_jobs").stderr
 
 
 @pytest.mark.parametrize(

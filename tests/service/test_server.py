@@ -16,11 +16,11 @@ from grpc_reflection.v1alpha import reflection_pb2, reflection_pb2_grpc
 
 from kvstore.client.transport.retry import RetryVerdict, classify_error
 from kvstore.errors import ConfigurationError
+from kvstore.net.binding import bind
 from kvstore.net.http2 import frames, serving
 from kvstore.net.http2.frames import FrameType
 from kvstore.net.status import CallFailed
 from kvstore.service import server
-from kvstore.service.rpc.listener import bind
 from tests.http2.support import SETTINGS, frames_of, path, until
 from tests.service.local_server import LocalServer, link_of, open_raw_connection, read_until_closed
 

@@ -19,10 +19,11 @@ from kvstore.cli.process.redis_monitoring import GatewayMonitor
 from kvstore.cli.service import ServicePort, stop_on_sigterm
 from kvstore.client import AsyncClient
 from kvstore.errors import ConfigurationError, Unavailable
+from kvstore.net.binding import bind
 from kvstore.node.logs import configure_logging
 from kvstore.redis.server.gateway import GatewaySettings, RedisGateway
 from kvstore.security.tls import Tls, TlsCredentials
-from kvstore.service.rpc.listener import bind, raise_open_files_limit
+from kvstore.service.rpc.listener import raise_open_files_limit
 from kvstore.system.collector import tune_for_serving
 from kvstore.system.machine import new_event_loop
 
