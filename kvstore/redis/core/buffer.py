@@ -165,6 +165,11 @@ class TransactionBuffer:
         """Begins a trial run. After `fetches` round trips, it takes unknown keys as absent."""
         self._fetches_left = fetches
 
+    def cancel_trial(self) -> bool:
+        """Ends a trial run without a fetch. Returns whether it took any key as absent."""
+        guessed, self._guessed, self._fetches_left = self._guessed, {}, None
+        return bool(guessed)
+
     async def end_trial(self) -> bool:
         """Ends a trial run, and fetches the keys it took as absent. Returns whether all were."""
         await self._fetch_guessed()

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Awaitable, Callable
 from typing import Final
 
+from kvstore import PermissionDenied
 from kvstore.redis.core.buffer import TransactionBuffer
 from kvstore.redis.core.replies import RedisError, Reply
 from kvstore.redis.scripting.pool import ScriptKilled
@@ -25,15 +26,31 @@ async def run_with_trials(buffer: TransactionBuffer, run: Callable[[], Awaitable
     """Calls `run` until a run has seen only real values, and returns the reply of that run."""
     savepoint, lookups = buffer.savepoint(), (buffer.hits, buffer.misses)
     for _ in range(_TRIALS_MAX):
-        buffer.begin_trial(FETCHES_BEFORE_TRIAL)
+        is_denied = False
         try:
-            reply = await run()
-        except (RedisError, AttemptFailed) as error:
-            if await buffer.end_trial() or isinstance(error, ScriptKilled):
-                raise
-        else:
-            if await buffer.end_trial():
+            stands, reply = await _run_trial(buffer, run)
+            if stands:
                 return reply
+        except PermissionDenied:
+            if not buffer.cancel_trial():
+                raise
+            is_denied = True  # a wrong guess may have led the script to the forbidden key
         buffer.hits, buffer.misses = lookups
         buffer.roll_back(savepoint)
+        if is_denied:
+            break
     return await run()
+
+
+async def _run_trial(
+    buffer: TransactionBuffer, run: Callable[[], Awaitable[Reply]]
+) -> tuple[bool, Reply]:
+    """Returns whether the run has seen only real values, and its reply."""
+    buffer.begin_trial(FETCHES_BEFORE_TRIAL)
+    try:
+        reply = await run()
+    except (RedisError, AttemptFailed) as error:
+        if await buffer.end_trial() or isinstance(error, ScriptKilled):
+            raise
+        return False, None
+    return await buffer.end_trial(), reply

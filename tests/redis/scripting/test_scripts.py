@@ -184,6 +184,26 @@ async def test_an_error_of_a_trial_run_counts_for_nothing(peer: Peer, kv: Memory
     assert await peer("EVAL", script, 0) == 30
 
 
+@pytest.mark.parametrize(("flag", "expected"), [("set", "fine"), ("unset", "-NOPERM forbidden")])
+async def test_only_a_real_run_fails_for_a_forbidden_key(
+    peer: Peer, kv: MemoryClient, monkeypatch: pytest.MonkeyPatch, flag: str, expected: str
+) -> None:
+    read = kv.get_many_records
+
+    async def refuse_secret(keys: Any, **_options: Any) -> Any:
+        if b"redis/0/secret" in keys:
+            raise PermissionDenied("forbidden")
+        return await read(keys)
+
+    monkeypatch.setattr(kv, "get_many_records", refuse_secret)
+    kv.write(b"redis/0/set", b"1")
+    script = """for i = 1, 9 do redis.call('get', string.rep('x', i)) end
+        redis.call('incr', 'runs')
+        return redis.call('get', ARGV[1]) and {ok = 'fine'} or redis.call('get', 'secret')"""
+    assert await peer("EVAL", script, 0, flag) == expected
+    assert await peer("GET runs") == (b"1" if flag == "set" else None)
+
+
 async def test_a_trial_run_does_not_loop_until_a_limit_stops_it(
     peer: Peer, other_gateway: RedisGateway, monkeypatch: pytest.MonkeyPatch
 ) -> None:
