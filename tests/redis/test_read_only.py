@@ -61,7 +61,7 @@ async def freeze(kv: AsyncClient) -> None:
         ("DEL a",),
         ("EXPIRE a 100",),
         ("MSET a 2 b 2 c 2 d 2",),
-        ("BLPOP list 0",),
+        ("LPOP list",),
         ("FLUSHDB",),
         ("PUBLISH news text",),
         ("EVAL", "return redis.call('SET', 'a', 2)", 0),
@@ -116,5 +116,6 @@ async def test_a_blocked_command_waits_until_it_may_pop(
     await freeze(kv)
     await kv.put("redis/0/jobs", await kv.get("redis/0/model"), fence=Fence(OWNER, 1))
     assert await waiter.received() == []
+    assert await peer("BLPOP jobs 0.1") is None
     await lift_read_only(kv, PREFIX)
     assert await waiter.reply() == [b"jobs", b"restored"]

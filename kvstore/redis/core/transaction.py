@@ -65,6 +65,8 @@ class RedisTransaction:
         """
         self.hidden_keys: Collection[bytes] = ()
         """The waited keys whose turn has yet to come, so that no element may be popped there."""
+        self.must_block = False
+        """Whether a blocking command must find nothing to pop, because its keys are read-only."""
         self.stream_ends: dict[bytes, int] = {}
         """The last ids of streams, by stored key. They carry `$` from one XREAD to the next."""
 
@@ -93,7 +95,7 @@ class RedisTransaction:
     async def get(self, key: bytes, kind: ValueType) -> bytes | None:
         """Returns the payload of `key`, or None. Raises WRONGTYPE if it is not of that `kind`."""
         stored_key = self.stored_key(key)
-        if stored_key in self.hidden_keys and kind is not ValueType.STREAM:
+        if (self.must_block or stored_key in self.hidden_keys) and kind is not ValueType.STREAM:
             return None
         stored = await self.buffer.read(stored_key)
         if stored is None:

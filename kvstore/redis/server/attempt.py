@@ -174,6 +174,7 @@ class Attempt:
         if work.watched and await self._has_watched_changed(job):
             return WatchedKeyChanged()
         txn = RedisTransaction(buffer, work.database, work.protocol, may_block=work.may_block)
+        txn.must_block = job.must_block
         if work.stream_ends:
             txn.stream_ends = dict(work.stream_ends)
         replies = []
@@ -185,6 +186,8 @@ class Attempt:
                 buffer.roll_back(savepoint)
                 waiter = BlockedCommand(job, blocked, txn.stream_ends)
                 self._new_waiters[waiter] = job
+                if job.must_block:  # no watch reports that a key is writable again
+                    self.unserved_keys += waiter.keys
                 return JobBlocked(waiter)
             if (self._waiters or self._new_waiters) and (
                 work.is_pipeline or len(replies) == len(work.calls)

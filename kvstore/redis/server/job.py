@@ -92,6 +92,8 @@ class CommandJob:
         """For a job without commands, the key whose blocked commands it serves."""
         self.waiters_max = sys.maxsize
         """How many blocked commands the job may serve."""
+        self.must_block = False
+        """Whether the job's blocking command has found its keys read-only, and so has to wait."""
         self.size = 0
         self.keys = set(work.watched)
         """The stored keys that the job is expected to use."""
@@ -135,6 +137,11 @@ class CommandJob:
             self.keys.add(key)
         if call.command.name == "PUBLISH":
             self.keys.add(layout.channel(call.arguments[0]))
+
+    @property
+    def is_blocking(self) -> bool:
+        """Whether the job is a blocking command, outside of MULTI."""
+        return self.work.may_block and CommandFlag.BLOCKING in self.work.calls[0].command.flags
 
     @property
     def needs_snapshot(self) -> bool:

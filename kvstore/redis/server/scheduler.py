@@ -74,6 +74,8 @@ class JobScheduler:
         self._expiry_timer: asyncio.TimerHandle | None = None
         self._wake_jobs: dict[bytes, CommandJob] = {}
         """For each key, the last job that was submitted to serve its blocked commands."""
+        self._keys_to_wake: set[bytes] = set()
+        """The keys for which such a job has failed, and a timer will submit another."""
         self._contended_until_s: dict[bytes, float] = {}
         """Keys with recent conflicts, in the order of their last conflict."""
         self._snapshots = 0
@@ -211,8 +213,13 @@ class JobScheduler:
         if (key := job.woken_key) is not None:
             if self._wake_jobs.get(key) is job:
                 del self._wake_jobs[key]
-            if isinstance(result, Exception):
-                self._loop.call_later(RETRY_S, self._wake, key)
+            if isinstance(result, Exception) and key not in self._keys_to_wake:
+                self._keys_to_wake.add(key)
+                self._loop.call_later(RETRY_S, self._wake_again, key)
+
+    def _wake_again(self, key: bytes) -> None:
+        self._keys_to_wake.remove(key)
+        self._wake(key)
 
     # --- attempts
 
@@ -405,7 +412,10 @@ class JobScheduler:
             job.waiters_max, job.runs_alone = waiters_max, True
             job.patience = _PATIENCE_AFTER_SHARING
             return [job]
-        # A restore makes a prefix read-only for a while, and its writes wake the waiters.
+        # A restore makes a prefix read-only for a while. Blocking commands wait for its end.
+        if isinstance(problem, ReadOnly) and job.is_blocking and not job.must_block:
+            job.must_block = job.runs_alone = True
+            return [job]
         if key is not None and not (is_temporary(problem) or isinstance(problem, ReadOnly)):
             for waiter in list(attempt.served) or self.waiters.of(key):
                 waiter.end(problem)

@@ -117,7 +117,9 @@ async def _xreadgroup(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
         after_id = _parse_position(word)
         if after_id != _NEW_ENTRIES:
             entries = await _deliver_again(consumers, read, after_id, txn.now_ms)
-        elif not (entries := await _deliver_new(consumers, read, txn.now_ms)):
+        elif (txn.must_block and read.block_ms is not None) or not (
+            entries := await _deliver_new(consumers, read, txn.now_ms)
+        ):
             continue
         if await consumers.touch_consumer(read.consumer, txn.now_ms):
             notify(txn, "xgroup-createconsumer", key)
