@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Collection, Iterable, Sequence
 from typing import NamedTuple
 
 from kvstore.redis.core.buffer import KEEP_TTL, TransactionBuffer, TtlMs
 from kvstore.redis.core.layout import ValueType, pack_value, unpack_value
+from kvstore.redis.core.reads import KEYS_PER_TURN
 from kvstore.redis.core.replies import NULL_ARRAY, Reply, wrong_type
 
 
@@ -85,7 +87,12 @@ class RedisTransaction:
 
     async def prefetch(self, keys: Iterable[bytes]) -> None:
         """Reads `keys` in one round trip. A command's declared keys are already prefetched."""
-        await self.buffer.fetch(map(self.stored_key, keys))
+        stored_keys = []
+        for key in keys:
+            stored_keys.append(self.stored_key(key))
+            if not len(stored_keys) % KEYS_PER_TURN:
+                await asyncio.sleep(0)
+        await self.buffer.fetch(stored_keys)
 
     async def lookup(self, key: bytes) -> TypedValue | None:
         """Returns the type and payload of `key`, or None if the key is absent."""
