@@ -22,9 +22,7 @@ try:
     from botocore import exceptions
     from botocore.config import Config
 except ImportError as missing:
-    raise ConfigurationError(
-        "s3:// needs kvstore's extra `s3`: pip install boto3"
-    ) from missing
+    raise ConfigurationError("s3:// needs kvstore's extra `s3`: pip install boto3") from missing
 
 if TYPE_CHECKING:
     from _typeshed import WriteableBuffer
