@@ -24,6 +24,7 @@ BENCHMARKS: Final = {
     "redis": ("redis.run", "job queues and single commands on the Redis gateway"),
     "redis-collections": ("redis_collections", "Redis collections with a million members"),
     "redis-import": ("redis.importing", "an import from Redis, compared with one from a file"),
+    "redis-large": ("redis.large", "Redis commands of 100,000 keys, and the garbage of hashes"),
     "restart": ("restart", "a restart after a crash, with many small entries in the log"),
     "scaling": ("scaling", "the cost of many partitions, many keys and large values"),
     "scraping": ("monitoring.scraping", "the duration of a scrape of metrics"),
