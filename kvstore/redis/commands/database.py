@@ -144,6 +144,7 @@ async def _flush(txn: RedisTransaction, databases: range, arguments: list[bytes]
         if txn.may_block:  # outside MULTI and scripts, the flush need not be a transaction
             start, end = txn.store.layout.key_range(database)
             await txn.store.client.delete_range(start=start, end=end)
+            txn.store.recent.clear()
         else:
             view = txn.in_database(database)
             for name in await _matching_keys(view, b"*"):

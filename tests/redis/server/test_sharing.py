@@ -347,6 +347,13 @@ async def test_gateways_that_alternate_on_keys_stop_predicting(
     assert gateway.shared.statistics.conflicts < 10
 
 
+async def test_a_flush_leaves_no_outdated_predictions(gateway: RedisGateway, peer: Peer) -> None:
+    await peer("MSET a 1 b 1")
+    await peer("FLUSHDB")
+    assert [await peer("INCR", key) for key in "ab"] == [1, 1]
+    assert gateway.shared.statistics.conflicts == 0
+
+
 # --- limits and space
 
 
