@@ -155,9 +155,10 @@ async def _shares_of_writers(source: str, far: AsyncClient) -> tuple[float, floa
                     increments.advance(mark)
                 await due
 
-    alone = await _put(source, 4)
+    before = await _put(source, 4)
     async with _beside(take_marks()):
         beside_marks = await _put(source, 4)
+    alone = (before + await _put(source, 4)) / 2
     async with _beside(read_increments()):
         return beside_marks / alone, await _put(source, 4) / alone
 
