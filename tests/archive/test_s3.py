@@ -156,7 +156,7 @@ def test_mistakes_in_the_url_or_the_credentials_are_explained(command, server, m
     assert "access denied" in error_line(command("restore", "s3://backups/absent", "--list"))
     monkeypatch.delitem(sys.modules, s3.__name__)
     monkeypatch.setitem(sys.modules, "boto3", None)
-    assert "kvstore[s3]" in error_line(command("restore", "s3://backups/absent"))
+    assert "pip install boto3" in error_line(command("restore", "s3://backups/absent"))
 
 
 def test_a_continuous_backup_survives_an_outage_of_the_store_and_a_kill(
