@@ -136,7 +136,7 @@ def test_each_restore_gives_a_state_that_the_source_had(
 ):
     load, random = Load(clusters[0].endpoints), Random(0)
     # With this --keep, the backup writes a second base under load.
-    with backing_up(tmp_path, f"--keep={seconds * 1.2}", *at_source):
+    with backing_up(tmp_path, f"--keep={seconds * 1.2}s", *at_source):
         began_ms, ended_ms = asyncio.run(load.run(seconds))
         await_mark(tmp_path, source)
     marks = [time_of(each) for each in increments_in(tmp_path)]
