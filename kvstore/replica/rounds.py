@@ -32,7 +32,8 @@ from kvstore.replica.reads.follower_reads import FollowerReads
 from kvstore.replica.reads.intent_reads import IntentReads
 from kvstore.replica.reads.leadership_checks import LeadershipChecks
 from kvstore.replica.reads.read_index import SubmitRead
-from kvstore.replica.reads.read_server import TURN_READ_BYTES_MAX, ReadServer, ScanViews
+from kvstore.replica.reads.read_server import TURN_READ_BYTES_MAX, ReadServer
+from kvstore.replica.reads.scan_views import ScanViews
 from kvstore.replica.reads.write_pauses import WritePauses
 from kvstore.replica.replica import Replica
 from kvstore.replica.reservations import Reservations

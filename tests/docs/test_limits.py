@@ -15,7 +15,7 @@ from kvstore.net.http2 import headers, serving
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.operations.arguments import TIMEOUT_S_MAX
 from kvstore.replica.admission import AdmissionLimits
-from kvstore.replica.reads import cluster_snapshots, read_server
+from kvstore.replica.reads import cluster_snapshots, read_server, scan_views
 from kvstore.replica.watch import feeds
 from kvstore.security import access
 from kvstore.service import request_limits
@@ -57,8 +57,8 @@ LIMITS = {
     "page of `Scan`": gateway._PAGE_BYTES_MAX,
     "cursor": tokens.CURSOR_CHARACTERS_MAX,
     "session token": tokens.TOKEN_CHARS_MAX,
-    "views": read_server.VIEWS_MAX,
-    "time for which an unused view": read_server.IDLE_TICKS_MAX * TICK_S,
+    "views": scan_views.VIEWS_MAX,
+    "time for which an unused view": scan_views.IDLE_TICKS_MAX * TICK_S,
     "open snapshots of one user": cluster_snapshots.SNAPSHOTS_MAX,
     "open snapshots of all users": cluster_snapshots.SNAPSHOTS_TOTAL_MAX,
     "time for which a snapshot pauses": cluster_snapshots.PAUSE_S_MAX * 1000,

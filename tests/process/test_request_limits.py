@@ -46,7 +46,7 @@ from kvstore.codec.transaction import (
 from kvstore.codec.weight import COMPLEX_WEIGHT_MAX
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.operations import Put
-from kvstore.replica.reads.read_server import VIEWS_MAX
+from kvstore.replica.reads.scan_views import VIEWS_MAX
 from kvstore.security.access import Role
 from kvstore.service.auth.permissions import REQUIRED_CALLERS, RequiredCaller
 from kvstore.service.kv.batch import SECTIONS_MAX

@@ -23,7 +23,7 @@ from kvstore.proof.simulation.quorums import QuorumTracker
 from kvstore.proof.simulation.run import SimulationRun, run_seed
 from kvstore.proof.simulation.runtime.trace import RunTrace, SeedReport
 from kvstore.proof.workloads.mixed import workload
-from kvstore.replica.reads.read_server import ScanViews
+from kvstore.replica.reads.scan_views import ScanViews
 from kvstore.replica.requests import ReadRequest, SectionResult
 from kvstore.replica.reservations import Reservations
 from kvstore.storage.apply.changes import PartitionChanges

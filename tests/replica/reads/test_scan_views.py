@@ -8,8 +8,8 @@ from kvstore.cluster.ids import GroupId, PartitionId, ReplicaId, group_of
 from kvstore.codec.record import record_value
 from kvstore.codec.scan import Page, Scan, ViewAction, decode_page
 from kvstore.errors import CorruptionError
-from kvstore.replica.reads import read_server
-from kvstore.replica.reads.read_server import IDLE_TICKS_MAX, VIEW_SHARES, VIEWS_MAX
+from kvstore.replica.reads import scan_views
+from kvstore.replica.reads.scan_views import IDLE_TICKS_MAX, VIEW_SHARES, VIEWS_MAX
 from kvstore.replica.requests import ReadRequest, SectionStatus
 from tests.replica.world import LONG_TICKS, RecordedReply, World, value_of
 
@@ -207,7 +207,7 @@ def test_open_views_are_limited_and_closing_one_frees_a_slot(stage: ViewHarness)
 def test_the_view_limit_allows_two_scans_of_all_partitions(
     stage: ViewHarness, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(read_server, "VIEWS_MAX", 1)
+    monkeypatch.setattr(scan_views, "VIEWS_MAX", 1)
     stage.put(stage.keys[0], b"v")
     groups = len(stage.world.members[stage.leader].host.replicas)
     for view in range(2 * groups):
