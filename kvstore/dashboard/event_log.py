@@ -7,10 +7,10 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Final
 
+from kvstore.client.admin.health import Severity, partitions_without_majority, pluralize
 from kvstore.client.admin.status import ClusterStatus, NodeStatus, Shape
 from kvstore.cluster.ids import GroupId, NodeId
 from kvstore.dashboard.observer import PollResult
-from kvstore.dashboard.verdict import Severity, partitions_without_majority, pluralize
 
 EVENTS_KEPT: Final = 100
 _EventText = tuple[Severity, str]

@@ -9,7 +9,9 @@ from itertools import chain
 from typing import Any, Final, NamedTuple
 from urllib.parse import quote
 
+from kvstore.client.admin.health import summarize_health
 from kvstore.client.admin.hot_keys import HotKey
+from kvstore.client.admin.security import security_of
 from kvstore.client.admin.status import ClusterStatus, GroupStatus, NodeStatus
 from kvstore.cluster.errors import REJOINING
 from kvstore.cluster.ids import NodeId
@@ -17,8 +19,6 @@ from kvstore.codec.text import to_cell
 from kvstore.dashboard.activity import OPERATION_KINDS, ClusterActivity, NodeActivity
 from kvstore.dashboard.event_log import ClusterEvent
 from kvstore.dashboard.observer import PollResult
-from kvstore.dashboard.security import security_of
-from kvstore.dashboard.verdict import summarize_health
 
 _FRESH_S: Final = 30.0
 """A node's figures are not shown as current once they are older than this."""

@@ -7,9 +7,9 @@ import time
 from contextlib import suppress
 from typing import Final
 
+from kvstore.client.admin.health import Severity, summarize_health
 from kvstore.dashboard.event_log import EventLog
 from kvstore.dashboard.observer import ClusterObserver, PollResult
-from kvstore.dashboard.verdict import Severity, summarize_health
 
 _INTERVAL_S: Final = 2.0
 _IDLE_INTERVAL_S: Final = 15.0

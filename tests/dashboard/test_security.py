@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from urllib.parse import unquote
 
+from kvstore.client.admin.health import Severity, summarize_health
 from kvstore.client.admin.hot_keys import HotKey
+from kvstore.client.admin.security import SecuritySummary, security_of
 from kvstore.client.admin.status import ClusterStatus
 from kvstore.cluster.ids import PartitionId
 from kvstore.dashboard.page_state import hot_keys_to_json
-from kvstore.dashboard.security import SecuritySummary, security_of
-from kvstore.dashboard.verdict import Severity, summarize_health
 from tests.dashboard.clusters import cluster_of
 
 SECURE = {"tls": "required", "auth": "on"}

@@ -6,10 +6,10 @@ from dataclasses import replace
 
 import pytest
 
+from kvstore.client.admin.health import Severity, summarize_health
 from kvstore.client.admin.hot_keys import HotSpot
 from kvstore.client.admin.status import ClusterStatus
 from kvstore.cluster.ids import NodeId, PartitionId
-from kvstore.dashboard.verdict import Severity, summarize_health
 from tests.dashboard.clusters import NODE_SHAPE, cluster_of
 
 SPOT = HotSpot(PartitionId(3), 0.6, (), "use finer tags")

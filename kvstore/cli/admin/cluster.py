@@ -29,10 +29,10 @@ from kvstore.cli.printing import (
     write_table,
 )
 from kvstore.cli.progress import progress
+from kvstore.client.admin.health import describe_read_only
+from kvstore.client.admin.security import security_of
 from kvstore.cluster.errors import NO_MAJORITY_ADVICE, REJOINING
 from kvstore.codec.text import to_json
-from kvstore.dashboard.security import security_of
-from kvstore.dashboard.verdict import describe_read_only
 from kvstore.errors import ConfigurationError
 from kvstore.spelling.values import checked_address, split_list
 

@@ -6,7 +6,7 @@ from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Final
 
 from kvstore.cli.printing import write_line, write_table
-from kvstore.dashboard.verdict import Severity, summarize_health
+from kvstore.client.admin.health import Severity, summarize_health
 
 if TYPE_CHECKING:
     from kvstore.client.admin.status import ClusterStatus, NodeStatus

@@ -7,7 +7,9 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 
 from kvstore.cli.admin.nodes import membership_state
+from kvstore.client.admin.health import HealthSummary, summarize_health
 from kvstore.client.admin.hot_keys import HotBy, HotKey
+from kvstore.client.admin.security import SecuritySummary, security_of
 from kvstore.client.admin.status import ClusterStatus, NodeStatus
 from kvstore.dashboard.activity import (
     OPERATION_KINDS,
@@ -16,8 +18,6 @@ from kvstore.dashboard.activity import (
     RateAndLatency,
 )
 from kvstore.dashboard.observer import PollResult
-from kvstore.dashboard.security import SecuritySummary, security_of
-from kvstore.dashboard.verdict import HealthSummary, summarize_health
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,8 +11,8 @@ from typing import Any, Final, NamedTuple
 from rich.cells import cell_len, set_cell_size
 
 from kvstore.cli.top.top_figures import NodeFigures, TopFrame
+from kvstore.client.admin.health import Severity
 from kvstore.dashboard.activity import RateAndLatency
-from kvstore.dashboard.verdict import Severity
 
 FIXED_LINES: Final = 9
 """The fixed lines: state, rates, a note, security, three table headers, and two empty lines."""

@@ -9,10 +9,10 @@ from rich.cells import cell_len
 
 from kvstore.cli.top.top_figures import NodeFigures, PartitionFigures, TopFrame
 from kvstore.cli.top.top_layout import Style, render_frame
+from kvstore.client.admin.health import HealthSummary, Severity
 from kvstore.client.admin.hot_keys import HotKey
 from kvstore.cluster.ids import PartitionId
 from kvstore.dashboard.activity import RateAndLatency
-from kvstore.dashboard.verdict import HealthSummary, Severity
 
 
 def node(name: str, state: str = "up") -> NodeFigures:

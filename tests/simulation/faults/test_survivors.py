@@ -11,6 +11,7 @@ import pytest
 
 from kvstore import InvalidArgument, Unavailable
 from kvstore.backup.writer import BackupWriter
+from kvstore.client.admin.health import summarize_health
 from kvstore.client.admin.recovery import ClusterRecovery
 from kvstore.client.admin.survivor_backup import READ_COPY, back_up_survivors
 from kvstore.client.admin.survivors import SURVEY, Survey
@@ -20,7 +21,6 @@ from kvstore.cluster.levels import LEVEL, VERSIONED_RULES
 from kvstore.cluster.recovery import plan_recovery
 from kvstore.codec.backup import decode_rows
 from kvstore.codec.meta import decode_map, encode_map
-from kvstore.dashboard.verdict import summarize_health
 from kvstore.generated.kvstore.v1 import recovery_pb2 as pb
 from kvstore.net.status import CallFailed
 from kvstore.net.wire.recovery import survivor_from_wire

@@ -8,10 +8,10 @@ from enum import StrEnum, unique
 from statistics import mode
 from typing import TYPE_CHECKING, Final
 
+from kvstore.client.admin.security import security_of
 from kvstore.cluster.errors import FROZEN_ADVICE, RECOVERED_TWICE
 from kvstore.cluster.ids import NodeId
 from kvstore.codec.text import to_cell, to_shell_word
-from kvstore.dashboard.security import security_of
 
 if TYPE_CHECKING:
     from kvstore.client.admin.status import ClusterStatus
