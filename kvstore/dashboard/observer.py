@@ -65,7 +65,7 @@ class ClusterObserver:
         """
         status = self.latest.status if self.latest else None
         fetched, (hot_keys, hot_keys_problem) = await asyncio.gather(
-            self._fetch_status_and_metrics(), self._hot_keys()
+            self._fetch_status_and_metrics(), self.fetch_hot_keys(self.hot_by)
         )
         if isinstance(fetched, KVStoreError):
             problem: str | None = str(fetched)
@@ -109,9 +109,14 @@ class ClusterObserver:
                 self.intervals.append(activity)
         self._last_sample = sample
 
-    async def _hot_keys(self) -> tuple[Sequence[HotKey], str | None]:
-        fetch = self._client.hot_keys
+    async def fetch_hot_keys(self, by: HotBy) -> tuple[Sequence[HotKey], str | None]:
+        """Returns the hottest keys and None, or no keys and the reason why they are unknown.
+
+        Omits keys that are so rarely used that their rate would be displayed as zero.
+        """
         try:
-            return await fetch(self.hot_by, limit=self.hot_limit, timeout_s=_TIMEOUT_S), None
+            keys = await self._client.hot_keys(by, limit=self.hot_limit, timeout_s=_TIMEOUT_S)
         except KVStoreError as error:
             return (), str(error)
+        displayed_decimals = 0 if by == "bytes" else 1
+        return tuple(key for key in keys if round(key.per_s, displayed_decimals)), None

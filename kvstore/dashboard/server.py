@@ -27,7 +27,6 @@ from kvstore.spelling.values import checked_address
 
 DEFAULT_LISTEN: Final = "127.0.0.1:7070"
 _PORTS_TRIED: Final = 20
-_HOT_KEYS_TIMEOUT_S: Final = 2.0
 _CONTENT_TYPES: Final = {
     "html": "text/html; charset=utf-8",
     "css": "text/css; charset=utf-8",
@@ -106,14 +105,8 @@ class Dashboard:
         if observer.latest is not None and by == observer.hot_by:
             return _hot_response(observer.latest.hot_keys, observer.latest.hot_keys_problem)
         if by not in self._hot_keys_cache or self._hot_keys_cache[by][0] != number:
-            fetch = self._client.hot_keys
-            try:
-                keys = await fetch(
-                    cast("HotBy", by), limit=observer.hot_limit, timeout_s=_HOT_KEYS_TIMEOUT_S
-                )
-                self._hot_keys_cache[by] = number, _hot_response(keys, None)
-            except KVStoreError as problem:
-                self._hot_keys_cache[by] = number, _hot_response((), str(problem))
+            keys, problem = await observer.fetch_hot_keys(cast("HotBy", by))
+            self._hot_keys_cache[by] = number, _hot_response(keys, problem)
         return self._hot_keys_cache[by][1]
 
     async def _explain(self, query: Mapping[str, bytes]) -> HttpResponse:

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import socket
+from unittest.mock import AsyncMock, Mock
 
 from kvstore.client import AsyncClient
+from kvstore.client.admin.hot_keys import HotKey
 from kvstore.dashboard.observer import ClusterObserver
 from tests.client.fake_cluster import running
 
@@ -28,3 +30,10 @@ async def test_nodes_of_an_older_release_have_a_status_and_no_metrics() -> None:
     assert view.problem is None
     assert view.hot_keys_problem
     assert not observer.intervals
+
+
+async def test_keys_whose_rate_would_be_displayed_as_zero_are_not_hot() -> None:
+    keys = [HotKey(b"%d" % n, 0, per_s, 0.1) for n, per_s in enumerate((7.0, 0.3, 0.04))]
+    observer = ClusterObserver(Mock(hot_keys=AsyncMock(return_value=keys)))
+    assert await observer.fetch_hot_keys("reads") == (tuple(keys[:2]), None)
+    assert await observer.fetch_hot_keys("bytes") == (tuple(keys[:1]), None)

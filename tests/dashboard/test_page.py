@@ -225,3 +225,11 @@ def test_the_theme_follows_the_system_until_the_user_chooses_one(large: Page) ->
     dark = large.run(colour)
     large.run("document.getElementById('theme').click()")
     assert large.run(colour) == light != dark
+
+
+def test_commands_in_the_advice_are_shown_as_code(browser: Browser) -> None:
+    canned = CannedClient(cluster_of(down="n1 n2"))
+    with served(canned, f"127.0.0.1:{free_ports('127.0.0.1', 1)[0]}") as address:
+        page = browser.open(address)
+        page.until("document.querySelector('#more code')?.textContent == 'kvstore recover'")
+        assert "`" not in page.text("#more")

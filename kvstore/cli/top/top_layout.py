@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import textwrap
 import time
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
@@ -15,7 +16,9 @@ from kvstore.client.admin.health import Severity
 from kvstore.dashboard.activity import RateAndLatency
 
 FIXED_LINES: Final = 9
-"""The fixed lines: state, rates, a note, security, three table headers, and two empty lines."""
+"""The fixed lines: state, rates, advice, security, three table headers, and two empty lines."""
+_ADVICE_LINES_MAX: Final = 4
+"""Long advice takes its further lines from the tables."""
 _GAP: Final = 1
 _ROWS_MIN: Final = 3
 """The rows that each table gets on the smallest terminal."""
@@ -63,10 +66,11 @@ def render_frame(frame: TopFrame, width: int, height: int, key_help: str = "") -
     `key_help`, if given, becomes the last line.
     """
     foot = [Line(key_help, Style.QUIET)] if key_help else []
-    rows = max(height - len(foot) - FIXED_LINES, 3 * _ROWS_MIN)
+    advice = _advice_lines(frame, width)
+    rows = max(height - len(foot) - FIXED_LINES - (len(advice) - 1), 3 * _ROWS_MIN)
     node_rows = min(len(frame.nodes), max(rows // 2, _ROWS_MIN))
     partition_rows = min(len(frame.partitions), max((rows - node_rows) * 2 // 5, _ROWS_MIN))
-    lines = [*_header_lines(frame), *_node_table(frame.nodes, node_rows, width)]
+    lines = [*_header_lines(frame, advice), *_node_table(frame.nodes, node_rows, width)]
     if frame.problem is None:
         lines += [
             Line(""),
@@ -92,7 +96,15 @@ def escape_unprintable(text: str) -> str:
     return "".join(c if c.isprintable() else ascii(c)[1:-1] for c in text)
 
 
-def _header_lines(frame: TopFrame) -> list[Line]:
+def _advice_lines(frame: TopFrame, width: int) -> list[Line]:
+    """Wraps the advice on the cluster's health. The last line gets all text that is left over."""
+    text = " ".join(frame.verdict.more)
+    lines = textwrap.wrap(text, max(width, 1), break_on_hyphens=False)
+    *first, last = lines[:_ADVICE_LINES_MAX] or [""]
+    return [*map(Line, first), Line(" ".join([last, *lines[_ADVICE_LINES_MAX:]]))]
+
+
+def _header_lines(frame: TopFrame, advice: Sequence[Line]) -> list[Line]:
     clock = time.strftime("%H:%M:%S", time.localtime(frame.at_s))
     rates = {"reads": frame.reads, "writes": frame.writes, "scans": frame.scans}
     done = "   ".join(f"{name} {_format_rate(rate)}" for name, rate in rates.items())
@@ -100,7 +112,7 @@ def _header_lines(frame: TopFrame) -> list[Line]:
     return [
         Line(f"{clock}  {frame.verdict.sentence}", _STYLES.get(frame.verdict.mood, Style.BAD)),
         Line(f"{done}   refused {refused}"),
-        Line(frame.verdict.more[0] if frame.verdict.more else ""),
+        *advice,
         Line(frame.security.summary, Style.BAD if frame.security.warnings else Style.QUIET),
     ]
 

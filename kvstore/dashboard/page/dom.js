@@ -21,6 +21,14 @@ export const setText = (element, text) => {
   if (element.textContent !== text) element.textContent = text;
 };
 
+// Like setText, but shows what stands between backticks as code.
+export const setProse = (element, text) => {
+  if (element.dataset.prose === text) return;
+  element.dataset.prose = text;
+  const parts = text.split(/`([^`]+)`/);
+  element.replaceChildren(...parts.map((part, place) => (place % 2 ? el("code", {}, part) : part)));
+};
+
 export const setAttribute = (element, name, value) => {
   if (element.getAttribute(name) !== String(value)) element.setAttribute(name, value);
 };

@@ -1,6 +1,6 @@
 // The first thing that people read: the state in a sentence, and how old it is.
 
-import { byId, setAttribute, setText } from "./dom.js";
+import { byId, setAttribute, setProse, setText } from "./dom.js";
 import { duration, number, time } from "./format.js";
 
 // A sign has its own shape, so that nobody has to tell colours apart.
@@ -34,7 +34,7 @@ export const showFreshness = (answered) => {
   const isOld = isLost || (shown !== null && (shown.is_silent || age > 3 * OLD_AFTER_S));
   document.body.classList.toggle("is-old", isOld);
   if (isLost) {
-    const more = "The command kvstore dashboard has ended, or cannot be reached. Start it again.";
+    const more = "`kvstore dashboard` has exited, or cannot be reached. Start it again.";
     fill("unknown", "This page has lost its server", more);
   } else if (askedInVain && shown !== null) {
     showHeadline(shown);
@@ -54,7 +54,7 @@ const fill = (mood, sentence, more) => {
   setAttribute(byId("headline"), "data-mood", mood);
   setAttribute(byId("sign"), "d", SIGNS[mood]);
   setText(byId("sentence"), sentence);
-  setText(byId("more"), more);
+  setProse(byId("more"), more);
   document.title = `${NAMES[mood]}${sentence} – kvstore`;
 };
 

@@ -30,7 +30,7 @@ export const showHotKeys = async (state) => {
       `Partition ${spot.partition} does ${percent(spot.share)} of all operations. What helps: ${spot.advice}.`,
   );
   if (problem) lines.push(problem);
-  else if (!keys.length) lines.push("No key was asked for in the last minutes.");
+  else if (!keys.length) lines.push("No key stands out.");
   setLines(byId("advice"), lines);
 };
 

@@ -1,7 +1,7 @@
 // What happened, what moves, and what was refused.
 
 import { balanceButtons, missingSecret } from "./changes.js";
-import { byId, el, setAttribute, setChildren, setText } from "./dom.js";
+import { byId, el, setAttribute, setChildren, setProse, setText } from "./dom.js";
 import { count, number, time } from "./format.js";
 
 const REASONS = {
@@ -17,7 +17,7 @@ const REASONS = {
   denied: "the user may not do that",
 };
 
-export const setLines = (parent, lines) => setChildren(parent, lines, () => el("p"), setText);
+export const setLines = (parent, lines) => setChildren(parent, lines, () => el("p"), setProse);
 
 export const showEvents = (events) => {
   const shown = events.length

@@ -44,7 +44,7 @@ const prepare = () => {
   const heads = COLUMNS.map(([name, text, , look]) =>
     el("th", { scope: "col", title: text, class: look ?? "" }, name),
   );
-  const notes = el("th", { scope: "col", class: "notes" }, "To know");
+  const notes = el("th", { scope: "col", class: "notes" }, "Notes");
   const changes = el("td", { class: "changes" });
   const head = el("tr", {}, el("th", { scope: "col" }, "Node"), ...heads, notes, changes);
   table = el("table", {}, el("thead", {}, head), el("tbody"));

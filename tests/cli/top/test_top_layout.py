@@ -104,3 +104,24 @@ def test_a_failed_poll_shows_no_stale_figures() -> None:
     text = text_of(unanswered, 80, 24)
     assert "reads -" in text
     assert "partition" not in text
+
+
+@pytest.mark.parametrize("width", [80, 100])
+def test_long_advice_is_wrapped_and_leaves_room_for_all_tables(width: int) -> None:
+    advice = (
+        "All keys can be read and written.",
+        "Start n2 again, and it catches up automatically. If it will not come back: start it on an"
+        " empty disk with --rejoin, or add a node with --join and then kvstore node remove n2"
+        " --dead",
+    )
+    frame = replace(top_frame(down="n2"), verdict=HealthSummary(Severity.WARNING, "Down", advice))
+    text = " ".join(text_of(frame, width, 24).split())
+    assert " ".join(advice) in text
+    assert "user/1" in text
+
+
+def test_endless_advice_is_truncated() -> None:
+    frame = replace(top_frame(), verdict=HealthSummary(Severity.WARNING, "Down", ("Act.",) * 500))
+    text = text_of(frame, 80, 24)
+    assert text.splitlines()[5].endswith("…")
+    assert "user/1" in text
