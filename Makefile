@@ -37,7 +37,7 @@ RELEASED_PYTHON := $(CURDIR)/$(RELEASED)/venv/bin/python
 MUTANTS ?=
 
 .DEFAULT_GOAL := help
-.PHONY: help environment demo test test-processes test-units test-tools chaos chaos-redis chaos-docker chaos-storage simulate mutants soak wheel test-compiled test-wheel test-wheel-built test-upgrade test-installation test-kubernetes check format proto docs clean
+.PHONY: help environment demo test test-slow test-tools chaos chaos-redis chaos-docker chaos-storage simulate mutants soak wheel test-compiled test-wheel test-wheel-built test-upgrade test-installation test-kubernetes check format proto docs clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z%-]+:.*## / {printf "make %-14s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -58,31 +58,18 @@ $(READY_DEV): $(READY)
 demo: $(READY) ## Start three nodes, load real data, kill a leader, and check that nothing is lost
 	@PATH="$(CURDIR)/$(BIN):$$PATH" examples/demo.sh "$(DATA)"
 
-# These tests cover the tools rather than the product: `kvstore simulate`, `kvstore chaos`, the judge
-# and `make mutants`, including whether they find planted bugs. Most simulated cluster runs are here
-# too, because `make test` has time for only a few.
-TESTS_OF_TOOLS := tests/chaos_tool tests/judge tests/mutants tests/report tests/workloads \
-	tests/process/test_chaos.py $(patsubst %,tests/simulation/test_%.py,\
-	command engine_faults guests leadership lease_reads load mixed planted_faults planted_moves \
-	profiles replay smooth_moves transactions users watchers)
-PROCESS_TESTS = $(filter-out $(TESTS_OF_TOOLS) $(TESTS_OF_TOOLS:%=%/%),\
-	$(shell grep -rl --include='*.py' 'mark\.process' tests))
+# Tests of real nodes spend much of their time waiting, so there are more workers than cores.
+PYTEST := $(BIN)/python -m pytest --dist worksteal
+WITHOUT_TOOLS := --ignore tests/proof --ignore tests/mutants
 
-# Process tests spend a third of their time waiting for nodes, so the other tests run alongside them.
-# Both have the same priority: at a lower one, tests would stall for longer than their timeouts.
-test: $(READY_DEV) ## Run all fast tests of the product (minutes)
-	$(MAKE) --no-print-directory --jobs 2 test-processes test-units
+test: $(READY_DEV) ## Run the fast tests of the product (minutes)
+	$(PYTEST) --numprocesses 4 $(WITHOUT_TOOLS) -m 'not slow and not chaos'
 
-test-processes: $(READY_DEV)
-	$(BIN)/python -m pytest $(PROCESS_TESTS) \
-		-m 'process and not chaos' --numprocesses 3 --dist worksteal
+test-slow: $(READY_DEV) ## Run the slow tests of the product (minutes)
+	$(PYTEST) --numprocesses 4 $(WITHOUT_TOOLS) -m 'slow and not chaos'
 
-test-units: $(READY_DEV)
-	$(BIN)/python -m pytest tests $(TESTS_OF_TOOLS:%=--ignore=%) \
-		-m 'not process and not chaos' --numprocesses 3 --dist worksteal
-
-test-tools: $(READY_DEV) ## Run more simulations, and check that the tools find planted bugs (3 minutes)
-	$(BIN)/python -m pytest $(TESTS_OF_TOOLS) --numprocesses 2 --dist worksteal
+test-tools: $(READY_DEV) ## Test the simulator, chaos, the judge and the mutants (2 minutes)
+	$(PYTEST) --numprocesses 2 tests/proof tests/mutants
 
 # Run as root, so that the tests can fill disks. These variables set the length:
 #   KVSTORE_CHAOS_ROUNDS   runs of kvstore chaos, two minutes each (10)
@@ -104,7 +91,7 @@ chaos-docker: $(READY) ## Inject faults into a cluster of containers and check t
 
 chaos-storage: $(READY_DEV) ## Kill nodes during log rotation and compaction, damage files, and check for data loss (an hour)
 	$(BIN)/python -m pytest tests/chaos/test_storage_rounds.py tests/chaos/test_damage_rounds.py \
-		tests/chaos/test_damage_to_all.py tests/process -m chaos -s
+		tests/chaos/test_damage_to_all.py tests/process tests/proof/chaos -m chaos -s
 
 # Uses the compiled build if it is up to date. Compiling takes minutes, so this target compiles only
 # for 1,000 seeds or more, where it pays off.
@@ -136,8 +123,8 @@ test-compiled: $(COMPILED_READY) ## Compare compiled and interpreted simulations
 	$(BIN)/python -m tools.same_traces --against $(COMPILED_PYTHON)
 	rm -rf $(COMPILED)/tests $(COMPILED)/pyproject.toml
 	cp -r tests pyproject.toml $(COMPILED)
-	$(RUN_COMPILED) pytest tests/process tests/hosts -m 'process and not chaos' \
-		--numprocesses 2 --dist worksteal
+	$(RUN_COMPILED) pytest tests/process tests/local tests/proof/chaos tests/hosts \
+		-m 'process and not chaos' --numprocesses 2 --dist worksteal
 
 # Without C optimization, which would take most of the time, and in a folder of its own.
 test-wheel: ## Build the wheel quickly, and test it in real hosts and under interrupts (7 minutes)

@@ -29,8 +29,8 @@ from tests.archive.conftest import (
     spans_of,
     time_of,
 )
+from tests.proof.workloads.memory import ListJournal
 from tests.redis.conftest import Commands
-from tests.workloads.memory import ListJournal
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(3000)]
 

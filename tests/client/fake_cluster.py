@@ -36,7 +36,7 @@ from kvstore.service.rpc.handlers import ADMIN, KV, service_methods
 from tests.client.fake_events import OnEvents, honest_events
 from tests.client.fake_sessions import FakeSessions
 from tests.client.fake_state import FakeState
-from tests.http2.support import grpcio_handler
+from tests.net.http2.support import grpcio_handler
 
 CLUSTER_ID = "fake-cluster"
 READ_LEVELS = (kv_pb2.SECTION_KIND_READ_SESSION, kv_pb2.SECTION_KIND_READ_STALE)

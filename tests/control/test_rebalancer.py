@@ -16,7 +16,7 @@ from kvstore.cluster.partition.meta import MetaCommand
 from kvstore.cluster.partition.planner_state import GroupReport, NodeObservation
 from kvstore.control.rebalancer import Rebalancer
 from kvstore.replica.host import Host
-from tests.partition.elastic import SETTINGS, ElasticCluster, elastic, loads, settled
+from tests.cluster.partition.elastic import SETTINGS, ElasticCluster, elastic, loads, settled
 
 TICKS_PER_S = 20
 

@@ -21,7 +21,7 @@ from kvstore.node import cluster_checks
 from kvstore.node.cluster_checks import check_not_cloned, has_moved, ignored_settings_warnings
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.node.settings.settings_sources import load_settings
-from tests.partition.maps import map_of
+from tests.cluster.partition.maps import map_of
 
 NODES = "n1=10.0.0.1:7400,n2=10.0.0.2:7400,n3=10.0.0.3:7400"
 """The nodes of the map that `map_of` returns."""

@@ -27,7 +27,7 @@ from kvstore.node.local_member import (
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.node.settings.settings_sources import load_settings
 from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
-from tests.partition.maps import map_of
+from tests.cluster.partition.maps import map_of
 from tests.service.admin.test_rejoin import GRANTED, Nodes, Responder, fails
 
 N2 = NodeId("n2")

@@ -10,7 +10,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from kvstore.node.spans import export_timeout_s, is_export_enabled
-from tests.http2.support import unused_port
+from tests.net.http2.support import unused_port
 
 
 def test_without_opentelemetry_a_tracing_node_reports_what_to_install(tmp_path: Path) -> None:

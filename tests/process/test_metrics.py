@@ -17,7 +17,7 @@ import pytest
 from kvstore import AsyncClient, Client, LocalCluster
 from kvstore.metrics.catalogue import FAMILIES
 from tests.conftest import Command
-from tests.http2.support import unused_port
+from tests.net.http2.support import unused_port
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
 

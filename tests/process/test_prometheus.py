@@ -22,7 +22,7 @@ from urllib.request import urlopen
 import pytest
 
 from kvstore import Client, LocalCluster
-from tests.http2.support import unused_port
+from tests.net.http2.support import unused_port
 
 pytestmark = [
     pytest.mark.process,

@@ -26,7 +26,7 @@ from kvstore.generated.kvstore.v1 import kv_pb2, kv_pb2_grpc
 from kvstore.local.plan import free_ports
 from kvstore.security import certificates
 from tests.conftest import Command, is_healthy, wait_for_status
-from tests.http2.support import OPTIONS
+from tests.net.http2.support import OPTIONS
 from tests.support.nginx import NGINX, STREAM_MODULE, nginx
 
 pytestmark = pytest.mark.process

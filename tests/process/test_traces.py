@@ -18,7 +18,7 @@ from opentelemetry.sdk.trace import TracerProvider
 from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 
 from kvstore import Client, ClientTraces, LocalCluster
-from tests.http2.support import unused_port
+from tests.net.http2.support import unused_port
 from tests.process.test_metrics import until
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]

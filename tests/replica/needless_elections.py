@@ -11,7 +11,7 @@ from kvstore.cluster.raft.quorum import is_majority
 from kvstore.proof.simulation.checkers import Checker
 from kvstore.proof.simulation.checkers.checker import ObservedNode
 from kvstore.system.environment import GroupMessage
-from tests.raft.election_monitor import DISK_TICKS_MAX, ElectionMonitor, LeaderTerm
+from tests.cluster.raft.election_monitor import DISK_TICKS_MAX, ElectionMonitor, LeaderTerm
 from tests.replica.world import RAFT, World
 
 _TIMEOUT_TICKS: Final = 3 * RAFT.election_ticks_max

@@ -9,7 +9,7 @@ from kvstore.cluster.raft.ready import Ready
 from kvstore.replica.log.log_store import LogStore
 from kvstore.replica.replica import Replica
 from kvstore.replica.requests import ReadRequest, SectionStatus, WriteRequest
-from tests.raft.solo import THREE, TWO, Solo
+from tests.cluster.raft.solo import THREE, TWO, Solo
 from tests.replica.world import RAFT, RecordedReply, World
 
 KEY = b"key"

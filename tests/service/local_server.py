@@ -13,7 +13,7 @@ from kvstore.net.http2.dialer import Dialer
 from kvstore.security.tls import TlsCredentials
 from kvstore.service.rpc.handlers import Methods
 from kvstore.service.server import REQUESTS_BYTES_MAX, NodeServer
-from tests.http2.support import OPTIONS, Service, unused_port
+from tests.net.http2.support import OPTIONS, Service, unused_port
 
 
 class LocalServer:

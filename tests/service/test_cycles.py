@@ -20,7 +20,7 @@ from kvstore.net.http2.serving import ServerLink
 from kvstore.service.kv.gateway_watch import WatchCalls
 from kvstore.service.rpc.handlers import KV, service_methods
 from tests.client.fake_cluster import running
-from tests.http2.support import until
+from tests.net.http2.support import until
 from tests.service.local_server import LocalServer, link_of
 from tests.support.certs import Certs
 

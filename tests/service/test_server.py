@@ -21,7 +21,7 @@ from kvstore.net.http2 import frames, serving
 from kvstore.net.http2.frames import FrameType
 from kvstore.net.status import CallFailed
 from kvstore.service import server
-from tests.http2.support import SETTINGS, frames_of, path, until
+from tests.net.http2.support import SETTINGS, frames_of, path, until
 from tests.service.local_server import LocalServer, link_of, open_raw_connection, read_until_closed
 
 SERVING = health_pb2.HealthCheckResponse.SERVING

@@ -12,7 +12,7 @@ from kvstore.cli.options import Options
 from kvstore.client.admin.survivors import Survey
 from kvstore.cluster.ids import PartitionId
 from kvstore.cluster.recovery import BrokenTransaction, Survivor, plan_recovery
-from tests.partition.maps import levelled, map_of
+from tests.cluster.partition.maps import levelled, map_of
 
 MAP = levelled(map_of(partitions=6))
 PLAN = plan_recovery([Survivor(MAP.nodes[0], MAP, {})], 1, 7)

@@ -18,8 +18,8 @@ from kvstore.proof.judge.operation import Operation, OpKind, OpOutcome
 from kvstore.proof.judge.registers.decide import SearchLimits, check_linearizable
 from kvstore.proof.judge.registers.search import SearchResult
 from tests.conftest import Command, error_line
-from tests.judge.test_linearizability import BAD, GOOD, operations
-from tests.report.runs import lose_a_write, run_with_faults
+from tests.proof.judge.test_linearizability import BAD, GOOD, operations
+from tests.proof.report.runs import lose_a_write, run_with_faults
 
 
 def file_of(tmp_path: Path, history: History) -> str:

@@ -14,7 +14,7 @@ from kvstore.codec.routing import key_hash
 from kvstore.errors import InvalidArgument, Outcome, PermissionDenied, Unavailable
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.net.status import OUTCOME_KEY, PERMISSION_DENIED_REASON, REASON_KEY, CallFailed, Code
-from tests.partition.maps import map_of
+from tests.cluster.partition.maps import map_of
 
 PARTITIONS = 16
 MAP = map_of(3, PARTITIONS)

@@ -22,7 +22,7 @@ from kvstore.errors import InvalidArgument, KVStoreError, OutcomeUnknown, Unavai
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.net.status import CallFailed, Code
 from kvstore.net.wire.map import map_to_wire
-from tests.partition.maps import map_of
+from tests.cluster.partition.maps import map_of
 from tests.support.virtual_time import run
 
 TIMEOUT_S = 10.0

@@ -19,7 +19,7 @@ from kvstore.cluster.partition.map import ClusterMap
 from kvstore.errors import InvalidArgument, KVStoreError, OutcomeUnknown, Unavailable
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.net.status import CallFailed, Code
-from tests.partition.maps import map_of
+from tests.cluster.partition.maps import map_of
 from tests.support.virtual_time import run
 
 TIMEOUT_S = 5.0

@@ -12,7 +12,7 @@ from kvstore.cluster.ids import GroupId
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.net.status import CallFailed, Code
-from tests.partition.maps import map_of
+from tests.cluster.partition.maps import map_of
 from tests.support.virtual_time import run
 
 GROUP = GroupId(1)

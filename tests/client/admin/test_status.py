@@ -11,7 +11,7 @@ from kvstore.client.admin.health import summarize_health
 from kvstore.client.admin.status import ClusterStatus, fetch_status
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.net.status import CallFailed, Code
-from tests.partition.maps import map_of
+from tests.cluster.partition.maps import map_of
 
 MAP = map_of(3, 1)
 

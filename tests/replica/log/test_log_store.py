@@ -14,7 +14,7 @@ from kvstore.commitlog.commit_log import LogPosition
 from kvstore.errors import CorruptionError, InvariantViolation
 from kvstore.replica.log.log_records import encode_entries
 from kvstore.replica.log.log_store import LogStore
-from tests.raft.memory_log import MemoryLogStorage
+from tests.cluster.raft.memory_log import MemoryLogStorage
 
 EVERYTHING = 1 << 30
 

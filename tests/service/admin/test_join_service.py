@@ -14,7 +14,7 @@ from kvstore.cluster.partition.meta import AddNode
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.net.wire.peer import PeerHandshake
 from kvstore.service.admin.joining import JoinService
-from tests.partition.maps import levelled, map_of
+from tests.cluster.partition.maps import levelled, map_of
 from tests.service.meta_leader import MetaLeader, call_handler
 
 REQUEST_FIELDS = {

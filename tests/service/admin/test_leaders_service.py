@@ -20,7 +20,7 @@ from kvstore.service.admin import admin_service
 from kvstore.service.admin.admin_service import AdminService
 from kvstore.service.node_view import NodeView
 from kvstore.service.rpc.handlers import with_error_status
-from tests.partition.maps import map_of
+from tests.cluster.partition.maps import map_of
 
 
 class Leader:

@@ -23,7 +23,7 @@ from kvstore.service.admin.meta_calls import MetaCalls
 from kvstore.service.admin.rejoin import REJOIN, RejoinService
 from kvstore.service.node_view import NodeView
 from kvstore.service.rpc.handlers import with_error_status
-from tests.partition.maps import levelled, map_of
+from tests.cluster.partition.maps import levelled, map_of
 
 INCARNATIONS = {ReplicaId(1): 11, ReplicaId(2): 22, ReplicaId(3): 33}
 

@@ -13,7 +13,7 @@ from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.net.status import CallFailed, Code
 from kvstore.service.admin.reports import StatusReports
 from kvstore.service.node_view import NodeView
-from tests.partition.maps import map_of
+from tests.cluster.partition.maps import map_of
 
 MOVED_MEMBER = member_of(ReplicaId(2), 7)
 

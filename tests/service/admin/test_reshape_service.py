@@ -17,8 +17,8 @@ from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.service.admin import reshaping
 from kvstore.service.admin.reports import StatusReports
 from kvstore.service.admin.reshaping import ReshapeService
-from tests.partition.elastic import SETTINGS, ElasticCluster, elastic, settled
-from tests.partition.maps import map_of
+from tests.cluster.partition.elastic import SETTINGS, ElasticCluster, elastic, settled
+from tests.cluster.partition.maps import map_of
 from tests.service.meta_leader import MetaLeader, call_handler
 
 DRAIN, UNDRAIN, REMOVE = pb.CHANGE_DRAIN, pb.CHANGE_UNDRAIN, pb.CHANGE_REMOVE

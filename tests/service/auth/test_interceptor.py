@@ -24,7 +24,7 @@ from kvstore.service.auth.caller_context import (
 from kvstore.service.auth.interceptor import AuthInterceptor
 from kvstore.service.rpc.handlers import Context, as_status
 from kvstore.storage.apply.meta_machine import MetaStateMachine
-from tests.partition.maps import map_of
+from tests.cluster.partition.maps import map_of
 
 TOKEN = new_token()
 ROLES = [

@@ -17,7 +17,7 @@ from kvstore.service.kv.gateway import GatewayCalls
 from kvstore.service.kv.quotas import ResponseQuota
 from kvstore.service.rpc.handlers import KV, service_methods
 from tests.client.fake_cluster import FakeCluster, running
-from tests.http2.support import grpcio_handler
+from tests.net.http2.support import grpcio_handler
 
 C = pb.Comparison
 INVALID = grpc.StatusCode.INVALID_ARGUMENT

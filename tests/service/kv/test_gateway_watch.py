@@ -19,7 +19,7 @@ from kvstore.service.kv.gateway_watch import WatchCalls
 from kvstore.service.kv.watch_messages import UnreadMessages
 from kvstore.service.rpc.handlers import KV, service_methods
 from tests.client.fake_cluster import CLUSTER_ID, running
-from tests.http2.support import OPTIONS, until
+from tests.net.http2.support import OPTIONS, until
 from tests.service.local_server import LocalServer
 
 PUT, DELETE = pb.KeyChange.KIND_PUT, pb.KeyChange.KIND_DELETE

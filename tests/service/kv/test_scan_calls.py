@@ -18,7 +18,7 @@ from kvstore.service.kv.kv_service import KVService
 from kvstore.service.node_view import NodeView
 from kvstore.service.rpc import handlers
 from tests.client.fake_cluster import CLUSTER_ID, FakeCluster, running
-from tests.http2.support import grpcio_handler
+from tests.net.http2.support import grpcio_handler
 
 INVALID = grpc.StatusCode.INVALID_ARGUMENT
 KEYS = [b"key-%02d" % number for number in range(40)]

@@ -32,7 +32,7 @@ from kvstore.service.kv.kv_service import KVService
 from kvstore.service.kv.snapshots import SnapshotCalls
 from kvstore.service.peer.peer_service import PeerService
 from kvstore.service.rpc.handlers import ADMIN, KV, PEER, Context, time_left_s, with_error_status
-from tests.http2.support import until
+from tests.net.http2.support import until
 from tests.service.local_server import LocalServer, link_of
 
 

@@ -19,7 +19,7 @@ from kvstore.storage.engine.engine import Engine
 from kvstore.storage.engine.keys import replica_end, replica_prefix
 from kvstore.storage.state.partition_state import PartitionState
 from kvstore.storage.state.position import load_position
-from tests.partition.maps import map_of
+from tests.cluster.partition.maps import map_of
 from tests.storage.commands import apply_commands, command, put
 
 MAP = map_of(3)

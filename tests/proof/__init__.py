@@ -1,0 +1,1 @@
+"""Tests of the tools that test the product: `make test-tools`."""

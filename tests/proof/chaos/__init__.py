@@ -1,0 +1,1 @@
+"""Tests of `kvstore chaos`. Long runs are in tests/chaos."""

@@ -1,0 +1,168 @@
+"""Fault rounds: an injected fault is always healed, even after an error."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import time
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from kvstore.client import AsyncClient
+from kvstore.client.admin.status import ClusterStatus, GroupStatus, NodeStatus
+from kvstore.errors import Unavailable
+from kvstore.proof.chaos.faults.fault import ChaosRound, Fault
+from kvstore.proof.chaos.faults.processes import Kill, LeaderPause, Pause, RestartAll
+from kvstore.proof.chaos.recorder import EVENTS_FILE, ChaosRecorder
+from kvstore.proof.chaos.rounds import ChaosSummary, FaultRunner, quantile
+from kvstore.proof.chaos.target import NodeState
+from kvstore.proof.chaos.watcher import (
+    LeaderMonitor,
+    RecoveryProber,
+    RecoveryTimer,
+    count_needless_elections,
+)
+from tests.proof.chaos.fakes import FakeTarget
+
+
+class InstantProber(RecoveryProber):
+    """A prober for which all partitions accept writes immediately."""
+
+    def __init__(self) -> None:
+        super().__init__(AsyncClient("127.0.0.1:1"), [b"key"])
+
+    def start_timer(self) -> RecoveryTimer:
+        watch = RecoveryTimer(1, time.monotonic_ns())
+        watch.on_written(0, watch.since_ns)
+        return watch
+
+
+class HealthyMonitor(LeaderMonitor):
+    """A monitor of a healthy cluster in which n2 leads all groups."""
+
+    async def poll(self) -> ClusterStatus | None:
+        nodes: Any = [NodeStatus(n, 1, "127.0.0.1:1") for n in ("n1", "n2", "n3")]  # type: ignore[arg-type]
+        lag: Any = {"n1": 0, "n3": 0}
+        group: Any = GroupStatus(1, ("n1", "n2", "n3"), "n2", 1, 5, 5, lag)  # type: ignore[arg-type]
+        self.leader_counts = {"n1": 0, "n2": 1, "n3": 0}
+        return ClusterStatus("cluster", 1, tuple(nodes), group, (group,))
+
+
+class World:
+    def __init__(self, folder: Path, target: FakeTarget) -> None:
+        self.target = target
+        self.folder = folder
+        self.recorder = ChaosRecorder(folder)
+        self.summary = ChaosSummary()
+        self.watcher = HealthyMonitor(AsyncClient("127.0.0.1:1"), self.recorder)
+        self.rounds = FaultRunner(
+            target, self.recorder, InstantProber(), self.watcher, self.summary
+        )
+
+    async def run(self, kind: type[Fault]) -> None:
+        round_ = ChaosRound(4, kind, ("n3", "n1", "n2"), duration_s=0.0, calm_s=0.0, strength=0.5)
+
+        async def wait(_wait_s: float) -> None:
+            await asyncio.sleep(0)
+
+        await self.rounds.run(round_, wait)
+
+    def events(self) -> list[dict[str, Any]]:
+        self.recorder.flush()
+        lines = (self.folder / EVENTS_FILE).read_text().splitlines()
+        return [json.loads(line) for line in lines]
+
+
+@pytest.fixture
+async def world(tmp_path: Path) -> Any:
+    world = World(tmp_path, FakeTarget())
+    yield world
+    world.recorder.close()
+
+
+@pytest.fixture
+def failing(tmp_path: Path) -> Iterator[list[World]]:
+    worlds: list[World] = []
+    yield worlds
+    for world in worlds:
+        world.recorder.close()
+
+
+async def test_a_round_is_recorded_from_injection_to_recovery(world: World) -> None:
+    await world.run(Kill)
+    assert world.target.done == ["kill n3", "start n3"]
+    events_by_name = {each["event"]: each for each in world.events()}
+    begins = events_by_name["fault-begins"]
+    assert (begins["fault"], begins["targets"], begins["id"]) == ("kill", ["n3"], 4)
+    assert events_by_name["fault-ends"]["id"] == 4
+    since = [each["since"] for each in world.events() if each["event"] == "recovered"]
+    assert since == ["begin", "end"]
+    states = [each["state"] for each in world.events() if each["event"] == "node"]
+    assert states == ["down", "running"]
+    assert world.rounds.states["n3"] is NodeState.RUNNING
+    assert world.summary.faults == {"kill": 1}
+
+
+async def test_a_leader_fault_hits_the_node_that_leads_the_most_groups(world: World) -> None:
+    await world.run(LeaderPause)
+    assert world.target.done == ["pause n2", "resume n2"]
+
+
+async def test_a_partially_injected_fault_is_healed(tmp_path: Path, failing: list[World]) -> None:
+    world = World(tmp_path, FakeTarget(fails_at="kill n1"))
+    failing.append(world)
+    with pytest.raises(Unavailable, match="kill n1 did not work"):
+        await world.run(RestartAll)
+    assert world.target.done == ["kill n3", "kill n1"]
+    await world.rounds.heal()
+    assert world.target.done[-1] == "start all"
+
+
+async def test_a_fault_is_healed_only_once(world: World) -> None:
+    await world.run(Pause)
+    await world.rounds.heal()
+    assert world.target.done == ["pause n3", "resume n3"]
+
+
+async def test_a_node_that_exited_unexpectedly_raises_an_error(
+    world: World,
+) -> None:
+    world.target.crash_report = "n1 exited although no fault stopped it"
+    with pytest.raises(Unavailable, match="n1 exited"):
+        await world.rounds.raise_if_node_crashed()
+
+
+@pytest.mark.parametrize(
+    ("leader", "term", "count"),
+    [("n2", 1, 0), ("n2", 2, 1), ("n3", 2, 1), ("n1", 2, 0), (None, None, 0)],
+)
+def test_an_election_without_a_fault_is_needless_unless_the_preferred_leader_wins(
+    leader: Any, term: int | None, count: int
+) -> None:
+    names: Any = ("n1", "n2", "n3")
+    before = GroupStatus(1, names, names[1], 1)  # type: ignore[arg-type]
+    now = GroupStatus(1, names, leader, term)  # type: ignore[arg-type]
+    assert count_needless_elections([before], [now]) == count
+    assert count_needless_elections([], [now]) == 0
+
+
+async def test_the_cluster_is_calm_only_while_healthy_and_without_a_fault(world: World) -> None:
+    seen = [world.watcher.is_calm]
+    await world.rounds.wait_until_healthy()
+    seen.append(world.watcher.is_calm)
+
+    async def wait(_wait_s: float) -> None:
+        seen.append(world.watcher.is_calm)
+
+    await world.rounds.run(ChaosRound(4, Pause, ("n3",), 0.0, 0.0, 0.5), wait)
+    assert [*seen, world.watcher.is_calm] == [False, True, False, True]
+
+
+def test_quantiles_are_observed_values() -> None:
+    assert quantile([], 0.5) is None
+    assert quantile([3.0], 0.99) == 3.0
+    assert quantile([1.0, 2.0, 3.0, 4.0], 0.5) == 3.0
+    assert quantile([float(n) for n in range(100)], 0.99) == 99.0

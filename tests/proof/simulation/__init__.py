@@ -1,0 +1,1 @@
+"""Tests of the simulator. tests/simulation uses the simulator to test the product."""
