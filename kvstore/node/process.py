@@ -107,6 +107,7 @@ async def serve(
     clock: Clock,
     certificates: CertificateMonitor | None = None,
     spans: OtelSpanExporter | None = None,
+    new_engine: Callable[..., Engine] = RocksEngine,
 ) -> int:
     """Runs a node until SIGTERM, SIGINT or a fatal error, and returns the exit code.
 
@@ -120,7 +121,7 @@ async def serve(
     settings = fit_memory(settings, memory_limit_bytes())
     memory = memory_plan(settings)
     open_engine = partial(
-        RocksEngine,
+        new_engine,
         reserve_bytes=settings.disk_reserve_bytes,
         block_cache_bytes=memory.block_cache_bytes,
         memtables_bytes=memory.memtables_bytes,
@@ -266,6 +267,7 @@ def run(
     settings: NodeSettings,
     clock: Clock = _CLOCK,
     new_loop: Callable[[], asyncio.AbstractEventLoop] = new_event_loop,
+    new_engine: Callable[..., Engine] = RocksEngine,
 ) -> int:
     """Runs a node in its own event loop, and returns the exit code.
 
@@ -279,7 +281,7 @@ def run(
     spans = _open_span_exporter(settings, clock)
     try:
         with asyncio.Runner(loop_factory=new_loop) as runner:
-            return runner.run(serve(settings, clock, certificates, spans))
+            return runner.run(serve(settings, clock, certificates, spans, new_engine))
     except OSError as problem:
         _log.critical("the node cannot start", reason=str(problem))
         return EXIT_FAILED
