@@ -181,7 +181,7 @@ format: $(READY_DEV) ## Format the code
 proto: $(READY_DEV) ## Generate kvstore/generated from proto/
 	$(BIN)/python tools/generate_proto.py
 
-docs: $(READY_DEV) ## Generate the sync client, docs/api.md, docs/redis-commands.md and the tables in docs/metrics.md
+docs: $(READY_DEV) ## Generate the sync client, docs/reference/api.md, docs/reference/redis-commands.md and the tables in docs/operate/metrics.md
 	$(BIN)/python -m tools.generate_api_docs
 	$(BIN)/python -m tools.generate_metrics_page
 	$(BIN)/python -m tools.generate_redis_page

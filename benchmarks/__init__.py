@@ -1,1 +1,1 @@
-"""Reproducible benchmarks; see docs/benchmarks.md."""
+"""Reproducible benchmarks; see docs/operate/benchmarks.md."""

@@ -1,8 +1,9 @@
 """Shows the timeline of a put and a get, for a program that makes one call at a time.
 
-Runs three local nodes, with 256-byte values. A share of the operations is traced (docs/traces.md).
-Each time is the median over the traced operations, counted from the start of the call. Tracing adds
-latency, so the last row has the median latency of all calls, most of which are not traced.
+Runs three local nodes, with 256-byte values. A share of the operations is traced
+(docs/operate/traces.md). Each time is the median over the traced operations, counted from the start
+of the call. Tracing adds latency, so the last row has the median latency of all calls, most of
+which are not traced.
 
 The first table shows what the parts of a put cost on this machine: an echo between two event loops,
 and a 4 KiB write with an fdatasync. A put waits for two echoes and one such write.

@@ -1,4 +1,4 @@
-"""Generates docs/api.md from the docstrings of kvstore's exports, or verifies it with --check.
+"""Generates docs/reference/api.md from the public docstrings, or verifies it with --check.
 
 First does the same for `Client`, which is generated from AsyncClient.
 """
@@ -24,7 +24,7 @@ from kvstore.local.cluster import NodeReport
 from kvstore.local.processes import ProcessState
 from tools import generate_sync_client
 
-TARGET: Final = Path(__file__).resolve().parent.parent / "docs" / "api.md"
+TARGET: Final = Path(__file__).resolve().parent.parent / "docs" / "reference" / "api.md"
 WIDTH: Final = 92
 
 SECTIONS: Final[tuple[tuple[str, str, tuple[str, ...]], ...]] = (
@@ -43,14 +43,14 @@ SECTIONS: Final[tuple[tuple[str, str, tuple[str, ...]], ...]] = (
     (
         "Consistency",
         "Consistency levels of reads, and receipts that show who served a read"
-        " ([more](consistency.md)). A `Level` is what the `consistency` argument takes:"
+        " ([more](../use/consistency.md)). A `Level` is what the `consistency` argument takes:"
         ' "linearizable", "session", or an object of the classes Consistency, Stale or Seen below.',
         ("Consistency", "Stale", "Seen", "Answer", "Receipt"),
     ),
     ("Scans", "The iterators that the scan methods return.", ("AsyncScan", "SyncScan")),
     (
         "Snapshots",
-        "`snapshot` returns one of these ([more](snapshots.md)).",
+        "`snapshot` returns one of these ([more](../use/snapshots.md)).",
         ("AsyncSnapshot", "SyncSnapshot"),
     ),
     (
@@ -61,7 +61,7 @@ SECTIONS: Final[tuple[tuple[str, str, tuple[str, ...]], ...]] = (
     (
         "Transactions",
         "The transactions of `run` and `begin`, and the parts and the result of `transaction`"
-        " ([more](transactions.md)).",
+        " ([more](../use/transactions.md)).",
         (
             *("AsyncTransaction", "Transaction"),
             *("Compare", "Put", "Delete", "Get", "Increment", "Append", "Touch"),
@@ -180,7 +180,7 @@ def render() -> str:
     parts = [
         "# The Python library",
         "Written from the docstrings by `tools/generate_api_docs.py`; do not edit. Examples that "
-        "can be run are in [examples](examples.md).",
+        "can be run are in [examples](../start/examples.md).",
         "```python\nfrom kvstore import AsyncClient, Client\n```",
     ]
     for title, introduction, names in SECTIONS:
@@ -364,7 +364,7 @@ def main() -> None:
     if "--check" not in sys.argv[1:]:
         TARGET.write_text(text)
     elif not TARGET.exists() or TARGET.read_text() != text:
-        sys.exit("docs/api.md differs from the docstrings: run `make docs` and commit the result")
+        sys.exit("docs/reference/api.md is out of date: run `make docs` and commit the result")
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""Encodes and decodes every part of a backup file. docs/format-backup.md has drawings.
+"""Encodes and decodes every part of a backup file. docs/reference/format-backup.md has drawings.
 
 A *section* holds the data of one partition.
 

@@ -1,4 +1,5 @@
-"""Writes and reads the file of one increment of a continuous backup (docs/format-backup.md).
+"""Writes and reads the file of one increment of a continuous backup
+(docs/reference/format-backup.md).
 
 ```
 file   prologue | mark frame | changes frame* | end frame

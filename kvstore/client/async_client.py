@@ -76,7 +76,7 @@ class AsyncClient(AsyncAdmin[V], AsyncReader[V]):
     is the default timeout of every call.
 
     If a response is lost, the client retries the write until the deadline, and the cluster applies
-    it only once (docs/exactly-once.md).
+    it only once (docs/use/exactly-once.md).
 
     Every call may raise InvalidArgument, Unavailable (or its subclass DeadlineExceeded),
     ResourceExhausted and ClientClosed. These errors mean that nothing was applied. Writes may also
@@ -84,10 +84,10 @@ class AsyncClient(AsyncAdmin[V], AsyncReader[V]):
     applied. The outcome is also unknown if a task is cancelled during a write.
 
     `near_cache_bytes` enables a client-side cache of about that size. Session reads and stale reads
-    of cached keys then need no request to a node (docs/consistency.md).
+    of cached keys then need no request to a node (docs/use/consistency.md).
 
     `tls` gives the certificate files for encrypted connections: `Tls(ca="certs/ca.pem")`. Without
-    it, nothing is encrypted (docs/security.md).
+    it, nothing is encrypted (docs/operate/security.md).
 
     `metrics` measures the client's calls (ClientMetrics), and `traces` records them as
     OpenTelemetry spans (ClientTraces).
@@ -503,10 +503,11 @@ class AsyncClient(AsyncAdmin[V], AsyncReader[V]):
         ```
 
         All reads and writes take effect at a single point in time, or not at all
-        (docs/transactions.md). If a key that `function` read changes before the commit, `function`
-        runs again, so it should have no side effects. An attempt that is retried may have seen
-        inconsistent reads. If `function` raises an error, nothing is written. The call raises
-        TransactionConflict if conflicts persist for `timeout_s`. `fence` applies to every write.
+        (docs/use/transactions.md). If a key that `function` read changes before the commit,
+        `function` runs again, so it should have no side effects. An attempt that is retried may
+        have seen inconsistent reads. If `function` raises an error, nothing is written. The call
+        raises TransactionConflict if conflicts persist for `timeout_s`. `fence` applies to every
+        write.
         """
         if not callable(function):
             raise InvalidArgument(f"function is {function!r}; it must be an async function")

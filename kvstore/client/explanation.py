@@ -47,7 +47,7 @@ def _describe_holder(holder: Holder) -> dict[str, object]:
 def explain_key(
     key: bytes, status: ClusterStatus, min_index: int | None, max_staleness_s: float | None
 ) -> dict[str, Any]:
-    """Returns the JSON object that --output json prints (docs/cli.md).
+    """Returns the JSON object that --output json prints (docs/reference/cli.md).
 
     `min_index` is the highest index that the session has seen in the partition, or None without a
     token.

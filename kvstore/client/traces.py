@@ -1,4 +1,4 @@
-"""Optional OpenTelemetry spans for a client's calls (docs/traces.md)."""
+"""Optional OpenTelemetry spans for a client's calls (docs/operate/traces.md)."""
 
 from __future__ import annotations
 

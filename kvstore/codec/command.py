@@ -1,4 +1,4 @@
-"""Commands: the writes to one partition that become one log entry (docs/format-command.md).
+"""Commands: one partition's writes that become one log entry (docs/internals/format-command.md).
 
 ```
 u8 format = 3 | u8 flags: 1 = timed, 2 = knows intents | u16 rules | u32 n
@@ -34,7 +34,7 @@ from kvstore.codec.byteslist import ABSENT, CodecError, decode_list, encode_list
 
 COMMAND_FORMAT: Final = 3
 RULES: Final = 1
-"""The latest version of the apply rules. Release 0.2.0 has version 0 (docs/format-command.md)."""
+"""The latest version of the apply rules (docs/internals/format-command.md). Release 0.2.0 has 0."""
 CLIENT_ID_BYTES: Final = 16
 ALL_LOCKS: Final = b""
 """The reserved lock name under which a partition stores the lowest fencing token that it accepts
@@ -240,7 +240,7 @@ _KINDS: Final = (CLIENT_KINDS + STEP_KINDS + _kinds_from(Origin.LEADER)).replace
 
 @dataclass(init=False, slots=True, unsafe_hash=True)  # as in cluster.raft.messages
 class RequestId:
-    """Identifies a command, so that it is applied once even if resent (docs/exactly-once.md)."""
+    """Identifies a command, so that it is applied once if resent (docs/use/exactly-once.md)."""
 
     client: bytes
     """The client's id: CLIENT_ID_BYTES random bytes, not all zero."""

@@ -11,8 +11,8 @@ abort     u8 format = 1 | 16 bytes id
 forget    u8 format = 1 | 16 bytes id | u64 index of the status record that is no longer needed
 ```
 
-docs/transactions.md explains each step. `transaction` is encoded as in codec/transaction.py: its
-comparisons must hold, and the operations of its first branch are applied.
+docs/use/transactions.md explains each step. `transaction` is encoded as in codec/transaction.py:
+its comparisons must hold, and the operations of its first branch are applied.
 
 A large transaction is prepared in *pieces*, in its primary partition too. Each piece is a prepare
 with an intent of its own. The commit names the last piece of each partition, and each resolve

@@ -1,4 +1,5 @@
-"""Encodes and decodes segment headers and frames (docs/format-commit-log.md), without I/O.
+"""Encodes and decodes segment headers and frames (docs/internals/format-commit-log.md), without
+I/O.
 
 All numbers are little-endian; all checksums are CRC-32C (Castagnoli).
 """

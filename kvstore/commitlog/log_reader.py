@@ -1,8 +1,8 @@
 """Reads the frames of a segment, and tells a torn tail from corruption.
 
-A batch is either complete or absent (docs/format-commit-log.md). If batch b is unreadable and
-nothing shows that it reached stable storage, the log ends before b and the rest is a torn tail. If
-a later frame shows that b was synced, the segment is corrupt and nothing is truncated.
+A batch is either complete or absent (docs/internals/format-commit-log.md). If batch b is unreadable
+and nothing shows that it reached stable storage, the log ends before b and the rest is a torn tail.
+If a later frame shows that b was synced, the segment is corrupt and nothing is truncated.
 
 In a recycled file, stale bytes follow the last batch. They are never mistaken for part of the log:
 their frames have a different checksum seed and, in any case, lower batch numbers.

@@ -64,8 +64,8 @@ class SegmentWriter:
         Raises ResourceExhausted if the disk is full anyway, which can happen on file systems
         that do not preallocate. A partly written batch is then not part of the log, and the
         segment ends before it. The next batch must start a new segment, as after a torn write
-        (docs/format-commit-log.md). If it overwrote the partial batch instead, leftover bytes
-        could be mistaken for part of the new batch.
+        (docs/internals/format-commit-log.md). If it overwrote the partial batch instead, leftover
+        bytes could be mistaken for part of the new batch.
         """
         parts, positions, end = encode_batch(self.header, self.end, batch, records)
         if end - self.end <= _JOIN_BYTES_MAX:

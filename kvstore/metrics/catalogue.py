@@ -1,4 +1,4 @@
-"""All metrics of a node. To add one, add a row and run `make docs` to regenerate docs/metrics.md.
+"""All metrics of a node. After adding a row, run `make docs` to update docs/operate/metrics.md.
 
 Names follow https://prometheus.io/docs/practices/naming/: they end in a base unit, and counters in
 `_total`. Each row has a function that reads its values, and that runs only on a scrape.
@@ -513,4 +513,4 @@ FAMILIES: Final[dict[str, tuple[MetricFamily, ...]]] = {
         ),
     ),
 }
-"""The metrics by topic, in the order of docs/metrics.md."""
+"""The metrics by topic, in the order of docs/operate/metrics.md."""

@@ -2,7 +2,7 @@
 
 Parsing costs time and memory for every field, and a few megabytes can hold millions of fields. So a
 request is first skimmed: its fields are counted and measured, and skimming stops at the first limit
-that it exceeds. docs/limits.md lists all limits.
+that it exceeds. docs/reference/limits.md lists all limits.
 """
 
 from __future__ import annotations

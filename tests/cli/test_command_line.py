@@ -222,7 +222,12 @@ def test_every_command_has_help_and_examples(command: Command, name: str) -> Non
     assert re.search(f"examples:\n +kvstore {name}", text) or "  kvstore serve" in text
 
 
-COMMAND_PAGES = ("cli.md", "redis.md", "running-nodes.md", "proving.md")
+COMMAND_PAGES = (
+    "reference/cli.md",
+    "use/redis.md",
+    "operate/running-nodes.md",
+    "reference/proving.md",
+)
 
 
 def test_every_option_of_every_command_is_documented(command: Command) -> None:

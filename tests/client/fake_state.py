@@ -1,5 +1,5 @@
 """A small model of a partition's state machine, with conditional writes and transactions. It is
-written from docs/format-command.md, independently of the real state machine."""
+written from docs/internals/format-command.md, independently of the real state machine."""
 
 from __future__ import annotations
 

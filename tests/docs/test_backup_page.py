@@ -37,7 +37,7 @@ def bootstrap(operator: Operator, node: str, address: str, certs: str, token: st
 
 
 def test_the_backup_and_standby_commands_work_as_documented(tmp_path: Path) -> None:
-    with closing(Operator("backup-and-recovery.md", tmp_path)) as operator:
+    with closing(Operator("operate/backup-and-recovery.md", tmp_path)) as operator:
         bootstrap(operator, "n1", "10.0.0.1:7001", "certs", "ada.token")
         bootstrap(operator, "n2", "10.0.1.1:7001", "standby", "standby/mirror.token")
         bootstrap(operator, "n3", "10.0.2.1:7001", "new", "new/admin.token")

@@ -19,7 +19,7 @@ PAGES = Path(__file__).parents[2] / "docs"
 _BLOCK = re.compile(r"<!-- run -->\n```console\n(.*?)```", re.DOTALL)
 BLOCKS = [
     pytest.param(block, id=f"{page.stem} {number}")
-    for page in sorted(PAGES.glob("*.md"))
+    for page in sorted(PAGES.rglob("*.md"))
     for number, block in enumerate(_BLOCK.findall(page.read_text()), 1)
 ]
 

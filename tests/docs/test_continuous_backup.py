@@ -16,7 +16,7 @@ pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
 
 
 def test_a_mistake_is_undone_as_documented(tmp_path: Path) -> None:
-    with closing(Operator("backup-and-recovery.md", tmp_path)) as operator:
+    with closing(Operator("operate/backup-and-recovery.md", tmp_path)) as operator:
         bootstrap(operator, "n1", "10.0.0.1:7001", "certs", "ada.token")
         operator.type(
             "export KVSTORE_ENDPOINTS=10.0.0.1:7001 KVSTORE_TLS_CA=certs/ca.pem"

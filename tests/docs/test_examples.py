@@ -1,5 +1,5 @@
-"""Runs every Python block of docs/examples.md on a model and on a real cluster. Those of the pages
-on transactions and snapshots run only on the cluster, because the model has neither."""
+"""Runs every Python block of docs/start/examples.md on a model and on a real cluster. Those of the
+pages on transactions and snapshots run only on the cluster, because the model has neither."""
 
 from __future__ import annotations
 
@@ -20,9 +20,9 @@ import pytest
 from kvstore import AsyncClient, LocalCluster
 from tests.client.background import in_background
 
-PAGE = Path(__file__).parents[2] / "docs" / "examples.md"
-TRANSACTIONS = PAGE.with_name("transactions.md")
-SNAPSHOTS = PAGE.with_name("snapshots.md")
+PAGE = Path(__file__).parents[2] / "docs" / "start" / "examples.md"
+TRANSACTIONS = PAGE.parents[1] / "use" / "transactions.md"
+SNAPSHOTS = PAGE.parents[1] / "use" / "snapshots.md"
 _BLOCK = re.compile(r"^```python\n(.*?)^```$", re.DOTALL | re.MULTILINE)
 _TIMEOUT_S = 60.0
 
@@ -106,5 +106,5 @@ def test_the_work_queue_passes_mypy(tmp_path: Path) -> None:
     head = "from kvstore import AsyncClient\nasync def main() -> None:\n    kv = AsyncClient()\n"
     program.write_text(head + textwrap.indent(block, "    "))
     command = sys.executable, "-m", "mypy", program
-    done = subprocess.run(command, cwd=PAGE.parents[1], capture_output=True, text=True, check=False)
+    done = subprocess.run(command, cwd=PAGE.parents[2], capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout

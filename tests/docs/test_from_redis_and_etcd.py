@@ -1,4 +1,4 @@
-"""The calls and programs of docs/from-redis-and-etcd.md do what the page says."""
+"""The calls and programs of docs/start/from-redis-and-etcd.md do what the page says."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from kvstore import Client, LocalCluster
 from tests.cli.from_redis.servers import redis_server
 from tests.conftest import Command
 
-PAGE = (Path(__file__).parents[2] / "docs" / "from-redis-and-etcd.md").read_text()
+PAGE = (Path(__file__).parents[2] / "docs" / "start" / "from-redis-and-etcd.md").read_text()
 PROGRAMS = re.findall(r"^```python\n(.*?)^```$", PAGE, re.DOTALL | re.MULTILINE)
 CALLS = re.findall(r"\| `([^`]*kv\.[^`]*)` \| `([^`]*)` \|$", PAGE, re.MULTILINE)
 """Each Python call of the table, with its command."""

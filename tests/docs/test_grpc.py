@@ -1,4 +1,4 @@
-"""The programs of docs/grpc.md work. Its nginx runs in tests/process/test_proxies.py."""
+"""The programs of docs/use/grpc.md work. Its nginx runs in tests/process/test_proxies.py."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ import pytest
 from kvstore import LocalCluster
 
 ROOT = Path(__file__).parents[2]
-PAGE = (ROOT / "docs" / "grpc.md").read_text()
+PAGE = (ROOT / "docs" / "use" / "grpc.md").read_text()
 COMMANDS = re.findall(r"^\$ (.*)", PAGE, re.MULTILINE)
 
 

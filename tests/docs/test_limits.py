@@ -1,4 +1,4 @@
-"""The table in docs/limits.md has the limits that the code has."""
+"""The table in docs/reference/limits.md has the limits that the code has."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ from kvstore.service.server import REQUESTS_BYTES_MAX
 from kvstore.storage.apply.changes import WORK_BYTES_MAX
 from kvstore.storage.state import intents, partition_view
 
-PAGE = Path(__file__).parents[2] / "docs" / "limits.md"
+PAGE = Path(__file__).parents[2] / "docs" / "reference" / "limits.md"
 UNITS = {"KiB": 1 << 10, "MiB": 1 << 20, "days": 86_400_000}
 TICK_S = NodeSettings.model_fields["tick_ms"].default / 1000
 DEFAULTS = limits.Limits()

@@ -21,7 +21,7 @@ NODES = ("n1", "n2", "n3")
 
 @pytest.mark.skipif(not shutil.which("openssl"), reason="the page uses the openssl command")
 def test_the_commands_of_the_security_page_work_as_documented(tmp_path: Path) -> None:
-    with closing(Operator("security.md", tmp_path)) as operator:
+    with closing(Operator("operate/security.md", tmp_path)) as operator:
         operator.follow("Set it up")
         operator.follow("Set it up")
         operator.start_like("n1", "n2")
@@ -40,7 +40,7 @@ def test_the_commands_of_the_security_page_work_as_documented(tmp_path: Path) ->
 
 
 def test_the_commands_of_the_operating_page_work_as_documented(tmp_path: Path) -> None:
-    with closing(Operator("operating.md", tmp_path)) as operator:
+    with closing(Operator("operate/operating.md", tmp_path)) as operator:
         operator.type(
             "kvstore serve --node-id n1 --listen 10.0.0.1:7001 --data-dir /var/lib/kvstore"
             " --initial-nodes n1=10.0.0.1:7001,n2=10.0.0.2:7001,n3=10.0.0.3:7001 --partitions 4"

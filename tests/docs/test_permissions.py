@@ -1,4 +1,4 @@
-"""docs/security.md lists the permission that the nodes require for each RPC."""
+"""docs/operate/security.md lists the permission that the nodes require for each RPC."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from pathlib import Path
 
 from kvstore.service.auth.permissions import REQUIRED_CALLERS
 
-PAGE = Path(__file__).parents[2] / "docs" / "security.md"
+PAGE = Path(__file__).parents[2] / "docs" / "operate" / "security.md"
 
 
 def test_the_page_lists_every_rpc_with_its_required_permission() -> None:

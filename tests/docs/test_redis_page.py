@@ -30,7 +30,7 @@ def adapt(operator: Operator, heading: str, replacements: dict[str, str]) -> Non
 def test_the_commands_start_gateways_that_serve_the_same_data(tmp_path: Path) -> None:
     node, first, second = free_ports(HOST, 3)
     small = f"--nodes 1 --partitions 2 --data-dir local --base-port {node} --redis-port {first}"
-    with closing(Operator("redis.md", tmp_path)) as operator:
+    with closing(Operator("use/redis.md", tmp_path)) as operator:
         ports = {"up --redis": f"up --redis {small}", "redis-cli": f"redis-cli -p {first}"}
         adapt(operator, "The Redis gateway", ports)
         # The page's gateway runs until it is stopped, so it runs in the background here.

@@ -1,4 +1,4 @@
-"""One application (application.py) works in each host that docs/hosts.md lists."""
+"""One application (application.py) works in each host that docs/use/hosts.md lists."""
 
 from __future__ import annotations
 

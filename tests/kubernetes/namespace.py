@@ -19,7 +19,7 @@ TIMEOUT_S = 300
 WAIT = f"--timeout={TIMEOUT_S}s"
 _USAGE = (
     "make test-kubernetes CONTEXT=NAME IMAGE=REPOSITORY:TAG NEXT_IMAGE=REPOSITORY:TAG"
-    " (see docs/deploying.md)"
+    " (see docs/operate/deploying.md)"
 )
 _REDIS_CLIENT = """
 import socket, sys, time

@@ -43,14 +43,14 @@ def test_alerts_and_the_dashboard_use_only_existing_metrics(file: str) -> None:
 
 
 def test_the_metrics_docs_use_only_existing_metrics() -> None:
-    page = (ROOT / "docs" / "metrics.md").read_text().partition("## All metrics")[0]
+    page = (ROOT / "docs" / "operate" / "metrics.md").read_text().partition("## All metrics")[0]
     families = {family.name for each in FAMILIES.values() for family in each}
     assert set(METRIC.findall(page)) <= KNOWN | families
 
 
 @pytest.mark.parametrize("alert", ALERTS)
 def test_every_alert_has_a_section_in_the_operating_guide(alert: str) -> None:
-    page = (ROOT / "docs" / "operating.md").read_text()
+    page = (ROOT / "docs" / "operate" / "operating.md").read_text()
     assert re.search(rf"^### {alert}\n\n\S", page, re.MULTILINE)
 
 

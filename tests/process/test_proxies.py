@@ -31,7 +31,7 @@ from tests.support.nginx import NGINX, STREAM_MODULE, nginx
 
 pytestmark = pytest.mark.process
 
-PAGE = Path(__file__).parents[2] / "docs" / "grpc.md"
+PAGE = Path(__file__).parents[2] / "docs" / "use" / "grpc.md"
 NODES = ("n1", "n2", "n3")
 KEYS = [f"key/{number}" for number in range(24)]
 TIMEOUT_S = 60
@@ -62,7 +62,7 @@ class Nodes:
             return subprocess.Popen(command, stdout=log, stderr=log)
 
     def documented(self) -> str:
-        """Returns the nginx configuration in docs/grpc.md, adapted to these nodes."""
+        """Returns the nginx configuration in docs/use/grpc.md, adapted to these nodes."""
         (config,) = re.findall(r"```nginx\n(.*?)```", PAGE.read_text(), re.DOTALL)
         for number, address in enumerate(self.listen.values(), 1):
             config = config.replace(f"10.0.0.{number}:7001", address)

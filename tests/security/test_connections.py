@@ -321,7 +321,7 @@ async def test_a_stalled_tls_handshake_times_out(secure: IdentityServer, certs: 
 
 
 async def test_the_ca_can_be_rotated_step_by_step(tmp_path: Path) -> None:
-    """Follows the procedure in docs/security.md for a leaked key."""
+    """Follows the procedure in docs/operate/security.md for a leaked key."""
     old, new = Certs(tmp_path / "old"), Certs(tmp_path / "new")
     both = old.read("ca.pem") + new.read("ca.pem")
     names = [f"{name}.{kind}" for name in ("n1", "ada") for kind in ("key", "pem")]

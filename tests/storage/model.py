@@ -1,4 +1,4 @@
-"""The whole state machine of a partition as dicts, written from docs/format-command.md.
+"""The whole state machine of a partition as dicts, written from docs/internals/format-command.md.
 
 Operations are plain values here. A prepare records the writes that it promises, and a resolve makes
 exactly those, so the model has no way to refuse a prepared part.

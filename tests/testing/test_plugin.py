@@ -79,7 +79,9 @@ def test_the_async_client_fixture_reports_that_pytest_asyncio_is_missing(
 
 @pytest.mark.process
 def test_the_examples_of_the_page_pass(pytester: pytest.Pytester, run: Run) -> None:
-    example, conftest = _BLOCK.findall((ROOT / "docs" / "testing-your-code.md").read_text())
+    example, conftest = _BLOCK.findall(
+        (ROOT / "docs" / "start" / "testing-your-code.md").read_text()
+    )
     pytester.makepyfile(example)
     run("pytest_asyncio.plugin").assert_outcomes(passed=3)
     pytester.makeconftest(conftest)

@@ -1,4 +1,4 @@
-# docs/deploying.md explains these values.
+# docs/operate/deploying.md explains these values.
 
 image:
   # No image is published: build the Dockerfile of the checkout, and push it to your registry.
@@ -18,7 +18,7 @@ partitions: 16
 # Copies of each partition, at most `founders`.
 replicationFactor: 3
 
-# Any other setting of a node (docs/running-nodes.md), such as `log_json: true`, or
+# Any other setting of a node (docs/operate/running-nodes.md), such as `log_json: true`, or
 # `value_bytes_max: 4Mi`, which is fixed at the first installation too.
 settings: {}
 # More variables for the nodes, such as OTEL_EXPORTER_OTLP_ENDPOINT.
@@ -29,7 +29,7 @@ persistence:
   # Empty: the default storage class.
   storageClass: ""
 
-# See docs/sizing.md. There is no CPU limit, because throttling delays heartbeats.
+# See docs/operate/sizing.md. There is no CPU limit, because throttling delays heartbeats.
 # Nodes size their caches for 1 GiB, or 3/4 of the memory limit if that is less. With a higher
 # limit, also set settings.memory_bytes to 3/4 of it.
 resources:

@@ -5,8 +5,8 @@ This module needs none of them. Like the client, it gets the cluster map from a 
 operation to the partition's leader. It handles only the common case; otherwise it raises
 `NeedsFullClient`, and the client takes over.
 
-A write has a request id (docs/exactly-once.md). If no response comes, the client retries with the
-same id, so that the write takes effect once.
+A write has a request id (docs/use/exactly-once.md). If no response comes, the client retries with
+the same id, so that the write takes effect once.
 """
 
 from __future__ import annotations

@@ -111,7 +111,7 @@ class RedisSource:
         if mode != "standalone":
             raise ConfigurationError(
                 f"{self.address} runs in {mode} mode; import a standalone server, such as one that"
-                " serves the RDB file of a primary (docs/from-redis-and-etcd.md)"
+                " serves the RDB file of a primary (docs/start/from-redis-and-etcd.md)"
             )
         self.run_id = _run_id(server)
 

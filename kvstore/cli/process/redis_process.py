@@ -73,8 +73,8 @@ async def _serve(
         if is_open and not settings.allows_anonymous:
             raise ConfigurationError(
                 f"the cluster asks this gateway for no login, so whoever reaches {args.listen}"
-                " could read and delete its data: turn on users (docs/security.md), listen on "
-                "127.0.0.1, or pass --allow-anonymous"
+                " could read and delete its data: turn on users (docs/operate/security.md), listen"
+                " on 127.0.0.1, or pass --allow-anonymous"
             )
         if is_open and options.tls_cert:
             _log.warning(

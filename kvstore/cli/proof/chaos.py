@@ -27,7 +27,7 @@ def add_chaos(parser: Parser) -> None:
     With --endpoints it uses a running cluster instead. It injects no faults there unless you add
     --i-own-this-cluster. KVSTORE_ENDPOINTS is ignored here.
 
-    docs/chaos.md lists the faults and the workloads.
+    docs/operate/chaos.md lists the faults and the workloads.
 
     exit codes:
       0  no promise was broken        3  the cluster did not come back, or could not be used

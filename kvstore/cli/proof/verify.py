@@ -39,7 +39,8 @@ def add_verify(parser: Parser) -> None:
     The command checks that registers are linearizable, that each increment counts once, that no
     element of a list or set is lost, that the accounts of a bank add up, that scans are complete,
     and that no session goes back in time. If a promise is broken, it prints the few operations that
-    show it. For a chaos run it also rewrites the report. The format is in docs/format-history.md.
+    show it. For a chaos run it also rewrites the report. The format is in
+    docs/reference/format-history.md.
 
     exit codes:
       0  fine                       2  HISTORY cannot be read or judged

@@ -1,4 +1,4 @@
-"""Fetches and parses the metrics of nodes (docs/metrics.md)."""
+"""Fetches and parses the metrics of nodes (docs/operate/metrics.md)."""
 
 from __future__ import annotations
 

@@ -68,7 +68,7 @@ class Client(ThreadedClient[V]):
     only one thread makes calls, it talks to the nodes directly, which is faster. After a fork the
     client works in both processes: the child gets its own thread and connections. Scans, watches
     and locks stay with the parent. Under gevent and eventlet, a call blocks only its own greenlet
-    (docs/hosts.md).
+    (docs/use/hosts.md).
 
     The client stays usable after Ctrl-C, or any other exception from a signal handler. An
     interrupted write may have been applied, an interrupted `acquire` leaves the lock free, and an
@@ -391,7 +391,7 @@ class Client(ThreadedClient[V]):
         transaction. Read it with `get`, `get_many`, `scan` and `count`.
 
         Taking a snapshot pauses the cluster's writes for a few round trips, and needs a leader in
-        every partition (docs/snapshots.md). Reading from a snapshot pauses nothing.
+        every partition (docs/use/snapshots.md). Reading from a snapshot pauses nothing.
         """
         return SyncSnapshot(self._client.snapshot(timeout_s=timeout_s), self._background, self)
 
@@ -969,7 +969,7 @@ class Client(ThreadedClient[V]):
         )
 
     def node_metrics(self, *, timeout_s: float | None = None) -> tuple[NodeMetrics, ...]:
-        """Returns the metrics of each node (docs/metrics.md). Unreachable nodes are marked."""
+        """Returns each node's metrics (docs/operate/metrics.md). Unreachable nodes are marked."""
         return self._background.run(self._client.node_metrics(timeout_s=timeout_s), timeout_s)
 
     def cluster_map(self, *, timeout_s: float | None = None) -> ClusterMap:

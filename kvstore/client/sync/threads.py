@@ -51,7 +51,7 @@ class ThreadedClient(Generic[V]):
     only one thread makes calls, it talks to the nodes directly, which is faster. After a fork the
     client works in both processes: the child gets its own thread and connections. Scans, watches
     and locks stay with the parent. Under gevent and eventlet, a call blocks only its own greenlet
-    (docs/hosts.md).
+    (docs/use/hosts.md).
 
     The client stays usable after Ctrl-C, or any other exception from a signal handler. An
     interrupted write may have been applied, an interrupted `acquire` leaves the lock free, and an
@@ -165,8 +165,8 @@ class ThreadedClient(Generic[V]):
         ```
 
         All reads and writes take effect at a single point in time, or not at all
-        (docs/transactions.md). `function` runs again, in this thread, if others change what it has
-        read, so it should have no side effects. An attempt that is retried may see inconsistent
+        (docs/use/transactions.md). `function` runs again, in this thread, if others change what it
+        has read, so it should have no side effects. An attempt that is retried may see inconsistent
         reads. If `function` raises an error, nothing is written. The call raises
         TransactionConflict if conflicts persist until `timeout_s` has passed. `fence` applies to
         every write.

@@ -1,7 +1,8 @@
 """gRPC directly on the event loop: as much of HTTP/2 as nodes and clients need, without threads.
 
 It speaks the standard gRPC wire format (github.com/grpc/grpc, doc/PROTOCOL-HTTP2.md) over HTTP/2
-(RFC 9113), so the peer may be any other implementation. docs/format-wire.md has the details.
+(RFC 9113), so the peer may be any other implementation. docs/internals/format-wire.md has the
+details.
 
 Begin with `link`, the connection logic common to both ends. The client side is in `calls` and
 `dialer`, and the server side in `serving` and `served_call`. `blocking` is a client without

@@ -2,7 +2,7 @@
 
 The file also holds the id (incarnation) that the node's new data will get. It is written when
 the damage is found. It remains, across any number of restarts, until the node has started over
-with empty data under that id (docs/format-data-directory.md).
+with empty data under that id (docs/internals/format-data-directory.md).
 """
 
 from __future__ import annotations

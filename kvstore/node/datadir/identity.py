@@ -1,4 +1,4 @@
-"""The IDENTITY file, which names the owner of a data directory (docs/format-data-directory.md)."""
+"""The IDENTITY file, which names a directory's owner (docs/internals/format-data-directory.md)."""
 
 from __future__ import annotations
 

@@ -2,7 +2,7 @@
 
 The file survives any number of restarts. At first it holds only the id of the recovery attempt
 that froze the node. Later it also holds the plan that the node has to carry out
-(docs/format-data-directory.md).
+(docs/internals/format-data-directory.md).
 """
 
 from __future__ import annotations

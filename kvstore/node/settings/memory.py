@@ -1,4 +1,4 @@
-"""Divides a node's memory (`--memory-bytes`) among its large buffers (docs/sizing.md).
+"""Divides a node's memory (`--memory-bytes`) among its large buffers (docs/operate/sizing.md).
 
 The caches, memtables and pending writes get less than two thirds of it. The rest is for the
 interpreter, connections, requests and responses in transit, the memtables that open engine

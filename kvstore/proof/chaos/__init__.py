@@ -2,8 +2,8 @@
 
 A run loads a cluster, injects the faults that its seed chooses, heals the cluster and reads
 everything back. It leaves a folder from which the history checker (judge) decides whether the
-cluster kept its promises (docs/chaos.md). Begin with `run.py`; `target.py` defines what can be done
-to a cluster.
+cluster kept its promises (docs/operate/chaos.md). Begin with `run.py`; `target.py` defines what can
+be done to a cluster.
 """
 
 from __future__ import annotations

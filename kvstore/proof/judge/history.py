@@ -1,4 +1,4 @@
-"""Histories of operations, in memory and as JSON Lines files (docs/format-history.md).
+"""Histories of operations, in memory and as JSON Lines files (docs/reference/format-history.md).
 
 A history says nothing of how operations were carried out, so histories of any store, real or
 simulated, can be judged.

@@ -36,7 +36,7 @@ _NO_LIMITS: Final = SearchLimits()
 _STYLE_FILE: Final = Path(__file__).with_name("style.css")
 
 _FORMAT: Final = 1
-"""The format version of verdict.json (docs/format-chaos-run.md)."""
+"""The format version of verdict.json (docs/reference/format-chaos-run.md)."""
 
 
 def write_report(

@@ -1,4 +1,5 @@
-"""Reads the directory of a chaos run: run.json and events.jsonl (docs/format-chaos-run.md).
+"""Reads the directory of a chaos run: run.json and events.jsonl
+(docs/reference/format-chaos-run.md).
 
 The history beside them is read by `kvstore.proof.judge.history`.
 """

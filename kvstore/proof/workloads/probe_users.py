@@ -27,7 +27,7 @@ from kvstore.proof.judge.finding import Violation
 from kvstore.security.access import Role
 
 PROPAGATION_S: Final = 1.0
-"""The time within which a change must take effect (docs/security.md)."""
+"""The time within which a change must take effect (docs/operate/security.md)."""
 INVARIANT: Final = "permissions"
 PREFIX: Final = b"visitor/"
 """The prefix of all probe users' keys."""

@@ -54,7 +54,7 @@ class RedisCommand:
     function: CommandHandler[Any]
     group: str
     difference: str
-    """How the command differs from Redis 7.0, in sentences for docs/redis-commands.md."""
+    """How the command differs from Redis 7.0, in sentences for docs/reference/redis-commands.md."""
 
 
 class CommandCall:

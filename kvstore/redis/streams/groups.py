@@ -1,7 +1,7 @@
 """Consumer groups, their consumers and their pending entries, stored in the trees of a stream.
 
 Groups and consumers are identified by digests of their names, so all keys of a tree have one
-length. docs/format-collections.md describes the bytes.
+length. docs/internals/format-collections.md describes the bytes.
 """
 
 from __future__ import annotations

@@ -1,1 +1,1 @@
-"""Stores Redis collections as counted B+ trees. docs/format-collections.md describes the format."""
+"""Stores Redis collections as counted B+ trees (docs/internals/format-collections.md)."""

@@ -1,4 +1,5 @@
-"""The records of the commit log: entries, hard state, bounds (docs/format-raft-records.md).
+"""The records of the commit log: entries, hard state, bounds
+(docs/internals/format-raft-records.md).
 
 ```
 kind 1, entries      u64 first index | u32 n | n × u64 term | n × u8 kind | list of n payloads

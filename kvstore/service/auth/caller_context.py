@@ -15,7 +15,7 @@ from kvstore.security.access import Access, Rights
 from kvstore.security.caller import Caller
 
 ACCESS_STALENESS_S_MAX: Final = 1.0
-"""A change of users reaches all connected nodes within this time (docs/security.md)."""
+"""A change of users reaches all connected nodes within this time (docs/operate/security.md)."""
 
 
 @dataclass(frozen=True, slots=True)

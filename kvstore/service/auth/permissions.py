@@ -1,4 +1,4 @@
-"""The permission that each RPC needs (docs/security.md). An unlisted RPC fails the node's start.
+"""The permission that each RPC needs (docs/operate/security.md). An unlisted RPC fails the start.
 
 Keys are checked later, where calls are served (`key_checks.py`): any user may call the KV methods,
 but only for the keys that its roles allow.
@@ -13,7 +13,7 @@ from typing import Final
 
 @unique
 class RequiredCaller(Enum):
-    """The kind of caller that an RPC requires. The values appear in docs/security.md."""
+    """The kind of caller that an RPC requires. The values appear in docs/operate/security.md."""
 
     USER = "a user, or a node"
     """Any authenticated caller. Its roles decide which keys it may use."""

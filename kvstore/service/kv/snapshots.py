@@ -1,6 +1,6 @@
 """Serves `KV.Snapshot`: the steps by which a client takes a snapshot of the whole cluster.
 
-kv.proto describes each step, and docs/snapshots.md says why the result shows a single point in
+kv.proto describes each step, and docs/use/snapshots.md says why the result shows a single point in
 time.
 """
 

@@ -1,4 +1,4 @@
-"""The layout of all engine keys (docs/format-engine.md).
+"""The layout of all engine keys (docs/internals/format-engine.md).
 
 ```
 node       u8 1 | u8 kind | …                                        records of the node itself

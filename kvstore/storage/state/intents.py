@@ -1,4 +1,4 @@
-"""One partition's records of multi-partition transactions (docs/transactions.md).
+"""One partition's records of multi-partition transactions (docs/use/transactions.md).
 
 An *intent* holds the locks of a transaction that this partition has prepared: shared locks on
 the keys that the transaction has read, and exclusive locks on the keys that it will write. It

@@ -83,7 +83,7 @@ async def test_a_call_may_take_long_if_the_peer_acknowledges_pings() -> None:
             pings += 1
             watched.link.data_received(PONG)
         await asyncio.sleep(0.1)
-    assert 100 <= pings <= 140, "docs/format-wire.md says about once a second"
+    assert 100 <= pings <= 140, "docs/internals/format-wire.md says about once a second"
     assert not watched.silences
     assert not call.done()
 

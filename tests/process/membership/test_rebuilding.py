@@ -43,7 +43,7 @@ async def until(condition: Callable[[], bool], within_s: float = 60.0) -> None:
 async def all_incarnations_are_recorded(cluster: LocalCluster) -> None:
     """Waits until all nodes have persisted all incarnations.
 
-    Until then, a wiped node cannot be detected (docs/running-nodes.md).
+    Until then, a wiped node cannot be detected (docs/operate/running-nodes.md).
     """
     logged = re.compile(r"incarnations are on stable storage.*\[1, 2, 3\]")
     await until(lambda: all(logged.search(cluster.logs(node)) for node in cluster.node_ids))

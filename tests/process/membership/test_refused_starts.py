@@ -105,7 +105,7 @@ def test_a_node_refuses_the_data_directory_of_another_node(stopped_node: Path) -
 
 
 def newer(folder: Path) -> None:
-    """Makes it look as if a later version had written it (docs/format-data-directory.md)."""
+    """Makes it look written by a later version (docs/internals/format-data-directory.md)."""
     path = folder / IDENTITY_NAME
     identity = json.loads(path.read_text())
     del identity["crc32c"]

@@ -21,7 +21,7 @@ LOCK = b"{jobs}lock"
 
 @pytest.fixture
 async def cluster(tmp_path: Path) -> AsyncIterator[AuthCluster]:
-    """Alice has only the rights that docs/security.md names for a lock."""
+    """Alice has only the rights that docs/operate/security.md names for a lock."""
     async with auth_cluster(tmp_path) as running:
         await running.create_user("alice", Role("locker", read=(LOCK,), write=(LOCK,)))
         yield running

@@ -155,6 +155,6 @@ def test_a_line_that_is_not_a_json_object_is_rejected(line: str | bytes) -> None
 
 
 def test_the_example_lines_in_the_documentation_parse() -> None:
-    page = Path(__file__).parents[3] / "docs" / "format-history.md"
+    page = Path(__file__).parents[3] / "docs" / "reference" / "format-history.md"
     lines = [line for line in page.read_text().splitlines() if line.startswith('{"client"')]
     assert len(History.parse(lines, str(page)).operations) == 5

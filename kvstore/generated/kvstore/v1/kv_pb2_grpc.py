@@ -222,9 +222,9 @@ class KVServicer(object):
         raise NotImplementedError('Method not implemented!')
 
     def Snapshot(self, request, context):
-        """Performs one step of taking a snapshot of the whole cluster (docs/snapshots.md). Used by the
-        client library. Most steps must be sent to the node that leads the partitions. Needs feature
-        level 2.
+        """Performs one step of taking a snapshot of the whole cluster (docs/use/snapshots.md). Used by
+        the client library. Most steps must be sent to the node that leads the partitions. Needs
+        feature level 2.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
