@@ -63,6 +63,8 @@ class WatchInbox:
         self._is_open = False
         self.on_space: Callable[[], None] | None = None
         """Called when a full inbox has space again."""
+        self.on_put: Callable[[], None] | None = None
+        """Called when changes have been added."""
         self.raise_floor: Callable[[PartitionId, int], None] | None = None
         """A callback that records in the session the log index of each change that is read."""
         self._loop = asyncio.get_running_loop()
@@ -78,6 +80,11 @@ class WatchInbox:
 
     def __len__(self) -> int:
         return len(self._items)
+
+    @property
+    def size_bytes(self) -> int:
+        """The approximate memory of the changes that have not been taken."""
+        return self._put_bytes - self._taken_bytes
 
     # --- for the event loop
 
@@ -97,6 +104,8 @@ class WatchInbox:
             if self._put_bytes - self._taken_bytes < BYTES_MAX // 2:
                 self._is_full = False
         self._is_paused |= self._is_full
+        if self.on_put is not None:
+            self.on_put()
         return not self._is_full
 
     def put_position(self, position: WatchPosition) -> None:

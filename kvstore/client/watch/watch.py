@@ -179,6 +179,11 @@ class AsyncWatch(Generic[V]):
         return position.covered is not None
 
 
+def run_of(watch: AsyncWatch[Any]) -> WatchRun:
+    """Starts `watch` and returns its background work, so that a node can limit its read-ahead."""
+    return watch._ensure_started()
+
+
 def _close_abandoned(run_ref: weakref.ref[WatchRun]) -> None:
     """Stops the background work of a garbage-collected watch. May be called on any thread."""
     run = run_ref()
