@@ -21,6 +21,7 @@ from kvstore.proof.chaos.machine import NodeClocks, SmallDisks, why_disks_unavai
 from kvstore.proof.chaos.mesh import CLIENTS, Mesh, ProxyMesh, SenderReceiver, both_ways
 from kvstore.proof.chaos.namespace_mesh import NamespaceMesh
 from kvstore.proof.chaos.running_target import ProcessTarget
+from kvstore.proof.chaos.slow_reads import SlowDisks, why_reads_cannot_be_slowed
 from kvstore.proof.chaos.target import ELECTION_TIMEOUT_MS_DEFAULT, ClockMove, ClusterPart
 from kvstore.security import certificates
 from kvstore.security.login import NO_LOGIN, Login
@@ -68,6 +69,7 @@ class LocalTarget(ProcessTarget):
         )
         self.mesh = self._mesh
         self._disks = SmallDisks()
+        self._slow_disks: SlowDisks | None = None
         self._clocks = NodeClocks()
         self._client_routes: dict[str, str] = {}
         self._is_secure = secure
@@ -100,19 +102,27 @@ class LocalTarget(ProcessTarget):
             return "iptables can drop packets but not delay them: use --network proxy"
         if part is ClusterPart.MEMBERS and not isinstance(self._mesh, ProxyMesh):
             return "a new node has no namespace: use --network proxy"
+        if part is ClusterPart.DISK_SPEED:
+            return why_reads_cannot_be_slowed()
         return why_disks_unavailable() if part is ClusterPart.DISKS else None
 
     async def open(self, parts: frozenset[ClusterPart], folder: Path) -> None:
-        """Starts the network and the cluster, with small disks and movable clocks if needed."""
+        """Starts the network and the cluster, with the disks and clocks that `parts` need."""
         self._folder = folder
         await self._mesh.open()
+        places = self._mesh.places
+        if ClusterPart.DISK_SPEED in parts:
+            self._slow_disks = await in_thread(SlowDisks)
+            places = self._slow_disks.places(*self.nodes, within=places)
+        # Only a node with a clock file runs the code of `kvstore chaos`, which slow reads need too.
+        has_clock_files = not parts.isdisjoint((ClusterPart.CLOCKS, ClusterPart.DISK_SPEED))
         self._cluster = LocalCluster(
             len(self.nodes),
             partitions=self._partitions,
             data_dir=self._folder,
             settings=_SETTINGS,
-            node_settings=self._node_settings(moves_clocks=ClusterPart.CLOCKS in parts),
-            places=self._mesh.places,
+            node_settings=self._node_settings(has_clock_files=has_clock_files),
+            places=places,
             secure=self._is_secure or None,
         )
         await in_thread(self._cluster.up)
@@ -134,7 +144,7 @@ class LocalTarget(ProcessTarget):
                 await in_thread(self._cluster.down)
                 await in_thread(self._disks.unmount)
                 await in_thread(lambda: self.cluster.down(delete_data=True))
-            self._clocks.remove()
+            self._remove_control_files()
         finally:
             await self._mesh.close()
 
@@ -144,8 +154,13 @@ class LocalTarget(ProcessTarget):
             self._cluster.kill_all()
             shutil.rmtree(self._folder, ignore_errors=True)
         self._disks.unmount()
-        self._clocks.remove()
+        self._remove_control_files()
         self._mesh.close_now()
+
+    def _remove_control_files(self) -> None:
+        self._clocks.remove()
+        if self._slow_disks is not None:
+            self._slow_disks.remove()
 
     async def rejoin(self, node: str) -> None:
         """Deletes the node's data, and restarts the node with the `rejoin` setting."""
@@ -205,17 +220,23 @@ class LocalTarget(ProcessTarget):
         """Frees the space that `fill_disk` allocated."""
         await in_thread(self._disks.free_space, self._folder / node)
 
+    async def delay_reads(self, node: str, delay_s: float) -> None:
+        """Sets the delay of the node's reads, by rewriting its delay file."""
+        if self._slow_disks is None:
+            self._raise_unsupported(f"slow down the disk of {node}")
+        self._slow_disks.of(node).set(delay_s)
+
     async def move_clocks(self, node: str, move: ClockMove) -> None:
         """Makes the node's clocks jump or change their rate, by rewriting its clock file."""
         self._clocks.move(node, move)
 
-    def _node_settings(self, *, moves_clocks: bool) -> dict[str, dict[str, str]]:
+    def _node_settings(self, *, has_clock_files: bool) -> dict[str, dict[str, str]]:
         """Returns each node's own settings: its routes to its peers, and its clock file."""
         settings: dict[str, dict[str, str]] = {}
         for node in self.nodes:
             routes = ",".join(f"{to}={at}" for to, at in self._mesh.routes_from(node).items())
             settings[node] = {"peer_via": routes} if routes else {}
-        if moves_clocks:
+        if has_clock_files:
             # Next to the cluster's folder, which must be empty when the cluster is created.
             folder = self._folder.with_name(f"{self._folder.name}-clocks")
             for node, path in self._clocks.create_files(self.nodes, folder).items():

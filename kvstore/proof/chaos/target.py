@@ -34,6 +34,8 @@ class ClusterPart(Enum):
     LINK_SPEED = auto()
     """The delay and throughput of links."""
     DISKS = auto()
+    DISK_SPEED = auto()
+    """The time that a read of a table file takes."""
     DATA = auto()
     CLOCKS = auto()
     MEMBERS = auto()
@@ -178,6 +180,10 @@ class ChaosTarget(ABC):
     async def free_disk(self, node: str) -> None:
         """Frees the space that `fill_disk` used up on a node's disk."""
         self._raise_unsupported(f"empty the disk of {node}")
+
+    async def delay_reads(self, node: str, delay_s: float) -> None:
+        """Makes a node's reads miss its caches and wait `delay_s` for the disk. 0 ends that."""
+        self._raise_unsupported(f"slow down the disk of {node}")
 
     async def move_clocks(self, node: str, move: ClockMove) -> None:
         """Makes a node's clocks jump or change their rate, as `move` specifies."""

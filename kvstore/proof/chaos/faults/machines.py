@@ -1,4 +1,4 @@
-"""Faults of machines: full disks and wrong clocks."""
+"""Faults of machines: full disks, slow disks and wrong clocks."""
 
 from __future__ import annotations
 
@@ -27,6 +27,30 @@ class DiskFull(Fault):
         """Frees the space on the disk that `begin` filled."""
         if self._victim is not None:
             await self.target.free_disk(self._victim)
+
+
+class SlowReads(Fault):
+    """Each read of a table file takes milliseconds, on one node or on all."""
+
+    name = "slow-reads"
+    breaks = ClusterPart.DISK_SPEED
+    duration_range_s = (3.0, 6.0)
+    _victims: tuple[str, ...] = ()
+
+    async def begin(self) -> InjectedFault:
+        """Delays the reads of one node or of all, by 1 to 20 ms."""
+        random = Random(self.round.strength)
+        nodes = self.round.nodes
+        self._victims = victims = nodes if random.random() < 0.5 else nodes[:1]
+        delay_s = _log_uniform(random, 0.001, 0.02)
+        for node in victims:
+            await self.target.delay_reads(node, delay_s)
+        return InjectedFault(victims, f"{delay_s * 1000:.1f} ms for each read")
+
+    async def heal(self) -> None:
+        """Ends the delay."""
+        for node in self._victims:
+            await self.target.delay_reads(node, 0.0)
 
 
 class MovedClocks(Fault):
