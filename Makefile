@@ -37,7 +37,7 @@ RELEASED_PYTHON := $(CURDIR)/$(RELEASED)/venv/bin/python
 MUTANTS ?=
 
 .DEFAULT_GOAL := help
-.PHONY: help environment demo test test-slow test-tools chaos chaos-redis chaos-docker chaos-storage simulate mutants soak wheel test-compiled test-wheel test-wheel-built test-upgrade test-installation test-kubernetes check format proto docs clean
+.PHONY: help environment demo test test-slow test-tools chaos chaos-redis chaos-docker chaos-storage simulate mutants soak wheel test-compiled test-wheel test-wheel-built test-upgrade test-installation test-kubernetes check format proto docs site release clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z%-]+:.*## / {printf "make %-14s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -185,6 +185,17 @@ docs: $(READY_DEV) ## Generate the sync client, docs/reference/api.md, docs/refe
 	$(BIN)/python -m tools.generate_api_docs
 	$(BIN)/python -m tools.generate_metrics_page
 	$(BIN)/python -m tools.generate_redis_page
+
+site: $(READY_DEV) ## Build the documentation as a web site in build/site; a broken link fails
+	rm -rf build/site build/doctrees
+	$(BIN)/sphinx-build --quiet --fail-on-warning --conf-dir docs --doctree-dir build/doctrees . build/site
+	@echo "open build/site/index.html"
+
+# Takes the compiled wheel that the benchmarks and test-compiled use.
+release: site $(COMPILED_READY) ## Build the distributions, the chart's package and the site in dist/; publish nothing
+	$(BIN)/python -m pip install --quiet --editable '.[release]'
+	PATH="$(CURDIR)/$(BIN):$$PATH:$(CURDIR)/build/programs/bin" \
+		tools/build_release.sh $(COMPILED)/dist/*.whl build/site
 
 clean: ## Remove the virtual environments, build output and all caches
 	rm -rf $(VENV) build dist .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache .coverage
