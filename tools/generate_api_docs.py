@@ -112,6 +112,33 @@ CONSTRUCTED: Final = ("AsyncClient", "Client", "LocalCluster")
 """The classes whose constructors are documented: users create them, and they are not plain values.
 """
 
+ASYNC_TWINS: Final[dict[str, type]] = {
+    "Client": kvstore.AsyncClient,
+    "SyncScan": kvstore.AsyncScan,
+    "SyncSnapshot": kvstore.AsyncSnapshot,
+    "SyncWatch": kvstore.AsyncWatch,
+    "Transaction": kvstore.AsyncTransaction,
+    "SyncLock": kvstore.Lock,
+}
+"""For each blocking class, the asyncio class that documents the members that both have."""
+
+COMMON_PARAMETERS: Final = {
+    "key": "bytes | str",
+    "prefix": "bytes | str | None",
+    "start": "bytes | str | None",
+    "end": "bytes | str | None",
+    "limit": "int | None",
+    "cursor": "str | None",
+    "consistency": "Level",
+    "ttl": "Ttl | None",
+    "if_revision": "int | None",
+    "if_value": "V | str | None",
+    "fence": "Fence | None",
+    "receipts": "list[Receipt] | None",
+    "timeout_s": "float | None",
+}
+"""Parameters that many methods take. The page gives their types once, not in each signature."""
+
 INTERNAL: Final = frozenset(
     (
         *("AsyncScan.cursor_behind", "AsyncWatch.there", "AsyncWatch.wait"),
@@ -182,6 +209,9 @@ def render() -> str:
         "Written from the docstrings by `tools/generate_api_docs.py`; do not edit. Examples that "
         "can be run are in [examples](../start/examples.md).",
         "```python\nfrom kvstore import AsyncClient, Client\n```",
+        "`V` is the type of values: `bytes`, unless the client has a codec. Where a signature "
+        "gives no type, a parameter has its usual one:",
+        "\n".join(f"- `{name}: {usual}`" for name, usual in COMMON_PARAMETERS.items()),
     ]
     for title, introduction, names in SECTIONS:
         parts += [f"## {title}", introduction]
@@ -220,16 +250,14 @@ def _class(cls: type) -> Iterator[str]:
         (init,) = (n for n in tree.body if isinstance(n, ast.FunctionDef) and n.name == "__init__")
         yield f"```python\n{_signature(home, cls.__name__, init)}\n```"
     members = [each for each in _members(cls) if f"{cls.__name__}.{each.name}" not in INTERNAL]
-    same = [
-        each.name
-        for each in members
-        if cls is kvstore.Client and hasattr(kvstore.AsyncClient, each.name)
-    ]
-    if same:
-        yield "As those of AsyncClient, without `await`: " + ", ".join(f"`{n}`" for n in same) + "."
+    if twin := ASYNC_TWINS.get(cls.__name__):
+        of_twin = {each.name for each in _members(twin)}
+        shared = ", ".join(f"`{each.name}`" for each in members if each.name in of_twin)
+        yield f"As in {twin.__name__}, without `await`: {shared}."
+        members = [each for each in members if each.name not in of_twin]
     yield from _fields(members)
     for each in members:
-        if each.is_method and each.name not in same:
+        if each.is_method:
             yield f"#### {cls.__name__}.{each.name}\n\n```python\n{each.signature}\n```"
             yield each.text
 
@@ -332,21 +360,27 @@ def _parameters(cls: type, arguments: ast.arguments) -> Iterator[str]:
     for position, each in enumerate(arguments.args):
         if each.arg not in ("self", "cls"):
             default = arguments.defaults[position - first] if position >= first else None
-            yield ast.unparse(each) + _default(cls, default)
+            yield _parameter(cls, each, default)
     if arguments.kwonlyargs:
         yield "*"
     for each, value in zip(arguments.kwonlyargs, arguments.kw_defaults, strict=True):
-        yield ast.unparse(each) + _default(cls, value)
+        yield _parameter(cls, each, value)
     if arguments.kwarg:
         yield f"**{ast.unparse(arguments.kwarg)}"
 
 
-def _default(cls: type, node: ast.expr | None) -> str:
+def _parameter(cls: type, parameter: ast.arg, default: ast.expr | None) -> str:
+    """Formats a parameter, without its type if COMMON_PARAMETERS gives that."""
+    typed = ast.unparse(parameter)
+    if typed == f"{parameter.arg}: {COMMON_PARAMETERS.get(parameter.arg)}":
+        return parameter.arg + (f"={_default(cls, default)}" if default else "")
+    return typed + (f" = {_default(cls, default)}" if default else "")
+
+
+def _default(cls: type, node: ast.expr) -> str:
     """Formats a default as in the source, but shows the value of a constant instead of its name."""
-    if node is None:
-        return ""
     value = getattr(sys.modules[cls.__module__], ast.unparse(node), None)
-    return f" = {value!r}" if isinstance(value, int | float | str) else f" = {ast.unparse(node)}"
+    return repr(value) if isinstance(value, int | float | str) else ast.unparse(node)
 
 
 def _text_of(node: ast.stmt | None) -> str:

@@ -23,7 +23,7 @@ def test_every_public_name_has_a_heading() -> None:
 
 def test_methods_are_listed_with_signature_and_docstring() -> None:
     page = render()
-    assert "#### AsyncClient.put\n\n```python\nawait put(\n    key: bytes | str," in page
+    assert "#### AsyncClient.put\n\n```python\nawait put(\n    key,\n    value: V | str," in page
     assert "return_previous: bool = False,\n" in page
     assert "#### AsyncClient.scan\n" in page
     assert "async for … in backup(" in page
@@ -31,10 +31,24 @@ def test_methods_are_listed_with_signature_and_docstring() -> None:
     assert "ttl: Ttl = 10.0" in page
 
 
-@pytest.mark.parametrize("cls", ["Transaction", "AsyncTransaction"])
-def test_transactions_list_their_reads_and_writes(cls: str) -> None:
-    listed = set(re.findall(rf"^#### {cls}\.(\w+)", render(), re.MULTILINE))
-    assert listed >= {"get", "get_many", "put", "delete", "increment", "append", "touch", "do"}
+def test_a_common_parameter_shows_its_type_only_where_that_is_unusual() -> None:
+    page = render()
+    assert "- `timeout_s: float | None`" in page
+    assert "await ttl(key, *, timeout_s=None)" in page
+    assert "wait_ready(timeout_s: float = 60.0)" in page
+    assert "index_of(key: bytes)" in page
+
+
+def test_transactions_list_their_reads_and_writes() -> None:
+    page = render()
+    methods = {"get", "get_many", "put", "delete", "increment", "append", "touch", "do"}
+    assert set(re.findall(r"^#### AsyncTransaction\.(\w+)", page, re.MULTILINE)) >= methods
+    (shared,) = re.findall(r"^As in AsyncTransaction, without `await`: (.*)", page, re.MULTILINE)
+    assert set(re.findall(r"\w+", shared)) >= methods
+
+
+def test_a_blocking_class_describes_only_the_members_that_its_twin_lacks() -> None:
+    assert re.findall(r"^#### SyncWatch\.(\w+)", render(), re.MULTILINE) == ["close"]
 
 
 def test_internals_are_left_out() -> None:
