@@ -9,6 +9,12 @@ They are tried in this order:
 2. the address that another node has reported for it
 3. the address in the cluster map
 4. the address in the local settings
+
+Each peer message carries its sender's address, and the meta group's leader records it in the map
+later. Clients get only recorded addresses, because they would ignore a second map with the same
+epoch. A node whose address was taken by another node has no address in the map until it reports a
+new one. A joining node keeps the addresses that it was given until it receives a map through the
+log.
 """
 
 from __future__ import annotations

@@ -3,6 +3,9 @@
 Every copy of a cluster can be recovered on its own, and all results keep the cluster's id. Epochs
 and revisions then no longer say which map replaces which. The list of recoveries, the *lineage*,
 does: a map replaces another only if its lineage continues the other's.
+
+A node gives up its data only for a map that continues its own lineage and has knowingly removed it.
+Two running parts both refuse clients, because neither can know which has the writes that matter.
 """
 
 from __future__ import annotations

@@ -6,6 +6,11 @@ revision jump ahead.
 
 The plan depends only on that input, so an interrupted recovery can simply be planned again. In
 the new plan, a replica whose log index has already jumped has the newest log of its group.
+
+Log indexes and revisions continue at the Unix time in microseconds, and the map's epoch at a time
+in seconds. Values derived from a count of recoveries would repeat if a rollback of the volumes
+undid a recovery. The feature level rises to what all survivors support, because the lost nodes may
+have been blocking an upgrade.
 """
 
 from __future__ import annotations

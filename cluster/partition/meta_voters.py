@@ -1,4 +1,10 @@
-"""Chooses the voters of the meta group: three to five nodes, an odd number, spread over zones."""
+"""Chooses the voters of the meta group: three to five nodes, an odd number, spread over zones.
+
+A change avoids depending on a dead node. A learner gets its vote only after it has acknowledged the
+map that names it, and a majority of the new voters must have that map. While one of three voters is
+unreachable, a newcomer replaces it instead of becoming a fourth. When the group shrinks,
+unreachable voters are removed first.
+"""
 
 from __future__ import annotations
 

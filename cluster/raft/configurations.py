@@ -4,6 +4,9 @@ A configuration takes effect as soon as it is appended, whether or not it is com
 4.1); otherwise two leaders could count quorums differently. If a conflict truncates it from the
 log, the previous configuration takes effect again. All configurations from that of the applied
 state onward are kept, because snapshots are taken of the applied state.
+
+At startup the core takes the configuration of the applied state, and
+`LogStorage.membership_entries` finds later ones, so no start reads the whole log.
 """
 
 from __future__ import annotations

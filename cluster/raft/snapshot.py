@@ -2,6 +2,10 @@
 
 A snapshot is the applied state as of one index. It replaces the log up to that index, which allows
 compaction, and is sent to followers that need compacted entries (5.3).
+
+The host attaches the data, and may attach a later state than the core asked for, because all
+applied entries are committed. The leader retries a failed snapshot when it next hears from the
+receiver, which prevents a tight loop.
 """
 
 from __future__ import annotations

@@ -1,6 +1,9 @@
 """Writes the state at one mark of an archive as an ordinary backup file.
 
 All files are read and verified before a restore writes its first key.
+
+The file costs temporary disk space, but each key is written once, and `--resume`, `--verify` and
+`--missing-in` need no second implementation.
 """
 
 from __future__ import annotations

@@ -29,6 +29,10 @@ that, the log is compacted anyway, and a newer snapshot resumes the transfer.
 
 A restart after a crash replays every entry that the engine had not flushed. A segment may hold
 over 100,000 small entries, so the compactor also starts early to keep that replay short.
+
+The compactor flushes early after 10,000 entries, as soon as writes pause for a second. Under
+continuous writes it does so at most once a minute, because each small table file has to be
+compacted later.
 """
 
 from __future__ import annotations

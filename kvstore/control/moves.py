@@ -9,6 +9,11 @@ This node's copy of the cluster map may be stale. If a leader changed its group'
 according to a map from before its term, it could undo the previous leader's work. So once per
 term, the leader requests a read index from the meta group. It acts on the map only after this
 node has applied the meta group's log up to that index.
+
+A move ends only when the leader has applied the cluster map, its committed configuration matches
+that map, and a majority has since confirmed its leadership. The request to end the move also names
+the epoch at which a move of the partition was last reverted. Otherwise a late request could end a
+move that was reverted twice, while the leaving member votes again.
 """
 
 from __future__ import annotations

@@ -3,6 +3,10 @@
 If either flag is missing, the node inherits the requirement before it starts serving. It reads
 the requirements that it recorded at its last start, and asks the other nodes for theirs. It
 keeps asking any node that did not answer.
+
+The requirements are not in the cluster map, because a node needs them before it serves, even
+without a majority. A node inherits only at startup, or from a peer that was unreachable then.
+Otherwise one `--auth on` would switch all nodes at once, and could not be undone node by node.
 """
 
 from __future__ import annotations

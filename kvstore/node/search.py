@@ -7,6 +7,10 @@ The leader of the meta group also asks for the addresses of nodes that have gone
 needed because only the leader records addresses in the cluster map. A node that returns at a
 new address may not know the leader yet, so it may have announced its address only to other
 nodes.
+
+Connecting to all nodes instead of asking for the voters would be unsafe. A process started on a
+copy of a running node's data would then reach peers that have no contact with the original, and
+they would accept the copy.
 """
 
 from __future__ import annotations

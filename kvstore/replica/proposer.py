@@ -1,6 +1,9 @@
 """Accepts client requests on the leader of their group, and passes them to its Raft core.
 
 From then on, a request waits in its `Replica` for the outcome.
+
+After two heartbeats without a majority, the leader queues writes without proposing them. If it then
+steps down, it can refuse them as definitely not applied.
 """
 
 from __future__ import annotations

@@ -1,4 +1,9 @@
-"""One replica: a Raft core, its log, its state, and the requests that wait for them."""
+"""One replica: a Raft core, its log, its state, and the requests that wait for them.
+
+A leader that steps down still learns the outcome of its proposals. A proposal has succeeded if the
+entry applied at its index has the proposal's term, and a different entry there proves that it was
+not applied. Only a proposal that stays undecided for an election timeout has an unknown outcome.
+"""
 
 from __future__ import annotations
 

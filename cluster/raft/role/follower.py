@@ -1,4 +1,8 @@
-"""The follower role: accepts the leader's entries (dissertation 3.5) and snapshots (5.3)."""
+"""The follower role: accepts the leader's entries (dissertation 3.5) and snapshots (5.3).
+
+A follower does not campaign while it installs a snapshot. If it won, it could not yet send other
+replicas the state that precedes its log.
+"""
 
 from __future__ import annotations
 

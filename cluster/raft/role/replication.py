@@ -1,5 +1,13 @@
 """Builds a leader's messages, once per `Ready`: heartbeats, entries (dissertation 3.5), and
-snapshots for followers that need compacted entries (5.3)."""
+snapshots for followers that need compacted entries (5.3).
+
+A leader under load omits a heartbeat only if every peer has accepted or rejected a request since
+the last one was due. A follower acknowledges entries only after its fsync, and drops them when its
+disk is full. Without heartbeats, leader and followers would then lose contact.
+
+An idle group goes quiet after a last heartbeat. A voter that misses this heartbeat campaigns, which
+wakes the leader. A learner that misses it does no harm, because learners never campaign.
+"""
 
 from __future__ import annotations
 

@@ -3,6 +3,9 @@
 These steps can fail if the caller lacks admin rights, or if the cluster has not finished an
 upgrade. Restoring the keys needs neither. So a step that is refused is skipped with a warning,
 and the restore continues.
+
+Old fencing tokens are refused in a second step, after the revisions of all partitions have jumped.
+Otherwise new tokens could be refused too.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 A copy of a cluster may hold the last copy of writes that the cluster has lost. So before a copy
 follows the cluster any further, it checks that the cluster has not gone back. Does no I/O.
+
+A position includes a few recent keys with their revisions. They reveal a rollback even after new
+writes have reused the lost revisions.
 """
 
 from __future__ import annotations

@@ -4,6 +4,9 @@ The link uses this layer like any asyncio transport. The TLS layers of asyncio a
 not used, because they keep queues and states that a link does not need. With this layer, the
 link counts as connected before the handshake completes. Data that the link writes before then
 are buffered, and sent after the handshake.
+
+Sessions are never resumed, because that would skip the check of certificates that have changed
+since. A full handshake takes both ends some milliseconds, and connections are long-lived.
 """
 
 from __future__ import annotations

@@ -1,6 +1,13 @@
 """The server's end of an HTTP/2 connection, which runs the handlers of gRPC services.
 
 It works with any gRPC client, not only with kvstore's own.
+
+A malformed header or message fails only its call, because a proxy puts many programs on one
+connection and passes on what they send. A malformed frame comes from the proxy itself, and closes
+the connection.
+
+While several calls are open, their responses are collected until the event loop's ready callbacks
+have run, and share a socket write. A single call is answered at once.
 """
 
 from __future__ import annotations

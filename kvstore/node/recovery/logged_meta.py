@@ -1,4 +1,8 @@
-"""The cluster map and the users as of the end of a node's meta log, whether committed or not."""
+"""The cluster map and the users as of the end of a node's meta log, whether committed or not.
+
+The right to run a recovery is checked against this state. A survivor that crashed has applied only
+what it had flushed, and has no leader to tell it what else was committed.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,11 @@
 """Rewrites a node's data according to a disaster recovery plan.
 
 The node is frozen meanwhile: it takes no part in its Raft groups.
+
+The rewrite keeps the client sessions, so a retry is still applied once. Without them, the first
+write of each idle client would end with an unknown outcome. The rewrite discards prepared
+transactions whose outcome is unknown, or a delayed message could apply half of a transaction whose
+commit is lost.
 """
 
 from __future__ import annotations

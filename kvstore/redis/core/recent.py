@@ -2,6 +2,10 @@
 
 A transaction that writes may start from these values instead of reading them, because its commit
 compares them with the stored values. An outdated value costs a retry, and never reaches a reply.
+
+Values are remembered, not revisions: a two-phase commit learns its revisions only after the
+resolve, and a rollback of volumes can reuse them. Comparing values needs neither, at the price of a
+longer log entry.
 """
 
 from __future__ import annotations

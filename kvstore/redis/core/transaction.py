@@ -1,4 +1,9 @@
-"""The transaction that a command runs in, whether it is alone, in MULTI or in a script."""
+"""The transaction that a command runs in, whether it is alone, in MULTI or in a script.
+
+The kvstore transaction begins only when the commands have run. So it checks only the keys that were
+used, not all that a script declared, and its timeout can fit its size. It commits even if it writes
+nothing, because a majority confirms its reads only then.
+"""
 
 from __future__ import annotations
 

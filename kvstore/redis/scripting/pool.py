@@ -1,4 +1,10 @@
-"""Starts worker processes, assigns each one script at a time, and kills workers on timeout."""
+"""Starts worker processes, assigns each one script at a time, and kills workers on timeout.
+
+Lua's instruction hook cannot stop a pattern match, and `pcall` catches its error, so only ending a
+process bounds a script. The kernel counts the CPU time, so a busy machine stops no healthy script.
+Each run gets a new Lua state, which costs about 0.3 ms, is prepared while the worker is idle, and
+avoids patching Lua for read-only tables.
+"""
 
 from __future__ import annotations
 

@@ -3,6 +3,8 @@
 As in Redis, the transaction that writes a key also serves the commands that wait for it, in the
 order of their arrival (attempt.py). For writes through other gateways, a watch wakes the key: the
 scheduler then runs a transaction that only serves. Either way, no element is delivered twice.
+
+A separate attempt after each push would cost a commit, and later commands could overtake it.
 """
 
 from __future__ import annotations
