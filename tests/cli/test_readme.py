@@ -11,13 +11,16 @@ from pathlib import Path
 
 import pytest
 
+from kvstore import LocalCluster
+
 pytestmark = pytest.mark.process
 
 ROOT = Path(__file__).parents[2]
 _BLOCK = re.compile(r"<!-- run -->\n```(console|python)\n(.*?)```", re.DOTALL)
 BLOCKS: list[tuple[str, str]] = _BLOCK.findall((ROOT / "README.md").read_text())
-# The README specifies no folder and no ports, so the test supplies both.
+# The README uses the default folder and ports, so the test supplies its own.
 _UP = "kvstore local up"
+_ENDPOINT = "127.0.0.1:7001"
 
 
 @pytest.fixture
@@ -67,8 +70,12 @@ def run_commands(environment: dict[str, str], folder: Path = ROOT) -> None:
 
 
 def run_program(environment: dict[str, str], python: str, folder: Path = ROOT) -> None:
+    """Runs the Python block, and compares what it prints with its comments."""
     (program,) = [text for kind, text in BLOCKS if kind == "python"]
-    subprocess.run([python, "-W", "error", "-c", program], env=environment, cwd=folder, check=True)
+    with LocalCluster(nodes=1) as cluster:
+        command = [python, "-W", "error", "-c", program.replace(_ENDPOINT, cluster.endpoints)]
+        printed = subprocess.check_output(command, env=environment, cwd=folder, text=True)
+    assert printed.splitlines() == re.findall(r"print\(.*# (.+)", program) != []
 
 
 def test_the_commands_of_the_readme_do_what_it_shows(environment: dict[str, str]) -> None:
