@@ -14,6 +14,7 @@ rm -rf dist
 python -m build --quiet --outdir dist
 pure=$(ls dist/*-none-any.whl)
 release=$(basename "$pure" -py3-none-any.whl)
+version=${release##*-}
 
 # make recompiles only after changes to Python files, but a wheel has other files too.
 python - "$pure" "$compiled" <<'END'
@@ -32,7 +33,7 @@ auditwheel repair --wheel-dir dist "$compiled"
 twine check --strict dist/*
 
 helm package deploy/helm/kvstore --destination dist
-test -e "dist/$release.tgz" || {
+test -e dist/*-"$version.tgz" || {
     echo "the version in deploy/helm/kvstore/Chart.yaml differs from that of $release" >&2
     exit 1
 }
