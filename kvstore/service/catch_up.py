@@ -4,23 +4,33 @@ A node that knows the leaders of its groups may still lack log entries, or may n
 yet. A follower cannot tell whether it lacks entries, because the leader caps the commit index
 that it sends at the follower's match index. The node therefore asks the leaders for their
 status.
+
+A group that has lost its majority has nothing to catch up with, and does not count while the node
+has a partition that works. Otherwise an outage of some partitions would take every node out of
+its load balancer.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Collection, Iterable
 from typing import Final
+
+import structlog
 
 from kvstore.client.admin.status import Leaders, leaders_in, pending_voters, voters_by_map
 from kvstore.client.transport.channel import STATUS, OpenChannel, try_call_nodes
-from kvstore.cluster.ids import META_GROUP, group_of, partition_of
+from kvstore.cluster.ids import META_GROUP, GroupId, ReplicaId, group_of, partition_of
+from kvstore.cluster.partition.map import ClusterMap
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.service.node_view import NodeView
 
 STARTING: Final = "starting"
 INTERVAL_S: Final = 0.5
 """The time between checks. A node has this long to apply what the leaders reported as committed."""
+_NO_LEADER: Final = "a partition has no leader"
+
+_log: Final = structlog.get_logger("kvstore.node")
 
 
 async def watch_catch_up(
@@ -28,21 +38,51 @@ async def watch_catch_up(
 ) -> None:
     """Calls `report` with each new reason why the node has not caught up, or "" once it has.
 
-    Runs until it is cancelled. A node that has caught up sends no requests until it loses a leader.
+    Runs until it is cancelled. A node that has caught up sends no requests until one of its
+    partitions loses or regains its leader.
     """
-    reason = STARTING
+    reason, checked_leaderless, logged_absent = STARTING, set[GroupId](), ""
     while True:
-        before = reason
-        if outage := outage_reason(view):
-            reason = outage
-        elif reason:
-            leaders = await _fetch_leader_statuses(view, open_channel)
-            if reason := lag_reason(view, leaders):
-                await asyncio.sleep(INTERVAL_S)
-                reason = lag_reason(view, leaders)
-        if reason != before:
-            report(reason)
+        cluster_map = view.host.meta.map
+        if cluster_map is not None and cluster_map.replica(view.me) is not None:
+            leaderless = _leaderless_partitions(view, cluster_map)
+            if reason or leaderless != checked_leaderless:
+                before, checked_leaderless = reason, leaderless
+                reason, absent = await _check(view, cluster_map, leaderless, open_channel)
+                if absent and absent != logged_absent:
+                    _log.warning("partitions have no majority: start their nodes", nodes=absent)
+                logged_absent = absent
+                if reason != before:
+                    report(reason)
         await asyncio.sleep(INTERVAL_S)
+
+
+async def _check(
+    view: NodeView, cluster_map: ClusterMap, leaderless: set[GroupId], open_channel: OpenChannel
+) -> tuple[str, str]:
+    """Returns why the node has not caught up, and the names of the absent nodes that cost its
+    groups their majority. Either may be empty."""
+    groups = _own_groups(view, cluster_map)
+    known = {group: replica.leader for group, replica in view.host.replicas.items()}
+    voters = {group: voters_by_map(cluster_map, group) for group in groups if not known.get(group)}
+    asked = {leader for leader in known.values() if leader}.union(*voters.values())
+    responses = await _fetch_statuses(view, asked - {view.me}, open_channel)
+    present = {view.me, *(ReplicaId(response.replica_id) for response in responses)}
+    lost = {
+        group
+        for group, members in voters.items()
+        if 2 * len(present.intersection(members)) <= len(members)
+    }
+    missing = {voter for group in lost for voter in voters[group]} - present
+    absent = ",".join(node.node_id for node in cluster_map.nodes if node.replica in missing)
+    if lost and not view.leaders():
+        return f"no majority: no response from {absent}", absent
+    if leaderless - lost:
+        return _NO_LEADER, absent
+    leaders = leaders_in(responses)
+    if lag_reason(view, leaders, lost):
+        await asyncio.sleep(INTERVAL_S)
+    return lag_reason(view, leaders, lost), absent
 
 
 def outage_reason(view: NodeView) -> str:
@@ -50,21 +90,22 @@ def outage_reason(view: NodeView) -> str:
     if it can."""
     if view.is_serving():
         return ""
-    return "a partition has no leader" if view.partitions else STARTING
+    return _NO_LEADER if view.partitions else STARTING
 
 
-def lag_reason(view: NodeView, leaders: Leaders) -> str:
+def lag_reason(view: NodeView, leaders: Leaders, lost: Collection[GroupId] = ()) -> str:
     """Returns why this node has not caught up yet, or "" if it has.
 
     The message names a Raft group in which the node lacks entries or is not yet a voter.
-    `leaders` holds the status of each group, as reported by the group's leader.
+    `leaders` holds the status of each group, as reported by the group's leader. The groups in
+    `lost` are ignored.
     """
     cluster_map = view.host.meta.map
     if cluster_map is None:
         return STARTING
-    for group in (META_GROUP, *map(group_of, cluster_map.partitions_of(view.me))):
+    for group in _own_groups(view, cluster_map):
         replica = view.host.replicas.get(group)
-        if replica is not None and replica.is_leader:
+        if group in lost or (replica is not None and replica.is_leader):
             continue
         name = "the meta group" if group == META_GROUP else f"partition {partition_of(group)}"
         if group not in leaders:
@@ -81,9 +122,25 @@ def lag_reason(view: NodeView, leaders: Leaders) -> str:
     return ""
 
 
-async def _fetch_leader_statuses(view: NodeView, open_channel: OpenChannel) -> Leaders:
-    """Returns the status of the groups that this node follows, from their leaders."""
-    leading = {replica.leader for replica in view.host.replicas.values()} - {view.me}
-    addresses = [address for replica, address in view.addresses().items() if replica in leading]
+def _own_groups(view: NodeView, cluster_map: ClusterMap) -> list[GroupId]:
+    return [META_GROUP, *map(group_of, cluster_map.partitions_of(view.me))]
+
+
+def _leaderless_partitions(view: NodeView, cluster_map: ClusterMap) -> set[GroupId]:
+    """Returns the groups of this node's partitions that have no known leader and are not moving."""
+    led = view.leaders()
+    return {
+        group_of(partition)
+        for partition in cluster_map.partitions_of(view.me)
+        if partition not in led and not cluster_map.partitions[partition].is_moving
+    }
+
+
+async def _fetch_statuses(
+    view: NodeView, replicas: Iterable[ReplicaId], open_channel: OpenChannel
+) -> list[pb.StatusResponse]:
+    """Returns the statuses of the nodes among `replicas` that respond."""
+    known = view.addresses()
+    addresses = [known[replica] for replica in replicas if replica in known]
     responses = await try_call_nodes(open_channel, addresses, STATUS, pb.StatusRequest())
-    return leaders_in([response for response in responses if response is not None])
+    return [response for response in responses if response is not None]
