@@ -77,22 +77,39 @@ async def find_local_member(
         await _rejoin_with_empty_data(settings, directory, dependencies, query, "its data are lost")
     elif settings.rejoin:
         _log.info("rejoin is ignored: this node has its data")
-    elif settings.join:
+    elif settings.join and not (settings.auto_join and directory.founders):
         await join_cluster(settings, directory, dependencies)
+    return _member_of_directory(settings, directory, has_data=has_data)
+
+
+def _member_of_directory(
+    settings: NodeSettings, directory: DataDirectory, *, has_data: bool
+) -> LocalMember:
+    """Returns the membership that the directory records, or else the one that the settings give.
+
+    The founders are the first voters of the meta group. If they followed a later change of the
+    settings, nodes would disagree on what a majority is.
+    """
     names = sorted(map(NodeId, settings.initial_nodes), key=natural_order)
     initial = {
         ReplicaId(number): settings.initial_nodes[name] for number, name in enumerate(names, 1)
     }
-    founders = frozenset(initial)
-    if directory.members is not None and directory.replica_id is not None:
-        return LocalMember(directory.replica_id, founders, dict(directory.members), has_data)
+    founders = frozenset(map(ReplicaId, range(1, (directory.founders or len(initial)) + 1)))
+    me = directory.replica_id
+    if me is not None and directory.members is not None:
+        return LocalMember(me, founders - {me}, dict(directory.members), has_data)
+    initial = {replica: address for replica, address in initial.items() if replica in founders}
+    if me is not None and directory.founders and settings.auto_join:
+        if len(names) != len(founders):
+            _log.warning("initial-nodes has changed: the founders stay", founders=len(founders))
+        return LocalMember(me, founders, {**initial, me: settings.advertised_address}, has_data)
     if settings.join:
         raise ConfigurationError(
             f"the data directory {settings.data_dir} belongs to one of the cluster's initial nodes:"
             " start it with the initial-nodes that it was first started with, and not with join"
         )
     configured_id = ReplicaId(names.index(NodeId(settings.node_id)) + 1)
-    me = directory.replica_id or configured_id
+    me = me or configured_id
     if me != configured_id:
         raise ConfigurationError(
             f"the data directory {settings.data_dir} belongs to replica {me}, but initial-nodes"
@@ -105,7 +122,7 @@ async def find_local_member(
 def record_cluster(
     settings: NodeSettings, directory: DataDirectory, cluster_map: ClusterMap
 ) -> None:
-    """Saves the cluster's feature level, recoveries and peers in the IDENTITY file.
+    """Saves the cluster's feature level, recoveries, peers and founders in the IDENTITY file.
 
     With this copy, the node can start even if its cluster map is damaged. The addresses in
     its settings are not enough, because those nodes may all have moved or left.
@@ -115,6 +132,11 @@ def record_cluster(
         peers = {node.address for node in cluster_map.nodes if node.node_id != settings.node_id}
     lineage = cluster_map.lineage if cluster_map.level >= READ_ONLY_PREFIXES else ()
     directory.record_cluster(cluster_map.level, peers.difference(settings.other_addresses), lineage)
+    if settings.auto_join and directory.members is None and not directory.founders:
+        count = len(settings.initial_nodes)
+        # An older release did not record the count, so the settings may already have changed.
+        if all(max(each.founders) <= count for each in cluster_map.partitions):
+            directory.record_founders(count)
 
 
 def incarnation_ended_error(

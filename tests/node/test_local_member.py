@@ -140,6 +140,49 @@ async def test_a_joined_node_uses_its_recorded_replica_id_and_members() -> None:
     )
 
 
+def supervised(nodes: str, **changes: object) -> NodeSettings:
+    return Start(nodes=nodes).settings.model_copy(update={"auto_join": True, **changes})
+
+
+@pytest.mark.parametrize(
+    "changed",
+    [
+        supervised("n1=a,n2=b"),
+        supervised("n1=a,n2=b,n3=c,n4=d,n5=e"),
+        supervised("n2=b", initial_nodes={"n1": "a:1"}, join=("a:1",)),
+    ],
+    ids=["fewer", "more", "without this node"],
+)
+async def test_a_founder_keeps_its_voters_when_the_initial_nodes_change(
+    changed: NodeSettings,
+) -> None:
+    start = Start()
+    start.record_identity(2)
+    directory = start.open()
+    record_cluster(supervised("n1=a,n2=b,n3=c"), directory, map_of())
+    directory.close()
+    start.settings = changed
+    member = await start.local_member()
+    assert (member.me, member.initial_voters(member.founders)) == (2, ids(1, 2, 3))
+    assert member.addresses[member.me] == "b:1"
+    assert start.others.requests == []
+
+
+def test_too_few_initial_nodes_for_the_map_are_not_recorded_as_the_founders() -> None:
+    directory = Start().open()
+    record_cluster(supervised("n1=a,n2=b"), directory, map_of())
+    assert directory.founders == 0
+
+
+async def test_a_joined_node_does_not_become_a_founder_when_the_initial_nodes_grow() -> None:
+    start = Start(nodes="n1=a,n10=c,n11=d,n2=b")
+    directory = start.open()
+    directory.begin_incarnation("the cluster", ReplicaId(4), MEMBERS)
+    directory.close()
+    member = await start.local_member()
+    assert member.initial_voters(member.founders) == ids()
+
+
 async def test_rejoin_is_ignored_if_the_node_has_data() -> None:
     start = Start(rejoin=True)
     start.record_identity(2)

@@ -120,6 +120,11 @@ class DataDirectory:
         return self._identity.members
 
     @property
+    def founders(self) -> int:
+        """How many nodes founded the cluster, if this node is one of them; 0 until recorded."""
+        return self._identity.founders
+
+    @property
     def level(self) -> int:
         """The recorded feature level of the cluster."""
         return self._identity.level
@@ -197,6 +202,11 @@ class DataDirectory:
         self._write_identity_unless_full(
             replace(self._identity, level=level, peers=addresses, lineage=lineage)
         )
+
+    def record_founders(self, count: int) -> None:
+        """Records how many nodes founded the cluster. Ignores a full disk; raises
+        ConfigurationError if the write fails for another reason."""
+        self._write_identity_unless_full(replace(self._identity, founders=count))
 
     def record_requirements(self, requirements: SecurityRequirements) -> None:
         """Records the node's TLS and authentication requirements. Ignores a full disk; raises

@@ -55,6 +55,8 @@ class Identity:
     wrote the file."""
     lineage: Lineage = ()
     """The recoveries that the data have been through; recorded from feature level 3 on."""
+    founders: int = 0
+    """How many nodes founded the cluster, if this node is one of them; 0 until it is recorded."""
 
     @property
     def format(self) -> int:
@@ -105,6 +107,8 @@ def encode_identity(identity: Identity) -> bytes:
         fields["tls"], fields["auth"] = identity.requirements.tls, identity.requirements.auth
     if identity.lineage:
         fields["recoveries"] = [astuple(each) for each in identity.lineage]
+    if identity.founders:
+        fields["founders"] = identity.founders
     return encode_with_checksum(fields)
 
 
@@ -131,6 +135,7 @@ def decode_identity(data: bytes) -> Identity:
             tuple(fields.get("peers", ())),
             SecurityRequirements(fields.get("tls", ""), fields.get("auth", "")),
             tuple(RecoveryRecord(*each) for each in fields.get("recoveries", ())),
+            fields.get("founders", 0),
         )
     except KeyError as problem:
         raise DamagedFile(f"it has no {problem}") from problem
