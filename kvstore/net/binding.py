@@ -2,34 +2,50 @@
 
 from __future__ import annotations
 
+import errno
 import socket
 from typing import Final
 
-from kvstore.errors import ConfigurationError
+from kvstore.errors import ConfigurationError, Unavailable
 
 _BACKLOG: Final = 1024
 _PORT_MAX: Final = 65_535
+_MISSING_ADDRESS: Final = (errno.EADDRNOTAVAIL, socket.EAI_AGAIN, socket.EAI_NONAME)
 
 
 def bind(listen: str, flag: str = "--listen") -> socket.socket:
-    """Returns a socket that listens on `listen` ("host:port"). On failure, raises
-    ConfigurationError with a message that names the command-line option `flag`."""
+    """Returns a socket that listens on `listen` ("host:port"). The host `[::]` stands for all
+    addresses, also on a machine without IPv6.
+
+    Raises Unavailable if the machine lacks the address, which may change while it boots, and
+    ConfigurationError on other failures. The messages name the command-line option `flag`.
+    """
     host, _, port_text = listen.rpartition(":")
-    host = host.strip("[]")
     try:
         port = int(port_text)
         if not 0 <= port <= _PORT_MAX:
             raise ValueError(f"there is no port {port}")
-        family = socket.AF_INET6 if ":" in host else socket.AF_INET
-        dual = family is socket.AF_INET6 and host == "::" and socket.has_dualstack_ipv6()
-        listening = socket.create_server(
-            (host, port), family=family, backlog=_BACKLOG, dualstack_ipv6=dual
-        )
+        listening = _create_server(host.strip("[]"), port)
     except (OSError, ValueError) as problem:
+        if isinstance(problem, OSError) and problem.errno in _MISSING_ADDRESS:
+            raise Unavailable(
+                f"cannot listen on {listen}: this machine does not have that address, or not yet;"
+                f" try again, or choose another with {flag}"
+            ) from problem
         raise ConfigurationError(
-            f"cannot listen on {listen}: the port is in use or the address is not this"
-            f" machine's; stop what uses it or choose another with {flag}"
+            f"cannot listen on {listen}: the port is in use or not allowed; stop what uses it or"
+            f" choose another with {flag}"
         ) from problem
     # Accepted sockets inherit this option; the event loop sets it only for some sockets.
     listening.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     return listening
+
+
+def _create_server(host: str, port: int) -> socket.socket:
+    is_any = host == "::"
+    if is_any and not socket.has_dualstack_ipv6():
+        return socket.create_server(("", port), backlog=_BACKLOG)
+    family = socket.AF_INET6 if ":" in host else socket.AF_INET
+    return socket.create_server(
+        (host, port), family=family, backlog=_BACKLOG, dualstack_ipv6=is_any
+    )

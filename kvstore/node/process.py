@@ -117,6 +117,7 @@ async def serve(
     stop_requested = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, stop_requested.set)
+    loop.add_signal_handler(signal.SIGHUP, _reload, certificates)
     stop_task = loop.create_task(stop_requested.wait())
     settings = fit_memory(settings, memory_limit_bytes())
     memory = memory_plan(settings)
@@ -154,6 +155,13 @@ async def serve(
             code = await _run_node_once(settings, dependencies(), stop_task, endpoint)
             if code is not None:
                 return code
+
+
+def _reload(certificates: CertificateMonitor | None) -> None:
+    """Handles SIGHUP, which tools for certificates and logs send to mean "reload"."""
+    _log.info("SIGHUP reloads only certificates: other settings need a restart")
+    if certificates is not None:
+        certificates.check_files()
 
 
 async def _start_node(settings: NodeSettings, dependencies: NodeDependencies) -> Node:
@@ -271,7 +279,8 @@ def run(
 ) -> int:
     """Runs a node in its own event loop, and returns the exit code.
 
-    Raises ConfigurationError; logs other operational errors.
+    Raises ConfigurationError, or Unavailable if the machine lacks the address to listen on. Logs
+    other operational errors.
     """
     os.umask(0o077)  # RocksDB keeps creating files, world-readable by default
     configure_logging(settings.log_level, as_json=settings.log_json)

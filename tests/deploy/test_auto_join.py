@@ -39,10 +39,11 @@ class Supervisor:
         self._http_ports = {node: next(ports) for node in NODES}
         self._processes: dict[str, ProcessIdentity] = {}
         self.endpoints = ",".join(self._addresses[node] for node in FOUNDERS)
+        self.founders = FOUNDERS
 
     def start(self, *nodes: str, **variables: str) -> None:
         inherited = {name: value for name, value in os.environ.items() if "KVSTORE_" not in name}
-        initial_nodes = ",".join(f"{node}={self._addresses[node]}" for node in FOUNDERS)
+        initial_nodes = ",".join(f"{node}={self._addresses[node]}" for node in self.founders)
         for node in nodes:
             argv = [
                 *(sys.executable, "-P", "-m", "kvstore", "serve", "--auto-join", "--partitions=2"),
@@ -61,6 +62,9 @@ class Supervisor:
             process = self._processes.pop(node)
             send_signal(process, how)
             assert wait_until(process, ProcessState.DOWN, TIMEOUT_S)
+
+    def send(self, node: str, number: signal.Signals) -> None:
+        send_signal(self._processes[node], number)
 
     def wipe(self, *nodes: str) -> None:
         self.stop(*nodes)
@@ -188,3 +192,26 @@ def test_systemd_is_notified_when_the_node_has_caught_up_and_when_it_stops(
         nodes.stop("n1", how=signal.SIGTERM)
         while b"STOPPING=1" not in systemd.recv(4096).splitlines():
             pass
+
+
+def test_a_node_survives_sighup(nodes: Supervisor) -> None:
+    nodes.founders = ("n1",)
+    nodes.start("n1")
+    nodes.until_caught_up("n1")
+    nodes.send("n1", signal.SIGHUP)
+    nodes.until(lambda: "SIGHUP reloads" in nodes.log("n1"))
+    assert nodes.probe("n1") == 200
+
+
+def test_founders_stay_one_cluster_when_the_initial_nodes_shrink(nodes: Supervisor) -> None:
+    nodes.start(*FOUNDERS)
+    nodes.until_caught_up(*FOUNDERS)
+    with nodes.client() as client:
+        client.put("key", "value")
+    nodes.stop(*FOUNDERS)
+    nodes.founders = ("n1",)
+    nodes.start(*FOUNDERS)
+    nodes.until_caught_up(*FOUNDERS)
+    assert replica_ids(nodes) == {"n1": 1, "n2": 2, "n3": 3}
+    with nodes.client() as client:
+        assert client.get("key") == b"value"

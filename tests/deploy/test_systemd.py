@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import os
 import re
 import shlex
 import shutil
 import subprocess
+import sys
 from pathlib import Path
 from string import Template
 
@@ -13,6 +15,7 @@ import pytest
 
 from kvstore.cli.commands import parser_of
 from kvstore.cli.exits import ExitCode
+from kvstore.local.plan import HOST, free_ports
 from kvstore.node.settings.settings_sources import load_settings
 
 FOLDER = Path(__file__).parents[2] / "deploy" / "systemd"
@@ -43,6 +46,44 @@ def test_systemd_accepts_every_line(unit: str) -> None:
 def test_the_unit_is_hardened(unit: str) -> None:
     rated = analyze(unit, "security", "--offline=true", "--threshold=25")
     assert rated.returncode == 0, rated.stdout + rated.stderr
+
+
+@needs_systemd
+def test_the_boot_does_not_wait_for_a_majority_and_the_shutdown_stops_the_node(
+    tmp_path: Path,
+) -> None:
+    target = assignments("kvstore.service")["WantedBy"]
+    (tmp_path / f"{target}.wants").mkdir()
+    (tmp_path / f"{target}.wants" / "kvstore.service").symlink_to(FOLDER / "kvstore.service")
+    variables = {"SYSTEMD_UNIT_PATH": f"{tmp_path}:{FOLDER}:", "SYSTEMD_LOG_LEVEL": "debug"}
+    command = ["systemd-analyze", "verify", target, "kvstore.service"]
+    dump = subprocess.run(
+        command, env=os.environ | variables, capture_output=True, text=True, check=False
+    ).stdout
+    of_target, of_node = (
+        dump.split(f"-> Unit {unit}:")[1].split("-> Unit ")[0]
+        for unit in (target, "kvstore.service")
+    )
+    assert "Wants: kvstore.service" in of_target
+    assert "After: kvstore.service" not in of_target
+    assert "Conflicts: shutdown.target" in of_node
+
+
+@pytest.mark.process
+@pytest.mark.parametrize("name", ["", "-mirror", "-backup"])
+def test_a_service_whose_address_is_not_up_yet_is_restarted(name: str, tmp_path: Path) -> None:
+    late = "203.0.113.7:7001"
+    source, target = (f"{HOST}:{port}" for port in free_ports(HOST, 2))
+    arguments = {
+        "": f"serve --node-id=n1 --listen={late} --initial-nodes=n1={late} --data-dir=data",
+        "-mirror": f"mirror --endpoints={source} --to={target} --metrics-listen={late}",
+        "-backup": f"backup --endpoints={source} --continuous backups --metrics-listen={late}",
+    }
+    command = [sys.executable, "-m", "kvstore", *arguments[name].split()]
+    ended = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
+    assert f"cannot listen on {late}" in ended.stderr
+    final = assignments(f"kvstore{name}.service")["RestartPreventExitStatus"].split()
+    assert str(ended.returncode) not in ["0", *final]
 
 
 def test_a_mirror_is_restarted_unless_it_was_refused_or_superseded() -> None:

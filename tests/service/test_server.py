@@ -15,7 +15,7 @@ from grpc_health.v1 import health_pb2, health_pb2_grpc
 from grpc_reflection.v1alpha import reflection_pb2, reflection_pb2_grpc
 
 from kvstore.client.transport.retry import RetryVerdict, classify_error
-from kvstore.errors import ConfigurationError
+from kvstore.errors import ConfigurationError, Unavailable
 from kvstore.net.binding import bind
 from kvstore.net.http2 import frames, serving
 from kvstore.net.http2.frames import FrameType
@@ -290,20 +290,32 @@ def test_a_port_in_use_or_an_invalid_address_is_a_configuration_error() -> None:
         port = taken.getsockname()[1]
         for listen in (
             f"127.0.0.1:{port}",
-            "203.0.113.7:7000",
             "127.0.0.1:99999",
             "127.0.0.1:-1",
             "127.0.0.1:http",
             "127.0.0.1:",
             "127.0.0.1",
-            "[::zz]:7000",
         ):
             with pytest.raises(ConfigurationError) as caught:
                 bind(listen)
             assert str(caught.value) == (
-                f"cannot listen on {listen}: the port is in use or the address is not this"
-                " machine's; stop what uses it or choose another with --listen"
+                f"cannot listen on {listen}: the port is in use or not allowed; stop what uses it"
+                " or choose another with --listen"
             )
+
+
+@pytest.mark.parametrize("listen", ["203.0.113.7:7000", "[::zz]:7000"])
+def test_an_address_that_the_machine_lacks_may_still_come_up(listen: str) -> None:
+    with pytest.raises(Unavailable, match="does not have that address, or not yet"):
+        bind(listen)
+
+
+def test_all_addresses_are_those_of_ipv4_on_a_machine_without_ipv6(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(socket, "has_dualstack_ipv6", lambda: False)
+    with bind("[::]:0") as listening:
+        assert listening.getsockname()[0] == "0.0.0.0"
 
 
 def has_ipv6() -> bool:

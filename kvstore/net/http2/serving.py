@@ -81,7 +81,8 @@ class ServerLink(ServerLinkBase):
         self._timeout = self.loop.call_later(_HANDSHAKE_TIMEOUT_S, self.close_if_idle)
         with contextlib.suppress(AttributeError):  # from uvloop, if the peer has hung up
             if name := transport.get_extra_info("peername"):
-                self.peer = f"[{name[0]}]:{name[1]}"
+                host = name[0].removeprefix("::ffff:")  # IPv4, on a socket that takes both
+                self.peer = f"[{host}]:{name[1]}"
         self.caller = Caller(self.peer)
 
     @property
