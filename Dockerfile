@@ -30,14 +30,16 @@ RUN case "$KVSTORE_FORM" in \
 
 FROM python:3.11-slim
 
+# A container that runs under another user id, as on OpenShift, belongs to group 0.
 RUN groupadd --gid 10001 kvstore \
-    && useradd --uid 10001 --gid 10001 --home-dir /var/lib/kvstore --create-home kvstore
+    && useradd --uid 10001 --gid 10001 --home-dir /var/lib/kvstore --no-create-home kvstore \
+    && install -d -m 755 -o 10001 -g 10001 /var/lib/kvstore \
+    && install -d -m 770 -o 10001 -g 0 /var/lib/kvstore/data
 COPY --from=build /opt/kvstore /opt/kvstore
 ENV PATH=/opt/kvstore/bin:$PATH PYTHONUNBUFFERED=1
 
 # A numeric id, so that Kubernetes can verify runAsNonRoot.
 USER 10001:10001
-RUN mkdir /var/lib/kvstore/data
 VOLUME /var/lib/kvstore/data
 ENV KVSTORE_DATA_DIR=/var/lib/kvstore/data KVSTORE_LISTEN=0.0.0.0:7001
 EXPOSE 7001

@@ -20,7 +20,8 @@ x-node: &node
 services:
   certs:
     build: {context: ., args: {KVSTORE_FORM: "${KVSTORE_FORM:-interpreted}"}}
-    image: kvstore
+    image: kvstore:certs # n1 builds the other tag
+    pull_policy: never
     user: root
     network_mode: none
     volumes:

@@ -17,8 +17,8 @@
 version: "3.8"
 
 x-node: &node
-  build: {context: ., args: {KVSTORE_FORM: "${KVSTORE_FORM:-interpreted}"}}
   image: kvstore
+  pull_policy: never
   init: true
   restart: unless-stopped
   stop_grace_period: 30s
@@ -31,6 +31,8 @@ x-environment: &environment
 services:
   n1:
     <<: *node
+    # Builds the image for all services. Several builds of one tag would collide.
+    build: {context: ., args: {KVSTORE_FORM: "${KVSTORE_FORM:-interpreted}"}}
     environment: {<<: *environment, KVSTORE_NODE_ID: n1}
     ports: ["127.0.0.1:7001:7001"]
     volumes: ["n1:/var/lib/kvstore/data"]

@@ -107,7 +107,7 @@ make_image() {
         fi
     done
     say "building the image"
-    docker build --quiet --tag kvstore ${arguments[@]+"${arguments[@]}"} .
+    docker build --quiet --tag kvstore --tag kvstore:certs ${arguments[@]+"${arguments[@]}"} .
 }
 
 wait_healthy() {
@@ -163,6 +163,9 @@ get_engine
 have_compose || { [ "$(id -u)" -eq 0 ] && install docker-compose || skip "there is no docker-compose"; }
 get_base_images
 make_image
+
+say "writing to the volume under another user id"
+docker run --rm --network none --user 1000620000 --entrypoint touch kvstore /var/lib/kvstore/data/x
 
 say "starting the cluster"
 composed=yes

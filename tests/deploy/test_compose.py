@@ -1,0 +1,20 @@
+"""The compose files. `tests/docker/compose_check.sh` runs them."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import yaml
+
+ROOT = Path(__file__).parents[2]
+
+
+def test_each_image_is_built_by_exactly_one_service() -> None:
+    services = [
+        service
+        for file in ROOT.glob("docker-compose*.yml")
+        for service in yaml.safe_load(file.read_text())["services"].values()
+        if "image" in service
+    ]
+    built = [service["image"] for service in services if "build" in service]
+    assert sorted(built) == sorted({service["image"] for service in services})
