@@ -32,6 +32,9 @@ EVERYTHING = {
     },
     "redis": {"enabled": True, "tlsSecretName": "redis-certs", "extraArgs": ["--prefix=app/"]},
     "serviceMonitor": {"enabled": True},
+    "serviceAccountName": "shop",
+    "networkPolicy": {"enabled": True, "monitoring": [{"namespaceSelector": {}}]},
+    "restore": {"claimName": "backups", "args": ["monday's.backup", "--verify"]},
     "backup": {"enabled": True, "claimName": "backups", "tokenSecretName": "token"},
     "continuousBackup": {"enabled": True, "claimName": "archive", "tokenSecretName": "token"},
     "mirror": {
@@ -50,17 +53,20 @@ EVERYTHING = {
     "resources": {"requests": {"memory": "500M"}, "limits": {"memory": 2_000_000_000}},
 }
 MIRROR = {"enabled": True, "target": {"endpoints": "standby:7001"}}
+ROLLBACK_HOOKS = ("Job/kvstore-drain-HASH", "Job/kvstore-remove-HASH")
 TO_S3 = {"enabled": True, "url": "s3://backups/shop", "credentialsSecretName": "aws"}
 
 pytestmark = pytest.mark.skipif(HELM is None, reason="needs helm: see tests/install_programs.sh")
 
 Manifests = Mapping[str, Any]
-"""The rendered objects, by kind/name."""
+"""The rendered objects, by kind/name. HASH stands for the part that follows the values."""
 
 
-def helm(*arguments: str, values: Mapping[str, object]) -> subprocess.CompletedProcess[str]:
+def helm(
+    *arguments: str, values: Mapping[str, object], chart: Path = CHART
+) -> subprocess.CompletedProcess[str]:
     return subprocess.run(
-        [str(HELM), *arguments, str(CHART), "--values=-"],
+        [str(HELM), *arguments, str(chart), "--values=-"],
         input=json.dumps(values),
         env={**os.environ, "KUBECONFIG": os.devnull},
         capture_output=True,
@@ -69,11 +75,15 @@ def helm(*arguments: str, values: Mapping[str, object]) -> subprocess.CompletedP
     )
 
 
-def render(values: Mapping[str, object], release: str = "kvstore") -> Manifests:
-    rendered = helm("template", release, "--namespace=shop", values=values)
+def render(
+    values: Mapping[str, object], release: str = "kvstore", chart: Path = CHART
+) -> Manifests:
+    rendered = helm("template", release, "--namespace=shop", values=values, chart=chart)
     assert rendered.returncode == 0, rendered.stderr
-    objects = filter(None, yaml.safe_load_all(rendered.stdout))
-    return {f"{each['kind']}/{each['metadata']['name']}": each for each in objects}
+    objects = list(filter(None, yaml.safe_load_all(rendered.stdout)))
+    by_name = {f"{each['kind']}/{each['metadata']['name']}": each for each in objects}
+    assert len(by_name) == len(objects)
+    return {re.sub("-[0-9a-f]{6}$", "-HASH", name): each for name, each in by_name.items()}
 
 
 @pytest.fixture(scope="module")
@@ -87,7 +97,7 @@ def everything() -> Manifests:
 
 
 def pod_templates(manifests: Manifests) -> dict[str, Any]:
-    specs = {name: each["spec"] for name, each in manifests.items()}
+    specs = {name: each.get("spec", {}) for name, each in manifests.items()}
     specs = {name: spec.get("jobTemplate", {"spec": spec})["spec"] for name, spec in specs.items()}
     return {name: spec["template"] for name, spec in specs.items() if "template" in spec}
 
@@ -122,6 +132,8 @@ def test_options_are_off_by_default(default: Manifests) -> None:
         "Service/kvstore",
         "Service/kvstore-nodes",
         "PodDisruptionBudget/kvstore",
+        "ConfigMap/kvstore-volumes",
+        *ROLLBACK_HOOKS,
     }
 
 
@@ -146,7 +158,8 @@ def test_a_bare_on_or_off_which_yaml_reads_as_a_boolean_is_accepted() -> None:
 
 
 def test_scaling_restarts_no_pod(default: Manifests) -> None:
-    assert pod_templates(render({"replicaCount": 5})) == pod_templates(default)
+    nodes = "StatefulSet/kvstore"
+    assert pod_templates(render({"replicaCount": 5}))[nodes] == pod_templates(default)[nodes]
 
 
 def test_a_single_node_holds_one_copy() -> None:
@@ -157,13 +170,15 @@ def test_all_pods_are_restricted_and_only_nodes_and_admins_get_the_key(
     everything: Manifests,
 ) -> None:
     templates = pod_templates(everything)
-    assert len(templates) == 6
+    assert len(templates) == 9
     for template in templates.values():
         (container,) = template["spec"]["containers"]
         assert template["spec"]["securityContext"]["runAsNonRoot"]
+        assert template["spec"]["serviceAccountName"] == "shop"
         assert container["securityContext"]["readOnlyRootFilesystem"]
     with_key = {name for name, each in templates.items() if '"key": "tls.key"' in json.dumps(each)}
-    assert with_key == {"StatefulSet/kvstore", "Job/kvstore-users"}
+    admins = {"Job/kvstore-users", "Job/kvstore-restore", *ROLLBACK_HOOKS}
+    assert with_key == {"StatefulSet/kvstore", *admins}
 
 
 def test_services_select_only_their_own_pods(everything: Manifests) -> None:
@@ -245,7 +260,7 @@ def test_the_command_of_a_service_accepts_its_arguments_and_serves_the_probed_po
     container = container_of(everything, deployment)
     command, *words = container["args"]
     (port,) = container["ports"]
-    assert parser_of(command).read(words).metrics_listen == f"0.0.0.0:{port['containerPort']}"
+    assert parser_of(command).read(words).metrics_listen == f"[::]:{port['containerPort']}"
 
 
 def test_a_backup_to_object_storage_gets_its_credentials_from_a_secret() -> None:
@@ -286,8 +301,10 @@ def test_sigterm_reaches_the_mirror(everything: Manifests, tmp_path: Path) -> No
 
 
 def test_values_of_0_3_0_work_without_the_newer_defaults(default: Manifests) -> None:
-    reused = {"mirror": None, "continuousBackup": None}  # as after `helm upgrade --reuse-values`
-    assert render(reused) == default
+    newer = "mirror continuousBackup restore networkPolicy serviceAccountName nameOverride"
+    reused = dict.fromkeys(newer.split())  # as after `helm upgrade --reuse-values`
+    reused["jobs"] = reused["redis"] = {"podLabels": None, "podAnnotations": None}
+    assert pod_templates(render(reused)) == pod_templates(default)
     assert "ServiceMonitor/kvstore-node" in render({**EVERYTHING, **reused})
 
 
@@ -302,7 +319,9 @@ def test_prefixes_reach_the_command_unchanged(everything: Manifests) -> None:
 
 def test_the_longest_release_name_gives_names_that_kubernetes_accepts() -> None:
     # A CronJob and a StatefulSet append 11 characters, and the result must fit in 63.
-    assert all(len(name.partition("/")[2]) <= 52 for name in render(EVERYTHING, "x" * 53))
+    for each in render(EVERYTHING, "x" * 53).values():
+        limit = 52 if each["kind"] in ("CronJob", "StatefulSet") else 63
+        assert len(each["metadata"]["name"]) <= limit
 
 
 @pytest.mark.parametrize(
@@ -325,6 +344,9 @@ def test_the_longest_release_name_gives_names_that_kubernetes_accepts() -> None:
         ({"settings": {"data-dir": "/data"}}, "sets settings.data-dir itself"),
         ({"podAnnotations": {"scrape": True}}, "podAnnotations"),
         ({"podLabels": {"app.kubernetes.io/name": "db"}}, "remove it from podLabels"),
+        ({"jobs": {"podLabels": {"app.kubernetes.io/component": "x"}}}, "remove it from podLabels"),
+        ({"settings": {"memory_bytes": "1.5Gi"}}, "write 1536Mi"),
+        ({"restore": {"claimName": "backups"}}, "needs restore.args"),
         ({"persistence": {"size": "10GB"}}, 'persistence.size is "10GB"'),
         ({"resources": {"limits": {"memory": "1GiB"}}}, "resources.limits.memory is"),
         ({"jobs": {"resources": {"requests": {"memory": "512m"}}}}, "write 512Mi"),
@@ -339,3 +361,100 @@ def test_values_that_cannot_work_are_refused(values: dict[str, object], advice: 
 def test_gateways_take_a_prefix_with_a_hash_tag() -> None:
     manifests = render({"redis": {"enabled": True, "prefix": "{jobs}/"}})
     assert "--prefix={jobs}/" in container_of(manifests, "kvstore-redis")["args"]
+
+
+def test_a_size_in_the_notation_of_kubernetes_reaches_the_node() -> None:
+    settings = settings_of(render({"settings": {"memory_bytes": "3Gi"}}), "kvstore-0")
+    assert settings.memory_bytes == 3 << 30
+
+
+def test_every_port_is_open_to_ipv4_and_ipv6(everything: Manifests) -> None:
+    hosts = re.findall(r"listen=(\S+):\d+", json.dumps(pod_templates(everything)))
+    assert hosts == ["[::]"] * 6
+
+
+def test_two_aliases_in_a_parent_chart_share_no_name_and_no_pod(tmp_path: Path) -> None:
+    shutil.copytree(CHART, tmp_path / "charts" / "kvstore")
+    aliases = ("cache", "Job_Locks", "unused")
+    dependencies = [
+        {"name": "kvstore", "version": "*", "alias": alias, "condition": f"{alias}.enabled"}
+        for alias in aliases
+    ]
+    parent = {"apiVersion": "v2", "name": "shop", "version": "1.0.0", "dependencies": dependencies}
+    (tmp_path / "Chart.yaml").write_text(json.dumps(parent))
+    values = {alias: {**EVERYTHING, "enabled": alias != "unused"} for alias in aliases}
+    manifests = render(values, "shop", tmp_path)
+    nodes = {name for name in manifests if name.startswith("StatefulSet/")}
+    assert nodes == {"StatefulSet/shop-cache", "StatefulSet/shop-job-locks"}
+    selector = manifests["Service/shop-cache"]["spec"]["selector"].items()
+    pods = pod_templates(manifests).items()
+    selected = [name for name, pod in pods if selector <= pod["metadata"]["labels"].items()]
+    assert selected == ["StatefulSet/shop-cache"]
+
+
+def test_each_kind_of_pod_gets_its_own_labels_and_annotations() -> None:
+    kinds = ("redis", "jobs", "mirror", "continuousBackup")
+    values = {**EVERYTHING, "podLabels": {"of": "nodes"}, "podAnnotations": {"of": "nodes"}}
+    for kind in kinds:
+        marks = {"podLabels": {"of": kind}, "podAnnotations": {"of": kind}}
+        values[kind] = EVERYTHING.get(kind, {}) | marks
+    metadata = {name: each["metadata"] for name, each in pod_templates(render(values)).items()}
+    assert all(each["labels"]["of"] == each["annotations"]["of"] for each in metadata.values())
+    assert {name: each["labels"]["of"] for name, each in metadata.items() if "Job" not in name} == {
+        "StatefulSet/kvstore": "nodes",
+        "Deployment/kvstore-redis": "redis",
+        "Deployment/kvstore-mirror": "mirror",
+        "Deployment/kvstore-archive": "continuousBackup",
+    }
+    assert {each["labels"]["of"] for name, each in metadata.items() if "Job" in name} == {"jobs"}
+
+
+def test_the_network_policy_admits_own_pods_everywhere_and_others_at_their_ports(
+    everything: Manifests,
+) -> None:
+    spec = everything["NetworkPolicy/kvstore"]["spec"]
+    own, clients, monitoring = spec["ingress"]
+    assert own == {"from": [{"podSelector": spec["podSelector"]}]}
+    for pod in pod_templates(everything).values():
+        assert spec["podSelector"]["matchLabels"].items() <= pod["metadata"]["labels"].items()
+    assert clients == {"from": [{"podSelector": {}}], "ports": [{"port": 7001}, {"port": 6379}]}
+    assert monitoring == {"from": [{"namespaceSelector": {}}], "ports": [{"port": 7010}]}
+
+
+def test_an_empty_list_of_clients_admits_nobody() -> None:
+    manifests = render({"networkPolicy": {"enabled": True, "clients": []}})
+    assert len(manifests["NetworkPolicy/kvstore"]["spec"]["ingress"]) == 1
+
+
+def test_a_stuck_backup_ends_before_the_next_night(everything: Manifests) -> None:
+    job = everything["CronJob/kvstore-backup"]["spec"]["jobTemplate"]["spec"]
+    assert job["activeDeadlineSeconds"] < 24 * 3600
+
+
+@pytest.mark.parametrize(
+    ("members", "has_fourth_pod", "code", "drained"),
+    [
+        (["kvstore-0", "kvstore-2", "other-7"], False, 0, []),
+        (["kvstore-2", "kvstore-3", "kvstore-10"], True, 0, ["kvstore-3", "kvstore-10"]),
+        (None, False, 0, []),
+        (None, True, 3, []),
+    ],
+    ids=["same size", "fewer nodes", "cluster down", "cluster down and fewer nodes"],
+)
+def test_a_rollback_drains_the_nodes_that_it_stops(
+    tmp_path: Path, members: list[str] | None, has_fourth_pod: bool, code: int, drained: list[str]
+) -> None:
+    hook = render({})[ROLLBACK_HOOKS[0]]
+    assert hook["metadata"]["annotations"]["helm.sh/hook"] == "pre-rollback"
+    nodes = f"printf '%s active\\n' {' '.join(members)}" if members else "exit 3"
+    programs = {
+        "kvstore": f'case "$*" in nodes*) {nodes} ;; *--wait) echo $3 ;; esac',
+        "getent": f"exit {0 if has_fourth_pod else 2}",
+    }
+    for name, script in programs.items():
+        (tmp_path / name).write_text(f"#!/bin/sh\n{script}\n")
+        (tmp_path / name).chmod(0o755)
+    (container,) = hook["spec"]["template"]["spec"]["containers"]
+    variables = {"PATH": f"{tmp_path}:{os.environ['PATH']}"}
+    ended = subprocess.run(container["command"], env=variables, capture_output=True, check=False)
+    assert (ended.returncode, ended.stdout.decode().split()) == (code, drained)

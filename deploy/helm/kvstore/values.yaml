@@ -1,5 +1,9 @@
 # docs/operate/deploying.md explains these values.
 
+# As a dependency of another chart, objects are named after the release and this chart's alias.
+# This replaces the alias. Volumes are found by name, so never change it.
+nameOverride: ""
+
 image:
   # No image is published: build the Dockerfile of the checkout, and push it to your registry.
   repository: kvstore
@@ -25,6 +29,7 @@ settings: {}
 extraEnv: []
 
 persistence:
+  # An upgrade that raises the size prints the commands that enlarge the volumes.
   size: 10Gi
   # Empty: the default storage class.
   storageClass: ""
@@ -48,12 +53,23 @@ spread:
   machines: ScheduleAnyway
 podDisruptionBudget:
   enabled: true
+# For the nodes. The other pods have their own, under redis, jobs, continuousBackup and mirror.
 podAnnotations: {}
 podLabels: {}
 nodeSelector: {}
 tolerations: []
 affinity: {}
 priorityClassName: ""
+# An existing account for all pods, such as one that may write to S3. Empty: the namespace's default.
+serviceAccountName: ""
+
+networkPolicy:
+  # Admits only the chart's own pods, and the sources below, written as in `from` of a NetworkPolicy.
+  enabled: false
+  # To the ports of nodes and gateways. The default is every pod of the namespace.
+  clients: [{podSelector: {}}]
+  # To the metrics.
+  monitoring: []
 
 # Both meet the "restricted" Pod Security Standard, and apply to all pods of the chart.
 podSecurityContext:
@@ -93,6 +109,8 @@ redis:
   prefix: redis/
   # Such as --timeout=10.
   extraArgs: []
+  podLabels: {}
+  podAnnotations: {}
   resources:
     requests: {cpu: 100m, memory: 128Mi}
 
@@ -109,6 +127,8 @@ backup:
   claimName: ""
   # Older files are deleted after each successful backup.
   keep: 7
+  # A backup that takes longer fails, so that the next one can start.
+  deadlineSeconds: 43200
   # With auth.enabled: a Secret whose key `token` belongs to a user who may read all keys.
   tokenSecretName: ""
 
@@ -123,10 +143,18 @@ continuousBackup:
   credentialsSecretName: ""
   interval: 1s
   keep: 7d
+  podLabels: {}
+  podAnnotations: {}
   # With auth.enabled: a Secret whose key `token` belongs to a user who may read all keys.
   tokenSecretName: ""
   resources:
     requests: {cpu: 100m, memory: 256Mi}
+
+# Renders a Job that runs `kvstore restore ARGS` in a claim with backups. Give these values to
+# `helm template --show-only templates/restore.yaml`, not to the release.
+restore:
+  claimName: ""
+  args: []
 
 mirror:
   # Runs `kvstore mirror`. Enable it in one release only, preferably the standby's.
@@ -137,10 +165,14 @@ mirror:
   target: {endpoints: "", tlsSecretName: "", tokenSecretName: ""}
   # Such as --prefix=app/.
   extraArgs: []
+  podLabels: {}
+  podAnnotations: {}
   resources:
     requests: {cpu: 100m, memory: 256Mi}
 
-# For the pods that drain nodes, create users and make backups.
+# For the pods that drain nodes, create users, and make or restore backups.
 jobs:
+  podLabels: {}
+  podAnnotations: {}
   resources:
     requests: {cpu: 50m, memory: 128Mi}

@@ -1,7 +1,30 @@
-{{/* The name of the StatefulSet and of the clients' Service. It leaves room for suffixes. */}}
-{{- define "kvstore.name" -}}
+{{/* The objects' name without an alias. It leaves room for suffixes. */}}
+{{- define "kvstore.plainName" -}}
 {{- $name := ternary .Release.Name (printf "%s-kvstore" .Release.Name) (contains "kvstore" .Release.Name) -}}
 {{- $name | trunc 44 | trimSuffix "-" -}}
+{{- end }}
+
+{{/*
+"kvstore", or the alias that a parent chart gives this one. Version 0.3.0 ignored aliases, and a
+release that it installed keeps its names: its volumes are found by them.
+*/}}
+{{- define "kvstore.application" -}}
+{{- if and (not .Values.nameOverride) (ne .Chart.Name "kvstore") -}}
+{{- $plain := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "kvstore.plainName" .) -}}
+{{- $isOurs := dig "metadata" "labels" "helm.sh/chart" "" $plain | regexMatch (printf `^%s-\d+\.` .Chart.Name) -}}
+{{- $_ := set .Values "nameOverride" (ternary "kvstore" (.Chart.Name | lower | replace "_" "-") $isOurs) -}}
+{{- end -}}
+{{- .Values.nameOverride | default "kvstore" -}}
+{{- end }}
+
+{{/* The name of the StatefulSet and of the clients' Service. */}}
+{{- define "kvstore.name" -}}
+{{- $application := include "kvstore.application" . | trunc 30 | trimSuffix "-" -}}
+{{- if eq $application "kvstore" -}}
+{{- include "kvstore.plainName" . -}}
+{{- else -}}
+{{- .Release.Name | trunc (int (sub 43 (len $application))) | trimSuffix "-" }}-{{ $application -}}
+{{- end -}}
 {{- end }}
 
 {{/* The headless Service's name in DNS. A pod's name is a subdomain of it. */}}
@@ -22,19 +45,15 @@
 {{- join "," $nodes -}}
 {{- end }}
 
-{{/* The nodes that this upgrade takes away, separated by spaces. */}}
-{{- define "kvstore.leavingNodes" -}}
-{{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "kvstore.name" .) -}}
-{{- $nodes := list -}}
-{{- range untilStep (int .Values.replicaCount) (int (dig "spec" "replicas" 0 $running)) 1 -}}
-{{- $nodes = append $nodes (printf "%s-%d" (include "kvstore.name" $) .) -}}
-{{- end -}}
-{{- join " " $nodes -}}
+{{/* Whether the pod with a number has a volume. Takes a list: the root context, and the number. */}}
+{{- define "kvstore.hasVolume" -}}
+{{- $claim := printf "data-%s-%d" (include "kvstore.name" (first .)) (int (last .)) -}}
+{{- if lookup "v1" "PersistentVolumeClaim" (first .).Release.Namespace $claim }}true{{ end -}}
 {{- end }}
 
 {{/* Both take a list: the root context, and the name of a component. */}}
 {{- define "kvstore.selector" -}}
-app.kubernetes.io/name: kvstore
+app.kubernetes.io/name: {{ include "kvstore.application" (first .) | quote }}
 app.kubernetes.io/instance: {{ (first .).Release.Name | quote }}
 app.kubernetes.io/component: {{ last . }}
 {{- end }}
@@ -47,8 +66,25 @@ app.kubernetes.io/managed-by: {{ $root.Release.Service }}
 helm.sh/chart: {{ $root.Chart.Name }}-{{ $root.Chart.Version }}
 {{- end }}
 
+{{/* Takes a list: the root context, a component, and its values, with podLabels and podAnnotations. */}}
+{{- define "kvstore.podMetadata" -}}
+labels:
+  {{- $selector := include "kvstore.selector" (initial .) }}
+  {{- $selector | nindent 2 }}
+  {{- range $label, $value := (last .).podLabels }}
+  {{- if hasKey (fromYaml $selector) $label }}
+  {{- fail (printf "the chart finds its pods by the label %s: remove it from podLabels" $label) }}
+  {{- end }}
+  {{ $label | quote }}: {{ $value | quote }}
+  {{- end }}
+annotations: {{- toYaml ((last .).podAnnotations | default dict) | nindent 2 }}
+{{- end }}
+
 {{/* What all pods share. */}}
 {{- define "kvstore.pod" -}}
+{{- with .Values.serviceAccountName -}}
+serviceAccountName: {{ . | quote }}
+{{ end -}}
 automountServiceAccountToken: false
 enableServiceLinks: false
 securityContext: {{- toYaml .Values.podSecurityContext | nindent 2 }}
@@ -101,21 +137,28 @@ and its key, which also give admin rights. A client gets only the CA's certifica
 {{- end }}
 {{- end }}
 
-{{/* A hook that runs a script with admin rights. Takes a dict: root, name, hook and script. */}}
+{{/*
+A Job that runs a script with admin rights. Takes a dict: root, name and script, and optionally
+hook, suffix (of the Job's name) and claimName (mounted as the working directory).
+*/}}
 {{- define "kvstore.adminJob" -}}
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: {{ include "kvstore.name" .root }}-{{ .name }}
+  name: {{ include "kvstore.name" .root }}-{{ .name }}{{ .suffix | default "" }}
   labels: {{- include "kvstore.labels" (list .root .name) | nindent 4 }}
+  {{- with .hook }}
   annotations:
-    helm.sh/hook: {{ .hook }}
+    helm.sh/hook: {{ . }}
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+  {{- end }}
 spec:
-  backoffLimit: 2
+  backoffLimit: {{ if .hook }}2{{ else }}0{{ end }}
+  {{- if .suffix }}
+  ttlSecondsAfterFinished: 86400
+  {{- end }}
   template:
-    metadata:
-      labels: {{- include "kvstore.labels" (list .root .name) | nindent 8 }}
+    metadata: {{- include "kvstore.podMetadata" (list .root .name .root.Values.jobs) | nindent 6 }}
     spec:
       {{- include "kvstore.pod" .root | nindent 6 }}
       restartPolicy: Never
@@ -128,8 +171,29 @@ spec:
             {{- include "kvstore.tlsEnv" (list .root "node") | nindent 12 }}
             - {name: KVSTORE_TIMEOUT, value: "60"}
           resources: {{- toYaml .root.Values.jobs.resources | nindent 12 }}
-          volumeMounts: {{- include "kvstore.volumeMounts" .root | nindent 12 }}
-      volumes: {{- include "kvstore.volumes" (list .root "node") | nindent 8 }}
+          {{- if .claimName }}
+          workingDir: /backups
+          {{- end }}
+          volumeMounts:
+            {{- include "kvstore.volumeMounts" .root | nindent 12 }}
+            {{- if .claimName }}
+            - {name: backups, mountPath: /backups}
+            {{- end }}
+      volumes:
+        {{- include "kvstore.volumes" (list .root "node") | nindent 8 }}
+        {{- with .claimName }}
+        - {name: backups, persistentVolumeClaim: {claimName: {{ . | quote }}}}
+        {{- end }}
+{{- end }}
+
+{{/* A size in Kubernetes' notation, as a number of bytes. */}}
+{{- define "kvstore.bytes" -}}
+{{- $unit := regexFind "[kKMGTPE]i?$" . -}}
+{{- $bytes := trimSuffix $unit . | float64 -}}
+{{- range until (get (dict "K" 1 "M" 2 "G" 3 "T" 4 "P" 5 "E" 6) (trunc 1 $unit | upper) | int) -}}
+{{- $bytes = mulf $bytes (ternary 1024 1000 (hasSuffix "i" $unit)) -}}
+{{- end -}}
+{{- int64 (ceil $bytes) -}}
 {{- end }}
 
 {{/* Helm reads the numbers in a values file as floats, and would print large ones as 1e+09. */}}

@@ -17,8 +17,7 @@ spec:
   selector:
     matchLabels: {{- include "kvstore.selector" $component | nindent 6 }}
   template:
-    metadata:
-      labels: {{- include "kvstore.selector" $component | nindent 8 }}
+    metadata: {{- include "kvstore.podMetadata" (append $component .values) | nindent 6 }}
     spec:
       {{- include "kvstore.pod" .root | nindent 6 }}
       containers:

@@ -11,9 +11,10 @@ spec:
   jobTemplate:
     spec:
       backoffLimit: 2
+      # A Job that is stuck would block all later ones.
+      activeDeadlineSeconds: {{ .Values.backup.deadlineSeconds | default 43200 | int }}
       template:
-        metadata:
-          labels: {{- include "kvstore.labels" (list . "backup") | nindent 12 }}
+        metadata: {{- include "kvstore.podMetadata" (list . "backup" .Values.jobs) | nindent 10 }}
         spec:
           {{- include "kvstore.pod" . | nindent 10 }}
           restartPolicy: Never

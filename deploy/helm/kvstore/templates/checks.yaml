@@ -3,9 +3,18 @@
 {{- $founders := int .Values.founders -}}
 
 {{- $running := lookup "apps/v1" "StatefulSet" .Release.Namespace $name -}}
-{{- $before := dig "metadata" "annotations" "kvstore/founders" $founders $running | int -}}
+{{- $record := dict -}}
+{{- if and (not $running) (include "kvstore.hasVolume" (list . 0)) -}}
+{{- $record = dig "data" dict (lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-volumes" $name)) -}}
+{{- end -}}
+{{- $before := dig "metadata" "annotations" "kvstore/founders" ($record.founders | default $founders) $running | int -}}
 {{- if ne $before $founders -}}
 {{- fail (printf "founders is %d, but the cluster was founded by %d nodes: use --set founders=%d, and change replicaCount instead" $founders $before $before) -}}
+{{- end -}}
+
+{{- $members := $record.replicaCount | default 0 | int -}}
+{{- if lt (int .Values.replicaCount) $members -}}
+{{- fail (printf "replicaCount is %d, but the volumes of this release hold a cluster of %d nodes: use --set replicaCount=%d, and scale down later. For a new, empty cluster, delete all the claims data-%s-N" (int .Values.replicaCount) $members $members $name) -}}
 {{- end -}}
 
 {{- if lt (int .Values.replicaCount) $founders -}}
@@ -25,18 +34,14 @@
 {{- end -}}
 
 {{- $instead := dict "partitions" "partitions" "replicas" "replicationFactor" "auth" "auth.enabled" "initial_nodes" "founders" -}}
-{{- range $setting, $_ := .Values.settings -}}
+{{- range $setting, $value := .Values.settings -}}
 {{- $key := $setting | replace "-" "_" | lower -}}
 {{- if hasKey $instead $key -}}
 {{- fail (printf "the chart sets settings.%s itself: use the value %s instead" $setting (get $instead $key)) -}}
 {{- else if has $key (list "node_id" "listen" "advertise" "join" "auto_join" "data_dir" "metrics_listen") -}}
 {{- fail (printf "the chart sets settings.%s itself: remove it" $setting) -}}
-{{- end -}}
-{{- end -}}
-
-{{- range $label, $_ := include "kvstore.selector" (list . "node") | fromYaml -}}
-{{- if hasKey $.Values.podLabels $label -}}
-{{- fail (printf "the chart finds its pods by the label %s: remove it from podLabels" $label) -}}
+{{- else if and (contains "_bytes" $key) (not (regexMatch `(?i)^\s*(\d[\d_]*\s*([KMGT](iB?)?|B)?)?\s*$` (include "kvstore.text" $value))) -}}
+{{- fail (printf "settings.%s is %q, but nodes need a whole number with an optional unit: write 1536Mi or 3Gi, for example" $setting (toString $value)) -}}
 {{- end -}}
 {{- end -}}
 
@@ -54,5 +59,24 @@
 {{- range $path, $size := $sizes -}}
 {{- if not (regexMatch `^\d+(\.\d+)?([KMGTPE]i|[kMGTPE]|[eE]\d+)?$` (include "kvstore.text" $size)) -}}
 {{- fail (printf "%s is %q, which is not a size in Kubernetes' notation: write 512Mi or 10Gi, for example" $path (toString $size)) -}}
+{{- end -}}
+{{- end -}}
+
+{{- /* Kubernetes refuses any change to the claims of a StatefulSet, without saying what to do. */ -}}
+{{- range dig "spec" "volumeClaimTemplates" list $running -}}
+{{- $size := .spec.resources.requests.storage | toString -}}
+{{- $wanted := $.Values.persistence.size -}}
+{{- $growth := sub (include "kvstore.bytes" $wanted) (include "kvstore.bytes" $size) -}}
+{{- if lt $growth 0 -}}
+{{- fail (printf "persistence.size is %s, but volumes cannot shrink: use --set persistence.size=%s" $wanted $size) -}}
+{{- else if gt $growth 0 -}}
+{{- $kubectl := printf "kubectl -n %s" $.Release.Namespace -}}
+{{- $claims := list -}}
+{{- range until (int $running.spec.replicas) }}{{ $claims = append $claims (printf "data-%s-%d" $name .) }}{{ end -}}
+{{- $patch := printf `%s patch pvc %s -p '{"spec":{"resources":{"requests":{"storage":"%s"}}}}'` $kubectl (join " " $claims) $wanted -}}
+{{- fail (printf "Helm cannot enlarge volumes from %s to %s. Run these commands, which stop no pod, and repeat the upgrade:\n  %s\n  %s delete statefulset %s --cascade=orphan\n" $size $wanted $patch $kubectl $name) -}}
+{{- end -}}
+{{- if ne (.spec.storageClassName | default "") ($.Values.persistence.storageClass | default "") -}}
+{{- fail (printf "volumes cannot change their storage class: use --set persistence.storageClass=%s" (.spec.storageClassName | default "")) -}}
 {{- end -}}
 {{- end -}}

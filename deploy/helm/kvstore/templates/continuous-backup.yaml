@@ -3,7 +3,7 @@ args:
   - backup
   - --continuous
   - {{ .values.url | default (printf "/backups/%s" (include "kvstore.name" .root)) | quote }}
-  - --metrics-listen=0.0.0.0:7010
+  - --metrics-listen=[::]:7010
   {{- range $option, $time := pick .values "interval" "keep" }}
   - {{ printf "--%s=%s" $option $time | quote }}
   {{- end }}

@@ -19,7 +19,7 @@ command:
   - sh
 args:
   - mirror
-  - --metrics-listen=0.0.0.0:7010
+  - --metrics-listen=[::]:7010
   {{- include "kvstore.clusterArgs" .source | nindent 2 }}
   {{- include "kvstore.clusterArgs" .target | nindent 2 }}
   {{- with .values.extraArgs }}{{ toYaml . | nindent 2 }}{{ end }}

@@ -10,8 +10,7 @@ spec:
   selector:
     matchLabels: {{- include "kvstore.selector" $redis | nindent 6 }}
   template:
-    metadata:
-      labels: {{- include "kvstore.selector" $redis | nindent 8 }}
+    metadata: {{- include "kvstore.podMetadata" (append $redis .Values.redis) | nindent 6 }}
     spec:
       {{- include "kvstore.pod" . | nindent 6 }}
       containers:
@@ -19,8 +18,8 @@ spec:
           {{- include "kvstore.container" . | nindent 10 }}
           args:
             - redis
-            - --listen=0.0.0.0:6379
-            - --metrics-listen=0.0.0.0:7010
+            - --listen=[::]:6379
+            - --metrics-listen=[::]:7010
             {{- with .Values.redis.prefix }}
             - {{ printf "--prefix=%s" . | quote }}
             {{- end }}

@@ -14,16 +14,12 @@ metadata:
     {{- include "kvstore.labels" (list $ $component) | nindent 4 }}
     {{- with $.Values.serviceMonitor.labels }}{{ toYaml . | nindent 4 }}{{ end }}
 spec:
-  {{- if eq $component "node" }}
-  # The alerts in monitoring/alerts.yml expect job="kvstore".
-  jobLabel: app.kubernetes.io/name
-  {{- end }}
   selector:
     matchLabels: {{- include "kvstore.selector" (list $ $component) | nindent 6 }}
   endpoints:
     - port: metrics
       interval: {{ $.Values.serviceMonitor.interval }}
-      {{- with get (dict "mirror" "kvstore-mirror" "continuous-backup" "kvstore-backup") $component }}
+      {{- with get (dict "node" "kvstore" "mirror" "kvstore-mirror" "continuous-backup" "kvstore-backup") $component }}
       # The alerts in monitoring/alerts.yml expect this job.
       relabelings:
         - {action: replace, targetLabel: job, replacement: {{ . }}}

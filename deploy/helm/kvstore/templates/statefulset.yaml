@@ -15,11 +15,7 @@ spec:
   selector:
     matchLabels: {{- include "kvstore.selector" $node | nindent 6 }}
   template:
-    metadata:
-      labels:
-        {{- include "kvstore.selector" $node | nindent 8 }}
-        {{- with .Values.podLabels }}{{ toYaml . | nindent 8 }}{{ end }}
-      annotations: {{- toYaml .Values.podAnnotations | nindent 8 }}
+    metadata: {{- include "kvstore.podMetadata" (append $node .Values) | nindent 6 }}
     spec:
       {{- include "kvstore.pod" . | nindent 6 }}
       affinity: {{- toYaml .Values.affinity | nindent 8 }}
@@ -42,13 +38,13 @@ spec:
             - serve
             - --auto-join
             - --node-id=$(POD_NAME)
-            - --listen=0.0.0.0:7001
+            - --listen=[::]:7001
             - --advertise=$(POD_NAME).{{ include "kvstore.domain" . }}:7001
             - --initial-nodes={{ include "kvstore.initialNodes" . }}
             # This name stands for all pods, so a cluster is founded only if later pods are empty too.
             - --join={{ include "kvstore.domain" . }}:7001
             - --data-dir=/var/lib/kvstore/data
-            - --metrics-listen=0.0.0.0:7010
+            - --metrics-listen=[::]:7010
             - --partitions={{ .Values.partitions }}
             - --replicas={{ min .Values.replicationFactor .Values.founders }}
             {{- if .Values.auth.enabled }}
