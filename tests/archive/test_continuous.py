@@ -87,6 +87,7 @@ def test_a_restore_gives_the_state_of_the_chosen_time(
         assert "cannot be restored" in error_line(refused)
 
 
+@pytest.mark.slow
 def test_a_killed_backup_continues_with_the_writes_that_it_missed(
     source, at_source, folder, tmp_path
 ):

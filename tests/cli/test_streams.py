@@ -41,6 +41,7 @@ def shell(cluster: LocalCluster, tmp_path: Path) -> Shell:
     return run
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("command", "key", "value"),
     [

@@ -36,6 +36,7 @@ def bootstrap(operator: Operator, node: str, address: str, certs: str, token: st
     operator.type(f"kvstore user token ada {at} > {token}")
 
 
+@pytest.mark.slow
 def test_the_backup_and_standby_commands_work_as_documented(tmp_path: Path) -> None:
     with closing(Operator("operate/backup-and-recovery.md", tmp_path)) as operator:
         bootstrap(operator, "n1", "10.0.0.1:7001", "certs", "ada.token")

@@ -15,6 +15,7 @@ from tests.docs.test_backup_page import bootstrap
 pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
 
 
+@pytest.mark.slow
 def test_a_mistake_is_undone_as_documented(tmp_path: Path) -> None:
     with closing(Operator("operate/backup-and-recovery.md", tmp_path)) as operator:
         bootstrap(operator, "n1", "10.0.0.1:7001", "certs", "ada.token")

@@ -48,6 +48,7 @@ def test_local_up_assigns_zones_to_nodes_in_turn(command: Command, folder: Path)
             assert time.monotonic() < deadline_s, zones()
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("cold_nodes")
 def test_a_single_node_cluster_survives_kill_start_down_and_up(
     command: Command, folder: Path

@@ -69,6 +69,7 @@ def test_both_clusters_end_up_equal_after_kills_on_both_sides_and_of_the_mirror(
         assert verified.out == b"both clusters are equal: %d keys\n" % kv.count()
 
 
+@pytest.mark.slow
 def test_each_side_has_its_own_credentials(command: Command, tmp_path: Path) -> None:
     with (
         LocalCluster(nodes=1, partitions=1, secure=True) as source,

@@ -15,6 +15,7 @@ from tests.mirror.test_command import mirroring
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
 
 
+@pytest.mark.slow
 def test_a_standby_repairs_its_source_after_a_rollback(
     command: Command, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

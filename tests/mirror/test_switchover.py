@@ -56,6 +56,7 @@ def until_last_mark(sites: Sites, switchover: Process) -> None:
     sites.until(lambda: any(calls))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("has_standby", [True, False])
 def test_a_switchover_under_load_loses_nothing_and_can_be_undone(
     sites: Sites, has_standby: bool
@@ -127,6 +128,7 @@ def test_a_switchover_of_a_prefix_leaves_other_keys_alone(sites: Sites) -> None:
     assert not is_writable(sites, sites.kv.a, b"app/")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("after_s", [step / 100 for step in range(0, 14, 2)])
 @pytest.mark.parametrize("how", ["killed", "cancelled"])
 def test_an_interrupted_switchover_leaves_at_most_one_primary_and_can_be_repeated(

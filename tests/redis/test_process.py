@@ -69,6 +69,7 @@ def gateway(*flags: str) -> Iterator[tuple[subprocess.Popen[str], int]]:
         yield process, next(e["port"] for e in events if e["event"] == "the gateway serves")
 
 
+@pytest.mark.slow
 def test_a_gateway_with_tls_enforces_permissions_and_serves_metrics(
     command: Command, tmp_path: Path
 ) -> None:

@@ -119,6 +119,7 @@ def test_a_signal_ends_a_waiter_and_is_passed_on_by_the_holder(
     assert kv.lock("job").holder() is None
 
 
+@pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
 @pytest.mark.parametrize("in_terminal", [False, True])
 @pytest.mark.parametrize("is_lost", [False, True])

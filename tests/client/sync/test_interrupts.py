@@ -88,6 +88,7 @@ def can_claim_sockets(kv: Client) -> bool:
     return is_free
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     "call",
     [
@@ -108,6 +109,7 @@ def test_the_next_call_succeeds_after_an_interrupt_at_any_step(
         assert call_with_timeout(partial(can_claim_sockets, kv))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", [TimeoutError, ValueError, RuntimeError])
 @pytest.mark.parametrize(
     "call",

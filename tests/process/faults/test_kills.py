@@ -18,6 +18,7 @@ REGISTERS = 48
 PAUSE_S = 0.05
 
 
+@pytest.mark.slow
 async def test_nodes_killed_under_load_one_by_one_and_all_at_once_lose_nothing(
     tmp_path: Path,
 ) -> None:
@@ -40,6 +41,7 @@ async def test_nodes_killed_under_load_one_by_one_and_all_at_once_lose_nothing(
             assert load.tally.reads > 0
 
 
+@pytest.mark.slow
 def test_a_single_threads_increments_apply_exactly_once_while_leaders_are_killed(
     tmp_path: Path,
 ) -> None:

@@ -254,6 +254,7 @@ def test_a_map_of_64_nodes_and_1024_partitions_is_decoded_in_less_than_50_ms() -
     assert quickest_s(lambda: decode_map(data)) < 0.05  # it is about 0.012
 
 
+@pytest.mark.slow
 def test_64_nodes_with_1024_partitions_balance_after_a_join() -> None:
     cluster = settled(elastic(64, 1024))
     newcomer = cluster.join("newcomer")
