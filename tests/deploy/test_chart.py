@@ -34,7 +34,7 @@ EVERYTHING = {
     "serviceMonitor": {"enabled": True},
     "serviceAccountName": "shop",
     "networkPolicy": {"enabled": True, "monitoring": [{"namespaceSelector": {}}]},
-    "restore": {"claimName": "backups", "args": ["monday's.backup", "--verify"]},
+    "restore": {"claimName": "backups", "args": ["monday's.backup"], "tokenSecretName": "root"},
     "backup": {"enabled": True, "claimName": "backups", "tokenSecretName": "token"},
     "continuousBackup": {"enabled": True, "claimName": "archive", "tokenSecretName": "token"},
     "mirror": {
@@ -177,7 +177,7 @@ def test_all_pods_are_restricted_and_only_nodes_and_admins_get_the_key(
         assert template["spec"]["serviceAccountName"] == "shop"
         assert container["securityContext"]["readOnlyRootFilesystem"]
     with_key = {name for name, each in templates.items() if '"key": "tls.key"' in json.dumps(each)}
-    admins = {"Job/kvstore-users", "Job/kvstore-restore", *ROLLBACK_HOOKS}
+    admins = {"Job/kvstore-users", *ROLLBACK_HOOKS}
     assert with_key == {"StatefulSet/kvstore", *admins}
 
 
@@ -346,6 +346,7 @@ def test_the_longest_release_name_gives_names_that_kubernetes_accepts() -> None:
         ({"podLabels": {"app.kubernetes.io/name": "db"}}, "remove it from podLabels"),
         ({"jobs": {"podLabels": {"app.kubernetes.io/component": "x"}}}, "remove it from podLabels"),
         ({"settings": {"memory_bytes": "1.5Gi"}}, "write 1536Mi"),
+        ({**EVERYTHING, "restore": {"claimName": "b", "args": ["x"]}}, "restore.tokenSecretName"),
         ({"restore": {"claimName": "backups"}}, "needs restore.args"),
         ({"persistence": {"size": "10GB"}}, 'persistence.size is "10GB"'),
         ({"resources": {"limits": {"memory": "1GiB"}}}, "resources.limits.memory is"),

@@ -155,6 +155,8 @@ continuousBackup:
 restore:
   claimName: ""
   args: []
+  # With auth.enabled: a Secret whose key `token` belongs to an admin with rights to all keys.
+  tokenSecretName: ""
 
 mirror:
   # Runs `kvstore mirror`. Enable it in one release only, preferably the standby's.

@@ -139,9 +139,11 @@ and its key, which also give admin rights. A client gets only the CA's certifica
 
 {{/*
 A Job that runs a script with admin rights. Takes a dict: root, name and script, and optionally
-hook, suffix (of the Job's name) and claimName (mounted as the working directory).
+hook, suffix (of the Job's name), claimName (mounted as the working directory) and tokenSecretName
+(used instead of the nodes' certificate, which gives no rights to keys).
 */}}
 {{- define "kvstore.adminJob" -}}
+{{- $tls := list .root (ternary "node" "client" (not .tokenSecretName)) -}}
 apiVersion: batch/v1
 kind: Job
 metadata:
@@ -168,7 +170,11 @@ spec:
           command: [sh, -euc, {{ .script | trim | toJson }}]
           env:
             - {name: KVSTORE_ENDPOINTS, value: {{ include "kvstore.endpoint" .root | quote }}}
-            {{- include "kvstore.tlsEnv" (list .root "node") | nindent 12 }}
+            {{- include "kvstore.tlsEnv" $tls | nindent 12 }}
+            {{- with .tokenSecretName }}
+            - name: KVSTORE_TOKEN
+              valueFrom: {secretKeyRef: {name: {{ . | quote }}, key: token}}
+            {{- end }}
             - {name: KVSTORE_TIMEOUT, value: "60"}
           resources: {{- toYaml .root.Values.jobs.resources | nindent 12 }}
           {{- if .claimName }}
@@ -180,7 +186,7 @@ spec:
             - {name: backups, mountPath: /backups}
             {{- end }}
       volumes:
-        {{- include "kvstore.volumes" (list .root "node") | nindent 8 }}
+        {{- include "kvstore.volumes" $tls | nindent 8 }}
         {{- with .claimName }}
         - {name: backups, persistentVolumeClaim: {claimName: {{ . | quote }}}}
         {{- end }}
