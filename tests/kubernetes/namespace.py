@@ -14,12 +14,13 @@ from typing import Any
 
 import pytest
 
-CHART = Path(__file__).parents[2] / "deploy" / "helm" / "kvstore"
+ROOT = Path(__file__).parents[2]
+CHART = ROOT / "deploy" / "helm" / "kvstore"
 TIMEOUT_S = 300
 WAIT = f"--timeout={TIMEOUT_S}s"
 _USAGE = (
     "make test-kubernetes CONTEXT=NAME IMAGE=REPOSITORY:TAG NEXT_IMAGE=REPOSITORY:TAG"
-    " (see docs/operate/deploying.md)"
+    " RELEASED_IMAGE=REPOSITORY:TAG"
 )
 _REDIS_CLIENT = """
 import socket, sys, time
@@ -73,11 +74,12 @@ def _run(command: Sequence[str], stdin: str = "") -> str:
 class Namespace:
     """Runs kubectl and helm in one namespace. The release is called kvstore."""
 
-    def __init__(self) -> None:
+    def __init__(self, image: str) -> None:
+        """`image` is the variable of the make target that names the first image."""
         self.name = f"kvstore-test-{secrets.token_hex(4)}"
         self._context = required("CONTEXT")
         self._helm = ["helm", f"--kube-context={self._context}", "-n", self.name]
-        self._values = image_values(required("IMAGE"))
+        self._values = image_values(required(image))
 
     def kubectl(self, *arguments: str, stdin: str = "") -> str:
         return _run(["kubectl", f"--context={self._context}", "-n", self.name, *arguments], stdin)
@@ -86,11 +88,32 @@ class Namespace:
         manifest = {"apiVersion": "v1", "kind": kind, "metadata": {"name": name}, **fields}
         self.kubectl("apply", "-f", "-", stdin=json.dumps(manifest))
 
-    def helm(self, command: str, **values: object) -> None:
+    def helm(self, command: str, chart: Path = CHART, **values: object) -> None:
         """Installs or upgrades the release, with these values on top of the earlier ones."""
         merged = self._values | values
-        _run([*self._helm, command, "kvstore", str(CHART), WAIT, "-f", "-"], json.dumps(merged))
+        _run([*self._helm, command, "kvstore", str(chart), WAIT, "-f", "-"], json.dumps(merged))
         self._values = merged
+
+    def roll_back(self, **values: object) -> None:
+        """Returns to the previous revision, which differed in these values."""
+        _run([*self._helm, "rollback", "kvstore", "--wait", WAIT])
+        self._values |= values
+
+    def restore(self, claim: str, *arguments: str) -> None:
+        """Runs `kvstore restore` in a claim, with the token in the Secret `operator-token`."""
+        restore = {"claimName": claim, "args": arguments, "tokenSecretName": "operator-token"}
+        values = json.dumps(self._values | {"restore": restore})
+        only = "--show-only=templates/restore.yaml"
+        job = _run([*self._helm, "template", "kvstore", str(CHART), only, "-f", "-"], values)
+        self.kubectl("create", "-f", "-", stdin=job)
+        outcome = ("get", "job/kvstore-restore", "-o", "jsonpath={.status.conditions[*].type}")
+        until(lambda: self.kubectl(*outcome), "the restore has ended")
+        assert "Fail" not in self.kubectl(*outcome), self.kubectl("logs", "job/kvstore-restore")
+        self.kubectl("delete", "job/kvstore-restore")
+
+    def create_claim(self, name: str) -> None:
+        spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
+        self.apply("PersistentVolumeClaim", name, spec=spec)
 
     def uninstall(self) -> None:
         _run([*self._helm, "uninstall", "kvstore"])
@@ -124,12 +147,19 @@ class Namespace:
 
         until(is_back, f"{pod} is back")
 
+    def ready_endpoints(self, service: str) -> set[str]:
+        """Returns the pods to which a Service sends connections."""
+        label = f"kubernetes.io/service-name={service}"
+        slices = json.loads(self.kubectl("get", "endpointslices", "-l", label, "-o", "json"))
+        endpoints = [each for part in slices["items"] for each in part["endpoints"] or ()]
+        return {each["targetRef"]["name"] for each in endpoints if each["conditions"]["ready"]}
+
     def start_writer(self, variables: Mapping[str, str] = {}, ca_secret: str = "") -> None:
         """Starts the pod `writer`. It has the CA's certificate of `ca_secret` in /tls."""
         environment = {"KVSTORE_ENDPOINTS": "kvstore:7001", **variables}
         container = {
             "name": "writer",
-            "image": required("IMAGE"),
+            "image": "{repository}:{tag}".format_map(self._values["image"]),
             "imagePullPolicy": "IfNotPresent",
             "command": ["python", "-c", Path(__file__).with_name("writer.py").read_text()],
             "env": [{"name": name, "value": value} for name, value in environment.items()],
@@ -176,9 +206,9 @@ def is_ready(pod: Mapping[str, Any]) -> bool:
 
 
 @contextmanager
-def temporary_namespace() -> Iterator[Namespace]:
+def temporary_namespace(image: str = "IMAGE") -> Iterator[Namespace]:
     """Creates a namespace that admits only restricted pods, and deletes it with all its content."""
-    namespace = Namespace()
+    namespace = Namespace(image)
     namespace.kubectl("create", "namespace", namespace.name)
     try:
         restricted = "pod-security.kubernetes.io/enforce=restricted"

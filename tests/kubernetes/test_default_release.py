@@ -1,11 +1,13 @@
 """A release with default values is restarted, upgraded, damaged and scaled while a client writes.
 
-The tests share one release, and each leaves it with three healthy nodes.
+The tests share one release, and each leaves it healthy. The last two leave it with five nodes.
 """
 
 from __future__ import annotations
 
 import json
+import re
+import shlex
 import time
 from collections.abc import Iterator
 from typing import Any
@@ -23,6 +25,20 @@ from tests.kubernetes.namespace import (
 pytestmark = [pytest.mark.chaos, pytest.mark.timeout(1200)]
 
 PARTITIONS, COPIES = 16, 3
+_WRITE_100_KEYS = """
+from concurrent.futures import ThreadPoolExecutor
+from kvstore import Client, KVStoreError
+
+def put(number):
+    try:
+        client.put(f"outage/{number}", "x")
+    except KVStoreError:
+        return "failed"
+    return "acknowledged"
+
+with Client("kvstore:7001", timeout_s=10) as client, ThreadPoolExecutor(100) as pool:
+    print(*pool.map(put, range(100)))
+"""
 
 
 @pytest.fixture(scope="module")
@@ -51,8 +67,12 @@ def uids(release: Namespace) -> set[str]:
 
 
 def scale(release: Namespace, count: int) -> None:
-    """Scales with Helm, and waits until exactly these nodes share the partitions evenly."""
     release.helm("upgrade", replicaCount=count)
+    wait_until_balanced(release, count)
+
+
+def wait_until_balanced(release: Namespace, count: int) -> None:
+    """Waits until exactly the first `count` nodes share the partitions evenly."""
     release.wait_for_rollout()
     names = {f"kvstore-{number}" for number in range(count)}
 
@@ -118,11 +138,14 @@ def test_scaling_to_five_and_back_keeps_writes_and_pods(release: Namespace) -> N
     assert uids(release) == before
 
 
-def test_a_removed_node_joins_again_with_its_old_volume(release: Namespace) -> None:
-    """Needs the volume left by the previous test."""
-    scale(release, 4)
+def test_removed_nodes_join_again_with_their_old_volumes_and_a_rollback_drains_them(
+    release: Namespace,
+) -> None:
+    """Needs the volumes left by the previous test."""
+    scale(release, 5)
     assert "this node was removed" in release.kubectl("logs", "kvstore-3")
-    scale(release, 3)
+    release.roll_back(replicaCount=3)
+    wait_until_balanced(release, 3)
     release.check_writes()
 
 
@@ -133,6 +156,22 @@ def test_kubectl_scale_with_a_manual_drain_loses_no_write(release: Namespace) ->
     release.kubectl("scale", "statefulset", "kvstore", "--replicas=3")
     release.kvstore("node", "remove", "kvstore-3")
     scale(release, 3)
+    release.check_writes()
+
+
+def test_volumes_grow_by_the_commands_that_the_chart_prints(release: Namespace) -> None:
+    """Needs a storage class that allows expansion."""
+    before, larger = uids(release), {"size": "11Gi"}
+    release.helm("upgrade", persistence={"size": "10240Mi"})
+    with pytest.raises(RuntimeError, match="cannot enlarge") as refusal:
+        release.helm("upgrade", persistence=larger)
+    for command in re.findall(r"^ +kubectl (.*)", str(refusal.value), re.MULTILINE):
+        release.kubectl(*shlex.split(command))
+    release.helm("upgrade", persistence=larger)
+    release.wait_for_rollout()
+    size = "jsonpath={.spec.resources.requests.storage}"
+    assert release.kubectl("get", "pvc", "data-kvstore-2", "-o", size) == "11Gi"
+    assert uids(release) == before
     release.check_writes()
 
 
@@ -148,14 +187,41 @@ def test_changes_that_would_lose_data_are_refused(release: Namespace) -> None:
         release.helm("upgrade", replicaCount=2)
     with pytest.raises(RuntimeError, match="use --set founders=3"):
         release.helm("upgrade", replicaCount=1, founders=1)
+    with pytest.raises(RuntimeError, match="volumes cannot shrink"):
+        release.helm("upgrade", persistence={"size": "1Gi"})
     release.check_writes()
 
 
-def test_a_release_that_is_installed_again_has_its_data(release: Namespace) -> None:
-    """Runs last, because the writer would not survive the uninstallation."""
+def test_the_service_serves_the_keys_that_work_while_two_of_five_nodes_are_down(
+    release: Namespace,
+) -> None:
+    survivors = {"kvstore-0", "kvstore-1", "kvstore-2"}
+    scale(release, 5)
+    release.check_writes()
     release.kubectl("delete", "pod", "writer")
-    count = release.kvstore("count")
+
+    release.kubectl("scale", "statefulset", "kvstore", "--replicas=3")
+    until(lambda: release.pods().keys() == survivors, "two pods are gone")
+    release.replace_pod("kvstore-1")  # a pod also becomes ready during the outage
+    until(lambda: release.ready_endpoints("kvstore") == survivors, "the Service has three pods")
+    outcomes = release.kubectl("exec", "kvstore-0", "--", "python", "-c", _WRITE_100_KEYS).split()
+    assert 50 <= outcomes.count("acknowledged") < 100
+    assert release.ready_endpoints("kvstore") == survivors
+    logs = "".join(release.kubectl("logs", pod) for pod in survivors)
+    assert re.search("partitions have no majority.*kvstore-3,kvstore-4", logs)
+
+    release.kubectl("scale", "statefulset", "kvstore", "--replicas=5")
+    wait_until_balanced(release, 5)
+
+
+def test_a_release_that_is_installed_again_needs_all_its_nodes_and_has_its_data(
+    release: Namespace,
+) -> None:
+    """Needs the five nodes of the previous test."""
+    count = release.kvstore("count", "--prefix=test/")
     release.uninstall()
+    with pytest.raises(RuntimeError, match="a cluster of 5 nodes: use --set replicaCount=5"):
+        release.helm("install", replicaCount=3)
     release.helm("install")
     release.wait_for_rollout()
-    assert release.kvstore("count") == count
+    assert release.kvstore("count", "--prefix=test/") == count

@@ -1,7 +1,8 @@
-"""A release with TLS, users, backups and the Redis gateway, while a user writes."""
+"""A release with TLS, users, backups, a standby and the Redis gateway, while a user writes."""
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -12,13 +13,15 @@ from tests.kubernetes.namespace import WAIT, Namespace, temporary_namespace, unt
 
 pytestmark = [pytest.mark.chaos, pytest.mark.timeout(1200)]
 
+ARCHIVE = "app.kubernetes.io/component=continuous-backup"
 AUTH = {
     "enabled": True,
     "roles": {
         "app": {"read": ["test/", "redis/"], "write": ["test/", "redis/"]},
         "reader": {"read": [""]},
+        "root": {"read": [""], "write": [""], "admin": True},
     },
-    "users": {"shop": ["app"], "backup": ["reader"]},
+    "users": {"shop": ["app"], "backup": ["reader"], "operator": ["root"]},
 }
 
 
@@ -43,6 +46,9 @@ def release(certs: Path) -> Iterator[Namespace]:
         token = namespace.kvstore("user", "token", "shop").strip()
         variables = {"KVSTORE_TLS_CA": "/tls/ca.crt", "KVSTORE_TOKEN": token}
         namespace.start_writer(variables, ca_secret="kvstore-tls")
+        for user in ("backup", "operator"):
+            token = namespace.kvstore("user", "token", user).strip()
+            namespace.apply("Secret", f"{user}-token", stringData={"token": token})
         yield namespace
 
 
@@ -93,15 +99,68 @@ def test_the_redis_gateway_requires_a_token(release: Namespace) -> None:
     assert accepted == ["+OK", "+OK"]
 
 
-def test_the_cron_job_makes_backups_and_deletes_old_ones(release: Namespace) -> None:
-    token = release.kvstore("user", "token", "backup").strip()
-    release.apply("Secret", "backup-token", stringData={"token": token})
-    claim = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
-    release.apply("PersistentVolumeClaim", "backups", spec=claim)
+def test_the_cron_job_makes_backups_that_restore_and_deletes_old_ones(release: Namespace) -> None:
+    release.create_claim("backups")
     backup = {"enabled": True, "claimName": "backups", "tokenSecretName": "backup-token"}
     release.helm("upgrade", backup={**backup, "keep": 1})
+    release.kvstore("put", "test/nightly/key", "kept", pod="writer")
     for job in ("first", "second"):
         release.kubectl("create", "job", job, "--from=cronjob/kvstore-backup")
         release.kubectl("wait", "--for=condition=Complete", f"job/{job}", WAIT)
     assert release.kubectl("logs", "job/first").count("removed 'kvstore_") == 0
     assert release.kubectl("logs", "job/second").count("removed 'kvstore_") == 1
+
+    names = re.findall(r"kvstore_\w+\.backup", release.kubectl("logs", "job/second"))
+    release.kvstore("put", "test/nightly/key", "overwritten", pod="writer")
+    release.restore("backups", max(names), "--prefix=test/nightly/", "--replace", "--yes")
+    assert release.kvstore("get", "test/nightly/key", pod="writer").strip() == "kept"
+
+
+def test_a_continuous_backup_restores_what_was_written_while_it_ran(release: Namespace) -> None:
+    release.create_claim("archive")
+    archive = {"enabled": True, "claimName": "archive", "tokenSecretName": "backup-token"}
+    release.helm("upgrade", continuousBackup=archive)
+    listing = ("exec", "deployment/kvstore-archive", "--", "kvstore", "restore", "--list")
+
+    def times() -> str:
+        return release.kubectl(*listing, "/backups/kvstore")
+
+    until(times, "the first backup is complete")
+    release.kvstore("put", "test/archived/key", "kept", pod="writer")
+    for _ in range(2):  # the first increment may have begun before the write
+        before = times()
+        until(lambda before=before: times() != before, "the backup goes on")
+    release.helm("upgrade", continuousBackup={"enabled": False})
+    release.kubectl("wait", "--for=delete", "pod", "-l", ARCHIVE, WAIT)
+
+    release.kvstore("delete", "test/archived/key", pod="writer")
+    release.restore("archive", "kvstore", "--prefix=test/archived/", "--replace", "--yes")
+    assert release.kvstore("get", "test/archived/key", pod="writer").strip() == "kept"
+    release.check_writes()
+
+
+def test_a_standby_follows_until_it_is_promoted(release: Namespace, certs: Path) -> None:
+    source = {
+        "endpoints": f"kvstore.{release.name}:7001",
+        "tlsSecretName": "source",
+        "tokenSecretName": "source",
+    }
+    token = release.kvstore("user", "token", "backup").strip()
+    with temporary_namespace() as standby:
+        ca = (certs / "ca.pem").read_text()
+        standby.apply("Secret", "source", stringData={"ca.crt": ca, "token": token})
+        mirror = {"enabled": True, "source": source}
+        standby.helm("install", replicaCount=1, founders=1, partitions=2, mirror=mirror)
+        for value in ("copied", "followed"):
+            release.kvstore("put", "test/mirrored", value, pod="writer")
+            until(
+                lambda value=value: standby.kvstore("get", "test/mirrored").strip() == value,
+                f"the standby has {value} the key",
+            )
+        standby.kvstore("promote")
+        until(
+            lambda: "delete this pod" in standby.kubectl("logs", "deployment/kvstore-mirror"),
+            "the restarted mirror stays stopped",
+        )
+        standby.kvstore("put", "test/mirrored", "promoted")
+    release.check_writes()

@@ -1,0 +1,83 @@
+"""A release of the last published chart and image upgrades with its values unchanged."""
+
+from __future__ import annotations
+
+import json
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from tests.kubernetes.namespace import (
+    CHART,
+    ROOT,
+    image_values,
+    required,
+    temporary_namespace,
+    until,
+)
+
+pytestmark = [pytest.mark.chaos, pytest.mark.timeout(1200)]
+
+VALUES = {
+    "partitions": 4,
+    "settings": {"log_json": True, "memory_bytes": "512MiB"},
+    "podLabels": {"team": "shop"},
+    "redis": {"enabled": True, "replicaCount": 1},
+    "backup": {"enabled": True, "claimName": "backups"},
+}
+
+
+@pytest.fixture
+def released_chart(tmp_path: Path) -> Path:
+    tree = f"{required('RELEASE')}:{CHART.relative_to(ROOT)}"
+    archive = tmp_path / "chart.tar"
+    subprocess.run(["git", "archive", "--prefix=chart/", "-o", archive, tree], cwd=ROOT, check=True)
+    subprocess.run(["tar", "-xf", archive], cwd=tmp_path, check=True)
+    return tmp_path / "chart"
+
+
+def test_an_upgrade_under_load_loses_no_write_and_raises_the_level(released_chart: Path) -> None:
+    with temporary_namespace("RELEASED_IMAGE") as release:
+
+        def level() -> int:
+            return json.loads(release.kvstore("status", "--output=json"))["level"]
+
+        release.start_writer()
+        release.helm("install", released_chart, **VALUES)
+        release.wait_for_rollout()
+        release.check_writes()
+        assert release.redis("SET city Bremen") == ["+OK"]
+        level_before = level()
+
+        release.helm("upgrade", **image_values(required("IMAGE")))
+        release.wait_for_rollout()
+        images = {pod["spec"]["containers"][0]["image"] for pod in release.pods().values()}
+        assert images == {required("IMAGE")}
+        until(lambda: level() > level_before, "the feature level has risen")
+        assert release.redis("STRLEN city") == [":6"]
+        release.check_writes()
+
+
+def test_a_dependency_with_an_alias_keeps_its_pods_and_volumes(
+    released_chart: Path, tmp_path: Path
+) -> None:
+    def parent_of(chart: Path, folder: Path) -> Path:
+        shutil.copytree(chart, folder / "charts" / "kvstore")
+        dependency = {"name": "kvstore", "version": "*", "alias": "cache"}
+        parent = {"apiVersion": "v2", "name": "shop", "version": "1.0.0"}
+        (folder / "Chart.yaml").write_text(json.dumps({**parent, "dependencies": [dependency]}))
+        return folder
+
+    # The image stays: the new chart also runs the released one.
+    cache = {"replicaCount": 1, "founders": 1, **image_values(required("RELEASED_IMAGE"))}
+    with temporary_namespace() as release:
+        release.helm("install", parent_of(released_chart, tmp_path / "old"), cache=cache)
+        release.wait_for_rollout()
+        release.kvstore("put", "city", "Bremen")
+        for folder in ("new", "newer"):
+            release.helm("upgrade", parent_of(CHART, tmp_path / folder))
+            release.wait_for_rollout()
+            assert release.pods().keys() == {"kvstore-0"}
+        assert release.kvstore("get", "city").strip() == "Bremen"
