@@ -152,10 +152,12 @@ test-upgrade: $(READY_DEV) $(RELEASED)/.ready ## Test a rolling upgrade from an 
 test-installation: $(READY_DEV) ## Run the README's commands with the wheel, and with an installation from git (2 minutes)
 	$(BIN)/python -m pytest tests/deploy/test_installation.py -m chaos
 
-test-kubernetes: $(READY_DEV) ## Run the Helm chart in a Kubernetes cluster while a client writes (10 minutes; CONTEXT=, IMAGE=, NEXT_IMAGE=)
-	@test -n "$(CONTEXT)" -a -n "$(IMAGE)" -a -n "$(NEXT_IMAGE)" || { echo "name a context of \
-	kubectl and two images: make $@ CONTEXT=NAME IMAGE=kvstore:a NEXT_IMAGE=kvstore:b" >&2; exit 2; }
+test-kubernetes: $(READY_DEV) ## Run the Helm chart in Kubernetes while a client writes (15 minutes; CONTEXT=, IMAGE=, NEXT_IMAGE=, RELEASED_IMAGE=)
+	@test -n "$(CONTEXT)" -a -n "$(IMAGE)" -a -n "$(NEXT_IMAGE)" -a -n "$(RELEASED_IMAGE)" || { echo "name a \
+	context of kubectl, two images of this checkout, and one of commit $(RELEASE): make $@ \
+	CONTEXT=NAME IMAGE=kvstore:a NEXT_IMAGE=kvstore:b RELEASED_IMAGE=kvstore:0.3.0" >&2; exit 2; }
 	KUBERNETES_TEST_CONTEXT=$(CONTEXT) KUBERNETES_TEST_IMAGE=$(IMAGE) KUBERNETES_TEST_NEXT_IMAGE=$(NEXT_IMAGE) \
+		KUBERNETES_TEST_RELEASE=$(RELEASE) KUBERNETES_TEST_RELEASED_IMAGE=$(RELEASED_IMAGE) \
 		$(BIN)/python -m pytest tests/kubernetes -m chaos -s -vv --durations=0
 
 bench-%: $(COMPILED_READY) ## Measure the compiled build: bench-etcd, bench-costs, ... (python -m benchmarks --help)
