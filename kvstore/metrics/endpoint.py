@@ -36,7 +36,9 @@ class MonitoringEndpoint(HttpPort):
             case "/healthz":
                 return text_response(HTTPStatus.OK, "alive\n")
             case "/readyz":
-                return probe_response("ready", outage_reason(node.view) if node else STARTING)
+                # A node that has caught up lacks only leaders that no other node has either.
+                outage = self.lag_reason and outage_reason(node.view) if node else STARTING
+                return probe_response("ready", outage)
             case "/caughtupz":
                 return probe_response("caught up", self.lag_reason if node else STARTING)
             case "/metrics" if node is not None:
