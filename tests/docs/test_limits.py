@@ -22,7 +22,7 @@ from kvstore.service import request_limits
 from kvstore.service.admin import read_only_service, revision_service
 from kvstore.service.admin.backup_service import BACKUPS_PER_NODE_MAX, BACKUPS_PER_USER_MAX
 from kvstore.service.kv import batch, events, gateway, gateway_watch
-from kvstore.service.kv.watch_messages import UnreadMessages
+from kvstore.service.kv.watch_quotas import UnreadMessages
 from kvstore.service.rpc import handlers
 from kvstore.service.server import REQUESTS_BYTES_MAX
 from kvstore.storage.apply.changes import WORK_BYTES_MAX

@@ -23,7 +23,7 @@ from kvstore.service.auth.caller_context import require_readable_ranges
 from kvstore.service.kv.per_turn_limiter import PerTurnLimiter
 from kvstore.service.kv.quotas import SMALL_BYTES, ResponseQuota
 from kvstore.service.kv.rollbacks import find_positions_ahead
-from kvstore.service.kv.watch_shares import CALL_BYTES, WatchLimiter
+from kvstore.service.kv.watch_quotas import CALL_BYTES, WatchLimiter
 from kvstore.service.node_view import NodeView
 from kvstore.service.rpc.handlers import (
     CallRefused,

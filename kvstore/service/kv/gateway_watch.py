@@ -19,8 +19,7 @@ from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.service.kv.gateway_messages import record_message
 from kvstore.service.kv.per_turn_limiter import PerTurnLimiter
 from kvstore.service.kv.quotas import SMALL_BYTES, quota_owner
-from kvstore.service.kv.watch_messages import UnreadMessages
-from kvstore.service.kv.watch_shares import WatchLimiter
+from kvstore.service.kv.watch_quotas import UnreadMessages, WatchLimiter
 from kvstore.service.rpc.handlers import Context, time_left_s
 
 WATCHES_MAX: Final = 16_384

@@ -16,7 +16,7 @@ from kvstore.codec.tokens import WatchCursor, encode_watch_cursor
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.service.kv import gateway_watch as plain_watch
 from kvstore.service.kv.gateway_watch import WatchCalls
-from kvstore.service.kv.watch_messages import UnreadMessages
+from kvstore.service.kv.watch_quotas import UnreadMessages
 from kvstore.service.rpc.handlers import KV, service_methods
 from tests.client.fake_cluster import CLUSTER_ID, running
 from tests.net.http2.support import OPTIONS, until
