@@ -1,8 +1,12 @@
 """The outgoing streams of Raft messages to other nodes.
 
-Each peer has one writer, which sends everything queued since its last write as one batch. The
-queue is bounded, so an unreachable peer takes only limited memory. Dropping messages is safe,
+Each peer has one writer, which sends everything queued since its last write as one batch. All
+queues share one memory limit, beyond which the longest queue is dropped. Dropping messages is safe,
 because Raft recovers from their loss.
+
+A message is offered to the connection before the limit applies, so a message of any size reaches a
+peer that reads. For the same reason, the connection to a peer that has stopped reading may hold one
+message beyond the limit, until its keepalive ping times out.
 """
 
 from __future__ import annotations
@@ -28,10 +32,14 @@ from kvstore.security.tls import TlsCredentials
 from kvstore.service.peer.peer_service import REFUSED_PERMANENTLY, ROUNDS
 from kvstore.system.environment import GroupMessage
 
-_QUEUE_BYTES_MAX: Final = 32 << 20
+PEERS_BYTES_DEFAULT: Final = 80 << 20
+_BATCHES_FRACTION: Final = 5
+"""One fifth of the memory is for the batches in the connections' buffers, and the rest for the
+queues."""
 _ROUND_BYTES_MAX: Final = 8 << 20
 """Messages beyond this size go into another batch, which keeps batches below gRPC's size limit."""
-_MESSAGE_OVERHEAD_BYTES: Final = 64
+_MESSAGE_OVERHEAD_BYTES: Final = 256
+_ENTRY_OVERHEAD_BYTES: Final = 128
 _CONNECT_TIMEOUT_S: Final = 2.0
 _IDLE_S: Final = 5.0
 PING_TIMEOUT_S: Final = 3.0
@@ -76,6 +84,8 @@ class PeerStream:
         self._header = b""
         """The encoded start of every batch, up to and including `_handshake`."""
         self.queued_bytes = 0
+        self.batch_bytes_max = _ROUND_BYTES_MAX
+        """The size limit of a batch, unless it has a single message."""
         self._dialer: Dialer | None = None
         self._link: ClientLink | None = None
         self._stream: MessageStream | None = None
@@ -92,10 +102,11 @@ class PeerStream:
             self.queued_bytes += _size(message)
         if self._link is not None:
             self._write()
-        if self.queued_bytes > _QUEUE_BYTES_MAX:
-            # The peer is too slow or down. Raft resumes from its next acknowledgement.
-            self._queue.clear()
-            self.queued_bytes = 0
+
+    def clear_queue(self) -> None:
+        """Drops the queued messages. Raft resumes from the peer's next acknowledgement."""
+        self._queue.clear()
+        self.queued_bytes = 0
 
     async def close(self) -> None:
         """Ends the stream."""
@@ -136,18 +147,14 @@ class PeerStream:
             if not await self._run_stream(dialer.link):
                 break
             has_lasted = True
-            self._clear_queue()
+            self.clear_queue()
         else:
             self._log_reachability(
                 dialer.problem or f"no connection within {_CONNECT_TIMEOUT_S:g} s"
             )
-        self._clear_queue()
+        self.clear_queue()
         await dialer.close()
         return has_lasted
-
-    def _clear_queue(self) -> None:
-        self._queue.clear()
-        self.queued_bytes = 0
 
     async def _run_stream(self, link: ClientLink) -> bool:
         """Writes batches until the stream breaks, and returns whether it stayed up for a while.
@@ -199,19 +206,20 @@ class PeerStream:
     def _pop_batch(self) -> list[GroupMessage]:
         """Takes the messages of the next batch: the whole queue, if it fits."""
         queue = self._queue
-        if self.queued_bytes <= _ROUND_BYTES_MAX:
+        if self.queued_bytes <= self.batch_bytes_max:
             self._queue = []
             self.queued_bytes = 0
             self._has_pending_batch = False
             return queue
         size = count = 0
         for message in queue:
-            size += _size(message)
-            if count and size > _ROUND_BYTES_MAX:
+            more = _size(message)
+            if count and size + more > self.batch_bytes_max:
                 break
+            size += more
             count += 1
         self._queue = queue[count:]
-        self.queued_bytes = sum(map(_size, self._queue))
+        self.queued_bytes -= size
         self._has_pending_batch = bool(self._queue)
         return queue[:count]
 
@@ -240,13 +248,16 @@ class PeerTransport:
         random: Random,
         peer_routes: Mapping[str, str] = MappingProxyType({}),
         tls: TlsCredentials | None = None,
+        memory_bytes: int = PEERS_BYTES_DEFAULT,
     ) -> None:
         """`handshake_for` returns this node's handshake for a peer. `on_refused` is called if a
         peer rejects this node permanently.
 
         `peer_routes` maps a peer's address to the address to dial instead. Without `tls`, nothing
-        is encrypted.
+        is encrypted. `memory_bytes` limits the unsent messages to all peers together.
         """
+        self._batches_bytes_max = memory_bytes // _BATCHES_FRACTION
+        self._queues_bytes_max = memory_bytes - self._batches_bytes_max
         self._peer_routes = peer_routes
         self._create_stream = partial(
             PeerStream,
@@ -272,6 +283,7 @@ class PeerTransport:
             if stream is None or stream.addresses[0] != addresses[0]:
                 stream = self._create_stream(to=replica, addresses=addresses)
             stream.addresses = addresses
+            stream.batch_bytes_max = min(self._batches_bytes_max // len(peers), _ROUND_BYTES_MAX)
             self._streams[replica] = stream
         kept = set(map(id, self._streams.values()))
         for stream in before.values():
@@ -285,6 +297,14 @@ class PeerTransport:
         stream = self._streams.get(to)
         if stream is not None:
             stream.send(messages)
+            if stream.queued_bytes:
+                self._limit_queues()
+
+    def _limit_queues(self) -> None:
+        """Drops the queues of the peers that are furthest behind, until the others fit."""
+        streams = self._streams.values()
+        while sum([each.queued_bytes for each in streams]) > self._queues_bytes_max:
+            max(streams, key=lambda each: each.queued_bytes).clear_queue()
 
     def queued_bytes(self, to: ReplicaId) -> int:
         """Returns roughly how many bytes are queued for a peer."""
@@ -296,10 +316,11 @@ class PeerTransport:
 
 
 def _size(message: GroupMessage) -> int:
-    """Estimates the size of `message` on the wire."""
+    """Estimates the memory of `message`, which exceeds its size on the wire."""
     body = message[1]
     if isinstance(body, AppendRequest):
-        return _MESSAGE_OVERHEAD_BYTES + sum([len(entry.data) + 8 for entry in body.entries])
+        sizes = [_ENTRY_OVERHEAD_BYTES + len(entry.data) for entry in body.entries]
+        return _MESSAGE_OVERHEAD_BYTES + sum(sizes)
     if isinstance(body, SnapshotChunk):
         return _MESSAGE_OVERHEAD_BYTES + len(body.data)
     return _MESSAGE_OVERHEAD_BYTES

@@ -12,12 +12,12 @@ import pytest
 
 from kvstore.cluster.ids import GroupId, Index, ReplicaId, Term
 from kvstore.cluster.raft.messages import AppendRequest, Entry, EntryKind, TimeoutNow
+from kvstore.codec.limits import VALUE_BYTES_MAX_CEILING, Limits
 from kvstore.generated.cluster.v1 import peer_pb2
 from kvstore.local.plan import free_ports
 from kvstore.net.http2.outflow import FlowControlledWriter
 from kvstore.net.status import CallFailed, Code
 from kvstore.net.wire.peer import PeerHandshake
-from kvstore.service.peer import peer_transport
 from kvstore.service.peer.handshake import HandshakeRejection
 from kvstore.service.peer.peer_service import PeerService
 from kvstore.service.peer.peer_transport import PeerTransport
@@ -235,16 +235,52 @@ async def test_messages_larger_than_a_round_are_sent_in_several(
     assert receiver.rounds - before >= 2
 
 
-async def test_the_queue_for_an_unreachable_peer_is_bounded(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    monkeypatch.setattr(peer_transport, "_QUEUE_BYTES_MAX", 10_000)
+def append_of(size: int) -> GroupMessage:
+    entry = Entry(Index(1), Term(1), EntryKind.NORMAL, bytes(size))
+    return GroupId(1), AppendRequest(ME, PEER, Term(1), Index(0), Term(1), Index(0), (entry,))
+
+
+def transport_within(memory_bytes: int) -> PeerTransport:
+    return PeerTransport(
+        ME, lambda _to: HANDSHAKE, lambda _reason: None, Random(1), memory_bytes=memory_bytes
+    )
+
+
+async def test_the_queues_of_all_peers_share_one_limit_and_the_longest_is_dropped() -> None:
     nowhere = f"127.0.0.1:{free_ports('127.0.0.1', 1)[0]}"
-    transport = transport_to(nowhere)
-    for number in range(10_000):
-        transport.send(PEER, [numbered(number)])
-        assert transport.queued_bytes(PEER) <= 10_000
+    behind = [ReplicaId(number) for number in range(3, 13)]
+    transport = transport_within(100_000)
+    transport.set_peers({peer: [nowhere] for peer in (PEER, *behind)})
+    transport.send(PEER, [numbered(1)])
+    for peer in behind * 100:
+        transport.send(peer, [append_of(1000)])
+        assert sum(map(transport.queued_bytes, behind)) <= 100_000
+    assert transport.queued_bytes(PEER) > 0
     await transport.close()
+
+
+async def test_stopped_peers_hold_bounded_memory_and_do_not_block_the_largest_entry(
+    receiver: Receiver,
+) -> None:
+    stopped, limit = Receiver(), 10 << 20
+    stopped.check_peer = lambda *_said: None
+    await stopped.start()
+    peers = [ReplicaId(number) for number in range(3, 7)]
+    transport = transport_within(limit)
+    transport.set_peers({PEER: [receiver.address]} | {peer: [stopped.address] for peer in peers})
+    streams = transport._streams
+    await until(lambda: all(stream._link for stream in streams.values()))
+    sockets = [streams[peer]._link.transport for peer in peers]
+    for peer in peers * 5:  # the event loop does not run, so no peer reads
+        transport.send(peer, [append_of(100_000)] * 100)
+        unsent = sum(socket.get_write_buffer_size() for socket in sockets)
+        assert unsent + sum(map(transport.queued_bytes, peers)) <= limit + len(peers) * (1 << 20)
+    largest = append_of(Limits(VALUE_BYTES_MAX_CEILING).batch_bytes_max)
+    transport.send(PEER, [largest])
+    await until(lambda: receiver.messages)
+    assert receiver.messages == [largest]
+    await transport.close()
+    await stopped.stop()
 
 
 async def test_a_port_that_was_bound_but_never_served_is_released() -> None:
