@@ -2,12 +2,14 @@
 
 If a caller stops reading, the node closes the underlying watch, and keeps only the unread
 message and its cursor. When the caller reads again, the node opens a new watch at that cursor.
+The node also closes the watch of a stream that reads ahead too far (watch_read_ahead.py).
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import Any, Final
 
 from kvstore.client import AsyncClient
@@ -20,6 +22,7 @@ from kvstore.service.kv.gateway_messages import record_message
 from kvstore.service.kv.per_turn_limiter import PerTurnLimiter
 from kvstore.service.kv.quotas import SMALL_BYTES, quota_owner
 from kvstore.service.kv.watch_quotas import UnreadMessages, WatchLimiter
+from kvstore.service.kv.watch_read_ahead import ReadAhead, ReadAheadQuota
 from kvstore.service.rpc.handlers import Context, time_left_s
 
 WATCHES_MAX: Final = 16_384
@@ -41,15 +44,31 @@ _KINDS: Final = {
 }
 
 
+@dataclass(slots=True)
+class _Stream:
+    """The state of one `Watch` call, which outlasts the watches that serve it."""
+
+    context: Context
+    caller: str
+    read_ahead: ReadAhead
+    cursor: str = ""
+    """The cursor of the last message that was sent; empty before the first."""
+
+
 class WatchCalls:
     """Serves the streaming `Watch` RPC for generic gRPC clients, by running the watch in a kvstore
     client that follows the partitions' leaders."""
 
     def __init__(
-        self, caller_client: Callable[[], AsyncClient], unread_bytes: int = MESSAGE_BYTES_MAX
+        self,
+        caller_client: Callable[[], AsyncClient],
+        unread_bytes: int = MESSAGE_BYTES_MAX,
+        read_ahead_bytes: int = MESSAGE_BYTES_MAX,
     ) -> None:
         """`caller_client` returns the client that acts for the current caller. `unread_bytes`
-        limits the total size of the large messages that callers have not read yet."""
+        limits the total size of the large messages that callers have not read yet, and
+        `read_ahead_bytes` that of the changes which wait behind these messages."""
+        self._read_ahead = ReadAheadQuota(read_ahead_bytes)
         self._unread = UnreadMessages(unread_bytes)
         self._caller_client = caller_client
         self._calls = WatchLimiter(WATCHES_MAX, "watches are open")
@@ -61,15 +80,15 @@ class WatchCalls:
         """Streams changes until the caller cancels."""
         with self._calls.waiting(request, context):
             await self._per_turn_limiter.enter()
-            if self._is_stopping:
-                raise Unavailable(_STOPPING)
-            cursor, size = await self._stream(self._open_watch(request, context), context)
-            while True:
-                with self._unread.stalled(quota_owner(context), size):
-                    await context.write(pb.WatchResponse(cursor=cursor))  # blocks until it is read
-                cursor, size = await self._stream(
-                    self._resume_watch(request, cursor, context), context
-                )
+            caller = quota_owner(context)
+            stream = _Stream(context, caller, ReadAhead(self._read_ahead, caller))
+            try:
+                while not self._is_stopping:
+                    await self._serve_one_watch(request, stream)
+                    await stream.read_ahead.wait_for_turn()
+            finally:
+                stream.read_ahead.release()
+            raise Unavailable(_STOPPING)
 
     async def stop(self) -> None:
         """Ends all watches at shutdown, so that their callers resume at other nodes."""
@@ -95,41 +114,66 @@ class WatchCalls:
             cursor=cursor, **keys, **_watch_options(request, context)
         )
 
-    async def _stream(self, watch: AsyncWatch[bytes], context: Context) -> tuple[str, int]:
-        """Sends the changes of `watch` to the caller, until the caller falls behind.
-
-        Returns the cursor and the size in bytes of the message that the caller has not read.
-        """
+    async def _serve_one_watch(self, request: pb.WatchRequest, stream: _Stream) -> None:
+        """Serves `stream` from a new watch, and returns when the stream needs another one."""
+        context = stream.context
+        watch = (
+            self._resume_watch(request, stream.cursor, context)
+            if stream.cursor
+            else self._open_watch(request, context)
+        )
         self._open[watch] = None
         try:
-            async with watch:
-                changes: list[Change[bytes]] = []
-                while not watch.is_closed:
-                    cursor, size = watch.cursor, sum(map(_size, changes))
-                    if size <= SMALL_BYTES:
-                        is_read = await _send_changes(changes, cursor, context)
-                    else:
-                        async with self._unread.sending(quota_owner(context), size):
-                            is_read = await _send_changes(changes, cursor, context)
-                    if not is_read:
-                        return cursor, size
-                    changes.clear()  # do not keep large values while the stream is idle
-                    changes = await watch.take(CHANGES_MAX, wait_s=PROGRESS_S)
+            with stream.read_ahead.limiting(watch):
+                async with watch:
+                    unread_bytes = await self._forward(watch, stream)
         finally:
             del self._open[watch]
-        raise Unavailable(_STOPPING)
+        if unread_bytes is not None:
+            with self._unread.stalled(stream.caller, unread_bytes):
+                await context.write(pb.WatchResponse(cursor=stream.cursor))  # blocks until read
+
+    async def _forward(self, watch: AsyncWatch[bytes], stream: _Stream) -> int | None:
+        """Sends the changes of `watch` to the caller.
+
+        Returns None when the watch is closed. If the caller stops reading, returns the size in
+        bytes of the message that it has not read.
+        """
+        read_ahead = stream.read_ahead
+        changes: list[Change[bytes]] = []
+        while not watch.is_closed:
+            cursor, size = watch.cursor, sum(map(_size, changes))
+            read_ahead.on_taken(changes, size)
+            if size <= SMALL_BYTES:
+                is_read = await _send_changes(changes, cursor, stream)
+            else:
+                async with self._unread.sending(stream.caller, size):
+                    if not changes:
+                        break  # the changes were dropped while they waited
+                    is_read = await _send_changes(changes, cursor, stream)
+            if not is_read:
+                return size
+            changes = watch.there(CHANGES_MAX)
+            if not changes:
+                read_ahead.on_idle()
+                changes = await watch.take(CHANGES_MAX, wait_s=PROGRESS_S)
+        return None
 
 
-async def _send_changes(changes: list[Change[bytes]], cursor: str, context: Context) -> bool:
+async def _send_changes(changes: list[Change[bytes]], cursor: str, stream: _Stream) -> bool:
     """Sends `changes` and `cursor` as one message, and returns whether the caller accepted it
     within `SEND_TIMEOUT_S`."""
+    stream.read_ahead.on_sending()
+    stream.cursor = cursor
     try:
         async with asyncio.timeout(SEND_TIMEOUT_S):
-            await context.write(
+            await stream.context.write(
                 pb.WatchResponse(changes=map(_change_message, changes), cursor=cursor)
             )
     except TimeoutError:
         return False
+    if changes:
+        stream.read_ahead.on_sent()
     return True
 
 

@@ -51,6 +51,27 @@ class WatchLimiter:
             budget.release(caller, count)
 
 
+class QueuedBudget:
+    """A `FairShareBudget` for which callers wait: each in its own queue, and all in turn."""
+
+    def __init__(self, bytes_max: int) -> None:
+        self.budget: Final = FairShareBudget(bytes_max)
+        self._queues: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
+        self._freed = asyncio.Event()
+
+    async def reserve(self, caller: str, size: int) -> None:
+        """Waits until the share of `caller` has room for `size` bytes, and reserves them."""
+        async with self._queues.setdefault(caller, asyncio.Lock()):
+            while not self.budget.try_reserve(caller, size):
+                await self._freed.wait()
+
+    def release(self, caller: str, size: int) -> None:
+        """Releases `size` bytes of `caller`, and wakes the waiting callers."""
+        self.budget.release(caller, size)
+        freed, self._freed = self._freed, asyncio.Event()
+        freed.set()
+
+
 class UnreadMessages:
     """Limits the memory that unread `Watch` messages take, by means of two quotas.
 
@@ -62,24 +83,18 @@ class UnreadMessages:
 
     def __init__(self, bytes_max: int) -> None:
         """Splits `bytes_max` evenly between messages being sent and those of stalled callers."""
-        self._sending = FairShareBudget(bytes_max // 2)
+        self._sending = QueuedBudget(bytes_max // 2)
         self._stalled = FairShareBudget(bytes_max // 2)
-        self._queues: WeakValueDictionary[str, asyncio.Lock] = WeakValueDictionary()
-        self._freed = asyncio.Event()
 
     @asynccontextmanager
     async def sending(self, caller: str, size: int) -> AsyncIterator[None]:
         """Waits until `caller` can reserve `size` bytes for a message that is being sent, and holds
         them during the `with` block."""
-        async with self._queues.setdefault(caller, asyncio.Lock()):
-            while not self._sending.try_reserve(caller, size):
-                await self._freed.wait()
+        await self._sending.reserve(caller, size)
         try:
             yield
         finally:
             self._sending.release(caller, size)
-            freed, self._freed = self._freed, asyncio.Event()
-            freed.set()
 
     @contextmanager
     def stalled(self, caller: str, size: int) -> Iterator[None]:
