@@ -73,6 +73,7 @@ class EventsCall:
         "_done",
         "after",
         "bytes",
+        "copied_bytes",
         "is_unfiltered",
         "keys_only",
         "previous",
@@ -103,6 +104,8 @@ class EventsCall:
         """The results collected so far."""
         self.bytes = 0
         """The size of all events in `results`."""
+        self.copied_bytes = 0
+        """The size of the events that were encoded for this call while it waited."""
         self.response: list[EventsResult] = []
         """The result for each partition, in the order of `after`; empty until settled."""
         self._done = done
@@ -124,12 +127,18 @@ class EventsCall:
         if result.is_truncated:
             return
         if self.bytes and self.bytes + len(events) > RESPONSE_BYTES_MAX:
-            last = result.events[-1] if result.events else None
-            given = start if last is None else max(decode_events(last).revisions)
-            result.truncate_at(max(given, self.after[group]))
+            self.truncate(group, start)
             return
         self.bytes += len(events)
         result.events.append(events)
+
+    def truncate(self, group: GroupId, start: int) -> None:
+        """Ends the result of `group` after its last event, or else at revision `start`."""
+        result = self.result_for(group)
+        if not result.is_truncated:
+            last = result.events[-1] if result.events else None
+            given = start if last is None else max(decode_events(last).revisions)
+            result.truncate_at(max(given, self.after[group]))
 
     def read(self, state: PartitionState, after: int, budget: int) -> int:
         """Adds the matching events after revision `after` from the partition's history to the
@@ -184,12 +193,14 @@ class EventsCall:
 class EntryEvents:
     """The events of one log entry, decoded once and then filtered for each watcher."""
 
-    __slots__ = ("_events", "_subsets", "data")
+    __slots__ = ("_events", "_subsets", "copied_bytes", "data")
 
     def __init__(self, data: bytes) -> None:
         self.data: Final = data
         self._events: Events | None = None
         self._subsets: dict[tuple[tuple[int, ...], bool, bool], bytes] = {}
+        self.copied_bytes = 0
+        """The size of all subsets that have been encoded."""
 
     @property
     def events(self) -> Events:
@@ -226,4 +237,5 @@ class EntryEvents:
             encoded = self._subsets[cache_key] = encode_selected_events(
                 events, positions, keys_only=call.keys_only, previous=call.previous
             )
+            self.copied_bytes += len(encoded)
         return encoded

@@ -21,17 +21,42 @@ RECHECK_TICKS: Final = 20
 waiting calls."""
 
 
+class CopyQuota:
+    """Limits the events that are copied for waiting long polls, over all partitions of a node.
+
+    Polls that want the same events share their bytes. But one large entry can match thousands of
+    polls that each want another part of it. Beyond the limit, a poll gets a truncated response, and
+    its caller reads the events from the history with the next poll.
+    """
+
+    def __init__(self, bytes_max: int) -> None:
+        self.bytes_max = bytes_max
+        self.used_bytes = 0
+
+    def charge(self, call: EventsCall, size: int) -> None:
+        """Counts `size` bytes until `call` is released."""
+        call.copied_bytes += size
+        self.used_bytes += size
+
+    def release(self, call: EventsCall) -> None:
+        """Stops counting the copies of `call`, which no longer waits."""
+        self.used_bytes -= call.copied_bytes
+
+
 class PartitionFeed:
     """The long polls that wait (are parked) on one partition, and the revision that they have
     reached."""
 
     __slots__ = (
         *("_group", "_index", "_empty_result", "_filtered", "_state", "_unfiltered", "_through"),
-        *("_leader", "checked_ticks", "replica"),
+        *("_copies", "_leader", "checked_ticks", "replica"),
     )
 
-    def __init__(self, replica: Replica, state: PartitionState, ticks: int) -> None:
+    def __init__(
+        self, replica: Replica, state: PartitionState, ticks: int, copies: CopyQuota
+    ) -> None:
         self.replica = replica
+        self._copies = copies
         self._leader = replica.leader
         self.checked_ticks = ticks
         """The tick of the last check that this replica can serve parked calls."""
@@ -143,6 +168,12 @@ class PartitionFeed:
                     positions = wanted.setdefault(call, [])
                     if positions[-1:] != [position]:
                         positions.append(position)
+        copies = self._copies
         for call, positions in wanted.items():
-            call.add_events(group, entry.encode_subset(positions, call), self._through)
+            if copies.used_bytes >= copies.bytes_max:
+                call.truncate(group, self._through)
+            else:
+                before = entry.copied_bytes
+                call.add_events(group, entry.encode_subset(positions, call), self._through)
+                copies.charge(call, entry.copied_bytes - before)
             ready[call] = None

@@ -25,7 +25,7 @@ from kvstore.replica.context import HostContext
 from kvstore.replica.part import HostPart
 from kvstore.replica.replica import Replica
 from kvstore.replica.watch.events_call import EventsCall, EventsResult, EventsStatus
-from kvstore.replica.watch.feed import READ_BYTES, PartitionFeed
+from kvstore.replica.watch.feed import READ_BYTES, CopyQuota, PartitionFeed
 from kvstore.replica.watch.history import HistoryRetention
 from kvstore.replica.watch.key_ranges import PrefixIndex
 from kvstore.replica.watch.recent_changes import RecentChanges
@@ -53,6 +53,7 @@ simulation changes it."""
 _WAITS_PER_HISTORY: Final = 4
 """The history is retained for at least this many suggested waits, so that a caller can resume at
 another node."""
+_COPIES_BYTES_DEFAULT: Final = 2 << 20
 _PEAK_DECAY: Final = 256
 """The peak number of parked calls decays by about 1/_PEAK_DECAY per tick."""
 
@@ -91,6 +92,7 @@ class PartitionFeeds(HostPart):
         """The parked calls that have yet to learn of a leader change."""
         self._redirects_left = REDIRECTS_PER_TICK
         self.recent: Final = RecentChanges(shared.replicas)
+        self.copies: Final = CopyQuota(_COPIES_BYTES_DEFAULT)
         self._peak = 0
         """The recent peak in the number of parked calls. It stays high while clients are between
         polls."""
@@ -104,6 +106,11 @@ class PartitionFeeds(HostPart):
     def __len__(self) -> int:
         """Returns the number of waiting long polls."""
         return len(self._expires)
+
+    def limit_memory(self, bytes_max: int) -> None:
+        """Divides `bytes_max` between copies of events and the index of recently changed keys."""
+        self.copies.bytes_max = bytes_max // 8
+        self.recent.bytes_max = bytes_max - self.copies.bytes_max
 
     def suggested_wait_ms(self, *, previous: bool) -> int:
         """Returns the timeout that watchers should give their long polls, so that renewing the
@@ -210,12 +217,13 @@ class PartitionFeeds(HostPart):
         if replica is None or state is None:
             raise InvariantViolation(f"calls wait for changes of group {group}, which is not here")
         replica.is_watched = True
-        return PartitionFeed(replica, state, self._ticks)
+        return PartitionFeed(replica, state, self._ticks, self.copies)
 
     def _unpark(self, call: EventsCall) -> None:
         expires = self._expires.pop(call)
         if expires > self._ticks:
             del self._expiring[expires][call]
+        self.copies.release(call)
         self._ready.pop(call, None)
         self._redirected.pop(call, None)
         if not call.is_unfiltered:

@@ -21,8 +21,10 @@ from kvstore.codec.watch.events import decode_events
 from kvstore.storage.state.partition_state import PartitionState
 
 REVISIONS = 1 << 16
-"""How many of the latest revisions are indexed, over all partitions of a node. An index may grow to
-twice its share before it is pruned. Not Final, because the simulation changes it."""
+"""How many of the latest revisions are indexed at most, over all partitions of a node. An index may
+exceed its share by a quarter before it is pruned. Not Final, because the simulation changes it."""
+_REVISION_BYTES: Final = 250
+"""The memory that is reserved per revision: an entry with the longest key, and a quarter more."""
 KEY_BYTES_MAX: Final = 64
 """Longer keys are truncated to this length in the index."""
 DEMAND_PER_REVISION: Final = 4
@@ -99,6 +101,8 @@ class RecentChanges:
         self._indexes: dict[GroupId, _ChangedKeys] = {}
         self._ticks = 0
         self._budget = TICK_BYTES
+        self.bytes_max = REVISIONS * _REVISION_BYTES
+        """The memory limit of all indexes together."""
 
     def __len__(self) -> int:
         """Returns the number of indexed changes."""
@@ -116,9 +120,9 @@ class RecentChanges:
         if index is None:
             index = self._indexes[state.group] = _ChangedKeys()
         index.used_ticks = self._ticks
-        share = max(1, REVISIONS // len(self._replicas))
+        share = max(1, min(REVISIONS, self.bytes_max // _REVISION_BYTES) // len(self._replicas))
         oldest = max(since, revision - share)
-        if index.through < oldest or index.start < oldest - share:
+        if index.through < oldest or index.start < oldest - share // 4:
             index.forget_through(oldest)
         index.demand = min(index.demand + revision - after, DEMAND_PER_REVISION * share)
         if (

@@ -209,6 +209,39 @@ def test_a_history_that_is_trimmed_early_shortens_the_suggested_wait(world: Watc
     assert node.suggested_wait_ms(previous=False) == 0
 
 
+# --- memory
+
+
+def test_copies_of_a_large_entry_are_bounded_and_every_call_still_gets_its_events(
+    world: WatchWorld,
+) -> None:
+    node = feeds_of_leader(world)
+    node.limit_memory(8 * 5000)
+    keys = [prefix(number) for number in range(100)]
+    calls = {start: world.poll(None, (start, None)) for start in keys[1:]}
+    world.put(*keys)
+    world.until(lambda: answered(list(calls.values())) == len(calls))
+    sizes = [sum(map(len, call.result.events)) for call in calls.values()]
+    assert 5000 <= sum(sizes) <= 5000 + max(sizes)
+    assert node.copies.used_bytes == 0
+    for start, call in calls.items():
+        rest = world.poll(call.result.through, (start, None), wait_ticks=0)
+        assert call.keys + rest.keys == keys[keys.index(start) :]
+
+
+def test_the_index_of_recent_changes_stays_within_its_memory(world: WatchWorld) -> None:
+    node = feeds_of_leader(world)
+    node.limit_memory(10_000)
+    for number in range(30):
+        before = world.revision()
+        world.put(*[b"%064d" % (5 * number + each) for each in range(5)])
+        for watcher in range(10):
+            watch(world, 10_000 + watcher, before, ticks=0)
+        changes = node.recent._indexes[world.group].changes
+        parts = [part for change in changes for part in (change, *change)]
+        assert 0 < sum(map(sys.getsizeof, [changes, *parts])) <= 10_000
+
+
 # --- the index of recent changes
 
 
