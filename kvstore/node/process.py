@@ -33,7 +33,7 @@ from kvstore.node.supervised.systemd import SystemdNotifier
 from kvstore.security.login import NO_LOGIN, Login, forwarding_login
 from kvstore.security.tls import TlsCredentials
 from kvstore.service.catch_up import STARTING, watch_catch_up
-from kvstore.service.peer.peer_transport import PeerTransport
+from kvstore.service.peer.peer_transport import PEERS_BYTES_DEFAULT, PeerTransport
 from kvstore.service.server import REQUESTS_BYTES_MAX, NodeServer
 from kvstore.spelling.misspelt import unknown_variables
 from kvstore.storage.engine.engine import Engine, EngineStopped
@@ -67,6 +67,7 @@ def real_dependencies(
     certificate_expiries: Callable[[], Mapping[str, float]] = dict,
     open_engine: Callable[[str], Engine] = RocksEngine,
     requests_bytes: int = REQUESTS_BYTES_MAX,
+    peers_bytes: int = PEERS_BYTES_DEFAULT,
 ) -> NodeDependencies:
     """Returns the real clock, disk and network for a node on `loop`.
 
@@ -91,7 +92,9 @@ def real_dependencies(
         open_engine=open_engine,
         start_log_worker=lambda: ThreadWorker(loop, name="kvstore-log"),
         start_flush_worker=lambda: ThreadWorker(loop, name="kvstore-flush"),
-        open_peer_links=partial(PeerTransport, peer_routes=peer_routes, tls=tls),
+        open_peer_links=partial(
+            PeerTransport, peer_routes=peer_routes, tls=tls, memory_bytes=peers_bytes
+        ),
         open_channel=open_channel,
         open_channel_for=lambda user: partial(open_channel, login=forwarding_login(user)),
         call_soon=loop.call_soon,
@@ -135,6 +138,7 @@ async def serve(
         spans=spans,
         open_engine=open_engine,
         requests_bytes=memory.requests_bytes,
+        peers_bytes=memory.peers_bytes,
     )
     async with AsyncExitStack() as cleanup:
         cleanup.callback(stop_task.cancel)

@@ -72,8 +72,14 @@ class Services:
         cleanup.push_async_callback(self.intent_resolver.close)
         backups = BackupService(view)
         cleanup.callback(backups.close)
+        memory = memory_plan(settings)
+        host.feeds.limit_memory(memory.feeds_bytes)
         self.kv_service: Final = KVService(
-            view, user_clients.for_caller, settings.tick_ms, memory_plan(settings).responses_bytes
+            view,
+            user_clients.for_caller,
+            settings.tick_ms,
+            memory.responses_bytes,
+            memory.read_ahead_bytes,
         )
         self.auth_interceptor: Final = AuthInterceptor(
             host.meta,

@@ -1,8 +1,10 @@
 """Divides a node's memory (`--memory-bytes`) among its large buffers (docs/operate/sizing.md).
 
-The caches, memtables and pending writes get less than two thirds of it. The rest is for the
-interpreter, connections, requests and responses in transit, the memtables that open engine
-snapshots pin, and the allocator's fragmentation.
+All shares together fit in the setting, with any number of peers and partitions, unless a raised
+`--value-bytes-max` or `--pending-bytes-max` needs more. The caches, memtables and pending writes
+get less than two thirds. The other shares are for data in transit, and fill only while callers or
+peers are slow. What they leave unused is for the interpreter, connections, the memtables that open
+engine snapshots pin, and the allocator's fragmentation.
 """
 
 from __future__ import annotations
@@ -20,6 +22,8 @@ _MIB: Final = 1 << 20
 _MEMTABLES_BYTES_MAX: Final = 96 * _MIB
 """Larger memtables would lengthen the replay after a crash, and outgrow the disk's reserve."""
 _LOG_CACHE_BYTES_MAX: Final = 1 * _MIB
+_PEERS_BYTES_MAX: Final = 320 * _MIB
+_FEEDS_BYTES_MAX: Final = 32 * _MIB
 
 _log = structlog.get_logger("kvstore.node")
 
@@ -39,7 +43,14 @@ class MemoryPlan:
     requests_bytes: int
     """The large requests that the node is reading or serving."""
     responses_bytes: int
-    """The large responses that callers have not read yet."""
+    """The large responses that the client library has not read yet. The responses to other gRPC
+    callers get half as much again, and so do the messages of `Watch` streams."""
+    peers_bytes: int
+    """The unsent messages to all other nodes."""
+    read_ahead_bytes: int
+    """The changes that `Watch` streams have fetched and cannot send yet."""
+    feeds_bytes: int
+    """The index of recently changed keys, and the events collected for waiting long polls."""
 
 
 def memory_plan(settings: NodeSettings) -> MemoryPlan:
@@ -54,8 +65,11 @@ def memory_plan(settings: NodeSettings) -> MemoryPlan:
         header_cache_bytes=total // 16,
         log_cache_bytes=min(total // 8192, _LOG_CACHE_BYTES_MAX),
         pending_bytes=pending,
-        requests_bytes=min(max(total // 4, 4 * limits.request_bytes_max), 4 * MESSAGE_BYTES_MAX),
-        responses_bytes=min(max(total // 8, 4 * limits.batch_bytes_max), MESSAGE_BYTES_MAX),
+        requests_bytes=min(max(total // 8, 4 * limits.request_bytes_max), 4 * MESSAGE_BYTES_MAX),
+        responses_bytes=min(max(total // 16, 4 * limits.batch_bytes_max), MESSAGE_BYTES_MAX),
+        peers_bytes=min(max(total * 5 // 64, 5 * limits.batch_bytes_max), _PEERS_BYTES_MAX),
+        read_ahead_bytes=min(max(total // 64, 4 * limits.batch_bytes_max), MESSAGE_BYTES_MAX),
+        feeds_bytes=min(total // 64, _FEEDS_BYTES_MAX),
     )
 
 

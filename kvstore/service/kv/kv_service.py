@@ -44,14 +44,16 @@ class KVService:
         caller_client: Callable[[], AsyncClient],
         tick_ms: int,
         responses_bytes: int = MESSAGE_BYTES_MAX,
+        read_ahead_bytes: int = MESSAGE_BYTES_MAX,
     ) -> None:
         """Creates the service.
 
         `caller_client` returns the client through which the current gateway RPC is forwarded.
 
         `responses_bytes` limits the total size of the large `Batch` and `Events` responses that
-        callers have not read yet. Unread messages of `Watch` streams have a separate limit of
-        the same size. The responses of gateway RPCs have a separate limit of half that size.
+        callers have not read yet. The responses of gateway RPCs and the messages of `Watch` streams
+        each have a separate limit of half that size. `read_ahead_bytes` limits the changes that
+        `Watch` streams have fetched and cannot send yet.
         """
         self._view = view
         self._tick_s = tick_ms / 1000
@@ -62,7 +64,7 @@ class KVService:
         gateway_quota = ResponseQuota(responses_bytes // 2)
         self._gateway = GatewayCalls(caller_client, gateway_quota)
         self._get_put = GetPutCalls(caller_client, gateway_quota)
-        self._watches = WatchCalls(caller_client, responses_bytes)
+        self._watches = WatchCalls(caller_client, responses_bytes // 2, read_ahead_bytes)
 
     def handler(self, *others: object) -> Methods:
         """Returns the service's methods for a server, including those that `others` handle."""

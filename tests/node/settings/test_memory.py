@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import closing
+from dataclasses import astuple
 from pathlib import Path
 
 import pytest
@@ -25,7 +26,16 @@ def settings_with(**flags: str) -> NodeSettings:
 
 def test_the_default_plan_is_the_documented_one() -> None:
     assert memory_plan(settings_with()) == MemoryPlan(
-        304 * MIB, 96 * MIB, 64 * MIB, 128 << 10, 64 * MIB, 256 * MIB, 64 * MIB
+        304 * MIB,
+        96 * MIB,
+        64 * MIB,
+        128 << 10,
+        64 * MIB,
+        128 * MIB,
+        64 * MIB,
+        80 * MIB,
+        16 * MIB,
+        16 * MIB,
     )
 
 
@@ -38,6 +48,14 @@ def test_the_buffers_leave_a_third_of_the_memory_even_with_1024_partitions(mib: 
     assert sum(sizes) <= mib * MIB * 2 // 3
 
 
+def test_all_shares_together_fit_in_the_setting_even_with_1024_partitions() -> None:
+    for mib in (*range(256, 4096, 32), 1 << 16):
+        plan = memory_plan(settings_with(memory_bytes=f"{mib}MiB"))
+        of_other_callers_and_streams = plan.responses_bytes
+        total = sum(astuple(plan)) + 1023 * plan.log_cache_bytes + of_other_callers_and_streams
+        assert total <= mib * MIB, mib
+
+
 def test_the_pending_write_quota_scales_with_memory_unless_it_is_set() -> None:
     assert memory_plan(settings_with(memory_bytes="512MiB")).pending_bytes == 32 * MIB
     explicit = settings_with(memory_bytes="512MiB", pending_bytes_max="64MiB")
@@ -47,7 +65,7 @@ def test_the_pending_write_quota_scales_with_memory_unless_it_is_set() -> None:
 @pytest.mark.parametrize(
     ("flags", "requests_mib", "responses_mib"),
     [
-        ({"memory_bytes": "256MiB"}, 64, 32),
+        ({"memory_bytes": "256MiB"}, 64, 16),
         ({"memory_bytes": "4GiB"}, 256, 64),
         ({"memory_bytes": "256MiB", "value_bytes_max": "16MiB"}, 112, 64),
     ],
