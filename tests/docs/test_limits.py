@@ -12,6 +12,7 @@ from kvstore.client.txn.parts import TRANSACTION_BYTES_MAX
 from kvstore.cluster.partition.map import NAME_LENGTH_MAX, NODES_MAX, WEIGHT_MAX
 from kvstore.codec import change, limits, read_only, steps, tokens, transaction, weight
 from kvstore.net.http2 import headers, serving
+from kvstore.node.settings.memory import memory_plan
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.operations.arguments import TIMEOUT_S_MAX
 from kvstore.replica.admission import AdmissionLimits
@@ -24,7 +25,6 @@ from kvstore.service.admin.backup_service import BACKUPS_PER_NODE_MAX, BACKUPS_P
 from kvstore.service.kv import batch, events, gateway, gateway_watch
 from kvstore.service.kv.watch_quotas import UnreadMessages
 from kvstore.service.rpc import handlers
-from kvstore.service.server import REQUESTS_BYTES_MAX
 from kvstore.storage.apply.changes import WORK_BYTES_MAX
 from kvstore.storage.state import intents, partition_view
 
@@ -32,6 +32,7 @@ PAGE = Path(__file__).parents[2] / "docs" / "reference" / "limits.md"
 UNITS = {"KiB": 1 << 10, "MiB": 1 << 20, "days": 86_400_000}
 TICK_S = NodeSettings.model_fields["tick_ms"].default / 1000
 DEFAULTS = limits.Limits()
+MEMORY = memory_plan(NodeSettings.model_construct())
 LIMITS = {
     "key, or name of a lock": limits.KEY_BYTES_MAX,
     "value, `if_value`": DEFAULTS.value_bytes_max,
@@ -44,7 +45,7 @@ LIMITS = {
     "text or bytes": request_limits.TEXT_BYTES_MAX,
     "headers of a call": headers.BLOCK_BYTES_MAX,
     "open calls": serving._STREAMS_MAX,
-    "unanswered requests": REQUESTS_BYTES_MAX,
+    "unanswered requests": MEMORY.requests_bytes,
     "time for which a node works": handlers._TIMEOUT_S_MAX,
     "`timeout_s`": TIMEOUT_S_MAX,
     "keys of `GetMany`": gateway.KEYS_MAX,
@@ -86,7 +87,9 @@ LIMITS = {
     "`key` or `prefix` of a watch": limits.KEY_BYTES_MAX,
     "`start` or `end` of a watch": events._BOUND_BYTES_MAX,
     "`Watch` streams": gateway_watch.WATCHES_MAX,
-    "messages above 16 KiB of `Watch`": UnreadMessages(limits.MESSAGE_BYTES_MAX)._stalled.bytes_max,
+    "messages above 16 KiB of `Watch`": UnreadMessages(
+        MEMORY.responses_bytes // 2
+    )._stalled.bytes_max,
     "waiting `Events`": events.CALLS_MAX,
     "ranges of `Events`": events.RANGES_MAX,
     "`cluster_id`": events._CLUSTER_ID_CHARACTERS_MAX,
