@@ -257,7 +257,7 @@ def _decode(data: bytes) -> Mutation:
         raise ValueError(f"options {options} are not known here")
     keeps_ttl = bool(options & _Option.KEEP_TTL)
     if keeps_ttl and (action is Action.DELETE or action is Action.TOUCH):
-        raise ValueError(f"a {action.name.lower()} keeps no TTL")
+        raise ValueError(f"a {action.name.lower()} cannot keep the TTL")
     revision = value = ttl_ms = fence = None
     if options & _Option.IF_REVISION:
         (revision,) = _U64.unpack_from(data, at)
@@ -273,7 +273,7 @@ def _decode(data: bytes) -> Mutation:
         if not 1 <= ttl_ms <= TTL_MS_MAX:
             raise ValueError(f"a TTL of {ttl_ms} ms; the limit is {TTL_MS_MAX}")
         if action is Action.DELETE:
-            raise ValueError("a delete begins no TTL")
+            raise ValueError("a delete cannot set a TTL")
     if options & _Option.FENCE:
         (length,) = _U16.unpack_from(data, at)
         name = _take(data, at + _U16.size, length)

@@ -169,8 +169,8 @@ def _check_same_process(
     if not earliest_s <= status.uptime_s <= latest_s:
         raise ConfigurationError(
             f"another process uses a copy of the data in {settings.data_dir}: node"
-            f" {status.node_id} answers at {address}, and this is not it. Stop one of them, and"
-            " never start it with these data again"
+            f" {status.node_id} is already running at {address}. Stop one of the two, and"
+            " never start it with its copy again"
         )
 
 

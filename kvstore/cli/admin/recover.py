@@ -62,7 +62,7 @@ def add_recover(parser: Parser) -> None:
     parser.switch("--dry-run", "Only show the plan, the age of each copy, and what may be lost.")
     text = "First back up the newest surviving copy of each partition, even with --dry-run."
     parser.add_argument("--backup", metavar="FILE", type=parse_location, help=text)
-    parser.switch("--yes", "Do not ask.")
+    parser.switch("--yes", "Do not ask for confirmation.")
     text = "Keep all login tokens, although a lost revocation may have made one valid again."
     parser.switch("--keep-tokens", text)
     parser.extra_argument_hint = "--lost n2,n3"
@@ -96,7 +96,7 @@ def _recover(options: Options, args: Namespace) -> int:
         report.show_nothing_to_do()
         return ExitCode.DONE
     if survey.is_interrupted and plan.is_needed:
-        print_message("an earlier run was interrupted; what it reported as lost still holds")
+        print_message("an earlier run was interrupted; the losses that it reported still apply")
     report.show_plan(survey, plan)
     report.show_copies(survey, plan)
     if args.dry_run:
@@ -273,7 +273,7 @@ class _RecoveryPrinter:
             yield "the latest changes of users and roles may be lost: check them afterwards"
         if self._revokes_tokens(survey, plan):
             yield "all login tokens but yours are revoked, unless you give --keep-tokens"
-        yield "watches must start anew, and old session tokens are refused"
+        yield "watches cannot resume, and old session tokens are refused"
 
     def _revokes_tokens(self, survey: Survey, plan: RecoveryPlan) -> bool:
         return plan.is_meta_at_risk and survey.has_users and not self._args.keep_tokens

@@ -95,7 +95,7 @@ def _add_target(parser: Parser) -> None:
     add = parser.option
     add("--to HOST:PORT,…", "Nodes of the target cluster. Required.")
     add("--prefix P", "Only keys with the prefix P.", argument_bytes)
-    parser.switch("--overwrite", "Copy everything anew, and delete what only the target has.")
+    parser.switch("--overwrite", "Copy all keys again, and delete those only in the target.")
     add("--to-tls-ca FILE", "As --tls-ca, for the target.")
     add("--to-tls-cert FILE", "As --tls-cert, for the target.")
     add("--to-tls-key FILE", "As --tls-key, for the target.")
