@@ -23,7 +23,7 @@ from kvstore.backup.reader import BackupReader
 from kvstore.client.admin.read_only import lift_read_only, read_only_prefixes, set_read_only
 from kvstore.cluster.levels import READ_ONLY_PREFIXES
 from kvstore.codec.record import record_value
-from kvstore.codec.text import to_cell, to_shell_word
+from kvstore.codec.text import prefix_option, to_cell
 from kvstore.mirror.sides import STATE_KEY_SUFFIX, gather_all, is_state_key
 from kvstore.redis.core.buffer import MESSAGE_TTL_S
 from kvstore.redis.core.layout import KeyLayout, ValueType, unpack_value
@@ -228,11 +228,6 @@ class Replacement:
 def lift_command(prefix: bytes) -> str:
     """Returns the command that makes `prefix` writable after an interrupted restore."""
     return f"kvstore promote --force{prefix_option(prefix)}"
-
-
-def prefix_option(prefix: bytes) -> str:
-    """Returns the option that selects `prefix` in a shell, after a space; nothing for all keys."""
-    return f" --prefix {to_shell_word(prefix)}" if prefix else ""
 
 
 def _standby_error(state_key: bytes) -> InvalidArgument:

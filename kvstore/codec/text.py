@@ -60,6 +60,11 @@ def to_shell_word(data: bytes) -> str:
     return f"$'{''.join(parts)}'"
 
 
+def prefix_option(prefix: bytes) -> str:
+    """Returns the option that selects `prefix` in a shell, after a space; nothing for all keys."""
+    return f" --prefix {to_shell_word(prefix)}" if prefix else ""
+
+
 def to_cell(data: bytes) -> str:
     """Returns `data` for display, escaping invalid UTF-8, control codes and layout controls."""
     return data.decode(errors="backslashreplace").translate(_CONTROLS)

@@ -32,7 +32,7 @@ from kvstore.client.admin.access import UserManager
 from kvstore.client.admin.positions import Position
 from kvstore.client.admin.read_only import lift_read_only, read_only_prefixes, set_read_only
 from kvstore.cluster.levels import READ_ONLY_PREFIXES
-from kvstore.codec.text import to_shell_word
+from kvstore.codec.text import prefix_option
 from kvstore.mirror.mirror import Mirror
 from kvstore.mirror.overlaps import require_no_other_owner, require_no_wider_mirror
 from kvstore.mirror.promotion import load_state, promote
@@ -189,7 +189,7 @@ class Switchover:
                     is_lifted = True
         finally:
             if not is_lifted:
-                option = f" --prefix {to_shell_word(self._prefix)}" if self._prefix else ""
+                option = prefix_option(self._prefix)
                 self._warn(
                     "the source may still be read-only: repeat the command or, unless the target"
                     f" has taken over, run `kvstore promote --force{option}` on the source"

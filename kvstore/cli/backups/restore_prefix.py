@@ -6,7 +6,7 @@ import sys
 from argparse import Namespace
 from functools import partial
 
-from kvstore.archive.replace import Effect, Replacement, Tally, lift_command, prefix_option
+from kvstore.archive.replace import Effect, Replacement, Tally, lift_command
 from kvstore.archive.table import backup_table
 from kvstore.backup.reader import BackupReader
 from kvstore.cli.backups.restore_cluster import continue_revisions
@@ -17,6 +17,7 @@ from kvstore.cli.printing import print_message, reporting_applied_write, shorten
 from kvstore.cli.progress import progress
 from kvstore.cli.service import abort_on_sigterm
 from kvstore.client import AsyncClient
+from kvstore.codec.text import prefix_option
 from kvstore.errors import ConfigurationError
 
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Final
 from kvstore.client.admin.security import security_of
 from kvstore.cluster.errors import FROZEN_ADVICE, RECOVERED_TWICE
 from kvstore.cluster.ids import NodeId
-from kvstore.codec.text import to_cell, to_shell_word
+from kvstore.codec.text import prefix_option, to_cell
 
 if TYPE_CHECKING:
     from kvstore.client.admin.status import ClusterStatus
@@ -131,10 +131,9 @@ def lagging_nodes(status: ClusterStatus) -> dict[NodeId, int]:
 
 def describe_read_only(entry: ReadOnlyPrefix) -> str:
     """Says which keys are read-only and why, and names the command that lifts the prefix."""
-    option = f" --prefix {to_shell_word(entry.prefix)}" if entry.prefix else ""
     return (
         f"{_keys_of(entry)} are read-only: {entry.reason.removesuffix('.')}. To allow writes again:"
-        f" kvstore promote --force{option}"
+        f" kvstore promote --force{prefix_option(entry.prefix)}"
     )
 
 
