@@ -13,10 +13,10 @@ from kvstore.client.configuration import parse_environment, parse_url
 from kvstore.client.consistency import Answer, Consistency, Level, Receipt, checked_receipts
 from kvstore.client.dispatch.core import ENDPOINTS_DEFAULT, TIMEOUT_S_DEFAULT, ClientCore
 from kvstore.client.dispatch.many import get_each
-from kvstore.client.dispatch.outcomes import gather_outcomes
 from kvstore.client.dispatch.read_sections import FreshnessBound, TtlReads, read_section_for
 from kvstore.client.dispatch.sections import Section
 from kvstore.client.dispatch.tokens import merge_token, token_of
+from kvstore.client.outcomes import gather_outcomes
 from kvstore.client.scan.range_ops import CountProgress, count_keys
 from kvstore.client.scan.ranges import decoded_cursor, parse_range, parse_scan_arguments
 from kvstore.client.scan.scan import AsyncScan, begin_scan, close_views, only_key

@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from kvstore.client.admin.leaders import POLL_S, AdminCall
 from kvstore.client.admin.status import prefixes_from_wire
-from kvstore.client.dispatch.outcomes import gather_outcomes
+from kvstore.client.outcomes import gather_outcomes
 from kvstore.client.transport.retry import AttemptFailure
 from kvstore.client.view import ClientView
 from kvstore.cluster.levels import READ_ONLY_PREFIXES

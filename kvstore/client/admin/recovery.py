@@ -28,7 +28,7 @@ from kvstore.client.admin.survivors import (
     newest_map,
 )
 from kvstore.client.dispatch.core import ClientCore
-from kvstore.client.dispatch.outcomes import gather_outcomes
+from kvstore.client.outcomes import gather_outcomes
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.cluster.recovery import RecoveryPlan, plan_recovery
 from kvstore.cluster.revisions import revision_floor

@@ -13,10 +13,10 @@ from typing import Final
 
 from kvstore.client.consistency import Receipt
 from kvstore.client.dispatch.dispatcher import Dispatcher
-from kvstore.client.dispatch.outcomes import gather_outcomes
 from kvstore.client.dispatch.read_sections import IndexScans, SessionScans
 from kvstore.client.dispatch.routing import Routing
 from kvstore.client.dispatch.sections import Section
+from kvstore.client.outcomes import gather_outcomes
 from kvstore.cluster.ids import PartitionId
 from kvstore.codec.byteslist import CodecError
 from kvstore.codec.scan import Scan, encode_scan

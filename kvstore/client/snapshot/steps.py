@@ -11,7 +11,7 @@ import asyncio
 from collections.abc import Mapping
 from typing import Final
 
-from kvstore.client.dispatch.outcomes import gather_outcomes
+from kvstore.client.outcomes import gather_outcomes
 from kvstore.client.scan.range_ops import all_or_first_error
 from kvstore.client.snapshot.views import SnapshotViews
 from kvstore.client.transport.retry import AttemptFailure, RetryVerdict, classify_error

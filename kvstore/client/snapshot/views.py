@@ -15,7 +15,7 @@ from typing import Final
 
 from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.dispatch.lane import batch_request
-from kvstore.client.dispatch.outcomes import gather_outcomes
+from kvstore.client.outcomes import gather_outcomes
 from kvstore.client.transport.channel import BATCH
 from kvstore.client.transport.retry import AttemptFailure, RetryVerdict, backoff_s, classify_error
 from kvstore.cluster.ids import PartitionId

@@ -13,7 +13,7 @@ from typing import Any, Final
 
 from kvstore.client.dispatch.core import ClientCore
 from kvstore.client.dispatch.dispatcher import Dispatcher
-from kvstore.client.dispatch.outcomes import gather_outcomes
+from kvstore.client.outcomes import gather_outcomes
 from kvstore.client.txn import two_phase
 from kvstore.client.txn.pacing import TxnDeadline, allowance_s
 from kvstore.client.txn.parts import TxnPart, TxnParts, anchor_of

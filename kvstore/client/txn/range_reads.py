@@ -7,8 +7,8 @@ from dataclasses import dataclass, replace
 from typing import Final
 
 from kvstore.client.dispatch.dispatcher import Dispatcher
-from kvstore.client.dispatch.outcomes import gather_outcomes
 from kvstore.client.dispatch.read_sections import ProvisionalScans
+from kvstore.client.outcomes import gather_outcomes
 from kvstore.client.scan.ranges import ScanRange
 from kvstore.client.txn.pacing import TxnDeadline
 from kvstore.client.txn.parts import TxnPart, anchor_of, check_limit

@@ -19,7 +19,7 @@ from typing import Any, Final
 
 from kvstore.client.consistency import Receipt
 from kvstore.client.dispatch.dispatcher import Dispatcher
-from kvstore.client.dispatch.outcomes import gather_outcomes
+from kvstore.client.outcomes import gather_outcomes
 from kvstore.client.transport.retry import closed_error
 from kvstore.client.txn.parts import TxnPart, TxnParts, primary_of
 from kvstore.cluster import levels
