@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import asyncio
 import re
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Iterator
 from contextlib import aclosing, contextmanager
 from typing import Any, Final, Literal, Protocol, TypeVar, cast, get_args
 
 from kvstore import AsyncClient, InvalidArgument, KVStoreError, Receipt
+from kvstore.client.outcomes import gather_outcomes
 
 T = TypeVar("T")
 T_co = TypeVar("T_co", covariant=True)
@@ -77,7 +77,7 @@ async def merge_by_key(
 
 async def gather_all(calls: Iterable[Awaitable[T]]) -> list[T]:
     """Runs `calls` concurrently. If any fails, raises its error after all have ended."""
-    results = await asyncio.gather(*calls, return_exceptions=True)
+    results = await gather_outcomes(calls)
     for each in results:
         if isinstance(each, BaseException):
             raise each

@@ -9,6 +9,7 @@ from functools import partial
 from typing import Final
 
 from kvstore.client.admin.leaders import AdminCall
+from kvstore.client.outcomes import gather_outcomes
 from kvstore.client.transport.retry import AttemptFailure
 from kvstore.client.view import ClientView
 from kvstore.cluster.partition.map import ClusterMap
@@ -94,7 +95,7 @@ class _RaiseRevisionsCall(AdminCall):
         finally:
             for each in calls:
                 each.cancel()
-            await asyncio.gather(*calls, return_exceptions=True)
+            await gather_outcomes(calls)
         missing = min(set(range(len(cluster_map.partitions))) - raised)
         self._record_failure(
             AttemptFailure(f"no leader of partition {missing} has raised its revision")
