@@ -75,7 +75,7 @@ class CommandJob:
         self.result: asyncio.Future[JobResult] = loop.create_future()
         """The job's future. Cancelling it withdraws a job that has not started."""
         self.submitted_s = loop.time()
-        self.patience = 1.125
+        self.timeout_factor = 1.125
         """For how many timeouts after its submission the job may begin an attempt.
 
         That is more than one, so that the job outlasts an earlier job that times out.

@@ -43,8 +43,8 @@ _ORDERED_AFTER_ATTEMPTS: Final = 3
 """After this many attempts, partitions prepare in order, so one competing transaction wins."""
 _SEPARATE_AFTER_CONFLICTS: Final = 2
 """After this many conflicts, a pipeline is split, and a job stops holding up other keys."""
-_PATIENCE_AFTER_SHARING: Final = 1.5
-"""The patience of a job that may have lost its time to another job."""
+_TIMEOUT_FACTOR_AFTER_SHARING: Final = 1.5
+"""The timeout factor of a job that may have lost its time to another job."""
 _CONTENDED_S: Final = 0.25
 """For this long after a conflict on a key, the winner pauses to give other gateways a turn."""
 _PAUSE_S_MAX: Final = 0.05
@@ -187,7 +187,7 @@ class JobScheduler:
 
     def _has_time(self, job: CommandJob) -> bool:
         timeout_s = max(self._timeout_s, LONG_TIMEOUT_S) if job.is_large else self._timeout_s
-        return self._loop.time() < job.submitted_s + job.patience * timeout_s
+        return self._loop.time() < job.submitted_s + job.timeout_factor * timeout_s
 
     def _add_latecomers(self, batch: JobBatch) -> None:
         """Adds waiting jobs to the running transaction `batch`, if it already has all their keys.
@@ -360,7 +360,7 @@ class JobScheduler:
         for job in batch.jobs:
             job.may_predict = False
             if is_named and key not in job.keys:
-                job.patience = _PATIENCE_AFTER_SHARING
+                job.timeout_factor = _TIMEOUT_FACTOR_AFTER_SHARING
             elif not attempt.buffer.reads.has_predictions:
                 job.conflicts += 1
             is_stuck = job.conflicts >= _SEPARATE_AFTER_CONFLICTS
@@ -396,7 +396,7 @@ class JobScheduler:
             if isinstance(problem, Unavailable) and job.keys >= batch.keys:
                 self._finish(job, problem)
             else:
-                job.runs_alone, job.patience = True, _PATIENCE_AFTER_SHARING
+                job.runs_alone, job.timeout_factor = True, _TIMEOUT_FACTOR_AFTER_SHARING
                 to_retry.append(job)
         if isinstance(problem, Unavailable):  # a job with fewer keys may need no absent leader
             to_retry.sort(key=lambda job: len(job.keys))
@@ -410,7 +410,7 @@ class JobScheduler:
         waiters_max = 0 if key is None else 1
         if len(attempt.served) > waiters_max:
             job.waiters_max, job.runs_alone = waiters_max, True
-            job.patience = _PATIENCE_AFTER_SHARING
+            job.timeout_factor = _TIMEOUT_FACTOR_AFTER_SHARING
             return [job]
         # A restore makes a prefix read-only for a while. Blocking commands wait for its end.
         if isinstance(problem, ReadOnly) and job.is_blocking and not job.must_block:
