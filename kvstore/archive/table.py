@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 
 from kvstore.archive.scratch import scratch_database
 from kvstore.client import AsyncClient
-from kvstore.codec.record import Record, decode_record
+from kvstore.codec.record import Record, decode_record, encode_record
 
 _SCHEMA: Final = "CREATE TABLE records (key BLOB PRIMARY KEY, record BLOB)"
 
@@ -33,6 +33,11 @@ class BackupTable:
     def add(self, rows: Iterable[tuple[bytes, bytes]]) -> None:
         """Adds keys with their encoded records, such as a chunk of a BackupReader."""
         self._database.executemany("REPLACE INTO records VALUES (?, ?)", rows)
+
+    def add_keys(self, keys: Iterable[bytes]) -> None:
+        """Adds `keys` with empty records, for callers that only ask whether a key is present."""
+        empty = encode_record(b"", 0, 0, 0)
+        self.add((key, empty) for key in keys)
 
     def remove(self, key: bytes) -> None:
         """Removes `key`, if the table has it."""

@@ -15,7 +15,8 @@ from __future__ import annotations
 import struct
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from itertools import islice
-from typing import Final, NamedTuple
+from operator import attrgetter
+from typing import Final, NamedTuple, TypeVar
 
 from kvstore import Delete, Put
 from kvstore.codec.byteslist import (
@@ -28,6 +29,8 @@ from kvstore.errors import CorruptionError
 from kvstore.mirror.sides import label_errors
 from kvstore.mirror.target import MirrorTarget, Write
 from kvstore.redis.tree.layout import is_sweeper_key
+
+T = TypeVar("T")
 
 BATCH_KEYS: Final = 2048
 BATCH_BYTES: Final = 2 << 20
@@ -66,7 +69,7 @@ class StoredIncrement:
 
     async def append(self, chunks: int, updates: Sequence[Update]) -> int:
         """Stores `updates` after the first `chunks` chunks, and returns their new number."""
-        for batch in in_batches(updates):
+        for batch in in_batches(updates, attrgetter("size")):
             data, size = _encode(batch), self._chunk_bytes
             pieces = [data[at : at + size] for at in range(0, len(data), size)]
             await self._target.write(
@@ -132,16 +135,16 @@ async def apply_updates(
 
 
 async def _write(target: MirrorTarget, updates: Iterable[Update]) -> None:
-    for batch in in_batches(updates):
+    for batch in in_batches(updates, attrgetter("size")):
         await target.write(each.as_write() for each in batch)
 
 
-def in_batches(updates: Iterable[Update]) -> Iterator[list[Update]]:
-    """Yields `updates` in lists of at most BATCH_KEYS, and about BATCH_BYTES."""
+def in_batches(writes: Iterable[T], size_of: Callable[[T], int]) -> Iterator[list[T]]:
+    """Yields `writes` in lists of at most BATCH_KEYS, and about BATCH_BYTES."""
     batch, size = [], 0
-    for each in updates:
+    for each in writes:
         batch.append(each)
-        size += each.size
+        size += size_of(each)
         if len(batch) == BATCH_KEYS or size >= BATCH_BYTES:
             yield batch
             batch, size = [], 0

@@ -15,12 +15,10 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, aclosing, contextmanager
 from dataclasses import dataclass
 from functools import cache
-from itertools import islice
-from sqlite3 import Connection
 from tempfile import NamedTemporaryFile
-from typing import IO, Final
+from typing import IO
 
-from kvstore.archive.scratch import scratch_database
+from kvstore.archive.table import BackupTable, backup_table
 from kvstore.cli.files.importer import Row
 from kvstore.cli.printing import json_line
 from kvstore.client import AsyncClient
@@ -31,10 +29,8 @@ from kvstore.codec.text import to_json
 from kvstore.errors import ConditionFailed, InvalidArgument
 from kvstore.mirror.sides import STATE_KEY_SUFFIX, Warn, gather_all, is_state_key
 from kvstore.mirror.state import decode_state
+from kvstore.mirror.stored_increment import BATCH_KEYS, in_batches
 from kvstore.redis.tree.layout import GARBAGE, RESERVED, is_sweeper_key
-
-_BATCH_ROWS_MAX: Final = 1024
-_BATCH_BYTES_MAX: Final = 1 << 20
 
 Marks = Mapping[bytes, Mapping[int, int]]
 """For each mirrored prefix, the cluster's revisions at which a standby's backup has it."""
@@ -94,11 +90,11 @@ class Repair:
     async def run(self, rows: Iterator[Row], advance: Callable[[int], None]) -> RepairCounts:
         """Repairs the cluster from all `rows` of a backup. Safe to repeat."""
         done = 0
-        with scratch_database("CREATE TABLE keys (key BLOB PRIMARY KEY) WITHOUT ROWID") as keys:
-            while batch := _next_batch(rows):
+        with backup_table() as keys:
+            for batch in in_batches(rows, lambda row: len(row.key) + len(row.value)):
                 wanted = [row for row in batch if self._is_wanted(row.key)]
                 if self._marks:
-                    keys.executemany("REPLACE INTO keys VALUES (?)", [(e.key,) for e in wanted])
+                    keys.add_keys(row.key for row in wanted)
                 for is_last in (False, True):
                     await self._put([row for row in wanted if is_sweeper_key(row.key) == is_last])
                 done += len(wanted)
@@ -144,7 +140,7 @@ class Repair:
             self._counts.put += record is None
             self._counts.overwritten += record is not None
 
-    async def _delete_absent(self, prefix: bytes, keys: Connection) -> None:
+    async def _delete_absent(self, prefix: bytes, keys: BackupTable) -> None:
         """Deletes the keys that predate the mark, and that the standby no longer has.
 
         A key with a TTL may have expired only in the standby. The pages of Redis collections stay
@@ -157,10 +153,10 @@ class Repair:
                     self._predates_mark(key, record)
                     and self._is_wanted(key)
                     and not (record.expiry_ms or b"/" + RESERVED in key)
-                    and not keys.execute("SELECT 1 FROM keys WHERE key = ?", (key,)).fetchone()
+                    and keys.get(key) is None
                 ):
                     stale.append((key, record))
-                if len(stale) == _BATCH_ROWS_MAX:
+                if len(stale) == BATCH_KEYS:
                     await gather_all(self._delete(*each) for each in stale)
                     stale = []
         await gather_all(self._delete(*each) for each in stale)
@@ -189,13 +185,3 @@ def saving_replaced(warn: Warn) -> Iterator[Callable[[bytes, bytes], None]]:
             file().write(json_line({"key": to_json(key), "value": to_json(value)}))
 
         yield save
-
-
-def _next_batch(rows: Iterator[Row]) -> list[Row]:
-    batch, size = [], 0
-    for row in islice(rows, _BATCH_ROWS_MAX):
-        batch.append(row)
-        size += len(row.key) + len(row.value)
-        if size >= _BATCH_BYTES_MAX:
-            break
-    return batch
