@@ -19,8 +19,7 @@ from random import Random
 from typing import Any, Final
 
 from kvstore.client.dispatch.dispatcher import Dispatcher
-from kvstore.client.watch.long_poll import LongPoll
-from kvstore.client.watch.poll import EventPoller, history_gone_error
+from kvstore.client.watch.poll import EventPoller, LongPoll, history_gone_error
 from kvstore.client.watch.subscribers import (
     Deliver,
     FeedSubscriber,

@@ -1,19 +1,23 @@
-"""Polls nodes for the events of their partitions, and records which nodes failed to serve them."""
+"""Polls nodes for the events of their partitions.
+
+EventPoller sends the requests. The other classes do no I/O: PollTargets decides which node to poll,
+PollThrottle decides how often, and LongPoll tracks the poll in flight.
+"""
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from asyncio import Task
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from random import Random
 from typing import Final
 
 from kvstore.client.dispatch.dispatcher import Dispatcher
+from kvstore.client.dispatch.routing import Routing
 from kvstore.client.transport.channel import CONNECT_TIMEOUT_S
-from kvstore.client.transport.retry import RetryVerdict, classify_error
-from kvstore.client.watch.sources import PollTargets
+from kvstore.client.transport.retry import RetryVerdict, backoff_s, classify_error
 from kvstore.client.watch.subscribers import PartitionResponse
-from kvstore.client.watch.throttle import PollThrottle
 from kvstore.cluster.ids import PartitionId, ReplicaId
-from kvstore.codec.key_ranges import KeyRange
+from kvstore.codec.key_ranges import KeyRange, are_within
 from kvstore.errors import HistoryGone
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.net.methods import Method
@@ -27,6 +31,226 @@ _OK: Final = pb.PartitionEvents.STATUS_OK
 _GONE: Final = pb.PartitionEvents.STATUS_GONE
 _REFUSALS: Final = (RetryVerdict.INVALID, RetryVerdict.STRANGER, RetryVerdict.DENIED)
 """Verdicts that are not retried, because other nodes would refuse too."""
+
+IMMEDIATE_RETRIES: Final = 2
+"""After a failure, this many other replicas are tried before the backoff begins."""
+
+SUGGESTED_MS_MAX: Final = 60_000
+TIMEOUT_MARGIN_S: Final = 1.0
+"""A poll times out at least this long after its requested wait has passed."""
+_MARGIN_SHARE: Final = 1 / 8
+"""The fraction of the suggested wait that is added to TIMEOUT_MARGIN_S. Otherwise all polls to a
+node that falls behind would time out and be resent."""
+_SHORTEST_SHARE: Final = 3 / 4
+"""Waits vary between this fraction of the suggested wait and all of it, so that clients do not poll
+in lockstep."""
+_PAUSE_SHARE: Final = 1 / 4
+"""The longest pause after a failure, as a fraction of the suggested wait."""
+
+GRACE_STEP_S: Final = 0.01
+GRACE_S_MAX: Final = 0.1
+"""The longest grace period before a poll is restarted to include a new subscriber's keys.
+
+Each restart without a response lengthens the period, so that a flood of new subscribers cannot
+starve the others.
+"""
+
+
+class PollTargets:
+    """Chooses the replica to poll for each partition, and backs off after failures.
+
+    Any replica can serve events. The leader sees changes first, so it is preferred if it is known.
+    """
+
+    def __init__(self, routing: Routing, random: Random, now_s: Callable[[], float]) -> None:
+        self._routing = routing
+        self._random = random
+        self._now_s = now_s
+        self._failures: dict[int, int] = {}
+        """The number of consecutive failed polls, by partition."""
+        self._not_before_s: dict[int, float] = {}
+        self.problem = "no node has answered yet"
+        """The cause of the most recent poll failure."""
+
+    def assign(self, partitions: Iterable[int]) -> tuple[dict[ReplicaId, list[int]], float]:
+        """Groups `partitions` by the replica to poll, leaving out those that are backing off.
+
+        Also returns the seconds until the first backoff ends, or 0 if there is none.
+        """
+        now_s = self._now_s()
+        found: dict[ReplicaId, list[int]] = {}
+        waits_s = 0.0
+        for partition in partitions:
+            left_s = self._not_before_s.get(partition, now_s) - now_s
+            if left_s > 0:
+                waits_s = min(waits_s or left_s, left_s)
+            else:
+                node = self._routing.presumed_leader(PartitionId(partition))
+                found.setdefault(node.replica, []).append(partition)
+        return found, waits_s
+
+    def record_success(self, partition: int) -> None:
+        """Records a successful poll of `partition`, which ends its backoff."""
+        if partition in self._failures:
+            del self._failures[partition]
+            self._not_before_s.pop(partition, None)
+
+    def is_failing(self, partition: int) -> bool:
+        """Returns whether the last poll of `partition` failed."""
+        return partition in self._failures
+
+    def record_failure(self, partitions: Iterable[int], replica: ReplicaId, problem: str) -> None:
+        """Records that `replica` did not serve `partitions`, so that others are tried first."""
+        self.problem = problem
+        for partition in partitions:
+            self._routing.avoid_replica(PartitionId(partition), replica)
+            self._back_off(partition, IMMEDIATE_RETRIES)
+
+    def record_no_history(self, partition: int, problem: str) -> None:
+        """Backs off because `partition` keeps no history yet. No replica is marked as failed."""
+        self.problem = problem
+        self._back_off(partition, 0)
+
+    def _back_off(self, partition: int, immediate_retries: int) -> None:
+        """Counts a failure, and backs off increasingly after the first `immediate_retries`."""
+        failures = self._failures[partition] = self._failures.get(partition, 0) + 1
+        if failures > immediate_retries:
+            pause_s = backoff_s(failures - immediate_retries, self._random)
+            self._not_before_s[partition] = self._now_s() + pause_s
+
+
+class PollThrottle:
+    """Slows down polling when a node with very many watchers asks for it.
+
+    Such a node suggests that long polls wait longer, so that its idle watchers send it a bounded
+    number of calls per second. An event still ends a poll at once.
+
+    When a node fails, all its watchers notice at the same moment. To spread the load, each watcher
+    pauses for a random fraction of the suggested wait before it polls other nodes.
+    """
+
+    def __init__(self, random: Random) -> None:
+        self._random = random
+        self._suggested_ms = 0
+        self._paused: set[int] = set()
+        self._paused_until_s = 0.0
+
+    @property
+    def is_active(self) -> bool:
+        """Whether the latest response asked this client to poll less often."""
+        return self._suggested_ms > 0
+
+    @property
+    def suggested_s(self) -> float:
+        """How long the nodes ask a long poll to wait for events; 0 if they have no preference."""
+        return self._suggested_ms / 1000
+
+    def record_suggestion(self, suggested_ms: int) -> None:
+        """Records the long-poll wait that a node suggested in its response; 0 for none."""
+        self._suggested_ms = min(suggested_ms, SUGGESTED_MS_MAX)
+
+    def wait_ms(self, wait_ms_min: int) -> int:
+        """Returns how long a long poll should wait for events.
+
+        The result is the time that the nodes suggest, shortened by a random amount, but at
+        least `wait_ms_min`.
+        """
+        return max(
+            wait_ms_min, round(self._suggested_ms * self._random.uniform(_SHORTEST_SHARE, 1))
+        )
+
+    def timeout_s(self, wait_ms: int, *, is_throttled: bool) -> float:
+        """Returns the RPC timeout for a poll that waits `wait_ms` for events.
+
+        `is_throttled` says that the poll uses the wait that the nodes have suggested. All such
+        polls get the same timeout. Their request headers are then identical, so a node has to
+        decode them only once.
+        """
+        longest_ms = max(wait_ms, self._suggested_ms) if is_throttled else wait_ms
+        return (longest_ms + self._suggested_ms * _MARGIN_SHARE) / 1000 + TIMEOUT_MARGIN_S
+
+    def pause(self, partitions: Iterable[int], now_s: float) -> None:
+        """Pauses the polling of `partitions` for a random time after a failed poll.
+
+        Does so only if the nodes have asked for fewer polls because they have many watchers.
+        """
+        if not self.is_active:
+            return
+        if now_s >= self._paused_until_s:
+            self._paused.clear()
+            longest_s = self.suggested_s * _PAUSE_SHARE
+            self._paused_until_s = now_s + self._random.uniform(0, longest_s)
+        self._paused.update(partitions)
+
+    def end_pause(self) -> None:
+        """Ends the pause, so that all partitions may be polled immediately."""
+        self._paused_until_s = 0.0
+
+    def ready(self, partitions: Iterable[int], now_s: float) -> tuple[Iterable[int], float]:
+        """Returns those of `partitions` that are not paused, and the seconds left of the pause."""
+        if now_s >= self._paused_until_s:
+            return partitions, 0.0
+        ready = [each for each in partitions if each not in self._paused]
+        return ready, self._paused_until_s - now_s
+
+
+class LongPoll:
+    """The state of the long polling of one node.
+
+    It tracks the partitions and key ranges that the next poll should request, and those
+    that the poll in flight has requested.
+    """
+
+    def __init__(self) -> None:
+        self.partitions: list[int] = []
+        self.ranges: tuple[KeyRange, ...] = ()
+        """The ranges for the next request."""
+        self.task: Task[None] | None = None
+        """The task that polls in a loop."""
+        self.is_throttled = False
+        """Whether the poll in flight may wait for as long as the nodes have suggested."""
+        self._in_flight: tuple[frozenset[int], tuple[KeyRange, ...]] | None = None
+        """The partitions and ranges of the poll in flight, if any."""
+        self._sent_s = 0.0
+        self._unanswered_since_s: float | None = None
+        """When the first poll since the last response was sent."""
+        self._drops = 0
+        """How many polls were dropped since the last response."""
+
+    def record_send(self, partitions: Iterable[int], now_s: float) -> tuple[KeyRange, ...]:
+        """Records that a poll of `partitions` is being sent, and returns its ranges."""
+        self._in_flight, self._sent_s = (frozenset(partitions), self.ranges), now_s
+        if self._unanswered_since_s is None:
+            self._unanswered_since_s = now_s
+        return self.ranges
+
+    def unanswered_s(self, now_s: float) -> float:
+        """Returns the number of seconds for which polls of the node have gone unanswered."""
+        return 0.0 if self._unanswered_since_s is None else now_s - self._unanswered_since_s
+
+    def record_finish(self) -> None:
+        """Records that the poll in flight has finished, with or without a response."""
+        self._in_flight, self._drops, self.is_throttled = None, 0, False
+        self._unanswered_since_s = None
+
+    def is_outdated(self) -> bool:
+        """Returns whether the poll in flight lacks partitions or ranges that are now wanted."""
+        if self._in_flight is None:
+            return False
+        partitions, ranges = self._in_flight
+        return not partitions.issuperset(self.partitions) or not are_within(self.ranges, ranges)
+
+    def grace_s(self, now_s: float) -> float:
+        """Returns how much longer the poll in flight may run before it is dropped."""
+        return max(0.0, self._sent_s + min(self._drops * GRACE_STEP_S, GRACE_S_MAX) - now_s)
+
+    def drop(self) -> None:
+        """Cancels the poll in flight and discards its response."""
+        if self.task is not None:
+            self.task.cancel()
+        self.task = self._in_flight = None
+        self.is_throttled = False
+        self._drops += 1
 
 
 class EventPoller:

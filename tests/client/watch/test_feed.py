@@ -13,7 +13,7 @@ import pytest
 
 from kvstore import AsyncWatch, HistoryGone, Unavailable
 from kvstore.client import AsyncClient
-from kvstore.client.watch import feed, long_poll
+from kvstore.client.watch import feed, poll
 from kvstore.client.watch.feeds import ClientFeeds
 from kvstore.client.watch.inbox import BYTES_MAX
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
@@ -138,8 +138,8 @@ async def test_a_new_watch_misses_nothing_although_the_shared_poll_is_not_restar
     kv: AsyncClient, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A poll that lacks a few keys is not always restarted at once."""
-    monkeypatch.setattr(long_poll, "GRACE_STEP_S", 5.0)
-    monkeypatch.setattr(long_poll, "GRACE_S_MAX", 5.0)
+    monkeypatch.setattr(poll, "GRACE_STEP_S", 5.0)
+    monkeypatch.setattr(poll, "GRACE_S_MAX", 5.0)
     first, second, third = cluster.keys_of(0, 3)
     async with kv.watch(first) as changes, kv.watch(second):
         await until(lambda: any(len(each.ranges) == 2 for each in long_polls(cluster)))

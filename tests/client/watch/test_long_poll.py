@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from kvstore.client.watch.long_poll import GRACE_S_MAX, LongPoll
+from kvstore.client.watch.poll import GRACE_S_MAX, LongPoll
 
 
 def test_an_outdated_poll_restarts_at_once_and_then_with_a_growing_grace_period() -> None:

@@ -11,7 +11,7 @@ import pytest
 from kvstore.client import AsyncClient
 from kvstore.client.watch.feed import WAIT_MS
 from kvstore.client.watch.feeds import ClientFeeds
-from kvstore.client.watch.throttle import SUGGESTED_MS_MAX, TIMEOUT_MARGIN_S, PollThrottle
+from kvstore.client.watch.poll import SUGGESTED_MS_MAX, TIMEOUT_MARGIN_S, PollThrottle
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from tests.client.fake_cluster import FakeCluster, FakeNode, dispatcher_of, until
 from tests.client.fake_events import honest_events
@@ -96,7 +96,7 @@ async def test_a_subscriber_that_needs_progress_restores_the_usual_wait(
 async def test_a_failed_poll_pauses_without_asking_for_the_map_until_a_new_watch_begins(
     kv: AsyncClient, cluster: FakeCluster, key: bytes, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("kvstore.client.watch.throttle._PAUSE_SHARE", 1e6)
+    monkeypatch.setattr("kvstore.client.watch.poll._PAUSE_SHARE", 1e6)
     leader, refreshes = cluster.leader_of(key), []
 
     async def fail(node: FakeNode, request: pb.EventsRequest, context: Any) -> pb.EventsResponse:
