@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import secrets
 import sqlite3
-from collections.abc import AsyncGenerator, Callable, Iterable, Iterator, Sequence
+from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import dataclass, field
 from enum import StrEnum, unique
@@ -25,14 +25,13 @@ from kvstore.cluster.levels import READ_ONLY_PREFIXES
 from kvstore.codec.record import record_value
 from kvstore.codec.text import prefix_option, to_cell
 from kvstore.mirror.sides import STATE_KEY_SUFFIX, gather_all, is_state_key
+from kvstore.mirror.stored_increment import in_batches
 from kvstore.redis.core.buffer import MESSAGE_TTL_S
 from kvstore.redis.core.layout import KeyLayout, ValueType, unpack_value
 from kvstore.redis.tree.layout import PAGES, REGISTRY, is_sweeper_key
 
 EXAMPLES_MAX: Final = 5
 _OWNER: Final = b".kvstore-restore/"
-_BATCH_KEYS: Final = 2048
-_BATCH_BYTES: Final = 2 << 20
 _CHANNELS: Final = KeyLayout(b"").channel(b"")
 _PAGE: Final = b"/" + PAGES + b"{"
 _SCHEMA: Final = "CREATE TABLE writes (step INTEGER, key BLOB, value BLOB, ttl_ms INTEGER)"
@@ -289,7 +288,7 @@ async def _write_all(
     done = 0
     for step in _STEPS:
         rows = todo.execute("SELECT key, value, ttl_ms FROM writes WHERE step = ?", (step,))
-        for batch in _batches(rows):
+        for batch in in_batches(rows, lambda write: len(write[0]) + len(write[1] or b"")):
             await gather_all(_write(client, each, fence) for each in batch)
             advance(done := done + len(batch))
 
@@ -300,14 +299,3 @@ async def _write(client: AsyncClient, write: _Write, fence: Fence | None) -> Non
         await client.delete(key, fence=fence)
     else:
         await client.put(key, value, ttl=ttl_ms / 1000 or None, fence=fence)
-
-
-def _batches(writes: Iterable[_Write]) -> Iterator[list[_Write]]:
-    batch, size = [], 0
-    for each in writes:
-        batch.append(each)
-        size += len(each[0]) + len(each[1] or b"")
-        if len(batch) == _BATCH_KEYS or size >= _BATCH_BYTES:
-            yield batch
-            batch, size = [], 0
-    yield batch
