@@ -8,7 +8,6 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from kvstore.cluster.ids import NodeId
 from kvstore.errors import Unavailable
 from kvstore.local.certs import optional_tls_of
 from kvstore.local.health import HealthProbe
@@ -17,7 +16,6 @@ from kvstore.local.processes import ProcessState, describe_exit
 from kvstore.local.state import LocalClusterState, LocalNode
 
 if TYPE_CHECKING:
-    from kvstore.client.admin.status import ClusterStatus
     from kvstore.security.tls import Tls
 
 _POLL_S: Final = 0.05
@@ -104,10 +102,11 @@ def wait_caught_up(
     progress: Callable[[str], None] | None = None,
     tls: Tls | None = None,
 ) -> None:
-    """Waits until `node_id` has all log entries that were committed when this call began.
+    """Waits until `node_id` has applied all log entries that were committed when this call began.
 
     Later writes do not prolong the wait. Raises Unavailable when time runs out.
     """
+    from kvstore.client.admin.catching_up import entries_behind  # noqa: PLC0415 - slow to load
     from kvstore.client.sync.sync_client import Client  # noqa: PLC0415 - slow to load
 
     deadline_s = time.monotonic() + timeout_s
@@ -121,25 +120,3 @@ def wait_caught_up(
             if progress is not None:
                 progress(f"waiting until {node_id} catches up: {behind} entries")
             time.sleep(_POLL_S)
-
-
-def entries_behind(status: ClusterStatus, node_id: str, targets: dict[int, int]) -> int:
-    """Returns how many log entries a node still needs to catch up, summed over its groups.
-
-    Each group's target is its commit index at the first call. `targets` stores those indexes by
-    group: pass the same dict, initially empty, throughout one wait. A group without a leader counts
-    as one entry, because its commit index is unknown.
-    """
-    behind = 0
-    for group in (status.meta, *status.partitions):
-        if node_id not in group.replicas:
-            continue
-        if group.leader is None or group.commit_index is None:
-            behind += 1
-            continue
-        target = targets.setdefault(group.group, group.commit_index)
-        if group.leader != node_id:
-            # Lag counts from the leader's last entry, which may be above the commit index.
-            lag = (group.lag or {}).get(NodeId(node_id), group.commit_index)
-            behind += max(0, target - group.commit_index + lag)
-    return behind

@@ -1,4 +1,8 @@
-"""Waits until all replicas have caught up, so that a rolling restart may stop the next node."""
+"""Decides whether replicas have caught up, so that a rolling restart may stop the next node.
+
+A replica has caught up once it has applied every entry that its leader had committed at an earlier
+moment. Later writes do not count. A node judges itself by the same rule (service/catch_up.py).
+"""
 
 from __future__ import annotations
 
@@ -7,7 +11,8 @@ from collections import Counter
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from kvstore.client.admin.status import ClusterStatus, NodeStatus
+from kvstore.client.admin.status import ClusterStatus, GroupStatus, NodeStatus
+from kvstore.cluster.ids import NodeId
 from kvstore.errors import Unavailable
 
 INTERVAL_S: Final = 1.0
@@ -60,12 +65,36 @@ def lag_reason(before: ClusterStatus, now: ClusterStatus) -> str:
         node
         for earlier, group in zip((before.meta, *before.partitions), groups, strict=True)
         for node in group.replicas
-        if (group.applied or {}).get(node, 0) < (earlier.commit_index or 0)
+        if _unapplied(group, node, earlier.commit_index or 0)
     )
     if behind:
         return "; ".join(f"{node} is behind in {_groups(behind[node])}" for node in sorted(behind))
     changing = sum(bool(group.pending_voters) for group in groups)
     return f"the voters are changing in {_groups(changing)}" if changing else ""
+
+
+def entries_behind(status: ClusterStatus, node_id: str, targets: dict[int, int]) -> int:
+    """Returns how many log entries a node must still apply to catch up, summed over its groups.
+
+    Each group's target is its commit index at the first call. `targets` stores those indexes by
+    group: pass the same dict, initially empty, throughout one wait. A group without a leader counts
+    as one entry, because its commit index is unknown.
+    """
+    behind = 0
+    for group in (status.meta, *status.partitions):
+        if node_id not in group.replicas:
+            continue
+        if group.leader is None or group.commit_index is None:
+            behind += 1
+        else:
+            target = targets.setdefault(group.group, group.commit_index)
+            behind += _unapplied(group, NodeId(node_id), target)
+    return behind
+
+
+def _unapplied(group: GroupStatus, node_id: NodeId, commit_index: int) -> int:
+    """Returns how many entries up to `commit_index` the node has not reported as applied."""
+    return max(0, commit_index - (group.applied or {}).get(node_id, 0))
 
 
 def _node_reason(status: ClusterStatus, node: NodeStatus) -> str:

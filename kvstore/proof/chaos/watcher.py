@@ -9,10 +9,10 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from kvstore.client import AsyncClient
+from kvstore.client.admin.catching_up import entries_behind
 from kvstore.client.admin.status import ClusterStatus, GroupStatus
 from kvstore.codec.routing import partition_for
 from kvstore.errors import KVStoreError
-from kvstore.local.waiting import entries_behind
 from kvstore.proof.chaos.recorder import ChaosRecorder
 
 _POLL_EVERY_S: Final = 0.5

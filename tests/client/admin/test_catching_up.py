@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from kvstore.client.admin import catching_up
-from kvstore.client.admin.catching_up import lag_reason, wait_caught_up
+from kvstore.client.admin.catching_up import entries_behind, lag_reason, wait_caught_up
 from kvstore.errors import Unavailable
 from tests.dashboard.clusters import NODE_SHAPE, cluster_of
 
@@ -93,3 +93,16 @@ def test_the_reason_advises_removing_a_stopped_node_only_if_it_is_drained():
     draining = with_shape_of_n3(down, is_draining=True, partitions=1)
     assert "kvstore node remove n3" in lag_reason(drained, drained)
     assert lag_reason(draining, draining) == "no response from n3"
+
+
+def test_one_node_has_caught_up_once_it_has_applied_what_was_committed_at_first():
+    targets = {}
+
+    def behind(status):
+        without_meta = replace(status, meta=replace(status.meta, replicas=()))
+        return entries_behind(without_meta, "n2", targets)
+
+    assert behind(at(50, n2=20)) == 30
+    assert behind(at(90, n2=49)) == 1
+    assert behind(at(90, n1=90)) == 50, "it does not respond"
+    assert behind(at(99, n2=50)) == 0
