@@ -61,14 +61,11 @@ def _is_member(client: Client, node_id: str, timeout_s: float) -> bool:
 def _wait_until_empty(
     client: Client, node_id: str, timeout_s: float, progress: Callable[[str], None] | None
 ) -> None:
+    """The blocking form of `wait_until_drained`, which calls `progress` in the caller's thread."""
     from kvstore.client.admin.draining import DrainProgress  # noqa: PLC0415 - loads the client
 
-    watch, held, deadline_s = DrainProgress(node_id), -1, 0.0
-    while left := watch.describe_remaining(client.status()):
-        if watch.partitions_left != held:
-            held, deadline_s = watch.partitions_left, time.monotonic() + timeout_s
-        if time.monotonic() > deadline_s:
-            raise Unavailable(f"the drain of {node_id} is stuck: {left}")
+    drain = DrainProgress(node_id, stall_timeout_s=timeout_s)
+    while left := drain.describe_remaining(client.status()):
         if progress is not None:
             progress(left)
         time.sleep(_POLL_S)

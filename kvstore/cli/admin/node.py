@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import asyncio
 from argparse import Namespace
 from collections.abc import Awaitable, Callable
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 from kvstore.cli.options import Options, Output
 from kvstore.cli.parser import Parser
@@ -16,8 +15,6 @@ if TYPE_CHECKING:
     from kvstore.client import AsyncClient, ClusterStatus
 
 T = TypeVar("T")
-
-_POLL_S: Final = 0.5
 
 
 def add_drain(parser: Parser) -> None:
@@ -136,13 +133,10 @@ def _run_interruptible(
 
 async def _wait_until_drained(client: AsyncClient, name: str) -> None:
     """Waits until the node holds no replicas."""
-    from kvstore.client.admin.draining import DrainProgress  # noqa: PLC0415 - not for --help
+    from kvstore.client.admin.draining import wait_until_drained  # noqa: PLC0415 - not for --help
 
-    watch = DrainProgress(name)
     with status_updates() as report:
-        while left := watch.describe_remaining(await client.status()):
-            report(left)
-            await asyncio.sleep(_POLL_S)
+        await wait_until_drained(client.status, name, report)
 
 
 def _report(options: Options, message: str, **record: object) -> None:

@@ -174,3 +174,18 @@ def test_drain_progress_reports_the_remaining_partitions_and_time(
     )
     assert watch.describe_remaining(status_with(0, votes=True)), "the meta group still needs it"
     assert watch.describe_remaining(status_with(0)) == ""
+
+
+def test_a_drain_is_stuck_only_if_no_partition_leaves_in_time(monkeypatch):
+    now = SimpleNamespace(s=100.0)
+    monkeypatch.setattr(
+        "kvstore.client.admin.draining.time", SimpleNamespace(monotonic=lambda: now.s)
+    )
+    drain = DrainProgress("n4", stall_timeout_s=10)
+    for left in (3, 2, 1, 1):
+        now.s += 9
+        assert drain.describe_remaining(status_with(left))
+    now.s += 2
+    with pytest.raises(Unavailable, match="the drain of n4 is stuck: n4: 1 of 3 partitions"):
+        drain.describe_remaining(status_with(1))
+    assert drain.describe_remaining(status_with(0)) == ""
