@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-from asyncio import AbstractEventLoop, Semaphore, Task, current_task, get_running_loop, wait
-from collections import deque
+from asyncio import AbstractEventLoop, Task, current_task, get_running_loop, wait
 from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 from random import Random, SystemRandom
 from threading import get_ident
-from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar, cast
-from weakref import WeakValueDictionary
+from typing import TYPE_CHECKING, Any, Final, Protocol, TypeVar, cast, runtime_checkable
 
 from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.dispatch.lane import Schedule
@@ -31,14 +29,14 @@ if TYPE_CHECKING:
 ENDPOINTS_DEFAULT: Final = "127.0.0.1:7001"
 ENDPOINTS_MAX: Final = 64
 TIMEOUT_S_DEFAULT: Final = 5.0
-TXN_CLEANUP_S_MAX: Final = 1.0
-"""How long `close` waits for decided transactions to finish in their other partitions. The nodes
-resolve whatever is left."""
+_CLEANUP_S_MAX: Final = 1.0
+"""How long `close` waits for the client's cleanups. The nodes finish whatever is left."""
 
 DispatcherAndDeadline = tuple[Dispatcher, float]
 """A dispatcher that has the cluster map, and a call's deadline on the event loop's clock."""
 
 
+@runtime_checkable
 class Closable(Protocol):
     """A background component of a client, which must be closed before the dispatcher."""
 
@@ -46,7 +44,7 @@ class Closable(Protocol):
         """Cancels the component's tasks, and waits for them."""
 
 
-C = TypeVar("C", bound=Closable)
+T = TypeVar("T")
 
 
 class Tracing(Protocol):
@@ -111,12 +109,8 @@ class ClientCore:
         self.dispatcher: Dispatcher | None = None
         """None until the first call."""
         self._shared: dict[type, Any] = {}
-        self.txn_cleanups: set[Task[None]] = set()
-        """The tasks that finish decided transactions in their remaining partitions."""
-        self.txn_queues: dict[bytes, deque[Any]] = {}
-        """The queues of this client's transactions that contend for the same keys."""
-        self.lock_slots: WeakValueDictionary[bytes, Semaphore] = WeakValueDictionary()
-        """For each lock being waited for, limits this client's entries in the lock's queue."""
+        self.cleanups: set[Task[None]] = set()
+        """Tasks that outlive their call, and that `close` gives time to finish."""
         self._after_callers = after_callers
         self._survives_forks = survives_forks
         self._is_inherited = False
@@ -188,15 +182,15 @@ class ClientCore:
         """Returns `timeout_s` after validating it, or the client's default if it is None."""
         return self.timeout_s if timeout_s is None else checked_timeout_s(timeout_s)
 
-    def shared(self, kind: type[C], *arguments: object) -> C:
+    def shared(self, kind: type[T], *arguments: object) -> T:
         """Returns the client's single instance of `kind`, created from `arguments` on first use.
 
-        The instance is closed with the client. Derived clients share it, but a forked child creates
-        its own.
+        Features keep their state here. A Closable instance is closed with the client. Derived
+        clients share the instance, but a forked child creates its own.
         """
         if kind not in self._shared:
-            self._shared[kind] = kind(*arguments)
-        part: C = self._shared[kind]
+            self._shared.setdefault(kind, kind(*arguments))  # another thread may be first
+        part: T = self._shared[kind]
         return part
 
     async def close(self, first: Closable | None) -> None:
@@ -209,23 +203,22 @@ class ClientCore:
             if first is not None:
                 await first.close()
             for part in list(self._shared.values()):
-                await part.close()
-            await self._await_txn_cleanups()
+                if isinstance(part, Closable):
+                    await part.close()
+            await self._await_cleanups()
             await self.dispatcher.close()
-            await self._await_txn_cleanups()  # their steps have failed, so they end at once
+            await self._await_cleanups()  # their steps have failed, so they end at once
         self._is_closed = True
 
-    async def _await_txn_cleanups(self) -> None:
-        if self.txn_cleanups:
-            await wait(self.txn_cleanups, timeout=TXN_CLEANUP_S_MAX)
+    async def _await_cleanups(self) -> None:
+        if self.cleanups:
+            await wait(self.cleanups, timeout=_CLEANUP_S_MAX)
 
     def _on_fork(self) -> None:
         # Otherwise parent and child would write under the same client ids.
         self.random = SystemRandom()
         self._shared = {}
-        self.txn_cleanups = set()
-        self.txn_queues = {}
-        self.lock_slots = WeakValueDictionary()
+        self.cleanups = set()
         if self.dispatcher is None:
             return
         self.dispatcher.is_started = False

@@ -25,6 +25,7 @@ from collections.abc import Callable
 from functools import partial
 from random import Random
 from typing import TYPE_CHECKING, Final, cast
+from weakref import WeakValueDictionary
 
 from kvstore.client.consistency import Receipt
 from kvstore.client.lock.holder import require_lock
@@ -63,6 +64,10 @@ before the handover is planned.
 _CALL_S_MIN: Final = 0.001
 _CONFIRM_S_MIN: Final = 1.0
 """The minimum timeout for fencing a lock, even if it was acquired just before the deadline."""
+
+
+class EntrySlots(WeakValueDictionary[bytes, asyncio.Semaphore]):
+    """For each lock that a client waits for, limits the client's entries in the lock's queue."""
 
 
 class LockWaiter:
@@ -281,7 +286,7 @@ class LockWaiter:
         """
         if self._queue.is_supported:
             self._entry_key = self._queue.new_entry_key(self._owner)
-        slots_by_lock = self._client._core.lock_slots
+        slots_by_lock = self._client._core.shared(EntrySlots)
         slots = slots_by_lock.setdefault(self._queue.key, asyncio.Semaphore(ENTRIES_PER_CLIENT_MAX))
         try:
             async with asyncio.timeout(self._left_s):

@@ -14,7 +14,7 @@ from kvstore.client.txn.compare import (
     conflict_backoff_s,
     leave_queues,
 )
-from kvstore.client.txn.key_queue import KeyQueueTurn
+from kvstore.client.txn.key_queue import KeyQueues, KeyQueueTurn
 from kvstore.client.txn.pacing import SLICE_KEYS, TxnDeadline
 from kvstore.client.txn.transaction import AsyncTransaction
 from kvstore.client.values import V
@@ -51,7 +51,7 @@ class TxnAttempts(Generic[V]):
         self._deadline = TxnDeadline(timeout_s, self._timeout_s)
         self._count = 0
         self._began_s = 0.0
-        self._turn = KeyQueueTurn(client._core.txn_queues)
+        self._turn = KeyQueueTurn(client._core.shared(KeyQueues))
         self._keys: dict[bytes, None] = {}
         """The keys that earlier attempts read or wrote."""
 

@@ -17,7 +17,7 @@ from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.dispatch.many import submit_each
 from kvstore.client.dispatch.read_sections import FreshnessBound, ProvisionalReads, TtlReads
 from kvstore.client.dispatch.sections import Section
-from kvstore.client.txn.key_queue import KeyQueueTurn
+from kvstore.client.txn.key_queue import KeyQueues, KeyQueueTurn
 from kvstore.client.txn.parts import TxnPart, check_limits
 from kvstore.client.txn.provisional import ProvisionalRevisions
 from kvstore.client.txn.two_phase import TwoPhaseCommit, require_two_phase_commit
@@ -70,7 +70,7 @@ async def transact_across_partitions(
     """
     dispatcher = (await core.begin(None))[0]
     require_two_phase_commit(dispatcher)
-    turn, run, attempts = KeyQueueTurn(core.txn_queues), None, 0
+    turn, run, attempts = KeyQueueTurn(core.shared(KeyQueues)), None, 0
     keys = dict.fromkeys(transaction.keys())
     try:
         while True:
@@ -87,7 +87,7 @@ async def transact_across_partitions(
                 return TransactionResult(holds, [])
             check_limits(parts, dispatcher.routing.limits, len(prefix))
             run = TwoPhaseCommit(
-                dispatcher, core.random, parts, deadline_s, core.txn_cleanups, len(prefix)
+                dispatcher, core.random, parts, deadline_s, core.cleanups, len(prefix)
             )
             try:
                 results = await run.commit(

@@ -19,8 +19,9 @@ from typing import Final
 
 STALL_TIMEOUT_S: Final = 1.0
 
-KeyQueues = dict[bytes, deque["KeyQueueTurn"]]
-"""The queue of transactions for each key. Only the first in a queue may proceed."""
+
+class KeyQueues(dict[bytes, deque["KeyQueueTurn"]]):
+    """A client's queue of transactions for each key. Only the first in a queue may proceed."""
 
 
 class KeyQueueTurn:

@@ -50,9 +50,6 @@ _STEP_FRAMING_BYTES: Final = 64
 class _CommitSlots(asyncio.Semaphore):
     """Limits one client's concurrent large commits, which would all time out together."""
 
-    async def close(self) -> None:
-        """Does nothing: commits end when their requests fail."""
-
 
 class LargeCommit(TwoPhaseCommit):
     """One attempt to commit a large transaction, which must have a write."""
@@ -76,7 +73,7 @@ class LargeCommit(TwoPhaseCommit):
             for partition, part in parts.items()
         }
         super().__init__(
-            dispatcher, core.random, named, deadline.end_s, core.txn_cleanups, prefix_bytes
+            dispatcher, core.random, named, deadline.end_s, core.cleanups, prefix_bytes
         )
         self._primary, self._others = primary, sorted(parts)
         self._core = core

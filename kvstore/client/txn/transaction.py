@@ -484,7 +484,7 @@ class AsyncTransaction(TransactionWrites[V]):
         require_two_phase_commit(dispatcher)
         core, prefix_bytes = self._core, len(self._client._prefix)
         run = TwoPhaseCommit(
-            dispatcher, core.random, parts, deadline_s, core.txn_cleanups, prefix_bytes
+            dispatcher, core.random, parts, deadline_s, core.cleanups, prefix_bytes
         )
         self._two_phase = run
         await run.commit(in_order=in_order)

@@ -16,6 +16,7 @@ from kvstore.client.lock import lock_wait
 from kvstore.client.lock.lock import Lock
 from kvstore.client.lock.lock_events import HandoverWatch
 from kvstore.client.lock.lock_queue import HandoverNotice, LockQueue
+from kvstore.client.lock.lock_wait import EntrySlots
 from kvstore.codec.tags import routing_key
 from kvstore.errors import Fenced, LockTimeout
 from tests.client.fake_cluster import FakeCluster, until
@@ -237,7 +238,7 @@ async def test_a_client_has_a_bounded_number_of_queue_entries_and_its_callers_ke
     assert turns == [busy] * 40 + [late]
     assert most <= 17
     gc.collect()
-    assert not busy._core.lock_slots
+    assert not busy._core.shared(EntrySlots)
 
 
 async def test_waiters_in_a_long_queue_poll_less_often(

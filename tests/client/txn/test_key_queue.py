@@ -22,7 +22,7 @@ def soon() -> float:
 
 
 async def test_transactions_get_their_turn_in_fifo_order() -> None:
-    queues: KeyQueues = {}
+    queues = KeyQueues()
     order: list[int] = []
 
     async def work(number: int) -> None:
@@ -38,7 +38,7 @@ async def test_transactions_get_their_turn_in_fifo_order() -> None:
 
 
 async def test_a_cancelled_waiter_is_skipped() -> None:
-    queues: KeyQueues = {}
+    queues = KeyQueues()
     first, second, third = KeyQueueTurn(queues), KeyQueueTurn(queues), KeyQueueTurn(queues)
     await first.wait_for_turn({b"a"}, later())
     waits = asyncio.create_task(second.wait_for_turn({b"a"}, later()))
@@ -55,7 +55,7 @@ async def test_a_cancelled_waiter_is_skipped() -> None:
 
 
 async def test_the_wait_for_a_turn_ends_at_the_deadline() -> None:
-    queues: KeyQueues = {}
+    queues = KeyQueues()
     first, second = KeyQueueTurn(queues), KeyQueueTurn(queues)
     await first.wait_for_turn({b"a"}, later())
     await second.wait_for_turn({b"a", b"b"}, soon())
@@ -83,7 +83,7 @@ async def test_a_nested_transaction_on_the_same_key_does_not_deadlock(
 
     await kv.run(work)
     assert await kv.get("{t}n") == b"30"
-    assert not kv._core.txn_queues
+    assert not kv._core.shared(KeyQueues)
 
 
 async def test_transactions_that_contend_for_a_key_average_at_most_two_attempts(

@@ -153,7 +153,7 @@ async def test_closing_during_a_commit_reports_the_outcome_and_leaks_no_task(
         await asyncio.sleep(0)
     await client.aclose()
     (outcome,) = await asyncio.gather(commit, return_exceptions=True)
-    assert not client._core.txn_cleanups
+    assert not client._core.cleanups
     if isinstance(outcome, ClientClosed):
         assert await kv.get(tags[1]) == b"0"
     else:
