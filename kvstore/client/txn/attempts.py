@@ -8,14 +8,8 @@ from inspect import isawaitable
 from types import AsyncGeneratorType, CoroutineType, GeneratorType
 from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
-from kvstore.client.txn.compare import (
-    PARALLEL_ATTEMPTS_MAX,
-    REJECTION_ERRORS,
-    conflict_backoff_s,
-    leave_queues,
-)
-from kvstore.client.txn.key_queue import KeyQueues, KeyQueueTurn
 from kvstore.client.txn.pacing import SLICE_KEYS, TxnDeadline
+from kvstore.client.txn.retries import REJECTION_ERRORS, TxnRetries
 from kvstore.client.txn.transaction import AsyncTransaction
 from kvstore.client.values import V
 from kvstore.errors import (
@@ -49,27 +43,24 @@ class TxnAttempts(Generic[V]):
         self._fence = fence
         self._timeout_s = client._core.checked_timeout_s(timeout_s)
         self._deadline = TxnDeadline(timeout_s, self._timeout_s)
-        self._count = 0
-        self._began_s = 0.0
-        self._turn = KeyQueueTurn(client._core.shared(KeyQueues))
+        self._retries = TxnRetries(client._core)
         self._keys: dict[bytes, None] = {}
         """The keys that earlier attempts read or wrote."""
 
     async def begin_next(self) -> AsyncTransaction[V]:
         """Begins the next attempt."""
-        loop = asyncio.get_running_loop()
-        if not self._count:
+        loop, turn = asyncio.get_running_loop(), self._retries.turn
+        if not self._retries.attempts:
             self._deadline.end_s = loop.time() + self._timeout_s
         else:
             if self._last._ranges:
                 # Its ranges would block the next attempt's writes.
                 await self._last.wait_until_applied()
             now_s = loop.time()
-            await self._turn.wait_for_turn(self._keys, now_s + (self._deadline.end_s - now_s) / 2)
-        self._began_s = loop.time()
-        left_s = min(max(self._deadline.end_s - self._began_s, 0.001), TIMEOUT_S_MAX)
-        self._last = AsyncTransaction(self._client, self._fence, left_s, self._turn, self._deadline)
-        self._count += 1
+            await turn.wait_for_turn(self._keys, now_s + (self._deadline.end_s - now_s) / 2)
+        self._retries.record_attempt(loop.time())
+        left_s = min(max(self._deadline.end_s - loop.time(), 0.001), TIMEOUT_S_MAX)
+        self._last = AsyncTransaction(self._client, self._fence, left_s, turn, self._deadline)
         return await self._last.__aenter__()
 
     def close(self) -> None:
@@ -78,9 +69,9 @@ class TxnAttempts(Generic[V]):
         Once that attempt's locks are released, this client's other transactions that are queued
         for the same keys can proceed.
         """
-        if self._count:
+        if self._retries.attempts:
             self._last._is_over = True
-            leave_queues(self._turn, self._last._two_phase)
+            self._retries.leave_queues(self._last._two_phase)
 
     def check_function_ran(self, result: object, transaction: object) -> None:
         """Raises InvalidArgument if the user's transaction function has not actually run.
@@ -111,7 +102,7 @@ class TxnAttempts(Generic[V]):
         """Commits the last attempt. Returns False after a conflict: the caller should retry."""
         self._last._may_commit = True
         try:
-            await self._last.commit(in_order=self._is_ordered)
+            await self._last.commit(in_order=self._retries.is_ordered)
         except REJECTION_ERRORS as refused:
             if not self._last._has_sent_writes or not await self.should_retry(refused):
                 raise
@@ -133,7 +124,7 @@ class TxnAttempts(Generic[V]):
             return False  # inconsistent reads cannot cause these errors
         try:
             try:
-                await self._last._confirm_reads(in_order=self._is_ordered)
+                await self._last._confirm_reads(in_order=self._retries.is_ordered)
             except TransactionConflict as conflict:
                 await self._back_off(conflict)
                 return True
@@ -142,29 +133,9 @@ class TxnAttempts(Generic[V]):
             raise failure from problem
         return False
 
-    @property
-    def _is_ordered(self) -> bool:
-        return self._count > PARALLEL_ATTEMPTS_MAX
-
     async def _back_off(self, conflict: TransactionConflict) -> None:
-        """Backs off before the next attempt, if the conflict was with another client.
-
-        Raises TransactionConflict if the next attempt is unlikely to finish before the
-        deadline. Giving up is better than timing out, which would leave the outcome of the
-        transaction unknown.
-        """
         self._keys.update(dict.fromkeys(self._last._keys[:SLICE_KEYS]))  # enough to queue by
-        now_s = asyncio.get_running_loop().time()
-        took_s = now_s - self._began_s
-        wait_s = (
-            conflict_backoff_s(self._count, took_s, self._client._core.random)
-            if self._turn
-            else 0.0
-        )
-        if now_s + wait_s + took_s >= self._deadline.end_s:
-            message = f"none of {self._count} attempts committed in time; the last: {conflict}"
-            raise TransactionConflict(message, conflict.key) from None
-        await asyncio.sleep(wait_s)
+        await self._retries.back_off(conflict, self._deadline.end_s)
 
 
 async def run_until_committed(

@@ -8,8 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterable, Mapping, Sequence
-from random import Random
-from typing import Any, Final
+from typing import Any
 
 from kvstore.client.consistency import Receipt
 from kvstore.client.dispatch.core import ClientCore
@@ -17,10 +16,10 @@ from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.dispatch.many import submit_each
 from kvstore.client.dispatch.read_sections import FreshnessBound, ProvisionalReads, TtlReads
 from kvstore.client.dispatch.sections import Section
-from kvstore.client.txn.key_queue import KeyQueues, KeyQueueTurn
 from kvstore.client.txn.parts import TxnPart, check_limits
 from kvstore.client.txn.provisional import ProvisionalRevisions
-from kvstore.client.txn.two_phase import TwoPhaseCommit, require_two_phase_commit
+from kvstore.client.txn.retries import REJECTION_ERRORS, TxnRetries
+from kvstore.client.txn.two_phase import TwoPhaseCommit, changed_key_error, require_two_phase_commit
 from kvstore.client.values import record_of
 from kvstore.cluster.ids import PartitionId
 from kvstore.codec.command import OperationKind
@@ -34,24 +33,11 @@ from kvstore.codec.transaction import (
     number_operand,
 )
 from kvstore.errors import (
-    ConditionFailed,
-    CounterOverflow,
-    Fenced,
-    InvalidArgument,
     KVStoreError,
-    NotANumber,
     TransactionConflict,
 )
 from kvstore.operations import Operation, TransactionResult
 from kvstore.operations.transaction import merge_results
-
-PARALLEL_ATTEMPTS_MAX: Final = 3
-"""After this many attempts, partitions prepare one at a time."""
-BACKOFF_S_MIN: Final = 0.002
-"""The minimum backoff before a retry, before jitter."""
-BACKOFF_S_MAX: Final = 0.25
-REJECTION_ERRORS: Final = (ConditionFailed, CounterOverflow, Fenced, InvalidArgument, NotANumber)
-"""The errors of rejected operations, which inconsistent reads may have caused."""
 
 
 async def transact_across_partitions(
@@ -70,14 +56,13 @@ async def transact_across_partitions(
     """
     dispatcher = (await core.begin(None))[0]
     require_two_phase_commit(dispatcher)
-    turn, run, attempts = KeyQueueTurn(core.shared(KeyQueues)), None, 0
+    retries, run = TxnRetries(core), None
     keys = dict.fromkeys(transaction.keys())
     try:
         while True:
-            attempts += 1
-            if attempts > 1 or turn.is_contended(keys):
-                await turn.wait_for_turn(keys, deadline_s)
-            began_s = dispatcher.loop.time()
+            if retries.attempts or retries.turn.is_contended(keys):
+                await retries.turn.wait_for_turn(keys, deadline_s)
+            retries.record_attempt(dispatcher.loop.time())
             compared_keys = dict.fromkeys(each.key for each in transaction.comparisons)
             found = await read_records(dispatcher, compared_keys, deadline_s)
             holds = all(each.holds_for(found[each.key]) for each in transaction.comparisons)
@@ -90,16 +75,14 @@ async def transact_across_partitions(
                 dispatcher, core.random, parts, deadline_s, core.cleanups, len(prefix)
             )
             try:
-                results = await run.commit(
-                    in_order=attempts > PARALLEL_ATTEMPTS_MAX, receipts=receipts
-                )
+                results = await run.commit(in_order=retries.is_ordered, receipts=receipts)
             except REJECTION_ERRORS:
-                if await find_changed_key(dispatcher, found, deadline_s) is None:
+                changed = await find_changed_key(dispatcher, found, deadline_s)
+                if changed is None:
                     raise
-            except TransactionConflict:
-                now_s = dispatcher.loop.time()
-                if 2 * now_s - began_s >= deadline_s:
-                    raise  # another attempt could time out with an unknown outcome
+                await retries.back_off(changed_key_error(changed[len(prefix) :]), deadline_s)
+            except TransactionConflict as conflict:
+                await retries.back_off(conflict, deadline_s)
             else:
                 if _reads_own_write(branch):
                     await run.wait_until_resolved()
@@ -112,18 +95,8 @@ async def transact_across_partitions(
                     for each, result in results.items()
                 ]
                 return TransactionResult(holds, merge_results(branches[not holds], bodies))
-            if turn:  # the conflict was with another client
-                took_s = dispatcher.loop.time() - began_s
-                await asyncio.sleep(conflict_backoff_s(attempts, took_s, core.random))
     finally:
-        leave_queues(turn, run)
-
-
-def leave_queues(turn: KeyQueueTurn, run: TwoPhaseCommit | None) -> None:
-    """Lets the client's next transactions on the same keys proceed once `run` has unlocked them."""
-    if run is not None and turn:
-        run.hurry()
-    turn.leave_after(None if run is None else run.intents_released)
+        retries.leave_queues(run)
 
 
 def _parts_of(
@@ -173,14 +146,6 @@ async def _find_last_revision(
     return provisional.last_revision(
         {key: decode_record(head) for key, (head, _receipt) in heads.items() if head is not None}
     )
-
-
-def conflict_backoff_s(attempts: int, took_s: float, random: Random) -> float:
-    """Returns the backoff after `attempts` conflicts, where the last attempt took `took_s`.
-
-    Competing transactions take about as long, and more conflicts suggest more competitors.
-    """
-    return random.uniform(0.5, 1.5) * min(max(took_s * attempts / 2, BACKOFF_S_MIN), BACKOFF_S_MAX)
 
 
 async def read_records(
