@@ -23,10 +23,45 @@ from kvstore.errors import (
 from kvstore.operations.arguments import TIMEOUT_S_MAX
 
 if TYPE_CHECKING:
+    from kvstore.client.txn.two_phase import TwoPhaseCommit
     from kvstore.client.view import ClientView
     from kvstore.codec.change import Fence
 
 T = TypeVar("T")
+
+
+class _Attempt(AsyncTransaction[V]):
+    """The transaction of one attempt, with the steps that only TxnAttempts may take."""
+
+    @property
+    def used_keys(self) -> list[bytes]:
+        """The keys that the attempt has read or will write, and its ranges' start keys."""
+        deleted = [start for start, _end in self._writes.deleted_ranges]
+        return [*self._read_set, *self._writes.by_key, *self._range_starts, *deleted]
+
+    @property
+    def has_sent_writes(self) -> bool:
+        """Whether the commit has got as far as sending writes to the cluster."""
+        return self._has_sent_writes
+
+    async def commit_attempt(self, *, in_order: bool) -> None:
+        """Commits the attempt, which the user's function must not do itself."""
+        self._may_commit = True
+        await self.commit(in_order=in_order)
+
+    async def abandon(self, *, in_order: bool) -> None:
+        """Ends the attempt without writing. Raises TransactionConflict after invalid reads."""
+        await self._confirm_reads(in_order=in_order)
+
+    async def wait_until_ranges_unlocked(self) -> None:
+        """Waits until the attempt's ranges no longer block the writes of the next attempt."""
+        if self._ranges:
+            await self.wait_until_applied()
+
+    def end(self) -> TwoPhaseCommit | None:
+        """Refuses further reads and writes, and returns the attempt's two-phase commit, if any."""
+        self._is_over = True
+        return self._two_phase
 
 
 class TxnAttempts(Generic[V]):
@@ -36,7 +71,7 @@ class TxnAttempts(Generic[V]):
     Finally call `close`, unless `commit` has returned True.
     """
 
-    _last: AsyncTransaction[V]
+    _last: _Attempt[V]
 
     def __init__(self, client: ClientView[V], fence: Fence | None, timeout_s: float | None) -> None:
         self._client = client
@@ -53,14 +88,12 @@ class TxnAttempts(Generic[V]):
         if not self._retries.attempts:
             self._deadline.end_s = loop.time() + self._timeout_s
         else:
-            if self._last._ranges:
-                # Its ranges would block the next attempt's writes.
-                await self._last.wait_until_applied()
+            await self._last.wait_until_ranges_unlocked()
             now_s = loop.time()
             await turn.wait_for_turn(self._keys, now_s + (self._deadline.end_s - now_s) / 2)
         self._retries.record_attempt(loop.time())
         left_s = min(max(self._deadline.end_s - loop.time(), 0.001), TIMEOUT_S_MAX)
-        self._last = AsyncTransaction(self._client, self._fence, left_s, turn, self._deadline)
+        self._last = _Attempt(self._client, self._fence, left_s, turn, self._deadline)
         return await self._last.__aenter__()
 
     def close(self) -> None:
@@ -70,8 +103,7 @@ class TxnAttempts(Generic[V]):
         for the same keys can proceed.
         """
         if self._retries.attempts:
-            self._last._is_over = True
-            self._retries.leave_queues(self._last._two_phase)
+            self._retries.leave_queues(self._last.end())
 
     def check_function_ran(self, result: object, transaction: object) -> None:
         """Raises InvalidArgument if the user's transaction function has not actually run.
@@ -89,7 +121,7 @@ class TxnAttempts(Generic[V]):
             return
         # A function may return a generator over values that it has read.
         uses_it = frame is not None and any(each is transaction for each in frame.f_locals.values())
-        if self._last._keys and not uses_it:
+        if self._last.used_keys and not uses_it:
             return
         if isinstance(result, CoroutineType):
             result.close()  # or Python would warn that it was never awaited
@@ -100,11 +132,10 @@ class TxnAttempts(Generic[V]):
 
     async def commit(self) -> bool:
         """Commits the last attempt. Returns False after a conflict: the caller should retry."""
-        self._last._may_commit = True
         try:
-            await self._last.commit(in_order=self._retries.is_ordered)
+            await self._last.commit_attempt(in_order=self._retries.is_ordered)
         except REJECTION_ERRORS as refused:
-            if not self._last._has_sent_writes or not await self.should_retry(refused):
+            if not self._last.has_sent_writes or not await self.should_retry(refused):
                 raise
             return False
         except TransactionConflict as conflict:
@@ -124,7 +155,7 @@ class TxnAttempts(Generic[V]):
             return False  # inconsistent reads cannot cause these errors
         try:
             try:
-                await self._last._confirm_reads(in_order=self._retries.is_ordered)
+                await self._last.abandon(in_order=self._retries.is_ordered)
             except TransactionConflict as conflict:
                 await self._back_off(conflict)
                 return True
@@ -134,7 +165,7 @@ class TxnAttempts(Generic[V]):
         return False
 
     async def _back_off(self, conflict: TransactionConflict) -> None:
-        self._keys.update(dict.fromkeys(self._last._keys[:SLICE_KEYS]))  # enough to queue by
+        self._keys.update(dict.fromkeys(self._last.used_keys[:SLICE_KEYS]))  # enough to queue by
         await self._retries.back_off(conflict, self._deadline.end_s)
 
 

@@ -124,7 +124,7 @@ class AsyncTransaction(TransactionWrites[V]):
     def __repr__(self) -> str:
         state = "over" if self._is_over else "open"
         done = f"{len(self._read_set)} keys read, {len(self._writes.operations)} writes"
-        return f"<{type(self).__name__}, {state}: {done}>"
+        return f"<AsyncTransaction, {state}: {done}>"
 
     async def __aenter__(self) -> Self:
         if self._dispatcher is not None:
@@ -322,12 +322,6 @@ class AsyncTransaction(TransactionWrites[V]):
             dispatcher, deadline_s = self._context
             now_s = dispatcher.loop.time()
             await self._turn.wait_for_turn(keys, now_s + (deadline_s - now_s) / 2)
-
-    @property
-    def _keys(self) -> list[bytes]:
-        """The keys that the transaction has read or will write, and its ranges' start keys."""
-        deleted = [start for start, _end in self._writes.deleted_ranges]
-        return [*self._read_set, *self._writes.by_key, *self._range_starts, *deleted]
 
     def _strip_prefix(self, key: bytes) -> bytes:
         """Returns `key` without the client's prefix."""
