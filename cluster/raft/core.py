@@ -22,6 +22,7 @@ from random import Random
 
 from kvstore.cluster.errors import InvariantViolation, NotLeader
 from kvstore.cluster.ids import Index, MemberId, Term
+from kvstore.cluster.raft.accessors import RaftAccessors
 from kvstore.cluster.raft.config import RaftConfig
 from kvstore.cluster.raft.configuration import Configuration, MembershipChange
 from kvstore.cluster.raft.log import RaftLog
@@ -40,10 +41,9 @@ from kvstore.cluster.raft.role.leader import Leader
 from kvstore.cluster.raft.role.transitions import Roles
 from kvstore.cluster.raft.state import ReplicaState
 from kvstore.cluster.raft.storage import LogStorage
-from kvstore.cluster.raft.view import ReplicaView
 
 
-class Raft(ReplicaView):
+class Raft(RaftAccessors):
     """One Raft replica. No method blocks.
 
     `hard_state`, `storage` and `applied` are the recovered state; a new replica passes HardState(),

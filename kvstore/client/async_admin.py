@@ -7,8 +7,8 @@ from contextlib import aclosing
 from functools import partial
 from typing import TYPE_CHECKING
 
+from kvstore.client.base import ClientBase
 from kvstore.client.values import V
-from kvstore.client.view import ClientView
 from kvstore.cluster.ids import META_GROUP, GroupId, PartitionId, group_of
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.errors import InvalidArgument
@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from kvstore.client.admin.status import ClusterStatus, Location
 
 
-class AsyncAdmin(ClientView[V]):
+class AsyncAdmin(ClientBase[V]):
     """The methods of AsyncClient, its subclass, that inspect and operate the cluster."""
 
     async def locate(self, key: bytes | str, *, timeout_s: float | None = None) -> Location:

@@ -9,6 +9,7 @@ from pathlib import Path
 from random import Random
 from typing import TYPE_CHECKING, Any, Final, NoReturn, Self
 
+from kvstore.client.base import ClientBase
 from kvstore.client.configuration import parse_environment, parse_url
 from kvstore.client.consistency import Answer, Consistency, Level, Receipt, checked_receipts
 from kvstore.client.dispatch.core import ENDPOINTS_DEFAULT, TIMEOUT_S_DEFAULT, ClientCore
@@ -23,7 +24,6 @@ from kvstore.client.scan.scan import AsyncScan, begin_scan, close_views, only_ke
 from kvstore.client.transport.channel import DirectChannel, OpenChannel
 from kvstore.client.transport.connection import IsSuspected, never_suspected
 from kvstore.client.values import ByKey, V, record_of
-from kvstore.client.view import ClientView
 from kvstore.codec.record import Record
 from kvstore.errors import InvalidArgument, Unavailable
 from kvstore.operations.arguments import as_bytes
@@ -41,7 +41,7 @@ if TYPE_CHECKING:
 _LINEARIZABLE: Final = Consistency.LINEARIZABLE
 
 
-class AsyncReader(ClientView[V]):
+class AsyncReader(ClientBase[V]):
     """The read-only methods of AsyncClient, its subclass. Use it from one event loop."""
 
     def __init__(

@@ -23,7 +23,7 @@ from kvstore.security.access import Access, Role, TokenHash, User, hash_token, p
 from kvstore.security.login import new_token
 
 if TYPE_CHECKING:
-    from kvstore.client.view import ClientView
+    from kvstore.client.base import ClientBase
 
 GET_ACCESS: Final = Method(pb.GetAccessRequest, pb.GetAccessResponse)
 CHANGE_ACCESS: Final = Method(pb.ChangeAccessRequest, pb.ChangeAccessResponse)
@@ -67,7 +67,7 @@ class UserManager:
 
     def __init__(
         self,
-        client: ClientView[bytes],
+        client: ClientBase[bytes],
         timeout_s: float | None = None,
         *,
         make_token: Callable[[], str] = new_token,

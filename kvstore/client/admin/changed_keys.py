@@ -7,8 +7,8 @@ from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from typing import Final
 
+from kvstore.client.base import ClientBase
 from kvstore.client.scan.ranges import parse_range
-from kvstore.client.view import ClientView
 from kvstore.client.watch.change import ChangeKind
 from kvstore.client.watch.feed import FeedSubscription
 from kvstore.client.watch.feeds import ClientFeeds, feeds_of
@@ -30,7 +30,7 @@ class ChangedKeys:
 
     def __init__(
         self,
-        client: ClientView[bytes],
+        client: ClientBase[bytes],
         prefix: bytes,
         kinds: Collection[ChangeKind] = tuple(ChangeKind),
     ) -> None:

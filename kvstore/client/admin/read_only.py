@@ -16,9 +16,9 @@ from typing import Any, Final
 
 from kvstore.client.admin.leaders import POLL_S, AdminCall
 from kvstore.client.admin.status import prefixes_from_wire
+from kvstore.client.base import ClientBase
 from kvstore.client.outcomes import gather_outcomes
 from kvstore.client.transport.retry import AttemptFailure
-from kvstore.client.view import ClientView
 from kvstore.cluster.levels import READ_ONLY_PREFIXES
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.codec.read_only import REASON_BYTES_MAX, ReadOnlyPrefix
@@ -36,7 +36,7 @@ _INTENTS_POLL_S: Final = 0.02
 
 
 async def set_read_only(
-    client: ClientView[Any], prefix: bytes, *, owner: bytes, reason: str
+    client: ClientBase[Any], prefix: bytes, *, owner: bytes, reason: str
 ) -> None:
     """Makes the keys with `prefix` read-only, or replaces the owner and reason. Safe to repeat.
 
@@ -54,7 +54,7 @@ async def set_read_only(
         )
 
 
-async def lift_read_only(client: ClientView[Any], prefix: bytes) -> None:
+async def lift_read_only(client: ClientBase[Any], prefix: bytes) -> None:
     """Lifts exactly the read-only `prefix` in all partitions, if it is set. Safe to repeat.
 
     Raises PermissionDenied unless the user may write the whole prefix.
@@ -62,7 +62,7 @@ async def lift_read_only(client: ClientView[Any], prefix: bytes) -> None:
     await _run(client, pb.ReadOnlyRequest(change=pb.ReadOnlyPrefix(prefix=prefix), lift=True))
 
 
-async def read_only_prefixes(client: ClientView[Any]) -> list[ReadOnlyPrefix]:
+async def read_only_prefixes(client: ClientBase[Any]) -> list[ReadOnlyPrefix]:
     """Returns the prefixes that are read-only in any partition, in order.
 
     Leaves out those under which the user may use no key. A prefix appears more than once if
@@ -78,7 +78,7 @@ def _one_line(reason: str) -> str:
     return data.decode(errors="ignore")
 
 
-async def _run(client: ClientView[Any], request: pb.ReadOnlyRequest) -> list[ReadOnlyPrefix] | None:
+async def _run(client: ClientBase[Any], request: pb.ReadOnlyRequest) -> list[ReadOnlyPrefix] | None:
     """Sends `request` until all partitions have served it, and returns their read-only prefixes.
     Returns None if the cluster's feature level is too low to have any."""
     dispatcher, deadline_s = await client._core.begin(None)

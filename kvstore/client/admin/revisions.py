@@ -9,9 +9,9 @@ from functools import partial
 from typing import Final
 
 from kvstore.client.admin.leaders import AdminCall
+from kvstore.client.base import ClientBase
 from kvstore.client.outcomes import gather_outcomes
 from kvstore.client.transport.retry import AttemptFailure
-from kvstore.client.view import ClientView
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.cluster.revisions import revision_floor
 from kvstore.errors import InvalidArgument, PermissionDenied
@@ -22,7 +22,7 @@ RAISE_REVISIONS: Final = Method(pb.RaiseRevisionsRequest, pb.RaiseRevisionsRespo
 
 
 async def jump_revisions(
-    client: ClientView[bytes],
+    client: ClientBase[bytes],
     highest: int,
     warn: Callable[[str], None],
     *,
@@ -49,7 +49,7 @@ async def jump_revisions(
 
 
 async def raise_revisions(
-    client: ClientView[bytes], floor: int, *, refuse_older_tokens: bool = False
+    client: ClientBase[bytes], floor: int, *, refuse_older_tokens: bool = False
 ) -> None:
     """Raises the revision of every partition above `floor`. Safe to repeat.
 

@@ -23,8 +23,8 @@ from kvstore.errors import (
 from kvstore.operations.arguments import TIMEOUT_S_MAX
 
 if TYPE_CHECKING:
+    from kvstore.client.base import ClientBase
     from kvstore.client.txn.two_phase import TwoPhaseCommit
-    from kvstore.client.view import ClientView
     from kvstore.codec.change import Fence
 
 T = TypeVar("T")
@@ -73,7 +73,7 @@ class TxnAttempts(Generic[V]):
 
     _last: _Attempt[V]
 
-    def __init__(self, client: ClientView[V], fence: Fence | None, timeout_s: float | None) -> None:
+    def __init__(self, client: ClientBase[V], fence: Fence | None, timeout_s: float | None) -> None:
         self._client = client
         self._fence = fence
         self._timeout_s = client._core.checked_timeout_s(timeout_s)
@@ -170,7 +170,7 @@ class TxnAttempts(Generic[V]):
 
 
 async def run_until_committed(
-    client: ClientView[V],
+    client: ClientBase[V],
     function: Callable[[AsyncTransaction[V]], Awaitable[T]],
     fence: Fence | None,
     timeout_s: float | None,

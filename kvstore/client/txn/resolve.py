@@ -22,7 +22,7 @@ from kvstore.errors import Unavailable
 from kvstore.generated.kvstore.v1 import kv_pb2
 
 if TYPE_CHECKING:
-    from kvstore.client.view import ClientView
+    from kvstore.client.base import ClientBase
 
 
 class TxnStatusReads(ReadSection):
@@ -37,7 +37,7 @@ class HolderReads(ReadSection):
     wire_kind: ClassVar[int] = kv_pb2.SECTION_KIND_HOLDERS
 
 
-async def holder_of(client: ClientView[Any], key: bytes) -> Holder | None:
+async def holder_of(client: ClientBase[Any], key: bytes) -> Holder | None:
     """Returns the cross-partition transaction that has a lock (intent) on `key`, or None."""
     dispatcher, deadline_s = await client._core.begin(None)
     if dispatcher.routing.map.level < levels.ELASTIC:
@@ -47,7 +47,7 @@ async def holder_of(client: ClientView[Any], key: bytes) -> Holder | None:
 
 
 async def txn_statuses_of(
-    client: ClientView, key: bytes, txn_ids: Sequence[bytes], timeout_s: float
+    client: ClientBase, key: bytes, txn_ids: Sequence[bytes], timeout_s: float
 ) -> list[TxnStatus | None]:
     """Returns the status of each of `txn_ids` in the partition of `key`; None if unknown."""
     dispatcher, deadline_s = await client._core.begin(timeout_s)
@@ -58,7 +58,7 @@ async def txn_statuses_of(
     return [None if each is None else decode_txn_status(each) for each in await gather(*pending)]
 
 
-async def abort(client: ClientView, primary: bytes, txn_id: bytes, timeout_s: float) -> TxnStatus:
+async def abort(client: ClientBase, primary: bytes, txn_id: bytes, timeout_s: float) -> TxnStatus:
     """Aborts transaction `txn_id` unless it is already decided, and returns its final status.
 
     `primary` is a key in the transaction's primary partition.

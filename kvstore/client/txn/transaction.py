@@ -65,8 +65,8 @@ from kvstore.operations.operation import Write, rejection_error
 from kvstore.operations.transaction import encode_operation
 
 if TYPE_CHECKING:
+    from kvstore.client.base import ClientBase
     from kvstore.client.dispatch.dispatcher import Dispatcher
-    from kvstore.client.view import ClientView
     from kvstore.codec.change import Fence
 
 _READ_KEYS: Final = 4 * SLICE_KEYS
@@ -82,7 +82,7 @@ class AsyncTransaction(TransactionWrites[V]):
 
     def __init__(
         self,
-        client: ClientView[V],
+        client: ClientBase[V],
         fence: Fence | None,
         timeout_s: float | None,
         turn: KeyQueueTurn | None = None,

@@ -11,13 +11,13 @@ from kvstore.operations.arguments import Ttl
 from kvstore.operations.operation import Write
 
 if TYPE_CHECKING:
-    from kvstore.client.view import ClientView
+    from kvstore.client.base import ClientBase
 
 
 class TransactionWrites(ABC, Generic[V]):
     """Write methods that build an operation from their arguments and pass it to `do`."""
 
-    _client: ClientView[V]
+    _client: ClientBase[V]
 
     @abstractmethod
     def do(self, operation: Write[Any]) -> None:

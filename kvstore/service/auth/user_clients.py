@@ -11,7 +11,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from kvstore.client import AsyncClient
-from kvstore.client.view import started_dispatcher
+from kvstore.client.base import started_dispatcher
 from kvstore.service.auth.caller_context import CALLER_CONTEXT
 
 CLIENTS_MAX: Final = 64

@@ -11,8 +11,8 @@ from collections.abc import Awaitable, Callable
 from typing import Any, Final, TypeVar
 
 from kvstore.client import AsyncClient
+from kvstore.client.base import ensure_connected
 from kvstore.client.consistency import Receipt
-from kvstore.client.view import ensure_connected
 from kvstore.codec.limits import MESSAGE_BYTES_MAX, check_scan_bound
 from kvstore.errors import DeadlineExceeded, InvalidArgument, ResourceExhausted
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb

@@ -12,11 +12,11 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from kvstore.client import AsyncClient
+from kvstore.client.base import started_dispatcher
 from kvstore.client.consistency import Consistency, Receipt
 from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.dispatch.read_sections import read_section_for
 from kvstore.client.values import value_of
-from kvstore.client.view import started_dispatcher
 from kvstore.codec.command import OperationKind
 from kvstore.codec.record import HEADER
 from kvstore.errors import CorruptionError, KVStoreError

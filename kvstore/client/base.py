@@ -12,7 +12,7 @@ from kvstore.client.values import Codec, V, value_of
 from kvstore.operations.arguments import as_bytes
 
 
-class ClientView(Generic[V]):
+class ClientBase(Generic[V]):
     """The base class of clients: a key prefix and a value codec on top of shared connections.
 
     The clients that `prefixed` and `with_codec` return share one ClientCore.
@@ -57,12 +57,12 @@ class ClientView(Generic[V]):
         return None if value is None else self._encode_value("if_value", value)
 
 
-async def ensure_connected(client: ClientView[Any], timeout_s: float) -> DispatcherAndDeadline:
+async def ensure_connected(client: ClientBase[Any], timeout_s: float) -> DispatcherAndDeadline:
     """Connects `client` if necessary, and returns its dispatcher and the deadline of a call."""
     return await client._core.begin(timeout_s)
 
 
-def started_dispatcher(client: ClientView[Any]) -> Dispatcher | None:
+def started_dispatcher(client: ClientBase[Any]) -> Dispatcher | None:
     """Returns the dispatcher (operation queues) of `client`, or None if it is not ready.
 
     The dispatcher is ready from the arrival of the first cluster map until the client is

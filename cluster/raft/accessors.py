@@ -11,7 +11,7 @@ from kvstore.cluster.raft.state import ReplicaState
 from kvstore.cluster.raft.status import RaftStatus, status_of
 
 
-class ReplicaView:
+class RaftAccessors:
     """The read-only part of `Raft`."""
 
     __slots__ = ("_log", "_roles", "_state")
