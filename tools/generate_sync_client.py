@@ -1,4 +1,4 @@
-"""Generates `Client` and `SyncLock` from AsyncClient and Lock, or verifies them with --check.
+"""Generates the blocking classes from their async counterparts, or verifies them with --check.
 
 Each coroutine becomes a blocking method. Scans and locks become their blocking counterparts.
 """
@@ -9,20 +9,77 @@ import ast
 import re
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
 PACKAGE: Final = Path(__file__).resolve().parent.parent / "kvstore" / "client"
-SOURCES: Final = ("async_reader.py", "async_client.py", "async_admin.py", "lock/lock.py")
-TARGET: Final = PACKAGE / "sync" / "sync_client.py"
 
-HEAD: Final = '''\
-# Written by tools/generate_sync_client.py from async_*.py and lock/lock.py.
-"""The client for programs without asyncio: the methods of AsyncClient and Lock, for threads."""
-'''
+
+@dataclass(frozen=True, slots=True)
+class BlockingClass:
+    """A class to generate. Paths are relative to PACKAGE."""
+
+    name: str
+    base: str
+    """The handwritten base class, which also provides the docstring."""
+    base_path: str
+    delegate: str
+    """The expression for the async object that the methods call."""
+    sources: tuple[str, ...]
+    """The modules whose public class provides the methods."""
+
+
+MODULES: Final[dict[str, tuple[str, *tuple[BlockingClass, ...]]]] = {
+    "sync/sync_client.py": (
+        "The client for programs without asyncio: AsyncClient and Lock, for threads.",
+        BlockingClass(
+            "Client",
+            "ThreadedClient[V]",
+            "sync/threads.py",
+            "self._client",
+            ("async_reader.py", "async_client.py", "async_admin.py"),
+        ),
+        BlockingClass("SyncLock", "ThreadedLock", "sync/lock.py", "self._lock", ("lock/lock.py",)),
+    ),
+    "sync/snapshot.py": (
+        "The blocking form of a snapshot.",
+        BlockingClass(
+            "SyncSnapshot",
+            "ThreadedSnapshot[V]",
+            "sync/contexts.py",
+            "self._source",
+            ("snapshot/snapshot.py",),
+        ),
+    ),
+    "sync/transaction.py": (
+        "The blocking form of a transaction.",
+        BlockingClass(
+            "Transaction",
+            "ThreadedTransaction[V]",
+            "sync/contexts.py",
+            "self._source",
+            ("txn/transaction.py",),
+        ),
+    ),
+}
+"""The docstring and the classes of each generated module."""
+
+_BLOCKING_IMPORTS: Final = {
+    "background": "collected",
+    "contexts": "ThreadedSnapshot, ThreadedTransaction",
+    "coordination": "SyncRegistration, SyncTerm, terms_of",
+    "lock": "ThreadedLock",
+    "scan": "SyncScan",
+    "snapshot": "SyncSnapshot",
+    "threads": "ThreadedClient",
+    "transaction": "Transaction",
+    "watch": "SyncWatch",
+}
+"""The names that generated code may use, by module in sync/."""
 _NOT_GENERATED: Final = frozenset(
-    {"aclose", "backup", "run", "acquire", "release", "from_url", "from_env"}
+    {"aclose", "backup", "run", "acquire", "release", "from_url", "from_env", "commit", "changed"}
 )
 """Methods that the blocking classes lack, or that their base classes implement differently."""
 _FOR_THREADS: Final = {
@@ -49,55 +106,59 @@ _ON_ONE_KEY: Final = frozenset(
     ("get", "exists", "get_record", "put", "delete", "increment", "append", "touch", "apply")
 )
 """Single-key methods, which the calling thread may run itself instead of the background loop."""
-_WORDS: Final = ((r"\bawait ", ""), (r"\basync (with|for)\b", r"\1"), ("aclosing", "closing"))
+_WORDS: Final = (
+    (r"\bawait ", ""),
+    (r"\basync (with|for)\b", r"\1"),
+    ("aclosing", "closing"),
+    (r"`AsyncClient\.", "`Client."),
+)
 """Substitutions that turn async examples in docstrings into blocking ones."""
 
-_BASES: Final = {"ThreadedClient": "threads.py", "ThreadedLock": "lock.py"}
-"""The module in sync/ of each handwritten base class."""
 _IMPORT: Final = (ast.Import, ast.ImportFrom)
 Function = ast.FunctionDef | ast.AsyncFunctionDef
 
 
-def render() -> str:
-    """Returns the text of the generated module."""
-    trees = [ast.parse((PACKAGE / name).read_text()) for name in SOURCES]
-    *client, lock = trees
+def render(target: Path, docstring: str, classes: Sequence[BlockingClass]) -> str:
+    """Returns the text of the generated module `target`."""
+    trees = [_parse(path) for each in classes for path in each.sources]
     text = "\n".join(
         [
-            HEAD,
-            "from kvstore.client.sync.background import collected",
+            "# Written by tools/generate_sync_client.py; do not edit.",
+            f'"""{docstring}"""',
+            *(
+                f"from kvstore.client.sync.{module} import {names}"
+                for module, names in _BLOCKING_IMPORTS.items()
+                if module != target.stem
+            ),
             "from collections.abc import Generator",
-            "from kvstore.client.sync.coordination import SyncRegistration, SyncTerm, terms_of",
-            "from kvstore.client.sync.snapshot import SyncSnapshot",
-            "from kvstore.client.sync.threads import ThreadedClient",
-            "from kvstore.client.sync.lock import ThreadedLock",
-            "from kvstore.client.sync.scan import SyncScan",
-            "from kvstore.client.sync.transaction import Transaction",
-            "from kvstore.client.sync.watch import SyncWatch",
             *_imports(trees),
             *dict.fromkeys(_type_variables(trees)),
-            *_for_threads("Client(ThreadedClient[V])", "self._client", *map(_class, client)),
-            *_for_threads("SyncLock(ThreadedLock)", "self._lock", _class(lock)),
+            *(line for each in classes for line in _for_threads(each)),
         ]
     )
-    return _formatted(text)
+    return _formatted(target, text)
 
 
-def _for_threads(head: str, delegate: str, *sources: ast.ClassDef) -> Iterator[str]:
-    """Yields a class with its base's docstring, whose methods (from `sources`) call `delegate`."""
-    base = re.split(r"\W", head)[1]
-    module = ast.parse((TARGET.parent / _BASES[base]).read_text())
-    yield f"class {head}:"
-    yield f'    """{ast.get_docstring(_class(module, base), clean=False)}"""'
-    for method in (each for source in sources for each in _methods(source)):
-        yield "    " + _method(method, delegate).replace("\n", "\n    ")
+def _for_threads(blocking: BlockingClass) -> Iterator[str]:
+    """Yields the lines of a class, with the docstring of its base."""
+    base = _class(blocking.base_path, blocking.base.removesuffix("[V]"))
+    yield f"class {blocking.name}({blocking.base}):"
+    yield f'    """{ast.get_docstring(base, clean=False)}"""'
+    for method in (each for path in blocking.sources for each in _methods(_class(path))):
+        yield "    " + _method(method, blocking).replace("\n", "\n    ")
 
 
-def _class(tree: ast.Module, name: str | None = None) -> ast.ClassDef:
+def _parse(path: str) -> ast.Module:
+    return ast.parse((PACKAGE / path).read_text())
+
+
+def _class(path: str, name: str | None = None) -> ast.ClassDef:
+    """Returns the class `name` of a module, or else its only public class."""
     (found,) = (
         each
-        for each in tree.body
-        if isinstance(each, ast.ClassDef) and each.name in (name or each.name,)
+        for each in _parse(path).body
+        if isinstance(each, ast.ClassDef)
+        and (each.name == name if name else not each.name.startswith("_"))
     )
     return found
 
@@ -106,10 +167,14 @@ def _imports(trees: list[ast.Module]) -> Iterator[str]:
     """Yields all imports of the sources. Formatting removes the unused ones."""
     statements = [each for tree in trees for each in tree.body]
     yield from (ast.unparse(each) for each in statements if isinstance(each, _IMPORT))
-    yield "if TYPE_CHECKING:"
-    for each in statements:
-        if isinstance(each, ast.If) and ast.unparse(each.test) == "TYPE_CHECKING":
-            yield from (f"    {ast.unparse(one)}" for one in each.body)
+    for_types = [
+        f"    {ast.unparse(one)}"
+        for each in statements
+        if isinstance(each, ast.If) and ast.unparse(each.test) == "TYPE_CHECKING"
+        for one in each.body
+    ]
+    if for_types:
+        yield from ("if TYPE_CHECKING:", *for_types)
 
 
 def _type_variables(trees: list[ast.Module]) -> Iterator[str]:
@@ -126,13 +191,14 @@ def _methods(source: ast.ClassDef) -> Iterator[Function]:
             yield from () if each.name in _NOT_GENERATED else (each,)
 
 
-def _method(method: Function, delegate: str) -> str:
+def _method(method: Function, blocking: BlockingClass) -> str:
+    delegate, is_client = blocking.delegate, blocking.name == "Client"
     returns = "" if method.returns is None else ast.unparse(method.returns)
     wrapper = "{}"
     if isinstance(method, ast.AsyncFunctionDef):
         options = {each.arg for each in method.args.kwonlyargs}
-        # A call that reports progress has many steps, and its timeout is that of one step.
-        is_timed = "timeout_s" in options and "progress" not in options
+        # A count, or a call that reports progress, has many steps, each with its own timeout.
+        is_timed = "timeout_s" in options and "progress" not in options and method.name != "count"
         wrapper = "self._background.run({}, timeout_s)" if is_timed else "self._background.run({})"
     for name, (other, its_wrapper) in _FOR_THREADS.items():
         if re.match(rf"{name}\b", returns):
@@ -146,7 +212,7 @@ def _method(method: Function, delegate: str) -> str:
         if not method.decorator_list:  # not a property
             call += f"({', '.join(_passed_on(method.args))})"
         body = f"return {wrapper.format(call)}"
-        if method.name in _ON_ONE_KEY:
+        if is_client and method.name in _ON_ONE_KEY:
             job = f"lambda client: {call.replace(delegate, 'client')}"
             body = f"return self._run_key_call({job}, timeout_s)"
         if "_derive" in wrapper:  # `_derive` cannot declare its return type
@@ -154,7 +220,8 @@ def _method(method: Function, delegate: str) -> str:
             body = f"view: {gives} = {wrapper.format(call)}\nreturn view"
         if method.name == "campaign":
             method.returns, body = ast.parse(_CAMPAIGN[0], mode="eval").body, _CAMPAIGN[1]
-        body = _FIRST.get(method.name, "") + body
+        if is_client:
+            body = _FIRST.get(method.name, "") + body
         method.body = [ast.Expr(ast.Constant(text)), *ast.parse(body).body]
     return ast.unparse(method).replace("async def ", "def ", 1)
 
@@ -166,11 +233,12 @@ def _passed_on(arguments: ast.arguments) -> Iterator[str]:
     yield from (f"{each.arg}={each.arg}" for each in arguments.kwonlyargs)
 
 
-def _formatted(text: str) -> str:
+def _formatted(target: Path, text: str) -> str:
     ruff = (str(Path(sys.executable).with_name("ruff")),)
-    for command in (("check", "--fix-only", "--quiet"), ("format", "--quiet")):
+    fix = ("check", "--fix-only", "--quiet", "--extend-select", "TC005")  # empty TYPE_CHECKING
+    for command in (fix, ("format", "--quiet")):
         ran = subprocess.run(
-            (*ruff, *command, "--stdin-filename", str(TARGET), "-"),
+            (*ruff, *command, "--stdin-filename", str(target), "-"),
             input=text,
             capture_output=True,
             text=True,
@@ -181,15 +249,14 @@ def _formatted(text: str) -> str:
 
 
 def main() -> None:
-    """Writes the module, or with --check verifies that it is up to date."""
-    text = render()
-    if "--check" not in sys.argv[1:]:
-        TARGET.write_text(text)
-    elif not TARGET.exists() or TARGET.read_text() != text:
-        sys.exit(
-            "kvstore/client/sync/sync_client.py differs from AsyncClient: run `make docs` and "
-            "commit the result"
-        )
+    """Writes the modules, or with --check verifies that they are up to date."""
+    for path, (docstring, *classes) in MODULES.items():
+        target = PACKAGE / path
+        text = render(target, docstring, classes)
+        if "--check" not in sys.argv[1:]:
+            target.write_text(text)
+        elif not target.exists() or target.read_text() != text:
+            sys.exit(f"kvstore/client/{path} is out of date: run `make docs` and commit the result")
 
 
 if __name__ == "__main__":

@@ -1,22 +1,21 @@
-"""`SyncSnapshot`: the blocking form of AsyncSnapshot."""
+# Written by tools/generate_sync_client.py; do not edit.
+"""The blocking form of a snapshot."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Generic, Self, TypeVar
+from typing import TypeVar
 
-from kvstore.client.sync.background import BackgroundLoop, collected, may_hide_success
+from kvstore.client.sync.background import collected
+from kvstore.client.sync.contexts import ThreadedSnapshot
 from kvstore.client.sync.scan import SyncScan
 from kvstore.client.values import ByKey, Codec, V
 from kvstore.codec.record import Record
 
-if TYPE_CHECKING:
-    from kvstore.client.snapshot.snapshot import AsyncSnapshot
-
 T = TypeVar("T")
 
 
-class SyncSnapshot(Generic[V]):
+class SyncSnapshot(ThreadedSnapshot[V]):
     """All keys as they were at one moment. `Client.snapshot` returns it.
 
     ```python
@@ -27,34 +26,6 @@ class SyncSnapshot(Generic[V]):
     Has the methods and exceptions of AsyncSnapshot. Any number of threads may read from it.
     """
 
-    def __init__(self, source: AsyncSnapshot[V], background: BackgroundLoop, owner: object) -> None:
-        self._owner = owner
-        """Keeps the Client alive, because garbage collection would close it."""
-        self._snapshot = source
-        self._background = background
-        self._process = background.process
-
-    @property
-    def _source(self) -> AsyncSnapshot[V]:
-        if self._background.process is not self._process:
-            raise RuntimeError(
-                "this snapshot belongs to the parent of this forked process; take another"
-            )
-        return self._snapshot
-
-    def __enter__(self) -> Self:
-        try:
-            self._background.run(self._source.__aenter__())
-        except BaseException as problem:
-            if may_hide_success(problem):
-                self.__exit__()  # the snapshot may have been taken just before
-            raise
-        return self
-
-    def __exit__(self, *_error: object) -> None:
-        if self._background.process is self._process:
-            self._background.clean_up(self._snapshot.__aexit__())
-
     @property
     def revisions(self) -> dict[int, int]:
         """The revision of each partition at the snapshot's moment."""
@@ -62,11 +33,11 @@ class SyncSnapshot(Generic[V]):
 
     def prefixed(self, prefix: bytes | str) -> SyncSnapshot[V]:
         """Returns a reader of the same moment that prepends `prefix` to every key."""
-        return SyncSnapshot(self._source.prefixed(prefix), self._background, self._owner)
+        return SyncSnapshot(self._source.prefixed(prefix), self._background, self)
 
     def with_codec(self, codec: Codec[T]) -> SyncSnapshot[T]:
         """Returns a reader of the same moment that decodes values with `codec`."""
-        return SyncSnapshot(self._source.with_codec(codec), self._background, self._owner)
+        return SyncSnapshot(self._source.with_codec(codec), self._background, self)
 
     def get(self, key: bytes | str, *, timeout_s: float | None = None) -> V | None:
         """Returns the value that `key` had, or None if the key did not exist."""
@@ -87,9 +58,9 @@ class SyncSnapshot(Generic[V]):
         )
 
     def ttl(self, key: bytes | str, *, timeout_s: float | None = None) -> float | None:
-        """Returns the TTL in seconds that `key` had left when the snapshot was taken.
+        """Returns the TTL in seconds that `key` had left, or None if the key had no TTL.
 
-        Returns None if the key had no TTL, and 0.0 if the key did not exist.
+        Returns 0.0 if the key did not exist.
         """
         return self._background.run(self._source.ttl(key, timeout_s=timeout_s), timeout_s)
 
@@ -105,16 +76,19 @@ class SyncSnapshot(Generic[V]):
         timeout_s: float | None = None,
     ) -> SyncScan[tuple[bytes, V]]:
         """Iterates in byte order over keys and values. Arguments are as for `Client.scan`."""
-        scan = self._source.scan(
-            prefix=prefix,
-            start=start,
-            end=end,
-            limit=limit,
-            reverse=reverse,
-            cursor=cursor,
-            timeout_s=timeout_s,
+        return SyncScan(
+            self._source.scan(
+                prefix=prefix,
+                start=start,
+                end=end,
+                limit=limit,
+                reverse=reverse,
+                cursor=cursor,
+                timeout_s=timeout_s,
+            ),
+            self._background.iterate,
+            self,
         )
-        return SyncScan(scan, self._background.iterate, self._owner)
 
     def scan_keys(
         self,
@@ -128,16 +102,19 @@ class SyncSnapshot(Generic[V]):
         timeout_s: float | None = None,
     ) -> SyncScan[bytes]:
         """Iterates over keys without fetching their values; otherwise like `scan`."""
-        scan = self._source.scan_keys(
-            prefix=prefix,
-            start=start,
-            end=end,
-            limit=limit,
-            reverse=reverse,
-            cursor=cursor,
-            timeout_s=timeout_s,
+        return SyncScan(
+            self._source.scan_keys(
+                prefix=prefix,
+                start=start,
+                end=end,
+                limit=limit,
+                reverse=reverse,
+                cursor=cursor,
+                timeout_s=timeout_s,
+            ),
+            self._background.iterate,
+            self,
         )
-        return SyncScan(scan, self._background.iterate, self._owner)
 
     def scan_records(
         self,
@@ -151,16 +128,19 @@ class SyncSnapshot(Generic[V]):
         timeout_s: float | None = None,
     ) -> SyncScan[tuple[bytes, Record]]:
         """Iterates over keys and records (value, version and revisions); otherwise like `scan`."""
-        scan = self._source.scan_records(
-            prefix=prefix,
-            start=start,
-            end=end,
-            limit=limit,
-            reverse=reverse,
-            cursor=cursor,
-            timeout_s=timeout_s,
+        return SyncScan(
+            self._source.scan_records(
+                prefix=prefix,
+                start=start,
+                end=end,
+                limit=limit,
+                reverse=reverse,
+                cursor=cursor,
+                timeout_s=timeout_s,
+            ),
+            self._background.iterate,
+            self,
         )
-        return SyncScan(scan, self._background.iterate, self._owner)
 
     def count(
         self,
@@ -171,5 +151,6 @@ class SyncSnapshot(Generic[V]):
         timeout_s: float | None = None,
     ) -> int:
         """Returns the number of keys with start ≤ key < end that begin with `prefix`."""
-        counting = self._source.count(prefix=prefix, start=start, end=end, timeout_s=timeout_s)
-        return self._background.run(counting)
+        return self._background.run(
+            self._source.count(prefix=prefix, start=start, end=end, timeout_s=timeout_s)
+        )

@@ -1,5 +1,5 @@
-# Written by tools/generate_sync_client.py from async_*.py and lock/lock.py.
-"""The client for programs without asyncio: the methods of AsyncClient and Lock, for threads."""
+# Written by tools/generate_sync_client.py; do not edit.
+"""The client for programs without asyncio: AsyncClient and Lock, for threads."""
 
 from __future__ import annotations
 

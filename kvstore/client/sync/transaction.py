@@ -1,42 +1,24 @@
+# Written by tools/generate_sync_client.py; do not edit.
 """The blocking form of a transaction."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import TYPE_CHECKING, Any, Self
+from typing import Any
 
-from kvstore.client.sync.background import BackgroundLoop, collected
-from kvstore.client.txn.transaction import AsyncTransaction
-from kvstore.client.txn.transaction_writes import TransactionWrites
+from kvstore.client.sync.background import collected
+from kvstore.client.sync.contexts import ThreadedTransaction
 from kvstore.client.values import ByKey, V
 from kvstore.codec.record import Record
-
-if TYPE_CHECKING:
-    from kvstore.operations.operation import Write
+from kvstore.operations.operation import Write
 
 
-class Transaction(TransactionWrites[V]):
+class Transaction(ThreadedTransaction[V]):
     """Reads and writes that take effect atomically. Made by `Client.run` and `Client.begin`.
 
     A read sees the earlier writes of the same transaction. Writes are buffered until the commit, so
     they return nothing. Keys may be in any partitions.
     """
-
-    def __init__(
-        self, source: AsyncTransaction[V], background: BackgroundLoop, owner: object = None
-    ) -> None:
-        self._owner = owner
-        """Keeps the Client alive, because garbage collection would close it."""
-        self._source = source
-        self._background = background
-        self._client = source._client
-
-    def __enter__(self) -> Self:
-        self._background.run(self._source.__aenter__())
-        return self
-
-    def __exit__(self, kind: type[BaseException] | None, *error: object) -> None:
-        self._background.run(self._source.__aexit__(kind, *error))
 
     def get(self, key: bytes | str) -> V | None:
         """Returns the value of `key`, or None."""
@@ -51,26 +33,27 @@ class Transaction(TransactionWrites[V]):
         return self._background.run(self._source.get_many(collected(keys)))
 
     def get_many_records(self, keys: Iterable[bytes | str]) -> ByKey[Record]:
-        """Returns the committed records of `keys` by key, without the transaction's own writes."""
+        """Returns a dict of the committed records of `keys`. Absent keys are omitted.
+
+        The records do not show the transaction's own writes, which have no revisions yet.
+        """
         return self._background.run(self._source.get_many_records(collected(keys)))
 
     def ttl(self, key: bytes | str) -> float | None:
         """Returns the remaining TTL of `key` in seconds, or None if the key does not expire.
 
-        Returns 0.0 if the key does not exist.
+        Returns 0.0 if the key does not exist. A TTL that the transaction sets starts at the commit.
         """
         return self._background.run(self._source.ttl(key))
 
     def expect(self, key: bytes | str, seen: Record | bytes | None) -> None:
         """Lets the transaction commit only if `key` is still as the caller saw it earlier.
 
-        `seen` is the key's record, the stored bytes of its value, or None if the key was absent.
+        This saves the round trip of a read. `seen` is the key's record, or None if the key was
+        absent; later reads in the transaction return it. `seen` may also be the stored bytes of
+        the value, and then any revision with that value will do.
         """
-        self._source.expect(key, seen)
-
-    def wait_until_applied(self) -> None:
-        """After the commit, waits until all partitions have applied it, or until the timeout."""
-        self._background.run(self._source.wait_until_applied())
+        return self._source.expect(key, seen)
 
     def scan(
         self,
@@ -81,9 +64,15 @@ class Transaction(TransactionWrites[V]):
         limit: int | None = None,
         reverse: bool = False,
     ) -> list[tuple[bytes, V]]:
-        """Returns the keys and values in a range, which must be unchanged at the commit."""
-        scan = self._source.scan(prefix=prefix, start=start, end=end, limit=limit, reverse=reverse)
-        return self._background.run(scan)
+        """Returns the keys with start ≤ key < end that begin with `prefix`, with their values.
+
+        The list is in byte order, or descending with `reverse`, and has at most `limit` entries.
+        The transaction commits only if no other write has changed, added or removed a key in the
+        range. With `limit`, this applies only to the range up to the last key returned.
+        """
+        return self._background.run(
+            self._source.scan(prefix=prefix, start=start, end=end, limit=limit, reverse=reverse)
+        )
 
     def count(
         self,
@@ -92,8 +81,12 @@ class Transaction(TransactionWrites[V]):
         start: bytes | str | None = None,
         end: bytes | str | None = None,
     ) -> int:
-        """Returns the number of keys in a range, which must be unchanged at the commit."""
+        """Returns the number of keys that `scan` would return, and protects the range likewise."""
         return self._background.run(self._source.count(prefix=prefix, start=start, end=end))
+
+    def do(self, operation: Write[Any]) -> None:
+        """Adds a Put, Delete, Increment, Append or Touch to the transaction."""
+        return self._source.do(operation)
 
     def delete_range(
         self,
@@ -102,9 +95,17 @@ class Transaction(TransactionWrites[V]):
         start: bytes | str | None = None,
         end: bytes | str | None = None,
     ) -> None:
-        """Deletes the keys with start ≤ key < end that begin with `prefix`."""
-        self._source.delete_range(prefix=prefix, start=start, end=end)
+        """Deletes the keys with start ≤ key < end that begin with `prefix`.
 
-    def do(self, operation: Write[Any]) -> None:
-        """Adds a Put, Delete, Increment, Append or Touch to the transaction."""
-        self._source.do(operation)
+        At least one of `prefix`, `start` and `end` is required. The commit reads the range as
+        `scan` does, and each key that it finds counts as a write.
+        """
+        return self._source.delete_range(prefix=prefix, start=start, end=end)
+
+    def wait_until_applied(self) -> None:
+        """After the commit, waits until all partitions have applied it, or until the timeout.
+
+        Reads need no such wait. It makes watches deliver the transaction's writes before any later
+        write to the same partition. After a failed commit, it waits until the keys are unlocked.
+        """
+        return self._background.run(self._source.wait_until_applied())
