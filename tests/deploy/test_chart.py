@@ -374,17 +374,35 @@ def test_every_port_is_open_to_ipv4_and_ipv6(everything: Manifests) -> None:
     assert hosts == ["[::]"] * 6
 
 
-def test_two_aliases_in_a_parent_chart_share_no_name_and_no_pod(tmp_path: Path) -> None:
-    shutil.copytree(CHART, tmp_path / "charts" / "kvstore")
-    aliases = ("cache", "Job_Locks", "unused")
+def render_parent(folder: Path, values: Mapping[str, object]) -> Manifests:
+    """Renders the release `shop` of a chart that includes ours under each key of `values`."""
+    shutil.copytree(CHART, folder / "charts" / "kvstore")
     dependencies = [
         {"name": "kvstore", "version": "*", "alias": alias, "condition": f"{alias}.enabled"}
-        for alias in aliases
+        for alias in values
     ]
     parent = {"apiVersion": "v2", "name": "shop", "version": "1.0.0", "dependencies": dependencies}
-    (tmp_path / "Chart.yaml").write_text(json.dumps(parent))
+    (folder / "Chart.yaml").write_text(json.dumps(parent))
+    return render(values, "shop", folder)
+
+
+@pytest.mark.parametrize(
+    "others",
+    [{}, {"locks": {"nameOverride": "locks"}}, {"locks": {"enabled": False}}],
+    ids=["alone", "beside a named one", "beside a disabled one"],
+)
+def test_one_alias_has_the_name_and_selector_of_0_3_0(
+    tmp_path: Path, others: dict[str, object]
+) -> None:
+    nodes = render_parent(tmp_path, {"cache": {}, **others})["StatefulSet/shop-kvstore"]
+    assert nodes["metadata"]["labels"]["helm.sh/chart"].startswith("cache-")
+    assert nodes["spec"]["selector"]["matchLabels"]["app.kubernetes.io/name"] == "kvstore"
+
+
+def test_two_aliases_in_a_parent_chart_share_no_name_and_no_pod(tmp_path: Path) -> None:
+    aliases = ("cache", "Job_Locks", "unused")
     values = {alias: {**EVERYTHING, "enabled": alias != "unused"} for alias in aliases}
-    manifests = render(values, "shop", tmp_path)
+    manifests = render_parent(tmp_path, values)
     nodes = {name for name in manifests if name.startswith("StatefulSet/")}
     assert nodes == {"StatefulSet/shop-cache", "StatefulSet/shop-job-locks"}
     selector = manifests["Service/shop-cache"]["spec"]["selector"].items()

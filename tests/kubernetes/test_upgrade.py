@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import shutil
 import subprocess
+import tempfile
 from pathlib import Path
 
 import pytest
@@ -63,21 +64,30 @@ def test_an_upgrade_under_load_loses_no_write_and_raises_the_level(released_char
 def test_a_dependency_with_an_alias_keeps_its_pods_and_volumes(
     released_chart: Path, tmp_path: Path
 ) -> None:
-    def parent_of(chart: Path, folder: Path) -> Path:
+    def parent_of(chart: Path, *aliases: str) -> Path:
+        folder = Path(tempfile.mkdtemp(dir=tmp_path))
         shutil.copytree(chart, folder / "charts" / "kvstore")
-        dependency = {"name": "kvstore", "version": "*", "alias": "cache"}
+        dependencies = [{"name": "kvstore", "version": "*", "alias": each} for each in aliases]
         parent = {"apiVersion": "v2", "name": "shop", "version": "1.0.0"}
-        (folder / "Chart.yaml").write_text(json.dumps({**parent, "dependencies": [dependency]}))
+        (folder / "Chart.yaml").write_text(json.dumps({**parent, "dependencies": dependencies}))
         return folder
 
     # The image stays: the new chart also runs the released one.
     cache = {"replicaCount": 1, "founders": 1, **image_values(required("RELEASED_IMAGE"))}
     with temporary_namespace() as release:
-        release.helm("install", parent_of(released_chart, tmp_path / "old"), cache=cache)
+        release.helm("install", parent_of(released_chart, "cache"), cache=cache)
         release.wait_for_rollout()
         release.kvstore("put", "city", "Bremen")
-        for folder in ("new", "newer"):
-            release.helm("upgrade", parent_of(CHART, tmp_path / folder))
-            release.wait_for_rollout()
-            assert release.pods().keys() == {"kvstore-0"}
+        release.helm("upgrade", parent_of(CHART, "cache"))
+        release.wait_for_rollout()
+        assert release.pods().keys() == {"kvstore-0"}
+
+        # Enlarging the volumes deletes the StatefulSet in this way.
+        release.kubectl("delete", "statefulset", "kvstore", "--cascade=orphan")
+        release.helm("upgrade", parent_of(CHART, "cache", "locks"), locks=cache)
+        until(lambda: release.pods().keys() == {"kvstore-0", "kvstore-locks-0"}, "both run")
+        release.wait_for_rollout()
         assert release.kvstore("get", "city").strip() == "Bremen"
+
+        release.helm("upgrade", parent_of(CHART, "locks"))
+        until(lambda: release.pods().keys() == {"kvstore-locks-0"}, "only the second one runs")

@@ -1,7 +1,8 @@
 # docs/operate/deploying.md explains these values.
 
-# As a dependency of another chart, objects are named after the release and this chart's alias.
-# This replaces the alias. Volumes are found by name, so never change it.
+# Objects are named RELEASE-NAME. By default, NAME is kvstore, or the alias if a parent chart includes
+# this one several times without nameOverride. Volumes are found by name, so never change it. Under
+# `helm template` or Argo CD, set it to the current NAME before you add, remove or disable an alias.
 nameOverride: ""
 
 image:

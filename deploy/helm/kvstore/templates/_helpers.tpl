@@ -4,27 +4,43 @@
 {{- $name | trunc 44 | trimSuffix "-" -}}
 {{- end }}
 
+{{/* The objects' name for an application. Takes a list: the root context, and the application. */}}
+{{- define "kvstore.nameFor" -}}
+{{- $application := last . | trunc 30 | trimSuffix "-" -}}
+{{- if eq $application "kvstore" -}}
+{{- include "kvstore.plainName" (first .) -}}
+{{- else -}}
+{{- (first .).Release.Name | trunc (int (sub 43 (len $application))) | trimSuffix "-" }}-{{ $application -}}
+{{- end -}}
+{{- end }}
+
+{{/* Whether this chart, under its current alias, has installed an application. Takes the same list. */}}
+{{- define "kvstore.hasInstalled" -}}
+{{- $root := first . -}}
+{{- $name := include "kvstore.nameFor" . -}}
+{{- $found := lookup "apps/v1" "StatefulSet" $root.Release.Namespace $name -}}
+{{- $found = $found | default (lookup "v1" "ConfigMap" $root.Release.Namespace (printf "%s-volumes" $name)) -}}
+{{- if dig "metadata" "labels" "helm.sh/chart" "" $found | regexMatch (printf `^%s-\d+\.` $root.Chart.Name) }}true{{ end -}}
+{{- end }}
+
 {{/*
-"kvstore", or the alias that a parent chart gives this one. Version 0.3.0 ignored aliases, and a
-release that it installed keeps its names: its volumes are found by them.
+"kvstore", or this chart's alias if a parent chart includes it several times. An installed release
+keeps its names, because its volumes are found by them. The result is cached in nameOverride.
 */}}
 {{- define "kvstore.application" -}}
 {{- if and (not .Values.nameOverride) (ne .Chart.Name "kvstore") -}}
-{{- $plain := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "kvstore.plainName" .) -}}
-{{- $isOurs := dig "metadata" "labels" "helm.sh/chart" "" $plain | regexMatch (printf `^%s-\d+\.` .Chart.Name) -}}
-{{- $_ := set .Values "nameOverride" (ternary "kvstore" (.Chart.Name | lower | replace "_" "-") $isOurs) -}}
+{{- $alias := .Chart.Name | lower | replace "_" "-" -}}
+{{- $isOneOfSeveral := gt (int .Release.kvstoreInstances) 1 -}}
+{{- $needsAlias := and $isOneOfSeveral (not (include "kvstore.hasInstalled" (list . "kvstore"))) -}}
+{{- $hasAlias := eq (include "kvstore.hasInstalled" (list . $alias)) "true" -}}
+{{- $_ := set .Values "nameOverride" (ternary $alias "kvstore" (or $hasAlias $needsAlias)) -}}
 {{- end -}}
 {{- .Values.nameOverride | default "kvstore" -}}
 {{- end }}
 
 {{/* The name of the StatefulSet and of the clients' Service. */}}
 {{- define "kvstore.name" -}}
-{{- $application := include "kvstore.application" . | trunc 30 | trimSuffix "-" -}}
-{{- if eq $application "kvstore" -}}
-{{- include "kvstore.plainName" . -}}
-{{- else -}}
-{{- .Release.Name | trunc (int (sub 43 (len $application))) | trimSuffix "-" }}-{{ $application -}}
-{{- end -}}
+{{- include "kvstore.nameFor" (list . (include "kvstore.application" .)) -}}
 {{- end }}
 
 {{/* The headless Service's name in DNS. A pod's name is a subdomain of it. */}}
