@@ -135,7 +135,7 @@ def record_cluster(
     if settings.auto_join and directory.members is None and not directory.founders:
         count = len(settings.initial_nodes)
         # An older release did not record the count, so the settings may already have changed.
-        if all(max(each.founders) <= count for each in cluster_map.partitions):
+        if count == max(max(each.founders) for each in cluster_map.partitions):
             directory.record_founders(count)
 
 

@@ -168,9 +168,10 @@ async def test_a_founder_keeps_its_voters_when_the_initial_nodes_change(
     assert start.others.requests == []
 
 
-def test_too_few_initial_nodes_for_the_map_are_not_recorded_as_the_founders() -> None:
+@pytest.mark.parametrize("nodes", ["n1=a,n2=b", "n1=a,n2=b,n3=c,n4=d"], ids=["fewer", "more"])
+def test_initial_nodes_that_do_not_fit_the_map_are_not_recorded_as_the_founders(nodes: str) -> None:
     directory = Start().open()
-    record_cluster(supervised("n1=a,n2=b"), directory, map_of())
+    record_cluster(supervised(nodes), directory, map_of())
     assert directory.founders == 0
 
 
