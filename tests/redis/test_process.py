@@ -10,14 +10,14 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
-from itertools import takewhile
+from itertools import count, takewhile
 from pathlib import Path
 from typing import Any
 from urllib.request import ProxyHandler, build_opener
 
 import pytest
 
-from kvstore import LocalCluster
+from kvstore import Client, LocalCluster
 from kvstore.local.plan import HOST, free_ports
 from kvstore.local.redis_gateway import stop_gateway
 from tests.conftest import Command, error_line
@@ -112,6 +112,30 @@ def test_a_gateway_with_tls_enforces_permissions_and_serves_metrics(
         with started(*reach, *admin, f"--listen={HOST}:0") as process:
             start = takewhile(lambda line: "the gateway serves" not in line, process.stderr)
             assert any("need no password" in line for line in start)
+
+
+@pytest.mark.slow
+def test_a_gateway_starts_and_serves_while_the_partition_of_its_prefix_has_no_majority() -> None:
+    (metrics_port,) = free_ports(HOST, 1)
+    with LocalCluster(nodes=3, partitions=6, replicas=2) as cluster:
+        with Client(cluster.endpoints, timeout_s=60) as client:
+            (node,) = set(cluster.node_ids) - set(client.locate("{channels}").replicas)
+
+            def is_lost(*keys: str) -> list[bool]:
+                return [node in client.locate(key).replicas for key in keys]
+
+            prefixes = (f"r{number}/" for number in count())
+            prefix = next(p for p in prefixes if is_lost(p, f"{p}0/city") == [True, False])
+        cluster.kill(node)
+        flags = (f"--endpoints={cluster.endpoints}", f"--listen={HOST}:0", f"--prefix={prefix}")
+        with (
+            gateway(*flags, f"--metrics-listen={HOST}:{metrics_port}") as (_, port),
+            connected(port) as redis,
+        ):
+            assert redis("SET city Bremen") == "+OK"
+            pages = build_opener(ProxyHandler({}))
+            with pages.open(f"http://{HOST}:{metrics_port}/readyz", timeout=120) as page:
+                assert page.read() == b"ready\n"
 
 
 def test_sigterm_ends_blocked_commands_and_exits_with_0(cluster: LocalCluster) -> None:

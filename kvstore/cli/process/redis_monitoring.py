@@ -38,7 +38,7 @@ class GatewayMonitor:
         if not self._gateway.is_listening:
             return "starting"
         try:
-            await self._gateway.shared.users.cluster_allows_anonymous()
+            await self._gateway.shared.users.check_cluster_responds()
         except KVStoreError as problem:
             return f"the cluster does not answer: {problem}"
         return ""

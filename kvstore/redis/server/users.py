@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Final
 
-from kvstore import AsyncClient, InvalidArgument, PermissionDenied, Unauthenticated
+from kvstore import AsyncClient, InvalidArgument, PermissionDenied, Seen, Unauthenticated
 from kvstore.redis.collections.sweeper import sweep_forever
 from kvstore.redis.core.layout import KeyLayout
 from kvstore.redis.core.replies import RedisError
@@ -34,6 +34,8 @@ _RECHECK_S: Final = 5.0
 """How long the gateway remembers that the cluster refuses anonymous callers."""
 _REFUSAL_DELAY_S: Final = 5.0
 """Nodes delay the refusal of a wrong token by up to this long."""
+_ANY_REPLICA: Final = Seen()
+"""The level of reads that only test a login. They work in a partition without a majority."""
 
 
 def login_required() -> RedisError:
@@ -119,11 +121,16 @@ class GatewayUsers:
         Raises if it is unreachable.
         """
         try:
-            await self._anonymous_client.get(self._layout.prefix)
+            await self._anonymous_client.get(self._layout.prefix, consistency=_ANY_REPLICA)
         except (Unauthenticated, PermissionDenied):
             self._refuses_anonymous_until_s = asyncio.get_running_loop().time() + _RECHECK_S
             return False
         return True
+
+    async def check_cluster_responds(self) -> None:
+        """Raises if no node responds. An outage of some partitions does not count."""
+        with suppress(Unauthenticated, PermissionDenied):
+            await self._anonymous_client.cluster_map()
 
     async def log_in_anonymously(self) -> GatewayUser | None:
         """Returns the user for a connection without a token, or None if a token is required.
@@ -204,8 +211,9 @@ class GatewayUsers:
             raise RedisError(f"ERR this gateway already serves {TOKENS_MAX} different tokens")
 
     async def _check_token(self, client: AsyncClient) -> None:
+        timeout_s = self._timeout_s + _REFUSAL_DELAY_S
         with suppress(PermissionDenied):  # a denial proves that the token is valid
-            await client.get(self._layout.prefix, timeout_s=self._timeout_s + _REFUSAL_DELAY_S)
+            await client.get(self._layout.prefix, consistency=_ANY_REPLICA, timeout_s=timeout_s)
 
     async def _new_user(self, client: AsyncClient) -> GatewayUser:
         value_bytes_max = (await client.cluster_map()).settings.value_bytes_max

@@ -8,7 +8,8 @@ from typing import Any
 
 import pytest
 
-from kvstore import Unauthenticated
+from kvstore import Seen, Unauthenticated, Unavailable
+from kvstore.redis.core.layout import KeyLayout
 from kvstore.redis.server import users
 from kvstore.redis.server.gateway import GatewaySettings, RedisGateway
 from tests.redis.memory import MemoryClient
@@ -56,6 +57,20 @@ async def test_nothing_is_served_before_the_login(peer: Peer) -> None:
     assert await peer.pipeline("AUTH anyone kvstore_good", "INCR a") == ["OK", 1]
     await peer("RESET")
     assert (await peer("GET a")).startswith("-NOAUTH")
+
+
+async def test_a_login_needs_no_leader_in_the_partition_of_the_prefix(
+    gateway: RedisGateway, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def get(client: Login, key: bytes, consistency: object = None, **_options: Any) -> None:
+        await client.round_trip()
+        if key == KeyLayout().prefix and consistency != Seen():
+            raise Unavailable("the partition has no leader")
+
+    monkeypatch.setattr(Login, "get", get)
+    for _ in range(2):  # the second login finds the token's client
+        assert await Peer(gateway)("AUTH kvstore_good") == "OK"
+    assert (await Peer(gateway)("AUTH kvstore_bad")).startswith("-WRONGPASS")
 
 
 async def test_large_requests_need_a_login(gateway: RedisGateway, peer: Peer) -> None:
