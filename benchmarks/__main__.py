@@ -21,6 +21,7 @@ BENCHMARKS: Final = {
     "near-cache": ("client.near_cache", "reads from a client's near cache"),
     "overload": ("overload", "ten times more load than the cluster can handle"),
     "path": ("path", "the path of one put and one get, step by step"),
+    "placement": ("placement.run", "our placement beside ring, jump, rendezvous and Maglev"),
     "redis": ("redis.run", "job queues and single commands on the Redis gateway"),
     "redis-collections": ("redis_collections", "Redis collections with a million members"),
     "redis-import": ("redis.importing", "an import from Redis, compared with one from a file"),

@@ -1,0 +1,1 @@
+"""Compares the placement of data with other consistent hashing methods."""
