@@ -109,8 +109,8 @@ class SettingsFields(BaseModel):
     )
     auto_join: bool = Field(
         False,
-        description="Found, join or rejoin the cluster as needed, so that all nodes can have the "
-        "same command. A node that is not in --initial-nodes joins them, and one that lost its "
+        description="Create, join or rejoin the cluster as needed, so that all nodes can have the"
+        " same command. A node that is not in --initial-nodes joins them, and one that lost its "
         "data copies it from the others. The first start waits for all initial nodes.",
     )
 

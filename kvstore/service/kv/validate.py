@@ -104,8 +104,8 @@ def check_timed_flag(command: Command, timed: bool) -> None:
     """Raises InvalidArgument unless the `is_timed` flag of `command` equals `timed`, which says
     whether any of its operations needs the leader's clock."""
     if timed is not command.is_timed:
-        begins = "begins a TTL" if timed else "begins no TTL"
-        raise InvalidArgument(f"timed is {command.is_timed}, and the command {begins}")
+        effect = "sets a TTL" if timed else "sets no TTL"
+        raise InvalidArgument(f"timed is {command.is_timed}, but the command {effect}")
 
 
 def _check_keys(

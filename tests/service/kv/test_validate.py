@@ -141,19 +141,19 @@ REFUSED = {
     ),
     "a put that says it is timed": (
         encode_command(b"\1", [KEY], [b""], timed=True),
-        "begins no TTL",
+        "sets no TTL",
     ),
     "a change that says it is timed": (
         encode_command(bytes((CHANGE,)), [KEY], [encode_change(PLAIN_PUT)], timed=True),
-        "begins no TTL",
+        "sets no TTL",
     ),
     "a TTL that is not said": (
         encode_command(bytes((CHANGE,)), [KEY], [encode_change(TOUCH_WITH_TTL)]),
-        "timed is False, and the command begins a TTL",
+        "timed is False, but the command sets a TTL",
     ),
     "a TTL in a transaction that is not said": (
         transaction(operations(CHANGE, KEY, encode_change(TOUCH_WITH_TTL))),
-        "begins a TTL",
+        "sets a TTL",
     ),
     "a large value that is put by a change": (
         change(Mutation(Action.PUT, TOO_LARGE)),
