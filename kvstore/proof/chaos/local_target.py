@@ -2,17 +2,15 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 import shutil
 from collections.abc import Callable
 from pathlib import Path
 from typing import Final
 
-from kvstore.client.admin.draining import DrainProgress
+from kvstore.client.admin.draining import wait_until_drained
 from kvstore.client.transport.channel import Channel, DirectChannel, OpenChannel
 from kvstore.cluster.partition.planner_state import SILENT_AFTER_S
-from kvstore.errors import Unavailable
 from kvstore.local import LocalCluster
 from kvstore.local.certs import FOLDER as CERTS
 from kvstore.proof.chaos import NetworkKind
@@ -37,7 +35,6 @@ _SETTINGS: Final[dict[str, object]] = {
 }
 _DATA_FOLDER: Final = "data"
 _DRAIN_TIMEOUT_S: Final = 120.0
-_POLL_S: Final = 0.2
 
 
 class LocalTarget(ProcessTarget):
@@ -191,18 +188,9 @@ class LocalTarget(ProcessTarget):
             await client.reshape("undrain", node)
 
     async def wait_until_drained(self, node: str) -> None:
-        """Waits until the node holds no replicas. Raises Unavailable on a timeout."""
-        watch, left = DrainProgress(node), "nobody answers"
+        """Waits until the node holds no replicas. Raises Unavailable if the drain is stuck."""
         async with self.client(timeout_s=_DRAIN_TIMEOUT_S) as client:
-            try:
-                async with asyncio.timeout(_DRAIN_TIMEOUT_S):
-                    while True:
-                        left = watch.describe_remaining(await client.status())
-                        if not left:
-                            return
-                        await asyncio.sleep(_POLL_S)
-            except TimeoutError:
-                raise Unavailable(f"{_DRAIN_TIMEOUT_S:.0f} s later, {left}") from None
+            await wait_until_drained(client.status, node, stall_timeout_s=_DRAIN_TIMEOUT_S)
 
     async def cut_off(self, node: str) -> None:
         """Cuts the node's links to all peers and clients."""
