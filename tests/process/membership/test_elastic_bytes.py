@@ -107,7 +107,7 @@ async def test_a_node_that_joins_receives_its_fair_share_and_nothing_moves_betwe
         take(self, group, chunk)
 
     monkeypatch.setattr(SnapshotReceiver, "on_chunk", count)
-    async with AsyncClient(cluster.endpoints, timeout_s=60) as client:
+    async with AsyncClient(cluster.endpoints, timeout_s=SETTLED_S_MAX) as client:
         value = Random(1).randbytes(VALUE_BYTES)
         await client.put_many({b"%d" % number: value for number in range(RECORDS)})
         await cluster.until(cluster.have_compacted)
