@@ -240,6 +240,13 @@ def test_every_option_of_every_command_is_documented(command: Command) -> None:
             assert option in document, f"{option} of kvstore {name}"
 
 
+def test_the_help_of_serve_shows_defaults_with_units(command: Command) -> None:
+    text = " ".join(command("serve", "--help").out.decode().split())
+    defaults = set(re.findall(r"\[default: (\S+)]", text))
+    assert {"64MiB", "256KiB", "30m", "600-1200", "4096", "0", "false"} <= defaults
+    assert "67108864" not in defaults
+
+
 def test_the_version_is_printed(command: Command) -> None:
     assert re.fullmatch(rb"kvstore \d+\.\d+\.\d+\n", command("--version").out)
 

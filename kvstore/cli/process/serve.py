@@ -6,8 +6,9 @@ import argparse
 import os
 import sys
 from argparse import Namespace
+from collections.abc import Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from kvstore.cli.options import gc_disabled
 from kvstore.cli.parser import Parser
@@ -43,6 +44,21 @@ _METAVARS: Final = {
 }
 # One option gives both of these settings.
 _ELECTION_TIMEOUT_FIELDS: Final = ("election_timeout_ms_min", "election_timeout_ms_max")
+_ELECTION_TIMEOUT_HELP: Final = (
+    "Silence after which a follower starts an election, chosen at random in this range; at least"
+    " three heartbeats."
+)
+
+
+class SettingOption(NamedTuple):
+    """The command-line option for a setting, as the help and the manual show it."""
+
+    flag: str
+    metavar: str
+    default: str
+    description: str
+    is_switch: bool = False
+    is_required: bool = False
 
 
 def add_serve(parser: Parser) -> None:
@@ -63,42 +79,53 @@ def add_serve(parser: Parser) -> None:
       kvstore serve --config /etc/kvstore.toml
     """
     check_node_platform()
-    from kvstore.node.settings.settings import NodeSettings  # noqa: PLC0415 - platform-dependent
-
-    fields = NodeSettings.model_fields
     parser.add_argument("--config", metavar="FILE", help="TOML file with the options below.")
-    for name, field in fields.items():
-        if name == _ELECTION_TIMEOUT_FIELDS[0]:
-            ends = "-".join(str(fields[end].default) for end in _ELECTION_TIMEOUT_FIELDS)
-            parser.add_argument(
-                "--election-timeout-ms",
-                metavar="MIN-MAX",
-                help=(
-                    f"Election timeout. Each follower draws a random time from this range."
-                    f" [default: {ends}]"
-                ),
-            )
-        elif name not in _ELECTION_TIMEOUT_FIELDS:
-            is_switch = field.annotation is bool
-            text = f"{field.description or ''}{_default_help(field)}".replace("%", "%%")
-            parser.add_argument(
-                f"--{name.replace('_', '-')}",
-                dest=name,
-                metavar=_METAVARS.get(name, "N"),
-                nargs="?" if is_switch else None,
-                const="true" if is_switch else None,
-                # Only `kvstore chaos` sets it, for its own nodes.
-                help=argparse.SUPPRESS if name == "clock_file" else text,
-            )
+    for option in setting_options():
+        default = f" [default: {option.default}]" if option.default else ""
+        parser.add_argument(
+            option.flag,
+            metavar=option.metavar,
+            nargs="?" if option.is_switch else None,
+            const="true" if option.is_switch else None,
+            help=f"{option.description}{default}".replace("%", "%%"),
+        )
+    # Only `kvstore chaos` sets it, for its own nodes.
+    parser.add_argument("--clock-file", help=argparse.SUPPRESS)
     parser.add_argument("-h", "--help", action="help", help="Print this text.")
     parser.set_defaults(run=_serve)
 
 
-def _default_help(field: Any) -> str:
-    if field.is_required() or field.default in (None, {}, (), ""):
+def setting_options() -> Iterator[SettingOption]:
+    """Yields the options for all settings that users may give, in the order of their fields."""
+    from kvstore.node.settings.settings import NodeSettings  # noqa: PLC0415 - platform-dependent
+
+    fields = NodeSettings.model_fields
+    for name, field in fields.items():
+        if name == _ELECTION_TIMEOUT_FIELDS[0]:
+            ends = "-".join(str(fields[end].default) for end in _ELECTION_TIMEOUT_FIELDS)
+            yield SettingOption("--election-timeout-ms", "MIN-MAX", ends, _ELECTION_TIMEOUT_HELP)
+        elif name not in (*_ELECTION_TIMEOUT_FIELDS, "clock_file"):
+            yield SettingOption(
+                f"--{name.replace('_', '-')}",
+                _METAVARS.get(name, "N"),
+                "" if field.is_required() else _format_default(name, field.default),
+                field.description or "",
+                is_switch=field.annotation is bool,
+                is_required=field.is_required(),
+            )
+
+
+def _format_default(name: str, default: Any) -> str:
+    """Returns a default as a user would type it, such as 64MiB; "" if the setting has none."""
+    if default in (None, {}, (), ""):
         return ""
-    shown = str(field.default)
-    return f" [default: {shown.lower() if isinstance(field.default, bool) else shown}]"
+    if "bytes" in name and default:
+        for unit, size in (("MiB", 1 << 20), ("KiB", 1 << 10)):
+            if default % size == 0:
+                return f"{default // size}{unit}"
+    if _METAVARS.get(name) == "TIME":
+        return f"{default / 60:g}m"
+    return str(default).lower()
 
 
 def _serve(_options: Options, args: Namespace) -> int:
