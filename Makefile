@@ -175,6 +175,7 @@ check: $(READY_DEV) ## Check lint, types, import rules, generated code and gener
 	$(BIN)/python -m tools.generate_api_docs --check
 	$(BIN)/python -m tools.generate_metrics_page --check
 	$(BIN)/python -m tools.generate_redis_page --check
+	$(BIN)/python -m tools.generate_settings_page --check
 
 format: $(READY_DEV) ## Format the code
 	$(BIN)/ruff check --fix-only .
@@ -183,10 +184,11 @@ format: $(READY_DEV) ## Format the code
 proto: $(READY_DEV) ## Generate kvstore/generated from proto/
 	$(BIN)/python tools/generate_proto.py
 
-docs: $(READY_DEV) ## Generate the sync client, docs/reference/api.md, docs/reference/redis-commands.md and the tables in docs/operate/metrics.md
+docs: $(READY_DEV) ## Generate the sync client, docs/reference/api.md, docs/reference/redis-commands.md and the tables of metrics and settings
 	$(BIN)/python -m tools.generate_api_docs
 	$(BIN)/python -m tools.generate_metrics_page
 	$(BIN)/python -m tools.generate_redis_page
+	$(BIN)/python -m tools.generate_settings_page
 
 site: $(READY_DEV) ## Build the documentation as a web site in build/site; a broken link fails
 	rm -rf build/site build/doctrees

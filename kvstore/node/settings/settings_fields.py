@@ -66,119 +66,95 @@ class SettingsFields(BaseModel):
         extra="forbid", frozen=True, str_strip_whitespace=True, validate_default=True
     )
 
-    node_id: str = Field(description="Name of this node: letters, digits, '.', '_' and '-'.")
-    listen: str = Field(description="Address on which the node listens; 0.0.0.0: all interfaces.")
-    data_dir: Path = Field(
-        description="Folder for the node's data. The node makes it if it is missing."
-    )
+    node_id: str = Field(description="The node's name: 1 to 63 letters, digits, '.', '_' and '-'.")
+    listen: str = Field(description="Address to listen on; 0.0.0.0 for all interfaces.")
+    data_dir: Path = Field(description="The node's own directory. ~ is the home directory.")
     initial_nodes: dict[str, str] = Field(
-        description="The nodes with which the cluster begins, this one included, and the "
-        "addresses at which nodes and clients reach them. Give every node the same list."
+        description="The cluster's first nodes, this one included, by the addresses that nodes "
+        "and clients use; the same on every node. Not needed with --join."
     )
     join: tuple[str, ...] = Field(
         (),
-        description="Addresses of nodes of a running cluster that this node joins, in place of "
-        "--initial-nodes.",
+        description="Join the running cluster of these nodes.",
     )
     advertise: str = Field(
         "",
-        description="Address at which others reach a node that joins. By default that is --listen "
-        "or, if that is 0.0.0.0, the address from which the node connects to --join.",
+        description="Address at which others reach a node that joins. By default --listen or, if "
+        "that is 0.0.0.0, the address from which the node connects to --join.",
     )
     zone: str = Field(
         "",
         max_length=NAME_LENGTH_MAX,
-        description="The node's failure domain, such as a rack. Copies of a partition "
-        "go to different zones.",
+        description="The node's failure domain, such as a rack.",
     )
     weight: int = Field(
         1,
         ge=1,
         le=WEIGHT_MAX,
-        description="How much this node should hold, relative to the others.",
+        description="The node's share of the data, relative to other nodes.",
     )
     peer_via: dict[str, str] = Field(
         {},
-        description="Addresses at which this node connects to others in place of those in "
-        "--initial-nodes, such as a proxy or a tunnel. Clients and other nodes do not use them.",
+        description="Proxies or tunnels for this node's own connections to other nodes. Clients "
+        "and other nodes do not use them.",
     )
     rejoin: bool = Field(
         False,
-        description="Take this node back into its cluster after its data were lost. It copies them "
-        "from the other nodes. Has no effect unless --data-dir is empty.",
+        description="Replace this node's lost data with copies from the others. No effect if "
+        "--data-dir has data.",
     )
     auto_join: bool = Field(
         False,
-        description="Create, join or rejoin the cluster as needed, so that all nodes can have the"
-        " same command. A node that is not in --initial-nodes joins them, and one that lost its "
-        "data copies it from the others. The first start waits for all initial nodes.",
-    )
-
-    auth: Literal["off", "on"] = Field(
-        "off",
-        description="Whether callers must authenticate, and may do only what their roles allow."
-        " Create users first: kvstore user add. Without this option, the node inherits on "
-        "from its last start or from any other node.",
-    )
-
-    replace_after: Duration = Field(
-        1800,
-        ge=SILENT_AFTER_S,
-        le=1e9,
-        description="How long a node may be unreachable before other nodes take over its"
-        " partitions: 90, 30m, "
-        "2h.",
-    )
-    rebuilds_max: int = Field(
-        3,
-        ge=0,
-        le=1 << 20,
-        description="How often in a row the node replaces damaged data with a copy from the other "
-        "nodes. After that it does not start, because its disk is probably failing. Six hours "
-        "without damage reset the count.",
+        description="Create, join or rejoin the cluster as needed.",
     )
 
     tls_cert: Path | None = Field(
         None,
-        description="File with the node's certificate, in PEM form. `kvstore certs create` writes "
-        "it and the next two.",
+        description="The node's certificate, in PEM format.",
     )
-    tls_key: Path | None = Field(None, description="File with the key of that certificate.")
+    tls_key: Path | None = Field(None, description="The key of that certificate.")
     tls_ca: Path | None = Field(
         None,
-        description="File with the certificates of the CAs that sign those of nodes and users.",
+        description="Certificates of the CAs that sign node and user certificates.",
     )
     tls: Literal["off", "optional", "required"] | None = Field(
         None,
-        description="Whether connections are encrypted. With optional, the node also takes plain "
-        "ones, and calls nodes without TLS that do not speak it. By default it is required if "
-        "--tls-cert is given. Once the cluster requires it, a node starts without certificates "
-        "only with off.",
+        description="With optional, the node also accepts plaintext, and uses it to nodes without "
+        "TLS. By default required with --tls-cert, else off. Once the cluster "
+        "requires TLS, starting without certificates needs off.",
     )
     tls_version_min: Literal["1.2", "1.3"] = Field(
-        "1.3", description="The oldest version of TLS that the node speaks."
+        "1.3", description="Oldest version of TLS that the node accepts."
+    )
+    auth: Literal["off", "on"] = Field(
+        "off",
+        description="Whether callers must authenticate, and may do only what their roles allow. "
+        "Needs --tls required. If omitted, on is inherited from the last start or other nodes.",
     )
 
     partitions: int = Field(
-        16, ge=1, le=1024, description="Number of partitions. Fixed at the cluster's first start."
+        16,
+        ge=1,
+        le=1024,
+        description="Number of partitions, up to 1,024. Fixed at the first start.",
     )
     replicas: int = Field(
         3,
         ge=1,
         le=7,
-        description="Copies of each partition, at most one on each node. Fixed at the cluster's "
-        "first start.",
+        description="Copies of each partition: up to 7, at most one per node. Fixed at the first "
+        "start.",
     )
     value_bytes_max: Size = Field(
         VALUE_BYTES_MAX_DEFAULT,
         ge=1,
         le=VALUE_BYTES_MAX_CEILING,
-        description="Largest value, in bytes. Fixed at the cluster's first start.",
+        description="Largest value, up to 16MiB. Fixed at the first start.",
     )
 
     tick_ms: int = Field(50, ge=5, le=1000, description="Resolution of all timers.")
     heartbeat_ms: int = Field(
-        100, ge=5, le=60_000, description="How often a leader sends a heartbeat to its followers."
+        100, ge=5, le=60_000, description="Interval of a leader's heartbeats; at least a tick."
     )
     election_timeout_ms_min: int = Field(
         600, ge=20, le=600_000, description="Shortest election timeout."
@@ -190,111 +166,119 @@ class SettingsFields(BaseModel):
         0,
         ge=0,
         le=500_000,
-        description=(
-            "Serve linearizable reads from a leader lease, if no node's clock drifts by"
-            " more than this many ppm; 1000 suits most machines. 0: off."
-        ),
+        description="Serve linearizable reads from a leader lease, if no clock drifts by more "
+        "than N ppm; 1000 suits most machines. 0: off.",
+    )
+    replace_after: Duration = Field(
+        1800,
+        ge=SILENT_AFTER_S,
+        le=1e9,
+        description="Time after which an unreachable node is replaced; at least 20s.",
     )
 
     memory_bytes: Size | None = Field(
         None,
         le=1 << 40,
-        description="Memory that the node may use, at least 256MiB. Its caches and write buffers "
-        "are sized to fit. By default 1GiB, or three quarters of the container's memory limit if "
-        "that is less.",
+        description="Memory that the node may use, at least 256MiB. It sizes the caches and "
+        "buffers. By default 1GiB, or three quarters of the cgroup's limit if that is less.",
     )
 
     commit_log_segment_bytes: Size = Field(
         64 * _MIB,
         ge=4 * _MIB,
         le=1024 * _MIB,
-        description="Size of each commit log file; at least 8 MiB with the default value limit.",
+        description="Size of one file (segment) of the commit log; usually at least 8MiB.",
     )
     commit_log_bytes_max: Size = Field(
         0,
         ge=0,
         le=1 << 50,
-        description="Size of the whole commit log at which the node refuses writes. 0: no limit.",
+        description="With a larger commit log, the node refuses writes. 0: no limit; otherwise at "
+        "least three segments and 256MiB.",
     )
     disk_reserve_bytes: Size = Field(
         128 * _MIB,
         ge=0,
         le=1 << 50,
-        description="The node refuses writes while the disk of --data-dir has less free space than "
-        "this. It needs the rest for its own work, such as compaction.",
+        description="With less free disk space, the node accepts only writes that shrink the "
+        "data; with less than half of this, none.",
     )
     commit_log_kept_segments: int = Field(
         1,
         ge=1,
         le=1 << 20,
-        description="Full commit log files that the node keeps for followers a little behind.",
+        description="Full segments to keep for nodes that are slightly behind.",
     )
     commit_log_lagging_segments: int = Field(
         8,
         ge=1,
         le=1 << 20,
-        description="Full commit log files that the node keeps at most for a follower far behind. "
-        "A follower that needs older entries gets a snapshot.",
+        description="Full segments to keep for a node that is far behind. Beyond that it gets a "
+        "snapshot, for which more may stay.",
     )
     snapshot_chunk_bytes: Size = Field(
         256 << 10,
         ge=16 << 10,
         le=1 * _MIB,
-        description="Size of the chunks in which a node sends a snapshot.",
+        description="Chunk size of outgoing snapshots.",
     )
     snapshot_bytes_per_s: Size = Field(
         32 * _MIB,
         ge=64 << 10,
         le=4096 * _MIB,
-        description="How fast the node sends snapshots at most, all together. While clients keep "
-        "it busy, it sends less.",
+        description="Maximum total rate of outgoing snapshots; a busy node sends less.",
+    )
+    rebuilds_max: int = Field(
+        3,
+        ge=0,
+        le=1 << 20,
+        description="How many times in a row the node may rebuild damaged data.",
     )
     scrub_bytes_per_s: Size = Field(
         1 * _MIB,
         ge=0,
         le=1024 * _MIB,
-        description="How fast the node reads a partition to compare replicas in the background. "
-        "The rate doubles every half hour until the partition is done. 0: only `kvstore scrub` "
-        "compares replicas.",
+        description="Read rate of scrubs, which compare a partition's replicas. It doubles every "
+        "half hour of a scrub, up to 8MiB. 0: only `kvstore scrub` compares.",
     )
     scrub_interval_s: int = Field(
         21_600,
         ge=1,
         le=1 << 31,
-        description="Time between two background comparisons of a partition.",
+        description="Time between scrubs of a partition.",
     )
     history_s: int = Field(
         900,
         ge=0,
         le=1 << 31,
-        description="How long partitions keep their latest changes for watchers that come back. "
-        "They keep none if there was no watch for that long. 0 disables watches.",
+        description="How long partitions keep changes for watchers that resume. 0 disables "
+        "watches.",
     )
     history_bytes: Size = Field(
         256 * _MIB,
         ge=1 * _MIB,
         le=1 << 50,
-        description="Size of the changes that all partitions of the cluster keep together, each an "
-        "equal share. The oldest go first.",
+        description="Size of the changes that all partitions keep together, each an equal share; "
+        "the oldest go first.",
     )
     pending_bytes_max: Size = Field(
         64 * _MIB,
         ge=16 * _MIB,
         le=4096 * _MIB,
-        description="Size of all unanswered writes at which the node refuses further ones. The "
-        "default shrinks in proportion if --memory-bytes is below 1GiB.",
+        description="Size of uncompleted writes at which the node refuses more. Each connection "
+        "and partition gets only a part. The default is at most a sixteenth of --memory-bytes.",
     )
     pending_requests_max: int = Field(
         4096,
         ge=16,
         le=1_000_000,
-        description="Number of unanswered calls at which the node refuses further ones.",
+        description="Number of uncompleted calls at which the node refuses more.",
     )
     inflight_bytes_max: Size = Field(
         8 * _MIB,
         ge=1 * _MIB,
         le=1024 * _MIB,
-        description="Size of unacknowledged log entries to one follower of one partition.",
+        description="Size of unacknowledged entries to one follower of one partition.",
     )
     inflight_messages_max: int = Field(
         128,
@@ -305,18 +289,17 @@ class SettingsFields(BaseModel):
 
     metrics_listen: str = Field(
         "",
-        description="Address for monitoring by HTTP: /metrics for Prometheus, /healthz, "
-        "/readyz and /caughtupz. Anybody who reaches it may read them.",
+        description="Serve metrics and health checks over HTTP, without authentication.",
     )
     traces: Literal["off", "on"] = Field(
         "off",
-        description="Whether the node adds its part to the traces of callers. The variables OTEL_… "
-        "say where it sends them.",
+        description="Add the node's part to the traces of callers. The OTEL_… variables name the "
+        "collector.",
     )
     log_level: Literal["debug", "info", "warning", "error"] = Field(
-        "info", description="Lowest severity that the node logs, on standard error."
+        "info", description="Lowest severity to log, on standard error."
     )
-    log_json: bool = Field(False, description="Log one JSON object a line.")
+    log_json: bool = Field(False, description="Log one JSON object per line.")
     clock_file: Path | None = Field(
         None,
         description="File that moves this node's clocks; for nodes that `kvstore chaos` starts.",
