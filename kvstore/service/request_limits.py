@@ -25,7 +25,7 @@ from kvstore.errors import InvalidArgument
 from kvstore.security.access import PREFIXES_MAX
 from kvstore.service.kv.batch import SECTIONS_MAX
 from kvstore.service.kv.events import RANGES_MAX
-from kvstore.service.kv.gateway import KEYS_MAX
+from kvstore.service.kv.plain_calls import KEYS_MAX
 from kvstore.service.rpc.handlers import Methods, as_status
 
 REQUEST_BYTES_MAX: Final = 2 << 20

@@ -22,7 +22,7 @@ from kvstore.security import access
 from kvstore.service import request_limits
 from kvstore.service.admin import read_only_service, revision_service
 from kvstore.service.admin.backup_service import BACKUPS_PER_NODE_MAX, BACKUPS_PER_USER_MAX
-from kvstore.service.kv import batch, events, gateway, gateway_watch
+from kvstore.service.kv import batch, events, plain_calls, plain_watch
 from kvstore.service.kv.watch_quotas import UnreadMessages
 from kvstore.service.rpc import handlers
 from kvstore.storage.apply.changes import WORK_BYTES_MAX
@@ -48,14 +48,14 @@ LIMITS = {
     "unanswered requests": MEMORY.requests_bytes,
     "time for which a node works": handlers._TIMEOUT_S_MAX,
     "`timeout_s`": TIMEOUT_S_MAX,
-    "keys of `GetMany`": gateway.KEYS_MAX,
-    "records in the response to `GetMany`": gateway._RESPONSE_BYTES_MAX,
+    "keys of `GetMany`": plain_calls.KEYS_MAX,
+    "records in the response to `GetMany`": plain_calls._RESPONSE_BYTES_MAX,
     "responses above 16 KiB": limits.MESSAGE_BYTES_MAX // 2,
     "`min_indexes`": request_limits.ENTRIES_MAX["min_indexes"],
     "`max_staleness`": STALENESS_S_MAX,
     "`start`, `end` or `prefix` of a scan": limits.RANGE_BOUND_BYTES_MAX,
     "keys in a page": partition_view.PAGE_KEYS_MAX,
-    "page of `Scan`": gateway._PAGE_BYTES_MAX,
+    "page of `Scan`": plain_calls._PAGE_BYTES_MAX,
     "cursor": tokens.CURSOR_CHARACTERS_MAX,
     "session token": tokens.TOKEN_CHARS_MAX,
     "views": scan_views.VIEWS_MAX,
@@ -86,7 +86,7 @@ LIMITS = {
     "time for which a prepared": steps.INTENT_MS_MAX,
     "`key` or `prefix` of a watch": limits.KEY_BYTES_MAX,
     "`start` or `end` of a watch": events._BOUND_BYTES_MAX,
-    "`Watch` streams": gateway_watch.WATCHES_MAX,
+    "`Watch` streams": plain_watch.WATCHES_MAX,
     "messages above 16 KiB of `Watch`": UnreadMessages(
         MEMORY.responses_bytes // 2
     )._stalled.bytes_max,

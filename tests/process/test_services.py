@@ -1,4 +1,4 @@
-"""The gRPC services that other languages and tools use: gateway calls, health and reflection."""
+"""The gRPC services that other languages and tools use: plain calls, health and reflection."""
 
 from __future__ import annotations
 
@@ -19,8 +19,8 @@ pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
 KEYS = [b"plain/%03d" % number for number in range(50)]
 
 
-class GatewayCaller:
-    """Makes gateway calls to one node, as a client in any language would."""
+class PlainCaller:
+    """Makes plain calls to one node, as a client in any language would."""
 
     def __init__(self, channel: grpc.aio.Channel) -> None:
         self._channel = channel
@@ -54,13 +54,13 @@ class GatewayCaller:
 @pytest.fixture(params=["n1", "n2", "n3"])
 async def plain(
     cluster: LocalCluster, request: pytest.FixtureRequest
-) -> AsyncIterator[GatewayCaller]:
+) -> AsyncIterator[PlainCaller]:
     """Each node in turn: any of them serves every key."""
     async with grpc.aio.insecure_channel(cluster.addresses[request.param]) as channel:
-        yield GatewayCaller(channel)
+        yield PlainCaller(channel)
 
 
-async def test_any_node_puts_gets_and_deletes_any_key(plain: GatewayCaller) -> None:
+async def test_any_node_puts_gets_and_deletes_any_key(plain: PlainCaller) -> None:
     for key in KEYS[:16]:
         first = (await plain.put(key, b"one")).revision
         second = (await plain.put(key, b"two")).revision
@@ -75,7 +75,7 @@ async def test_any_node_puts_gets_and_deletes_any_key(plain: GatewayCaller) -> N
         assert not (await plain.get(key)).HasField("record")
 
 
-async def test_the_pages_of_a_scan_return_all_keys_in_order(plain: GatewayCaller) -> None:
+async def test_the_pages_of_a_scan_return_all_keys_in_order(plain: PlainCaller) -> None:
     for key in KEYS:
         await plain.put(key, b"value of " + key)
     found: list[tuple[bytes, bytes]] = []
@@ -92,7 +92,7 @@ async def test_the_pages_of_a_scan_return_all_keys_in_order(plain: GatewayCaller
 
 @pytest.mark.parametrize("reverse", [False, True])
 async def test_paging_by_cursor_returns_all_keys_in_either_direction(
-    plain: GatewayCaller, reverse: bool
+    plain: PlainCaller, reverse: bool
 ) -> None:
     for key in KEYS[:20]:
         await plain.put(key, b"v")
@@ -107,7 +107,7 @@ async def test_paging_by_cursor_returns_all_keys_in_either_direction(
 
 
 async def test_the_pages_of_a_consistent_scan_keep_their_revisions_during_writes(
-    plain: GatewayCaller,
+    plain: PlainCaller,
 ) -> None:
     for key in KEYS[:20]:
         await plain.put(key, b"old")
@@ -129,7 +129,7 @@ async def test_the_pages_of_a_consistent_scan_keep_their_revisions_during_writes
     assert refused.value.code() is grpc.StatusCode.ABORTED
 
 
-async def test_get_many_and_scan_use_the_requested_consistency_level(plain: GatewayCaller) -> None:
+async def test_get_many_and_scan_use_the_requested_consistency_level(plain: PlainCaller) -> None:
     written = [await plain.put(key, b"v") for key in KEYS]
     seen: dict[int, int] = {}
     for each in written:
@@ -153,7 +153,7 @@ async def test_get_many_and_scan_use_the_requested_consistency_level(plain: Gate
             assert all(each.index >= seen.get(each.partition_id, 0) for each in receipts)
 
 
-async def test_count_returns_the_number_of_keys_in_a_prefix_or_range(plain: GatewayCaller) -> None:
+async def test_count_returns_the_number_of_keys_in_a_prefix_or_range(plain: PlainCaller) -> None:
     for key in KEYS:
         await plain.put(key, b"v")
     for wanted, count in (
@@ -164,7 +164,7 @@ async def test_count_returns_the_number_of_keys_in_a_prefix_or_range(plain: Gate
         assert answer.count == count
 
 
-async def test_a_scan_of_keys_only_leaves_the_values_out(plain: GatewayCaller) -> None:
+async def test_a_scan_of_keys_only_leaves_the_values_out(plain: PlainCaller) -> None:
     await plain.put(KEYS[0], b"value")
     page = await plain.scan(start=KEYS[0], end=KEYS[0] + b"\0", keys_only=True)
     assert [(record.key, record.value) for record in page.records] == [(KEYS[0], b"")]
@@ -179,14 +179,14 @@ async def test_a_scan_of_keys_only_leaves_the_values_out(plain: GatewayCaller) -
     ],
 )
 async def test_an_invalid_key_or_cursor_is_refused_with_invalid_argument(
-    plain: GatewayCaller, call: Callable[[GatewayCaller], Any]
+    plain: PlainCaller, call: Callable[[PlainCaller], Any]
 ) -> None:
     with pytest.raises(grpc.aio.AioRpcError) as refused:
         await call(plain)
     assert refused.value.code() is grpc.StatusCode.INVALID_ARGUMENT
 
 
-async def test_a_batch_for_another_cluster_is_refused(plain: GatewayCaller) -> None:
+async def test_a_batch_for_another_cluster_is_refused(plain: PlainCaller) -> None:
     request = kv_pb2.BatchRequest(cluster_id="another")
     with pytest.raises(grpc.aio.AioRpcError) as refused:
         await plain("/kvstore.v1.KV/Batch", request, kv_pb2.BatchResponse)
@@ -194,7 +194,7 @@ async def test_a_batch_for_another_cluster_is_refused(plain: GatewayCaller) -> N
     assert "not another" in (refused.value.details() or "")
 
 
-async def test_a_client_with_an_older_map_is_given_the_newer_one(plain: GatewayCaller) -> None:
+async def test_a_client_with_an_older_map_is_given_the_newer_one(plain: PlainCaller) -> None:
     request = kv_pb2.BatchRequest(map_epoch=0)
     response = await plain("/kvstore.v1.KV/Batch", request, kv_pb2.BatchResponse)
     assert response.map.epoch >= 1
@@ -203,7 +203,7 @@ async def test_a_client_with_an_older_map_is_given_the_newer_one(plain: GatewayC
     assert not (await plain("/kvstore.v1.KV/Batch", again, kv_pb2.BatchResponse)).HasField("map")
 
 
-async def test_the_health_check_of_a_healthy_node_reports_serving(plain: GatewayCaller) -> None:
+async def test_the_health_check_of_a_healthy_node_reports_serving(plain: PlainCaller) -> None:
     answer = await plain(
         "/grpc.health.v1.Health/Check",
         health_pb2.HealthCheckRequest(),
@@ -225,7 +225,7 @@ async def test_reflection_lists_the_services(cluster: LocalCluster) -> None:
             assert {"kvstore.v1.KV", "kvstore.v1.Admin", "grpc.health.v1.Health"} <= names
 
 
-async def test_status_reports_every_replica(plain: GatewayCaller) -> None:
+async def test_status_reports_every_replica(plain: PlainCaller) -> None:
     status = await plain(
         "/kvstore.v1.Admin/Status", admin_pb2.StatusRequest(), admin_pb2.StatusResponse
     )
@@ -249,7 +249,7 @@ async def test_a_watch_resumes_from_its_cursor_at_any_node(cluster: LocalCluster
             )(request, timeout=30)
             if number == 0:
                 assert not (await call.read()).changes
-            await GatewayCaller(channel).put(b"by-cursor/%d" % number, b"value")
+            await PlainCaller(channel).put(b"by-cursor/%d" % number, b"value")
             while not (answer := await call.read()).changes:
                 pass
             (change,) = answer.changes
@@ -258,7 +258,7 @@ async def test_a_watch_resumes_from_its_cursor_at_any_node(cluster: LocalCluster
             call.cancel()
 
 
-async def test_a_transaction_puts_keys_of_several_partitions(plain: GatewayCaller) -> None:
+async def test_a_transaction_puts_keys_of_several_partitions(plain: PlainCaller) -> None:
     keys = [b"plain-transaction/%d" % number for number in range(12)]
     then = [kv_pb2.Operation(put=kv_pb2.PutRequest(key=key, value=b"v")) for key in keys]
     request = kv_pb2.TransactionRequest(then=then)

@@ -17,7 +17,7 @@ from kvstore.client.watch.watch_run import WatchRun
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.net.http2.served_call import ServedCall
 from kvstore.net.http2.serving import ServerLink
-from kvstore.service.kv.gateway_watch import WatchCalls
+from kvstore.service.kv.plain_watch import WatchCalls
 from kvstore.service.rpc.handlers import KV, service_methods
 from tests.client.fake_cluster import running
 from tests.net.http2.support import until

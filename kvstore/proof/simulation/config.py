@@ -103,8 +103,8 @@ class ClientLoad:
     """The timeout of each operation."""
     burst_max: int
     """The most operations that a client starts in a burst around a fault."""
-    gateway_share: float
-    """Share of operations that are sent to a random node as gateway calls."""
+    plain_call_share: float
+    """Share of operations that are sent to a random node as plain calls."""
     scan_share: float
     """Share of operations that are scans."""
     value_bytes_max: int
@@ -406,7 +406,7 @@ def _draw_load(random: Random) -> ClientLoad:
         think_s_mean=clients * workers / operations_per_s,
         timeout_s=random.choice((0.5, 2.0, 5.0)),
         burst_max=random.choice((0, 2, 6, 12)) * 2 // clients,
-        gateway_share=random.choice((0.0, 0.2)),
+        plain_call_share=random.choice((0.0, 0.2)),
         scan_share=random.choice((0.0, 0.05)),
         value_bytes_max=random.choice((16, 64, 512)),
     )

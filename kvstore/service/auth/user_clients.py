@@ -1,4 +1,4 @@
-"""The clients through which a node forwards gateway calls, one for each user.
+"""The clients through which a node forwards plain calls, one for each user.
 
 Partition leaders therefore check the user's permissions, not those of the forwarding node.
 """

@@ -1,4 +1,4 @@
-"""The KV service: batches from our clients, and gateway calls from other gRPC clients.
+"""The KV service: batches from our clients, and plain calls from other gRPC clients.
 
 Begin with `kv_service.py`, then `batch.py`.
 """

@@ -1,4 +1,4 @@
-"""The KV service: `Batch` and `Events` for the client library, gateway calls for other clients."""
+"""The KV service: `Batch` and `Events` for the client library, plain calls for other clients."""
 
 from __future__ import annotations
 
@@ -16,9 +16,9 @@ from kvstore.service.kv.batch import SECTIONS_MAX, submit_sections
 from kvstore.service.kv.batch_call import BatchCall, with_newer_map
 from kvstore.service.kv.batch_waves import WaveSubmitter, is_small
 from kvstore.service.kv.events import EventCalls
-from kvstore.service.kv.gateway import GatewayCalls
-from kvstore.service.kv.gateway_get_put import GetPutCalls
-from kvstore.service.kv.gateway_watch import WatchCalls
+from kvstore.service.kv.plain_calls import PlainCalls
+from kvstore.service.kv.plain_get_put import GetPutCalls
+from kvstore.service.kv.plain_watch import WatchCalls
 from kvstore.service.kv.quotas import ResponseQuota
 from kvstore.service.node_view import NodeView
 from kvstore.service.rpc.handlers import (
@@ -48,10 +48,10 @@ class KVService:
     ) -> None:
         """Creates the service.
 
-        `caller_client` returns the client through which the current gateway RPC is forwarded.
+        `caller_client` returns the client through which the current plain RPC is forwarded.
 
         `responses_bytes` limits the total size of the large `Batch` and `Events` responses that
-        callers have not read yet. The responses of gateway RPCs and the messages of `Watch` streams
+        callers have not read yet. The responses of plain RPCs and the messages of `Watch` streams
         each have a separate limit of half that size. `read_ahead_bytes` limits the changes that
         `Watch` streams have fetched and cannot send yet.
         """
@@ -59,17 +59,17 @@ class KVService:
         self._tick_s = tick_ms / 1000
         self._quota = ResponseQuota(responses_bytes)
         self._events = EventCalls(view, self._quota, self._tick_s)
-        # Gateway calls are forwarded in batches. If both shared a quota, unread gateway responses
+        # Plain calls are forwarded in batches. If both shared a quota, unread plain responses
         # would block the batches, and with them the small reads of all other callers.
-        gateway_quota = ResponseQuota(responses_bytes // 2)
-        self._gateway = GatewayCalls(caller_client, gateway_quota)
-        self._get_put = GetPutCalls(caller_client, gateway_quota)
+        plain_quota = ResponseQuota(responses_bytes // 2)
+        self._plain = PlainCalls(caller_client, plain_quota)
+        self._get_put = GetPutCalls(caller_client, plain_quota)
         self._watches = WatchCalls(caller_client, responses_bytes // 2, read_ahead_bytes)
 
     def handler(self, *others: object) -> Methods:
         """Returns the service's methods for a server, including those that `others` handle."""
         methods = with_begin_hooks(
-            service_methods(KV, self, self._events, self._gateway, self._watches, *others),
+            service_methods(KV, self, self._events, self._plain, self._watches, *others),
             Batch=self.begin_batch,
             Get=self._get_put.begin_get,
             Put=self._get_put.begin_put,

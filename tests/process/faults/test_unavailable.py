@@ -32,7 +32,7 @@ def minority(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]
 
         async def begin() -> None:
             for write in (True, False):
-                await asyncio.gather(*(gateway_call(cluster, key, write) for key in KEYS))
+                await asyncio.gather(*(plain_call(cluster, key, write) for key in KEYS))
             await cut_off(cluster)
 
         asyncio.run(begin())
@@ -59,8 +59,8 @@ async def cut_off(cluster: LocalCluster) -> None:
             await asyncio.sleep(0.05)
 
 
-async def gateway_call(cluster: LocalCluster, key: bytes, write: bool) -> None:
-    """Makes a gateway call to n3, and raises the error that it returns."""
+async def plain_call(cluster: LocalCluster, key: bytes, write: bool) -> None:
+    """Makes a plain call to n3, and raises the error that it returns."""
     async with grpc.aio.insecure_channel(cluster.addresses["n3"]) as channel:
         name = "Put" if write else "Get"
         request = kv_pb2.PutRequest(key=key, value=b"x") if write else kv_pb2.GetRequest(key=key)
@@ -73,9 +73,9 @@ async def gateway_call(cluster: LocalCluster, key: bytes, write: bool) -> None:
 
 
 async def refusal(cluster: LocalCluster, key: bytes, write: bool) -> grpc.aio.AioRpcError:
-    """Returns the error with which n3 refuses a gateway call."""
+    """Returns the error with which n3 refuses a plain call."""
     with pytest.raises(grpc.aio.AioRpcError) as raised:
-        await gateway_call(cluster, key, write)
+        await plain_call(cluster, key, write)
     return raised.value
 
 

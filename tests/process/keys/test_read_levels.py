@@ -111,7 +111,7 @@ async def test_a_read_with_zero_staleness_sees_the_latest_write(cluster: LocalCl
             assert answer.receipt.age_s == 0.0
 
 
-async def test_gateway_calls_accept_consistency_levels_and_return_receipts(
+async def test_plain_calls_accept_consistency_levels_and_return_receipts(
     cluster: LocalCluster,
 ) -> None:
     async with grpc.aio.insecure_channel(cluster.addresses["n2"]) as channel:

@@ -176,7 +176,7 @@ async def test_a_ttl_read_returns_remaining_ttls_without_values(world: World) ->
     assert records[2] is None
 
 
-async def test_unread_gateway_responses_do_not_block_the_batches_that_forward_gets(world):
+async def test_unread_plain_responses_do_not_block_the_batches_that_forward_gets(world):
     async def get_many_records(keys, **_options):
         return dict.fromkeys(keys, Record(LARGE, 1, 1, 1))
 

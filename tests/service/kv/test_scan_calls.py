@@ -1,4 +1,4 @@
-"""The gateway calls `Scan` and `Count`, as clients in other languages make them."""
+"""The plain calls `Scan` and `Count`, as clients in other languages make them."""
 
 from __future__ import annotations
 
@@ -24,8 +24,8 @@ INVALID = grpc.StatusCode.INVALID_ARGUMENT
 KEYS = [b"key-%02d" % number for number in range(40)]
 
 
-class GatewayClient:
-    """Makes gateway calls by method name, over a real connection."""
+class PlainClient:
+    """Makes plain calls by method name, over a real connection."""
 
     def __init__(self, channel: grpc.aio.Channel, cluster: FakeCluster, kv: AsyncClient) -> None:
         self._channel = channel
@@ -63,7 +63,7 @@ class GatewayClient:
 
 
 @pytest.fixture
-async def plain() -> AsyncIterator[GatewayClient]:
+async def plain() -> AsyncIterator[PlainClient]:
     async with running() as cluster, AsyncClient(cluster.endpoints, random=Random(1)) as router:
         server = grpc.aio.server(options=[("grpc.so_reuseport", 0)])
         service = KVService(cast("NodeView", None), lambda: router, tick_ms=50)
@@ -72,13 +72,13 @@ async def plain() -> AsyncIterator[GatewayClient]:
         await server.start()
         try:
             async with grpc.aio.insecure_channel(f"127.0.0.1:{port}") as channel:
-                yield GatewayClient(channel, cluster, router)
+                yield PlainClient(channel, cluster, router)
         finally:
             await server.stop(None)
 
 
 @pytest.fixture
-async def filled(plain: GatewayClient) -> GatewayClient:
+async def filled(plain: PlainClient) -> PlainClient:
     await plain.kv.put_many(dict.fromkeys(KEYS, "old"))
     return plain
 
@@ -89,7 +89,7 @@ async def filled(plain: GatewayClient) -> GatewayClient:
 @pytest.mark.parametrize("reverse", [False, True])
 @pytest.mark.parametrize("keys_only", [False, True])
 async def test_pages_of_a_consistent_scan_show_the_revisions_of_the_first(
-    filled: GatewayClient, reverse: bool, keys_only: bool
+    filled: PlainClient, reverse: bool, keys_only: bool
 ) -> None:
     revisions = {number: each.revision for number, each in enumerate(filled.cluster.partitions)}
     page = await filled.scan(consistent=True, limit=7, reverse=reverse, keys_only=keys_only)
@@ -110,14 +110,14 @@ async def test_pages_of_a_consistent_scan_show_the_revisions_of_the_first(
     assert filled.views == 0, "after the last page nothing is kept"
 
 
-async def test_an_empty_consistent_scan_reports_its_revisions(filled: GatewayClient) -> None:
+async def test_an_empty_consistent_scan_reports_its_revisions(filled: PlainClient) -> None:
     page = await filled.scan(consistent=True, prefix=b"none")
     assert not page.HasField("next_cursor")
     assert set(page.revisions) == {0, 1, 2, 3}
     assert filled.views == 0
 
 
-async def test_two_callers_may_fetch_the_same_page(filled: GatewayClient) -> None:
+async def test_two_callers_may_fetch_the_same_page(filled: PlainClient) -> None:
     first = await filled.scan(consistent=True, limit=10)
     one, two = await asyncio.gather(
         *(filled.scan(cursor=first.next_cursor, limit=10) for _ in range(2))
@@ -127,7 +127,7 @@ async def test_two_callers_may_fetch_the_same_page(filled: GatewayClient) -> Non
     await filled.scan(cursor=two.next_cursor, close=True)
 
 
-async def test_closing_a_cursor_releases_its_views_and_is_idempotent(filled: GatewayClient) -> None:
+async def test_closing_a_cursor_releases_its_views_and_is_idempotent(filled: PlainClient) -> None:
     page = await filled.scan(consistent=True, limit=7)
     assert filled.views == 4
     for _ in range(2):
@@ -136,7 +136,7 @@ async def test_closing_a_cursor_releases_its_views_and_is_idempotent(filled: Gat
 
 
 async def test_a_cursor_whose_view_is_gone_or_at_another_revision_is_aborted(
-    filled: GatewayClient,
+    filled: PlainClient,
 ) -> None:
     page = await filled.scan(consistent=True, limit=7)
     views = filled.cluster.partitions[2].views
@@ -154,7 +154,7 @@ async def test_a_cursor_whose_view_is_gone_or_at_another_revision_is_aborted(
 # --- consistency levels
 
 
-async def test_a_page_is_read_at_the_requested_consistency_level(filled: GatewayClient) -> None:
+async def test_a_page_is_read_at_the_requested_consistency_level(filled: PlainClient) -> None:
     seen = {number: each.revision + 1 for number, each in enumerate(filled.cluster.partitions)}
     more: dict[str, Any]
     for level, more in (
@@ -178,7 +178,7 @@ async def test_a_page_is_read_at_the_requested_consistency_level(filled: Gateway
 
 
 async def test_a_session_scan_that_no_replica_can_serve_is_unavailable(
-    filled: GatewayClient, monkeypatch: pytest.MonkeyPatch
+    filled: PlainClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for node in filled.cluster.nodes.values():
         node.is_behind = True
@@ -197,7 +197,7 @@ async def test_a_session_scan_that_no_replica_can_serve_is_unavailable(
     assert caught.value.code() is grpc.StatusCode.UNAVAILABLE
 
 
-async def test_a_count_has_receipts(filled: GatewayClient) -> None:
+async def test_a_count_has_receipts(filled: PlainClient) -> None:
     answer = await filled.count(prefix=b"key-")
     assert answer.count == 40
     assert sorted(each.partition_id for each in answer.receipts) == [0, 1, 2, 3]
@@ -232,7 +232,7 @@ TOO_FEW = Cursor(CLUSTER_ID, b"", None, False, b"k", 5, {0: 1})
     ],
 )
 async def test_an_invalid_scan_request_is_refused(
-    plain: GatewayClient, fields: dict[str, Any], words: str
+    plain: PlainClient, fields: dict[str, Any], words: str
 ) -> None:
     code, details, outcome = await plain.refused(**fields)
     assert words in details

@@ -10,8 +10,8 @@ import pytest
 from kvstore.client import AsyncClient
 from kvstore.client.watch.watch import run_of
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
-from kvstore.service.kv import gateway_watch, watch_read_ahead
-from kvstore.service.kv.gateway_watch import WatchCalls
+from kvstore.service.kv import plain_watch, watch_read_ahead
+from kvstore.service.kv.plain_watch import WatchCalls
 from kvstore.service.kv.quotas import SMALL_BYTES
 from tests.client.fake_cluster import running
 from tests.net.http2.support import until
@@ -85,7 +85,7 @@ class Node:
 
 @pytest.fixture
 async def node(monkeypatch):
-    monkeypatch.setattr(gateway_watch, "SEND_TIMEOUT_S", 600)  # slow, but not stalled
+    monkeypatch.setattr(plain_watch, "SEND_TIMEOUT_S", 600)  # slow, but not stalled
     async with running() as cluster, AsyncClient(cluster.endpoints, random=Random(1)) as kv:
         node = Node(kv)
         yield node

@@ -26,9 +26,9 @@ from kvstore.service.admin.rejoin import RejoinService
 from kvstore.service.admin.reshaping import ReshapeService
 from kvstore.service.admin.revision_service import RevisionService
 from kvstore.service.kv.events import EventCalls
-from kvstore.service.kv.gateway import GatewayCalls
-from kvstore.service.kv.gateway_watch import WatchCalls
 from kvstore.service.kv.kv_service import KVService
+from kvstore.service.kv.plain_calls import PlainCalls
+from kvstore.service.kv.plain_watch import WatchCalls
 from kvstore.service.kv.snapshots import SnapshotCalls
 from kvstore.service.peer.peer_service import PeerService
 from kvstore.service.rpc.handlers import ADMIN, KV, PEER, Context, time_left_s, with_error_status
@@ -39,7 +39,7 @@ from tests.service.local_server import LocalServer, link_of
 @pytest.mark.parametrize(
     ("service", "servicers"),
     [
-        (KV, (KVService, EventCalls, GatewayCalls, WatchCalls, SnapshotCalls)),
+        (KV, (KVService, EventCalls, PlainCalls, WatchCalls, SnapshotCalls)),
         (
             ADMIN,
             (

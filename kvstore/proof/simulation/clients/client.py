@@ -149,7 +149,7 @@ class SimulatedClient(SimulatedMachine):
         op = OpKind.PUT if choice < _PUT_UNTIL else OpKind.GET
         if _PUT_UNTIL <= choice < _DELETE_UNTIL:
             op = OpKind.DELETE
-        if load.gateway_share and random.random() < load.gateway_share:
+        if load.plain_call_share and random.random() < load.plain_call_share:
             await self._run_gateway_call(op, key, random.choice(self._cluster.endpoints))
             return
         timeout_s = load.timeout_s

@@ -1,4 +1,4 @@
-"""Serves the gateway RPCs, each of which performs one operation.
+"""Serves the plain RPCs, each of which performs one operation.
 
 Any node serves them, so that grpcurl and plain gRPC stubs in any language need no routing.
 """
@@ -16,8 +16,8 @@ from kvstore.client.consistency import Receipt
 from kvstore.codec.limits import MESSAGE_BYTES_MAX, check_scan_bound
 from kvstore.errors import DeadlineExceeded, InvalidArgument, ResourceExhausted
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
-from kvstore.service.kv.gateway_get_put import get_response, queue_get
-from kvstore.service.kv.gateway_messages import (
+from kvstore.service.kv.plain_get_put import get_response, queue_get
+from kvstore.service.kv.plain_messages import (
     compares_of,
     fence_of,
     level_of,
@@ -45,7 +45,7 @@ _WITH_INDEX: Final = (pb.PutResponse, pb.DeleteResponse)
 T = TypeVar("T")
 
 
-class GatewayCalls:
+class PlainCalls:
     """Serves the single-operation RPCs for generic gRPC clients (Get, Put, Scan and so on), by
     forwarding each through a kvstore client that finds the partition's leader."""
 

@@ -1,4 +1,4 @@
-"""Converts between the messages of gateway calls and the values of the client library.
+"""Converts between the messages of plain calls and the values of the client library.
 
 A request's fields are named like the fields of its operation, so a field that is added to both
 needs no change here.

@@ -16,8 +16,8 @@ from kvstore.security.caller import Caller
 from kvstore.service.auth import user_clients
 from kvstore.service.auth.caller_context import CALLER_CONTEXT, CallerContext
 from kvstore.service.auth.user_clients import UserClients
-from kvstore.service.kv.gateway import GatewayCalls
-from kvstore.service.kv.gateway_get_put import GetPutCalls
+from kvstore.service.kv.plain_calls import PlainCalls
+from kvstore.service.kv.plain_get_put import GetPutCalls
 from kvstore.service.kv.quotas import SMALL_BYTES, ResponseQuota
 from kvstore.service.rpc.handlers import KV, service_methods, with_begin_hooks
 from tests.client.fake_cluster import dispatcher_of, every_section, hang, running
@@ -25,7 +25,7 @@ from tests.net.http2.support import until
 from tests.service.local_server import LocalServer, link_of
 
 
-class CountedCalls(GatewayCalls):
+class CountedCalls(PlainCalls):
     """Counts the gets and puts that take the main path."""
 
     __slots__ = ("count",)
@@ -39,7 +39,7 @@ class CountedCalls(GatewayCalls):
         return super().put(request, context)
 
 
-class Gateway:
+class PlainServer:
     """A node's server in front of a fake cluster of one node."""
 
     async def open(self, stack, *, is_fast):
@@ -88,12 +88,12 @@ async def stack():
 
 @pytest.fixture
 async def fast(stack):
-    return await Gateway().open(stack, is_fast=True)
+    return await PlainServer().open(stack, is_fast=True)
 
 
 @pytest.fixture
 async def main(stack):
-    return await Gateway().open(stack, is_fast=False)
+    return await PlainServer().open(stack, is_fast=False)
 
 
 GET, PUT = pb.GetRequest(key=b"k"), pb.PutRequest(key=b"k", value=b"v")

@@ -1,4 +1,4 @@
-"""Serves the gateway's `Watch` RPC, which streams changes to plain gRPC clients from any node.
+"""Serves the plain `Watch` RPC, which streams changes to plain gRPC clients from any node.
 
 If a caller stops reading, the node closes the underlying watch, and keeps only the unread
 message and its cursor. When the caller reads again, the node opens a new watch at that cursor.
@@ -18,8 +18,8 @@ from kvstore.client.watch.watch import AsyncWatch
 from kvstore.codec.limits import MESSAGE_BYTES_MAX
 from kvstore.errors import Unavailable
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
-from kvstore.service.kv.gateway_messages import record_message
 from kvstore.service.kv.per_turn_limiter import PerTurnLimiter
+from kvstore.service.kv.plain_messages import record_message
 from kvstore.service.kv.quotas import SMALL_BYTES, quota_owner
 from kvstore.service.kv.watch_quotas import UnreadMessages, WatchLimiter
 from kvstore.service.kv.watch_read_ahead import ReadAhead, ReadAheadQuota

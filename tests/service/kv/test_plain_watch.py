@@ -1,4 +1,4 @@
-"""The gateway call `Watch`, as other languages make it: with a grpcio client."""
+"""The plain call `Watch`, as other languages make it: with a grpcio client."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ import pytest
 from kvstore.client import AsyncClient
 from kvstore.codec.tokens import WatchCursor, encode_watch_cursor
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
-from kvstore.service.kv import gateway_watch as plain_watch
-from kvstore.service.kv.gateway_watch import WatchCalls
+from kvstore.service.kv import plain_watch
+from kvstore.service.kv.plain_watch import WatchCalls
 from kvstore.service.kv.watch_quotas import UnreadMessages
 from kvstore.service.rpc.handlers import KV, service_methods
 from tests.client.fake_cluster import CLUSTER_ID, running

@@ -1,4 +1,4 @@
-"""Gateway calls, as clients in other languages make them: their responses and their errors."""
+"""Plain calls, as clients in other languages make them: their responses and their errors."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ import pytest
 
 from kvstore.client import AsyncClient
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
-from kvstore.service.kv import gateway as plain_calls
-from kvstore.service.kv.gateway import GatewayCalls
+from kvstore.service.kv import plain_calls
+from kvstore.service.kv.plain_calls import PlainCalls
 from kvstore.service.kv.quotas import ResponseQuota
 from kvstore.service.rpc.handlers import KV, service_methods
 from tests.client.fake_cluster import FakeCluster, running
@@ -34,8 +34,8 @@ REQUESTS: dict[str, tuple[Any, Any]] = {
 }
 
 
-class GatewayClient:
-    """Makes gateway calls by method name, over a real connection."""
+class PlainClient:
+    """Makes plain calls by method name, over a real connection."""
 
     def __init__(self, channel: grpc.aio.Channel, cluster: FakeCluster) -> None:
         self._channel = channel
@@ -61,23 +61,23 @@ class GatewayClient:
 
 
 @pytest.fixture
-async def plain() -> AsyncIterator[GatewayClient]:
+async def plain() -> AsyncIterator[PlainClient]:
     async with running() as cluster, AsyncClient(cluster.endpoints, random=Random(1)) as router:
         server = grpc.aio.server(options=[("grpc.so_reuseport", 0)])
         server.add_generic_rpc_handlers(
-            (grpcio_handler(service_methods(KV, GatewayCalls(lambda: router, ResponseQuota()))),)
+            (grpcio_handler(service_methods(KV, PlainCalls(lambda: router, ResponseQuota()))),)
         )
         port = server.add_insecure_port("127.0.0.1:0")
         await server.start()
         try:
             async with grpc.aio.insecure_channel(f"127.0.0.1:{port}") as channel:
-                yield GatewayClient(channel, cluster)
+                yield PlainClient(channel, cluster)
         finally:
             await server.stop(None)
 
 
 async def test_puts_and_deletes_support_conditions_and_return_the_previous_record(
-    plain: GatewayClient,
+    plain: PlainClient,
 ) -> None:
     first = (await plain("Put", key=b"k", value=b"1", ttl_ms=500)).revision
     record = (await plain("Get", key=b"k")).record
@@ -96,7 +96,7 @@ async def test_puts_and_deletes_support_conditions_and_return_the_previous_recor
 
 
 async def test_increment_append_and_touch_apply_and_return_their_results(
-    plain: GatewayClient,
+    plain: PlainClient,
 ) -> None:
     assert (await plain("Increment", key=b"n")).number == 1
     assert (await plain("Increment", key=b"n", by=-5)).number == -4
@@ -110,7 +110,7 @@ async def test_increment_append_and_touch_apply_and_return_their_results(
     assert (await plain("Touch", key=b"absent")).touched is False
 
 
-async def test_ttl_returns_the_remaining_ttl_of_a_key(plain: GatewayClient) -> None:
+async def test_ttl_returns_the_remaining_ttl_of_a_key(plain: PlainClient) -> None:
     await plain("Put", key=b"mortal", value=b"1", ttl_ms=60_000)
     await plain("Put", key=b"lasting", value=b"1")
     mortal = await plain("Ttl", key=b"mortal")
@@ -120,7 +120,7 @@ async def test_ttl_returns_the_remaining_ttl_of_a_key(plain: GatewayClient) -> N
     assert (absent.found, absent.HasField("ttl_ms")) == (False, False)
 
 
-async def test_get_many_returns_each_existing_key_once(plain: GatewayClient) -> None:
+async def test_get_many_returns_each_existing_key_once(plain: PlainClient) -> None:
     for key in (b"a", b"b", b"c"):
         await plain("Put", key=key, value=b"of " + key)
     found = (await plain("GetMany", keys=[b"c", b"x", b"a", b"c"])).records
@@ -130,7 +130,7 @@ async def test_get_many_returns_each_existing_key_once(plain: GatewayClient) -> 
     ]
 
 
-async def test_a_transaction_returns_the_result_of_each_operation(plain: GatewayClient) -> None:
+async def test_a_transaction_returns_the_result_of_each_operation(plain: PlainClient) -> None:
     await plain("Put", key=b"{t}a", value=b"1")
     response = await plain(
         "Transaction",
@@ -167,7 +167,7 @@ async def test_a_transaction_returns_the_result_of_each_operation(plain: Gateway
 
 
 async def test_a_write_refused_by_the_current_state_has_a_machine_readable_reason(
-    plain: GatewayClient,
+    plain: PlainClient,
 ) -> None:
     revision = (
         await plain("Put", key=b"{t}", value=b"ten", fence=pb.Fence(lock=b"l", token=5))
@@ -274,7 +274,7 @@ def compare(**fields: Any) -> dict[str, Any]:
     ],
 )
 async def test_an_invalid_request_is_refused_and_changes_nothing(
-    plain: GatewayClient, name: str, fields: dict[str, Any], words: str
+    plain: PlainClient, name: str, fields: dict[str, Any], words: str
 ) -> None:
     code, details, metadata = await plain.refused(name, **fields)
     assert words in details
@@ -283,7 +283,7 @@ async def test_an_invalid_request_is_refused_and_changes_nothing(
     assert plain.cluster.calls == 0
 
 
-async def test_every_response_has_a_receipt(plain: GatewayClient) -> None:
+async def test_every_response_has_a_receipt(plain: PlainClient) -> None:
     put = pb.PutRequest(key=b"k", value=b"v")
     for name, fields in (
         ("Put", {"key": b"k", "value": b"1"}),
@@ -312,7 +312,7 @@ async def test_every_response_has_a_receipt(plain: GatewayClient) -> None:
 
 
 async def test_get_many_reads_at_the_requested_consistency_level_with_receipts(
-    plain: GatewayClient,
+    plain: PlainClient,
 ) -> None:
     keys = [b"key-%d" % number for number in range(600)]
     for key in keys[:20]:
@@ -333,7 +333,7 @@ async def test_get_many_reads_at_the_requested_consistency_level_with_receipts(
 
 
 async def test_records_that_do_not_fit_in_one_response_are_refused(
-    plain: GatewayClient, monkeypatch: pytest.MonkeyPatch
+    plain: PlainClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(plain_calls, "_RESPONSE_BYTES_MAX", 100)
     for key in (b"a", b"b"):

@@ -1,7 +1,7 @@
-"""A fast path that serves the gateway's `Get` and plain `Put` RPCs without an asyncio task.
+"""A fast path that serves the plain `Get` and plain `Put` RPCs without an asyncio task.
 
 A task and its coroutines would take a fifth of a get's CPU time. The remaining cases are left
-to `GatewayCalls`: RPCs that must first wait for the cluster map or for response memory (quota),
+to `PlainCalls`: RPCs that must first wait for the cluster map or for response memory (quota),
 puts with options, and invalid requests.
 """
 
@@ -22,7 +22,7 @@ from kvstore.codec.record import HEADER
 from kvstore.errors import CorruptionError, KVStoreError
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.net.http2.handler import PendingResponse
-from kvstore.service.kv.gateway_messages import level_of, set_receipt
+from kvstore.service.kv.plain_messages import level_of, set_receipt
 from kvstore.service.kv.quotas import ResponseQuota
 from kvstore.service.rpc.handlers import Context, as_status, time_left_s
 
