@@ -26,7 +26,7 @@ from kvstore.control.replica_gc import ReplicaGC, has_state
 from kvstore.node.local_member import LocalMember
 from kvstore.replica.host import Host
 from kvstore.replica.log.log_records import MemberEpoch, member_epoch_records
-from kvstore.replica.recovery import RecoveredLogs, ReplicaFactory
+from kvstore.replica.startup import ReplayedLogs, ReplicaFactory
 from kvstore.storage.engine.engine import Engine
 
 
@@ -39,7 +39,7 @@ class ReplicaManager:
         self._host = host
         self._local_member = local_member
         self._factory = factory
-        self._recovered: RecoveredLogs = factory.recovered
+        self._replayed: ReplayedLogs = factory.replayed
         self._engine = engine
         self._replica_gc = ReplicaGC(host, engine, self._on_data_deleted)
         self._deleted_groups: set[GroupId] = set()
@@ -51,7 +51,7 @@ class ReplicaManager:
     def first_unclaimed_segment(self) -> int | None:
         """The oldest log segment with entries that are still needed but belong to no open
         replica."""
-        firsts = (self._recovered.first_segment, self._replica_gc.first_segment)
+        firsts = (self._replayed.first_segment, self._replica_gc.first_segment)
         return min((first for first in firsts if first is not None), default=None)
 
     def open_replicas(self, cluster_map: ClusterMap) -> int:
@@ -64,7 +64,7 @@ class ReplicaManager:
             if group in self._host.replicas or self._replica_gc.is_deleting(group):
                 continue
             founders = cluster_map.partitions[partition_of(group)].founders
-            logged_epoch = self._recovered.member_epoch(group, self._local_member.me)
+            logged_epoch = self._replayed.member_epoch(group, self._local_member.me)
             replica = self._factory.create(
                 group, member, self._local_member.initial_voters(founders, member)
             )
@@ -103,12 +103,12 @@ class ReplicaManager:
         me = self._local_member.me
         if cluster_map.replica(me) is None:
             return  # the map predates this node
-        wanted: dict[GroupId, MemberId | None] = dict.fromkeys(self._recovered.groups)
+        wanted: dict[GroupId, MemberId | None] = dict.fromkeys(self._replayed.groups)
         for partition in cluster_map.partitions_of(me):
             holders = cluster_map.partitions[partition].holders
             wanted[group_of(partition)] = next(each for each in holders if replica_of(each) == me)
         for group, member in wanted.items():
-            last = self._recovered.member_epoch(group, me)
+            last = self._replayed.member_epoch(group, me)
             if last is None:
                 if member is not None:
                     yield group, member

@@ -23,7 +23,7 @@ from kvstore.node.settings.settings import NodeSettings
 from kvstore.node.settings.settings_rules import LOG_BATCH_BYTES_MAX
 from kvstore.replica.log.log_records import STICKY_KINDS
 from kvstore.replica.log.times import TimedApply, TimedLog
-from kvstore.replica.recovery import RecoveredLogs, ReplicaFactory
+from kvstore.replica.startup import ReplayedLogs, ReplicaFactory
 from kvstore.storage.apply.applier import apply_round
 from kvstore.storage.apply.header_cache import HeaderCache
 
@@ -65,7 +65,7 @@ class NodeStorage:
         missing and `must_exist` is set."""
         dependencies, settings = self._dependencies, self._settings
         memory = memory_plan(settings)
-        recovered = RecoveredLogs(memory.log_cache_bytes)
+        replayed = ReplayedLogs(memory.log_cache_bytes)
         options = CommitLogOptions(
             segment_bytes=settings.commit_log_segment_bytes,
             batch_bytes_max=LOG_BATCH_BYTES_MAX,
@@ -77,7 +77,7 @@ class NodeStorage:
             dependencies.files,
             self.directory.log_folder,
             options,
-            recovered.visit,
+            replayed.visit,
             must_exist=must_exist,
         )
         self._cleanup.callback(self.log.close)
@@ -89,7 +89,7 @@ class NodeStorage:
             config=raft,
             engine=self.engine,
             reader=self.log,
-            recovered=recovered,
+            replayed=replayed,
             random=dependencies.random,
             sessions_max=dependencies.sessions_max,
         )

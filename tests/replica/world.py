@@ -50,7 +50,6 @@ from kvstore.replica.admission import AdmissionLimits
 from kvstore.replica.context import HostHooks, Stores
 from kvstore.replica.host import Host
 from kvstore.replica.log.log_records import STICKY_KINDS
-from kvstore.replica.recovery import RecoveredLogs, ReplicaFactory
 from kvstore.replica.requests import (
     ReadRequest,
     SectionResult,
@@ -61,6 +60,7 @@ from kvstore.replica.requests import (
 )
 from kvstore.replica.scrub.scrubber import ScrubPolicy
 from kvstore.replica.space import SpaceMonitor
+from kvstore.replica.startup import ReplayedLogs, ReplicaFactory
 from kvstore.replica.watch.history import HistoryLimits
 from kvstore.storage.apply.applier import apply_round
 from kvstore.storage.apply.meta_machine import MetaStateMachine
@@ -166,13 +166,13 @@ class Member:
         self.problem: BaseException | None = None
         self._world = world
         self.replica_id = me
-        self.recovered = recovered = RecoveredLogs()
+        self.replayed = replayed = ReplayedLogs()
         files.make_folder("log")
         self.commit_log = log = CommitLog.open(
             files,
             "log",
             CommitLogOptions(segment_bytes=world.segment_bytes, sticky_kinds=STICKY_KINDS),
-            recovered.visit,
+            replayed.visit,
         )
         self.worker = PausableWorker(world, self._on_persisted)
         self.flush_worker = PausableWorker(world, lambda: None)
@@ -180,7 +180,7 @@ class Member:
             config=RAFT,
             engine=engine,
             reader=log,
-            recovered=recovered,
+            replayed=replayed,
             random=Random(world.random.random()),
         )
         self.host = Host(

@@ -270,8 +270,8 @@ def _apply_logs(
     replicas = {META_GROUP: factory.create(META_GROUP, member_of(local_member.me, 0), voters)}
     for entries in entries_after(replicas[META_GROUP].log, meta.applied_index):
         meta.apply(entries)
-    for group in factory.recovered.groups:
-        last = factory.recovered.member_epoch(group, local_member.me)
+    for group in factory.replayed.groups:
+        last = factory.replayed.member_epoch(group, local_member.me)
         if last is None or last.has_left:
             delete_state(engine, group)  # its deletion may have been interrupted
             continue

@@ -11,7 +11,7 @@ compaction point. Any later `Ready` of the group waits until the installation is
 The state and the log are stored separately, so they cannot change atomically. Each generation
 therefore records the snapshot that it came from. If a restarted node finds that the generation
 was switched but the new bounds were not written, it completes the installation
-(replica/recovery.py). If the generation was not switched, the old state is still in effect.
+(replica/startup.py). If the generation was not switched, the old state is still in effect.
 """
 
 from __future__ import annotations

@@ -25,7 +25,7 @@ from kvstore.replica.log.log_records import (
     encode_hard_state,
     member_epoch_records,
 )
-from kvstore.replica.recovery import RecoveredLogs
+from kvstore.replica.startup import ReplayedLogs
 
 U64 = st.integers(0, (1 << 64) - 1)
 
@@ -103,8 +103,8 @@ FIRST = Entry(Index(1), Term(1), EntryKind.NORMAL, b"")
 FOUNDER, LATER = member_of(ME, 0), member_of(ME, 9)
 
 
-def recovered(*records: LogRecord) -> RecoveredLogs:
-    logs = RecoveredLogs()
+def replayed(*records: LogRecord) -> ReplayedLogs:
+    logs = ReplayedLogs()
     for record in records:
         logs.visit(record, POSITION)
     return logs
@@ -130,13 +130,13 @@ def test_member_epochs_round_trip() -> None:
 
 
 def test_a_log_without_a_member_epoch_record_belongs_to_epoch_zero() -> None:
-    assert recovered(*written(1)).member_epoch(GROUP, ME) == MemberEpoch(FOUNDER)
-    assert recovered().member_epoch(GROUP, ME) is None
+    assert replayed(*written(1)).member_epoch(GROUP, ME) == MemberEpoch(FOUNDER)
+    assert replayed().member_epoch(GROUP, ME) is None
 
 
 def test_recovery_discards_records_that_precede_a_member_epoch_record() -> None:
     left = member_epoch_records(GROUP, MemberEpoch(FOUNDER, has_left=True))
-    logs = recovered(*written(4), *left)
+    logs = replayed(*written(4), *left)
     assert logs.member_epoch(GROUP, ME) == MemberEpoch(FOUNDER, has_left=True)
     assert logs.first_segment is None
     log, state = logs.take(GROUP)
@@ -145,5 +145,5 @@ def test_recovery_discards_records_that_precede_a_member_epoch_record() -> None:
 
 def test_a_member_epoch_record_that_a_segment_repeats_discards_nothing() -> None:
     came = member_epoch_records(GROUP, MemberEpoch(LATER))
-    log, state = recovered(*came, *written(4), came[-1]).take(GROUP)
+    log, state = replayed(*came, *written(4), came[-1]).take(GROUP)
     assert (log.last_index(), state.term) == (1, 4)

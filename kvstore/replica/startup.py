@@ -1,4 +1,4 @@
-"""Recovery at startup: rebuilds each group's log from the commit log, and creates the replicas."""
+"""At startup, rebuilds each group's log from the commit log, and creates the replicas."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ from kvstore.storage.state.sessions import SESSIONS_MAX
 LOG_CACHE_BYTES_DEFAULT: Final = 128 << 10
 
 
-class RecoveredLogs:
+class ReplayedLogs:
     """Rebuilds the Raft log and hard state of each group from the commit log's records."""
 
     def __init__(self, cache_bytes: int = LOG_CACHE_BYTES_DEFAULT) -> None:
@@ -80,7 +80,7 @@ class RecoveredLogs:
 
     @property
     def groups(self) -> list[GroupId]:
-        """The recovered groups that no replica has claimed yet (with `take`), including groups that
+        """The replayed groups that no replica has claimed yet (with `take`), including groups that
         this node has left."""
         return sorted(self._logs.keys() | self._hard_states.keys() | self._member_epochs.keys())
 
@@ -129,7 +129,7 @@ class ReplicaFactory:
     config: RaftConfig
     engine: Engine
     reader: CommitLog
-    recovered: RecoveredLogs
+    replayed: ReplayedLogs
     random: Random
     sessions_max: int = SESSIONS_MAX
     """The session limit per partition. It must be the same on all nodes, and never change."""
@@ -142,7 +142,7 @@ class ReplicaFactory:
         applied index.
         """
         check_not_quarantined(self.engine, group)
-        log, hard_state = self.recovered.take(group)
+        log, hard_state = self.replayed.take(group)
         log.reader = self.reader
         state = (
             None if group == META_GROUP else PartitionState(self.engine, group, self.sessions_max)
