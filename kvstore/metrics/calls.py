@@ -30,7 +30,7 @@ class MetricsCalls:
         by = _MEASURES.get(request.by)
         if by is None:
             raise InvalidArgument(f"hot keys by {request.by}: it must be reads, writes or bytes")
-        load, now_s = self._sources.view.load, self._sources.view.host.monotonic_s()
+        load, now_s = self._sources.this_node.load, self._sources.this_node.host.monotonic_s()
         return pb.HotKeysResponse(
             keys=[
                 pb.HotKey(key=each.key, per_s=each.per_s)

@@ -34,7 +34,7 @@ _KINDS: Final[dict[int, Labels]] = {
 
 
 def _refusals(sources: MetricSources) -> dict[Labels, MetricValue]:
-    load = sources.view.load
+    load = sources.this_node.load
     found: dict[Labels, MetricValue] = {
         (status.name.lower(),): count
         for status, count in load.refused.items()
@@ -44,29 +44,29 @@ def _refusals(sources: MetricSources) -> dict[Labels, MetricValue]:
 
 
 def _operations_by_partition(sources: MetricSources) -> dict[Labels, MetricValue]:
-    load = sources.view.load
+    load = sources.this_node.load
     return {
         (str(partition), operation): counts[partition]
         for operation, counts in (("read", load.reads), ("write", load.writes))
-        for partition in range(sources.view.partitions)
+        for partition in range(sources.this_node.partitions)
         if counts[partition]
     }
 
 
 def _partition_replicas(sources: MetricSources) -> list[Replica]:
     """Returns this node's replicas, without that of the meta group."""
-    replicas = sources.view.host.replicas
+    replicas = sources.this_node.host.replicas
     return [replica for group, replica in replicas.items() if group != META_GROUP]
 
 
 def _count_silent_nodes(sources: MetricSources) -> int:
-    admission = sources.view.host.admission
-    return sum(map(admission.is_silent, sources.view.host.contacts.peers))
+    admission = sources.this_node.host.admission
+    return sum(map(admission.is_silent, sources.this_node.host.contacts.peers))
 
 
 def _count_under_replicated(sources: MetricSources) -> int:
     """Counts the partitions led by this node that have a voter on an unreachable node."""
-    host = sources.view.host
+    host = sources.this_node.host
     silent = set(filter(host.admission.is_silent, host.contacts.peers))
     if not silent:
         return 0
@@ -76,10 +76,10 @@ def _count_under_replicated(sources: MetricSources) -> int:
 
 def _lags(sources: MetricSources) -> dict[Labels, MetricValue]:
     """Returns each follower's largest lag, in entries, over the groups that this node leads."""
-    view = sources.view
-    cluster_map = view.host.meta.map
+    this_node = sources.this_node
+    cluster_map = this_node.host.meta.map
     lags: dict[Labels, MetricValue] = {}
-    for replica in view.host.replicas.values():
+    for replica in this_node.host.replicas.values():
         if not replica.is_leader or cluster_map is None:
             continue
         for peer in replica.core.status().peers:
@@ -91,7 +91,7 @@ def _lags(sources: MetricSources) -> dict[Labels, MetricValue]:
 
 
 def _count_moving(sources: MetricSources) -> int:
-    cluster_map = sources.view.host.meta.map
+    cluster_map = sources.this_node.host.meta.map
     return 0 if cluster_map is None else sum(info.is_moving for info in cluster_map.partitions)
 
 
@@ -100,13 +100,13 @@ def _engine_property(name: str) -> Callable[[MetricSources], int]:
 
 
 def _dropped_traces(sources: MetricSources) -> int:
-    traces = sources.view.host.traces
+    traces = sources.this_node.host.traces
     return 0 if traces is None else traces.dropped
 
 
 def _info(sources: MetricSources) -> dict[Labels, MetricValue]:
-    view = sources.view
-    return {(view.node_id, view.cluster_id, view.version, view.zone or ""): 1}
+    this_node = sources.this_node
+    return {(this_node.node_id, this_node.cluster_id, this_node.version, this_node.zone or ""): 1}
 
 
 FAMILIES: Final[dict[str, tuple[MetricFamily, ...]]] = {
@@ -116,7 +116,7 @@ FAMILIES: Final[dict[str, tuple[MetricFamily, ...]]] = {
             MetricKind.HISTOGRAM,
             "Time from when the node has an operation until its answer is ready.",
             lambda sources: {
-                labels: sources.view.load.latencies[kind] for kind, labels in _KINDS.items()
+                labels: sources.this_node.load.latencies[kind] for kind, labels in _KINDS.items()
             },
             ("operation", "level"),
             "The 99th percentile is several times higher than on other days.",
@@ -142,20 +142,20 @@ FAMILIES: Final[dict[str, tuple[MetricFamily, ...]]] = {
             "kvstore_pending_requests",
             MetricKind.GAUGE,
             "Groups of operations that wait for their answers.",
-            lambda sources: sources.view.host.admission.requests,
+            lambda sources: sources.this_node.host.admission.requests,
             alert_when="It stays near `kvstore_pending_requests_max`.",
         ),
         MetricFamily(
             "kvstore_pending_requests_max",
             MetricKind.GAUGE,
             "The number at which the node refuses more (`--pending-requests-max`).",
-            lambda sources: sources.view.host.admission.limits.requests_max,
+            lambda sources: sources.this_node.host.admission.limits.requests_max,
         ),
         MetricFamily(
             "kvstore_pending_bytes",
             MetricKind.GAUGE,
             "The size of the calls that wait for their answers.",
-            lambda sources: sources.view.host.admission.bytes,
+            lambda sources: sources.this_node.host.admission.bytes,
         ),
         MetricFamily(
             "kvstore_traces_dropped_total",
@@ -175,19 +175,19 @@ FAMILIES: Final[dict[str, tuple[MetricFamily, ...]]] = {
             "kvstore_waiting_watchers",
             MetricKind.GAUGE,
             "Calls that wait for the next change.",
-            lambda sources: len(sources.view.host.feeds),
+            lambda sources: len(sources.this_node.host.feeds),
         ),
         MetricFamily(
             "kvstore_open_views",
             MetricKind.GAUGE,
             "Views that consistent scans read from.",
-            lambda sources: len(sources.view.host.scan_views),
+            lambda sources: len(sources.this_node.host.scan_views),
         ),
         MetricFamily(
             "kvstore_open_snapshots",
             MetricKind.GAUGE,
             "Snapshots of the cluster, including those of backups, that have views on this node.",
-            lambda sources: len(sources.view.host.cluster_snapshots),
+            lambda sources: len(sources.this_node.host.cluster_snapshots),
         ),
     ),
     "Cluster": (
@@ -195,7 +195,7 @@ FAMILIES: Final[dict[str, tuple[MetricFamily, ...]]] = {
             "kvstore_ready",
             MetricKind.GAUGE,
             "1 if the node knows a leader for each of its partitions.",
-            lambda sources: int(sources.view.is_serving()),
+            lambda sources: int(sources.this_node.is_serving()),
             alert_when="0 for longer than a minute.",
         ),
         MetricFamily(
@@ -259,14 +259,14 @@ FAMILIES: Final[dict[str, tuple[MetricFamily, ...]]] = {
             "kvstore_map_epoch",
             MetricKind.GAUGE,
             "The version of the cluster map that the node has.",
-            lambda sources: sources.view.epoch,
+            lambda sources: sources.this_node.epoch,
             alert_when="Nodes differ for longer than a minute.",
         ),
         MetricFamily(
             "kvstore_feature_level",
             MetricKind.GAUGE,
             "The feature level of the cluster.",
-            lambda sources: sources.view.cluster_level,
+            lambda sources: sources.this_node.cluster_level,
         ),
     ),
     "Raft": (
@@ -274,7 +274,7 @@ FAMILIES: Final[dict[str, tuple[MetricFamily, ...]]] = {
             "kvstore_raft_elections_total",
             MetricKind.COUNTER,
             "Elections in the groups of this node, counted from the first time that it was asked.",
-            lambda sources: sources.elections.count(sources.view.host.replicas),
+            lambda sources: sources.elections.count(sources.this_node.host.replicas),
             alert_when="It rises while no node stops or starts: the network or a disk is slow.",
         ),
         MetricFamily(
@@ -289,7 +289,7 @@ FAMILIES: Final[dict[str, tuple[MetricFamily, ...]]] = {
             "kvstore_raft_messages_sent_total",
             MetricKind.COUNTER,
             "Messages to other nodes. One message carries the traffic of all groups.",
-            lambda sources: sources.view.host.messages_sent,
+            lambda sources: sources.this_node.host.messages_sent,
         ),
         MetricFamily(
             "kvstore_raft_unapplied_entries",
@@ -297,7 +297,7 @@ FAMILIES: Final[dict[str, tuple[MetricFamily, ...]]] = {
             "Committed log entries that the engine does not have yet.",
             lambda sources: sum(
                 replica.core.commit - replica.core.applied
-                for replica in sources.view.host.replicas.values()
+                for replica in sources.this_node.host.replicas.values()
             ),
             alert_when="It grows for minutes: the engine cannot keep up.",
         ),
@@ -305,14 +305,14 @@ FAMILIES: Final[dict[str, tuple[MetricFamily, ...]]] = {
             "kvstore_round_duration_seconds",
             MetricKind.HISTOGRAM,
             "Duration of rounds. A round handles all that has arrived, for all groups.",
-            lambda sources: sources.view.host.round_times,
+            lambda sources: sources.this_node.host.round_times,
             alert_when="`rate(…_sum)` comes near 1: the node's core is busy all the time.",
         ),
         MetricFamily(
             "kvstore_event_loop_lag_seconds",
             MetricKind.HISTOGRAM,
             "How late the event loop ran what was due.",
-            lambda sources: sources.view.loop_lag.all,
+            lambda sources: sources.this_node.loop_lag.all,
             alert_when="The 99th percentile is above 0.1: heartbeats are late.",
         ),
     ),
@@ -347,7 +347,7 @@ FAMILIES: Final[dict[str, tuple[MetricFamily, ...]]] = {
             "kvstore_log_waiting_writes",
             MetricKind.GAUGE,
             "Bundles of entries on their way to the commit log.",
-            lambda sources: sources.view.host.pipeline.waiting,
+            lambda sources: sources.this_node.host.pipeline.waiting,
         ),
     ),
     "Disk and engine": (
@@ -355,7 +355,7 @@ FAMILIES: Final[dict[str, tuple[MetricFamily, ...]]] = {
             "kvstore_disk_free_bytes",
             MetricKind.GAUGE,
             "Free space on the disk of the data directory.",
-            lambda sources: sources.view.host.space.free_bytes or 0,
+            lambda sources: sources.this_node.host.space.free_bytes or 0,
             alert_when="It comes near `kvstore_disk_reserve_bytes`.",
         ),
         MetricFamily(
@@ -368,14 +368,14 @@ FAMILIES: Final[dict[str, tuple[MetricFamily, ...]]] = {
             "kvstore_disk_full",
             MetricKind.GAUGE,
             "1 while the node refuses writes for lack of space.",
-            lambda sources: int(sources.view.host.space.space is not Space.ENOUGH),
+            lambda sources: int(sources.this_node.host.space.space is not Space.ENOUGH),
             alert_when="1.",
         ),
         MetricFamily(
             "kvstore_unfit_to_lead",
             MetricKind.GAUGE,
             "1 while the node hands its partitions over, since its disk is full, slow or stuck.",
-            lambda sources: int(bool(sources.view.unfit_reason())),
+            lambda sources: int(bool(sources.this_node.unfit_reason())),
             alert_when="1: `kvstore status` gives the reason.",
         ),
         MetricFamily(
@@ -389,13 +389,13 @@ FAMILIES: Final[dict[str, tuple[MetricFamily, ...]]] = {
             "kvstore_engine_applied_entries_total",
             MetricKind.COUNTER,
             "Log entries of partitions that were applied.",
-            lambda sources: sources.view.host.applies.entries_applied,
+            lambda sources: sources.this_node.host.applies.entries_applied,
         ),
         MetricFamily(
             "kvstore_engine_refusing",
             MetricKind.GAUGE,
             "1 while the engine takes no writes, because it has no space or cannot keep up.",
-            lambda sources: int(sources.view.host.applies.is_refused),
+            lambda sources: int(sources.this_node.host.applies.is_refused),
             alert_when="1 for longer than a few seconds.",
         ),
         MetricFamily(
@@ -429,21 +429,21 @@ FAMILIES: Final[dict[str, tuple[MetricFamily, ...]]] = {
             "kvstore_scrubs_total",
             MetricKind.COUNTER,
             "Completed scrubs.",
-            lambda sources: sources.view.host.scrubber.finished,
+            lambda sources: sources.this_node.host.scrubber.finished,
             alert_when="It does not change for days, unless `--scrub-bytes-per-s` is 0.",
         ),
         MetricFamily(
             "kvstore_scrub_mismatches_total",
             MetricKind.COUNTER,
             "Scrubs in which replicas differed.",
-            lambda sources: sources.view.host.scrubber.mismatches,
+            lambda sources: sources.this_node.host.scrubber.mismatches,
             alert_when="It rises: a disk or memory is damaged.",
         ),
         MetricFamily(
             "kvstore_rebuilds",
             MetricKind.GAUGE,
             "How often in a row the node has replaced damaged data.",
-            lambda sources: sources.view.rebuilds(),
+            lambda sources: sources.this_node.rebuilds(),
             alert_when="More than 0: the disk may be failing.",
         ),
         MetricFamily(
@@ -451,8 +451,8 @@ FAMILIES: Final[dict[str, tuple[MetricFamily, ...]]] = {
             MetricKind.GAUGE,
             "Snapshots in transfer from and to this node.",
             lambda sources: {
-                ("out",): sources.view.host.sender.streams,
-                ("in",): len(sources.view.host.receiver.streams),
+                ("out",): sources.this_node.host.sender.streams,
+                ("in",): len(sources.this_node.host.receiver.streams),
             },
             ("direction",),
         ),
@@ -460,20 +460,20 @@ FAMILIES: Final[dict[str, tuple[MetricFamily, ...]]] = {
             "kvstore_state_sent_bytes_total",
             MetricKind.COUNTER,
             "Bytes of snapshots sent to other nodes.",
-            lambda sources: sources.view.host.sender.sent_bytes,
+            lambda sources: sources.this_node.host.sender.sent_bytes,
         ),
         MetricFamily(
             "kvstore_state_reused_bytes_total",
             MetricKind.COUNTER,
             "Bytes of snapshots not sent, because the receiver had kept them from an interrupted"
             " transfer.",
-            lambda sources: sources.view.host.sender.reused_bytes,
+            lambda sources: sources.this_node.host.sender.reused_bytes,
         ),
         MetricFamily(
             "kvstore_state_resumed_total",
             MetricKind.COUNTER,
             "Incoming snapshots that resumed an interrupted transfer.",
-            lambda sources: sources.view.host.receiver.resumed,
+            lambda sources: sources.this_node.host.receiver.resumed,
         ),
     ),
     "Process": (
@@ -508,7 +508,7 @@ FAMILIES: Final[dict[str, tuple[MetricFamily, ...]]] = {
             "process_start_time_seconds",
             MetricKind.GAUGE,
             "When the node started, in seconds since 1970.",
-            lambda sources: time.time() - sources.view.uptime_s(),
+            lambda sources: time.time() - sources.this_node.uptime_s(),
             alert_when="It changes: the node has restarted.",
         ),
     ),

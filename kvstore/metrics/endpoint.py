@@ -37,7 +37,7 @@ class MonitoringEndpoint(HttpPort):
                 return text_response(HTTPStatus.OK, "alive\n")
             case "/readyz":
                 # A node that has caught up lacks only leaders that no other node has either.
-                outage = self.lag_reason and outage_reason(node.view) if node else STARTING
+                outage = self.lag_reason and outage_reason(node.this_node) if node else STARTING
                 return probe_response("ready", outage)
             case "/caughtupz":
                 return probe_response("caught up", self.lag_reason if node else STARTING)

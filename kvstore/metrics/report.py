@@ -15,7 +15,7 @@ _SLICE_S: Final = 0.001
 
 async def render_metrics(sources: MetricSources) -> str:
     """Returns all metrics of a node in the Prometheus text format."""
-    now_s = sources.view.host.monotonic_s
+    now_s = sources.this_node.host.monotonic_s
     lines: list[str] = []
     ends_s = now_s() + _SLICE_S
     for family in chain.from_iterable(FAMILIES.values()):

@@ -9,7 +9,7 @@ from kvstore.cluster.ids import GroupId, Term
 from kvstore.commitlog.commit_log import CommitLog
 from kvstore.replica.log.times import TimedApply, TimedLog
 from kvstore.replica.replica import Replica
-from kvstore.service.node_view import NodeView
+from kvstore.service.node_context import NodeContext
 from kvstore.storage.engine.engine import Engine
 
 
@@ -35,7 +35,7 @@ class ElectionCounter:
 class MetricSources:
     """The parts of a running node that metrics are read from."""
 
-    view: NodeView
+    this_node: NodeContext
     log: CommitLog
     log_times: TimedLog
     engine: Engine

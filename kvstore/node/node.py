@@ -55,7 +55,7 @@ from kvstore.replica.log.times import TickTimes
 from kvstore.replica.space import SpaceMonitor
 from kvstore.replica.traces import RequestTracer
 from kvstore.replica.watch.history import HistoryLimits
-from kvstore.service.node_view import NodeView
+from kvstore.service.node_context import NodeContext
 from kvstore.service.rpc.refusing import refusing_handlers
 from kvstore.storage.apply.meta_machine import MetaStateMachine
 
@@ -269,7 +269,7 @@ class Node:
     async def _start_services(self) -> None:
         """Starts the gRPC services and the tick timer. From then on, the node serves requests."""
         explicit = self._settings.model_dump(include={"zone", "weight"}, exclude_unset=True)
-        self._view = NodeView(
+        self._this_node = NodeContext(
             host=self.host,
             node_id=NodeId(self._settings.node_id),
             me=self._local_member.me,
@@ -294,7 +294,7 @@ class Node:
             requirements=self._requirements,
         )
         self.metric_sources = MetricSources(
-            view=self._view,
+            this_node=self._this_node,
             log=self._storage.log,
             log_times=self._storage.timed_log,
             engine=self._storage.engine,
@@ -345,7 +345,7 @@ class Node:
         """
         address, known = self._settings.advertised_address, self._peers.own_address
         me, cluster_map, open_channel = self.me, self.host.meta.map, self._dependencies.open_channel
-        uptime_s = self._view.uptime_s
+        uptime_s = self._this_node.uptime_s
         if address == known:
             self._peers.set_own_address(known)
             await check_not_cloned(self._settings, me, cluster_map, uptime_s, open_channel)
@@ -485,7 +485,7 @@ class Node:
                 record_cluster(self._settings, self._directory, self.host.meta.map)
                 self._directory.record_requirements(self._requirements)
         if self.host.ticks % _READY_CHECK_TICKS == 0:
-            serving = not self._stopping and self._view.is_serving()
+            serving = not self._stopping and self._this_node.is_serving()
             if serving != self._serving:
                 self._serving = serving
                 update = self._server.set_serving(serving=serving)

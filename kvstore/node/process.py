@@ -270,7 +270,7 @@ def _report_readiness(
             endpoint.node, endpoint.lag_reason = node.metric_sources, STARTING
             cleanup.callback(setattr, endpoint, "node", None)
         if endpoint is not None or notifier.is_enabled:
-            watch = watch_catch_up(node.metric_sources.view, dependencies.open_channel, report)
+            watch = watch_catch_up(node.metric_sources.this_node, dependencies.open_channel, report)
             cleanup.callback(asyncio.create_task(watch).cancel)
         yield
 

@@ -55,11 +55,11 @@ class Services:
         self._settings = settings
         self._dependencies = dependencies
         self._open_channel = self._with_local_address(dependencies.open_channel)
-        self._view = view = sources.view
+        self._this_node = this_node = sources.this_node
         self._sources = sources
         self._peers = peers
         self._cleanup = cleanup
-        host = view.host
+        host = this_node.host
         anonymous = self._client_for("")
         user_clients = UserClients(anonymous, self._client_for)
         cleanup.push_async_callback(user_clients.close)
@@ -70,12 +70,12 @@ class Services:
             cleanup.push_async_callback(own.aclose)
         self.intent_resolver: Final = IntentResolver(host, own, settings.tick_ms)
         cleanup.push_async_callback(self.intent_resolver.close)
-        backups = BackupService(view)
+        backups = BackupService(this_node)
         cleanup.callback(backups.close)
         memory = memory_plan(settings)
         host.feeds.limit_memory(memory.feeds_bytes)
         self.kv_service: Final = KVService(
-            view,
+            this_node,
             user_clients.for_caller,
             settings.tick_ms,
             memory.responses_bytes,
@@ -101,7 +101,7 @@ class Services:
             self.copy_ages.age_s,
         )
         snapshots = SnapshotCalls(
-            view, self.intent_resolver, dependencies.random, user_clients.for_caller
+            this_node, self.intent_resolver, dependencies.random, user_clients.for_caller
         )
         methods = [
             self.kv_service.handler(snapshots),
@@ -124,27 +124,29 @@ class Services:
 
     def _build_admin_service(self) -> Methods:
         """Builds the admin service and the planner behind it, and returns its handlers."""
-        settings, view, open_channel = self._settings, self._view, self._open_channel
+        settings, this_node, open_channel = self._settings, self._this_node, self._open_channel
         admin = AdminService(
-            view,
+            this_node,
             open_channel,
             settings.tick_ms / 1000,
             self._sources.engine.approximate_bytes,
             self._channel_opener_for,
         )
-        reports = StatusReports(view, admin.own_status, open_channel)
+        reports = StatusReports(this_node, admin.own_status, open_channel)
         self._cleanup.push_async_callback(reports.close)
         planner = PlannerSettings(settings.replace_after, settings.disk_reserve_bytes)
-        self.planning = Rebalancer(view.host, reports, planner, 1000 / settings.tick_ms)
+        self.planning = Rebalancer(this_node.host, reports, planner, 1000 / settings.tick_ms)
         reshaping = ReshapeService(
-            view, admin.meta_calls, self.planning, reports, self._feature_levels
+            this_node, admin.meta_calls, self.planning, reports, self._feature_levels
         )
         admin.set_shape_source(reshaping.shape)
         self.move_ends = MoveEndReporter(admin.meta_calls)
         self._cleanup.push_async_callback(self.move_ends.close)
-        joining = JoinService(view, admin.meta_calls, self._feature_levels, self._peers.handshakes)
-        access = AccessService(view, admin.meta_calls, self._feature_levels)
-        revisions = RevisionService(view, self._dependencies.clock.wall_ms)
+        joining = JoinService(
+            this_node, admin.meta_calls, self._feature_levels, self._peers.handshakes
+        )
+        access = AccessService(this_node, admin.meta_calls, self._feature_levels)
+        revisions = RevisionService(this_node, self._dependencies.clock.wall_ms)
         metrics = MetricsCalls(self._sources)
         return admin.handler(joining, reshaping, self.move_ends, access, revisions, metrics)
 
@@ -169,7 +171,7 @@ class Services:
         return self._new_client(self._channel_opener_for(user))
 
     def _new_client(self, open_channel: OpenChannel) -> AsyncClient:
-        settings, cluster_map = self._settings, self._view.host.meta.map
+        settings, cluster_map = self._settings, self._this_node.host.meta.map
         # After a recovery, the settings may name nodes of another part of the cluster.
         others = () if cluster_map and cluster_map.recovery_index else settings.other_addresses
         addresses = dict.fromkeys([settings.advertised_address, *others])
@@ -188,4 +190,4 @@ class Services:
         definitely not applied.
         """
         peer = self._peers.record_forwarded_call(address)
-        return peer is not None and self._view.host.admission.is_silent(peer)
+        return peer is not None and self._this_node.host.admission.is_silent(peer)

@@ -13,7 +13,7 @@ from kvstore.cluster.ids import GroupId
 from kvstore.codec.scan import Scan
 from kvstore.errors import ResourceExhausted, Unavailable
 from kvstore.replica.requests import ReadRequest, SectionResult, SectionStatus
-from kvstore.service.node_view import NodeView
+from kvstore.service.node_context import NodeContext
 
 
 class _Confirmation:
@@ -43,7 +43,7 @@ class _Confirmation:
 
 
 async def confirm_leadership(
-    view: NodeView,
+    this_node: NodeContext,
     group: GroupId,
     timeout_s: float,
     query: Scan | None = None,
@@ -58,7 +58,7 @@ async def confirm_leadership(
     """
     confirmation = _Confirmation(action)
     request = ReadRequest(confirmation, 0, [] if query is None else query)
-    view.host.read(group, request, int(timeout_s * 1000 / view.tick_ms))
+    this_node.host.read(group, request, int(timeout_s * 1000 / this_node.tick_ms))
     try:
         await confirmation.done
     finally:

@@ -26,7 +26,7 @@ async def test_rendering_a_long_report_yields_to_the_event_loop(
     monkeypatch.setattr(report, "FAMILIES", {"topic": (family,)})
     clock = count()
     host = SimpleNamespace(monotonic_s=lambda: next(clock) * LINE_S)
-    sources: Any = SimpleNamespace(view=SimpleNamespace(host=host))
+    sources: Any = SimpleNamespace(this_node=SimpleNamespace(host=host))
     written = asyncio.create_task(report.render_metrics(sources))
     turns = 0
     while not written.done():

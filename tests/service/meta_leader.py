@@ -15,7 +15,7 @@ from kvstore.net.status import CallFailed
 from kvstore.net.wire.map import map_to_wire
 from kvstore.replica.requests import ReadRequest, SectionResult, SectionStatus
 from kvstore.service.admin.meta_calls import MetaCalls
-from kvstore.service.node_view import NodeView
+from kvstore.service.node_context import NodeContext
 from kvstore.service.rpc.handlers import with_error_status
 
 
@@ -42,11 +42,11 @@ class MetaLeader:
             propose_meta=self._propose,
             read=self._read,
         )
-        self.view = cast(
-            "NodeView",
+        self.this_node = cast(
+            "NodeContext",
             SimpleNamespace(host=host, me=ReplicaId(1), tick_ms=50, map_message=self._map_message),
         )
-        self.calls = MetaCalls(self.view, self._no_channel, 0.0)
+        self.calls = MetaCalls(self.this_node, self._no_channel, 0.0)
 
     @property
     def core(self) -> MetaLeader:

@@ -12,7 +12,7 @@ from kvstore.cluster.ids import META_GROUP, PartitionId, ReplicaId, group_of
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.net.status import CallFailed, Code
 from kvstore.service.catch_up import STARTING, lag_reason, watch_catch_up
-from kvstore.service.node_view import NodeView
+from kvstore.service.node_context import NodeContext
 from tests.support import virtual_time
 
 ME, LEADER = ReplicaId(4), ReplicaId(1)
@@ -39,7 +39,7 @@ def reason(
     leaders = {META_GROUP: (LEADER, pb.ReplicaStatus(commit_index=5, voter_ids=WITHOUT_ME))}
     if leader:
         leaders[GROUP] = LEADER, pb.ReplicaStatus(commit_index=9, **leader)
-    return lag_reason(cast("NodeView", SimpleNamespace(me=ME, host=host)), leaders)
+    return lag_reason(cast("NodeContext", SimpleNamespace(me=ME, host=host)), leaders)
 
 
 def test_a_voter_that_has_applied_the_commit_index_has_caught_up() -> None:
@@ -102,7 +102,7 @@ class FiveNodes:
             for group in self._voters
         }
 
-    leaders = NodeView.leaders
+    leaders = NodeContext.leaders
 
     def addresses(self) -> dict[int, str]:
         return {replica: str(replica) for replica in range(1, 6)}
@@ -125,7 +125,7 @@ class FiveNodes:
         def report(reason: str) -> None:
             self.reason = reason
 
-        return asyncio.create_task(watch_catch_up(cast("NodeView", self), self._channel, report))
+        return asyncio.create_task(watch_catch_up(cast("NodeContext", self), self._channel, report))
 
 
 @pytest.mark.parametrize("is_starting", [True, False], ids=["starting", "running"])

@@ -20,7 +20,7 @@ from kvstore.security.access import Access, AccessChange, Role, TokenHash, User
 from kvstore.service.admin.joining import require_elastic_level
 from kvstore.service.admin.meta_calls import MetaCalls
 from kvstore.service.auth import audit
-from kvstore.service.node_view import NodeView
+from kvstore.service.node_context import NodeContext
 from kvstore.service.rpc.handlers import Context
 
 _HASH_BYTES: Final = 32
@@ -30,11 +30,14 @@ class AccessService:
     """Serves Admin.GetAccess and Admin.ChangeAccess."""
 
     def __init__(
-        self, view: NodeView, calls: MetaCalls, levels: Callable[[], Mapping[ReplicaId, int]]
+        self,
+        this_node: NodeContext,
+        calls: MetaCalls,
+        levels: Callable[[], Mapping[ReplicaId, int]],
     ) -> None:
         """`calls` runs requests on the leader of the meta group. `levels` returns the feature
         levels that other nodes have announced to this one."""
-        self._view = view
+        self._this_node = this_node
         self._calls = calls
         self._levels = levels
 
@@ -53,7 +56,7 @@ class AccessService:
     async def _list_access(
         self, _map: ClusterMap, request: pb.GetAccessRequest
     ) -> pb.GetAccessResponse:
-        access = self._view.host.meta.access
+        access = self._this_node.host.meta.access
         return pb.GetAccessResponse(
             epoch=access.epoch,
             roles=[
@@ -80,7 +83,7 @@ class AccessService:
         (epoch).
         """
         require_elastic_level(cluster_map, self._levels())
-        meta = self._view.host.meta
+        meta = self._this_node.host.meta
         seen_epoch = request.seen_epoch if request.HasField("seen_epoch") else None
         has_proposed = False
         # Retry if a former leader's change commits first. The loop ends, since this node leads now.

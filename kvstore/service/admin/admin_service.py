@@ -30,7 +30,7 @@ from kvstore.replica.space import Space
 from kvstore.service.admin.meta_calls import MetaCalls
 from kvstore.service.admin.read_only_service import ReadOnlyService, led_states, visible_prefixes
 from kvstore.service.admin.rejoin import RejoinService
-from kvstore.service.node_view import NodeView
+from kvstore.service.node_context import NodeContext
 from kvstore.service.rpc.handlers import ADMIN, Context, Methods, service_methods
 from kvstore.system.machine import installed_build
 
@@ -54,7 +54,7 @@ class AdminService:
 
     def __init__(
         self,
-        view: NodeView,
+        this_node: NodeContext,
         open_channel: OpenChannel,
         tick_s: float,
         data_bytes: Callable[[], int] = lambda: 0,
@@ -65,17 +65,19 @@ class AdminService:
         `data_bytes` estimates the size of the engine's data. `opener_for_user(user)` returns a
         channel opener, which this node uses to forward calls on behalf of that user.
         """
-        self._view = view
+        self._this_node = this_node
         self._data_bytes = data_bytes
-        self.meta_calls: Final = MetaCalls(view, open_channel, tick_s, opener_for_user)
+        self.meta_calls: Final = MetaCalls(this_node, open_channel, tick_s, opener_for_user)
         """Routes calls to the leader of the meta group."""
-        self._rejoin_service = RejoinService(view, self.own_status, open_channel, self.meta_calls)
+        self._rejoin_service = RejoinService(
+            this_node, self.own_status, open_channel, self.meta_calls
+        )
         self._shape: Callable[[], pb.Shape | None] = lambda: None
 
     def handler(self, *others: object) -> Methods:
         """Returns the RPC handlers. `others` implement the remaining Admin methods."""
         return service_methods(
-            ADMIN, self, self._rejoin_service, ReadOnlyService(self._view), *others
+            ADMIN, self, self._rejoin_service, ReadOnlyService(self._this_node), *others
         )
 
     def set_shape_source(self, shape: Callable[[], pb.Shape | None]) -> None:
@@ -86,49 +88,51 @@ class AdminService:
     async def status(self, _request: pb.StatusRequest, _context: Context) -> pb.StatusResponse:
         """Returns the status of this node and its replicas."""
         status = self.own_status()
-        status.read_only.extend(visible_prefixes(led_states(self._view.host.replicas.values())))
+        status.read_only.extend(
+            visible_prefixes(led_states(self._this_node.host.replicas.values()))
+        )
         return status
 
     def own_status(self) -> pb.StatusResponse:
         """Builds the status of this node and its replicas, without an RPC."""
-        view = self._view
-        host = view.host
+        this_node = self._this_node
+        host = this_node.host
         scrubber = host.scrubber
         return pb.StatusResponse(
-            node_id=view.node_id,
-            replica_id=view.me,
-            cluster_id=view.cluster_id,
-            version=view.version,
+            node_id=this_node.node_id,
+            replica_id=this_node.me,
+            cluster_id=this_node.cluster_id,
+            version=this_node.version,
             form=installed_build(),
-            tls=view.requirements.tls,
-            auth=view.requirements.auth,
-            map_epoch=view.epoch,
-            uptime_s=view.uptime_s(),
+            tls=this_node.requirements.tls,
+            auth=this_node.requirements.auth,
+            map_epoch=this_node.epoch,
+            uptime_s=this_node.uptime_s(),
             replicas=[self._replica_status(replica) for replica in host.replicas.values()],
             rounds=host.rounds,
             log_syncs=host.pipeline.syncs,
             messages_sent=host.messages_sent,
-            log_bytes=view.log_bytes(),
+            log_bytes=this_node.log_bytes(),
             short_of_space=host.space.space is not Space.ENOUGH,
             free_bytes=host.space.free_bytes or 0,
-            loop_lag_ms_p99=1000 * view.loop_lag.p99_s,
-            loop_lag_ms_max=1000 * view.loop_lag.max_s,
-            round_ms_p99=1000 * view.round_times.p99_s,
-            round_ms_max=1000 * view.round_times.max_s,
-            log_write_ms_max=1000 * view.slowest_log_write_s(),
-            unfit_reason=view.unfit_reason(),
+            loop_lag_ms_p99=1000 * this_node.loop_lag.p99_s,
+            loop_lag_ms_max=1000 * this_node.loop_lag.max_s,
+            round_ms_p99=1000 * this_node.round_times.p99_s,
+            round_ms_max=1000 * this_node.round_times.max_s,
+            log_write_ms_max=1000 * this_node.slowest_log_write_s(),
+            unfit_reason=this_node.unfit_reason(),
             scrubs=scrubber.finished,
             scrub_mismatches=scrubber.mismatches,
             scrub_age_s=self._ticks_to_s(scrubber.ticks_since_last or 0),
             scrubbed_replicas=scrubber.agreed,
-            rebuilds=view.rebuilds(),
-            level=view.level,
-            cluster_level=view.cluster_level,
+            rebuilds=this_node.rebuilds(),
+            level=this_node.level,
+            cluster_level=this_node.cluster_level,
             data_bytes=self._data_bytes(),
             shape=self._shape(),
-            warnings=view.warnings(),
-            zone=view.zone,
-            weight=view.weight,
+            warnings=this_node.warnings(),
+            zone=this_node.zone,
+            weight=this_node.weight,
             access_epoch=host.meta.access.epoch,
             open_transactions=sum(
                 len(replica.state.intents.transactions())
@@ -139,8 +143,8 @@ class AdminService:
 
     async def get_map(self, request: pb.GetMapRequest, context: Context) -> pb.GetMapResponse:
         """Returns the cluster map, with the leaders that this node knows."""
-        message = self._view.map_message(is_current=request.with_current_addresses)
-        cluster_map = self._view.host.meta.map
+        message = self._this_node.map_message(is_current=request.with_current_addresses)
+        cluster_map = self._this_node.host.meta.map
         if cluster_map is None:
             raise Unavailable("the cluster is still starting")
         voters = cluster_map.voters if request.with_current_addresses else ()
@@ -168,12 +172,12 @@ class AdminService:
             raise OutcomeUnknown(
                 "no majority answered in time: the change may or may not have taken effect; retry"
             ) from None
-        return pb.PreferLeadersResponse(map=self._view.map_message())
+        return pb.PreferLeadersResponse(map=self._this_node.map_message())
 
     async def _set_preferred_leaders(self, node_id: str) -> None:
         """Proposes `node_id` as the preferred leader of its partitions or, if it is empty, an even
         spread of leaders. Waits until the cluster map shows the change."""
-        host = self._view.host
+        host = self._this_node.host
         if not host.replicas[META_GROUP].is_leader:
             raise Unavailable("this node does not lead the meta group")
         if host.meta.map is None:
@@ -189,7 +193,7 @@ class AdminService:
     def _scrub_progress(self, group: GroupId, begin: bool) -> pb.ScrubProgress:
         """Returns the progress of the scrub (comparison of replicas) of `group`. With `begin`,
         first requests a new scrub. The result is empty unless this node leads the group."""
-        host = self._view.host
+        host = self._this_node.host
         replica, rounds = host.replicas.get(group), host.scrubber.rounds
         if replica is None or not replica.is_leader:
             return pb.ScrubProgress(group_id=group)
@@ -225,12 +229,12 @@ class AdminService:
         )
         if replica.is_leader:
             status.voter_member_ids.extend(sorted(core.configuration.voters))
-            status.ready_member_ids.extend(sorted(ready_members(self._view.host, replica)))
+            status.ready_member_ids.extend(sorted(ready_members(self._this_node.host, replica)))
         if replica.group != META_GROUP:
-            now_s = self._view.host.monotonic_s()
-            rates = self._view.load.rates(partition_of(replica.group), now_s)
+            now_s = self._this_node.host.monotonic_s()
+            rates = self._this_node.load.rates(partition_of(replica.group), now_s)
             status.reads_per_s, status.writes_per_s, status.bytes_per_s = rates
-        scrubber = self._view.host.scrubber
+        scrubber = self._this_node.host.scrubber
         last = scrubber.records.get(replica.group)
         if last is not None:
             status.scrub_index = last.index
@@ -239,7 +243,7 @@ class AdminService:
         return status
 
     def _ticks_to_s(self, ticks: int) -> float:
-        return ticks * self._view.tick_ms / 1000
+        return ticks * self._this_node.tick_ms / 1000
 
 
 def _scrub_result(result: ScrubResult) -> pb.ScrubResult:

@@ -30,7 +30,7 @@ from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.net.status import Code
 from kvstore.service.auth.caller_context import CALLER_CONTEXT, current_user
 from kvstore.service.leadership import confirm_leadership
-from kvstore.service.node_view import NodeView
+from kvstore.service.node_context import NodeContext
 from kvstore.service.rpc.handlers import ADMIN, CallRefused, Context, Methods, service_methods
 from kvstore.storage.state.partition_view import PartitionView
 
@@ -51,8 +51,8 @@ _CHUNK_KEYS_MAX: Final = 4096
 class BackupService:
     """Serves Admin.Backup, and limits how many backups run at once."""
 
-    def __init__(self, view: NodeView, *, silence_s_max: float = SILENCE_S_MAX) -> None:
-        self._view = view
+    def __init__(self, this_node: NodeContext, *, silence_s_max: float = SILENCE_S_MAX) -> None:
+        self._this_node = this_node
         self._silence_s_max = silence_s_max
         self._readers: list[str | None] = []
         """The user of each backup in progress."""
@@ -76,15 +76,17 @@ class BackupService:
 
     async def backup(self, request: pb.BackupRequest, context: Context) -> None:
         """Streams a point-in-time backup of the requested partition to the caller, in chunks."""
-        view = self._view
-        if not view.partitions:
+        this_node = self._this_node
+        if not this_node.partitions:
             raise Unavailable("the cluster is still starting")
-        if request.cluster_id not in ("", view.cluster_id):
-            message = f"this node belongs to cluster {view.cluster_id}, not {request.cluster_id}"
+        if request.cluster_id not in ("", this_node.cluster_id):
+            message = (
+                f"this node belongs to cluster {this_node.cluster_id}, not {request.cluster_id}"
+            )
             raise CallRefused(Code.FAILED_PRECONDITION, message)
-        if request.partition_id >= view.partitions:
+        if request.partition_id >= this_node.partitions:
             raise InvalidArgument(
-                f"partition is {request.partition_id}; there are {view.partitions}"
+                f"partition is {request.partition_id}; there are {this_node.partitions}"
             )
         group = group_of(PartitionId(request.partition_id))
         snapshot_id = request.snapshot_id
@@ -109,7 +111,7 @@ class BackupService:
         opened: list[PartitionView] = []
         try:
             await confirm_leadership(
-                self._view,
+                self._this_node,
                 group,
                 CONFIRM_TIMEOUT_S,
                 _WHOLE_PARTITION_SCAN,
@@ -131,7 +133,9 @@ class BackupService:
         Raises Unavailable, ResourceExhausted or SnapshotExpired.
         """
         user = self._admit()
-        source = partial(self._view.host.cluster_snapshots.view, current_user(), snapshot_id, group)
+        source = partial(
+            self._this_node.host.cluster_snapshots.view, current_user(), snapshot_id, group
+        )
         try:
             async for chunk in self._read_chunks(source):
                 yield chunk
@@ -163,7 +167,7 @@ class BackupService:
 
     def _open_view(self, group: GroupId) -> PartitionView:
         """Opens a point-in-time view of a partition's data, and registers it for `close`."""
-        replica = self._view.host.replicas.get(group)
+        replica = self._this_node.host.replicas.get(group)
         if self._closed or replica is None or replica.state is None:
             raise Unavailable("the node is stopping, or has left the partition")
         view = replica.state.view()
@@ -203,7 +207,7 @@ class BackupService:
     def _read_page(self, view: PartitionView, start: bytes) -> Page:
         if not self._closed:
             # Corruption found here stops the node, as it does everywhere else.
-            with self._view.host.guard:
+            with self._this_node.host.guard:
                 return view.scan(Scan(start, None, _CHUNK_KEYS_MAX, CHUNK_BYTES))
         raise Unavailable("the node is stopping")
 

@@ -22,7 +22,7 @@ from kvstore.net.methods import Method
 from kvstore.net.wire.peer import PeerHandshake
 from kvstore.service.admin.join_client import AssignedIdentity, JoinRequester, Origin
 from kvstore.service.admin.meta_calls import MetaCalls, permanent_refusal, require_feature_level
-from kvstore.service.node_view import NodeView
+from kvstore.service.node_context import NodeContext
 from kvstore.service.rpc.handlers import Context
 
 JOIN: Final = Method(pb.JoinRequest, pb.JoinResponse)
@@ -88,7 +88,7 @@ class JoinService:
 
     def __init__(
         self,
-        view: NodeView,
+        this_node: NodeContext,
         calls: MetaCalls,
         levels: Callable[[], Mapping[ReplicaId, int]],
         handshakes: Mapping[ReplicaId, PeerHandshake],
@@ -96,7 +96,7 @@ class JoinService:
         """`levels` returns the feature levels that other nodes have announced to this one.
         `handshakes` has the latest handshake of each node."""
         self._handshakes = handshakes
-        self._view = view
+        self._this_node = this_node
         self._calls = calls
         self._levels = levels
 
@@ -122,7 +122,7 @@ class JoinService:
                 request.weight,
             )
             replica = await self._calls.propose(command, its_replica)
-        return pb.JoinResponse(replica_id=replica, map=self._view.map_message())
+        return pb.JoinResponse(replica_id=replica, map=self._this_node.map_message())
 
     def _check_may_join(self, cluster_map: ClusterMap, request: pb.JoinRequest) -> None:
         """Raises if the node cannot join."""
@@ -154,4 +154,4 @@ class JoinService:
         )
 
     def _is_silent(self, node: NodeInfo) -> bool:
-        return self._view.host.admission.is_silent(node.replica)
+        return self._this_node.host.admission.is_silent(node.replica)

@@ -24,7 +24,7 @@ from kvstore.net.status import CallFailed, Code
 from kvstore.security.access import AccessChange
 from kvstore.service.auth.caller_context import CALLER_CONTEXT
 from kvstore.service.leadership import confirm_leadership
-from kvstore.service.node_view import NodeView
+from kvstore.service.node_context import NodeContext
 from kvstore.service.rpc.handlers import CallRefused
 
 DECISION_TIMEOUT_S: Final = 3.0
@@ -51,14 +51,14 @@ class MetaCalls:
 
     def __init__(
         self,
-        view: NodeView,
+        this_node: NodeContext,
         open_channel: OpenChannel,
         tick_s: float,
         opener_for_user: Callable[[str], OpenChannel] | None = None,
     ) -> None:
         """`opener_for_user` maps a user's name to a function that opens channels on that user's
         behalf. `tick_s` is the interval at which the outcome of a proposal is polled."""
-        self._view = view
+        self._this_node = this_node
         self._open_channel = open_channel
         self._opener_for_user = opener_for_user
         self._tick_s = tick_s
@@ -74,13 +74,13 @@ class MetaCalls:
         `request` must have a field `is_passed_on`. Raises Unavailable if no node can decide now,
         and OutcomeUnknown if the decision may still take effect.
         """
-        host = self._view.host
+        host = self._this_node.host
         try:
             async with asyncio.timeout(DECISION_TIMEOUT_S):
                 if not host.replicas[META_GROUP].is_leader:
                     return await self._forward_to_leader(method, request)
                 async with self._lock:
-                    await confirm_leadership(self._view, META_GROUP, _CONFIRM_TIMEOUT_S)
+                    await confirm_leadership(self._this_node, META_GROUP, _CONFIRM_TIMEOUT_S)
                     cluster_map = applied_map(host)
                     if cluster_map is None:
                         raise Unavailable("the cluster is still starting")
@@ -91,7 +91,7 @@ class MetaCalls:
     async def _forward_to_leader(self, method: Method[Q, R], request: Any) -> R:
         """Forwards `request` to the leader of the meta group, and returns its response. A request
         that was already forwarded fails with Unavailable."""
-        host, cluster_map = self._view.host, self._view.host.meta.map
+        host, cluster_map = self._this_node.host, self._this_node.host.meta.map
         leader = host.replicas[META_GROUP].leader
         node = None if cluster_map is None or leader is None else cluster_map.replica(leader)
         if request.is_passed_on or node is None or host.admission.is_silent(node.replica):
@@ -135,7 +135,7 @@ class MetaCalls:
 
         Returns the first value of `result(map)` that is not None.
         """
-        host = self._view.host
+        host = self._this_node.host
         try:
             host.propose_meta(command)
         except ProposalRefused as refusal:
@@ -149,7 +149,7 @@ class MetaCalls:
     async def propose_access(self, change: AccessChange) -> None:
         """Proposes a change of users or roles, and waits until it or a competing change is
         applied."""
-        host = self._view.host
+        host = self._this_node.host
         before = host.meta.access
         try:
             host.propose_access(change)

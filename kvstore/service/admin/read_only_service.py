@@ -30,7 +30,7 @@ from kvstore.service.admin.meta_calls import permanent_refusal
 from kvstore.service.auth import audit
 from kvstore.service.auth.caller_context import CALLER_CONTEXT, current_user, describe_range
 from kvstore.service.kv.batch import BatchReply
-from kvstore.service.node_view import NodeView
+from kvstore.service.node_context import NodeContext
 from kvstore.service.rpc.handlers import Context, time_left_s
 from kvstore.storage.state.partition_state import PartitionState
 from kvstore.storage.state.read_only import forbids_transaction
@@ -45,14 +45,14 @@ _KINDS: Final = bytes((OperationKind.READ_ONLY,))
 class ReadOnlyService:
     """Changes and reports the read-only prefixes of the partitions that this node leads."""
 
-    def __init__(self, view: NodeView) -> None:
-        self._view = view
+    def __init__(self, this_node: NodeContext) -> None:
+        self._this_node = this_node
         self._calls = Counter[str]()
 
     async def read_only(self, request: pb.ReadOnlyRequest, context: Context) -> pb.ReadOnlyResponse:
         """Applies the request's change to the partitions whose version it names, and reports the
         state of each partition whose leadership a majority confirms."""
-        if self._view.cluster_level < OPERATIONS[OperationKind.READ_ONLY].level:
+        if self._this_node.cluster_level < OPERATIONS[OperationKind.READ_ONLY].level:
             raise Unavailable("read-only prefixes need release 0.4.0 on all nodes")
         entry = _checked_entry(request)
         user = current_user()
@@ -75,7 +75,7 @@ class ReadOnlyService:
         """Proposes the change in the partitions that are at the requested version, and confirms the
         leadership of the others. Returns the states that are up to date now, and the reason why
         some are not."""
-        host, ticks = self._view.host, int(timeout_s * 1000 / self._view.tick_ms)
+        host, ticks = self._this_node.host, int(timeout_s * 1000 / self._this_node.tick_ms)
         led = led_states(host.replicas.values())
         if not led:
             return [], ""

@@ -17,7 +17,7 @@ from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.net.methods import Method
 from kvstore.service.admin.join_client import AssignedIdentity, JoinRequester, Origin
 from kvstore.service.admin.meta_calls import MetaCalls, permanent_refusal, require_feature_level
-from kvstore.service.node_view import NodeView
+from kvstore.service.node_context import NodeContext
 from kvstore.service.rpc.handlers import Context
 
 REJOIN: Final = Method(pb.RejoinRequest, pb.RejoinResponse)
@@ -72,12 +72,12 @@ class RejoinService:
 
     def __init__(
         self,
-        view: NodeView,
+        this_node: NodeContext,
         own_status: Callable[[], pb.StatusResponse],
         open_channel: OpenChannel,
         calls: MetaCalls,
     ) -> None:
-        self._view = view
+        self._this_node = this_node
         self._own_status = own_status
         self._open_channel = open_channel
         self._calls = calls
@@ -107,7 +107,7 @@ class RejoinService:
             await self._check_copies(cluster_map, node)
             command = ReplaceReplica(node.node_id, node.replica, request.new_life)
             replica = await self._calls.propose(command, new_replica)
-        return pb.RejoinResponse(replica_id=replica, map=self._view.map_message())
+        return pb.RejoinResponse(replica_id=replica, map=self._this_node.map_message())
 
     def _check_identity(
         self, cluster_map: ClusterMap, node: NodeInfo, request: pb.RejoinRequest
@@ -128,7 +128,7 @@ class RejoinService:
                 )
             return
         # The caller cannot prove its identity, so at least check that the node is not running.
-        host = self._view.host
+        host = self._this_node.host
         if host.admission.silence_ticks(node.replica) < host.config.election_ticks_min:
             raise Unavailable(f"replica {node.replica} of node {node.node_id} is still running")
 
@@ -167,7 +167,7 @@ class RejoinService:
         """
         if not cluster_map.level or replica not in cluster_map.voters:
             return
-        voters = sorted(map(replica_of, self._view.host.replicas[META_GROUP].voters))
+        voters = sorted(map(replica_of, self._this_node.host.replicas[META_GROUP].voters))
         if set(voters) <= set(cluster_map.members) - {replica}:
             command = SetMetaVoters(tuple(voters))
             await self._calls.propose(command, lambda _newest: True)
@@ -179,7 +179,7 @@ class RejoinService:
         others = [
             each
             for each in cluster_map.nodes
-            if each.replica not in (excluded.replica, self._view.me)
+            if each.replica not in (excluded.replica, self._this_node.me)
         ]
         addresses = [node.address for node in others]
         responses = await try_call_nodes(self._open_channel, addresses, STATUS, pb.StatusRequest())

@@ -13,7 +13,7 @@ from kvstore.client.transport.channel import STATUS, OpenChannel, try_call_nodes
 from kvstore.cluster.ids import GroupId, MemberId, ReplicaId
 from kvstore.cluster.partition.planner_state import GroupReport, NodeObservation
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
-from kvstore.service.node_view import NodeView
+from kvstore.service.node_context import NodeContext
 
 
 class StatusReports:
@@ -22,11 +22,11 @@ class StatusReports:
 
     def __init__(
         self,
-        view: NodeView,
+        this_node: NodeContext,
         own_status: Callable[[], pb.StatusResponse],
         open_channel: OpenChannel,
     ) -> None:
-        self._view = view
+        self._this_node = this_node
         self._own_status = own_status
         self._open_channel = open_channel
         self._statuses: dict[ReplicaId, pb.StatusResponse] = {}
@@ -53,10 +53,10 @@ class StatusReports:
                 await asyncio.shield(self._poll_task)
 
     async def _poll_nodes(self) -> None:
-        cluster_map = self._view.host.meta.map
+        cluster_map = self._this_node.host.meta.map
         if cluster_map is None:
             return
-        others = [node for node in cluster_map.nodes if node.replica != self._view.me]
+        others = [node for node in cluster_map.nodes if node.replica != self._this_node.me]
         addresses = [node.address for node in others]
         responses = await try_call_nodes(self._open_channel, addresses, STATUS, pb.StatusRequest())
         self._statuses = {
@@ -69,7 +69,7 @@ class StatusReports:
     def nodes(self) -> dict[ReplicaId, NodeObservation]:
         """Returns, for each node, the time since its last message, and its free space, zone and
         weight as of the last poll."""
-        cluster_map = self._view.host.meta.map
+        cluster_map = self._this_node.host.meta.map
         return {
             node.replica: self._node_report(node.replica)
             for node in (() if cluster_map is None else cluster_map.nodes)
@@ -88,8 +88,8 @@ class StatusReports:
 
     def silent_s(self, replica: ReplicaId) -> float:
         """Returns the seconds since the last message from the node with the id `replica`."""
-        ticks = self._view.host.admission.silence_ticks(replica)
-        return ticks * self._view.tick_ms / 1000
+        ticks = self._this_node.host.admission.silence_ticks(replica)
+        return ticks * self._this_node.tick_ms / 1000
 
     def groups(self) -> dict[GroupId, GroupReport]:
         """Returns the leader, voters, up-to-date members and estimated size of each Raft group that

@@ -23,7 +23,7 @@ from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.service.admin.joining import require_elastic_level
 from kvstore.service.admin.meta_calls import MetaCalls
 from kvstore.service.admin.reports import StatusReports
-from kvstore.service.node_view import NodeView
+from kvstore.service.node_context import NodeContext
 from kvstore.service.rpc.handlers import Context
 
 ELECTION_WAIT_S: Final = 2.0
@@ -38,14 +38,14 @@ class ReshapeService:
 
     def __init__(
         self,
-        view: NodeView,
+        this_node: NodeContext,
         calls: MetaCalls,
         planning: Rebalancer,
         reports: StatusReports,
         levels: Callable[[], Mapping[ReplicaId, int]],
     ) -> None:
         """`levels` returns the feature levels that other nodes have announced to this one."""
-        self._view = view
+        self._this_node = this_node
         self._calls = calls
         self._planning = planning
         self._reports = reports
@@ -100,7 +100,7 @@ class ReshapeService:
         `is_dead` says that the node will not return, so it need not have been drained first.
         """
         name, held = node.node_id, len(cluster_map.partitions_of(node.replica))
-        if is_dead and not self._view.host.admission.is_silent(node.replica):
+        if is_dead and not self._this_node.host.admission.is_silent(node.replica):
             raise InvalidArgument(
                 f"node {name} is not dead: it answers. kvstore node drain {name} empties it first"
             )
@@ -126,7 +126,7 @@ class ReshapeService:
         from the cluster yet, because the group would ignore its messages while still counting
         on its vote.
         """
-        core = self._view.host.replicas[META_GROUP].core
+        core = self._this_node.host.replicas[META_GROUP].core
         voters = map(replica_of, core.configuration.voters)
         return replica in cluster_map.voters or core.is_changing_members or replica in voters
 
@@ -162,14 +162,14 @@ class ReshapeService:
     ) -> None:
         """Proposes `command`, and waits until `is_applied` is true for the cluster map. Does
         nothing if it is already true."""
-        newest = self._view.host.meta.map
+        newest = self._this_node.host.meta.map
         if newest is None or not is_applied(newest):
             await self._calls.propose(command, lambda newest: is_applied(newest) or None)
 
     def shape(self) -> pb.Shape | None:
         """Returns the number of partitions on each node and the state of rebalancing, or None
         unless this node leads the meta group."""
-        host, cluster_map = self._view.host, self._view.host.meta.map
+        host, cluster_map = self._this_node.host, self._this_node.host.meta.map
         if cluster_map is None or not host.replicas[META_GROUP].is_leader:
             return None
         waiting = self._planning.last_plan.waiting

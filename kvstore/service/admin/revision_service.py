@@ -21,7 +21,7 @@ from kvstore.service.admin.meta_calls import permanent_refusal
 from kvstore.service.auth import audit
 from kvstore.service.auth.caller_context import CALLER_CONTEXT
 from kvstore.service.kv.batch import BatchReply
-from kvstore.service.node_view import NodeView
+from kvstore.service.node_context import NodeContext
 from kvstore.service.rpc.handlers import Context, time_left_s
 
 FLOOR_MAX: Final = 1 << 62
@@ -40,8 +40,8 @@ class RevisionService:
     """Serves Admin.RaiseRevisions, which makes revisions skip ahead so that fencing tokens keep
     growing after a restore."""
 
-    def __init__(self, view: NodeView, wall_ms: Callable[[], int]) -> None:
-        self._view = view
+    def __init__(self, this_node: NodeContext, wall_ms: Callable[[], int]) -> None:
+        self._this_node = this_node
         self._wall_ms = wall_ms
         self._calls = asyncio.Semaphore(CALLS_MAX)
 
@@ -59,9 +59,9 @@ class RevisionService:
         return pb.RaiseRevisionsResponse(partition_ids=raised)
 
     def _check(self, request: pb.RaiseRevisionsRequest) -> None:
-        if not self._view.partitions:
+        if not self._this_node.partitions:
             raise Unavailable("the cluster is still starting")
-        if self._view.cluster_level < OPERATIONS[OperationKind.RAISE_FLOORS].level:
+        if self._this_node.cluster_level < OPERATIONS[OperationKind.RAISE_FLOORS].level:
             raise permanent_refusal(
                 "revisions cannot be raised until all nodes run 0.3.0: finish the upgrade"
             )
@@ -77,15 +77,17 @@ class RevisionService:
     async def _propose(self, floors: Floors, timeout_s: float) -> list[int]:
         """Proposes the minimum revisions `floors` in every partition that this node leads, and
         returns the partitions that have applied them."""
-        view = self._view
-        led = [partition for partition, leader in view.leaders().items() if leader == view.me]
+        this_node = self._this_node
+        led = [
+            partition for partition, leader in this_node.leaders().items() if leader == this_node.me
+        ]
         if not led:
             return []
         command = encode_command(_KINDS, [b""], [encode_floors(floors)])
         reply = BatchReply(asyncio.get_running_loop().create_future(), len(led))
-        ticks = int(timeout_s * 1000 / view.tick_ms)
+        ticks = int(timeout_s * 1000 / this_node.tick_ms)
         for slot, partition in enumerate(led):
-            view.host.write(group_of(partition), WriteRequest(reply, slot, command), ticks)
+            this_node.host.write(group_of(partition), WriteRequest(reply, slot, command), ticks)
         await reply.done
         answers = zip(led, reply.results, strict=True)
         return [each for each, answer in answers if answer and answer.status is SectionStatus.OK]

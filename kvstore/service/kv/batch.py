@@ -45,7 +45,7 @@ from kvstore.service.kv.validate import (
     decode_read_query,
     decode_transaction_ids,
 )
-from kvstore.service.node_view import NodeView
+from kvstore.service.node_context import NodeContext
 
 SECTIONS_MAX: Final = 4096
 """The most sections of one call: several for every partition that a cluster may have."""
@@ -134,7 +134,7 @@ class BatchReply:
 
 
 def submit_sections(
-    view: NodeView,
+    this_node: NodeContext,
     request: pb.BatchRequest,
     reply: BatchReply,
     expires_in_ticks: int,
@@ -146,7 +146,7 @@ def submit_sections(
     A section that is invalid or exceeds `rights` is refused at once. If `rights` is None,
     everything is allowed.
     """
-    host, partitions, limits = view.host, view.partitions, view.limits
+    host, partitions, limits = this_node.host, this_node.partitions, this_node.limits
     requests: list[Request] = []
     kinds, bodies = request.kinds[:], request.bodies[:]
     for slot, number in enumerate(request.partition_ids[:]):

@@ -10,7 +10,7 @@ from kvstore.net.http2.handler import PendingResponse
 from kvstore.replica.requests import Request
 from kvstore.replica.traces import TracedRequest
 from kvstore.service.kv.batch import BatchReply, response_of, start_traces
-from kvstore.service.node_view import NodeView
+from kvstore.service.node_context import NodeContext
 
 
 class BatchCall(PendingResponse):
@@ -25,15 +25,15 @@ class BatchCall(PendingResponse):
         "_request",
         "_requests",
         "_size",
+        "_this_node",
         "_traced",
-        "_view",
         "began_s",
         "reply",
     )
 
     def __init__(
         self,
-        view: NodeView,
+        this_node: NodeContext,
         request: pb.BatchRequest,
         peer: str,
         size: int,
@@ -42,29 +42,31 @@ class BatchCall(PendingResponse):
         """Admission control must already have admitted the `size` bytes of `request` from the
         address `peer`. `reserve` reserves bytes of the response quota, or returns False."""
         super().__init__(asyncio.get_running_loop().create_future())
-        self._view = view
+        self._this_node = this_node
         self._request = request
         self._peer = peer
         self._count = len(request.bodies)
         self._size = size
         self._requests: list[Request] = []
         self._traced: list[TracedRequest] = []
-        self.began_s = view.host.monotonic_s()
+        self.began_s = this_node.host.monotonic_s()
         self.reply = BatchReply(self.future, self._count, reserve)
 
     def on_submitted(self, requests: list[Request]) -> None:
         """Records `requests`, which the host has just received, and starts their trace spans."""
         self._requests += requests
-        traces = self._view.host.traces
+        traces = self._this_node.host.traces
         if traces is not None and self._request.traced:
             self._traced += start_traces(traces, self._request, requests, self.began_s)
 
     def response(self) -> pb.BatchResponse:
         """Ends the call once all results are in, and returns its response."""
         self._end()
-        view, request = self._view, self._request
-        view.load.record_batch(request, self.reply.results, self.began_s, view.host.monotonic_s())
-        return with_newer_map(view, request, response_of(self.reply))
+        this_node, request = self._this_node, self._request
+        this_node.load.record_batch(
+            request, self.reply.results, self.began_s, this_node.host.monotonic_s()
+        )
+        return with_newer_map(this_node, request, response_of(self.reply))
 
     def abandon(self) -> None:
         """Ends the call without a response, and withdraws the requests that still wait."""
@@ -74,7 +76,7 @@ class BatchCall(PendingResponse):
                 unanswered.abandon()
 
     def _end(self) -> None:
-        host = self._view.host
+        host = self._this_node.host
         if host.traces is not None:
             for each in self._traced:
                 host.traces.end(each, self.reply.results[each.request.slot])
@@ -82,10 +84,10 @@ class BatchCall(PendingResponse):
 
 
 def with_newer_map(
-    view: NodeView, request: pb.BatchRequest, response: pb.BatchResponse
+    this_node: NodeContext, request: pb.BatchRequest, response: pb.BatchResponse
 ) -> pb.BatchResponse:
     """Returns `response`, with the cluster map if the client's map is older."""
-    newer = view.newer_map(request.map_epoch)
+    newer = this_node.newer_map(request.map_epoch)
     if newer is not None:
         response.map.CopyFrom(newer)
     return response

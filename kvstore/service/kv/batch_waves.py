@@ -42,7 +42,7 @@ from kvstore.service.kv.batch import (
     validate_partition,
 )
 from kvstore.service.kv.validate import check_slice, check_timed_flag, decode_client_command
-from kvstore.service.node_view import NodeView
+from kvstore.service.node_context import NodeContext
 
 _SMALL_BYTES_MAX: Final = 16 << 10
 _WAVE_WEIGHT_MAX: Final = SECTION_OPERATIONS_MAX + 4096
@@ -82,16 +82,16 @@ class WaveSubmitter:
 
     def __init__(
         self,
-        view: NodeView,
+        this_node: NodeContext,
         reply: BatchReply,
         ticks_left: Callable[[], int],
         rights: Rights | None,
     ) -> None:
         """`ticks_left` returns the time until the call expires. `rights` of None allow all keys."""
-        self._view = view
-        self._host = view.host
-        self._limits = view.limits
-        self._partition_count = view.partitions
+        self._this_node = this_node
+        self._host = this_node.host
+        self._limits = this_node.limits
+        self._partition_count = this_node.partitions
         self._reply = reply
         self._ticks_left = ticks_left
         self._rights = rights
@@ -191,7 +191,7 @@ class WaveSubmitter:
         # Older nodes could not read a POSTPONE, and would take the whole command themselves.
         if (
             fitting < len(positions)
-            and self._view.cluster_level >= OPERATIONS[OperationKind.POSTPONE].level
+            and self._this_node.cluster_level >= OPERATIONS[OperationKind.POSTPONE].level
         ):
             positions = postpone_complex(command, fitting)
             body = with_operations(body, command)

@@ -24,7 +24,7 @@ from kvstore.service.kv.per_turn_limiter import PerTurnLimiter
 from kvstore.service.kv.quotas import SMALL_BYTES, ResponseQuota
 from kvstore.service.kv.rollbacks import find_positions_ahead
 from kvstore.service.kv.watch_quotas import CALL_BYTES, WatchLimiter
-from kvstore.service.node_view import NodeView
+from kvstore.service.node_context import NodeContext
 from kvstore.service.rpc.handlers import (
     CallRefused,
     Context,
@@ -47,9 +47,9 @@ class EventCalls:
     """Serves `Events`, the long poll behind watches: validates the request, waits for changes, and
     builds the response."""
 
-    def __init__(self, view: NodeView, quota: ResponseQuota, tick_s: float) -> None:
+    def __init__(self, this_node: NodeContext, quota: ResponseQuota, tick_s: float) -> None:
         """`quota` limits the memory of unread responses, and is shared by all calls of the node."""
-        self._view = view
+        self._this_node = this_node
         self._quota = quota
         self._tick_s = tick_s
         self._calls = WatchLimiter(CALLS_MAX, "calls wait for changes")
@@ -58,13 +58,13 @@ class EventCalls:
     async def events(self, request: pb.EventsRequest, context: Context) -> pb.EventsResponse:
         """Returns the events of the requested partitions, waiting up to `wait_ms` for the first
         event."""
-        view = self._view
+        this_node = self._this_node
         if len(request.cluster_id) > _CLUSTER_ID_CHARACTERS_MAX:
             raise InvalidArgument(f"cluster_id has over {_CLUSTER_ID_CHARACTERS_MAX} characters")
-        require_cluster(view.cluster_id, request.cluster_id)
-        require_recovered(view.epoch, request.map_epoch)
-        _require_history(view)
-        groups = _groups(request.partition_ids, view.partitions)
+        require_cluster(this_node.cluster_id, request.cluster_id)
+        require_recovered(this_node.epoch, request.map_epoch)
+        _require_history(this_node)
+        groups = _groups(request.partition_ids, this_node.partitions)
         ranges = _requested_ranges(request.ranges)
         require_readable_ranges(ranges)
         check = _cached_ranges if request.ByteSize() <= CALL_BYTES else _validate_ranges
@@ -76,8 +76,8 @@ class EventCalls:
             raise ResourceExhausted("too many responses wait for their callers to read them")
         return pb.EventsResponse(
             partitions=map(_events_message, found),
-            map=view.newer_map(request.map_epoch),
-            suggested_wait_ms=view.host.feeds.suggested_wait_ms(previous=request.previous),
+            map=this_node.newer_map(request.map_epoch),
+            suggested_wait_ms=this_node.host.feeds.suggested_wait_ms(previous=request.previous),
         )
 
     async def _wait_for_events(
@@ -89,12 +89,12 @@ class EventCalls:
     ) -> list[EventsResult]:
         """Returns the events in `ranges` for each of `groups`, after waiting up to the request's
         `wait_ms` for the first event."""
-        feeds = self._view.host.feeds
+        feeds = self._this_node.host.feeds
         after = request.after_revisions
         if after and len(after) != len(groups):
             raise InvalidArgument("partition_ids and after_revisions must be parallel")
         positions = dict(zip(groups, after, strict=True)) if after else feeds.revisions(groups)
-        refused = await find_positions_ahead(self._view.host, positions)
+        refused = await find_positions_ahead(self._this_node.host, positions)
         done = asyncio.Event()
         call = EventsCall(
             positions,
@@ -121,11 +121,11 @@ class EventCalls:
         ]
 
 
-def _require_history(view: NodeView) -> None:
+def _require_history(this_node: NodeContext) -> None:
     """Raises Refusal if the cluster keeps no history to watch."""
-    if not view.host.keeps_history:
+    if not this_node.host.keeps_history:
         reason = "the nodes keep no changes: start them with a history-s other than 0"
-    elif view.partitions and view.cluster_level < levels.ELASTIC:
+    elif this_node.partitions and this_node.cluster_level < levels.ELASTIC:
         reason = "some nodes run an older release, which keeps no changes: upgrade all of them"
     else:
         return

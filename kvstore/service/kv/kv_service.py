@@ -20,7 +20,7 @@ from kvstore.service.kv.plain_calls import PlainCalls
 from kvstore.service.kv.plain_get_put import GetPutCalls
 from kvstore.service.kv.plain_watch import WatchCalls
 from kvstore.service.kv.quotas import ResponseQuota
-from kvstore.service.node_view import NodeView
+from kvstore.service.node_context import NodeContext
 from kvstore.service.rpc.handlers import (
     KV,
     CallRefused,
@@ -40,7 +40,7 @@ class KVService:
 
     def __init__(
         self,
-        view: NodeView,
+        this_node: NodeContext,
         caller_client: Callable[[], AsyncClient],
         tick_ms: int,
         responses_bytes: int = MESSAGE_BYTES_MAX,
@@ -55,10 +55,10 @@ class KVService:
         each have a separate limit of half that size. `read_ahead_bytes` limits the changes that
         `Watch` streams have fetched and cannot send yet.
         """
-        self._view = view
+        self._this_node = this_node
         self._tick_s = tick_ms / 1000
         self._quota = ResponseQuota(responses_bytes)
-        self._events = EventCalls(view, self._quota, self._tick_s)
+        self._events = EventCalls(this_node, self._quota, self._tick_s)
         # Plain calls are forwarded in batches. If both shared a quota, unread plain responses
         # would block the batches, and with them the small reads of all other callers.
         plain_quota = ResponseQuota(responses_bytes // 2)
@@ -80,11 +80,11 @@ class KVService:
         }
 
     def _request_bytes_max(self) -> int:
-        return self._view.limits.request_bytes_max
+        return self._this_node.limits.request_bytes_max
 
     async def stop_watching(self) -> None:
         """At shutdown, ends all watch calls, so that clients continue on other nodes."""
-        self._view.host.feeds.close()
+        self._this_node.host.feeds.close()
         await self._watches.stop()
 
     def begin_batch(self, request: pb.BatchRequest, context: Context) -> BatchCall | None:
@@ -113,7 +113,7 @@ class KVService:
         """
         self._check(request)
         if not request.bodies:
-            return with_newer_map(self._view, request, pb.BatchResponse())
+            return with_newer_map(self._this_node, request, pb.BatchResponse())
         size = request.ByteSize()
         call = self._admit(request, size, context)
         try:
@@ -122,7 +122,7 @@ class KVService:
             else:
                 ticks_left = partial(self._ticks_until, call.began_s + time_left_s(context))
                 waves = WaveSubmitter(
-                    self._view, call.reply, ticks_left, current_restricted_rights()
+                    self._this_node, call.reply, ticks_left, current_restricted_rights()
                 )
                 await waves.submit(request, call.on_submitted)
             await call.future
@@ -132,11 +132,11 @@ class KVService:
         return call.response()
 
     def _check(self, request: pb.BatchRequest) -> None:
-        view = self._view
-        if not view.partitions:
+        this_node = self._this_node
+        if not this_node.partitions:
             raise Unavailable("the cluster is still starting")
-        require_cluster(view.cluster_id, request.cluster_id)
-        require_recovered(view.epoch, request.map_epoch)
+        require_cluster(this_node.cluster_id, request.cluster_id)
+        require_recovered(this_node.epoch, request.map_epoch)
         count = len(request.bodies)
         if not len(request.partition_ids) == len(request.kinds) == count <= SECTIONS_MAX:
             raise InvalidArgument(
@@ -146,20 +146,22 @@ class KVService:
     def _admit(self, request: pb.BatchRequest, size: int, context: Context) -> BatchCall:
         """Counts a request of `size` bytes against the node's admission limits, and returns the
         admitted call. Raises Refusal, with a retry delay, if a limit is reached."""
-        admission, peer = self._view.host.admission, context.peer()
+        admission, peer = self._this_node.host.admission, context.peer()
         rejection = admission.admit(peer, len(request.bodies), size)
         if rejection is not None:
-            self._view.load.rejected_calls += 1
+            self._this_node.load.rejected_calls += 1
             retry_after_ms = round(admission.drains_in_ticks() * self._tick_s * 1000)
             hint = ((PUSHBACK_KEY, str(retry_after_ms)),)
             raise CallRefused(Code.RESOURCE_EXHAUSTED, rejection, hint)
-        return BatchCall(self._view, request, peer, size, self._quota.reserver_for(context))
+        return BatchCall(self._this_node, request, peer, size, self._quota.reserver_for(context))
 
     def _submit(self, call: BatchCall, request: pb.BatchRequest, context: Context) -> None:
         ticks = int(time_left_s(context) / self._tick_s)
         call.on_submitted(
-            submit_sections(self._view, request, call.reply, ticks, current_restricted_rights())
+            submit_sections(
+                self._this_node, request, call.reply, ticks, current_restricted_rights()
+            )
         )
 
     def _ticks_until(self, deadline_s: float) -> int:
-        return int((deadline_s - self._view.host.monotonic_s()) / self._tick_s)
+        return int((deadline_s - self._this_node.host.monotonic_s()) / self._tick_s)

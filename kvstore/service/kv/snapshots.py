@@ -22,7 +22,7 @@ from kvstore.replica.requests import ReadRequest, SectionResult, SectionStatus
 from kvstore.service.auth.caller_context import current_restricted_rights, current_user
 from kvstore.service.kv.batch import BatchReply, validate_partition
 from kvstore.service.kv.snapshot_coordinator import SnapshotCoordinator
-from kvstore.service.node_view import NodeView
+from kvstore.service.node_context import NodeContext
 from kvstore.service.rpc.handlers import Context, require_cluster, time_left_s
 
 
@@ -32,22 +32,22 @@ class SnapshotCalls:
 
     def __init__(
         self,
-        view: NodeView,
+        this_node: NodeContext,
         resolver: IntentResolver,
         random: Random,
         caller_client: Callable[[], AsyncClient],
     ) -> None:
         """`caller_client` returns the client that acts for the current caller."""
-        self._view = view
+        self._this_node = this_node
         self._coordinator = SnapshotCoordinator(caller_client)
-        self._snapshots = view.host.cluster_snapshots
+        self._snapshots = this_node.host.cluster_snapshots
         self._resolver = resolver
         self._random = random
 
     async def snapshot(self, request: pb.SnapshotRequest, context: Context) -> pb.SnapshotResponse:
         """Performs one step of a cluster snapshot, such as pausing or resuming writes."""
-        require_cluster(self._view.cluster_id, request.cluster_id)
-        check_versioned_rules(self._view.cluster_level, "a snapshot")
+        require_cluster(self._this_node.cluster_id, request.cluster_id)
+        check_versioned_rules(self._this_node.cluster_level, "a snapshot")
         user, left_s = current_user(), time_left_s(context)
         match request.step:
             case pb.SNAPSHOT_STEP_TAKE:
@@ -74,7 +74,7 @@ class SnapshotCalls:
     def _groups(self, request: pb.SnapshotRequest) -> list[GroupId]:
         """Returns the groups to pause. Raises PermissionDenied and InvalidArgument."""
         _require_readable_keys()
-        numbers, partitions = request.partition_ids, self._view.partitions
+        numbers, partitions = request.partition_ids, self._this_node.partitions
         if not numbers or len(set(numbers)) < len(numbers):
             raise InvalidArgument("partition_ids must name one partition or more, each once")
         return [group_of(validate_partition(number, partitions)) for number in numbers]
@@ -84,7 +84,11 @@ class SnapshotCalls:
         writes."""
         self._snapshots.require_capacity(user)
         results = await self._confirm_leaderships(groups, left_s)
-        me, problem, replicas = self._view.me, _first_problem(results), self._view.host.replicas
+        me, problem, replicas = (
+            self._this_node.me,
+            _first_problem(results),
+            self._this_node.host.replicas,
+        )
         led = [replicas[group] for group in groups if group in replicas]
         if not problem and not await self._resolver.wait_for_pieces(led):
             problem = APPLYING_PIECES
@@ -109,7 +113,7 @@ class SnapshotCalls:
     async def _open(self, user: str, request: pb.SnapshotRequest) -> pb.SnapshotResponse:
         """Applies the multi-partition transactions that have committed, and then opens a
         point-in-time view of each paused partition."""
-        host, pause = self._view.host, (user, request.snapshot_id, request.ticket)
+        host, pause = self._this_node.host, (user, request.snapshot_id, request.ticket)
         snapshot = self._snapshots.require_paused(*pause)
         resolved_at = await self._resolver.resolve_committed(snapshot.replicas, PAUSE_S_MAX)
         await self._wait_until_applied(snapshot, resolved_at)
@@ -135,7 +139,7 @@ class SnapshotCalls:
     ) -> list[SectionResult]:
         """Confirms with a majority that this node leads each of `groups` (ReadIndex), and returns
         one result per group."""
-        read, ticks = self._view.host.read, self._ticks(timeout_s)
+        read, ticks = self._this_node.host.read, self._ticks(timeout_s)
         return await _run_empty_reads(
             len(groups), lambda each: read(groups[each.slot], each, ticks)
         )
@@ -151,7 +155,7 @@ class SnapshotCalls:
         _require_ok(await _run_empty_reads(len(indexes), submit))
 
     def _ticks(self, seconds: float) -> int:
-        return math.ceil(seconds * 1000 / self._view.tick_ms)
+        return math.ceil(seconds * 1000 / self._this_node.tick_ms)
 
 
 def _require_readable_keys() -> None:

@@ -31,7 +31,7 @@ from kvstore.service.admin.backup_service import (
     BackupService,
 )
 from kvstore.service.auth.caller_context import CALLER_CONTEXT, CallerContext
-from kvstore.service.node_view import NodeView
+from kvstore.service.node_context import NodeContext
 from kvstore.service.rpc.handlers import with_error_status
 from tests.replica.world import World
 
@@ -90,7 +90,7 @@ class BackupCluster:
 
     def service_of(self, me: ReplicaId, **more: Any) -> BackupService:
         host = self.world.members[me].host
-        view = NodeView(
+        this_node = NodeContext(
             host=host,
             node_id=NodeId(f"n{me}"),
             me=me,
@@ -105,7 +105,7 @@ class BackupCluster:
             unfit_reason=lambda: "",
             rebuilds=lambda: 0,
         )
-        return BackupService(view, **more)
+        return BackupService(this_node, **more)
 
     def put(self, key: bytes, value: bytes) -> int:
         """Writes a key and returns the revision of the write."""

@@ -32,7 +32,7 @@ class Leader(MetaLeader):
         super().__init__(cluster_map or levelled(map_of(3, 2)))
         announced = {ReplicaId(int(name[1:])): level for name, level in levels.items()}
         self.met = {node.replica: PeerHandshake("c", 1, 1, node.address) for node in self.map.nodes}
-        self.service = JoinService(self.view, self.calls, lambda: announced, self.met)
+        self.service = JoinService(self.this_node, self.calls, lambda: announced, self.met)
 
     async def join(self, **other: Any) -> Any:
         """Sends a join request. Returns the new replica id, or the error as text."""

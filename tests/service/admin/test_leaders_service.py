@@ -18,7 +18,7 @@ from kvstore.net.status import CallFailed
 from kvstore.net.wire.map import map_from_wire, map_to_wire
 from kvstore.service.admin import admin_service
 from kvstore.service.admin.admin_service import AdminService
-from kvstore.service.node_view import NodeView
+from kvstore.service.node_context import NodeContext
 from kvstore.service.rpc.handlers import with_error_status
 from tests.cluster.partition.maps import map_of
 
@@ -35,8 +35,8 @@ class Leader:
         host = SimpleNamespace(
             replicas={META_GROUP: self}, meta=self, propose_meta=self.propose_meta
         )
-        view = SimpleNamespace(host=host, map_message=self.map_message)
-        self.service = AdminService(cast("NodeView", view), cast("Any", None), 0.001)
+        this_node = SimpleNamespace(host=host, map_message=self.map_message)
+        self.service = AdminService(cast("NodeContext", this_node), cast("Any", None), 0.001)
 
     def propose_meta(self, command: MetaCommand) -> None:
         if self.refusal is not None:

@@ -21,7 +21,7 @@ from kvstore.net.wire.map import map_to_wire
 from kvstore.replica.requests import SectionResult, SectionStatus
 from kvstore.service.admin.meta_calls import MetaCalls
 from kvstore.service.admin.rejoin import REJOIN, RejoinService
-from kvstore.service.node_view import NodeView
+from kvstore.service.node_context import NodeContext
 from kvstore.service.rpc.handlers import with_error_status
 from tests.cluster.partition.maps import levelled, map_of
 
@@ -64,10 +64,14 @@ class Leader:
             propose_meta=self.propose_meta,
             read=lambda _group, request, _ticks: request.settle(SectionResult(SectionStatus.OK)),
         )
-        view = SimpleNamespace(host=host, me=ReplicaId(1), tick_ms=50, map_message=self.map_message)
+        this_node = SimpleNamespace(
+            host=host, me=ReplicaId(1), tick_ms=50, map_message=self.map_message
+        )
         self.applied = self.last_index = 7
-        calls = MetaCalls(cast("NodeView", view), self.channel, 0.0)
-        self.service = RejoinService(cast("NodeView", view), self.own_status, self.channel, calls)
+        calls = MetaCalls(cast("NodeContext", this_node), self.channel, 0.0)
+        self.service = RejoinService(
+            cast("NodeContext", this_node), self.own_status, self.channel, calls
+        )
 
     def channel(self, _address: str) -> Channel:
         return cast("Channel", self)

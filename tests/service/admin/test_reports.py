@@ -12,7 +12,7 @@ from kvstore.cluster.partition.planner_state import GroupReport, NodeObservation
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.net.status import CallFailed, Code
 from kvstore.service.admin.reports import StatusReports
-from kvstore.service.node_view import NodeView
+from kvstore.service.node_context import NodeContext
 from tests.cluster.partition.maps import map_of
 
 MOVED_MEMBER = member_of(ReplicaId(2), 7)
@@ -44,9 +44,9 @@ class Cluster:
             meta=SimpleNamespace(map=cluster_map),
             admission=SimpleNamespace(silence_ticks=lambda replica: 40 * (replica == 3)),
         )
-        view = SimpleNamespace(host=host, me=ReplicaId(1), tick_ms=50)
+        this_node = SimpleNamespace(host=host, me=ReplicaId(1), tick_ms=50)
         self.reports = StatusReports(
-            cast("NodeView", view),
+            cast("NodeContext", this_node),
             lambda: status(1, leads=1),
             lambda to: cast("Channel", FakeChannel(self, to)),
         )

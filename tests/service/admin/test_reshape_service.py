@@ -40,7 +40,7 @@ class Leader(MetaLeader):
         )
         self.planning = SimpleNamespace(settings=SETTINGS, last_plan=Plan((), {}), is_settled=True)
         self.service = ReshapeService(
-            self.view,
+            self.this_node,
             self.calls,
             cast("Rebalancer", self.planning),
             cast("StatusReports", reports),

@@ -22,7 +22,7 @@ from kvstore.replica.reads.read_server import KEYS_PER_READ, RESPONSE_BYTES_MAX
 from kvstore.service.kv.batch import BatchReply, response_of, submit_sections
 from kvstore.service.kv.kv_service import KVService
 from tests.replica.world import LONG_TICKS, TICK_MS, World
-from tests.service.kv.test_batches import view_of
+from tests.service.kv.test_batches import context_of
 from tests.service.kv.test_quotas import Call
 
 LARGE = bytes(16 << 20)
@@ -57,7 +57,7 @@ async def submit(world: World, *sections: SectionOf) -> pb.BatchResponse:
         request.kinds.append(kind)  # type: ignore[arg-type]  # its number
         request.bodies.append(body)
     reply = BatchReply(asyncio.get_running_loop().create_future(), len(sections))
-    submit_sections(view_of(world), request, reply, LONG_TICKS)
+    submit_sections(context_of(world), request, reply, LONG_TICKS)
     world.run()
     response = response_of(reply)
     assert len(response.SerializeToString()) < MESSAGE_BYTES_MAX
@@ -181,7 +181,7 @@ async def test_unread_plain_responses_do_not_block_the_batches_that_forward_gets
         return dict.fromkeys(keys, Record(LARGE, 1, 1, 1))
 
     client = SimpleNamespace(get_many_records=get_many_records)
-    service = KVService(view_of(world), lambda: client, TICK_MS, responses_bytes=len(LARGE))
+    service = KVService(context_of(world), lambda: client, TICK_MS, responses_bytes=len(LARGE))
     get_many = service.handler()["/kvstore.v1.KV/GetMany"].serve
     await get_many(pb.GetManyRequest(keys=[b"large"]), Call("stalled"))  # the call never ends
     (key,) = keys_of(world, 0, 1)

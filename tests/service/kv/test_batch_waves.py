@@ -31,7 +31,7 @@ from kvstore.service.kv.batch import BatchReply, submit_sections
 from kvstore.service.kv.batch_waves import WaveSubmitter
 from tests.replica.world import LONG_TICKS, World
 from tests.service.kv.test_batch_response_size import keys_of
-from tests.service.kv.test_batches import ME, view_of
+from tests.service.kv.test_batches import ME, context_of
 
 WRITE, READ, SCAN = pb.SECTION_KIND_WRITE, pb.SECTION_KIND_READ, pb.SECTION_KIND_SCAN
 PAGE = encode_scan(Scan(b"", None, 0, 1000))
@@ -60,7 +60,7 @@ async def submit_in_waves(
     """Returns the results of sections for partition 0, and how many were submitted per turn."""
     call, reply = call_of(kind, bodies)
     entered: list[Request] = []
-    waves = WaveSubmitter(view_of(world), reply, ticks_left, rights)
+    waves = WaveSubmitter(context_of(world), reply, ticks_left, rights)
     entering = asyncio.create_task(waves.submit(call, entered.extend))
     turns = []
     while not (entering.done() and (entering.exception() or reply.done.done())):
@@ -148,7 +148,7 @@ async def test_large_reads_of_one_partition_take_several_rounds(world: World) ->
     call, reply = call_of(READ, [encode_list([key] * 40)] * 6)
     host = world.members[ME].host
     before = host.rounds
-    submit_sections(view_of(world), call, reply, LONG_TICKS)
+    submit_sections(context_of(world), call, reply, LONG_TICKS)
     world.run()
     assert [answer and answer.status for answer in reply.results] == [SectionStatus.OK] * 6
     assert host.rounds - before >= 3

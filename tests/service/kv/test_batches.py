@@ -21,7 +21,7 @@ from kvstore.replica.log.times import TickTimes
 from kvstore.replica.requests import SectionStatus
 from kvstore.service.kv.batch import BatchReply, response_of, submit_sections
 from kvstore.service.kv.kv_service import KVService
-from kvstore.service.node_view import NodeView
+from kvstore.service.node_context import NodeContext
 from kvstore.service.rpc.handlers import Context, with_error_status
 from tests.replica.world import LONG_TICKS, World
 
@@ -50,8 +50,8 @@ def world() -> World:
     return world
 
 
-def view_of(world: World) -> NodeView:
-    return NodeView(
+def context_of(world: World) -> NodeContext:
+    return NodeContext(
         host=world.members[ME].host,
         node_id=NodeId("n1"),
         me=ME,
@@ -76,10 +76,10 @@ def write_to(partition: PartitionId) -> pb.BatchRequest:
 
 
 async def test_a_key_is_accepted_only_by_its_own_partition(world: World) -> None:
-    view = view_of(world)
+    this_node = context_of(world)
     for partition in map(PartitionId, range(world.partitions)):
         reply = BatchReply(asyncio.get_running_loop().create_future(), 1)
-        submit_sections(view, write_to(partition), reply, LONG_TICKS)
+        submit_sections(this_node, write_to(partition), reply, LONG_TICKS)
         world.run()
         (answer,) = reply.results
         assert answer is not None
@@ -92,7 +92,7 @@ async def submit_section(world: World, partition: int, kind: int, body: bytes) -
     request = pb.BatchRequest(partition_ids=[partition], bodies=[body])
     request.kinds.append(kind)  # type: ignore[arg-type]  # its number
     reply = BatchReply(asyncio.get_running_loop().create_future(), 1)
-    submit_sections(view_of(world), request, reply, LONG_TICKS)
+    submit_sections(context_of(world), request, reply, LONG_TICKS)
     world.run()
     return response_of(reply)
 
@@ -146,7 +146,7 @@ async def test_session_and_stale_scans_are_served_but_cannot_open_a_view(world: 
 
 
 async def test_a_session_read_that_waits_too_long_gets_status_behind(world: World) -> None:
-    service = KVService(view_of(world), AsyncClient, tick_ms=50)
+    service = KVService(context_of(world), AsyncClient, tick_ms=50)
     body = encode_level_read(1000, [KEY])
     kinds = [pb.SECTION_KIND_READ_SESSION]
     request = pb.BatchRequest(partition_ids=[world.partition_of(KEY)], kinds=kinds, bodies=[body])
@@ -159,7 +159,7 @@ async def test_a_session_read_that_waits_too_long_gets_status_behind(world: Worl
 
 
 async def test_a_cancelled_call_releases_its_admission_slot(world: World) -> None:
-    service = KVService(view_of(world), AsyncClient, tick_ms=50)
+    service = KVService(context_of(world), AsyncClient, tick_ms=50)
     request = write_to(world.partition_of(KEY))
     call = asyncio.create_task(service.batch(request, cast("Context", Call())))
     await asyncio.sleep(0)
@@ -173,7 +173,7 @@ async def test_a_cancelled_call_releases_its_admission_slot(world: World) -> Non
 
 
 async def test_a_small_call_is_served_without_a_task(world: World) -> None:
-    service = KVService(view_of(world), AsyncClient, tick_ms=50)
+    service = KVService(context_of(world), AsyncClient, tick_ms=50)
     begins = {path for path, handler in service.handler().items() if handler.begin}
     assert begins == {f"/kvstore.v1.KV/{name}" for name in ("Batch", "Get", "Put")}
     call = service.begin_batch(write_to(world.partition_of(KEY)), Call())
@@ -188,7 +188,7 @@ async def test_a_small_call_is_served_without_a_task(world: World) -> None:
 
 
 async def test_a_connection_that_floods_a_node_does_not_starve_another(world: World) -> None:
-    service = KVService(view_of(world), AsyncClient, tick_ms=50)
+    service = KVService(context_of(world), AsyncClient, tick_ms=50)
     world.members[ME].host.admission.limits = AdmissionLimits(requests_max=10)  # type: ignore[misc]
     request = write_to(world.partition_of(KEY))
     flood = [
@@ -205,7 +205,7 @@ async def test_a_connection_that_floods_a_node_does_not_starve_another(world: Wo
 
 
 async def test_a_call_rejected_by_admission_control_gets_a_retry_pushback(world: World) -> None:
-    service = KVService(view_of(world), AsyncClient, tick_ms=50)
+    service = KVService(context_of(world), AsyncClient, tick_ms=50)
     everything = AdmissionLimits().requests_max
     assert world.members[ME].host.admission.admit("other", everything, 0) is None
     with pytest.raises(CallFailed) as caught:

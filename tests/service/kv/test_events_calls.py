@@ -25,7 +25,7 @@ from kvstore.service.kv import events
 from kvstore.service.kv.kv_service import KVService
 from kvstore.service.rpc.handlers import Context
 from tests.replica.world import World
-from tests.service.kv.test_batches import KEY, ME, Call, view_of
+from tests.service.kv.test_batches import KEY, ME, Call, context_of
 
 OK = pb.PartitionEvents.STATUS_OK
 
@@ -37,9 +37,9 @@ class Node:
         self.world = World(size=1, partitions=1, member_epochs={ME: 1} if level else {}, **settings)
         self.world.until(self.world.serves)
         self.write(OperationKind.HISTORY, b"", encode_retention(RetentionCommand(is_enabled=True)))
-        view = view_of(self.world)
-        self.view = view
-        self.service = KVService(view, AsyncClient, view.tick_ms)
+        this_node = context_of(self.world)
+        self.this_node = this_node
+        self.service = KVService(this_node, AsyncClient, this_node.tick_ms)
         self.serve = self.service.handler()["/kvstore.v1.KV/Events"].serve
 
     def write(self, kind: OperationKind, key: bytes, argument: bytes) -> None:
@@ -94,7 +94,7 @@ async def test_a_call_waits_for_the_first_event(node: Node) -> None:
 
 
 async def test_the_response_includes_the_map_if_the_callers_map_is_older(node: Node) -> None:
-    epoch = node.view.epoch
+    epoch = node.this_node.epoch
     assert (await node.poll(map_epoch=epoch - 1)).map.epoch == epoch
     assert not (await node.poll(map_epoch=epoch)).HasField("map")
 
@@ -205,7 +205,7 @@ async def test_an_invalid_events_request_is_refused(node: Node, fields: Any, why
 async def test_a_node_of_another_cluster_refuses(node: Node) -> None:
     code, why = await node.refusal(cluster_id="another")
     assert code is Code.FAILED_PRECONDITION
-    assert f"belongs to cluster {node.view.cluster_id}, not another" in why
+    assert f"belongs to cluster {node.this_node.cluster_id}, not another" in why
 
 
 async def test_a_cluster_with_older_nodes_reports_that_it_needs_an_upgrade() -> None:

@@ -15,7 +15,7 @@ from kvstore.client import AsyncClient
 from kvstore.codec.tokens import Cursor, encode_cursor
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.service.kv.kv_service import KVService
-from kvstore.service.node_view import NodeView
+from kvstore.service.node_context import NodeContext
 from kvstore.service.rpc import handlers
 from tests.client.fake_cluster import CLUSTER_ID, FakeCluster, running
 from tests.net.http2.support import grpcio_handler
@@ -66,7 +66,7 @@ class PlainClient:
 async def plain() -> AsyncIterator[PlainClient]:
     async with running() as cluster, AsyncClient(cluster.endpoints, random=Random(1)) as router:
         server = grpc.aio.server(options=[("grpc.so_reuseport", 0)])
-        service = KVService(cast("NodeView", None), lambda: router, tick_ms=50)
+        service = KVService(cast("NodeContext", None), lambda: router, tick_ms=50)
         server.add_generic_rpc_handlers((grpcio_handler(service.handler()),))
         port = server.add_insecure_port("127.0.0.1:0")
         await server.start()

@@ -16,8 +16,8 @@ from kvstore.service.load import LoadTracker
 
 
 @dataclass(frozen=True, slots=True)
-class NodeView:
-    """The services' view of the node: its identity, host, cluster map, leaders and health."""
+class NodeContext:
+    """What the services know of their node: its identity, host, cluster map, leaders and health."""
 
     host: Host
     node_id: NodeId
