@@ -150,7 +150,7 @@ class SimulatedClient(SimulatedMachine):
         if _PUT_UNTIL <= choice < _DELETE_UNTIL:
             op = OpKind.DELETE
         if load.plain_call_share and random.random() < load.plain_call_share:
-            await self._run_gateway_call(op, key, random.choice(self._cluster.endpoints))
+            await self._run_plain_call(op, key, random.choice(self._cluster.endpoints))
             return
         timeout_s = load.timeout_s
         if random.random() < _SHORT_TIMEOUT_SHARE:
@@ -188,7 +188,7 @@ class SimulatedClient(SimulatedMachine):
         if self.loop is not None and not self.is_stopping:
             self.loop.spawn(self._run_or_cancel(self.run_operation(OpKind.GET, key)))
 
-    async def _run_gateway_call(self, op: OpKind, key: bytes, address: str) -> None:
+    async def _run_plain_call(self, op: OpKind, key: bytes, address: str) -> None:
         """Runs one operation as a Get, Put or Delete RPC to `address`, bypassing AsyncClient."""
         value, channel = self._value_for(op), self.open_channel(self._cluster, address)
         try:
