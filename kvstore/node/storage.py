@@ -19,8 +19,7 @@ from kvstore.node.datadir.ballast import Ballast
 from kvstore.node.datadir.data_directory import DataDirectory
 from kvstore.node.dependencies import NodeDependencies
 from kvstore.node.settings.memory import memory_plan
-from kvstore.node.settings.settings import NodeSettings
-from kvstore.node.settings.settings_rules import LOG_BATCH_BYTES_MAX
+from kvstore.node.settings.settings import LOG_BATCH_BYTES_MAX, NodeSettings
 from kvstore.replica.log.log_records import STICKY_KINDS
 from kvstore.replica.log.times import TimedApply, TimedLog
 from kvstore.replica.startup import ReplayedLogs, ReplicaFactory
