@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import json
 import subprocess
 import time
 import urllib.error
 import urllib.request
+from collections.abc import Callable, Sequence
 from pathlib import Path
 from types import TracebackType
 from typing import Final, Self
@@ -13,7 +15,7 @@ from typing import Final, Self
 from kvstore.local.plan import free_ports
 
 _HOST: Final = "127.0.0.1"
-_READY_TIMEOUT_S: Final = 30.0
+_READY_TIMEOUT_S: Final = 120.0
 _STOP_TIMEOUT_S: Final = 10.0
 # etcd keeps every revision until it is compacted, and by default rejects writes at 2 GiB. The
 # benchmark must not hit that quota.
@@ -21,9 +23,24 @@ _QUOTA_BYTES: Final = 8 << 30
 
 
 class EtcdCluster:
-    """A context manager that runs a local etcd cluster, with data and logs in `folder`."""
+    """A context manager that runs a local etcd cluster, with data and logs in `folder`.
 
-    def __init__(self, folder: Path, nodes: int = 3) -> None:
+    `ports` has the nodes' client ports, then their peer ports, then the ports at which their peers
+    reach them. `wrapper` returns a command that execs the node with the given data directory.
+    """
+
+    def __init__(
+        self,
+        folder: Path,
+        nodes: int = 3,
+        *,
+        ports: Sequence[int] = (),
+        wrapper: Callable[[Path], Sequence[str]] = lambda _data_dir: (),
+        flags: Sequence[str] = (),
+    ) -> None:
+        self._ports = ports
+        self._wrapper = wrapper
+        self._flags = flags
         self._folder = folder
         self._nodes = nodes
         self._processes: list[subprocess.Popen[bytes]] = []
@@ -39,21 +56,28 @@ class EtcdCluster:
         """The process ids of the nodes."""
         return [process.pid for process in self._processes]
 
+    def term(self) -> int:
+        """Returns the highest Raft term that a node reports."""
+        return max(map(_term_of, self.addresses))
+
     def __enter__(self) -> Self:
-        ports = free_ports(_HOST, 2 * self._nodes)
+        ports = self._ports or free_ports(_HOST, 2 * self._nodes)
         clients = [f"{_HOST}:{port}" for port in ports[: self._nodes]]
-        peers = [f"http://{_HOST}:{port}" for port in ports[self._nodes :]]
+        urls = [f"http://{_HOST}:{port}" for port in ports[self._nodes :]]
+        listens, peers = urls[: self._nodes], urls[-self._nodes :]
         names = [f"n{number}" for number in range(1, self._nodes + 1)]
         members = ",".join(f"{name}={peer}" for name, peer in zip(names, peers, strict=True))
         self._folder.mkdir(parents=True, exist_ok=True)
-        for name, client, peer in zip(names, clients, peers, strict=True):
+        for name, client, listen, peer in zip(names, clients, listens, peers, strict=True):
             line = [
+                *self._wrapper(self._folder / name),
                 *("etcd", "--name", name, "--data-dir", str(self._folder / name)),
                 *("--listen-client-urls", f"http://{client}"),
                 *("--advertise-client-urls", f"http://{client}"),
-                *("--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer),
+                *("--listen-peer-urls", listen, "--initial-advertise-peer-urls", peer),
                 *("--initial-cluster", members, "--initial-cluster-state", "new"),
                 *("--log-level", "error", "--quota-backend-bytes", str(_QUOTA_BYTES)),
+                *self._flags,
             ]
             with (self._folder / f"{name}.log").open("wb") as log:
                 self._processes.append(
@@ -97,6 +121,11 @@ class EtcdCluster:
             except subprocess.TimeoutExpired:
                 process.kill()
                 process.wait()
+
+
+def _term_of(address: str) -> int:
+    with urllib.request.urlopen(f"http://{address}/v3/maintenance/status", b"{}", 30) as answer:
+        return int(json.load(answer)["raftTerm"])
 
 
 def _is_healthy(address: str) -> bool:

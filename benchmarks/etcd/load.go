@@ -22,6 +22,9 @@ import (
 // As in kvstore/proof/bench/outcome.py, the 8 highest bits of a latency select its bucket.
 const bucketBits = 7
 
+// etcd allows 128 operations in a transaction.
+const loadBatch = 128
+
 type histogram struct {
 	counts []uint64
 	count  uint64
@@ -67,7 +70,7 @@ func (h *histogram) wire() map[string]interface{} {
 type plan struct {
 	op                                 string
 	callers, keys, valueBytes, txnPuts int
-	seconds, warmUp                    float64
+	seconds, warmUp, rate              float64
 	timeout                            time.Duration
 	seed                               int64
 }
@@ -106,15 +109,19 @@ func (p *plan) caller(c store, number int, value string, started time.Time) *see
 	r := rand.New(rand.NewSource(p.seed + int64(number)))
 	from := started.Add(time.Duration(p.warmUp * float64(time.Second)))
 	end := from.Add(time.Duration(p.seconds * float64(time.Second)))
-	for {
+	for calls := float64(number); ; calls += float64(p.callers) {
 		asked := time.Now()
+		if p.rate > 0 && asked.Before(end) { // an open loop: latency counts from when the call is due
+			asked = started.Add(time.Duration(calls / p.rate * float64(time.Second)))
+			time.Sleep(time.Until(asked))
+		}
 		if !asked.Before(end) {
 			return saw
 		}
 		err := p.call(c, r, value)
 		done := time.Now()
 		// Valkey's last writes may take a second, because no later write makes a replica report.
-		if done.Before(from) || done.After(end) {
+		if done.Before(from) || done.After(end) && p.rate == 0 {
 			continue
 		}
 		if err != nil {
@@ -175,14 +182,30 @@ func load(clients []store, keys int, value string) {
 		group.Add(1)
 		go func(first int, c store) {
 			defer group.Done()
-			for number := first; number < keys; number += len(clients) {
-				if err := c.put(context.Background(), keyOf(number), value); err != nil {
+			for number := first * loadBatch; number < keys; number += len(clients) * loadBatch {
+				batch := map[string]bool{}
+				for next := number; next < keys && next < number+loadBatch; next++ {
+					batch[keyOf(next)] = true
+				}
+				if err := putEach(c, batch, value); err != nil {
 					die(err)
 				}
 			}
 		}(first, c)
 	}
 	group.Wait()
+}
+
+func putEach(c store, keys map[string]bool, value string) error {
+	if batching, ok := c.(etcd); ok {
+		return batching.putAll(context.Background(), keys, value)
+	}
+	for key := range keys {
+		if err := c.put(context.Background(), key, value); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func die(err error) {
@@ -199,6 +222,7 @@ func main() {
 	connections := flag.Int("connections", 4, "clients that the callers share")
 	flag.Float64Var(&p.seconds, "seconds", 5, "how long to measure")
 	flag.Float64Var(&p.warmUp, "warm-up", 1, "seconds of the same load before that")
+	flag.Float64Var(&p.rate, "rate", 0, "calls per second of all callers; 0: as many as possible")
 	flag.IntVar(&p.keys, "keys", 10000, "bench/00000000 and on")
 	flag.IntVar(&p.valueBytes, "value-bytes", 256, "size of a value")
 	flag.IntVar(&p.txnPuts, "txn-puts", 64, "puts in one transaction")

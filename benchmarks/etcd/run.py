@@ -21,11 +21,11 @@ from benchmarks.etcd.cluster import EtcdCluster
 from benchmarks.etcd.floor import floor_us
 from benchmarks.redis.servers import valkey
 from benchmarks.support.clients import ClientProcess, measure
-from benchmarks.support.local import pids, put_keys
+from benchmarks.support.local import pids, put_keys, spread_leaders
 from benchmarks.support.machine import machine_info
 from benchmarks.support.options import parser_for
 from benchmarks.support.report import Pairs, markdown_table, median_or_zero, write_report
-from kvstore import Client, LocalCluster
+from kvstore import LocalCluster
 
 Runs = dict[str, list[dict[str, Any]]]
 """The summaries of a case's runs, by store."""
@@ -109,7 +109,7 @@ def compare(
         servers = {"kvstore": (ours.endpoints, pids(ours)), "etcd": (etcd.endpoints, etcd.pids)}
         if "valkey" in stores and "valkey" in case.stores:
             servers["valkey"] = running.enter_context(valkey(folder / "valkey"))
-        _spread_leaders(ours)
+        spread_leaders(ours)
         if case.workload.needs_preload:
             for store, (endpoints, _) in servers.items():
                 _put_keys(store, endpoints, size, program)
@@ -121,12 +121,6 @@ def compare(
                 runs[store].append(measure(clients, size.warm_up_s, size.seconds, busy).summary())
                 _print_run(f"{case.name} {pair + 1} {store}", runs[store][-1])
     return runs
-
-
-def _spread_leaders(cluster: LocalCluster) -> None:
-    with Client(cluster.endpoints, timeout_s=60) as client:
-        if unsettled := client.spread_leaders().unsettled:
-            raise SystemExit(f"the leaders of partitions {unsettled} did not move")
 
 
 def _put_keys(store: str, endpoints: str, size: RunSize, program: Path) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import shutil
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
@@ -13,6 +13,7 @@ from typing import Final
 
 from benchmarks.support.local import pids, wait_until_idle
 from kvstore import Client, LocalCluster
+from kvstore.local import Place
 from kvstore.proof.bench.workloads import key_of
 
 _BATCH_BYTES: Final = 2 << 20
@@ -36,7 +37,16 @@ class Dataset:
 
 @contextmanager
 def cluster_with(data: Dataset, folder: Path, base_port: int | None) -> Iterator[LocalCluster]:
-    """Runs a copy of the cluster with `data` in `folder`, which is loaded first if it is missing.
+    """Runs a `copy_of` the cluster with `data`."""
+    with copy_of(data, folder, base_port) as copy, LocalCluster.attach(copy) as cluster:
+        yield cluster
+
+
+@contextmanager
+def copy_of(
+    data: Dataset, folder: Path, base_port: int | None, places: Mapping[str, Place] | None = None
+) -> Iterator[Path]:
+    """Copies the stopped cluster with `data` in `folder`, which is loaded first if it is missing.
 
     The copy is deleted afterwards, so every run starts from the same files.
     """
@@ -45,15 +55,15 @@ def cluster_with(data: Dataset, folder: Path, base_port: int | None) -> Iterator
     if running.exists():
         LocalCluster.attach(running).down(delete_data=True)
     if not loaded.exists():
-        cluster = LocalCluster(3, partitions=data.partitions, data_dir=running, base_port=base_port)
-        with cluster:
+        with LocalCluster(
+            3, partitions=data.partitions, data_dir=running, base_port=base_port, places=places
+        ) as cluster:
             _load(cluster.endpoints, data)
             wait_until_idle(pids(cluster), SETTLE_S)
         running.rename(loaded)
     shutil.copytree(loaded, running, copy_function=_link_or_copy)
     try:
-        with LocalCluster.attach(running) as cluster:
-            yield cluster
+        yield running
     finally:
         shutil.rmtree(running)
 

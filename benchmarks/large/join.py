@@ -45,7 +45,7 @@ def join(cluster: LocalCluster, data: Dataset) -> JoinResult:
     with Client(cluster.endpoints, timeout_s=60) as client:
         before = _sent_and_reused(client, founders)
         newcomer = cluster.add()
-        while not (held := _partitions_when_settled(client, newcomer)):
+        while not (held := partitions_when_settled(client, newcomer)):
             keys = [key_of(random.randrange(data.keys)) for _ in range(PUTS_PER_STEP)]
             client.put_many({key: os.urandom(data.value_bytes) for key in keys})
             found.puts += PUTS_PER_STEP
@@ -87,7 +87,7 @@ def _sent_and_reused(client: Client, senders: tuple[str, ...]) -> tuple[int, int
     return int(sent), int(sum(each.total("kvstore_state_reused_bytes_total") for each in nodes))
 
 
-def _partitions_when_settled(client: Client, node: str) -> int:
+def partitions_when_settled(client: Client, node: str) -> int:
     """Returns the number of partitions on `node`; 0 while partitions still move."""
     shape = client.status().shape
     if shape is None or not shape.is_settled or node not in shape.nodes:

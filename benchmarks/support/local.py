@@ -33,6 +33,13 @@ def put_keys(endpoints: str, keys: int, value_bytes: int) -> None:
             client.put_many({key_of(number): value for number in numbers})
 
 
+def spread_leaders(cluster: LocalCluster) -> None:
+    """Waits until each node leads its share of the partitions."""
+    with Client(cluster.endpoints, timeout_s=_TIMEOUT_S) as client:
+        if unsettled := client.spread_leaders().unsettled:
+            raise SystemExit(f"the leaders of partitions {unsettled} did not move")
+
+
 def wait_until_idle(
     nodes: Sequence[int],
     within_s: float = _SETTLES_WITHIN_S,
@@ -90,3 +97,15 @@ def elections(before: ClusterStatus, after: ClusterStatus) -> int:
     """Returns the number of new terms, summed over the groups that had a leader both times."""
     then = terms(before)
     return sum(term - then[group] for group, term in terms(after).items() if group in then)
+
+
+class ElectionTally:
+    """Counts the new terms of a cluster's groups, even if a group is without a leader at times."""
+
+    def __init__(self, status: ClusterStatus) -> None:
+        self._terms = terms(status)
+
+    def since_last(self, status: ClusterStatus) -> int:
+        """Returns the number of terms that earlier calls have not counted."""
+        then, self._terms = self._terms, self._terms | terms(status)
+        return sum(self._terms[group] - term for group, term in then.items())
