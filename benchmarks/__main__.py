@@ -10,6 +10,7 @@ from typing import Final
 
 BENCHMARKS: Final = {
     "aging": ("aging", "whether queues and TTLs get slower after many deletes"),
+    "cloud": ("cloud.run", "kvstore and etcd with slow disks, and more data than their caches"),
     "commands": ("client.commands", "`kvstore get`, `put` and `delete` as whole processes"),
     "costs": ("costs", "rounds, messages, syncs and CPU time per put"),
     "etcd": ("etcd.run", "kvstore and etcd on the same machine"),
@@ -32,6 +33,7 @@ BENCHMARKS: Final = {
     "security": ("security", "the cost of encryption and permissions; the gain of lease reads"),
     "snapshots": ("snapshots", "the cost of snapshots of the whole cluster for writers"),
     "soak": ("soak", "growth of memory, files or latency over half an hour"),
+    "sustained": ("large.sustained", "half an hour of random puts on ten million keys"),
     "threads": ("client.threads", "threads on a Client compared with tasks on an AsyncClient"),
     "top": ("monitoring.top", "the cost of `kvstore top` for a cluster under load"),
     "traces": ("monitoring.traces", "the cost of traces, by the share of sampled requests"),
