@@ -386,6 +386,25 @@ FAMILIES: Final[dict[str, tuple[MetricFamily, ...]]] = {
             alert_when="The 99th percentile is above 0.05: nothing else runs meanwhile.",
         ),
         MetricFamily(
+            "kvstore_engine_read_wait_seconds",
+            MetricKind.HISTOGRAM,
+            "How long requests and log entries waited for threads to read from a slow disk.",
+            lambda sources: sources.this_node.host.prefetcher.waits,
+            alert_when="The 99th percentile is above 0.1: add memory, or use a faster disk.",
+        ),
+        MetricFamily(
+            "kvstore_engine_prefetched_keys_total",
+            MetricKind.COUNTER,
+            "Keys that threads have read from a slow disk.",
+            lambda sources: sources.this_node.host.prefetcher.keys_read,
+        ),
+        MetricFamily(
+            "kvstore_engine_read_seconds_total",
+            MetricKind.COUNTER,
+            "Time that the event loop has spent reading, in scans above all.",
+            lambda sources: sources.engine.read_s,
+        ),
+        MetricFamily(
             "kvstore_engine_applied_entries_total",
             MetricKind.COUNTER,
             "Log entries of partitions that were applied.",

@@ -197,6 +197,8 @@ class Node:
         self._cleanup.callback(self._log_worker.close)
         self._flush_worker = self._dependencies.start_flush_worker()
         self._cleanup.callback(self._flush_worker.close)
+        self._readers = self._dependencies.start_readers()
+        self._cleanup.callback(self._readers.close)
         contacts = PeerContacts(self._local_member.me, (), self._raft.election_ticks_min)
         self._peers = Peers(
             local_member=self._local_member,
@@ -376,6 +378,7 @@ class Node:
                 log_worker=self._log_worker,
                 engine=storage.engine,
                 flush_worker=self._flush_worker,
+                readers=self._readers,
                 apply_round=traces.wrap_apply(storage.timed_apply)
                 if traces
                 else storage.timed_apply,

@@ -30,13 +30,14 @@ from kvstore.node.settings.memory import fit_memory, memory_plan
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.node.supervised.auto_join import join_if_removed, resolve_auto_join
 from kvstore.node.supervised.systemd import SystemdNotifier
+from kvstore.replica.disk.prefetch import READER_THREADS
 from kvstore.security.login import NO_LOGIN, Login, forwarding_login
 from kvstore.security.tls import TlsCredentials
 from kvstore.service.catch_up import STARTING, watch_catch_up
 from kvstore.service.peer.peer_transport import PEERS_BYTES_DEFAULT, PeerTransport
 from kvstore.service.server import REQUESTS_BYTES_MAX, NodeServer
 from kvstore.spelling.misspelt import unknown_variables
-from kvstore.storage.engine.engine import Engine, EngineStopped
+from kvstore.storage.engine.engine import PAGE_S_MAX, Engine, EngineStopped
 from kvstore.storage.engine.rocks_engine import RocksEngine
 from kvstore.system.cgroup import memory_limit_bytes
 from kvstore.system.collector import limit_gc_pauses, tune_for_serving
@@ -92,6 +93,7 @@ def real_dependencies(
         open_engine=open_engine,
         start_log_worker=lambda: ThreadWorker(loop, name="kvstore-log"),
         start_flush_worker=lambda: ThreadWorker(loop, name="kvstore-flush"),
+        start_readers=lambda: ThreadWorker(loop, name="kvstore-read", threads_max=READER_THREADS),
         open_peer_links=partial(
             PeerTransport, peer_routes=peer_routes, tls=tls, memory_bytes=peers_bytes
         ),
@@ -127,6 +129,7 @@ async def serve(
     open_engine = partial(
         new_engine,
         reserve_bytes=settings.disk_reserve_bytes,
+        page_s_max=PAGE_S_MAX,
         block_cache_bytes=memory.block_cache_bytes,
         memtables_bytes=memory.memtables_bytes,
     )

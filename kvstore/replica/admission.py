@@ -42,6 +42,13 @@ class AdmissionLimits:
     bytes_max: int = 64 << 20
 
 
+_DISK_TOO_SLOW: Final = SectionResult(
+    SectionStatus.UNAVAILABLE,
+    detail="the node could not read the data from its disk in time: allow a longer timeout, or read"
+    " less at once",
+)
+
+
 @dataclass(slots=True)
 class _ConnectionUsage:
     """The requests and bytes that one connection has in flight."""
@@ -154,6 +161,8 @@ class Admission:
         for request in self._expiring.pop(self._ticks, ()):
             if isinstance(request, WriteRequest) and request.is_proposed:
                 request.settle(OUTCOME_UNKNOWN)
+            elif request.waits_for_disk:
+                request.settle(_DISK_TOO_SLOW)
             else:
                 request.settle(
                     SectionResult(SectionStatus.UNAVAILABLE, detail="no majority answered in time")

@@ -10,6 +10,9 @@ while it writes to its log, because the leader and its clients are waiting for t
 One turn of the event loop applies about TURN_BYTES_MAX in total. If more is due, the queue is
 *behind*. The following rounds then keep applying, oldest group first, until the queue is empty.
 
+Entries whose records are on a slow disk wait until these are cached. Meanwhile other partitions
+apply theirs.
+
 If the engine is full or stalled, the entries stay queued in order, and are retried on every
 tick. They are committed, so they can be neither dropped nor overtaken by later entries.
 """
@@ -18,15 +21,18 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
+from functools import partial
 from typing import Final
 
 from kvstore.cluster.ids import META_GROUP, GroupId
 from kvstore.cluster.raft.messages import Entry
 from kvstore.codec.peer.scrub import is_mark, split_after_marks
 from kvstore.errors import ResourceExhausted
+from kvstore.replica.disk.read_ahead import ReadAhead
 from kvstore.replica.replica import Replica
 from kvstore.replica.turn_budget import TurnBudget
 from kvstore.storage.apply.applier import RoundWork
+from kvstore.storage.apply.cold_reads import ColdReads, NotCached
 from kvstore.storage.apply.meta_machine import MetaStateMachine
 
 BUNDLE_BYTES_TARGET: Final = 64 << 10
@@ -37,12 +43,14 @@ DELAY_TICKS: Final = 4
 """How long entries are delayed, unless they exceed DELAYED_BYTES_MAX."""
 TURN_BYTES_MAX: Final = 256 << 10
 """After this many command bytes, no further bundle is applied in the same turn."""
+_BUNDLES_AT_DISK_MAX: Final = 4
+"""If a group that waits for the disk has this many bundles, further entries stay in the log."""
 
 
 class _Bundle:
     """Entries of one group that are applied together."""
 
-    __slots__ = ("entries", "size", "tick")
+    __slots__ = ("entries", "is_closed", "size", "tick")
 
     def __init__(self, entries: list[Entry], size: int, tick: int) -> None:
         self.entries = entries
@@ -50,6 +58,8 @@ class _Bundle:
         """The total size of the commands."""
         self.tick = tick
         """The tick at which the first entry arrived."""
+        self.is_closed = False
+        """Whether no entry may be added, because the records are being read ahead."""
 
 
 class ApplyQueue:
@@ -63,6 +73,7 @@ class ApplyQueue:
         on_applied: Callable[[Replica, Entry], None],
         on_map: Callable[[], None],
         schedule_round: Callable[[], None],
+        read_ahead: ReadAhead,
     ) -> None:
         """`on_applied` is called with a replica's last applied entry. `on_map` is called after the
         cluster map has changed."""
@@ -71,11 +82,16 @@ class ApplyQueue:
         self._meta = meta
         self._on_applied = on_applied
         self._on_map = on_map
+        self._read_ahead = read_ahead
         self._budget = TurnBudget(TURN_BYTES_MAX, schedule_round)
         self.is_behind = False
         """Whether entries that were due had to wait for a later turn."""
         # Each group's bundles in log order. The group that has waited longest comes first.
         self._waiting: dict[GroupId, deque[_Bundle]] = {}
+        # The bundles of the groups that wait for the disk. These groups are not in `_waiting`.
+        self._at_disk: dict[GroupId, deque[_Bundle]] = {}
+        # The groups that have returned from `_at_disk` since the last run.
+        self._cached: dict[GroupId, None] = {}
         self._bytes = 0
         # The groups that received entries since the last run.
         self._new: dict[GroupId, None] = {}
@@ -101,7 +117,11 @@ class ApplyQueue:
     def has_backlog(self, group: GroupId) -> bool:
         """Whether `group` has entries waiting for a later turn of the event loop. If so, newly
         committed entries stay in the log."""
-        return self.is_behind and group in self._waiting
+        return (self.is_behind and group in self._waiting) or self.has_backlog_at_disk(group)
+
+    def has_backlog_at_disk(self, group: GroupId) -> bool:
+        """Whether so many entries of `group` wait for the disk that it takes no more for now."""
+        return group in self._at_disk and len(self._at_disk[group]) >= _BUNDLES_AT_DISK_MAX
 
     def add(self, group: GroupId, entries: Sequence[Entry]) -> None:
         """Queues one or more committed entries, which must follow the entries already queued.
@@ -110,7 +130,7 @@ class ApplyQueue:
         the scrubber can hash the state at exactly that index.
         """
         self._new[group] = None
-        bundles = self._waiting.get(group)
+        bundles = self._waiting.get(group) or self._at_disk.get(group)
         if bundles is None:
             bundles = self._waiting[group] = deque()
         for part in split_after_marks(entries):
@@ -119,7 +139,12 @@ class ApplyQueue:
                 size += len(entry.data)
             self._bytes += size
             last = bundles[-1] if bundles else None
-            if last is None or last.size + size > BUNDLE_BYTES_TARGET or is_mark(last.entries[-1]):
+            if (
+                last is None
+                or last.is_closed
+                or last.size + size > BUNDLE_BYTES_TARGET
+                or is_mark(last.entries[-1])
+            ):
                 bundles.append(_Bundle(list(part), size, self._ticks))
             else:
                 last.entries.extend(part)
@@ -129,7 +154,7 @@ class ApplyQueue:
         """Discards the queued entries of `group`, after a snapshot or when this node leaves the
         group."""
         self._new.pop(group, None)
-        for bundle in self._waiting.pop(group, ()):
+        for bundle in (*self._waiting.pop(group, ()), *self._at_disk.pop(group, ())):
             self._bytes -= bundle.size
 
     def tick(self) -> None:
@@ -156,6 +181,9 @@ class ApplyQueue:
         if self.is_behind:
             self.is_behind = False
             self._run(self._all_groups)
+        if self._cached:
+            self._run(self._cached_groups)
+            self._cached.clear()
         if self._new:
             self._run(self._awaited_groups)
             self._new.clear()
@@ -176,6 +204,9 @@ class ApplyQueue:
 
     def _all_groups(self) -> list[GroupId]:
         return list(self._waiting)
+
+    def _cached_groups(self) -> list[GroupId]:
+        return [each for each in self._cached if each in self._waiting]
 
     def _awaited_groups(self) -> list[GroupId]:
         waiting, replicas = self._waiting, self._replicas
@@ -243,6 +274,11 @@ class ApplyQueue:
             )
         except ResourceExhausted as problem:
             raise EngineRefused from problem
+        except NotCached as missing:
+            self._budget.spend(sum([self._waiting[each][0].size for each in missing.reads]))
+            for group, reads in missing.reads.items():
+                self._wait_for_disk(group, reads)
+            return
         # Fewer results than entries: the first entries cost more than their commands' size.
         is_complete = len(results) == len(work) and len(results[-1]) == len(work[-1][1])
         self._budget.spend(size if is_complete else TURN_BYTES_MAX)
@@ -252,6 +288,21 @@ class ApplyQueue:
             for position, result in enumerate(replica_results):
                 replica.settle_applied(entries[position], result)
             self._remove_applied(replica, len(replica_results))
+
+    def _wait_for_disk(self, group: GroupId, reads: ColdReads) -> None:
+        """Sets the entries of `group` aside until `reads`, which the first ones need, are done."""
+        bundles = self._at_disk[group] = self._waiting.pop(group)
+        bundles[0].is_closed = True
+        self._read_ahead.start(
+            self._replicas[group],
+            reads,
+            lambda: self._at_disk.get(group) is bundles,
+            partial(self._return_from_disk, group),
+        )
+
+    def _return_from_disk(self, group: GroupId) -> None:
+        self._waiting[group] = self._at_disk.pop(group)
+        self._cached[group] = None
 
     def _apply_meta(self) -> None:
         entries = self._waiting[META_GROUP][0].entries

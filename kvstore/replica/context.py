@@ -43,6 +43,8 @@ class Stores:
     log_worker: Worker
     engine: Engine
     flush_worker: Worker
+    readers: Worker
+    """The threads that read ahead from the engine. Their jobs may finish in any order."""
     apply_round: Callable[[RoundWork], list[list[bytes]]]
     meta: MetaStateMachine
     snapshot_chunk_bytes: int

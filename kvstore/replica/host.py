@@ -10,13 +10,15 @@ applies committed entries with one engine write, serves confirmed reads, and res
  ticks ───────────────┘                        └─▶ snapshots to and from peers
 ```
 
-Everything runs on the event loop, except the log's writes (`LogPipeline`).
+Everything runs on the event loop, except the log's writes (`LogPipeline`) and reads from a slow
+disk (`Prefetcher`).
 """
 
 from __future__ import annotations
 
 import contextlib
 from collections.abc import Iterable
+from functools import partial
 from random import Random
 from typing import Final
 
@@ -109,10 +111,14 @@ class Host:
         self._scheduler, self._outbox = shared.scheduler, shared.outbox
         rounds = Rounds(shared, random, scrub, history, hooks, self.read, self.propose)
         self._rounds, self._proposer = rounds, rounds.proposer
+        self._gate = rounds.gate
         # The parts that services, background jobs and metrics use.
         self.round_times: Final = rounds.times
         self.pipeline: Final = rounds.pipeline
         self.applies: Final = rounds.applies
+        self.prefetcher: Final = rounds.prefetcher
+        self.range_reads: Final = rounds.range_reads
+        self.disk_waits: Final = rounds.disk_waits
         self.intent_reads: Final = rounds.intent_reads
         self.follower_reads: Final = rounds.follower_reads
         self.scan_views: Final = rounds.scan_views
@@ -261,9 +267,16 @@ class Host:
 
     def read(self, group: GroupId, request: ReadRequest, expires_in_ticks: int) -> None:
         """Queues a linearizable read, which is answered within `expires_in_ticks`."""
-        if not request.continues_scan:
+        replica = self.replicas.get(group)
+        if request.continues_scan:
+            resume = partial(self._continue_scan, group, request)
+            self._gate.in_turn(request, expires_in_ticks, resume)
+        elif replica is not None and replica.is_leader:
+            self._gate.when_cached(group, request, expires_in_ticks, self._proposer.read)
+        else:
             self._proposer.read(group, request, expires_in_ticks)
-            return
+
+    def _continue_scan(self, group: GroupId, request: ReadRequest) -> None:
         if not self.is_stopped and request.scan is not None:
             with self.guard:
                 request.settle(self.scan_views.serve(group, request.scan))
@@ -271,14 +284,24 @@ class Host:
             request.settle(STOPPED)
 
     def read_anywhere(self, group: GroupId, request: FollowerRead, expires_in_ticks: int) -> None:
-        """Serves a session or stale read, at once or within a few ticks."""
+        """Serves a session or stale read: at once or within a few ticks, unless it has to wait for
+        the disk."""
+        self._gate.when_cached(group, request, expires_in_ticks, self._read_anywhere)
+
+    def _read_anywhere(self, group: GroupId, request: FollowerRead, expires_in_ticks: int) -> None:
         with self.guard:
             self.follower_reads.read(group, request, expires_in_ticks)
         if self.is_stopped:
             request.settle(STOPPED)
 
-    def read_snapshot(self, group: GroupId, request: SnapshotRead) -> None:
-        """Immediately serves a read from a cluster-wide snapshot."""
+    def read_snapshot(self, group: GroupId, request: SnapshotRead, expires_in_ticks: int) -> None:
+        """Serves a read from a cluster-wide snapshot: at once, unless the disk is slow."""
+        self._gate.when_cached(group, request, expires_in_ticks, self._read_snapshot_in_turn)
+
+    def _read_snapshot_in_turn(self, group: GroupId, request: SnapshotRead, ticks: int) -> None:
+        self._gate.in_turn(request, ticks, partial(self._read_snapshot, group, request))
+
+    def _read_snapshot(self, group: GroupId, request: SnapshotRead) -> None:
         with self.guard:
             request.settle(self.cluster_snapshots.read(group, request))
         if not request.is_settled:

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from kvstore.cluster.errors import ProposalRefused
 from kvstore.cluster.ids import GroupId
 from kvstore.cluster.levels import VERSIONED_RULES
 from kvstore.codec.command import with_rules
@@ -118,6 +119,8 @@ class Proposer(HostPart):
 
     def _prepare_command(self, replica: Replica, command: bytes) -> bytes:
         """Returns `command` in the form that enters the log. Raises ProposalRefused."""
+        if self._expirer.waits_for_disk(replica):
+            raise ProposalRefused("the TTLs of the keys are being read from disk")
         state = replica.state
         if state is not None and (resolves := resolves_in(command)):
             self._reservations.note_resolves(state, resolves)

@@ -88,11 +88,13 @@ class Request:
     """The part of a batch that concerns one partition. A request is settled (answered or abandoned)
     exactly once, and then releases its payload."""
 
-    __slots__ = ("_reply", "_slot")
+    __slots__ = ("_reply", "_slot", "waits_for_disk")
 
     def __init__(self, reply: ResponseSink, slot: int) -> None:
         self._reply: ResponseSink | None = reply
         self._slot = slot
+        self.waits_for_disk = False
+        """Whether the request is held back until the node has read from a slow disk."""
 
     @property
     def slot(self) -> int:
@@ -123,11 +125,13 @@ class Request:
 class WriteRequest(Request):
     """A client's write to one partition: an encoded command to replicate and apply."""
 
-    __slots__ = ("command", "is_proposed")
+    __slots__ = ("command", "is_prefetched", "is_proposed")
 
     def __init__(self, reply: ResponseSink, slot: int, command: bytes) -> None:
         super().__init__(reply, slot)
         self.command = command
+        self.is_prefetched = False
+        """Whether the records of the command's keys were read ahead, to check their TTLs."""
         self.is_proposed = False
         """Whether the write was proposed. If so, its outcome is unknown until its entry is applied
         or replaced."""

@@ -22,6 +22,10 @@ from kvstore.cluster.ids import META_GROUP, GroupId, Index
 from kvstore.cluster.raft.messages import Entry, Message, SnapshotRequest
 from kvstore.replica.apply_queue import ApplyQueue
 from kvstore.replica.context import HostContext, HostHooks
+from kvstore.replica.disk.prefetch import Prefetcher
+from kvstore.replica.disk.range_reads import RangeReads
+from kvstore.replica.disk.read_ahead import ReadAhead
+from kvstore.replica.disk.waits import DiskWaits
 from kvstore.replica.expiry import KeyExpirer
 from kvstore.replica.log.log_pipeline import LogPipeline, PendingReady
 from kvstore.replica.old_results import IdleResultCleaner
@@ -31,6 +35,7 @@ from kvstore.replica.reads.cluster_snapshots import ClusterSnapshots
 from kvstore.replica.reads.follower_reads import FollowerReads
 from kvstore.replica.reads.intent_reads import IntentReads
 from kvstore.replica.reads.leadership_checks import LeadershipChecks
+from kvstore.replica.reads.read_gate import ReadGate
 from kvstore.replica.reads.read_index import SubmitRead
 from kvstore.replica.reads.read_server import TURN_READ_BYTES_MAX, ReadServer
 from kvstore.replica.reads.scan_views import ScanViews
@@ -71,6 +76,10 @@ class Rounds(HostPart):
         self.pipeline: Final = LogPipeline(
             stores.log, stores.log_worker, self._on_persisted, shared.guard.fail
         )
+        self.prefetcher: Final = Prefetcher(shared)
+        self.range_reads: Final = RangeReads(shared)
+        self.gate: Final = ReadGate(shared, self.prefetcher, self.range_reads)
+        self.disk_waits: Final = DiskWaits(shared, self.prefetcher)
         self.applies: Final = ApplyQueue(
             shared.replicas,
             stores.apply_round,
@@ -78,11 +87,12 @@ class Rounds(HostPart):
             self._on_applied,
             shared.on_map,
             shared.scheduler.schedule,
+            ReadAhead(shared, self.prefetcher, self.range_reads),
         )
         self.checks: Final = LeadershipChecks(shared, self._serve)
         reservations = Reservations(shared)
         self._pauses = WritePauses(shared)
-        self.expirer: Final = KeyExpirer(shared, reservations, self._keeps_up)
+        self.expirer: Final = KeyExpirer(shared, reservations, self.prefetcher, self._keeps_up)
         self.proposer: Final = Proposer(shared, self.checks, self.expirer, reservations)
         self.scan_views: Final = ScanViews(shared)
         self.intent_reads: Final = IntentReads(shared, self._pauses)
@@ -90,10 +100,12 @@ class Rounds(HostPart):
         self._reads = ReadServer(
             self.scan_views, self.expirer, self.intent_reads, self._read_budget
         )
-        self.follower_reads: Final = FollowerReads(shared, random, read, self.applies.catch_up)
+        self.follower_reads: Final = FollowerReads(
+            shared, random, read, self.applies.catch_up, self.gate
+        )
         histories = HistoryRetention(shared, self.expirer, history, self._keeps_up)
         self.feeds: Final = PartitionFeeds(
-            shared, hooks.call_soon, self.applies.catch_up, histories
+            shared, hooks.call_soon, self.applies.catch_up, histories, self.range_reads
         )
         self._watched = self.feeds.parked
         self.scrubber: Final = Scrubber(shared, scrub)
@@ -116,6 +128,7 @@ class Rounds(HostPart):
             *(self.pipeline, self, self.scrubber, self.expirer, histories),
             IdleResultCleaner(shared, propose),
             *(self.follower_reads, self.feeds, self.scan_views, self.cluster_snapshots),
+            *(self.prefetcher, self.range_reads, self.disk_waits),
         ]
         """All parts, in the order in which the host ticks, drops and closes them."""
         self._lease_us = hooks.lease_us
@@ -181,6 +194,7 @@ class Rounds(HostPart):
         self.applies.run(self.pipeline.write_in_flight)
         self._read_budget.begin_round()
         self._serve_all(dirty.values())
+        self.range_reads.begin_turn()
         if was_behind:
             self._schedule_ready_reads()
         took_s = self._shared.monotonic_s() - began_s
@@ -214,7 +228,7 @@ class Rounds(HostPart):
             self.applies.add(group, ready.committed)
             if self._traces is not None:
                 self._traces.on_committed(group, ready.committed)
-        if core.has_ready:
+        if core.has_ready and not self.applies.has_backlog_at_disk(group):
             self._scheduler.mark_dirty(replica)
 
     def _send(self, replica: Replica, messages: Sequence[Message]) -> None:

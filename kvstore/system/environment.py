@@ -37,7 +37,7 @@ class Clock(Protocol):
 
 
 class Worker(Protocol):
-    """Runs blocking jobs off the event loop, in order of submission."""
+    """Runs blocking jobs off the event loop. Jobs begin in order of submission."""
 
     def submit(self, job: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
         """Runs `job`, then calls `done` on the event loop with its result or its exception."""

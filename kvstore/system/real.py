@@ -274,20 +274,31 @@ def _refers_to(descriptor: int, path: str) -> bool:
 
 
 class ThreadWorker:
-    """One thread that runs jobs in order and hands their results to the event loop.
+    """Runs jobs in a thread, in order, and hands their results to the event loop.
 
-    The thread is not a daemon, so the process cannot exit during a job. The owner must call
-    `close`.
+    With `threads_max`, it starts further threads while jobs would otherwise wait. The threads are
+    not daemons, so the process cannot exit during a job. The owner must call `close`.
     """
 
-    __slots__ = ("_closed", "_loop", "_queue", "_thread")
+    __slots__ = ("_closed", "_jobs", "_loop", "_name", "_queue", "_threads", "_threads_max")
 
-    def __init__(self, loop: asyncio.AbstractEventLoop, *, name: str = "kvstore-worker") -> None:
+    def __init__(
+        self, loop: asyncio.AbstractEventLoop, *, name: str = "kvstore-worker", threads_max: int = 1
+    ) -> None:
         self._loop = loop
+        self._name = name
+        self._threads_max = threads_max
         self._queue: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
         self._closed = False
-        self._thread = Thread(target=self._run, name=name, daemon=False)
-        self._thread.start()
+        self._jobs = 0
+        """The number of jobs whose outcome has not reached the event loop."""
+        self._threads: list[Thread] = []
+        self._start_thread()
+
+    def _start_thread(self) -> None:
+        thread = Thread(target=self._run, name=self._name, daemon=False)
+        thread.start()
+        self._threads.append(thread)
 
     def submit(self, job: Callable[[], T], done: Callable[[T | BaseException], None]) -> None:
         """Queues `job`, whose outcome goes to `done` on the loop. Raises RuntimeError if closed."""
@@ -302,16 +313,28 @@ class ThreadWorker:
                 outcome = problem
             # If the loop is closed, nobody is waiting, so drop the result.
             with contextlib.suppress(RuntimeError):
-                self._loop.call_soon_threadsafe(done, outcome)
+                self._loop.call_soon_threadsafe(self._report, done, outcome)
 
+        self._jobs += 1
+        if len(self._threads) < min(self._jobs, self._threads_max):
+            try:
+                self._start_thread()
+            except RuntimeError:  # the system allows no more threads
+                self._threads_max = len(self._threads)
         self._queue.put(run)
 
+    def _report(self, done: Callable[[T], None], outcome: T) -> None:
+        self._jobs -= 1
+        done(outcome)
+
     def close(self) -> None:
-        """Blocks until the last job has run, and stops the thread. Idempotent."""
+        """Blocks until the last job has run, and stops the threads. Idempotent."""
         if not self._closed:
             self._closed = True
-            self._queue.put(None)
-        self._thread.join()
+            for _ in self._threads:
+                self._queue.put(None)
+        for thread in self._threads:
+            thread.join()
 
     def _run(self) -> None:
         while (run := self._queue.get()) is not None:

@@ -50,6 +50,7 @@ class QueueHarness:
             lambda replica, last: self.done.append(f"{replica.group} has {last.index}"),
             lambda: None,
             lambda: None,
+            None,
         )
 
     def apply_round(self, work: RoundWork) -> list[list[bytes]]:

@@ -63,6 +63,7 @@ from kvstore.replica.space import SpaceMonitor
 from kvstore.replica.startup import ReplayedLogs, ReplicaFactory
 from kvstore.replica.watch.history import HistoryLimits
 from kvstore.storage.apply.applier import apply_round
+from kvstore.storage.apply.header_cache import HeaderCache
 from kvstore.storage.apply.meta_machine import MetaStateMachine
 from kvstore.system.environment import GroupMessage, PeerMessage
 
@@ -176,6 +177,8 @@ class Member:
         )
         self.worker = PausableWorker(world, self._on_persisted)
         self.flush_worker = PausableWorker(world, lambda: None)
+        self.readers = PausableWorker(world, lambda: None)
+        headers = HeaderCache() if world.caches_headers else None
         self.replica_factory = ReplicaFactory(
             config=RAFT,
             engine=engine,
@@ -193,7 +196,8 @@ class Member:
                 log_worker=self.worker,
                 engine=engine,
                 flush_worker=self.flush_worker,
-                apply_round=partial(apply_round, engine),
+                readers=self.readers,
+                apply_round=partial(apply_round, engine, headers=headers, avoids_disk=True),
                 meta=MetaStateMachine(engine),
                 snapshot_chunk_bytes=world.snapshot_chunk_bytes,
                 snapshot_bytes_per_tick=world.snapshot_bytes_per_tick,
@@ -282,6 +286,7 @@ class World:
     member_epochs: Mapping[ReplicaId, int] = field(default_factory=dict)
     """The member epochs of nodes that joined all partitions by a move. If there are any, the
     cluster is at feature level 1. The first node is the preferred leader."""
+    caches_headers: bool = False
     balancers_paused: bool = False
     """Whether the leader balancers are paused, so that leadership stays where it is."""
     soon: deque[Callable[[], None]] = field(default_factory=deque)

@@ -29,7 +29,7 @@ from kvstore.cli.printing import (
     write_table,
 )
 from kvstore.cli.progress import progress
-from kvstore.client.admin.health import describe_read_only
+from kvstore.client.admin.health import describe_read_only, disk_bound_nodes
 from kvstore.client.admin.security import security_of
 from kvstore.cluster.errors import NO_MAJORITY_ADVICE, REJOINING
 from kvstore.codec.text import to_json
@@ -157,6 +157,7 @@ def _notes(status: ClusterStatus) -> Iterator[str]:
         if node.open_transactions:
             count = node.open_transactions
             yield f"note: node {node.node_id}: {count} transactions hold keys (kvstore explain KEY)"
+    yield from (f"note: node {name} {advice}" for name, advice in disk_bound_nodes(status).items())
     yield from (f"note: {describe_read_only(each)}" for each in status.read_only)
     if status.older_nodes:
         older = ", ".join(status.older_nodes)

@@ -20,6 +20,8 @@ if TYPE_CHECKING:
 _NAMED_MAX: Final = 3
 _BEHIND_FROM_ENTRIES: Final = 2_000
 """A follower that lags by this many log entries is reported as catching up."""
+_DISK_BOUND_SHARE: Final = 0.5
+"""A node whose work waits for its disk this much of the time is reported as limited by it."""
 
 
 @unique
@@ -127,6 +129,16 @@ def lagging_nodes(status: ClusterStatus) -> dict[NodeId, int]:
             if entries >= _BEHIND_FROM_ENTRIES:
                 found[name] = max(entries, found.get(name, 0))
     return found
+
+
+def disk_bound_nodes(status: ClusterStatus) -> dict[NodeId, str]:
+    """Returns the nodes that are limited by reads from their disks, each with advice."""
+    return {
+        node.node_id: f"waits for reads from its disk {share:.0%} of the time: raise"
+        " --memory-bytes, add memory or nodes, or use a faster disk"
+        for node in status.nodes
+        if (share := node.disk_wait_share or 0.0) >= _DISK_BOUND_SHARE
+    }
 
 
 def describe_read_only(entry: ReadOnlyPrefix) -> str:
@@ -301,6 +313,8 @@ def _notices(status: ClusterStatus) -> Iterator[tuple[str, str]]:
         if node.rebuilds:
             replaced = f"{node.node_id} has replaced damaged data"
             yield replaced, f"{replaced} with copies: look at its disk."
+    for name, advice in disk_bound_nodes(status).items():
+        yield f"{name} waits for its disk", f"{name} {advice}."
     for spot in status.hot_spots:
         busy = f"artition {spot.partition} does {spot.share:.0%} of all operations"
         yield f"p{busy}", f"P{busy}. What helps: {spot.advice}."

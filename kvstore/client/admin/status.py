@@ -99,6 +99,8 @@ class NodeStatus:
     """The node's TLS mode: "off", "optional" or "required". Empty before release 0.3.0."""
     auth: str | None = None
     """Whether the node requires authentication: "off" or "on". Empty before release 0.3.0."""
+    disk_wait_share: float | None = None
+    """The share of the last five seconds in which work waited for reads from a slow disk."""
 
     @property
     def is_reachable(self) -> bool:

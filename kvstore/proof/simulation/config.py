@@ -13,6 +13,7 @@ from typing import Final
 from kvstore.cluster.partition.planner_state import SILENT_AFTER_S
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.proof.simulation.runtime.network import LinkKey, NetworkConditions
+from kvstore.proof.simulation.runtime.slow_reads import SlowReads
 
 PORT: Final = 7001
 DRIFT_PPM: Final = 250_000
@@ -81,6 +82,8 @@ class FaultProfile:
     """Whether the mixed workload constantly takes snapshots and backups, including of a bank."""
     interrupts_snapshots: bool = False
     """Whether Raft snapshots are slow, and are interrupted (faults/snapshot_cuts.py)."""
+    slow_reads_share: float = 0.0
+    """Share of seeds in which reads miss the caches (runtime/slow_reads.py)."""
     upgrade_share: float = 0.3
     """Share of seeds that begin with nodes of older releases."""
     cluster_sizes: tuple[int, ...] = (1, 2, 3, 3, 3, 3, 3, 4, 5, 5, 5, 6, 7)
@@ -135,6 +138,8 @@ class RunConfig:
     """The permanent extra delay of some links between nodes."""
     is_elastic: bool = False
     """Nodes join and leave, and dead nodes are replaced."""
+    slow_reads: SlowReads | None = None
+    """How reads from the engines wait for the disk; None if they never do."""
 
     @property
     def has_auth(self) -> bool:
@@ -217,6 +222,13 @@ def with_auth(config: RunConfig) -> RunConfig:
     return _with_settings(
         replace(config, fault_phase_s=config.fault_phase_s + _AUTH_EXTRA_S), {"auth": "on"}
     )
+
+
+def with_slow_reads(config: RunConfig, random: Random, profile: FaultProfile) -> RunConfig:
+    """Returns `config` with slow reads, in the profile's share of seeds."""
+    if random.random() >= profile.slow_reads_share:
+        return config
+    return replace(config, slow_reads=SlowReads.draw(random))
 
 
 def with_lease_reads(config: RunConfig, random: Random) -> RunConfig:

@@ -18,6 +18,7 @@ from kvstore.client.txn import pieces, two_phase
 from kvstore.client.watch import inbox
 from kvstore.client.watch import initial_scan as snapshot
 from kvstore.control import intent_resolver as open_transactions
+from kvstore.replica.reads import read_gate
 from kvstore.replica.watch import feeds, recent_changes
 from kvstore.storage.apply import two_phase as steps
 from kvstore.storage.state import history
@@ -39,6 +40,7 @@ _LOWERED_LIMITS: Final[tuple[tuple[ModuleType, str, tuple[Any, ...]], ...]] = (
     (feeds, "MANY_CALLS_MIN", (1,)),
     (feeds, "WAIT_MS_PER_CALL", (500, 1000)),
     (pieces, "PIECE_KEYS", (1, 1, 2)),
+    (read_gate, "COLD_KEYS_MAX", (1, 2)),
 )
 """The limits that a run may lower: module, name of the constant, and values to draw from."""
 _DELAYED_RESOLUTION_LIMITS: Final = {"_BATCH_RESOLVES_ABOVE": 0, "_RESOLVE_EVERY_S": 0.2}

@@ -29,9 +29,11 @@ from kvstore.proof.simulation.runtime.machine import MachineState
 from kvstore.proof.simulation.runtime.peers import SimulatedLinks
 from kvstore.proof.simulation.runtime.process_loop import ProcessLoop
 from kvstore.proof.simulation.runtime.rpc import SimulatedServer
+from kvstore.proof.simulation.runtime.slow_reads import ColdEngine, ReadWorker
 from kvstore.proof.simulation.runtime.workers import FlushWorker, LogWorker
 from kvstore.replica.host import Host
 from kvstore.security.login import forwarding_login
+from kvstore.storage.engine.engine import Engine
 from kvstore.system.environment import GroupMessage
 
 _PROCESS_ID: Final = 1
@@ -79,6 +81,7 @@ class NodeEnvironment:
             open_engine=partial(self._open_engine, loop),
             start_log_worker=partial(self._start_log_worker, loop),
             start_flush_worker=lambda: FlushWorker(loop, machine.disk_random, self._on_flushed),
+            start_readers=lambda: ReadWorker(loop, cluster.config.slow_reads, machine.disk_random),
             open_peer_links=partial(self._open_links, loop),
             open_channel=partial(machine.open_channel, cluster),
             open_channel_for=self._channel_opener_for if cluster.config.has_auth else None,
@@ -99,7 +102,7 @@ class NodeEnvironment:
             machine.server = SimulatedServer(loop, machine.name)
         return machine.server
 
-    def _open_engine(self, loop: ProcessLoop, folder: str) -> SimulatedEngine:
+    def _open_engine(self, loop: ProcessLoop, folder: str) -> Engine:
         """Returns the engine as it is on disk, or a new one if its folder was set aside."""
         machine = self._machine
         if machine.files.exists(folder):
@@ -109,7 +112,10 @@ class NodeEnvironment:
             machine.engine = SimulatedEngine()
         # No delay, but after the next round if one is scheduled.
         machine.engine.on_caught_up = partial(loop.call_later, 0.0, self._on_caught_up)
-        return machine.engine
+        slow_reads = self._cluster.config.slow_reads
+        if slow_reads is None:
+            return machine.engine
+        return ColdEngine(machine.engine, slow_reads, machine.disk_random)
 
     def _on_caught_up(self) -> None:
         """Runs the checkers after the node has applied writes that a stalled engine had refused.

@@ -34,6 +34,7 @@ from kvstore.proof.simulation.config import (
     draw_config,
     with_auth,
     with_lease_reads,
+    with_slow_reads,
 )
 from kvstore.proof.simulation.convergence import ConvergenceCheck
 from kvstore.proof.simulation.faults.injector import FaultInjector
@@ -65,6 +66,7 @@ class SimulationRun:
         config = draw_config(self.kernel.random("shape"), self.kernel.random("busy"), profile)
         if self.kernel.random("guards").random() < profile.auth_share:
             config = with_auth(config)
+        config = with_slow_reads(config, self.kernel.random("slow reads"), profile)
         self.config: Final[RunConfig] = with_lease_reads(config, self.kernel.random("leases"))
         self.cluster: Final = SimulatedCluster(self.kernel, self.config, checkers)
         rates = [1.0, *self.config.clock_rates.values()]

@@ -224,8 +224,9 @@ class ClusterSnapshots(HostPart):
         try:
             view = self.view(request.user, request.snapshot_id, group)
             if request.scan is None:
+                read, engine = partial(_read_records, view), self._shared.stores.engine
                 result = encode_until_full(
-                    read_until_full(partial(_read_records, view), request.keys[:KEYS_MAX])
+                    read_until_full(engine, read, request.keys[:KEYS_MAX], 1)
                 )
             else:
                 result = encode_page(view.scan(request.scan))

@@ -19,6 +19,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable
 from dataclasses import replace
+from functools import partial
 from random import Random
 from typing import Final
 
@@ -31,6 +32,7 @@ from kvstore.replica.admission import STOPPED
 from kvstore.replica.context import HostContext
 from kvstore.replica.part import HostPart
 from kvstore.replica.reads.intent_reads import blocking_intents
+from kvstore.replica.reads.read_gate import ReadGate
 from kvstore.replica.reads.read_index import FreshnessTracker, ReadIndexExchange, SubmitRead
 from kvstore.replica.reads.read_server import read_result
 from kvstore.replica.replica import Replica
@@ -46,6 +48,8 @@ from kvstore.storage.state.partition_state import PartitionState
 
 EXTRA_WAIT_TICKS: Final = 1
 """A read waits at most one heartbeat interval plus this many ticks."""
+_SCAN_WAIT_TICKS: Final = 100
+"""How long a scan that has waited for its replica may then wait for its turn to read."""
 
 _NO_REPLICA: Final = SectionResult(
     SectionStatus.UNAVAILABLE, detail="this node has no replica of the partition"
@@ -155,6 +159,7 @@ class FollowerReads(HostPart):
         random: Random,
         read: SubmitRead,
         catch_up: Callable[[GroupId], None],
+        gate: ReadGate,
     ) -> None:
         """Prepares to serve reads from any replica on this node.
 
@@ -164,6 +169,7 @@ class FollowerReads(HostPart):
         """
         self._read = read
         self._catch_up = catch_up
+        self._gate = gate
         self._replicas = shared.replicas
         self._reaches_majority = shared.admission.reaches_majority
         self._wait_ticks = shared.config.heartbeat_ticks + EXTRA_WAIT_TICKS
@@ -178,6 +184,13 @@ class FollowerReads(HostPart):
 
     def read(self, group: GroupId, request: FollowerRead, expires_in_ticks: int) -> None:
         """Serves or refuses a session or stale read within `expires_in_ticks`, usually sooner."""
+        if request.scan is None:
+            self._read_now(group, request, expires_in_ticks)
+        else:
+            read = partial(self._read_now, group, request, expires_in_ticks)
+            self._gate.in_turn(request, expires_in_ticks, read)
+
+    def _read_now(self, group: GroupId, request: FollowerRead, expires_in_ticks: int) -> None:
         replica = self._replicas.get(group)
         if replica is None or replica.state is None:
             request.settle(STOPPED if self._closed else _NO_REPLICA)
@@ -189,7 +202,7 @@ class FollowerReads(HostPart):
         reader = self._readers.get(group)
         if reader is None:
             reader = self._readers[group] = _ReplicaReader(replica, replica.state)
-        if isinstance(request, StaleRead):
+        if isinstance(request, StaleRead) and not request.arrived_s:
             request.arrived_s = self._monotonic_s()
         if not self._serve_or_catch_up(reader, request):
             if replica.is_leader and reader.is_blocked_by_intent(request):
@@ -278,6 +291,8 @@ class FollowerReads(HostPart):
                 continue
             if refusal is not None:
                 request.settle(refusal)
+            elif request.scan is not None and not self._gate.has_time:
+                self.read(reader.state.group, request, _SCAN_WAIT_TICKS)
             elif not reader.serve(request):
                 reader.replica.follower_reads.append((expires, request))
 

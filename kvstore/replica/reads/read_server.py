@@ -18,6 +18,7 @@ from kvstore.replica.reads.scan_views import ScanViews
 from kvstore.replica.replica import Replica
 from kvstore.replica.requests import ReadRequest, SectionResult, SectionStatus, TransactionsRead
 from kvstore.replica.turn_budget import TurnBudget
+from kvstore.storage.engine.engine import PAGE_S_MAX, Engine
 from kvstore.storage.state.partition_state import PartitionState
 from kvstore.storage.state.partition_view import (
     EXPIRED_SKIPPED_MAX,
@@ -37,6 +38,11 @@ _SCAN_BYTES: Final = 128 << 10
 """The fixed cost of a scan in the read budget, in addition to its page."""
 _PAGE_FACTOR: Final = 8
 """The cost of a page's byte in the read budget: pages of small records are slow for their size."""
+_BYTES_PER_READ_S: Final = TURN_READ_BYTES_MAX / (2 * PAGE_S_MAX)
+"""The least cost of a second of reading in the read budget, which matters if the disk is slow."""
+KEYS_S_MAX: Final = 5 * PAGE_S_MAX
+"""A response ends after its keys were read for this long, as happens if they have dropped out of
+the block cache. Clients request the remaining keys again."""
 
 ReadMany = Callable[[Sequence[bytes]], list[bytes | None]]
 """Returns the records of some keys."""
@@ -51,20 +57,22 @@ def read_result(state: PartitionState, request: ReadRequest) -> bytes:
     """
     if request.scan is not None:
         return encode_page(state.scan(request.scan))
-    return encode_until_full(read_until_full(state.get_unexpired, request.keys))
+    return encode_until_full(read_until_full(state.engine, state.get_unexpired, request.keys))
 
 
-def read_until_full(read: ReadMany, keys: list[bytes]) -> list[bytes | None]:
-    """Reads the records of `keys` in order, and stops once they fill a response."""
-    if len(keys) <= KEYS_PER_READ:
+def read_until_full(
+    engine: Engine, read: ReadMany, keys: list[bytes], keys_per_read: int = KEYS_PER_READ
+) -> list[bytes | None]:
+    """Reads the records of `keys` in order, until they fill a response or the time is up."""
+    if len(keys) <= keys_per_read:
         return read(keys)
     records: list[bytes | None] = []
-    budget = RESPONSE_BYTES_MAX
-    for first in range(0, len(keys), KEYS_PER_READ):
-        some = read(keys[first : first + KEYS_PER_READ])
+    budget, until_s = RESPONSE_BYTES_MAX, engine.read_s + KEYS_S_MAX
+    for first in range(0, len(keys), keys_per_read):
+        some = read(keys[first : first + keys_per_read])
         records += some
         budget -= sum(len(record) for record in some if record is not None)
-        if budget <= 0:
+        if budget <= 0 or engine.read_s >= until_s:
             break
     return records
 
@@ -133,18 +141,18 @@ class ReadServer:
             if (budget.left <= 0 or pages >= _PAGES_MAX) and (scan is not None or not at_once):
                 replica.defer_read(state.applied_index, request)  # for the next round
                 continue
+            began_s = state.engine.read_s
             if scan is not None:
                 pages += 1
-                budget.spend(
-                    _SCAN_BYTES + _PAGE_FACTOR * self._serve_scan(replica, state, request, scan)
-                )
+                size = self._serve_scan(replica, state, request, scan)
+                self._charge(_SCAN_BYTES + _PAGE_FACTOR * size, state.engine.read_s - began_s)
                 continue
             if at_once:
                 end = position + len(request.keys)
                 own = records[position:end]
                 position = end
             else:
-                own = read_until_full(state.get_many, request.keys)
+                own = read_until_full(state.engine, state.get_many, request.keys)
             if not own and isinstance(request, TransactionsRead):
                 found = self._read_transactions(replica, state, request)
                 request.settle(
@@ -160,8 +168,11 @@ class ReadServer:
                 visible = expirer.remaining_ttls(replica, visible)
             if visible is not None:
                 result = encode_until_full(visible)
-                budget.spend(len(result))
+                self._charge(len(result), state.engine.read_s - began_s)
                 request.settle(SectionResult(SectionStatus.OK, result, "", None, *where))
+
+    def _charge(self, size: int, read_s: float) -> None:
+        self._budget.spend(max(size, int(read_s * _BYTES_PER_READ_S)))
 
     def _serve_scan(
         self, replica: Replica, state: PartitionState, request: ReadRequest, scan: Scan

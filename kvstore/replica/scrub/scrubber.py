@@ -29,6 +29,7 @@ from kvstore.codec.peer.host_messages import ScrubHash, ScrubReply
 from kvstore.codec.peer.scrub import is_at_full_speed, is_mark
 from kvstore.errors import CorruptionError, KVStoreError
 from kvstore.replica.context import HostContext
+from kvstore.replica.disk.allowance import TickAllowance
 from kvstore.replica.part import HostPart
 from kvstore.replica.replica import Replica
 from kvstore.replica.scrub.scrub_rounds import ScrubResult, ScrubRounds
@@ -86,6 +87,7 @@ class Scrubber(HostPart):
         self._throttle = ScrubThrottle(
             policy.bytes_per_tick, policy.full_bytes_per_tick, policy.speedup_ticks
         )
+        self._allowance = TickAllowance(self._engine)
         self._jobs: dict[GroupId, HashJob] = {}
         self._last_at_start: dict[GroupId, tuple[Term, Index]] = {}
         """The term and index of each log's last entry at startup. A later leader may reuse the
@@ -194,7 +196,8 @@ class Scrubber(HostPart):
                 _log.warning("scrub given up: disk space is short", of=_group_name(group))
                 self._drop(group)
                 self.rounds.skip_own_hash(group)
-        for job in self._throttle.tick(self._jobs.values()):
+        self._allowance.renew()
+        for job in self._throttle.tick(self._jobs.values(), self._allowance):
             where = job.group, job.term, job.index
             if job.problem is None:
                 self._report(*where, job.hash)

@@ -16,6 +16,7 @@ import xxhash
 from kvstore.cluster.ids import GroupId, Index, Term
 from kvstore.codec.peer.snapshot import encode_records
 from kvstore.errors import CorruptionError
+from kvstore.replica.disk.allowance import TickAllowance
 from kvstore.storage.engine.engine import Engine, ViewPages
 from kvstore.storage.engine.keys import Keyspace, keyspace_prefix, replica_end, replica_prefix
 
@@ -104,8 +105,8 @@ class ScrubThrottle:
         # Negative after a page that exceeded the remaining credit.
         self._credit_bytes = 0
 
-    def tick(self, jobs: Iterable[HashJob]) -> list[HashJob]:
-        """Hashes as many bytes as one tick allows.
+    def tick(self, jobs: Iterable[HashJob], allowance: TickAllowance) -> list[HashJob]:
+        """Hashes as many bytes as one tick allows, within the reading time of `allowance`.
 
         Returns those of `jobs` that are now complete, or only the one that found corruption.
         Other engine errors propagate.
@@ -121,7 +122,7 @@ class ScrubThrottle:
         finished: list[HashJob] = []
         for job in requested or left:
             try:
-                while self._credit_bytes > 0 and job.hash is None:
+                while self._credit_bytes > 0 and job.hash is None and allowance.has_time():
                     self._credit_bytes -= job.hasher.read(PAGE_BYTES)
             except CorruptionError as problem:
                 job.problem = problem

@@ -25,6 +25,7 @@ from kvstore.cluster.raft.messages import SnapshotRequest
 from kvstore.codec.byteslist import CodecError, checksum
 from kvstore.codec.peer.host_messages import SnapshotAck, SnapshotChunk
 from kvstore.replica.context import HostContext
+from kvstore.replica.disk.allowance import TickAllowance
 from kvstore.replica.part import HostPart
 from kvstore.replica.replica import Replica
 from kvstore.replica.snapshot.reader import SnapshotChunkReader
@@ -69,6 +70,7 @@ class SnapshotSender(HostPart):
         self._bytes_per_tick = shared.stores.snapshot_bytes_per_tick
         # Negative after a chunk that exceeded the remaining credit.
         self._credit_bytes = self._bytes_per_tick
+        self._allowance = TickAllowance(self._engine)
         self._monotonic_s = shared.monotonic_s
         self._meta = shared.stores.meta
         self._replicas = shared.replicas
@@ -148,6 +150,7 @@ class SnapshotSender(HostPart):
     def tick(self) -> None:
         """Resends unacknowledged chunks, and gives up on streams that have timed out."""
         self._credit_bytes = min(0, self._credit_bytes) + self._bytes_per_tick
+        self._allowance.renew()
         # The stream that has waited longest goes first.
         for key, stream in sorted(self._streams.items(), key=lambda each: -each[1].silent_ticks):
             replica = self._replicas[key[0]]
@@ -190,8 +193,10 @@ class SnapshotSender(HostPart):
     def _fill_window(self, group: GroupId, stream: _OutgoingStream) -> None:
         request, reader = stream.request, stream.reader
         free = stream.window.chunks - len(stream.in_flight)
+        self._allowance.resume()
         while (
-            not stream.is_read
+            self._allowance.has_time()
+            and not stream.is_read
             and not reader.needs_inventory
             and free > 0
             and self._credit_bytes > 0

@@ -16,12 +16,14 @@ event loop iterations or ticks.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
+from functools import partial
 from itertools import islice
 from typing import Final
 
 from kvstore.cluster.ids import GroupId
 from kvstore.errors import InvariantViolation
 from kvstore.replica.context import HostContext
+from kvstore.replica.disk.range_reads import RangeReads
 from kvstore.replica.part import HostPart
 from kvstore.replica.replica import Replica
 from kvstore.replica.watch.events_call import EventsCall, EventsResult, EventsStatus
@@ -29,6 +31,7 @@ from kvstore.replica.watch.feed import READ_BYTES, CopyQuota, PartitionFeed
 from kvstore.replica.watch.history import HistoryRetention
 from kvstore.replica.watch.key_ranges import PrefixIndex
 from kvstore.replica.watch.recent_changes import RecentChanges
+from kvstore.storage.engine.engine import PAGE_S_MAX
 from kvstore.storage.state.partition_state import PartitionState
 
 FILTERED_READ_BYTES = 128 << 10
@@ -70,6 +73,7 @@ class PartitionFeeds(HostPart):
         call_soon: Callable[[Callable[[], None]], object],
         catch_up: Callable[[GroupId], None],
         histories: HistoryRetention,
+        ranges: RangeReads,
     ) -> None:
         """Prepares to serve the long polls of watchers.
 
@@ -81,6 +85,10 @@ class PartitionFeeds(HostPart):
         self._call_soon = call_soon
         self._catch_up = catch_up
         self._histories = histories
+        self._engine = shared.stores.engine
+        self._ranges = ranges
+        self._queued: dict[EventsCall, None] = {}
+        """The calls that wait for their turn to read the history."""
         self.parked: Final[dict[GroupId, PartitionFeed]] = {}
         """The partitions with parked calls."""
         self._waiters: PrefixIndex[EventsCall] = PrefixIndex()
@@ -128,6 +136,18 @@ class PartitionFeeds(HostPart):
 
     def poll(self, call: EventsCall, wait_ticks: int) -> None:
         """Serves a watcher's long poll: at once if it has events, or else within `wait_ticks`."""
+        if self._ranges.has_time:
+            self._serve(call, wait_ticks)
+        else:
+            self._queued[call] = None
+            self._ranges.defer(partial(self._serve_queued, call, wait_ticks))
+
+    def _serve_queued(self, call: EventsCall, wait_ticks: int) -> None:
+        if call in self._queued:
+            del self._queued[call]
+            self._serve(call, wait_ticks)
+
+    def _serve(self, call: EventsCall, wait_ticks: int) -> None:
         if not self._is_closed:
             with self._guard:
                 self._respond_or_park(call, wait_ticks)
@@ -145,6 +165,7 @@ class PartitionFeeds(HostPart):
 
     def abandon(self, call: EventsCall) -> None:
         """Removes the waiting `call` without a response, because its caller has gone."""
+        self._queued.pop(call, None)
         if call in self._expires:
             self._unpark(call)
 
@@ -153,6 +174,7 @@ class PartitionFeeds(HostPart):
             self._catch_up(group)
         self._deliver()  # parked calls have all there is, and this one may join them
         budget = READ_BYTES if call.is_unfiltered else FILTERED_READ_BYTES
+        until_s = self._engine.read_s + 2 * PAGE_S_MAX
         response: list[EventsResult | None] = []
         for group, after in call.after.items():
             feed = self.parked.get(group)
@@ -160,7 +182,7 @@ class PartitionFeeds(HostPart):
                 response.append(None)
                 continue
             found, read_bytes = self._read_past_events(call, group, budget)
-            budget -= read_bytes
+            budget = budget - read_bytes if self._engine.read_s < until_s else 0
             response.append(found)
         if wait_ticks > 0 and not any(found and found.needs_response for found in response):
             self._park(call, wait_ticks)

@@ -121,6 +121,7 @@ class AdminService:
             round_ms_max=1000 * this_node.round_times.max_s,
             log_write_ms_max=1000 * this_node.slowest_log_write_s(),
             unfit_reason=this_node.unfit_reason(),
+            disk_wait_share=host.disk_waits.share,
             scrubs=scrubber.finished,
             scrub_mismatches=scrubber.mismatches,
             scrub_age_s=self._ticks_to_s(scrubber.ticks_since_last or 0),

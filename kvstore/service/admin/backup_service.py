@@ -25,7 +25,13 @@ from kvstore.codec.backup import CHUNK_BYTES, encode_rows
 from kvstore.codec.byteslist import checksum
 from kvstore.codec.record import with_time_left
 from kvstore.codec.scan import Page, Scan
-from kvstore.errors import InvalidArgument, ResourceExhausted, SnapshotExpired, Unavailable
+from kvstore.errors import (
+    InvalidArgument,
+    KVStoreError,
+    ResourceExhausted,
+    SnapshotExpired,
+    Unavailable,
+)
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.net.status import Code
 from kvstore.service.auth.caller_context import CALLER_CONTEXT, current_user
@@ -190,7 +196,7 @@ class BackupService:
         records = 0
         start, more = b"", True
         while more:
-            page = self._read_page(source(), start)
+            page = await self._read_in_turn(source, start)
             with_ttls = [with_time_left(each, view.clock_ms) for each in page.records]
             rows = encode_rows(page.keys, with_ttls)
             digest.update(rows)
@@ -204,8 +210,23 @@ class BackupService:
             yield chunk
             chunk = pb.BackupChunk(sequence=chunk.sequence + 1)
 
+    async def _read_in_turn(self, source: Callable[[], PartitionView], start: bytes) -> Page:
+        """Reads a page in a turn of the event loop that has time for it."""
+        page: asyncio.Future[Page] = asyncio.get_running_loop().create_future()
+
+        def read() -> None:
+            if page.done():
+                return  # the caller has gone
+            try:
+                page.set_result(self._read_page(source(), start))
+            except KVStoreError as problem:
+                page.set_exception(problem)
+
+        self._this_node.host.range_reads.run(read)
+        return await page
+
     def _read_page(self, view: PartitionView, start: bytes) -> Page:
-        if not self._closed:
+        if not self._closed and not self._this_node.host.is_stopped:
             # Corruption found here stops the node, as it does everywhere else.
             with self._this_node.host.guard:
                 return view.scan(Scan(start, None, _CHUNK_KEYS_MAX, CHUNK_BYTES))

@@ -224,7 +224,7 @@ def submit_read(
     if isinstance(read, (SessionRead, StaleRead)):
         host.read_anywhere(group_of(partition), read, expires_in_ticks)
     elif isinstance(read, SnapshotRead):
-        host.read_snapshot(group_of(partition), read)
+        host.read_snapshot(group_of(partition), read, expires_in_ticks)
     else:
         host.read(group_of(partition), read, expires_in_ticks)
 

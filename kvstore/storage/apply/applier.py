@@ -12,20 +12,21 @@ with any other operation in the round takes the general path (changes.py).
 from __future__ import annotations
 
 from collections.abc import Sequence
+from math import inf
 from typing import Final, Protocol
 
-from kvstore.cluster.ids import Index
+from kvstore.cluster.ids import GroupId, Index
 from kvstore.cluster.raft.messages import Entry, EntryKind
 from kvstore.codec.byteslist import CodecError
 from kvstore.codec.command import BLIND_KINDS, HEADER_ONLY_KINDS, Command, decode_command
 from kvstore.codec.peer.scrub import is_mark
-from kvstore.codec.record import HEADER, HEADER_BYTES, RECORD_FORMAT
 from kvstore.codec.results import CommandOutcome, encode_refusal
-from kvstore.errors import CorruptionError, InvariantViolation
+from kvstore.errors import InvariantViolation
 from kvstore.storage.apply.changes import PartitionChanges
-from kvstore.storage.apply.header_cache import HeaderCache, pack_header
+from kvstore.storage.apply.cold_reads import ColdReads, NotCached, cold_headers, cold_records
+from kvstore.storage.apply.header_cache import HeaderCache
 from kvstore.storage.apply.simple_writes import SimpleWrites
-from kvstore.storage.engine.engine import Engine, WriteBatch
+from kvstore.storage.engine.engine import PAGE_S_MAX, Engine, WriteBatch
 from kvstore.storage.state.history import HistoryChanges
 from kvstore.storage.state.intents import must_refuse_for_intent
 from kvstore.storage.state.partition_state import PartitionState
@@ -34,8 +35,8 @@ from kvstore.storage.state.position import encode_position
 RoundWork = Sequence[tuple[PartitionState, Sequence[Entry]]]
 """The committed entries to apply, in order, by partition. Each partition appears at most once."""
 
-RECORDS_PER_READ: Final = 256
-"""Records per engine read. The read also returns their values, which may be large."""
+ROUND_READ_S: Final = 5 * PAGE_S_MAX
+"""A round that must not wait for the disk applies no further entry after reading for this long."""
 ROUND_WORK_BYTES = 8 << 20
 """Once a round's commands have done this much work, the round applies no further entry. Even a
 small command can reach the limit: it may rewrite large values, check ranges, or resolve intents."""
@@ -88,12 +89,18 @@ class _PartitionBatch:
 
 
 def apply_round(
-    engine: Engine, work: RoundWork, headers: HeaderCache | None = None
+    engine: Engine,
+    work: RoundWork,
+    headers: HeaderCache | None = None,
+    *,
+    avoids_disk: bool = False,
 ) -> list[list[bytes]]:
     """Applies the entries in `work` with one engine write, and returns the result of each entry, by
     partition.
 
     Once ROUND_WORK_BYTES is reached, the remaining entries are not applied and have no results.
+    With `avoids_disk`, the same holds for ROUND_READ_S, and NotCached is raised if entries need
+    records from a slow disk, unless their partition `is_prefetched`.
 
     Results are encoded as in codec/results.py. An empty command, a membership change or the entry
     that starts a scrub changes no data and has an empty result. `headers` caches record headers to
@@ -107,23 +114,28 @@ def apply_round(
         headers = HeaderCache(0)
     parts = _plan(work)
     try:
-        return _apply(engine, parts, headers)
+        cold = _load_headers(engine, parts, headers, avoids_disk=avoids_disk)
+        if not cold:
+            until_s = engine.read_s + ROUND_READ_S if avoids_disk else inf
+            return _apply(engine, parts, headers, until_s)
     except BaseException:
         headers.clear()
         for part in parts:
             part.state.roll_back()
         raise
+    raise NotCached(cold)
 
 
-def _apply(engine: Engine, parts: list[_PartitionBatch], headers: HeaderCache) -> list[list[bytes]]:
-    _load_headers(engine, parts, headers)
+def _apply(
+    engine: Engine, parts: list[_PartitionBatch], headers: HeaderCache, until_s: float
+) -> list[list[bytes]]:
     batch = engine.new_batch()
     results: list[list[bytes]] = []
     done: list[tuple[_PartitionBatch, _ApplyPath, HistoryChanges | None]] = []
     changed: list[bytes] = []
     work_bytes = 0
     for part in parts:
-        if work_bytes >= ROUND_WORK_BYTES:
+        if work_bytes >= ROUND_WORK_BYTES or (results and engine.read_s >= until_s):
             break
         state = part.state
         history: HistoryChanges | None = None
@@ -135,7 +147,7 @@ def _apply(engine: Engine, parts: list[_PartitionBatch], headers: HeaderCache) -
         else:
             history = HistoryChanges(state.history, batch)
             path = PartitionChanges(state, history)
-        results.append(_apply_entries(part, path, history, ROUND_WORK_BYTES - work_bytes))
+        results.append(_apply_entries(part, path, history, ROUND_WORK_BYTES - work_bytes, until_s))
         if len(results[-1]) < len(part.entries):
             part.entries = part.entries[: len(results[-1])]
         changed += [state.data_prefix + key for key in path.write(batch)]
@@ -217,30 +229,47 @@ def _may_delete_expired_key(state: PartitionState, commands: list[Command | None
     return reads_keys and state.expiries.may_be_due(clock_ms)
 
 
-def _load_headers(engine: Engine, parts: list[_PartitionBatch], headers: HeaderCache) -> None:
-    """Loads the record headers that the fast path needs, reading cache misses from the engine."""
+def _load_headers(
+    engine: Engine, parts: list[_PartitionBatch], headers: HeaderCache, *, avoids_disk: bool
+) -> dict[GroupId, ColdReads]:
+    """Loads the record headers that the fast path needs, reading cache misses from the engine.
+
+    With `avoids_disk`, leaves out the reads of either path that would wait for a slow disk, and
+    returns them.
+    """
     unknown: list[bytes] = []
+    cold: dict[GroupId, ColdReads] = {}
     for part in parts:
+        state = part.state
+        own: list[bytes] = []
         for keys in part.engine_keys:
-            unknown.extend(headers.load(keys))
-    for start in range(0, len(unknown), RECORDS_PER_READ):
-        chunk = unknown[start : start + RECORDS_PER_READ]
-        for key, record in zip(chunk, engine.get_many(chunk), strict=True):
-            if record is None:
-                continue
-            if len(record) < HEADER_BYTES or record[0] != RECORD_FORMAT:
-                raise CorruptionError(f"the record under engine key {key!r} is unreadable")
-            _, version, create_revision, _, expiry_ms = HEADER.unpack_from(record)
-            headers.young[key] = pack_header(version, create_revision, expiry_ms)
+            own.extend(headers.load(keys))
+        if avoids_disk and not state.is_prefetched and (own or not part.is_simple):
+            reads = (
+                cold_headers(state, own, headers)
+                if part.is_simple
+                else cold_records(state, part.commands)
+            )
+            if reads is not None:
+                cold[state.group] = reads
+                headers.forget(reads.keys)
+                own = [key for key in own if key in headers.young]
+        unknown += own
+    headers.read(engine, unknown)
+    return cold
 
 
 def _apply_entries(
-    part: _PartitionBatch, path: _ApplyPath, history: HistoryChanges | None, work_bytes_max: int
+    part: _PartitionBatch,
+    path: _ApplyPath,
+    history: HistoryChanges | None,
+    work_bytes_max: int,
+    until_s: float,
 ) -> list[bytes]:
     """Applies one partition's commands, skipping retries, and returns one result per entry.
 
-    Stops once the commands have done `work_bytes_max` of work. Their events go to `history`, unless
-    it is None.
+    Stops once the commands have done `work_bytes_max` of work, or the engine's reading time has
+    reached `until_s`. Their events go to `history`, unless it is None.
     """
     state, entries = part.state, part.entries
     results: list[bytes] = []
@@ -270,7 +299,7 @@ def _apply_entries(
         if request_id is not None:
             state.sessions.store(request_id, entry.index, result)
         results.append(result)
-        if path.work_bytes >= work_bytes_max:
+        if path.work_bytes >= work_bytes_max or state.engine.read_s >= until_s:
             break
     return results
 
@@ -293,6 +322,8 @@ def _advance(part: _PartitionBatch, path: _ApplyPath) -> None:
     state.revision, state.clock_ms = path.revision, path.clock_ms
     state.term = entries[-1].term if entries else state.term
     state.commit_tables()
+    if state.is_prefetched or state.prefetched:
+        state.forget_prefetched()
     if isinstance(path, PartitionChanges):
         for expiry_ms in path.expiries():
             state.expiries.record(expiry_ms)

@@ -108,7 +108,7 @@ class PartitionChanges:
         self._state = state
         self._history = history
         self._journal = EventJournal(state.group)
-        self._records = Overlay[bytes](state.get_many)
+        self._records = Overlay[bytes](state.get_many, state.prefetched)
         self._fences = Overlay[int](state.fence_tokens)
         self._intents = state.intents
         self._ranges = RangeChecker(state, self._records)

@@ -11,11 +11,17 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final, NewType
 
+from kvstore.codec.record import HEADER, HEADER_BYTES, RECORD_FORMAT
+from kvstore.errors import CorruptionError
+from kvstore.storage.engine.engine import Engine
+
 PackedHeader = NewType("PackedHeader", int)
 ABSENT: Final = PackedHeader(0)
 """The header of a missing key. No record has version 0."""
 
 HEADER_CACHE_BYTES_DEFAULT: Final = 64 << 20
+RECORDS_PER_READ: Final = 256
+"""Records per engine read. The read also returns their values, which may be large."""
 _ENTRY_BYTES: Final = 144
 """The approximate overhead per entry, besides the key: objects and their share of the dict."""
 
@@ -53,6 +59,13 @@ def header_after_put(header: PackedHeader, revision: int) -> tuple[int, int, int
     return version + 1, create_revision, expiry_ms, pack_header(version + 1, create_revision, 0)
 
 
+def _header_of(key: bytes, record: bytes) -> PackedHeader:
+    if len(record) < HEADER_BYTES or record[0] != RECORD_FORMAT:
+        raise CorruptionError(f"the record under engine key {key!r} is unreadable")
+    _, version, create_revision, _, expiry_ms = HEADER.unpack_from(record)
+    return pack_header(version, create_revision, expiry_ms)
+
+
 class HeaderCache:
     """Caches the record headers of recently written keys, indexed by full engine key.
 
@@ -80,7 +93,7 @@ class HeaderCache:
         """Moves the cached headers of `keys` into `young`, and returns the uncached keys.
 
         `young` is the newer of the cache's two generations. Each uncached key is entered there
-        as ABSENT, so the caller must correct the entry if the key does exist.
+        as ABSENT, so the caller must pass it to `read` or to `forget`.
 
         Absent keys are cached so that a later write to them needs no engine read. Such a read
         is costly because it releases the GIL, and must then wait to reacquire it.
@@ -97,6 +110,18 @@ class HeaderCache:
                 header = ABSENT
             young[key] = header
         return unknown
+
+    def read(self, engine: Engine, keys: list[bytes]) -> None:
+        """Reads the headers of `keys`, which `load` has returned, from `engine`."""
+        try:
+            for start in range(0, len(keys), RECORDS_PER_READ):
+                chunk = keys[start : start + RECORDS_PER_READ]
+                for key, record in zip(chunk, engine.get_many(chunk), strict=True):
+                    if record is not None:
+                        self.young[key] = _header_of(key, record)
+        except BaseException:
+            self.forget(keys)
+            raise
 
     def trim(self) -> None:
         """Evicts the older of the cache's two generations if the newer one is full.

@@ -14,10 +14,14 @@ _FETCH_MAX: Final = 64
 class Overlay(Generic[T]):
     """Pending changes over a read-only mapping. `begin` sets a savepoint to roll back to."""
 
-    def __init__(self, read: Callable[[Sequence[bytes]], Sequence[T | None]]) -> None:
-        """`read` returns the underlying value of each key."""
+    def __init__(
+        self,
+        read: Callable[[Sequence[bytes]], Sequence[T | None]],
+        known: dict[bytes, T | None] | None = None,
+    ) -> None:
+        """`read` returns the underlying value of each key. `known` has some of these values."""
         self._read = read
-        self._before: dict[bytes, T | None] = {}
+        self._before: dict[bytes, T | None] = dict(known) if known else {}
         self._changes: dict[bytes, T | None] = {}
         self._since_savepoint: dict[bytes, T | None] | None = None
 

@@ -7,11 +7,15 @@ Keys and values are bytes, and keys are ordered bytewise.
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final, Protocol
 
 from kvstore.cluster.errors import InvariantViolation
 from kvstore.errors import KVStoreError
+
+PAGE_S_MAX: Final = 0.01
+"""A node's engine ends a page of a scan after about this long."""
 
 
 class EngineStopped(KVStoreError):
@@ -79,9 +83,9 @@ class WriteBatch(Protocol):
 class Engine(Protocol):
     """An ordered map from bytes to bytes on this node's disk.
 
-    All calls come from one thread, except `flush`, which may run concurrently in another; only
-    `close` must wait for it. Reads see exactly what `write` has written. A crash loses at most the
-    latest batches since the last completed `flush`, and only whole batches.
+    All calls come from one thread, except `flush` and `prefetch`, which may run concurrently in
+    others; only `close` must wait for them. Reads see exactly what `write` has written. A crash
+    loses at most the latest batches since the last completed `flush`, and only whole batches.
 
     Errors:
 
@@ -93,8 +97,25 @@ class Engine(Protocol):
     - InvariantViolation: the engine is closed, or a batch is written twice.
     """
 
+    @property
+    def read_s(self) -> float:
+        """The total time that `get_many` and scans have taken, including the scans of views."""
+
+    @property
+    def is_disk_slow(self) -> bool:
+        """Whether reads that miss the caches have recently had to wait for the disk."""
+
     def get_many(self, keys: list[bytes]) -> list[bytes | None]:
         """Returns the value of each of `keys`, or None if it is missing. Keys may repeat."""
+
+    def uncached(self, prefix: bytes, keys: Sequence[bytes]) -> list[bytes]:
+        """Returns those of the keys `prefix` + key that `get_many` would read from a slow disk.
+
+        Keeps their order, and leaves out repeats. This is only a hint, and raises no error.
+        """
+
+    def prefetch(self, keys: list[bytes]) -> int:
+        """Blocks until the records of `keys` are cached, and returns the size of their values."""
 
     def scan(
         self,
@@ -110,7 +131,7 @@ class Engine(Protocol):
 
         An `end` of None is unbounded. With `reverse`, returns the last keys, in descending order.
         The page has at most `limit` (≥ 1) keys, and as many as fit in `bytes_max` of keys and
-        values, but at least one. It is empty if start ≥ end.
+        values or can be read in time (PAGE_S_MAX), but at least one. It is empty if start ≥ end.
         """
 
     def view(self, start: bytes, end: bytes) -> EngineView:

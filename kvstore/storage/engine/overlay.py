@@ -6,6 +6,7 @@ It shows what a replica would hold after applying more of its log, and leaves th
 from __future__ import annotations
 
 from bisect import bisect_left
+from collections.abc import Sequence
 
 from kvstore.cluster.errors import InvariantViolation
 from kvstore.storage.engine.engine import EnginePage, EngineView, WriteBatch
@@ -57,6 +58,24 @@ class OverlayEngine:
     def get_many(self, keys: list[bytes]) -> list[bytes | None]:
         """Implements `Engine.get_many`."""
         return [self._changed[key] if key in self._changed else self._stored(key) for key in keys]
+
+    @property
+    def read_s(self) -> float:
+        """0: this engine does not time its reads."""
+        return 0.0
+
+    @property
+    def is_disk_slow(self) -> bool:
+        """False: this engine does not time its reads."""
+        return False
+
+    def uncached(self, prefix: bytes, keys: Sequence[bytes]) -> list[bytes]:
+        """Returns no keys: nothing can be read ahead from a view."""
+        return []
+
+    def prefetch(self, keys: list[bytes]) -> int:
+        """Reads nothing, and returns 0."""
+        return 0
 
     def _stored(self, key: bytes) -> bytes | None:
         if not self._start <= key < self._end:

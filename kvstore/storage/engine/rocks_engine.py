@@ -6,7 +6,9 @@ always leaves a prefix of the batches.
 
 Pitfalls of rocksdict 0.3.29:
 
-- `write` and iterators hold the GIL; `get` of a list and `flush` release it.
+- `write`, iterators and `get` of one key hold the GIL; `get` of a list and `flush` release it.
+- `key_may_exist` reports an error as a missing key, and an index block that is not cached as an
+  empty value. Its result serves only as a hint.
 - The options of a column family are lost on reopening unless they are passed again.
 - Options passed to a single call are rebuilt each time.
 - An iterator stops at a damaged block as it does at the end of the data. Only `status()` tells the
@@ -28,11 +30,13 @@ full disk, and once the shortage is over, EngineStopped asks for the engine to b
 from __future__ import annotations
 
 import contextlib
+import math
 import os
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from itertools import groupby
+from time import monotonic
 from typing import Final
 from weakref import WeakSet
 
@@ -61,6 +65,7 @@ from kvstore.errors import (
     KVStoreError,
     ResourceExhausted,
 )
+from kvstore.storage.engine.disk_latency import DiskLatency
 from kvstore.storage.engine.empty_ranges import RANGES_MAX, EmptyRanges
 from kvstore.storage.engine.engine import EnginePage, EngineStopped, WriteBatch
 from kvstore.storage.engine.garbage import TableFile
@@ -80,6 +85,13 @@ additional memtable costs reads another lookup.
 """
 
 _VIEW_PARTS_MAX: Final = 16
+_READAHEAD_BYTES: Final = 128 << 10
+"""The size of a long scan's reads. A network volume needs as long for this as for one block."""
+_LONG_SCAN_KEYS: Final = 256
+_KEYS_PER_SAMPLE: Final = 16
+"""Of a long list of keys, one in this many is looked up to find out whether the disk is slow."""
+_PROBED_BYTES_MAX: Final = 16 << 20
+"""Looking up a cached key copies its value. After this many bytes, keys count as uncached."""
 _DELETED_MAX: Final = 2048
 """After this many deletes the engine looks for runs of tombstones, which takes a few ms."""
 _DELETED_MIN: Final = 16
@@ -158,7 +170,7 @@ class RocksView:
         self._engine = engine
         self._parts = parts
         # The options own the bounds, so they must live as long as the iterators.
-        self._options = [_range_options(end) for _, end in parts]
+        self._options = [_range_options(end, 0, _READAHEAD_BYTES) for _, end in parts]
         self._iterators: list[RdictIter] | None = [database.iter(each) for each in self._options]
 
     def scan(
@@ -174,7 +186,14 @@ class RocksView:
         """Implements `EngineView.scan`: reads one page across the parts of the engine snapshot."""
         if self._engine.is_closed or self._iterators is None:
             raise InvariantViolation("a view was used after it or its engine was closed")
-        reader = PageReader(limit=limit, bytes_max=bytes_max, keys_only=keys_only, reverse=reverse)
+        began_s = monotonic()
+        reader = PageReader(
+            limit=limit,
+            bytes_max=bytes_max,
+            keys_only=keys_only,
+            reverse=reverse,
+            until_s=began_s + self._engine.page_s_max,
+        )
         positions = range(len(self._parts))
         try:
             for position in reversed(positions) if reverse else positions:
@@ -184,6 +203,7 @@ class RocksView:
                     reader.read(self._iterators[position], max(start, low), until)
         except Exception as problem:
             raise self._engine.translate_error(problem) from problem.with_traceback(None)
+        self._engine.read_s += monotonic() - began_s
         return reader.page
 
     def close(self) -> None:
@@ -198,7 +218,7 @@ class RocksEngine:
     rocksdict still rewrites its configuration file, which `read_only.open_read_only` avoids.
 
     With `reserve_bytes`, the free space that the node keeps on the disk, a thread reclaims the
-    space of deleted keys until the engine is closed.
+    space of deleted keys until the engine is closed. A page of a scan ends after `page_s_max`.
 
     The engine's memory is limited to `block_cache_bytes` and `memtables_bytes`, plus its open files
     and the memtables that open snapshots (views) pin.
@@ -215,8 +235,12 @@ class RocksEngine:
         reserve_bytes: int | None = None,
         block_cache_bytes: int = BLOCK_CACHE_BYTES_DEFAULT,
         memtables_bytes: int = MEMTABLES_BYTES_DEFAULT,
+        page_s_max: float = math.inf,
     ) -> None:
         self._path = path
+        self.page_s_max: Final = page_s_max
+        self.read_s = 0.0
+        self._latency = DiskLatency()
         self._closed = False
         self._wants_reopening = False
         flush_bytes = memtables_bytes // FLUSHES_MAX
@@ -241,6 +265,8 @@ class RocksEngine:
         self._database = database
         # The stub describes get for one key; for a list of keys it returns a list.
         self._get: Callable[[list[bytes]], list[bytes | None]] = database.get  # type: ignore[assignment]
+        self._get_one: Callable[[bytes], bytes | None] = database.get
+        self._probe: Callable[[bytes, bool], tuple[bool, bytes | None]] = database.key_may_exist  # type: ignore[assignment]
         self._write: Callable[[NativeBatch], None] = database.write
         self._empty = EmptyRanges()
         self._compacted: deque[tuple[bytes, bytes]] = deque(maxlen=RANGES_MAX)
@@ -254,8 +280,56 @@ class RocksEngine:
 
     def get_many(self, keys: list[bytes]) -> list[bytes | None]:
         """Returns the value of each of `keys`, or None if it is missing."""
+        began_s = monotonic()
         try:
-            return self._get(keys)
+            # Reading a list releases the GIL, and regaining it from many reader threads takes long.
+            values = list(map(self._get_one, keys)) if self._latency.is_slow else self._get(keys)
+        except Exception as problem:
+            raise self.translate_error(problem) from problem
+        self.read_s += monotonic() - began_s
+        return values
+
+    @property
+    def is_disk_slow(self) -> bool:
+        """Whether reads that miss the caches have recently had to wait for the disk."""
+        return self._latency.is_slow
+
+    def uncached(self, prefix: bytes, keys: Sequence[bytes]) -> list[bytes]:
+        """Implements `Engine.uncached`. While the disk is fast, only looks up a sample."""
+        latency = self._latency
+        is_slow = latency.is_slow
+        if latency.take_turn() or (not is_slow and len(keys) > 2 * _KEYS_PER_SAMPLE):
+            is_slow = self._has_slow_read(prefix, keys[::_KEYS_PER_SAMPLE]) or is_slow
+        return list(self._cache_misses(prefix, keys)) if is_slow else []
+
+    def _cache_misses(self, prefix: bytes, keys: Sequence[bytes]) -> Iterator[bytes]:
+        probe, size = self._probe, 0
+        for key in dict.fromkeys(keys):
+            may_exist, value = (
+                (True, None) if size > _PROBED_BYTES_MAX else probe(prefix + key, True)
+            )
+            if value:
+                size += len(value)
+            elif may_exist:
+                yield prefix + key
+
+    def _has_slow_read(self, prefix: bytes, keys: Sequence[bytes]) -> bool:
+        """Reads those of `keys` that miss the block cache, until one of the reads is slow."""
+        size = 0
+        for key in self._cache_misses(prefix, keys):
+            self._latency.begin()
+            with contextlib.suppress(Exception):  # the caller's own read will raise it
+                size += len(self._get_one(key) or b"")
+            if self._latency.end():
+                return True
+            if size > _PROBED_BYTES_MAX:
+                break
+        return False
+
+    def prefetch(self, keys: list[bytes]) -> int:
+        """Implements `Engine.prefetch`, without holding the GIL."""
+        try:
+            return sum(map(len, filter(None, self._get(keys))))
         except Exception as problem:
             raise self.translate_error(problem) from problem
 
@@ -270,14 +344,27 @@ class RocksEngine:
         reverse: bool = False,
     ) -> EnginePage:
         """Implements `Engine.scan`: reads one page, jumping over known runs of tombstones."""
-        reader = PageReader(limit=limit, bytes_max=bytes_max, keys_only=keys_only, reverse=reverse)
+        began_s = monotonic()
+        reader = PageReader(
+            limit=limit,
+            bytes_max=bytes_max,
+            keys_only=keys_only,
+            reverse=reverse,
+            until_s=began_s + self.page_s_max,
+        )
+        is_long = limit >= _LONG_SCAN_KEYS and not reverse and self._latency.is_slow
+        self._latency.begin()
         try:
-            self._read(reader, start, end)
+            self._read(reader, start, end, _READAHEAD_BYTES if is_long else 0)
         except Exception as problem:
             raise self.translate_error(problem) from problem.with_traceback(None)
-        return reader.page
+        page = reader.page
+        if len(page.keys) <= _LONG_SCAN_KEYS:  # a longer scan may have slept to share the GIL
+            self._latency.end()
+        self.read_s += monotonic() - began_s
+        return page
 
-    def _read(self, reader: PageReader, start: bytes, end: bytes | None) -> None:
+    def _read(self, reader: PageReader, start: bytes, end: bytes | None, readahead: int) -> None:
         if end is None:
             reader.read(self._database.iter(), start)
             return
@@ -285,11 +372,13 @@ class RocksEngine:
             raise DbClosedError
         while self._compacted:
             self._empty.forget(*self._compacted.popleft())
-        reader.read_skipping_empty(self._empty, self._iterator, start, end)
+        reader.read_skipping_empty(self._empty, partial(self._iterator, readahead), start, end)
 
     @contextlib.contextmanager
-    def _iterator(self, end: bytes, skipped_max: int) -> Iterator[RdictIter]:
-        options = _range_options(end, skipped_max)  # owns the bound, so it outlives the iterator
+    def _iterator(self, readahead: int, end: bytes, skipped_max: int) -> Iterator[RdictIter]:
+        # The options own the bound, so they outlive the iterator. An iterator that never gives up
+        # is about to cross a run of tombstones.
+        options = _range_options(end, skipped_max, readahead if skipped_max else _READAHEAD_BYTES)
         yield self._database.iter(options)
 
     def view(self, start: bytes, end: bytes) -> RocksView:
@@ -298,9 +387,10 @@ class RocksEngine:
         The view skips the key ranges that are known to be empty.
         """
         # A view cannot record the tombstones that it meets, so scans look for those at its ends.
+        # Not on a slow disk, because a node may open views of all its partitions at once.
         with contextlib.suppress(CorruptionError):  # the view raises it when it gets that far
-            self.scan(start, end, limit=1, bytes_max=0, keys_only=True)
-            self.scan(start, end, limit=1, bytes_max=0, keys_only=True, reverse=True)
+            for reverse in () if self._latency.is_slow else (False, True):
+                self.scan(start, end, limit=1, bytes_max=0, keys_only=True, reverse=reverse)
         try:
             view = RocksView(self, self._database, self._empty.gaps(start, end, _VIEW_PARTS_MAX))
         except Exception as problem:
@@ -341,9 +431,10 @@ class RocksEngine:
         have to step over every tombstone.
         """
         deleted, self._deleted = sorted(filter(is_data_key, self._deleted)), []
+        until_s = self.read_s + 2 * self.page_s_max
         for prefix, group in groupby(deleted, keyspace_prefix_of):
             keys = list(group)
-            if len(keys) >= _DELETED_MIN:
+            if len(keys) >= _DELETED_MIN and self.read_s < until_s:
                 with contextlib.suppress(KVStoreError, OSError):  # the write itself has succeeded
                     self.scan(
                         prefix, keys[-1] + b"\0", limit=1, bytes_max=0, keys_only=True, reverse=True
@@ -472,8 +563,9 @@ def _make_private_directory(path: str) -> None:
         os.chmod(path, _FOLDER_MODE)
 
 
-def _range_options(end: bytes | None, skipped_max: int = 0) -> ReadOptions:
+def _range_options(end: bytes | None, skipped_max: int, readahead_bytes: int) -> ReadOptions:
     options = ReadOptions()
+    options.set_readahead_size(readahead_bytes)
     options.set_max_skippable_internal_keys(skipped_max)
     if end is not None:
         # This saves more than a comparison: without a bound, the iterator walks on through deleted

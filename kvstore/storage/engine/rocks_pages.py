@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import AbstractContextManager
+from time import monotonic
 from typing import Final, Protocol
 
 from kvstore.storage.engine.empty_ranges import EmptyRanges
@@ -15,6 +16,7 @@ from kvstore.storage.engine.engine import EnginePage
 
 SKIPPED_MAX: Final = 128
 """Skipping this many tombstones takes about as long as a jump, which needs a new iterator."""
+_KEYS_PER_CLOCK_CHECK: Final = 8
 
 
 class RocksIterator(Protocol):
@@ -55,9 +57,15 @@ tombstones, or never if that is 0.
 
 
 class PageReader:
-    """Fills one page from one or more iterators. Arguments are as for `Engine.scan`."""
+    """Fills one page from one or more iterators. Arguments are as for `Engine.scan`.
 
-    def __init__(self, *, limit: int, bytes_max: int, keys_only: bool, reverse: bool) -> None:
+    The page also ends once the monotonic clock has passed `until_s`.
+    """
+
+    def __init__(
+        self, *, limit: int, bytes_max: int, keys_only: bool, reverse: bool, until_s: float
+    ) -> None:
+        self._until_s = until_s
         self._limit = limit
         self._bytes_max = bytes_max
         self._keys_only = keys_only
@@ -82,7 +90,10 @@ class PageReader:
         keys, values, size = self._keys, self._values, self._size
         limit, bytes_max, keys_only = self._limit, self._bytes_max, self._keys_only
         while has_any and valid():
-            if len(keys) == limit:
+            count = len(keys)
+            if count == limit or (
+                count % _KEYS_PER_CLOCK_CHECK == 1 and monotonic() > self._until_s
+            ):
                 self.more = True
                 return
             key = key_of()

@@ -74,6 +74,15 @@ class PartitionState:
         self.configuration_key = keyspace_prefix(group, position.generation, Keyspace.CONFIGURATION)
         self.data_prefix = keyspace_prefix(group, position.generation, Keyspace.DATA)
         self._data_end = keyspace_end(group, position.generation, Keyspace.DATA)
+        self.is_prefetched = False
+        """Whether the records of the next entries were read ahead (apply/cold_reads.py)."""
+        self.prefetched: dict[bytes, bytes | None] = {}
+        """Some of these records, by user key."""
+
+    def forget_prefetched(self) -> None:
+        """Discards the records that were read ahead. Call this whenever entries are applied."""
+        self.is_prefetched = False
+        self.prefetched = {}
 
     @property
     def settled_index(self) -> Index:

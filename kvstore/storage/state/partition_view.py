@@ -76,7 +76,8 @@ def read_page(
         )
         if unexpired.keys or not page.more:
             break
-        skipped, last = skipped + len(page.keys), page.keys[-1]
+        # A page that has ended early, by its size or time, has cost as much as a full one.
+        skipped, last = skipped + read_max, page.keys[-1]
         if skipped_max is not None and skipped >= skipped_max:
             if scan.count:
                 return Page([last[prefix_length:]], (), more=True, revision=revision)

@@ -22,8 +22,8 @@ from kvstore.codec.scan import Scan
 from kvstore.errors import CorruptionError, InvariantViolation, ResourceExhausted
 from kvstore.proof.simulation.fingerprint import fingerprint
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
-from kvstore.storage.apply.applier import RECORDS_PER_READ, apply_round
-from kvstore.storage.apply.header_cache import HeaderCache
+from kvstore.storage.apply.applier import apply_round
+from kvstore.storage.apply.header_cache import RECORDS_PER_READ, HeaderCache
 from kvstore.storage.engine.engine import Engine, WriteBatch
 from kvstore.storage.engine.rocks_engine import RocksEngine
 from kvstore.storage.state.partition_state import PartitionState

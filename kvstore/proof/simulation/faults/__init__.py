@@ -53,6 +53,7 @@ PROFILES: Final = {
             drifting_clocks=True,
             required_kinds=("move",),
             interrupts_snapshots=True,
+            slow_reads_share=0.2,
         ),
         FaultProfile(
             "elastic",
@@ -97,6 +98,17 @@ PROFILES: Final = {
             required_kinds=("move", "kill"),
             guests=GuestWorkloads.MIXED,
             snapshots=True,
+            slow_reads_share=0.2,
+            upgrade_share=0.0,
+        ),
+        FaultProfile(
+            "slow-reads",
+            (*_BASIC_KINDS, *_kinds_of("moves")),
+            noisy_network=True,
+            drifting_clocks=True,
+            required_kinds=("move",),
+            guests=GuestWorkloads.MIXED,
+            slow_reads_share=1.0,
             upgrade_share=0.0,
         ),
         FaultProfile(

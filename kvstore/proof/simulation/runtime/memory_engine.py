@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_left, insort
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from threading import Lock
 from typing import Self
 
@@ -92,6 +92,8 @@ class MemoryEngine:
         self._lock = Lock()  # flush runs in its own thread and must not see half a batch
         self._closed = False
         self._corrupt_keys: dict[bytes, None] = {}
+        self.read_s = 0.0
+        self.is_disk_slow = False
         self.is_inspected = False
         """While set, reads ignore bit rot, because a checker is reading."""
 
@@ -126,6 +128,14 @@ class MemoryEngine:
         if self._corrupt_keys:
             self._check_intact(keys)
         return list(map(self._values.get, keys))
+
+    def uncached(self, prefix: bytes, keys: Sequence[bytes]) -> list[bytes]:
+        """Returns no keys: all are in memory."""
+        return []
+
+    def prefetch(self, keys: list[bytes]) -> int:
+        """Returns the size of the values of `keys`."""
+        return sum(len(value or b"") for value in MemoryEngine.get_many(self, keys))
 
     def scan(
         self,

@@ -1,0 +1,52 @@
+"""Reads ahead for committed entries: first their keys, in threads, and then their ranges."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from kvstore.replica.context import HostContext
+from kvstore.replica.disk.prefetch import Prefetch, Prefetcher
+from kvstore.replica.disk.range_reads import RangeReads
+from kvstore.replica.replica import Replica
+from kvstore.storage.apply.cold_reads import ColdReads
+
+
+class ReadAhead:
+    """Carries out the reads that the applier has asked for (storage/apply/cold_reads.py)."""
+
+    def __init__(self, shared: HostContext, prefetcher: Prefetcher, ranges: RangeReads) -> None:
+        self._guard = shared.guard
+        self._scheduler = shared.scheduler
+        self._prefetcher = prefetcher
+        self._ranges = ranges
+
+    def start(
+        self,
+        replica: Replica,
+        reads: ColdReads,
+        is_wanted: Callable[[], bool],
+        done: Callable[[], None],
+    ) -> None:
+        """Begins `reads`. Afterwards calls `done` and wakes `replica`, provided that `is_wanted`.
+
+        `done` is never called before this call returns.
+        """
+
+        def read_ranges() -> None:
+            if self._guard.is_stopped or not is_wanted():
+                return
+            while reads.has_pages and self._ranges.has_time:
+                reads.read_page()
+            if reads.has_pages:
+                self._ranges.defer(read_ranges)
+                return
+            reads.finish()
+            done()
+            self._scheduler.mark_dirty(replica)
+
+        if reads.keys:
+            self._prefetcher.start(
+                Prefetch(reads.keys, lambda _: read_ranges(), is_wanted, on_cached=reads.keep)
+            )
+        else:
+            self._ranges.defer(read_ranges)
