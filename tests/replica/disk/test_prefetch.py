@@ -57,7 +57,9 @@ def test_gets_of_every_consistency_level_do_not_read_from_disk_on_the_event_loop
     assert world.blocking_reads() == []
 
 
-@pytest.mark.parametrize(("kind", "argument"), [(PUT, b"v"), (DELETE, b""), (CHANGE, put_value(b"v"))])
+@pytest.mark.parametrize(
+    ("kind", "argument"), [(PUT, b"v"), (DELETE, b""), (CHANGE, put_value(b"v"))]
+)
 def test_no_replica_reads_from_disk_to_apply_a_write_even_if_its_cache_is_too_small(
     world, kind, argument
 ):
