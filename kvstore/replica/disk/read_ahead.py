@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import contextlib
 from collections.abc import Callable
 
+from kvstore.errors import ResourceExhausted
 from kvstore.replica.context import HostContext
 from kvstore.replica.disk.prefetch import Prefetch, Prefetcher
 from kvstore.replica.disk.range_reads import RangeReads
@@ -29,14 +31,20 @@ class ReadAhead:
     ) -> None:
         """Begins `reads`. Afterwards calls `done` and wakes `replica`, provided that `is_wanted`.
 
-        `done` is never called before this call returns.
+        `done` is never called before this call returns. A read that the engine refuses is left to
+        the applier, which retries it.
         """
+
+        def keep(keys: list[bytes]) -> None:
+            with contextlib.suppress(ResourceExhausted):
+                reads.keep(keys)
 
         def read_ranges() -> None:
             if self._guard.is_stopped or not is_wanted():
                 return
             while reads.has_pages and self._ranges.has_time:
-                reads.read_page()
+                with contextlib.suppress(ResourceExhausted):
+                    reads.read_page()
             if reads.has_pages:
                 self._ranges.defer(read_ranges)
                 return
@@ -46,7 +54,7 @@ class ReadAhead:
 
         if reads.keys:
             self._prefetcher.start(
-                Prefetch(reads.keys, lambda _: read_ranges(), is_wanted, on_cached=reads.keep)
+                Prefetch(reads.keys, lambda _: read_ranges(), is_wanted, on_cached=keep)
             )
         else:
             self._ranges.defer(read_ranges)
