@@ -45,6 +45,10 @@ TURN_BYTES_MAX: Final = 256 << 10
 """After this many command bytes, no further bundle is applied in the same turn."""
 _BUNDLES_AT_DISK_MAX: Final = 4
 """If a group that waits for the disk has this many bundles, further entries stay in the log."""
+UNAPPLIED_BYTES_MAX = 64 << 20
+"""The groups' logs share this much memory for entries that wait for the disk to be applied. Not
+Final, because tests change it."""
+_UNAPPLIED_SHARE_MIN: Final = 1 << 20
 
 
 class _Bundle:
@@ -122,6 +126,17 @@ class ApplyQueue:
     def has_backlog_at_disk(self, group: GroupId) -> bool:
         """Whether so many entries of `group` wait for the disk that it takes no more for now."""
         return group in self._at_disk and len(self._at_disk[group]) >= _BUNDLES_AT_DISK_MAX
+
+    def is_overloaded(self, replica: Replica) -> bool:
+        """Whether `replica` must take no new entries, because its log has outrun a slow disk.
+
+        Entries stay in memory until they are applied, and the log is written faster than cold
+        records are read.
+        """
+        if replica.group not in self._at_disk and replica.group not in self._cached:
+            return False
+        share = max(_UNAPPLIED_SHARE_MIN, UNAPPLIED_BYTES_MAX // len(self._replicas))
+        return replica.log.cached_bytes > replica.log.cached_bytes_max + share
 
     def add(self, group: GroupId, entries: Sequence[Entry]) -> None:
         """Queues one or more committed entries, which must follow the entries already queued.

@@ -216,6 +216,8 @@ class Host:
                 if is_full and has_payload(message):
                     has_dropped_entries = True
                     continue
+                if self.applies.is_overloaded(replica) and has_payload(message):
+                    continue  # the leader resends the entries
                 replica.core.step(message)
                 if replica.core.has_ready or group not in self._scheduler.awake:
                     self._scheduler.mark_dirty(replica)

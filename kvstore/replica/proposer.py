@@ -8,7 +8,7 @@ steps down, it can refuse them as definitely not applied.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 
 from kvstore.cluster.errors import ProposalRefused
 from kvstore.cluster.ids import GroupId
@@ -34,7 +34,10 @@ class Proposer(HostPart):
         checks: LeadershipChecks,
         expirer: KeyExpirer,
         reservations: Reservations,
+        is_overloaded: Callable[[Replica], bool],
     ) -> None:
+        """`is_overloaded` returns whether a replica has too many entries left to apply."""
+        self._is_overloaded = is_overloaded
         self._reservations = reservations
         self._replicas = shared.replicas
         self._meta = shared.stores.meta
@@ -104,6 +107,8 @@ class Proposer(HostPart):
         may_all_commit = self._admission.may_all_commit()
         for group, replica in list(self._writers.items()):
             if replica.is_paused or replica.snapshot_pauses:
+                continue
+            if self._is_overloaded(replica):
                 continue
             if not replica.core.configuration.is_voter(replica.me):
                 # The leader is removing itself, and would never learn the outcome of later entries.

@@ -93,7 +93,9 @@ class Rounds(HostPart):
         reservations = Reservations(shared)
         self._pauses = WritePauses(shared)
         self.expirer: Final = KeyExpirer(shared, reservations, self.prefetcher, self._keeps_up)
-        self.proposer: Final = Proposer(shared, self.checks, self.expirer, reservations)
+        self.proposer: Final = Proposer(
+            shared, self.checks, self.expirer, reservations, self.applies.is_overloaded
+        )
         self.scan_views: Final = ScanViews(shared)
         self.intent_reads: Final = IntentReads(shared, self._pauses)
         self._read_budget = TurnBudget(TURN_READ_BYTES_MAX, shared.scheduler.schedule)

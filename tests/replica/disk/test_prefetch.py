@@ -6,7 +6,9 @@ from kvstore.cluster.ids import group_of
 from kvstore.codec.byteslist import decode_optional_list
 from kvstore.codec.change import Action, Mutation, encode_change
 from kvstore.codec.command import OperationKind
+from kvstore.errors import ResourceExhausted
 from kvstore.proof.simulation.fingerprint import fingerprint
+from kvstore.replica import apply_queue
 from kvstore.replica.disk.prefetch import READER_THREADS
 from kvstore.replica.reads import read_gate
 from kvstore.replica.requests import SectionStatus
@@ -186,3 +188,40 @@ def test_a_leader_reads_ahead_the_ttls_that_it_checks_before_it_proposes(world):
     world.finish_reads()
     assert reply.status is SectionStatus.OK
     assert world.blocking_reads() == []
+
+
+def test_a_read_ahead_that_finds_no_free_file_descriptor_does_not_stop_the_node(world):
+    engine = world.leader.engine
+    world.hold_reads()
+    reply = world.send(PUT, [KEY], b"new")
+
+    def refuse(keys):
+        raise ResourceExhausted("too many open files")
+
+    engine.get_many = refuse
+    world.finish_reads()
+    assert world.problems() == []
+    del engine.get_many
+    world.tick(2)
+    assert reply.status is SectionStatus.OK
+
+
+@pytest.mark.parametrize("is_leader", [False, True])
+def test_a_replica_far_behind_its_log_takes_no_entries_until_it_has_caught_up(
+    world, is_leader, monkeypatch
+):
+    monkeypatch.setattr(apply_queue, "UNAPPLIED_BYTES_MAX", 0)
+    slow = next(each for each in world.nodes if (each is world.leader) == is_leader)
+    replica = slow.host.replicas[world.group]
+    replica.log.cached_bytes_max, term = 0, replica.core.term
+    slow.readers.is_holding = True
+    for key in KEYS[:40]:
+        world.send(PUT, [key], bytes(100_000))
+        assert replica.leader is not None
+        world.tick()
+    assert replica.log.cached_bytes < 2 << 20
+    world.finish_reads()
+    world.do(PUT, [KEY], b"new")
+    states = [member.host.replicas[world.group].state for member in world.nodes]
+    world.until(lambda: len({state.applied_index for state in states}) == 1)
+    assert replica.core.term == term
