@@ -108,8 +108,9 @@ class Namespace:
         self.kubectl("create", "-f", "-", stdin=job)
         outcome = ("get", "job/kvstore-restore", "-o", "jsonpath={.status.conditions[*].type}")
         until(lambda: self.kubectl(*outcome), "the restore has ended")
-        assert "Fail" not in self.kubectl(*outcome), self.kubectl("logs", "job/kvstore-restore")
+        conditions, log = self.kubectl(*outcome), self.kubectl("logs", "job/kvstore-restore")
         self.kubectl("delete", "job/kvstore-restore")
+        assert "Fail" not in conditions, log
 
     def create_claim(self, name: str) -> None:
         spec = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}

@@ -110,9 +110,9 @@ def test_the_cron_job_makes_backups_that_restore_and_deletes_old_ones(release: N
     assert release.kubectl("logs", "job/first").count("removed 'kvstore_") == 0
     assert release.kubectl("logs", "job/second").count("removed 'kvstore_") == 1
 
-    names = re.findall(r"kvstore_\w+\.backup", release.kubectl("logs", "job/second"))
+    (name,) = re.findall(r"wrote (kvstore_\w+\.backup)", release.kubectl("logs", "job/second"))
     release.kvstore("put", "test/nightly/key", "overwritten", pod="writer")
-    release.restore("backups", max(names), "--prefix=test/nightly/", "--replace", "--yes")
+    release.restore("backups", name, "--prefix=test/nightly/", "--replace", "--yes")
     assert release.kvstore("get", "test/nightly/key", pod="writer").strip() == "kept"
 
 

@@ -27,7 +27,9 @@ spec:
                 - -euc
                 - |
                   rm -f {{ $name }}_*.backup.partial
-                  kvstore backup --compress "{{ $name }}_$(date -u +%Y%m%dT%H%M%SZ).backup"
+                  file={{ $name }}_$(date -u +%Y%m%dT%H%M%SZ).backup
+                  kvstore backup --compress "$file"
+                  echo "wrote $file"
                   ls -r {{ $name }}_*.backup | tail -n +{{ add1 .Values.backup.keep }} | xargs -r rm -v
               env:
                 - {name: KVSTORE_ENDPOINTS, value: {{ include "kvstore.endpoint" . | quote }}}
