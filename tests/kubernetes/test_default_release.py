@@ -167,11 +167,12 @@ def test_volumes_grow_by_the_commands_that_the_chart_prints(release: Namespace) 
         release.helm("upgrade", persistence=larger)
     for command in re.findall(r"^ +kubectl (.*)", str(refusal.value), re.MULTILINE):
         release.kubectl(*shlex.split(command))
+    assert uids(release) == before
+    # This restarts the nodes, because the annotation of an earlier `rollout restart` is gone.
     release.helm("upgrade", persistence=larger)
     release.wait_for_rollout()
     size = "jsonpath={.spec.resources.requests.storage}"
     assert release.kubectl("get", "pvc", "data-kvstore-2", "-o", size) == "11Gi"
-    assert uids(release) == before
     release.check_writes()
 
 
@@ -208,7 +209,8 @@ def test_the_service_serves_the_keys_that_work_while_two_of_five_nodes_are_down(
     assert 50 <= outcomes.count("acknowledged") < 100
     assert release.ready_endpoints("kvstore") == survivors
     logs = "".join(release.kubectl("logs", pod) for pod in survivors)
-    assert re.search("partitions have no majority.*kvstore-3,kvstore-4", logs)
+    absent = re.findall(r"partitions have no majority.*nodes=(\S+)", logs)
+    assert {"kvstore-3", "kvstore-4"} in [set(names.split(",")) for names in absent]
 
     release.kubectl("scale", "statefulset", "kvstore", "--replicas=5")
     wait_until_balanced(release, 5)
