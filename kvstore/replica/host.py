@@ -281,7 +281,10 @@ class Host:
     def _continue_scan(self, group: GroupId, request: ReadRequest) -> None:
         if not self.is_stopped and request.scan is not None:
             with self.guard:
-                request.settle(self.scan_views.serve(group, request.scan))
+                serve = partial(self.scan_views.serve, group, request.scan)
+                resume = partial(self._continue_scan, group, request)
+                if self._gate.read_view(request, serve, resume):
+                    return
         if not request.is_settled:
             request.settle(STOPPED)
 
@@ -305,7 +308,9 @@ class Host:
 
     def _read_snapshot(self, group: GroupId, request: SnapshotRead) -> None:
         with self.guard:
-            request.settle(self.cluster_snapshots.read(group, request))
+            serve = partial(self.cluster_snapshots.read, group, request)
+            if self._gate.read_view(request, serve, partial(self._read_snapshot, group, request)):
+                return
         if not request.is_settled:
             request.settle(STOPPED)
 

@@ -24,7 +24,7 @@ from kvstore.replica.reads.pause_budget import PauseBudget
 from kvstore.replica.reads.read_server import encode_until_full, read_until_full
 from kvstore.replica.replica import Replica
 from kvstore.replica.requests import ReadRequest, SectionResult, SectionStatus, SnapshotRead
-from kvstore.storage.state.partition_view import PartitionView
+from kvstore.storage.state.partition_view import EXPIRED_SKIPPED_MAX, PartitionView
 
 PAUSE_S_MAX: Final = 0.5
 """A pause ends automatically after this long, so that a dead client or node costs little."""
@@ -229,7 +229,7 @@ class ClusterSnapshots(HostPart):
                     read_until_full(engine, read, request.keys[:KEYS_MAX], 1)
                 )
             else:
-                result = encode_page(view.scan(request.scan))
+                result = encode_page(view.scan(request.scan, EXPIRED_SKIPPED_MAX))
         except SnapshotExpired as problem:
             return SectionResult(SectionStatus.EXPIRED, detail=str(problem))
         except ResourceExhausted as problem:

@@ -15,7 +15,8 @@ from kvstore.replica.context import HostContext
 from kvstore.replica.disk.prefetch import Prefetch, Prefetcher
 from kvstore.replica.disk.range_reads import RangeReads
 from kvstore.replica.reads.read_server import RESPONSE_BYTES_MAX
-from kvstore.replica.requests import ReadRequest
+from kvstore.replica.requests import ReadRequest, SectionResult
+from kvstore.storage.state.partition_view import ExpiredRunTooLong
 
 R = TypeVar("R", bound=ReadRequest)
 
@@ -83,6 +84,23 @@ class ReadGate:
         else:
             self._hold(request, expires_in_ticks)
             self._ranges.defer(partial(_resume, request, read))
+
+    def read_view(
+        self, request: ReadRequest, serve: Callable[[], SectionResult], resume: Callable[[], None]
+    ) -> bool:
+        """Answers `request` with the result of `serve`, which reads from an engine snapshot.
+
+        If that finds only a long run of expired keys, narrows the request's scan to the rest, has
+        `resume` called in a later turn, and returns True.
+        """
+        try:
+            request.settle(serve())
+        except ExpiredRunTooLong as expired:
+            if request.scan is not None:
+                request.scan = expired.rest_of(request.scan)
+            self._ranges.defer(partial(_resume, request, resume))
+            return True
+        return False
 
     def _hold(self, request: ReadRequest, expires_in_ticks: int) -> None:
         request.waits_for_disk = True

@@ -180,7 +180,11 @@ class ReadServer:
         """Answers a scan, unless the scan must continue later. Returns the size of the response."""
         response: SectionResult | None
         if scan.view_action is ViewAction.OPEN:
-            response = self._views.open(replica.group, state, scan, request.user)
+            try:
+                response = self._views.open(replica.group, state, scan, request.user)
+            except ExpiredRunTooLong as expired:
+                response, request.scan = None, expired.rest_of(scan)
+                replica.defer_read(state.applied_index, request)
         else:
             response = _scan(replica, state, request, scan)
         if response is None:
@@ -210,11 +214,7 @@ def _scan(
         page = source.scan(scan, EXPIRED_SKIPPED_MAX)
     except ExpiredRunTooLong as expired:
         request.view = request.view or state.view(scan.start, scan.end)
-        request.scan = (
-            replace(scan, end=expired.last)
-            if scan.reverse
-            else replace(scan, start=expired.last + b"\0")
-        )
+        request.scan = expired.rest_of(scan)
         replica.defer_read(state.applied_index, request)
         return None
     where = source.applied_index, source.term, source.revision

@@ -17,9 +17,7 @@ from kvstore.replica.context import HostContext
 from kvstore.replica.part import HostPart
 from kvstore.replica.requests import SectionResult, SectionStatus
 from kvstore.storage.state.partition_state import PartitionState
-from kvstore.storage.state.partition_view import (
-    PartitionView,
-)
+from kvstore.storage.state.partition_view import EXPIRED_SKIPPED_MAX, PartitionView
 
 VIEWS_MAX: Final = 64
 """A node's limit on open views per user, or two per local partition if that is more. An open view
@@ -80,6 +78,7 @@ class ScanViews(HostPart):
 
         If this node is a follower and lacks the view, it redirects the client to the leader.
         The view may still exist there, because a client tries other nodes after a failed call.
+        Raises ExpiredRunTooLong.
         """
         key = (group, scan.view)
         found = self._views.pop(key, None)
@@ -94,7 +93,8 @@ class ScanViews(HostPart):
             view.close()
             return VIEW_CLOSED
         self._views[key] = view, self._ticks, user
-        page = _EMPTY_PAGE if scan.view_action is ViewAction.KEEP else view.scan(scan)
+        wants_page = scan.view_action is not ViewAction.KEEP
+        page = view.scan(scan, EXPIRED_SKIPPED_MAX) if wants_page else _EMPTY_PAGE
         # The index lets the client's session continue from what the view has shown.
         where = view.applied_index, view.term, view.revision
         return SectionResult(SectionStatus.OK, encode_page(page), "", None, *where)

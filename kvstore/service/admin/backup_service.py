@@ -38,7 +38,11 @@ from kvstore.service.auth.caller_context import CALLER_CONTEXT, current_user
 from kvstore.service.leadership import confirm_leadership
 from kvstore.service.node_context import NodeContext
 from kvstore.service.rpc.handlers import ADMIN, CallRefused, Context, Methods, service_methods
-from kvstore.storage.state.partition_view import PartitionView
+from kvstore.storage.state.partition_view import (
+    EXPIRED_SKIPPED_MAX,
+    ExpiredRunTooLong,
+    PartitionView,
+)
 
 BACKUPS_PER_USER_MAX: Final = 2
 """The most backups that a node sends to one user at once. Anonymous callers count as one user."""
@@ -197,6 +201,9 @@ class BackupService:
         start, more = b"", True
         while more:
             page = await self._read_in_turn(source, start)
+            if page.more and not page.records:  # only expired keys so far
+                start = page.keys[-1] + b"\0"
+                continue
             with_ttls = [with_time_left(each, view.clock_ms) for each in page.records]
             rows = encode_rows(page.keys, with_ttls)
             digest.update(rows)
@@ -229,7 +236,11 @@ class BackupService:
         if not self._closed and not self._this_node.host.is_stopped:
             # Corruption found here stops the node, as it does everywhere else.
             with self._this_node.host.guard:
-                return view.scan(Scan(start, None, _CHUNK_KEYS_MAX, CHUNK_BYTES))
+                scan = Scan(start, None, _CHUNK_KEYS_MAX, CHUNK_BYTES)
+                try:
+                    return view.scan(scan, EXPIRED_SKIPPED_MAX)
+                except ExpiredRunTooLong as expired:
+                    return Page([expired.last], (), more=True)
         raise Unavailable("the node is stopping")
 
 

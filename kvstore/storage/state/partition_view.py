@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Container
+from dataclasses import replace
 from typing import Final
 
 from kvstore.cluster.ids import Index, Term
@@ -30,6 +31,12 @@ class ExpiredRunTooLong(Exception):
     def __init__(self, last: bytes) -> None:
         super().__init__(f"only expired keys up to {last!r}")
         self.last = last
+
+    def rest_of(self, scan: Scan) -> Scan:
+        """Returns what is left of the interrupted `scan`."""
+        if scan.reverse:
+            return replace(scan, end=self.last)
+        return replace(scan, start=self.last + b"\0")
 
 
 def read_page(

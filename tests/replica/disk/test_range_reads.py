@@ -1,11 +1,13 @@
 """Reads of ranges from a slow disk take only a few pages in each turn of the event loop."""
 
+from dataclasses import replace
+
 import pytest
 
 from kvstore.cluster.ids import Index
 from kvstore.codec.change import Action, Mutation, encode_change
 from kvstore.codec.command import OperationKind
-from kvstore.codec.scan import Scan, ViewAction
+from kvstore.codec.scan import Scan, ViewAction, decode_page
 from kvstore.codec.transaction import (
     Operations,
     PartitionTransaction,
@@ -121,3 +123,25 @@ def test_a_raft_snapshot_is_read_a_few_pages_per_tick():
         assert world.true_s < 100
     assert leader.host.sender.sent_bytes > 0
     assert 0 < most <= PAGES_PER_TURN_MAX
+
+
+@pytest.mark.parametrize("reverse", [False, True])
+@pytest.mark.parametrize("action", [ViewAction.OPEN, ViewAction.READ])
+def test_a_consistent_scan_crosses_a_long_run_of_expired_keys_in_turns(action, reverse):
+    world = ColdWorld(size=1)
+    world.do(OperationKind.PUT, [b"a", b"z"], b"value")
+    change = encode_change(Mutation(Action.PUT, b"", ttl_ms=1000))
+    world.do(OperationKind.CHANGE, KEYS, change, timed=True)
+    world.chill()
+    state = world.leader.host.replicas[world.group].state
+    world.until(lambda: state.expiries.may_be_due(state.clock_ms))
+    first = Scan(b"", None, 1, 1 << 20, reverse=reverse, view_action=ViewAction.OPEN, view=7)
+    world.read(first)
+    world.run()
+    start, end = (b"", b"z") if reverse else (b"b", None)
+    replies = []
+    rest = replace(first, start=start, end=end, view_action=action)
+    world.in_one_turn(lambda: replies.append(world.read(rest)))
+    world.run()
+    assert decode_page(replies[0].response.result).keys == [b"a" if reverse else b"z"]
+    assert world.most_pages <= PAGES_PER_TURN_MAX

@@ -191,6 +191,24 @@ async def test_a_key_with_a_ttl_is_backed_up_with_its_remaining_ttl(stage: Backu
     assert 59_000 < decode_record(record).expiry_ms <= 60_000
 
 
+async def test_a_backup_continues_after_a_long_run_of_expired_keys(
+    stage: BackupCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(backup_service, "EXPIRED_SKIPPED_MAX", 1)
+    *brief, last = stage.keys
+    stage.put(last, b"stays")
+    change = encode_change(Mutation(Action.PUT, b"value", ttl_ms=1000))
+    kinds = bytes([OperationKind.CHANGE]) * len(brief)
+    command = encode_command(kinds, brief, [change] * len(brief), timed=True)
+    stage.world.write(stage.group, command, stage.leader)
+    state = stage.world.members[stage.leader].host.replicas[stage.group].state
+    stage.world.until(lambda: state.expiries.may_be_due(state.clock_ms))
+    caller = Caller(stage.service, 0)
+    await stage.until(caller.call.done)
+    assert state.get_many(brief[-1:]) != [None], "not removed yet"
+    assert caller.data(0, stage.world.partitions) == {last: b"stays"}
+
+
 async def test_an_empty_partition_is_one_chunk_without_rows(stage: BackupCluster) -> None:
     caller = Caller(stage.service, 0)
     await stage.run_to_end(caller)
