@@ -27,6 +27,7 @@ from kvstore.cluster.errors import NO_MAJORITY_ADVICE
 from kvstore.cluster.ids import META_GROUP, GroupId, Index
 from kvstore.codec.peer.host_messages import ReadIndexRequest, ReadIndexResponse
 from kvstore.codec.read_level import with_bound
+from kvstore.codec.scan import encode_page
 from kvstore.errors import ResourceExhausted
 from kvstore.replica.admission import STOPPED
 from kvstore.replica.context import HostContext
@@ -45,6 +46,11 @@ from kvstore.replica.requests import (
     StaleRead,
 )
 from kvstore.storage.state.partition_state import PartitionState
+from kvstore.storage.state.partition_view import (
+    EXPIRED_SKIPPED_MAX,
+    ExpiredRunTooLong,
+    PartitionView,
+)
 
 EXTRA_WAIT_TICKS: Final = 1
 """A read waits at most one heartbeat interval plus this many ticks."""
@@ -91,10 +97,25 @@ class _AsLinearizable:
         self._request.settle(result)
 
 
+def _response(
+    request: FollowerRead, result: bytes, source: PartitionState | PartitionView
+) -> SectionResult:
+    payload = with_bound(request.age_ms, result) if isinstance(request, StaleRead) else result
+    where = source.applied_index, source.term, source.revision
+    return SectionResult(SectionStatus.OK, payload, "", None, *where)
+
+
 class _ReplicaReader:
     """Serves reads from one replica's state, provided that the state is fresh enough."""
 
-    def __init__(self, replica: Replica, state: PartitionState) -> None:
+    def __init__(
+        self,
+        replica: Replica,
+        state: PartitionState,
+        continue_scan: Callable[[FollowerRead, ExpiredRunTooLong], None],
+    ) -> None:
+        """`continue_scan` takes over a scan that has found only expired keys so far."""
+        self._continue_scan = continue_scan
         self.replica = replica
         self.state = state
         self.freshness = FreshnessTracker()
@@ -109,9 +130,12 @@ class _ReplicaReader:
         except ResourceExhausted as problem:
             request.settle(SectionResult(SectionStatus.OVERLOADED, detail=str(problem)))
             return True
-        payload = with_bound(request.age_ms, result) if isinstance(request, StaleRead) else result
-        where = state.applied_index, state.term, state.revision
-        request.settle(SectionResult(SectionStatus.OK, payload, "", None, *where))
+        except ExpiredRunTooLong as expired:
+            if request.scan is not None:
+                request.view = state.view(request.scan.start, request.scan.end)
+            self._continue_scan(request, expired)
+            return True
+        request.settle(_response(request, result, state))
         return True
 
     def is_blocked_by_intent(self, request: FollowerRead) -> bool:
@@ -201,7 +225,9 @@ class FollowerReads(HostPart):
             return
         reader = self._readers.get(group)
         if reader is None:
-            reader = self._readers[group] = _ReplicaReader(replica, replica.state)
+            reader = self._readers[group] = _ReplicaReader(
+                replica, replica.state, self._continue_scan
+            )
         if isinstance(request, StaleRead) and not request.arrived_s:
             request.arrived_s = self._monotonic_s()
         if not self._serve_or_catch_up(reader, request):
@@ -217,6 +243,24 @@ class FollowerReads(HostPart):
             as_of_s = reader.freshness.requested_s
             if as_of_s is not None and request.arrived_s - as_of_s > request.max_staleness_s / 2:
                 self._request_read_index(reader)  # refresh early, before later reads have to wait
+
+    def _continue_scan(self, request: FollowerRead, expired: ExpiredRunTooLong) -> None:
+        self._gate.continue_after(expired, request, partial(self._scan_view, request))
+
+    def _scan_view(self, request: FollowerRead) -> None:
+        """Continues an interrupted scan, on a snapshot of the state in which it began."""
+        view, scan = request.view, request.scan
+        if self._closed or view is None or scan is None:
+            request.settle(STOPPED)
+            return
+        try:
+            page = replace(view.scan(scan, EXPIRED_SKIPPED_MAX), revision=0)
+        except ResourceExhausted as problem:
+            request.settle(SectionResult(SectionStatus.OVERLOADED, detail=str(problem)))
+        except ExpiredRunTooLong as expired:
+            self._continue_scan(request, expired)
+        else:
+            request.settle(_response(request, encode_page(page), view))
 
     def has_map_as_of(self, since_s: float) -> bool:
         """Whether the local cluster map includes every change committed by the time `since_s`.

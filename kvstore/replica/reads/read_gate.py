@@ -90,17 +90,23 @@ class ReadGate:
     ) -> bool:
         """Answers `request` with the result of `serve`, which reads from an engine snapshot.
 
-        If that finds only a long run of expired keys, narrows the request's scan to the rest, has
-        `resume` called in a later turn, and returns True.
+        If that finds only a long run of expired keys, calls `continue_after` and returns True.
         """
         try:
             request.settle(serve())
         except ExpiredRunTooLong as expired:
-            if request.scan is not None:
-                request.scan = expired.rest_of(request.scan)
-            self._ranges.defer(partial(_resume, request, resume))
+            self.continue_after(expired, request, resume)
             return True
         return False
+
+    def continue_after(
+        self, expired: ExpiredRunTooLong, request: ReadRequest, resume: Callable[[], None]
+    ) -> None:
+        """Narrows the interrupted scan of `request` to the rest, and calls `resume` in a later turn
+        unless the request is settled by then."""
+        if request.scan is not None:
+            request.scan = expired.rest_of(request.scan)
+        self._ranges.defer(partial(_resume, request, resume))
 
     def _hold(self, request: ReadRequest, expires_in_ticks: int) -> None:
         request.waits_for_disk = True

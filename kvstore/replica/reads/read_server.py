@@ -53,10 +53,10 @@ def read_result(state: PartitionState, request: ReadRequest) -> bytes:
 
     For a scan, that is one page. For a list of keys, it is the records of as many of the
     first keys as fit in a response. Omits keys that have expired according to the
-    partition's clock, which is recorded in its Raft log.
+    partition's clock, which is recorded in its Raft log. Raises ExpiredRunTooLong.
     """
     if request.scan is not None:
-        return encode_page(state.scan(request.scan))
+        return encode_page(state.scan(request.scan, EXPIRED_SKIPPED_MAX))
     return encode_until_full(read_until_full(state.engine, state.get_unexpired, request.keys))
 
 

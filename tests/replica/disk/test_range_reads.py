@@ -125,9 +125,8 @@ def test_a_raft_snapshot_is_read_a_few_pages_per_tick():
     assert 0 < most <= PAGES_PER_TURN_MAX
 
 
-@pytest.mark.parametrize("reverse", [False, True])
-@pytest.mark.parametrize("action", [ViewAction.OPEN, ViewAction.READ])
-def test_a_consistent_scan_crosses_a_long_run_of_expired_keys_in_turns(action, reverse):
+def with_expired_keys():
+    """Returns a world in which KEYS, between the keys a and z, are expired but not removed."""
     world = ColdWorld(size=1)
     world.do(OperationKind.PUT, [b"a", b"z"], b"value")
     change = encode_change(Mutation(Action.PUT, b"", ttl_ms=1000))
@@ -135,6 +134,22 @@ def test_a_consistent_scan_crosses_a_long_run_of_expired_keys_in_turns(action, r
     world.chill()
     state = world.leader.host.replicas[world.group].state
     world.until(lambda: state.expiries.may_be_due(state.clock_ms))
+    return world
+
+
+def test_a_session_scan_crosses_a_long_run_of_expired_keys_in_turns_and_shows_one_moment():
+    world, reply = with_expired_keys(), RecordedReply()
+    request = SessionRead(reply, 0, Scan(b"b", None, 0, 1 << 20), Index(0))
+    world.in_one_turn(lambda: world.leader.host.read_anywhere(world.group, request, LONG_TICKS))
+    world.do(OperationKind.PUT, [b"y"], b"later")
+    assert decode_page(reply.response.result).keys == [b"z"]
+    assert world.most_pages <= PAGES_PER_TURN_MAX
+
+
+@pytest.mark.parametrize("reverse", [False, True])
+@pytest.mark.parametrize("action", [ViewAction.OPEN, ViewAction.READ])
+def test_a_consistent_scan_crosses_a_long_run_of_expired_keys_in_turns(action, reverse):
+    world = with_expired_keys()
     first = Scan(b"", None, 1, 1 << 20, reverse=reverse, view_action=ViewAction.OPEN, view=7)
     world.read(first)
     world.run()
