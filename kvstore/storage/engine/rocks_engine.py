@@ -88,6 +88,9 @@ _VIEW_PARTS_MAX: Final = 16
 _READAHEAD_BYTES: Final = 128 << 10
 """The size of a long scan's reads. A network volume needs as long for this as for one block."""
 _LONG_SCAN_KEYS: Final = 256
+_REVERSE_TIME_FACTOR: Final = 3
+"""A reverse page gets more time, because it cannot read ahead. Otherwise a transaction of release
+0.3.0 could reach its limit of 256 pages before its default timeout."""
 _KEYS_PER_SAMPLE: Final = 16
 """Of a long list of keys, one in this many is looked up to find out whether the disk is slow."""
 _PROBED_BYTES_MAX: Final = 16 << 20
@@ -192,7 +195,7 @@ class RocksView:
             bytes_max=bytes_max,
             keys_only=keys_only,
             reverse=reverse,
-            until_s=began_s + self._engine.page_s_max,
+            until_s=began_s + self._engine.page_s_max * (_REVERSE_TIME_FACTOR if reverse else 1),
         )
         positions = range(len(self._parts))
         try:
@@ -350,7 +353,7 @@ class RocksEngine:
             bytes_max=bytes_max,
             keys_only=keys_only,
             reverse=reverse,
-            until_s=began_s + self.page_s_max,
+            until_s=began_s + self.page_s_max * (_REVERSE_TIME_FACTOR if reverse else 1),
         )
         is_long = limit >= _LONG_SCAN_KEYS and not reverse and self._latency.is_slow
         self._latency.begin()
