@@ -11,11 +11,12 @@ from functools import partial
 from typing import TypeVar
 
 from kvstore.cluster.ids import GroupId
+from kvstore.errors import ResourceExhausted
 from kvstore.replica.context import HostContext
 from kvstore.replica.disk.prefetch import Prefetch, Prefetcher
 from kvstore.replica.disk.range_reads import RangeReads
 from kvstore.replica.reads.read_server import RESPONSE_BYTES_MAX
-from kvstore.replica.requests import ReadRequest, SectionResult
+from kvstore.replica.requests import ReadRequest, SectionResult, SectionStatus
 from kvstore.storage.state.partition_view import ExpiredRunTooLong
 
 R = TypeVar("R", bound=ReadRequest)
@@ -94,6 +95,8 @@ class ReadGate:
         """
         try:
             request.settle(serve())
+        except ResourceExhausted as problem:
+            request.settle(SectionResult(SectionStatus.OVERLOADED, detail=str(problem)))
         except ExpiredRunTooLong as expired:
             self.continue_after(expired, request, resume)
             return True

@@ -164,7 +164,7 @@ class EventsCall:
                 self.add_events(group, data, after)
             elif positions := entry.matching(after, self.ranges):
                 self.add_events(group, entry.encode_subset(positions, self), after)
-        if page.more:
+        if page.more and not self.result_for(group).is_truncated:
             self.result_for(group).truncate_at(page.through)
         return sum(map(len, page.records))
 

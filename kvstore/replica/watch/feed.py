@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from kvstore.errors import HistoryGone
+from kvstore.errors import HistoryGone, ResourceExhausted
 from kvstore.replica.replica import Replica
 from kvstore.replica.watch.events_call import EntryEvents, EventsCall, EventsResult, EventsStatus
 from kvstore.replica.watch.key_ranges import PrefixIndex
@@ -145,6 +145,10 @@ class PartitionFeed:
         except HistoryGone:
             for call in self.calls():
                 call.result_for(self._group).status = EventsStatus.GONE
+                ready[call] = None
+        except ResourceExhausted:
+            for call in self.calls():  # the callers poll again for the rest
+                call.truncate(self._group, self._through)
                 ready[call] = None
         self._through, self._index, self._empty_result = revision, index, None
 

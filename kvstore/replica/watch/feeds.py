@@ -21,7 +21,7 @@ from itertools import islice
 from typing import Final
 
 from kvstore.cluster.ids import GroupId
-from kvstore.errors import InvariantViolation
+from kvstore.errors import InvariantViolation, ResourceExhausted
 from kvstore.replica.context import HostContext
 from kvstore.replica.disk.range_reads import RangeReads
 from kvstore.replica.part import HostPart
@@ -201,9 +201,12 @@ class PartitionFeeds(HostPart):
         if replica is None or state is None:
             return EventsResult(EventsStatus.ELSEWHERE), 0
         after = call.after[group]
-        if not call.ranges.has_all_keys:
-            after = self.recent.skip(state, call.ranges.ranges, after)
-        read_bytes = call.read(state, after, budget)
+        try:
+            if not call.ranges.has_all_keys:
+                after = self.recent.skip(state, call.ranges.ranges, after)
+            read_bytes = call.read(state, after, budget)
+        except ResourceExhausted:
+            return EventsResult(EventsStatus.ELSEWHERE), 0
         found = call.finish_result(replica, state.revision, state.settled_index)
         if replica.leader is None and not found.needs_response:
             found.status = EventsStatus.ELSEWHERE  # without a leader, this replica may miss changes

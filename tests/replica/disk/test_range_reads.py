@@ -15,8 +15,10 @@ from kvstore.codec.transaction import (
     encode_transaction,
 )
 from kvstore.control.compactor import CompactionPolicy
+from kvstore.errors import ResourceExhausted
 from kvstore.replica.requests import SectionStatus, SessionRead
 from kvstore.replica.scrub.scrubber import ScrubPolicy
+from kvstore.storage.state.partition_view import PartitionView
 from tests.replica.disk.cold_world import KEYS_PER_PAGE, ColdWorld
 from tests.replica.world import LONG_TICKS, RecordedReply
 
@@ -160,3 +162,19 @@ def test_a_consistent_scan_crosses_a_long_run_of_expired_keys_in_turns(action, r
     world.run()
     assert decode_page(replies[0].response.result).keys == [b"a" if reverse else b"z"]
     assert world.most_pages <= PAGES_PER_TURN_MAX
+
+
+def test_a_consistent_scan_that_finds_no_free_file_descriptor_is_refused(monkeypatch):
+    world = ColdWorld(size=1)
+    first = Scan(b"", None, 1, 1 << 20, view_action=ViewAction.OPEN, view=7)
+    world.read(first)
+    world.run()
+
+    def refuse(*_):
+        raise ResourceExhausted("too many open files")
+
+    rest = replace(first, view_action=ViewAction.READ)
+    with monkeypatch.context() as patch:
+        patch.setattr(PartitionView, "scan", refuse)
+        assert world.read(rest).status is SectionStatus.OVERLOADED
+    assert world.read(rest).status is SectionStatus.OK

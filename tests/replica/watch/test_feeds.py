@@ -5,16 +5,18 @@ from __future__ import annotations
 
 import pytest
 
-from kvstore.codec.command import encode_command
+from kvstore.cluster.ids import group_of
+from kvstore.codec.command import OperationKind, encode_command
 from kvstore.codec.watch.events import decode_events
-from kvstore.codec.watch.history import RetentionCommand
+from kvstore.codec.watch.history import RetentionCommand, encode_retention
 from kvstore.control.compactor import CompactionPolicy
+from kvstore.errors import ResourceExhausted
 from kvstore.replica.requests import SectionResult, WriteRequest
 from kvstore.replica.watch.events_call import EventsCall, EventsStatus
 from kvstore.replica.watch.key_ranges import WatchedRanges
 from kvstore.storage.state.history import ChangeHistory, HistoryPage
 from tests.replica.watched import KEY, PUT, Ranges, WatchWorld
-from tests.replica.world import LONG_TICKS, RAFT
+from tests.replica.world import LONG_TICKS, RAFT, World
 
 ALL = WatchedRanges(())
 
@@ -194,6 +196,52 @@ def test_events_over_the_response_limit_are_left_for_the_next_call(
     assert 1 <= len(call.keys) < 10
     assert call.result.index == 0
     assert call.keys + world.poll(call.result.through).keys == keys
+
+
+def test_a_large_entry_that_does_not_fit_after_events_of_another_partition_is_not_skipped() -> None:
+    world = World(size=1, partitions=2)
+    world.until(world.serves)
+    (member,) = world.nodes
+    keys = {group_of(world.partition_of(key)): key for key in (b"%d" % n for n in range(20))}
+    small, large = keys
+
+    def write(group, kind, key, values):
+        command = encode_command(bytes([kind] * len(values)), [key] * len(values), values)
+        reply = world.write(group, command, member.replica_id)
+        world.until(lambda: reply.response is not None)
+
+    for group in keys:
+        enable = encode_retention(RetentionCommand(is_enabled=True))
+        write(group, OperationKind.HISTORY, b"", [enable])
+    after = member.host.feeds.revisions(keys)
+    write(small, PUT, keys[small], [bytes(500_000)])
+    write(large, PUT, keys[large], [bytes(1_000_000)] * 4)
+    write(large, PUT, keys[large], [b"last"])
+    counts = []
+    for _ in range(3):
+        call = EventsCall(after, ALL, lambda: None)
+        member.host.feeds.poll(call, 0)
+        after = {group: each.through for group, each in zip(after, call.response, strict=True)}
+        counts += [len(decode_events(data).keys) for each in call.response for data in each.events]
+    assert counts == [1, 4, 1]
+
+
+def test_a_history_read_that_the_engine_refuses_neither_stops_the_node_nor_skips_events(
+    world: WatchWorld, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def refuse(*_: object) -> HistoryPage:
+        raise ResourceExhausted("too many open files")
+
+    here, parked = world.revision(), world.poll()
+    with monkeypatch.context() as patch:
+        patch.setattr(ChangeHistory, "read", refuse)
+        world.put(b"one")
+        world.run()
+        assert world.problems() == []
+        assert (parked.keys, parked.result.through) == ([], here)
+        assert world.poll(here).result.status is EventsStatus.ELSEWHERE
+        assert world.problems() == []
+    assert world.poll(here).keys == [b"one"]
 
 
 # --- when waiting is pointless
