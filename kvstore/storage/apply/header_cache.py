@@ -59,13 +59,6 @@ def header_after_put(header: PackedHeader, revision: int) -> tuple[int, int, int
     return version + 1, create_revision, expiry_ms, pack_header(version + 1, create_revision, 0)
 
 
-def _header_of(key: bytes, record: bytes) -> PackedHeader:
-    if len(record) < HEADER_BYTES or record[0] != RECORD_FORMAT:
-        raise CorruptionError(f"the record under engine key {key!r} is unreadable")
-    _, version, create_revision, _, expiry_ms = HEADER.unpack_from(record)
-    return pack_header(version, create_revision, expiry_ms)
-
-
 class HeaderCache:
     """Caches the record headers of recently written keys, indexed by full engine key.
 
@@ -117,8 +110,12 @@ class HeaderCache:
             for start in range(0, len(keys), RECORDS_PER_READ):
                 chunk = keys[start : start + RECORDS_PER_READ]
                 for key, record in zip(chunk, engine.get_many(chunk), strict=True):
-                    if record is not None:
-                        self.young[key] = _header_of(key, record)
+                    if record is None:
+                        continue
+                    if len(record) < HEADER_BYTES or record[0] != RECORD_FORMAT:
+                        raise CorruptionError(f"the record under engine key {key!r} is unreadable")
+                    _, version, create_revision, _, expiry_ms = HEADER.unpack_from(record)
+                    self.young[key] = pack_header(version, create_revision, expiry_ms)
         except BaseException:
             self.forget(keys)
             raise
