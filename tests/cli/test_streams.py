@@ -96,10 +96,12 @@ def test_a_read_that_cannot_be_printed_names_standard_output(shell: Shell) -> No
 
 
 def test_a_shell_ends_when_its_results_are_lost(shell: Shell, cluster: LocalCluster) -> None:
-    finished = shell("printf 'put lost/a 1\\nput lost/b 1\\n' | $KVSTORE shell > /dev/full")
+    finished = shell(
+        "printf 'put shell-lost/a 1\\nput shell-lost/b 1\\n' | $KVSTORE shell > /dev/full"
+    )
     assert finished.returncode == 8
     with Client(cluster.endpoints, timeout_s=20) as kv:
-        assert (kv.get("lost/a"), kv.get("lost/b")) == (b"1", None)
+        assert (kv.get("shell-lost/a"), kv.get("shell-lost/b")) == (b"1", None)
 
 
 @pytest.mark.parametrize("closed", ["<&-", ">&-", "2>&-", "<&- >&- 2>&-"])
