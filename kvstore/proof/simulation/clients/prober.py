@@ -51,9 +51,7 @@ class LivenessProber(SimulatedClient):
     async def _probe(self) -> None:
         cluster_map = await self._find_map()
         partitions = len(cluster_map.partitions)
-        # The map that clients receive omits leaving members.
-        whole = self._cluster.newest_map() or cluster_map
-        served = frozenset(self._cluster.quorums.served_partitions(whole, self._healthy))
+        served = self._served_partitions(cluster_map)
 
         def is_served(key: bytes) -> bool:
             return partition_for(key, partitions) in served
@@ -66,16 +64,24 @@ class LivenessProber(SimulatedClient):
         for partition in sorted(served):
             key = _key_in(partition, partitions)
             steps[key] = [partial(self.run_operation, op, key) for op in (OpKind.PUT, OpKind.GET)]
+        needs = {key: frozenset([partition_for(key, partitions)]) for key in steps}
         for workload in self._workloads:
             for key in workload.all_objects():
                 if is_served(key) and (not workload.spans_partitions or len(served) == partitions):
                     steps[key] = [partial(workload.read_back, self.session, key)]
+                    own = frozenset([partition_for(key, partitions)])
+                    needs[key] = served if workload.spans_partitions else own
         self.pending.update(dict.fromkeys(key.decode() for key in steps))
         del self.pending[_MAP_STEP]
         if self.loop is not None:
             # Run concurrently, so that a slow key does not delay the others.
             for key, of_key in steps.items():
-                self.loop.spawn(self._retry_until_done(key, of_key))
+                self.loop.spawn(self._retry_until_done(key, of_key, needs[key], cluster_map))
+
+    def _served_partitions(self, cluster_map: ClusterMap) -> frozenset[PartitionId]:
+        # The map that clients receive omits leaving members.
+        whole = self._cluster.newest_map() or cluster_map
+        return frozenset(self._cluster.quorums.served_partitions(whole, self._healthy))
 
     async def _find_map(self) -> ClusterMap:
         while True:
@@ -85,13 +91,20 @@ class LivenessProber(SimulatedClient):
                 self.log("probe", str(problem))
 
     async def _retry_until_done(
-        self, key: bytes, steps: list[Callable[[], Awaitable[None]]]
+        self,
+        key: bytes,
+        steps: list[Callable[[], Awaitable[None]]],
+        needs: frozenset[PartitionId],
+        cluster_map: ClusterMap,
     ) -> None:
         while steps:
             try:
                 await steps[0]()
             except KVStoreError:
-                continue
+                # A move that a fault proposed earlier may since have removed a healthy replica.
+                if needs <= self._served_partitions(cluster_map):
+                    continue
+                break
             del steps[0]
         del self.pending[key.decode()]
 
