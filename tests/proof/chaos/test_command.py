@@ -44,7 +44,7 @@ def test_kills_pauses_and_network_partitions_violate_no_guarantee(
 ) -> None:
     report = tmp_path / "report"
     done = command(
-        *("--output", "json", "chaos", "--seed", "5", "--duration", "8"),
+        *("--output", "json", "chaos", "--seed", "5", "--duration", "15"),
         *("--faults", "kill,pause,partition", "--rate", "60", "--partitions", "4"),
         *("--report", str(report)),
     )
