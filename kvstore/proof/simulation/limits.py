@@ -40,9 +40,10 @@ _LOWERED_LIMITS: Final[tuple[tuple[ModuleType, str, tuple[Any, ...]], ...]] = (
     (feeds, "MANY_CALLS_MIN", (1,)),
     (feeds, "WAIT_MS_PER_CALL", (500, 1000)),
     (pieces, "PIECE_KEYS", (1, 1, 2)),
-    (read_gate, "COLD_KEYS_MAX", (1, 2)),
 )
 """The limits that a run may lower: module, name of the constant, and values to draw from."""
+_SLOW_READS_LIMITS: Final = ((read_gate, "COLD_KEYS_MAX", (1, 2)),)
+"""Further such limits, for runs with slow reads."""
 _DELAYED_RESOLUTION_LIMITS: Final = {"_BATCH_RESOLVES_ABOVE": 0, "_RESOLVE_EVERY_S": 0.2}
 """The limits that make clients with many open transactions resolve intents later, in batches."""
 _BUSY_LIMITS_MIN: Final = {"READ_BYTES": 4000, "FILTERED_READ_BYTES": 4000, "RECORDS_MAX": 40}
@@ -55,14 +56,15 @@ _LOWERED_SHARE: Final = 0.3
 
 
 @contextmanager
-def lowered_limits(random: Random, *, is_busy: bool) -> Iterator[None]:
+def lowered_limits(random: Random, *, is_busy: bool, has_slow_reads: bool) -> Iterator[None]:
     """Lowers a random subset of the store's size and time limits within the `with` block.
 
     `is_busy` says that clients send a realistic load, for which some limits must stay higher.
     """
-    before = [(module, name, getattr(module, name)) for module, name, _ in _LOWERED_LIMITS]
+    limits = _LOWERED_LIMITS + (_SLOW_READS_LIMITS if has_slow_reads else ())
+    before = [(module, name, getattr(module, name)) for module, name, _ in limits]
     try:
-        for module, name, choices in _LOWERED_LIMITS:
+        for module, name, choices in limits:
             if random.random() < _LOWERED_SHARE:
                 smaller = random.choice(choices)
                 setattr(

@@ -328,9 +328,17 @@ def _lower_limits(run: SimulationRun, profile: FaultProfile) -> ExitStack:
     """
     stack, random = ExitStack(), run.kernel.random("limits")
     if profile.guests is GuestWorkloads.SEPARATE:
-        stack.enter_context(lowered_limits(random, is_busy=run.config.load.is_open_loop))
+        stack.enter_context(
+            lowered_limits(
+                random,
+                is_busy=run.config.load.is_open_loop,
+                has_slow_reads=run.config.slow_reads is not None,
+            )
+        )
     elif profile.guests is GuestWorkloads.MIXED:
-        stack.enter_context(lowered_limits(random, is_busy=True))
+        stack.enter_context(
+            lowered_limits(random, is_busy=True, has_slow_reads=run.config.slow_reads is not None)
+        )
         stack.enter_context(delayed_intent_resolution(random))
     return stack
 

@@ -46,8 +46,8 @@ class HealthyMonitor(LeaderMonitor):
     async def poll(self) -> ClusterStatus | None:
         nodes: Any = [NodeStatus(n, 1, "127.0.0.1:1") for n in ("n1", "n2", "n3")]  # type: ignore[arg-type]
         lag: Any = {"n1": 0, "n3": 0}
-        nodes: Any = ("n1", "n2", "n3")
-        group: Any = GroupStatus(1, nodes, nodes[1], 1, 5, 5, lag, applied=dict.fromkeys(nodes, 5))
+        ids: Any = ("n1", "n2", "n3")
+        group: Any = GroupStatus(1, ids, ids[1], 1, 5, 5, lag, applied=dict.fromkeys(ids, 5))
         self.leader_counts = {"n1": 0, "n2": 1, "n3": 0}
         return ClusterStatus("cluster", 1, tuple(nodes), group, (group,))
 
