@@ -22,8 +22,10 @@ _KEYS_PER_READ_MAX: Final = 8
 """A thread reads its keys one after another. It gets several only while many keys wait."""
 _BYTES_IN_FLIGHT_MAX: Final = 8 << 20
 """Fewer keys are read at a time if their records are expected to be larger than this."""
-_FEW_KEYS: Final = 32
-"""Prefetches of at most this many keys have a queue of their own, and so overtake large ones."""
+_URGENT_KEYS_MAX: Final = 128
+"""A prefetch is urgent if a caller waits for it, and it has at most this many keys."""
+_URGENT_THREADS: Final = 12
+"""The threads that only urgent prefetches use, so that these never wait behind others."""
 _ANY_SIZE: Final = 1 << 62
 
 
@@ -38,14 +40,16 @@ class Prefetch:
         *,
         on_cached: Callable[[list[bytes]], None] | None = None,
         bytes_max: int = _ANY_SIZE,
+        is_awaited: bool = True,
     ) -> None:
         """`done` gets the number of the first keys that were read: all, unless their records exceed
         `bytes_max`. `on_cached` gets the keys in portions, as they are read. Neither is called once
-        `is_wanted` returns False."""
+        `is_wanted` returns False. `is_awaited` says that a caller waits for the keys."""
         self.keys: Final = keys
         self.done: Final = done
         self.is_wanted: Final = is_wanted
         self.on_cached: Final = on_cached
+        self.is_urgent: Final = is_awaited and len(keys) <= _URGENT_KEYS_MAX
         self.bytes_left = bytes_max
         self.started = 0
         """The number of keys that were given to threads."""
@@ -54,8 +58,23 @@ class Prefetch:
         self.began_s = 0.0
 
 
+class _Queue:
+    """Prefetches in order of arrival, and the threads that they use."""
+
+    def __init__(self, reads_max: int) -> None:
+        self.prefetches: Final[deque[Prefetch]] = deque()
+        self.reads_max: Final = reads_max
+        self.reads = 0
+        self.keys = 0
+        """The keys that are queued or being read."""
+
+    @property
+    def may_read(self) -> bool:
+        return bool(self.prefetches) and self.reads < self.reads_max
+
+
 class Prefetcher(HostPart):
-    """Runs a node's prefetches in its reader threads, in order of arrival.
+    """Runs a node's prefetches in its reader threads. Urgent ones take turns with the others.
 
     The queues need no limit of their own: each prefetch belongs to an admitted request or to a
     partition.
@@ -66,44 +85,51 @@ class Prefetcher(HostPart):
         self._readers = shared.stores.readers
         self._guard = shared.guard
         self._monotonic_s = shared.monotonic_s
-        self._queues: deque[deque[Prefetch]] = deque([deque(), deque()])
+        self._urgent = _Queue(READER_THREADS)
+        self._others = _Queue(READER_THREADS - _URGENT_THREADS)
+        self._turns = deque([self._urgent, self._others])
         """The queue whose turn it is comes first."""
-        self._small, self._large = self._queues
-        self._reads = 0
         self._keys_in_flight = 0
         self._record_bytes = 0
         """The expected size of a record. It follows large records at once, and decays slowly."""
-        self.keys_waiting = 0
-        """The keys that are queued or being read."""
         self.keys_read = 0
         self.waits: Final = Histogram()
         """How long prefetches took, queueing included."""
 
+    @property
+    def keys_waiting(self) -> int:
+        """The number of keys that are queued or being read."""
+        return self._urgent.keys + self._others.keys
+
     def start(self, prefetch: Prefetch) -> None:
         """Queues `prefetch`, which must have keys. Its callbacks run in later turns."""
         prefetch.began_s = self._monotonic_s()
-        self.keys_waiting += len(prefetch.keys)
-        (self._small if len(prefetch.keys) <= _FEW_KEYS else self._large).append(prefetch)
+        queue = self._queue_of(prefetch)
+        queue.keys += len(prefetch.keys)
+        queue.prefetches.append(prefetch)
         self._start_reads()
 
     def close(self) -> None:
         """Drops the queued prefetches."""
-        self._small.clear()
-        self._large.clear()
+        self._urgent.prefetches.clear()
+        self._others.prefetches.clear()
+
+    def _queue_of(self, prefetch: Prefetch) -> _Queue:
+        return self._urgent if prefetch.is_urgent else self._others
 
     def _start_reads(self) -> None:
         keys_max = max(1, _BYTES_IN_FLIGHT_MAX // max(1, self._record_bytes))
-        while (self._small or self._large) and self._reads < READER_THREADS:
+        while self._urgent.reads + self._others.reads < READER_THREADS:
+            queue = self._turns[0] if self._turns[0].may_read else self._turns[1]
             size = min(
-                1 + self.keys_waiting // READER_THREADS,
+                1 + queue.keys // queue.reads_max,
                 _KEYS_PER_READ_MAX,
                 keys_max - self._keys_in_flight,
             )
-            if size <= 0:
+            if size <= 0 or not queue.may_read:
                 return
-            self._queues.rotate()
-            queue = self._queues[0] or self._queues[1]
-            prefetch = queue[0]
+            self._turns.rotate()
+            prefetch = queue.prefetches[0]
             if prefetch.is_wanted():
                 self._start_read(prefetch, size)
                 if prefetch.started < len(prefetch.keys):
@@ -114,7 +140,7 @@ class Prefetcher(HostPart):
         keys = prefetch.keys[prefetch.started : prefetch.started + size]
         prefetch.started += len(keys)
         prefetch.in_flight += 1
-        self._reads += 1
+        self._queue_of(prefetch).reads += 1
         self._keys_in_flight += len(keys)
         self._readers.submit(
             partial(self._engine.prefetch, keys), partial(self._on_read, prefetch, keys)
@@ -122,9 +148,10 @@ class Prefetcher(HostPart):
 
     def _dequeue(self, prefetch: Prefetch) -> None:
         """Removes `prefetch`, which has begun or is unwanted, and so heads its queue."""
-        (self._small if len(prefetch.keys) <= _FEW_KEYS else self._large).popleft()
+        queue = self._queue_of(prefetch)
+        queue.prefetches.popleft()
+        queue.keys -= len(prefetch.keys) - prefetch.started
         prefetch.is_queued = False
-        self.keys_waiting -= len(prefetch.keys) - prefetch.started
 
     def _on_read(self, prefetch: Prefetch, keys: list[bytes], outcome: int | BaseException) -> None:
         if self._guard.is_stopped:
@@ -132,9 +159,10 @@ class Prefetcher(HostPart):
         # An error is ignored here. The read on the event loop meets it again, and handles it.
         size = 0 if isinstance(outcome, BaseException) else outcome
         self._record_bytes = max(size // len(keys), self._record_bytes * 15 // 16)
-        self._reads -= 1
+        queue = self._queue_of(prefetch)
+        queue.reads -= 1
+        queue.keys -= len(keys)
         self._keys_in_flight -= len(keys)
-        self.keys_waiting -= len(keys)
         self.keys_read += len(keys)
         prefetch.in_flight -= 1
         prefetch.bytes_left -= size

@@ -54,7 +54,13 @@ class ReadAhead:
 
         if reads.keys:
             self._prefetcher.start(
-                Prefetch(reads.keys, lambda _: read_ranges(), is_wanted, on_cached=keep)
+                Prefetch(
+                    reads.keys,
+                    lambda _: read_ranges(),
+                    is_wanted,
+                    on_cached=keep,
+                    is_awaited=replica.is_awaited,
+                )
             )
         else:
             self._ranges.defer(read_ranges)

@@ -137,9 +137,8 @@ def test_a_get_of_few_keys_overtakes_a_large_one(world):
     world.hold_reads()
     large, small = world.read(KEYS[1:]), world.get(KEY)
     held = world.leader.readers.held
-    assert len(held) == READER_THREADS
-    for _ in range(READER_THREADS + 2):
-        held.popleft()()
+    assert len(held) <= READER_THREADS
+    held.pop()()  # the small one has a thread at once
     world.run()
     assert (large.status, small.status) == (None, SectionStatus.OK)
 
