@@ -264,7 +264,7 @@ def test_leaders_are_gathered_on_a_node_and_spread_again(at_cluster: Command) ->
 def test_bench_reports_consistent_figures_for_each_workload(
     at_cluster: Command, tmp_path: Path
 ) -> None:
-    short = ("--seconds", "0.5", "--warm-up", "0.1", "--keys", "100", "--output", "json")
+    short = ("--seconds", "4", "--warm-up", "0.1", "--keys", "100", "--output", "json")
     picture = tmp_path / "load.svg"
     for name, *more in (
         ("put",),
