@@ -88,18 +88,6 @@ class Services:
             is_on=is_auth_on,
         )
         self.copy_ages: Final = CopyAges(host, dependencies.clock.monotonic_s)
-        copies = CopyReader(host.replicas, dependencies.random)
-        cleanup.callback(copies.close)
-        recovery = RecoveryService(
-            directory,
-            dependencies,
-            settings.advertised_address,
-            LoggedMetaState(host.meta, host.replicas[META_GROUP].log),
-            host.replicas,
-            lambda _mark: host.fail(NodeFrozen("`kvstore recover` has frozen it")),
-            peers.addresses,
-            self.copy_ages.age_s,
-        )
         snapshots = SnapshotCalls(
             this_node, self.intent_resolver, dependencies.random, user_clients.for_caller
         )
@@ -109,11 +97,8 @@ class Services:
             backups.handler(),
             peers.service(host.on_peer_connected, host.receive).handler(),
         ]
-        recovery_interceptor = recovery.interceptor(
-            dependencies.clock.monotonic_s, is_on=is_auth_on
-        )
         guarded = [*map(self.auth_interceptor.wrap_methods, methods)]
-        guarded.append(recovery_interceptor.wrap_methods(recovery.handler(copies)))
+        guarded.append(self._build_recovery_service(directory, is_auth_on=is_auth_on))
         self.methods: Final = [self._with_node_id(each) for each in guarded]
         """The handlers of all services, for the server."""
 
@@ -121,6 +106,24 @@ class Services:
         """Tags `methods` with this node's id, so that RPCs meant for another node are refused."""
         node_id = self._settings.node_id
         return {path: replace(each, node_id=node_id) for path, each in methods.items()}
+
+    def _build_recovery_service(self, directory: DataDirectory, *, is_auth_on: bool) -> Methods:
+        """Builds the service of `kvstore recover`, and returns its handlers with their guard."""
+        host, dependencies = self._this_node.host, self._dependencies
+        copies = CopyReader(host.replicas, dependencies.random)
+        self._cleanup.callback(copies.close)
+        recovery = RecoveryService(
+            directory,
+            dependencies,
+            self._settings.advertised_address,
+            LoggedMetaState(host.meta, host.replicas[META_GROUP].log),
+            host.replicas,
+            lambda _mark: host.fail(NodeFrozen("`kvstore recover` has frozen it")),
+            self._peers.addresses,
+            self.copy_ages.age_s,
+        )
+        interceptor = recovery.interceptor(dependencies.clock.monotonic_s, is_on=is_auth_on)
+        return interceptor.wrap_methods(recovery.handler(copies))
 
     def _build_admin_service(self) -> Methods:
         """Builds the admin service and the planner behind it, and returns its handlers."""

@@ -16,12 +16,10 @@ from benchmarks.cloud.run import block_cache_bytes, main
 from benchmarks.large.engine_log import EngineActivity, EngineLog
 from benchmarks.large.sustained import Minute, verdict
 from kvstore.local.plan import HOST, free_ports
-from kvstore.proof.chaos.slow_reads import why_reads_cannot_be_slowed
-
-needs_cc = pytest.mark.skipif(why_reads_cannot_be_slowed() is not None, reason="needs Linux, cc")
+from tests.support.slow_disks import needs_slow_reads
 
 
-@needs_cc
+@needs_slow_reads
 def test_each_sync_of_a_wrapped_command_waits_once(tmp_path: Path) -> None:
     script = "import os, sys; f = os.open(sys.argv[1], os.O_CREAT); os.fsync(f); os.fdatasync(f)"
     with new_injector(Delays(sync_s=0.02)) as injector, injector.applied():
@@ -32,7 +30,7 @@ def test_each_sync_of_a_wrapped_command_waits_once(tmp_path: Path) -> None:
     assert waits.waited_s >= 0.04
 
 
-@needs_cc
+@needs_slow_reads
 def test_a_link_delays_both_directions() -> None:
     (port,) = free_ports(HOST, 1)
     with (

@@ -65,6 +65,7 @@ from kvstore.errors import (
     KVStoreError,
     ResourceExhausted,
 )
+from kvstore.storage.engine.cache_probe import CacheProbe, LookUp
 from kvstore.storage.engine.disk_latency import DiskLatency
 from kvstore.storage.engine.empty_ranges import RANGES_MAX, EmptyRanges
 from kvstore.storage.engine.engine import EnginePage, EngineStopped, WriteBatch
@@ -91,10 +92,6 @@ _LONG_SCAN_KEYS: Final = 256
 _REVERSE_TIME_FACTOR: Final = 3
 """A reverse page gets more time, because it cannot read ahead. Otherwise a transaction of release
 0.3.0 could reach its limit of 256 pages before its default timeout."""
-_KEYS_PER_SAMPLE: Final = 16
-"""Of a long list of keys, one in this many is looked up to find out whether the disk is slow."""
-_PROBED_BYTES_MAX: Final = 16 << 20
-"""Looking up a cached key copies its value. After this many bytes, keys count as uncached."""
 _DELETED_MAX: Final = 2048
 """After this many deletes the engine looks for runs of tombstones, which takes a few ms."""
 _DELETED_MIN: Final = 16
@@ -190,13 +187,7 @@ class RocksView:
         if self._engine.is_closed or self._iterators is None:
             raise InvariantViolation("a view was used after it or its engine was closed")
         began_s = monotonic()
-        reader = PageReader(
-            limit=limit,
-            bytes_max=bytes_max,
-            keys_only=keys_only,
-            reverse=reverse,
-            until_s=began_s + self._engine.page_s_max * (_REVERSE_TIME_FACTOR if reverse else 1),
-        )
+        reader = self._engine.page_reader(began_s, limit, bytes_max, keys_only, reverse)
         positions = range(len(self._parts))
         try:
             for position in reversed(positions) if reverse else positions:
@@ -241,7 +232,7 @@ class RocksEngine:
         page_s_max: float = math.inf,
     ) -> None:
         self._path = path
-        self.page_s_max: Final = page_s_max
+        self._page_s_max = page_s_max
         self.read_s = 0.0
         self._latency = DiskLatency()
         self._closed = False
@@ -269,7 +260,8 @@ class RocksEngine:
         # The stub describes get for one key; for a list of keys it returns a list.
         self._get: Callable[[list[bytes]], list[bytes | None]] = database.get  # type: ignore[assignment]
         self._get_one: Callable[[bytes], bytes | None] = database.get
-        self._probe: Callable[[bytes, bool], tuple[bool, bytes | None]] = database.key_may_exist  # type: ignore[assignment]
+        look_up: LookUp = database.key_may_exist  # type: ignore[assignment]
+        self._probe = CacheProbe(look_up, self._get_one, self._latency)
         self._write: Callable[[NativeBatch], None] = database.write
         self._empty = EmptyRanges()
         self._compacted: deque[tuple[bytes, bytes]] = deque(maxlen=RANGES_MAX)
@@ -299,35 +291,7 @@ class RocksEngine:
 
     def uncached(self, prefix: bytes, keys: Sequence[bytes]) -> list[bytes]:
         """Implements `Engine.uncached`. While the disk is fast, only looks up a sample."""
-        latency = self._latency
-        is_slow = latency.is_slow
-        if latency.take_turn() or (not is_slow and len(keys) > 2 * _KEYS_PER_SAMPLE):
-            is_slow = self._has_slow_read(prefix, keys[::_KEYS_PER_SAMPLE]) or is_slow
-        return list(self._cache_misses(prefix, keys)) if is_slow else []
-
-    def _cache_misses(self, prefix: bytes, keys: Sequence[bytes]) -> Iterator[bytes]:
-        probe, size = self._probe, 0
-        for key in dict.fromkeys(keys):
-            may_exist, value = (
-                (True, None) if size > _PROBED_BYTES_MAX else probe(prefix + key, True)
-            )
-            if value:
-                size += len(value)
-            elif may_exist:
-                yield prefix + key
-
-    def _has_slow_read(self, prefix: bytes, keys: Sequence[bytes]) -> bool:
-        """Reads those of `keys` that miss the block cache, until one of the reads is slow."""
-        size = 0
-        for key in self._cache_misses(prefix, keys):
-            self._latency.begin()
-            with contextlib.suppress(Exception):  # the caller's own read will raise it
-                size += len(self._get_one(key) or b"")
-            if self._latency.end():
-                return True
-            if size > _PROBED_BYTES_MAX:
-                break
-        return False
+        return self._probe.uncached(prefix, keys)
 
     def prefetch(self, keys: list[bytes]) -> int:
         """Implements `Engine.prefetch`, without holding the GIL."""
@@ -348,13 +312,7 @@ class RocksEngine:
     ) -> EnginePage:
         """Implements `Engine.scan`: reads one page, jumping over known runs of tombstones."""
         began_s = monotonic()
-        reader = PageReader(
-            limit=limit,
-            bytes_max=bytes_max,
-            keys_only=keys_only,
-            reverse=reverse,
-            until_s=began_s + self.page_s_max * (_REVERSE_TIME_FACTOR if reverse else 1),
-        )
+        reader = self.page_reader(began_s, limit, bytes_max, keys_only, reverse)
         is_long = limit >= _LONG_SCAN_KEYS and not reverse and self._latency.is_slow
         self._latency.begin()
         try:
@@ -366,6 +324,15 @@ class RocksEngine:
             self._latency.end()
         self.read_s += monotonic() - began_s
         return page
+
+    def page_reader(
+        self, began_s: float, limit: int, bytes_max: int, keys_only: bool, reverse: bool
+    ) -> PageReader:
+        """Returns the reader of a page that began at `began_s`, with this engine's time limit."""
+        until_s = began_s + self._page_s_max * (_REVERSE_TIME_FACTOR if reverse else 1)
+        return PageReader(
+            limit=limit, bytes_max=bytes_max, keys_only=keys_only, reverse=reverse, until_s=until_s
+        )
 
     def _read(self, reader: PageReader, start: bytes, end: bytes | None, readahead: int) -> None:
         if end is None:
@@ -434,7 +401,7 @@ class RocksEngine:
         have to step over every tombstone.
         """
         deleted, self._deleted = sorted(filter(is_data_key, self._deleted)), []
-        until_s = self.read_s + 2 * self.page_s_max
+        until_s = self.read_s + 2 * self._page_s_max
         for prefix, group in groupby(deleted, keyspace_prefix_of):
             keys = list(group)
             if len(keys) >= _DELETED_MIN and self.read_s < until_s:

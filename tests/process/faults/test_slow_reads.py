@@ -5,13 +5,10 @@ import random
 import pytest
 
 from kvstore import Client, LocalCluster
-from kvstore.proof.chaos.slow_reads import SlowDisks, why_reads_cannot_be_slowed
+from kvstore.proof.chaos.slow_reads import SlowDisks
+from tests.support.slow_disks import needs_slow_reads
 
-pytestmark = [
-    pytest.mark.process,
-    pytest.mark.slow,
-    pytest.mark.skipif(bool(why_reads_cannot_be_slowed()), reason="reads cannot be slowed here"),
-]
+pytestmark = [pytest.mark.process, pytest.mark.slow, needs_slow_reads]
 
 KEYS = [b"key%06d" % number for number in range(12_000)]
 COLD_KEYS = 2000

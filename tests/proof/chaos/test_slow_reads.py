@@ -11,10 +11,11 @@ from pathlib import Path
 import pytest
 
 from kvstore.proof.chaos.local_target import LocalTarget
-from kvstore.proof.chaos.slow_reads import SlowDisks, why_reads_cannot_be_slowed
+from kvstore.proof.chaos.slow_reads import SlowDisks
 from kvstore.proof.chaos.target import ClusterPart
+from tests.support.slow_disks import needs_slow_reads
 
-pytestmark = pytest.mark.skipif(why_reads_cannot_be_slowed() is not None, reason="needs Linux, cc")
+pytestmark = needs_slow_reads
 
 READ = "import os, sys; assert os.pread(os.open(sys.argv[1], os.O_RDONLY), 2, 1) == b'bc'"
 
