@@ -359,7 +359,7 @@ class Node:
         self._peers.set_own_address(known)
 
     def _make_host(self, contacts: PeerContacts) -> Host:
-        settings = self._settings
+        settings, memory = self._settings, memory_plan(self._settings)
         storage, spans = self._storage, self._dependencies.spans
         monotonic_s = self._dependencies.clock.monotonic_s
         traces = None
@@ -369,9 +369,7 @@ class Node:
         return Host(
             me=self._local_member.me,
             config=self._raft,
-            limits=AdmissionLimits(
-                settings.pending_requests_max, memory_plan(settings).pending_bytes
-            ),
+            limits=AdmissionLimits(settings.pending_requests_max, memory.pending_bytes),
             transport=self._peers.links,
             stores=Stores(
                 log=storage.timed_log,
@@ -382,9 +380,11 @@ class Node:
                 apply_round=traces.wrap_apply(storage.timed_apply)
                 if traces
                 else storage.timed_apply,
+                headers=storage.headers,
                 meta=MetaStateMachine(storage.engine),
                 snapshot_chunk_bytes=settings.snapshot_chunk_bytes,
                 snapshot_bytes_per_tick=settings.snapshot_bytes_per_s * settings.tick_ms // 1000,
+                logs_bytes=memory.logs_bytes,
             ),
             random=self._random,
             scrub=scrub_policy(settings),

@@ -94,8 +94,8 @@ class NodeStorage:
         )
         monotonic_s = dependencies.clock.monotonic_s
         self.timed_log = TimedLog(self.log, monotonic_s)
-        heads = HeaderCache(memory.header_cache_bytes)
-        apply = partial(apply_round, self.engine, headers=heads, avoids_disk=True)
+        self.headers = HeaderCache(memory.header_cache_bytes)
+        apply = partial(apply_round, self.engine, headers=self.headers, avoids_disk=True)
         self.timed_apply = TimedApply(apply, monotonic_s)
 
     def _log_recovery_report(self) -> None:

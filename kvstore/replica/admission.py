@@ -153,15 +153,18 @@ class Admission:
         """Fails `request` after `ticks` ticks, unless it has been answered by then."""
         self._expiring.setdefault(self._ticks + max(1, ticks), []).append(request)
 
-    def tick(self) -> None:
-        """Advances time, and fails the requests that expire."""
+    def tick(self, *, is_disk_busy: bool = False) -> None:
+        """Advances time, and fails the requests that expire.
+
+        `is_disk_busy` says that the node waits for reads, behind which requests may be queued.
+        """
         self._ticks += 1
         self._completion_rate += (self._completed - self._completion_rate) * _RATE_WEIGHT
         self._completed = 0
         for request in self._expiring.pop(self._ticks, ()):
             if isinstance(request, WriteRequest) and request.is_proposed:
                 request.settle(OUTCOME_UNKNOWN)
-            elif request.waits_for_disk:
+            elif request.waits_for_disk or is_disk_busy:
                 request.settle(_DISK_TOO_SLOW)
             else:
                 request.settle(

@@ -45,10 +45,6 @@ TURN_BYTES_MAX: Final = 256 << 10
 """After this many command bytes, no further bundle is applied in the same turn."""
 _BUNDLES_AT_DISK_MAX: Final = 4
 """If a group that waits for the disk has this many bundles, further entries stay in the log."""
-UNAPPLIED_BYTES_MAX = 64 << 20
-"""The groups' logs share this much memory for entries that wait for the disk to be applied. Not
-Final, because tests change it."""
-_UNAPPLIED_SHARE_MIN: Final = 1 << 20
 
 
 class _Bundle:
@@ -78,15 +74,17 @@ class ApplyQueue:
         on_map: Callable[[], None],
         schedule_round: Callable[[], None],
         read_ahead: ReadAhead,
+        logs_bytes: int,
     ) -> None:
         """`on_applied` is called with a replica's last applied entry. `on_map` is called after the
-        cluster map has changed."""
+        cluster map has changed. `logs_bytes` is the memory that the logs of `replicas` share."""
         self._replicas = replicas
         self._apply_round = apply_round
         self._meta = meta
         self._on_applied = on_applied
         self._on_map = on_map
         self._read_ahead = read_ahead
+        self._logs_bytes = logs_bytes
         self._budget = TurnBudget(TURN_BYTES_MAX, schedule_round)
         self.is_behind = False
         """Whether entries that were due had to wait for a later turn."""
@@ -135,8 +133,7 @@ class ApplyQueue:
         """
         if replica.group not in self._at_disk and replica.group not in self._cached:
             return False
-        share = max(_UNAPPLIED_SHARE_MIN, UNAPPLIED_BYTES_MAX // len(self._replicas))
-        return replica.log.cached_bytes > replica.log.cached_bytes_max + share
+        return replica.log.cached_bytes > self._logs_bytes // len(self._replicas)
 
     def add(self, group: GroupId, entries: Sequence[Entry]) -> None:
         """Queues one or more committed entries, which must follow the entries already queued.

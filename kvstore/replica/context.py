@@ -25,6 +25,7 @@ from kvstore.replica.replica import Replica
 from kvstore.replica.space import SpaceMonitor
 from kvstore.replica.traces import RequestTracer
 from kvstore.storage.apply.applier import RoundWork
+from kvstore.storage.apply.header_cache import HeaderCache
 from kvstore.storage.apply.meta_machine import MetaStateMachine
 from kvstore.storage.engine.engine import Engine
 from kvstore.system.environment import GroupMessage, PeerMessage, Transport, Worker
@@ -46,10 +47,14 @@ class Stores:
     readers: Worker
     """The threads that read ahead from the engine. Their jobs may finish in any order."""
     apply_round: Callable[[RoundWork], list[list[bytes]]]
+    headers: HeaderCache
+    """The cache that `apply_round` uses."""
     meta: MetaStateMachine
     snapshot_chunk_bytes: int
     snapshot_bytes_per_tick: int = 1 << 40
     """The rate limit for all snapshots that this node sends, taken together."""
+    logs_bytes: int = 1 << 40
+    """The memory that the groups' logs share while their entries wait for a slow disk."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,7 +16,6 @@ import contextlib
 from collections import deque
 from collections.abc import Callable, Container, Sequence
 from dataclasses import dataclass, field
-from itertools import islice
 from struct import Struct
 from typing import Final
 
@@ -34,14 +33,12 @@ from kvstore.codec.record import HEADER_BYTES, is_expired, record_expiry_ms, wit
 from kvstore.codec.steps import keys_of
 from kvstore.replica.context import HostContext
 from kvstore.replica.disk.allowance import TickAllowance
-from kvstore.replica.disk.prefetch import Prefetch, Prefetcher
 from kvstore.replica.part import HostPart
 from kvstore.replica.replica import Replica
-from kvstore.replica.requests import ReadRequest, WriteRequest
+from kvstore.replica.requests import ReadRequest
 from kvstore.replica.reservations import Reservations
 from kvstore.replica.space import Space
 from kvstore.storage.state.expiry import unexpired_records
-from kvstore.storage.state.partition_state import PartitionState
 
 KeyExpiry = tuple[bytes, int]
 """A key and its expiry time."""
@@ -61,8 +58,6 @@ CLOCK_BEHIND_MS_MAX: Final = 5000
 
 _KEYS_PER_READ: Final = 64
 """Records per engine read; kept small because records may be large."""
-_PREFETCHED_KEYS: Final = 512
-"""The keys of waiting writes are read ahead together, until there are about this many."""
 
 _EXPIRY: Final = Struct("<Q")
 
@@ -91,15 +86,10 @@ class KeyExpirer(HostPart):
     """Advances the clocks of the partitions led here, and proposes the expiry of their keys."""
 
     def __init__(
-        self,
-        shared: HostContext,
-        reservations: Reservations,
-        prefetcher: Prefetcher,
-        keeps_up: Callable[[], bool],
+        self, shared: HostContext, reservations: Reservations, keeps_up: Callable[[], bool]
     ) -> None:
         """`keeps_up` returns whether the log and the engine can take more writes."""
         self._keeps_up = keeps_up
-        self._prefetcher = prefetcher
         self._allowance = TickAllowance(shared.stores.engine)
         self._space = shared.space
         self._reservations = reservations
@@ -177,43 +167,12 @@ class KeyExpirer(HostPart):
 
     # Client requests
 
-    def waits_for_disk(self, replica: Replica) -> bool:
-        """Returns whether `prepare_command` would have to read TTLs from a slow disk, for the first
-        of the waiting writes of `replica`. If so, has them read ahead for several writes."""
-        state, first = replica.state, replica.waiting_writes[0]
-        if state is None or state.expiries.is_empty or first.is_prefetched:
+    def checks_ttls(self, replica: Replica, command: bytes) -> bool:
+        """Returns whether `prepare_command` would now read the records of the keys of `command`."""
+        state = replica.state
+        if state is None or state.expiries.is_empty or not reads_keys(command):
             return False
-        if first.waits_for_disk:
-            return True
-        if not reads_keys(first.command) or not state.expiries.may_be_due(self.clock_ms(replica)):
-            return False
-        cold = _uncached_keys(state, first)
-        if cold:
-            self._prefetch_ttls(state, replica.waiting_writes, cold)
-        return bool(cold)
-
-    def _prefetch_ttls(
-        self, state: PartitionState, waiting: deque[WriteRequest], cold: list[bytes]
-    ) -> None:
-        """Reads `cold`, the keys of the first of `waiting`, and those of the next few writes."""
-        writes = [waiting[0]]
-        for write in islice(waiting, 1, _PREFETCHED_KEYS):
-            if len(cold) >= _PREFETCHED_KEYS:
-                break
-            if not write.is_settled and reads_keys(write.command):
-                writes.append(write)
-                cold += _uncached_keys(state, write)
-
-        def resume(_count: int) -> None:
-            for write in writes:
-                write.waits_for_disk, write.is_prefetched = False, True
-            self._scheduler.schedule()
-
-        for write in writes:
-            write.waits_for_disk = True
-        self._prefetcher.start(
-            Prefetch(cold, resume, lambda: not all(each.is_settled for each in writes))
-        )
+        return state.expiries.may_be_due(self.clock_ms(replica))
 
     def prepare_command(self, replica: Replica, command: bytes) -> bytes:
         """Returns `command` ready to be proposed: stamped with the partition's clock if it needs
@@ -339,10 +298,6 @@ class KeyExpirer(HostPart):
             if due and len(due) == budget:
                 self._turn = position + 1
             budget -= len(due)
-
-
-def _uncached_keys(state: PartitionState, write: WriteRequest) -> list[bytes]:
-    return state.engine.uncached(state.data_prefix, keys_of(decode_command(write.command)))
 
 
 def _expired_keys(

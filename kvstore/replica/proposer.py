@@ -8,7 +8,8 @@ steps down, it can refuse them as definitely not applied.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
+from functools import partial
 
 from kvstore.cluster.errors import ProposalRefused
 from kvstore.cluster.ids import GroupId
@@ -16,6 +17,8 @@ from kvstore.cluster.levels import VERSIONED_RULES
 from kvstore.codec.command import with_rules
 from kvstore.replica.admission import STOPPED
 from kvstore.replica.context import HostContext
+from kvstore.replica.disk.allowance import TickAllowance
+from kvstore.replica.disk.write_gate import WriteGate
 from kvstore.replica.expiry import KeyExpirer
 from kvstore.replica.heavy_resolves import resolves_ahead, resolves_in
 from kvstore.replica.part import HostPart
@@ -34,11 +37,13 @@ class Proposer(HostPart):
         checks: LeadershipChecks,
         expirer: KeyExpirer,
         reservations: Reservations,
+        gate: WriteGate,
         is_overloaded: Callable[[Replica], bool],
     ) -> None:
         """`is_overloaded` returns whether a replica has too many entries left to apply."""
         self._is_overloaded = is_overloaded
         self._reservations = reservations
+        self._gate = gate
         self._replicas = shared.replicas
         self._meta = shared.stores.meta
         self._admission = shared.admission
@@ -46,6 +51,8 @@ class Proposer(HostPart):
         self._guard = shared.guard
         self._checks = checks
         self._space = shared.space
+        self._engine = shared.stores.engine
+        self._allowance = TickAllowance(self._engine)
         self._expirer = expirer
         self._in_doubt_ticks = shared.config.election_ticks_max
         """How long a proposed write waits for its outcome once leadership is lost."""
@@ -69,13 +76,31 @@ class Proposer(HostPart):
         replica = self._leader_replica(group, request)
         if replica is None:
             return
-        if not self._space.accepts(request.command, replica.stored_records):
+        if not self._space.accepts(request.command, partial(self._records_in_time, replica)):
             request.settle(self._out_of_space())
             return
         self._admission.expire_in(request, expires_in_ticks)
         replica.waiting_writes.append(request)
         self._writers[group] = replica
         self._scheduler.schedule()
+
+    def _records_in_time(self, replica: Replica, keys: Sequence[bytes]) -> Sequence[bytes | None]:
+        """Returns the records of `keys`, to find out whether a write frees space.
+
+        Once a slow disk has used up the time of this tick, keys count as absent. The write is then
+        refused, and its retry finds the earlier records cached.
+        """
+        state, allowance = replica.state, self._allowance
+        allowance.resume()
+        if state is None or (self._engine.is_disk_slow and not allowance.has_time()):
+            return [None] * len(keys)
+        records = state.get_many(keys)
+        allowance.charge()
+        return records
+
+    def tick(self) -> None:
+        """Renews the time for reading the records that writes replace."""
+        self._allowance.renew()
 
     def read(self, group: GroupId, request: ReadRequest, expires_in_ticks: int) -> None:
         """Queues a linearizable read, which is answered within `expires_in_ticks`."""
@@ -124,8 +149,8 @@ class Proposer(HostPart):
 
     def _prepare_command(self, replica: Replica, command: bytes) -> bytes:
         """Returns `command` in the form that enters the log. Raises ProposalRefused."""
-        if self._expirer.waits_for_disk(replica):
-            raise ProposalRefused("the TTLs of the keys are being read from disk")
+        if self._gate.holds(replica):
+            raise ProposalRefused("the records of the keys are being read from disk")
         state = replica.state
         if state is not None and (resolves := resolves_in(command)):
             self._reservations.note_resolves(state, resolves)

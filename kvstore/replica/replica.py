@@ -106,10 +106,6 @@ class Replica:
         """The group's members, according to the local log."""
         return self.core.configuration.members
 
-    def stored_records(self, keys: Sequence[bytes]) -> Sequence[bytes | None]:
-        """Returns the records of `keys` as this replica has applied them; None if absent."""
-        return [None] * len(keys) if self.state is None else self.state.get_many(keys)
-
     def member_of(self, replica: ReplicaId) -> MemberId | None:
         """Returns the member id of `replica` according to the local log; None if not a member."""
         return next((each for each in self.members if replica_of(each) == replica), None)

@@ -131,7 +131,7 @@ class WriteRequest(Request):
         super().__init__(reply, slot)
         self.command = command
         self.is_prefetched = False
-        """Whether the records of the command's keys were read ahead, to check their TTLs."""
+        """Whether the records of the command's keys were read ahead, or found in the cache."""
         self.is_proposed = False
         """Whether the write was proposed. If so, its outcome is unknown until its entry is applied
         or replaced."""

@@ -26,6 +26,7 @@ from kvstore.replica.disk.prefetch import Prefetcher
 from kvstore.replica.disk.range_reads import RangeReads
 from kvstore.replica.disk.read_ahead import ReadAhead
 from kvstore.replica.disk.waits import DiskWaits
+from kvstore.replica.disk.write_gate import WriteGate
 from kvstore.replica.expiry import KeyExpirer
 from kvstore.replica.log.log_pipeline import LogPipeline, PendingReady
 from kvstore.replica.old_results import IdleResultCleaner
@@ -80,21 +81,14 @@ class Rounds(HostPart):
         self.range_reads: Final = RangeReads(shared)
         self.gate: Final = ReadGate(shared, self.prefetcher, self.range_reads)
         self.disk_waits: Final = DiskWaits(shared, self.prefetcher)
-        self.applies: Final = ApplyQueue(
-            shared.replicas,
-            stores.apply_round,
-            stores.meta,
-            self._on_applied,
-            shared.on_map,
-            shared.scheduler.schedule,
-            ReadAhead(shared, self.prefetcher, self.range_reads),
-        )
+        self.applies: Final = self._build_apply_queue()
         self.checks: Final = LeadershipChecks(shared, self._serve)
         reservations = Reservations(shared)
         self._pauses = WritePauses(shared)
-        self.expirer: Final = KeyExpirer(shared, reservations, self.prefetcher, self._keeps_up)
+        self.expirer: Final = KeyExpirer(shared, reservations, self._keeps_up)
+        write_gate = WriteGate(shared, self.prefetcher, self.expirer.checks_ttls)
         self.proposer: Final = Proposer(
-            shared, self.checks, self.expirer, reservations, self.applies.is_overloaded
+            shared, self.checks, self.expirer, reservations, write_gate, self.applies.is_overloaded
         )
         self.scan_views: Final = ScanViews(shared)
         self.intent_reads: Final = IntentReads(shared, self._pauses)
@@ -118,25 +112,40 @@ class Rounds(HostPart):
             shared, self.pipeline, self._on_snapshot_installed
         )
         self.cluster_snapshots: Final = ClusterSnapshots(shared)
-        self.parts: Final[list[HostPart]] = [
-            *(
-                self.proposer,
-                reservations,
-                self._pauses,
-                self.sender,
-                self.receiver,
-                self.installer,
-            ),
-            *(self.pipeline, self, self.scrubber, self.expirer, histories),
-            IdleResultCleaner(shared, propose),
-            *(self.follower_reads, self.feeds, self.scan_views, self.cluster_snapshots),
-            *(self.prefetcher, self.range_reads, self.disk_waits),
-        ]
+        self.parts: Final = self._list_parts(reservations, histories, propose)
         """All parts, in the order in which the host ticks, drops and closes them."""
         self._lease_us = hooks.lease_us
         self._longest_s = 0.0
         self.times: Final = Histogram()
         self.count = 0
+
+    def _build_apply_queue(self) -> ApplyQueue:
+        shared = self._shared
+        return ApplyQueue(
+            shared.replicas,
+            shared.stores.apply_round,
+            shared.stores.meta,
+            self._on_applied,
+            shared.on_map,
+            shared.scheduler.schedule,
+            ReadAhead(shared, self.prefetcher, self.range_reads),
+            shared.stores.logs_bytes,
+        )
+
+    def _list_parts(
+        self,
+        reservations: Reservations,
+        histories: HistoryRetention,
+        propose: Callable[[Replica, bytes], Index],
+    ) -> list[HostPart]:
+        return [
+            *(self.proposer, reservations, self._pauses),
+            *(self.sender, self.receiver, self.installer),
+            *(self.pipeline, self, self.scrubber, self.expirer, histories),
+            IdleResultCleaner(self._shared, propose),
+            *(self.follower_reads, self.feeds, self.scan_views, self.cluster_snapshots),
+            *(self.prefetcher, self.range_reads, self.disk_waits),
+        ]
 
     def _keeps_up(self) -> bool:
         """Returns whether the log and the engine keep up, so that more writes may be proposed."""

@@ -51,6 +51,7 @@ class QueueHarness:
             lambda: None,
             lambda: None,
             None,
+            1 << 20,
         )
 
     def apply_round(self, work: RoundWork) -> list[list[bytes]]:

@@ -178,7 +178,7 @@ class Member:
         self.worker = PausableWorker(world, self._on_persisted)
         self.flush_worker = PausableWorker(world, lambda: None)
         self.readers = PausableWorker(world, lambda: None)
-        headers = HeaderCache() if world.caches_headers else None
+        headers = HeaderCache() if world.caches_headers else HeaderCache(0)
         self.replica_factory = ReplicaFactory(
             config=RAFT,
             engine=engine,
@@ -198,9 +198,11 @@ class Member:
                 flush_worker=self.flush_worker,
                 readers=self.readers,
                 apply_round=partial(apply_round, engine, headers=headers, avoids_disk=True),
+                headers=headers,
                 meta=MetaStateMachine(engine),
                 snapshot_chunk_bytes=world.snapshot_chunk_bytes,
                 snapshot_bytes_per_tick=world.snapshot_bytes_per_tick,
+                logs_bytes=world.logs_bytes,
             ),
             random=Random(world.random.random()),
             scrub=world.scrub,
@@ -280,6 +282,7 @@ class World:
     compaction: CompactionPolicy = field(default_factory=CompactionPolicy)
     snapshot_chunk_bytes: int = 1 << 18
     snapshot_bytes_per_tick: int = 1 << 40
+    logs_bytes: int = 1 << 40
     scrub: ScrubPolicy = field(default_factory=ScrubPolicy)
     history: HistoryLimits = field(default_factory=HistoryLimits)
     disk_reserve_bytes: int = 1 << 12

@@ -22,6 +22,7 @@ _MIB: Final = 1 << 20
 _MEMTABLES_BYTES_MAX: Final = 96 * _MIB
 """Larger memtables would lengthen the replay after a crash, and outgrow the disk's reserve."""
 _LOG_CACHE_BYTES_MAX: Final = 1 * _MIB
+_GROUPS_PLANNED: Final = 1024
 _PEERS_BYTES_MAX: Final = 320 * _MIB
 _FEEDS_BYTES_MAX: Final = 32 * _MIB
 
@@ -52,6 +53,11 @@ class MemoryPlan:
     feeds_bytes: int
     """The index of recently changed keys, and the events collected for waiting long polls."""
 
+    @property
+    def logs_bytes(self) -> int:
+        """The log entries of all Raft groups, with those that wait for a slow disk."""
+        return _GROUPS_PLANNED * self.log_cache_bytes
+
 
 def memory_plan(settings: NodeSettings) -> MemoryPlan:
     """Returns the buffer sizes for `settings`. An explicit `pending_bytes_max` takes precedence."""
@@ -63,7 +69,7 @@ def memory_plan(settings: NodeSettings) -> MemoryPlan:
         block_cache_bytes=total * 3 // 8 - 80 * _MIB,
         memtables_bytes=min(total * 3 // 32, _MEMTABLES_BYTES_MAX),
         header_cache_bytes=total // 16,
-        log_cache_bytes=min(total // 8192, _LOG_CACHE_BYTES_MAX),
+        log_cache_bytes=min(total // 8 // _GROUPS_PLANNED, _LOG_CACHE_BYTES_MAX),
         pending_bytes=pending,
         requests_bytes=min(max(total // 8, 4 * limits.request_bytes_max), 4 * MESSAGE_BYTES_MAX),
         responses_bytes=min(max(total // 16, 4 * limits.batch_bytes_max), MESSAGE_BYTES_MAX),

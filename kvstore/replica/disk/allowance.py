@@ -30,8 +30,12 @@ class TickAllowance:
         """Notes that the work goes on, so that the reads of others in between are not charged."""
         self._began_s = self._engine.read_s
 
-    def has_time(self) -> bool:
-        """Charges the reads since the last call, and returns whether another may begin."""
+    def charge(self) -> None:
+        """Charges the reads since the last call of any method."""
         self._left_s -= self._engine.read_s - self._began_s
         self.resume()
+
+    def has_time(self) -> bool:
+        """Charges the reads since the last call, and returns whether another may begin."""
+        self.charge()
         return self._left_s > 0

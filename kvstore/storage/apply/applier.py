@@ -188,9 +188,6 @@ def _plan(work: RoundWork) -> list[_PartitionBatch]:
     for state, entries in work:
         expected = state.applied_index
         commands: list[Command | None] = []
-        is_simple = not len(state.intents) and (
-            state.history.head is None or not state.history.head.previous
-        )
         for entry in entries:
             index, data = entry.index, entry.data
             expected = Index(expected + 1)
@@ -208,13 +205,23 @@ def _plan(work: RoundWork) -> list[_PartitionBatch]:
                     f"group {state.group}: the command at {index} does not decode: {problem}"
                 ) from problem
             commands.append(command)
-            is_simple = is_simple and not command.kinds.translate(None, HEADER_ONLY_KINDS)
-        is_simple = is_simple and not _may_delete_expired_key(state, commands)
+        is_simple = needs_only_headers(state, commands)
         parts.append(_PartitionBatch(state, entries, commands, is_simple))
     return parts
 
 
-def _may_delete_expired_key(state: PartitionState, commands: list[Command | None]) -> bool:
+def needs_only_headers(state: PartitionState, commands: Sequence[Command | None]) -> bool:
+    """Returns whether the fast apply path can apply `commands` to `state`."""
+    head = state.history.head
+    if len(state.intents) or (head is not None and head.previous):
+        return False
+    for command in commands:
+        if command is not None and command.kinds.translate(None, HEADER_ONLY_KINDS):
+            return False
+    return not _may_delete_expired_key(state, commands)
+
+
+def _may_delete_expired_key(state: PartitionState, commands: Sequence[Command | None]) -> bool:
     """Returns whether `commands` may delete a key whose TTL has passed.
 
     Such a key must expire first, which the fast apply path cannot do.

@@ -123,15 +123,13 @@ def cold_headers(
 
 def cold_records(state: PartitionState, commands: Sequence[Command | None]) -> ColdReads | None:
     """Returns what the general apply path would have to read from a slow disk, if anything."""
-    footprint = _Footprint(state)
-    for command in commands:
-        if command is not None:
-            footprint.add(command)
-    engine, ranges = state.engine, footprint.ranges
-    cold = engine.uncached(state.data_prefix, footprint.keys)
-    if engine.is_disk_slow:
-        cold += engine.uncached(state.fence_key(b""), footprint.locks())
-    elif len(ranges) <= _FEW_RANGES and sum([each.count for each in ranges]) <= _FEW_RANGE_KEYS:
+    footprint = _Footprint(state, commands)
+    cold, ranges = footprint.uncached(), footprint.ranges
+    if (
+        not state.engine.is_disk_slow
+        and len(ranges) <= _FEW_RANGES
+        and sum([each.count for each in ranges]) <= _FEW_RANGE_KEYS
+    ):
         ranges = []
     if not cold and not ranges:
         return None
@@ -141,16 +139,32 @@ def cold_records(state: PartitionState, commands: Sequence[Command | None]) -> C
     return reads
 
 
+def uncached_records(state: PartitionState, commands: Sequence[Command]) -> list[bytes]:
+    """Returns the engine keys that the general apply path would have to read from a slow disk."""
+    return _Footprint(state, commands).uncached()
+
+
 class _Footprint:
     """Collects the keys, ranges and fences that commands may read when they are applied."""
 
-    def __init__(self, state: PartitionState) -> None:
+    def __init__(self, state: PartitionState, commands: Sequence[Command | None]) -> None:
         self._state = state
         self._changes: list[bytes] = []
         self.keys: list[bytes] = []
         self.ranges: list[RangeCheck] = []
+        for command in commands:
+            if command is not None:
+                self._add(command)
 
-    def add(self, command: Command) -> None:
+    def uncached(self) -> list[bytes]:
+        """Returns the engine keys of those keys and fences that are on a slow disk."""
+        state = self._state
+        cold = state.engine.uncached(state.data_prefix, self.keys)
+        if state.engine.is_disk_slow:
+            cold += state.engine.uncached(state.fence_key(b""), self._locks())
+        return cold
+
+    def _add(self, command: Command) -> None:
         self.keys += command.keys
         for kind, argument in zip(command.kinds, command.arguments, strict=True):
             if kind == OperationKind.CHANGE:
@@ -170,7 +184,7 @@ class _Footprint:
                 operations = zip(branch.kinds, branch.arguments, strict=True)
                 self._changes += [each for kind, each in operations if kind == OperationKind.CHANGE]
 
-    def locks(self) -> list[bytes]:
+    def _locks(self) -> list[bytes]:
         """Returns the locks whose fencing tokens the commands compare."""
         fences = [decode_change(each).fence for each in self._changes]
         locks = [fence.lock for fence in fences if fence is not None]

@@ -82,6 +82,11 @@ class HeaderCache:
     def __len__(self) -> int:
         return len(self.young.keys() | self._old.keys())
 
+    def missing(self, keys: list[bytes]) -> list[bytes]:
+        """Returns those of `keys` whose headers are not cached."""
+        young, old = self.young, self._old
+        return [key for key in keys if key not in young and key not in old]
+
     def load(self, keys: list[bytes]) -> list[bytes]:
         """Moves the cached headers of `keys` into `young`, and returns the uncached keys.
 

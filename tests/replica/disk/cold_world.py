@@ -11,6 +11,10 @@ from tests.replica.world import LONG_TICKS, RAFT, RecordedReply, World
 KEYS_PER_PAGE = 4
 
 
+def command_of(kind, keys, argument, *, timed=False):
+    return encode_command(bytes([kind]) * len(keys), keys, [argument] * len(keys), timed=timed)
+
+
 class ColdDisk(MemoryEngine):
     """After `chill`, only prefetched keys are cached, and a page of a scan takes all its time."""
 
@@ -99,12 +103,16 @@ class ColdWorld(World):
 
     def send(self, kind, keys, argument, *, timed=False):
         """Starts a write of one operation on each key."""
-        command = encode_command(
-            bytes([kind]) * len(keys), keys, [argument] * len(keys), timed=timed
-        )
+        command = command_of(kind, keys, argument, timed=timed)
         reply = self.write(self.group, command, self.leader.replica_id)
         self.run()
         return reply
+
+    def propose(self, kind, keys, argument):
+        """Puts a write into the log although its records are on disk, as after an eviction."""
+        host = self.leader.host
+        host.propose(host.replicas[self.group], command_of(kind, keys, argument))
+        self.run()
 
     def do(self, *arguments, **options):
         reply = self.send(*arguments, **options)

@@ -8,7 +8,6 @@ from kvstore.codec.change import Action, Mutation, encode_change
 from kvstore.codec.command import OperationKind
 from kvstore.errors import ResourceExhausted
 from kvstore.proof.simulation.fingerprint import fingerprint
-from kvstore.replica import apply_queue
 from kvstore.replica.disk.prefetch import READER_THREADS
 from kvstore.replica.reads import read_gate
 from kvstore.replica.requests import SectionStatus
@@ -115,10 +114,11 @@ def test_a_get_whose_read_finishes_after_a_change_of_leader_is_redirected(world)
 def test_reads_that_finish_after_their_replica_is_gone_do_nothing(world):
     leader = world.leader
     world.hold_reads()
+    world.propose(PUT, [KEYS[2]], b"new")
     get, put = world.get(KEY), world.send(PUT, [KEYS[1]], b"new")
     leader.host.remove_replica(leader.host.replicas[world.group])
     world.finish_reads(leader)
-    assert (get.status, put.status) == (SectionStatus.NOT_LEADER, SectionStatus.UNKNOWN)
+    assert get.status is put.status is SectionStatus.NOT_LEADER
 
 
 def test_a_get_that_times_out_blames_the_disk_and_is_not_read_to_its_end(world):
@@ -172,26 +172,17 @@ def test_a_partition_that_waits_for_the_disk_delays_no_other():
 
 def test_entries_behind_a_slow_read_wait_without_keeping_the_node_busy(world):
     world.hold_reads()
-    replies = [world.send(PUT, [key], bytes(60_000)) for key in KEYS[:10]]  # each comes to rest
+    for key in KEYS[:10]:
+        world.propose(PUT, [key], bytes(60_000))  # each comes to rest
     assert world.leader.host.applies.has_backlog(world.group)
     world.finish_reads()
-    assert {reply.status for reply in replies} == {SectionStatus.OK}
-
-
-def test_a_leader_reads_ahead_the_ttls_that_it_checks_before_it_proposes(world):
-    world.do(CHANGE, [b"brief"], with_ttl(12))
-    world.chill()
-    world.hold_reads()
-    world.tick(5)  # the key is due, and its removal waits for the disk
-    reply = world.send(CHANGE, KEYS, put_value(b"1"))
-    world.finish_reads()
-    assert reply.status is SectionStatus.OK
-    assert world.blocking_reads() == []
+    assert read(world, KEYS[9]) == bytes(60_000)
 
 
 def test_a_read_ahead_that_finds_no_free_file_descriptor_does_not_stop_the_node(world):
     engine = world.leader.engine
     world.hold_reads()
+    world.propose(PUT, [KEYS[1]], b"new")
     reply = world.send(PUT, [KEY], b"new")
 
     def refuse(keys):
@@ -206,15 +197,16 @@ def test_a_read_ahead_that_finds_no_free_file_descriptor_does_not_stop_the_node(
 
 
 @pytest.mark.parametrize("is_leader", [False, True])
-def test_a_replica_far_behind_its_log_takes_no_entries_until_it_has_caught_up(
-    world, is_leader, monkeypatch
-):
-    monkeypatch.setattr(apply_queue, "UNAPPLIED_BYTES_MAX", 0)
+def test_a_replica_far_behind_its_log_takes_no_entries_until_it_has_caught_up(is_leader):
+    world = ColdWorld(logs_bytes=2 << 20)
+    world.do(PUT, KEYS[1:], b"old")
+    world.chill()
     slow = next(each for each in world.nodes if (each is world.leader) == is_leader)
     replica = slow.host.replicas[world.group]
-    replica.log.cached_bytes_max, term = 0, replica.core.term
+    term = replica.core.term
     slow.readers.is_holding = True
-    for key in KEYS[:40]:
+    world.propose(PUT, [KEY], b"cold")
+    for key in KEYS[1:40]:
         world.send(PUT, [key], bytes(100_000))
         assert replica.leader is not None
         world.tick()
@@ -224,3 +216,4 @@ def test_a_replica_far_behind_its_log_takes_no_entries_until_it_has_caught_up(
     states = [member.host.replicas[world.group].state for member in world.nodes]
     world.until(lambda: len({state.applied_index for state in states}) == 1)
     assert replica.core.term == term
+    assert world.problems() == []

@@ -1,0 +1,113 @@
+"""Holds back a leader's writes until their records are cached, and only then lets them be proposed.
+
+A linearizable read waits until the leader has applied all committed entries. If these had yet to
+read their records from a slow disk, even a get of a cached key would wait for the disk. A write
+that waits outside the log delays only later writes, and can still be refused as not applied.
+
+The writes of a partition keep their order. Followers read ahead when they apply (read_ahead.py),
+and so does the leader for records that have dropped out of its cache again.
+"""
+
+from __future__ import annotations
+
+import contextlib
+from collections import deque
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from kvstore.codec.command import Command, decode_command, reads_keys
+from kvstore.codec.steps import keys_of
+from kvstore.errors import ResourceExhausted
+from kvstore.replica.context import HostContext
+from kvstore.replica.disk.prefetch import Prefetch, Prefetcher
+from kvstore.replica.replica import Replica
+from kvstore.replica.requests import WriteRequest
+from kvstore.storage.apply.applier import needs_only_headers
+from kvstore.storage.apply.cold_reads import uncached_records
+from kvstore.storage.state.partition_state import PartitionState
+
+_KEYS_TOGETHER: Final = 512
+"""The keys of waiting writes are read together, until there are this many. The records of more
+might drop out of the cache again before their writes are applied."""
+
+
+class WriteGate:
+    """Has threads read the records that the waiting writes of a leader replace or check."""
+
+    def __init__(
+        self,
+        shared: HostContext,
+        prefetcher: Prefetcher,
+        checks_ttls: Callable[[Replica, bytes], bool],
+    ) -> None:
+        """`checks_ttls` returns whether the leader reads a command's records to propose it."""
+        self._engine = shared.stores.engine
+        self._headers = shared.stores.headers
+        self._scheduler = shared.scheduler
+        self._prefetcher = prefetcher
+        self._checks_ttls = checks_ttls
+
+    def holds(self, replica: Replica) -> bool:
+        """Returns whether the first of the waiting writes of `replica` must wait for the disk.
+
+        If so, a round (iteration of the host's main loop) is scheduled once its records are cached.
+        """
+        state, first = replica.state, replica.waiting_writes[0]
+        if state is None or first.is_prefetched:
+            return False
+        if not first.waits_for_disk and (
+            self._engine.is_disk_slow or self._checks_ttls(replica, first.command)
+        ):
+            self._read_ahead(state, replica.waiting_writes)
+        return first.waits_for_disk
+
+    def _read_ahead(self, state: PartitionState, waiting: deque[WriteRequest]) -> None:
+        writes, commands = _first_writes(waiting)
+        # A TTL may pass during the wait, and the leader would then read whole records.
+        may_check_ttls = not state.expiries.is_empty and any(
+            reads_keys(each.command) for each in writes
+        )
+        on_cached: Callable[[list[bytes]], None] | None = None
+        if not may_check_ttls and needs_only_headers(state, commands):
+            keys = [state.data_prefix + key for command in commands for key in command.keys]
+            cold = self._engine.uncached(b"", self._headers.missing(keys))
+            on_cached = self._keep_headers
+        else:
+            cold = uncached_records(state, commands)
+        for write in writes:
+            write.waits_for_disk, write.is_prefetched = bool(cold), not cold
+        if cold:
+            self._prefetcher.start(
+                Prefetch(
+                    cold,
+                    partial(self._resume, writes),
+                    lambda: not all(each.is_settled for each in writes),
+                    on_cached=on_cached,
+                )
+            )
+
+    def _keep_headers(self, keys: list[bytes]) -> None:
+        with contextlib.suppress(ResourceExhausted):  # the applier retries
+            self._headers.read(self._engine, self._headers.load(keys))
+        self._headers.trim()
+
+    def _resume(self, writes: list[WriteRequest], _count: int) -> None:
+        for write in writes:
+            write.waits_for_disk, write.is_prefetched = False, True
+        self._scheduler.schedule()
+
+
+def _first_writes(waiting: deque[WriteRequest]) -> tuple[list[WriteRequest], list[Command]]:
+    """Returns the first unsettled writes that have _KEYS_TOGETHER keys, and their commands."""
+    writes: list[WriteRequest] = []
+    commands: list[Command] = []
+    keys = 0
+    for write in waiting:
+        if not write.is_settled:
+            writes.append(write)
+            commands.append(decode_command(write.command))
+            keys += len(keys_of(commands[-1]))
+            if keys >= _KEYS_TOGETHER:
+                break
+    return writes, commands

@@ -1,0 +1,130 @@
+"""A leader reads the records of writes from a slow disk before it proposes them."""
+
+import pytest
+
+from kvstore.codec.change import Action, Mutation, encode_change
+from kvstore.codec.command import OperationKind
+from kvstore.codec.transaction import Operations, PartitionTransaction, encode_transaction
+from kvstore.replica.requests import SectionStatus
+from tests.replica.disk.cold_world import ColdWorld
+from tests.replica.world import LONG_TICKS, TICK_MS, value_of
+
+PUT, DELETE, CHANGE = OperationKind.PUT, OperationKind.DELETE, OperationKind.CHANGE
+KEYS = [b"key%04d" % number for number in range(1000)]
+COLD, HOT = KEYS[0], b"hot"
+OK = SectionStatus.OK
+
+
+def put_value(value, ttl_ticks=None):
+    return encode_change(Mutation(Action.PUT, value, ttl_ms=ttl_ticks and ttl_ticks * TICK_MS))
+
+
+WRITES = pytest.mark.parametrize(
+    ("kind", "argument"), [(PUT, b"new"), (DELETE, b""), (CHANGE, put_value(b"new"))]
+)
+
+
+def read(world, key):
+    reply = world.get(key)
+    world.run()
+    return value_of(reply)
+
+
+@pytest.fixture
+def world():
+    world = ColdWorld()
+    world.do(CHANGE, KEYS, put_value(b"old"))  # unlike a put, leaves no header in the cache
+    world.do(PUT, [HOT], b"hot")
+    world.chill()
+    yield world
+    assert world.problems() == []
+
+
+@WRITES
+def test_a_get_of_a_cached_key_does_not_wait_for_writes_of_cold_keys(world, kind, argument):
+    read(world, HOT)
+    world.hold_reads()
+    write = world.send(kind, KEYS, argument)
+    assert (read(world, HOT), write.status) == (b"hot", None)
+    world.finish_reads()
+    assert write.status is OK
+
+
+@WRITES
+def test_a_leader_reads_each_record_from_disk_once(world, kind, argument):
+    world.do(kind, KEYS, argument)
+    assert world.leader.host.prefetcher.keys_read == len(KEYS)
+
+
+def test_a_put_needs_no_read_if_the_header_of_its_key_is_cached(world):
+    world.hold_reads()
+    world.do(PUT, [HOT], b"new")
+    assert world.leader.host.prefetcher.keys_waiting == 0
+
+
+def test_a_write_of_cached_keys_does_not_overtake_an_earlier_write(world):
+    world.hold_reads()
+    world.send(PUT, [COLD, HOT], b"first")
+    world.send(PUT, [HOT], b"second")
+    world.finish_reads()
+    assert read(world, HOT) == b"second"
+
+
+def test_a_write_whose_read_finishes_after_an_earlier_entry_sees_that_entry(world):
+    world.hold_reads()
+    waiting = world.send(DELETE, [COLD], b"")
+    world.leader.engine.is_disk_slow = False
+    world.propose(DELETE, [COLD], b"")
+    revision = world.leader.host.replicas[world.group].state.revision
+    world.finish_reads()
+    assert (waiting.status, waiting.response.revision) == (OK, revision)
+
+
+def test_writes_that_time_out_blame_the_disk_and_are_never_applied(world):
+    world.hold_reads()
+    writes = [world.send(PUT, [key], b"new") for key in (COLD, HOT)]
+    world.tick(LONG_TICKS)
+    for write in writes:
+        assert write.status is SectionStatus.UNAVAILABLE
+        assert "disk" in write.response.detail
+    world.finish_reads()
+    world.do(PUT, [KEYS[1]], b"new")
+    assert (read(world, COLD), read(world, HOT)) == (b"old", b"hot")
+
+
+def test_a_write_whose_read_finishes_after_a_change_of_leader_is_redirected(world):
+    old = world.leader
+    old.readers.is_holding = True
+    write = world.send(PUT, [COLD], b"new")
+    world.balancers_paused = True
+    successor = next(each for each in world.nodes if each is not old)
+    old.host.transfer_leadership(world.group, successor.replica_id)
+    world.until(lambda: world.leader_of(world.group) == successor.replica_id)
+    world.finish_reads()
+    assert (write.status, read(world, COLD)) == (SectionStatus.NOT_LEADER, b"old")
+
+
+@pytest.mark.parametrize(("kind", "argument"), [(DELETE, b""), (CHANGE, put_value(b"new"))])
+def test_a_leader_reads_ahead_the_ttls_that_it_may_have_to_check(world, kind, argument):
+    world.do(PUT, KEYS[1:], b"with a cached header")
+    world.do(CHANGE, [b"brief"], put_value(b"v", ttl_ticks=12))
+    world.chill()
+    world.hold_reads()
+    write = world.send(kind, KEYS, argument)
+    world.tick(5)  # the key is due now, and its removal waits for the disk
+    world.finish_reads()
+    assert write.status is OK
+    assert world.blocking_reads() == []
+
+
+def test_a_leader_that_is_short_of_space_reads_few_records_to_judge_a_write(world):
+    host, keys = world.leader.host, KEYS[:500]
+    shrinks = Operations(bytes([PUT]) * len(keys), keys, [b""] * len(keys))
+    argument = encode_transaction(PartitionTransaction([], shrinks, Operations()))
+    host.space.record_measurement(world.disk_reserve_bytes - 1, log_has_space=True)
+    assert (
+        world.send(OperationKind.TRANSACTION, [COLD], argument).status is SectionStatus.OVERLOADED
+    )
+    assert len(world.blocking_reads()) < 30
+    world.leader.engine.is_disk_slow = False
+    world.do(OperationKind.TRANSACTION, [COLD], argument)
