@@ -18,8 +18,11 @@ from kvstore.system.histogram import Histogram
 
 READER_THREADS: Final = 32
 """The limit on concurrent reads. A network volume serves about this many at the speed of one."""
-_KEYS_PER_READ_MAX: Final = 8
+_KEYS_PER_READ_MAX: Final = 16
 """A thread reads its keys one after another. It gets several only while many keys wait."""
+_BUSY_KEYS: Final = 8
+"""A thread gets one more key for each so many keys that other prefetches wait for. Every handover
+to a thread takes processor time from the event loop, which a busy node cannot spare."""
 _BYTES_IN_FLIGHT_MAX: Final = 8 << 20
 """Fewer keys are read at a time if their records are expected to be larger than this."""
 _URGENT_KEYS_MAX: Final = 128
@@ -72,6 +75,11 @@ class _Queue:
     def may_read(self) -> bool:
         return bool(self.prefetches) and self.reads < self.reads_max
 
+    def keys_per_read(self) -> int:
+        """Returns how many keys of the first prefetch the next thread reads."""
+        own = min(len(self.prefetches[0].keys), self.keys)
+        return min(1 + own // self.reads_max + (self.keys - own) // _BUSY_KEYS, _KEYS_PER_READ_MAX)
+
 
 class Prefetcher(HostPart):
     """Runs a node's prefetches in its reader threads. Urgent ones take turns with the others.
@@ -121,13 +129,9 @@ class Prefetcher(HostPart):
         keys_max = max(1, _BYTES_IN_FLIGHT_MAX // max(1, self._record_bytes))
         while self._urgent.reads + self._others.reads < READER_THREADS:
             queue = self._turns[0] if self._turns[0].may_read else self._turns[1]
-            size = min(
-                1 + queue.keys // queue.reads_max,
-                _KEYS_PER_READ_MAX,
-                keys_max - self._keys_in_flight,
-            )
-            if size <= 0 or not queue.may_read:
+            if self._keys_in_flight >= keys_max or not queue.may_read:
                 return
+            size = min(queue.keys_per_read(), keys_max - self._keys_in_flight)
             self._turns.rotate()
             prefetch = queue.prefetches[0]
             if prefetch.is_wanted():

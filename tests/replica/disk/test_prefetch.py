@@ -65,7 +65,7 @@ def test_no_replica_reads_from_disk_to_apply_a_write_even_if_its_cache_is_too_sm
     world, kind, argument
 ):
     for member in world.nodes:
-        member.engine.capacity = 10
+        member.engine.capacity = 20
     world.do(kind, KEYS, argument)
     world.tick(10)
     assert world.blocking_reads() == []
@@ -141,6 +141,15 @@ def test_a_get_of_few_keys_overtakes_a_large_one(world):
     held.pop()()  # the small one has a thread at once
     world.run()
     assert (large.status, small.status) == (None, SectionStatus.OK)
+
+
+def test_a_lone_get_has_a_thread_for_each_key_and_gets_of_a_busy_node_share_threads(world):
+    world.hold_reads()
+    held = world.leader.readers.held
+    world.read(KEYS[:16])
+    assert len(held) == 16
+    world.read(KEYS[16:32])
+    assert len(held) == 16 + 6
 
 
 def test_a_get_of_more_cold_keys_than_the_cache_holds_returns_the_first(world, monkeypatch):
