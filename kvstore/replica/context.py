@@ -209,6 +209,10 @@ class Scheduler:
         if not self._is_scheduled:
             self.schedule()
 
+    def add_to_round(self, replica: Replica) -> None:
+        """Marks `replica` as having work in the running iteration, before its `take_dirty`."""
+        self._dirty[replica.group] = replica
+
     def schedule(self) -> None:
         """Schedules an iteration of the host's main loop, for work that belongs to no group."""
         if not self._is_scheduled and not self._guard.is_stopped:

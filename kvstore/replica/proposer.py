@@ -128,6 +128,8 @@ class Proposer(HostPart):
         as definitely not applied if it steps down. If a majority is reachable but cannot store
         entries, the writes are refused at once. The leader would not step down in that case, so
         the callers would wait in vain.
+
+        Call this at the start of a round (iteration of the host's main loop).
         """
         may_all_commit = self._admission.may_all_commit()
         for group, replica in list(self._writers.items()):
@@ -141,7 +143,7 @@ class Proposer(HostPart):
             if may_all_commit or self._admission.may_commit(replica):
                 replica.propose_waiting(self._prepare_command)
                 if replica.core.has_ready:
-                    self._scheduler.mark_dirty(replica)
+                    self._scheduler.add_to_round(replica)
             elif self._admission.reaches_majority(replica):
                 replica.refuse_writes(self._admission.out_of_space_result(replica))
             if not replica.waiting_writes:

@@ -169,12 +169,12 @@ def gets_of_all(world: World, _number: int) -> RecordedReply:
 
 
 EXPECTED = {
-    "a put alone": (puts(1), 4, Costs(5, 4, 3, 1095, 932, 728)),
-    "64 puts of one partition": (puts(64), 4, Costs(5.36, 4, 3, 52_590, 35_270, 1352)),
+    "a put alone": (puts(1), 4, Costs(4, 4, 3, 1095, 932, 728)),
+    "64 puts of one partition": (puts(64), 4, Costs(4.36, 4, 3, 52_590, 35_270, 1267)),
     "64 puts, kept for watchers": (
         with_history(puts(64)),
         4,
-        Costs(5.36, 4, 3, 52_590, 35_270, 1368),
+        Costs(4.36, 4, 3, 52_590, 35_270, 1283),
     ),
     "a get alone": (gets(1), 4, Costs(1, 2.04, 0, 0, 122, 189)),
     "64 gets of one partition": (gets(64), 4, Costs(1, 2.04, 0, 0, 122, 189)),

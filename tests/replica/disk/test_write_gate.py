@@ -70,6 +70,15 @@ def test_a_write_of_cached_keys_does_not_overtake_an_earlier_write(world):
     assert read(world, HOT) == b"second"
 
 
+def test_a_write_waits_behind_many_cold_entries_without_keeping_the_node_busy(world):
+    world.hold_reads()
+    for key in KEYS[1:10]:
+        world.propose(PUT, [key], bytes(60_000))
+    write = world.send(PUT, [COLD], b"new")  # comes to rest
+    world.finish_reads()
+    assert write.status is OK
+
+
 def test_a_write_whose_read_finishes_after_an_earlier_entry_sees_that_entry(world):
     world.hold_reads()
     waiting = world.send(DELETE, [COLD], b"")
