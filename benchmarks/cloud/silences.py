@@ -15,6 +15,7 @@ from tempfile import TemporaryDirectory
 from typing import Final
 
 from benchmarks.cloud.delays import Injector
+from benchmarks.cloud.stores import NODES
 from benchmarks.large.data import Dataset
 from benchmarks.large.join import partitions_when_settled
 from benchmarks.large.timed import scrub
@@ -120,7 +121,7 @@ WORK: Final[dict[str, tuple[str, Callable[[Job], None]]]] = {
     "scrub": ("a scrub", _scrub),
     "expiry": (f"one in {_EXPIRING_SHARE} keys expires", _expiry),
     "ranges": (f"transactions that read {_RANGE_KEYS:,} keys as a range", _transactions),
-    "join": ("a node joins (each leadership transfer counts as an election)", _join),
+    "join": ("a node joins (without the leadership transfers to it)", _join),
 }
 
 
@@ -141,7 +142,10 @@ def measure_work(
             took_s = time.monotonic() - began_s
             time.sleep(_AFTERMATH_S)
         cluster.wait_ready()
-        elections = tally.since_last(client.status())
+        status = client.status()
+    # A leadership transfer starts a term, as an election does.
+    transfers = sum(group.leader not in (*NODES, None) for group in status.partitions)
+    elections = tally.since_last(status) - transfers
     slow_reads, silence_ms = reads.read().number - reads_before, 1000 * max(silences_s)
     return what, f"{took_s:.0f}", outcome, f"{slow_reads:,}", elections, f"{silence_ms:.0f}"
 
