@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Callable
+from functools import partial
 
 from kvstore.errors import ResourceExhausted
 from kvstore.replica.context import HostContext
@@ -34,33 +35,40 @@ class ReadAhead:
         `done` is never called before this call returns. A read that the engine refuses is left to
         the applier, which retries it.
         """
-
-        def keep(keys: list[bytes]) -> None:
-            with contextlib.suppress(ResourceExhausted):
-                reads.keep(keys)
-
-        def read_ranges() -> None:
-            if self._guard.is_stopped or not is_wanted():
-                return
-            while reads.has_pages and self._ranges.has_time:
-                with contextlib.suppress(ResourceExhausted):
-                    reads.read_page()
-            if reads.has_pages:
-                self._ranges.defer(read_ranges)
-                return
-            reads.finish()
-            done()
-            self._scheduler.mark_dirty(replica)
-
+        resume = partial(self._read_ranges, replica, reads, is_wanted, done)
         if reads.keys:
             self._prefetcher.start(
                 Prefetch(
                     reads.keys,
-                    lambda _: read_ranges(),
+                    lambda _: resume(),
                     is_wanted,
-                    on_cached=keep,
+                    on_cached=partial(_keep, reads),
                     is_awaited=replica.is_awaited,
                 )
             )
         else:
-            self._ranges.defer(read_ranges)
+            self._ranges.defer(resume)
+
+    def _read_ranges(
+        self,
+        replica: Replica,
+        reads: ColdReads,
+        is_wanted: Callable[[], bool],
+        done: Callable[[], None],
+    ) -> None:
+        if self._guard.is_stopped or not is_wanted():
+            return
+        while reads.has_pages and self._ranges.has_time:
+            with contextlib.suppress(ResourceExhausted):
+                reads.read_page()
+        if reads.has_pages:
+            self._ranges.defer(partial(self._read_ranges, replica, reads, is_wanted, done))
+            return
+        reads.finish()
+        done()
+        self._scheduler.mark_dirty(replica)
+
+
+def _keep(reads: ColdReads, keys: list[bytes]) -> None:
+    with contextlib.suppress(ResourceExhausted):
+        reads.keep(keys)

@@ -1,5 +1,7 @@
 """Threads read the keys of gets and writes from a slow disk, and results stay as they were."""
 
+import gc
+
 import pytest
 
 from kvstore.cluster.ids import group_of
@@ -11,6 +13,7 @@ from kvstore.proof.simulation.fingerprint import fingerprint
 from kvstore.replica.disk.prefetch import READER_THREADS
 from kvstore.replica.reads import read_gate
 from kvstore.replica.requests import SectionStatus
+from kvstore.storage.apply.cold_reads import ColdReads
 from tests.replica.disk.cold_world import ColdWorld
 from tests.replica.world import LONG_TICKS, TICK_MS, value_of
 
@@ -71,6 +74,17 @@ def test_no_replica_reads_from_disk_to_apply_a_write_even_if_its_cache_is_too_sm
     assert world.blocking_reads() == []
     states = [member.host.replicas[world.group].state for member in world.nodes]
     assert len({(state.applied_index, fingerprint(state)) for state in states}) == 1
+
+
+def test_finished_reads_are_freed_without_the_garbage_collector(world):
+    gc.collect()
+    gc.disable()
+    try:
+        world.do(PUT, KEYS, b"new")
+        world.tick(10)
+        assert not [each for each in gc.get_objects() if type(each) is ColdReads]
+    finally:
+        gc.enable()
 
 
 def test_a_record_that_was_read_ahead_for_one_entry_does_not_serve_a_later_one(world):
