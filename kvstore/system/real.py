@@ -12,6 +12,7 @@ import errno
 import fcntl
 import os
 import shutil
+import sys
 import time
 from collections import OrderedDict
 from collections.abc import Callable, Sequence
@@ -276,8 +277,9 @@ def _refers_to(descriptor: int, path: str) -> bool:
 class ThreadWorker:
     """Runs jobs in a thread, in order, and hands their results to the event loop.
 
-    With `threads_max`, it starts further threads while jobs would otherwise wait. The threads are
-    not daemons, so the process cannot exit during a job. The owner must call `close`.
+    With `threads_max`, it starts further threads while jobs would otherwise wait. On Linux, these
+    do not preempt the event loop when they wake up. The threads are not daemons, so the process
+    cannot exit during a job. The owner must call `close`.
     """
 
     __slots__ = ("_closed", "_jobs", "_loop", "_name", "_queue", "_threads", "_threads_max")
@@ -337,5 +339,18 @@ class ThreadWorker:
             thread.join()
 
     def _run(self) -> None:
+        if self._threads_max > 1:
+            _schedule_as_batch()
         while (run := self._queue.get()) is not None:
             run()
+
+
+def _schedule_as_batch() -> None:
+    """Gives this thread Linux's policy SCHED_BATCH, if possible. Its share of the CPU stays equal.
+
+    A lower priority could make the event loop wait for a thread that holds the GIL and cannot run.
+    """
+    if sys.platform == "linux":
+        with contextlib.suppress(OSError):
+            if os.sched_getscheduler(0) == os.SCHED_OTHER:
+                os.sched_setscheduler(0, os.SCHED_BATCH, os.sched_param(0))

@@ -6,6 +6,7 @@ import asyncio
 import errno
 import fcntl
 import os
+import sys
 import threading
 from collections.abc import Callable
 from pathlib import Path
@@ -581,3 +582,15 @@ def test_a_folder_is_renamed_and_removed_with_its_contents(tmp_path: Path) -> No
     assert (target / "inner" / "file").read_text() == "x"
     files.remove_folder(str(target))
     assert not target.exists()
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux has SCHED_BATCH")
+@pytest.mark.parametrize("threads_max", [1, 4])
+async def test_only_the_threads_of_a_pool_give_way_to_the_event_loop(threads_max: int) -> None:
+    loop, usual = asyncio.get_running_loop(), os.sched_getscheduler(0)
+    worker, policy = ThreadWorker(loop, threads_max=threads_max), loop.create_future()
+    worker.submit(lambda: os.sched_getscheduler(0), policy.set_result)
+    is_batch = threads_max > 1 and usual == os.SCHED_OTHER
+    assert await policy == (os.SCHED_BATCH if is_batch else usual)
+    worker.close()
+    assert os.sched_getscheduler(0) == usual

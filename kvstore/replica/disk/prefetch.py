@@ -14,15 +14,18 @@ from typing import Final
 
 from kvstore.replica.context import HostContext
 from kvstore.replica.part import HostPart
+from kvstore.storage.engine.disk_latency import SLOW_READ_S
 from kvstore.system.histogram import Histogram
 
 READER_THREADS: Final = 32
 """The limit on concurrent reads. A network volume serves about this many at the speed of one."""
 _KEYS_PER_READ_MAX: Final = 16
-"""A thread reads its keys one after another. It gets several only while many keys wait."""
-_BUSY_KEYS: Final = 8
-"""A thread gets one more key for each so many keys that other prefetches wait for. Every handover
-to a thread takes processor time from the event loop, which a busy node cannot spare."""
+"""A thread reads its keys one after another. It gets several only while many keys wait,
+or while the node is busy."""
+_READ_TO_HANDOVER: Final = 3
+"""A thread gets enough keys to read for this many times as long as the handover to it and back
+takes. So a node that is short of processor time spends less of it on switching threads."""
+_AVERAGE_WEIGHT: Final = 1 / 16
 _BYTES_IN_FLIGHT_MAX: Final = 8 << 20
 """Fewer keys are read at a time if their records are expected to be larger than this."""
 _URGENT_KEYS_MAX: Final = 128
@@ -75,11 +78,6 @@ class _Queue:
     def may_read(self) -> bool:
         return bool(self.prefetches) and self.reads < self.reads_max
 
-    def keys_per_read(self) -> int:
-        """Returns how many keys of the first prefetch the next thread reads."""
-        own = min(len(self.prefetches[0].keys), self.keys)
-        return min(1 + own // self.reads_max + (self.keys - own) // _BUSY_KEYS, _KEYS_PER_READ_MAX)
-
 
 class Prefetcher(HostPart):
     """Runs a node's prefetches in its reader threads. Urgent ones take turns with the others.
@@ -100,6 +98,10 @@ class Prefetcher(HostPart):
         self._keys_in_flight = 0
         self._record_bytes = 0
         """The expected size of a record. It follows large records at once, and decays slowly."""
+        self._key_s = 0.0
+        """The moving average of the time in which a thread reads one key."""
+        self._handover_s = 0.0
+        """The moving average of the time that a read spends outside its thread."""
         self.keys_read = 0
         self.waits: Final = Histogram()
         """How long prefetches took, queueing included."""
@@ -127,11 +129,16 @@ class Prefetcher(HostPart):
 
     def _start_reads(self) -> None:
         keys_max = max(1, _BYTES_IN_FLIGHT_MAX // max(1, self._record_bytes))
+        extra_keys = int(_READ_TO_HANDOVER * self._handover_s / max(self._key_s, SLOW_READ_S))
         while self._urgent.reads + self._others.reads < READER_THREADS:
             queue = self._turns[0] if self._turns[0].may_read else self._turns[1]
-            if self._keys_in_flight >= keys_max or not queue.may_read:
+            size = min(
+                1 + queue.keys // queue.reads_max + extra_keys,
+                _KEYS_PER_READ_MAX,
+                keys_max - self._keys_in_flight,
+            )
+            if size <= 0 or not queue.may_read:
                 return
-            size = min(queue.keys_per_read(), keys_max - self._keys_in_flight)
             self._turns.rotate()
             prefetch = queue.prefetches[0]
             if prefetch.is_wanted():
@@ -147,8 +154,13 @@ class Prefetcher(HostPart):
         self._queue_of(prefetch).reads += 1
         self._keys_in_flight += len(keys)
         self._readers.submit(
-            partial(self._engine.prefetch, keys), partial(self._on_read, prefetch, keys)
+            partial(self._read, keys), partial(self._on_read, prefetch, keys, self._monotonic_s())
         )
+
+    def _read(self, keys: list[bytes]) -> tuple[int, float]:
+        """Runs in a thread. Returns the size of the records, and the duration of the read."""
+        began_s = self._monotonic_s()
+        return self._engine.prefetch(keys), self._monotonic_s() - began_s
 
     def _dequeue(self, prefetch: Prefetch) -> None:
         """Removes `prefetch`, which has begun or is unwanted, and so heads its queue."""
@@ -157,11 +169,20 @@ class Prefetcher(HostPart):
         queue.keys -= len(prefetch.keys) - prefetch.started
         prefetch.is_queued = False
 
-    def _on_read(self, prefetch: Prefetch, keys: list[bytes], outcome: int | BaseException) -> None:
+    def _on_read(
+        self,
+        prefetch: Prefetch,
+        keys: list[bytes],
+        submitted_s: float,
+        outcome: tuple[int, float] | BaseException,
+    ) -> None:
         if self._guard.is_stopped:
             return
         # An error is ignored here. The read on the event loop meets it again, and handles it.
-        size = 0 if isinstance(outcome, BaseException) else outcome
+        size, took_s = (0, 0.0) if isinstance(outcome, BaseException) else outcome
+        handover_s = max(0.0, self._monotonic_s() - submitted_s - took_s)
+        self._handover_s += (handover_s - self._handover_s) * _AVERAGE_WEIGHT
+        self._key_s += (took_s / len(keys) - self._key_s) * _AVERAGE_WEIGHT
         self._record_bytes = max(size // len(keys), self._record_bytes * 15 // 16)
         queue = self._queue_of(prefetch)
         queue.reads -= 1

@@ -157,13 +157,16 @@ def test_a_get_of_few_keys_overtakes_a_large_one(world):
     assert (large.status, small.status) == (None, SectionStatus.OK)
 
 
-def test_a_lone_get_has_a_thread_for_each_key_and_gets_of_a_busy_node_share_threads(world):
+def test_each_key_has_a_thread_until_the_event_loop_is_late_to_collect_the_reads(world):
+    readers = world.leader.readers
     world.hold_reads()
-    held = world.leader.readers.held
     world.read(KEYS[:16])
-    assert len(held) == 16
+    assert len(readers.held) == 16
+    world.tick()
+    world.finish_reads()
+    world.hold_reads()
     world.read(KEYS[16:32])
-    assert len(held) == 16 + 6
+    assert len(readers.held) == 1
 
 
 def test_a_get_of_more_cold_keys_than_the_cache_holds_returns_the_first(world, monkeypatch):
