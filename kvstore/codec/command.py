@@ -46,6 +46,7 @@ _RULES: Final = Struct("<H")
 _RULES_AT: Final = 2
 _COUNT: Final = Struct("<I")
 _COUNT_AT: Final = 4
+_CLIENT_AT: Final = _COUNT_AT + _COUNT.size
 _CLOCK: Final = Struct("<Q")
 _CLOCK_AT: Final = _HEADER.size - _CLOCK.size
 _FLOORS: Final = Struct("<QQ")
@@ -344,6 +345,11 @@ def kinds_of(command: bytes) -> bytes:
     """Returns the operation kinds of the valid `command`, without decoding the rest."""
     (count,) = _COUNT.unpack_from(command, _COUNT_AT)
     return command[_HEADER.size : _HEADER.size + count]
+
+
+def client_of(command: bytes) -> bytes:
+    """Returns the client id of the valid `command`; all zero if it has no session."""
+    return command[_CLIENT_AT : _CLIENT_AT + CLIENT_ID_BYTES]
 
 
 def reads_keys(command: bytes) -> bool:

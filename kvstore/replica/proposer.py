@@ -142,6 +142,8 @@ class Proposer(HostPart):
                 continue
             if may_all_commit or self._admission.may_commit(replica):
                 replica.propose_waiting(self._prepare_command)
+                if replica.waiting_writes and self._gate.let_small_writes_overtake(replica):
+                    replica.propose_waiting(self._prepare_command)
                 if replica.core.has_ready:
                     self._scheduler.add_to_round(replica)
             elif self._admission.reaches_majority(replica):

@@ -4,8 +4,11 @@ A linearizable read waits until the leader has applied all committed entries. If
 read their records from a slow disk, even a get of a cached key would wait for the disk. A write
 that waits outside the log delays only later writes, and can still be refused as not applied.
 
-The writes of a partition keep their order. Followers read ahead when they apply (read_ahead.py),
-and so does the leader for records that have dropped out of its cache again.
+A bulk write may wait for seconds, so the small writes of other clients overtake it. Otherwise a
+lock would expire while its renewal waits. The writes of one client keep their order.
+
+Followers read ahead when they apply (read_ahead.py), and so does the leader for records that have
+dropped out of its cache again.
 """
 
 from __future__ import annotations
@@ -16,7 +19,14 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from kvstore.codec.command import Command, decode_command, reads_keys
+from kvstore.codec.command import (
+    CLIENT_KINDS,
+    Command,
+    client_of,
+    decode_command,
+    kinds_of,
+    reads_keys,
+)
 from kvstore.codec.steps import keys_of
 from kvstore.errors import ResourceExhausted
 from kvstore.replica.context import HostContext
@@ -30,6 +40,8 @@ from kvstore.storage.state.partition_state import PartitionState
 _KEYS_TOGETHER: Final = 512
 """The keys of waiting writes are read together, until there are this many. The records of more
 might drop out of the cache again before their writes are applied."""
+_SMALL_BYTES_MAX: Final = 2048
+"""A write with a longer command is a bulk write."""
 
 
 class WriteGate:
@@ -61,6 +73,36 @@ class WriteGate:
         ):
             self._read_ahead(state, replica.waiting_writes)
         return first.waits_for_disk
+
+    def let_small_writes_overtake(self, replica: Replica) -> bool:
+        """Moves small writes ahead of a bulk write that waits for the disk. Returns whether any
+        have moved.
+
+        The steps of a transaction stay in place, because its pieces must arrive in order.
+        """
+        waiting = replica.waiting_writes
+        if len(waiting) < 2 or not waiting[0].waits_for_disk or _is_small(waiting[0]):
+            return False
+        ahead: list[WriteRequest] = []
+        behind: list[WriteRequest] = []
+        clients_behind: set[bytes] = set()
+        for write in waiting:
+            if write.is_settled:
+                continue
+            client = client_of(write.command)
+            if (
+                _is_small(write)
+                and client not in clients_behind
+                and not kinds_of(write.command).translate(None, CLIENT_KINDS)
+            ):
+                ahead.append(write)
+            else:
+                behind.append(write)
+                clients_behind.add(client)
+        if ahead:
+            waiting.clear()
+            waiting.extend(ahead + behind)
+        return bool(ahead)
 
     def _read_ahead(self, state: PartitionState, waiting: deque[WriteRequest]) -> None:
         writes, commands = _first_writes(waiting)
@@ -98,16 +140,27 @@ class WriteGate:
         self._scheduler.schedule()
 
 
+def _is_small(write: WriteRequest) -> bool:
+    return len(write.command) <= _SMALL_BYTES_MAX
+
+
 def _first_writes(waiting: deque[WriteRequest]) -> tuple[list[WriteRequest], list[Command]]:
-    """Returns the first unsettled writes that have _KEYS_TOGETHER keys, and their commands."""
+    """Returns the first unsettled writes that have _KEYS_TOGETHER keys, and their commands.
+
+    They are either all small or all bulk writes, and none of them has been read ahead.
+    """
+    is_small = _is_small(waiting[0])
     writes: list[WriteRequest] = []
     commands: list[Command] = []
     keys = 0
     for write in waiting:
-        if not write.is_settled:
-            writes.append(write)
-            commands.append(decode_command(write.command))
-            keys += len(keys_of(commands[-1]))
-            if keys >= _KEYS_TOGETHER:
-                break
+        if write.is_settled:
+            continue
+        if _is_small(write) != is_small or write.waits_for_disk or write.is_prefetched:
+            break
+        writes.append(write)
+        commands.append(decode_command(write.command))
+        keys += len(keys_of(commands[-1]))
+        if keys >= _KEYS_TOGETHER:
+            break
     return writes, commands

@@ -3,7 +3,7 @@
 import pytest
 
 from kvstore.codec.change import Action, Mutation, encode_change
-from kvstore.codec.command import OperationKind
+from kvstore.codec.command import OperationKind, RequestId, encode_command
 from kvstore.codec.transaction import Operations, PartitionTransaction, encode_transaction
 from kvstore.replica.requests import SectionStatus
 from tests.replica.disk.cold_world import ColdWorld
@@ -68,6 +68,35 @@ def test_a_write_of_cached_keys_does_not_overtake_an_earlier_write(world):
     world.send(PUT, [HOT], b"second")
     world.finish_reads()
     assert read(world, HOT) == b"second"
+
+
+def send_as(world, client, keys, value, sequence=1):
+    request_id = RequestId(client * 16, sequence, 1, 0)
+    command = encode_command(bytes([PUT]) * len(keys), keys, [value] * len(keys), request_id)
+    reply = world.write(world.group, command, world.leader.replica_id)
+    world.run()
+    return reply
+
+
+def test_a_small_write_overtakes_only_the_bulk_writes_of_other_clients(world):
+    world.hold_reads()
+    bulk = [send_as(world, client, KEYS, b"bulk") for client in (b"a", b"b")]
+    own = send_as(world, b"b", [HOT], b"own", sequence=2)
+    other = send_as(world, b"c", [HOT], b"other")
+    assert [each.status for each in (*bulk, own, other)] == [None, None, None, OK]
+    world.finish_reads()
+    assert [each.status for each in (*bulk, own)] == [OK, OK, OK]
+    assert read(world, HOT) == b"own"
+
+
+def test_a_small_write_of_a_cold_key_is_read_apart_from_the_bulk_write_that_it_overtakes(world):
+    world.hold_reads()
+    bulk = send_as(world, b"a", KEYS[1:], b"bulk")
+    small = send_as(world, b"b", [COLD], b"small")
+    assert world.leader.host.prefetcher.keys_waiting == len(KEYS)
+    world.finish_reads()
+    assert (bulk.status, small.status) == (OK, OK)
+    assert small.response.index < bulk.response.index
 
 
 def test_a_write_waits_behind_many_cold_entries_without_keeping_the_node_busy(world):
