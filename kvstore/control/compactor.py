@@ -48,7 +48,6 @@ from kvstore.errors import ResourceExhausted
 from kvstore.replica.host import Host
 from kvstore.replica.log.log_records import Bounds
 from kvstore.replica.replica import Replica
-from kvstore.replica.space import Space
 from kvstore.system.environment import Worker
 
 _LOG_PER_SNAPSHOT_BYTE: Final = 2
@@ -322,7 +321,7 @@ class Compactor:
         a new segment starts, but no new segment may ever start while puts are being refused for
         lack of space.
         """
-        return self._host.space.space is not Space.ENOUGH
+        return self._host.space.lacks_space
 
     def _check_outcome(self, outcome: BaseException | None) -> bool:
         """Stops the node if `outcome` is a failure; returns whether the host is still running."""

@@ -43,7 +43,7 @@ _DECLARE_TICKS: Final = 5
 """Ticks between announcements that this node is unfit to lead. An announcement stays in effect for
 longer than this."""
 _ENGINE_REFUSED_TICKS: Final = 20
-"""An engine that refuses entries for this long counts as out of space, rather than just slow."""
+"""If the engine refuses entries for this long, the node takes no more, as on a full disk."""
 
 _log = structlog.get_logger("kvstore.node")
 
@@ -101,7 +101,8 @@ class DiskGuard:
         if host.is_stopped:
             return
         self._watch.tick(host.pipeline.write_in_flight)
-        host.space.record_refusal(self._refused_by(), self._log.shortage)
+        is_stall = host.applies.is_stalled and not host.pipeline.is_refused
+        host.space.record_refusal(self._refused_by(), self._log.shortage, is_stall=is_stall)
         if host.ticks % _MEASURE_TICKS == 0 and not self._is_measuring:
             self._is_measuring = True
             self._log_worker.submit(self._measure_space, self._on_measured)
@@ -146,7 +147,7 @@ class DiskGuard:
         space, state = now
         if space is not old_space:
             if space is Space.ENOUGH:
-                _log.info("space is available again: writes are accepted")
+                _log.info("writes are accepted again")
             else:
                 self._host.refuse_writes()
                 if space is Space.SHORT:

@@ -17,7 +17,6 @@ from kvstore.metrics.families import MetricFamily
 from kvstore.metrics.sources import MetricSources
 from kvstore.replica.replica import Replica
 from kvstore.replica.requests import SectionStatus
-from kvstore.replica.space import Space
 from kvstore.system.exposition import Labels, MetricKind, MetricValue
 
 _KINDS: Final[dict[int, Labels]] = {
@@ -368,7 +367,7 @@ FAMILIES: Final[dict[str, tuple[MetricFamily, ...]]] = {
             "kvstore_disk_full",
             MetricKind.GAUGE,
             "1 while the node refuses writes for lack of space.",
-            lambda sources: int(sources.this_node.host.space.space is not Space.ENOUGH),
+            lambda sources: int(sources.this_node.host.space.lacks_space),
             alert_when="1.",
         ),
         MetricFamily(

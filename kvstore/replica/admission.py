@@ -42,6 +42,11 @@ class AdmissionLimits:
     bytes_max: int = 64 << 20
 
 
+_STALLED: Final = SectionResult(
+    SectionStatus.UNAVAILABLE,
+    detail="the node's disk cannot keep up with the writes, and requests wait until flushes and"
+    " compactions have caught up: write more slowly, or use a faster disk",
+)
 _DISK_TOO_SLOW: Final = SectionResult(
     SectionStatus.UNAVAILABLE,
     detail="the node could not read the data from its disk in time: allow a longer timeout, or read"
@@ -153,10 +158,11 @@ class Admission:
         """Fails `request` after `ticks` ticks, unless it has been answered by then."""
         self._expiring.setdefault(self._ticks + max(1, ticks), []).append(request)
 
-    def tick(self, *, is_disk_busy: bool = False) -> None:
+    def tick(self, *, is_disk_busy: bool = False, is_stalled: bool = False) -> None:
         """Advances time, and fails the requests that expire.
 
         `is_disk_busy` says that the node waits for reads, behind which requests may be queued.
+        `is_stalled` says that the engine is in a write stall, which also holds up reads.
         """
         self._ticks += 1
         self._completion_rate += (self._completed - self._completion_rate) * _RATE_WEIGHT
@@ -164,6 +170,8 @@ class Admission:
         for request in self._expiring.pop(self._ticks, ()):
             if isinstance(request, WriteRequest) and request.is_proposed:
                 request.settle(OUTCOME_UNKNOWN)
+            elif is_stalled:
+                request.settle(_STALLED)
             elif request.waits_for_disk or is_disk_busy:
                 request.settle(_DISK_TOO_SLOW)
             else:
@@ -226,7 +234,7 @@ class Admission:
         full = sum(not self._contacts.accepts_entries(replica_of(voter)) for voter in voters)
         return SectionResult(
             SectionStatus.OVERLOADED,
-            detail=f"this partition is short of space: {full} of its {len(voters)} replicas are on"
-            " disks that are full or hung, and too few of the others respond to form a majority;"
-            " free some space or start the missing nodes (see kvstore status); reads continue",
+            detail=f"this partition is short of space or of disk bandwidth: {full} of its"
+            f" {len(voters)} replicas are on disks that are full, hung or too slow, and too few of"
+            " the others respond to form a majority; kvstore status says what each node needs",
         )

@@ -34,6 +34,7 @@ from kvstore.replica.turn_budget import TurnBudget
 from kvstore.storage.apply.applier import RoundWork
 from kvstore.storage.apply.cold_reads import ColdReads, NotCached
 from kvstore.storage.apply.meta_machine import MetaStateMachine
+from kvstore.storage.engine.engine import WriteStall
 
 BUNDLE_BYTES_TARGET: Final = 64 << 10
 """The target size of a bundle: the commands of one group that are applied together."""
@@ -102,6 +103,7 @@ class ApplyQueue:
         self._ticks = 0
         self.refused_ticks = 0
         """The number of ticks for which the engine has refused entries; 0 if it accepts them."""
+        self._was_stall = False
         self.entries_applied = 0
         """The total over all partitions since the node started."""
 
@@ -109,6 +111,11 @@ class ApplyQueue:
     def is_refused(self) -> bool:
         """Whether entries that the engine has refused are waiting."""
         return self.refused_ticks > 0
+
+    @property
+    def is_stalled(self) -> bool:
+        """Whether the engine has refused the waiting entries because of a write stall."""
+        return self.is_refused and self._was_stall
 
     @property
     def has_surplus(self) -> bool:
@@ -263,7 +270,8 @@ class ApplyQueue:
                     break
                 self._apply_partitions(groups)
             self.refused_ticks = 0
-        except EngineRefused:
+        except EngineRefused as refusal:
+            self._was_stall = isinstance(refusal.__cause__, WriteStall)
             self.refused_ticks = max(1, self.refused_ticks)
             self.is_behind = False  # ticks retry, not rounds
 

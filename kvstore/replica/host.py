@@ -322,7 +322,9 @@ class Host:
         """Advances time by one tick for the host's parts and for every group that is
         not quiescent."""
         self.ticks += 1
-        self.admission.tick(is_disk_busy=self.prefetcher.keys_waiting > 0)
+        self.admission.tick(
+            is_disk_busy=self.prefetcher.keys_waiting > 0, is_stalled=self.applies.is_stalled
+        )
         if self.is_stopped:
             self.guard.tick()
             return

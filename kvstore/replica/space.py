@@ -42,6 +42,7 @@ class SpaceMonitor:
         self._log_has_space = True
         self._refused_by: str | None = None
         self._shortage = ""
+        self._is_stall = False
         self.free_bytes: int | None = None
         """The last measurement; None before the first."""
         self.space = Space.ENOUGH
@@ -53,13 +54,14 @@ class SpaceMonitor:
         self._log_has_space = log_has_space
         self._update()
 
-    def record_refusal(self, by: str | None, shortage: str = "") -> None:
+    def record_refusal(self, by: str | None, shortage: str = "", *, is_stall: bool = False) -> None:
         """Records whether a write that was refused for lack of space is awaiting a retry.
 
         `by` names the component that refused the write, or is None if no write is waiting. If
         the commit log lacks a resource other than disk space, `shortage` names that resource.
+        `is_stall` says that the engine has refused the write because of a write stall.
         """
-        self._shortage = shortage
+        self._shortage, self._is_stall = shortage, is_stall
         if by != self._refused_by:
             self._refused_by = by
             self._update()
@@ -75,6 +77,12 @@ class SpaceMonitor:
         """Whether the disk itself lacks space, as opposed to the engine only being stalled."""
         is_below = self.free_bytes is not None and self.free_bytes < self._reserve_bytes
         return is_below or not self._log_has_space
+
+    @property
+    def lacks_space(self) -> bool:
+        """Whether writes are refused for another reason than a write stall."""
+        is_only_stalled = self._refused_by is not None and self._is_stall and not self.is_short
+        return self.space is not Space.ENOUGH and not is_only_stalled
 
     @property
     def is_full(self) -> bool:
@@ -93,6 +101,11 @@ class SpaceMonitor:
     @property
     def reason(self) -> str:
         """The error message: why space is short, where, and what to do."""
+        if self.space is Space.NONE and not self.lacks_space:
+            return (
+                f"{self._where} cannot keep up: writes are refused until the engine's flushes and"
+                f" compactions have caught up; write more slowly, or use a faster disk"
+            )
         if self._shortage and (self._refused_by is not None or not self._log_has_space):
             return (
                 f"{self._where} takes no writes for now: {self._shortage}; it retries"

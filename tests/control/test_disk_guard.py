@@ -15,8 +15,8 @@ from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
 from kvstore.replica.host import Host
 from kvstore.replica.requests import SectionStatus
 from kvstore.replica.space import Space
-from kvstore.storage.engine.engine import WriteBatch
-from tests.replica.world import RAFT, Member, World, value_of
+from kvstore.storage.engine.engine import WriteBatch, WriteStall
+from tests.replica.world import LONG_TICKS, RAFT, Member, World, value_of
 
 ONE, TWO, THREE = ReplicaId(1), ReplicaId(2), ReplicaId(3)
 TIMEOUT = DiskTimeout.from_election_timeout(RAFT.election_ticks_max)
@@ -27,10 +27,11 @@ class FillableEngine(MemoryEngine):
     """An engine that refuses writes while `is_full` is set."""
 
     is_full = False
+    error = ResourceExhausted
 
     def write(self, batch: WriteBatch) -> None:
         if self.is_full:
-            raise ResourceExhausted("the disk is full")
+            raise self.error("no room")
         super().write(batch)
 
 
@@ -231,6 +232,25 @@ def test_entries_that_a_full_engine_refuses_are_applied_later_in_order() -> None
     assert get(world, b"k") == b"4"
     world.until(lambda: put(world, b"k", b"again") is SectionStatus.OK)
     assert world.problems() == []
+
+
+def test_a_write_stall_is_not_reported_as_a_full_disk() -> None:
+    world = World(size=1, partitions=1)
+    files, engine = world.crash(ONE).files, FillableEngine()
+    world.start(ONE, files, engine)
+    host = settled(world).members[ONE].host
+    engine.is_full, engine.error = True, WriteStall
+    world.put(b"k", b"committed")
+    world.tick(30)
+    write, read = world.put(b"k", b"refused"), world.get(b"k")
+    world.tick(LONG_TICKS + 1)
+    assert (write.status, read.status) == (SectionStatus.OVERLOADED, SectionStatus.UNAVAILABLE)
+    assert "cannot keep up" in write.response.detail
+    assert "cannot keep up" in read.response.detail
+    assert not host.space.lacks_space
+    engine.is_full = False
+    world.until(lambda: space_of(host) is Space.ENOUGH)
+    assert get(world, b"k") == b"committed"
 
 
 @pytest.mark.parametrize("error", [errno.EIO, errno.ENOSPC])

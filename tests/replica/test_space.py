@@ -63,3 +63,11 @@ def test_without_a_reserve_only_a_refused_write_counts_as_a_shortage() -> None:
     assert monitor.space is ENOUGH
     monitor.record_refusal("the commit log")
     assert monitor.space is NONE
+
+
+def test_a_write_stall_on_a_full_disk_is_reported_as_a_full_disk() -> None:
+    monitor = SpaceMonitor(RESERVE, WHERE)
+    monitor.record_measurement(10, log_has_space=True)
+    monitor.record_refusal("the engine", is_stall=True)
+    assert monitor.lacks_space
+    assert "free some space" in monitor.reason

@@ -26,7 +26,6 @@ from kvstore.errors import InvalidArgument, OutcomeUnknown, Unavailable
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.replica.replica import Replica
 from kvstore.replica.scrub.scrub_rounds import ScrubResult
-from kvstore.replica.space import Space
 from kvstore.service.admin.meta_calls import MetaCalls
 from kvstore.service.admin.read_only_service import ReadOnlyService, led_states, visible_prefixes
 from kvstore.service.admin.rejoin import RejoinService
@@ -113,7 +112,7 @@ class AdminService:
             log_syncs=host.pipeline.syncs,
             messages_sent=host.messages_sent,
             log_bytes=this_node.log_bytes(),
-            short_of_space=host.space.space is not Space.ENOUGH,
+            short_of_space=host.space.lacks_space,
             free_bytes=host.space.free_bytes or 0,
             loop_lag_ms_p99=1000 * this_node.loop_lag.p99_s,
             loop_lag_ms_max=1000 * this_node.loop_lag.max_s,

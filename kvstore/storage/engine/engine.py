@@ -12,10 +12,14 @@ from dataclasses import dataclass
 from typing import Final, Protocol
 
 from kvstore.cluster.errors import InvariantViolation
-from kvstore.errors import KVStoreError
+from kvstore.errors import KVStoreError, ResourceExhausted
 
 PAGE_S_MAX: Final = 0.01
 """A node's engine ends a page of a scan after about this long."""
+
+
+class WriteStall(ResourceExhausted):
+    """Raised when the engine refuses a write until its flushes and compactions have caught up."""
 
 
 class EngineStopped(KVStoreError):

@@ -10,6 +10,7 @@ from typing import Final
 import structlog
 
 from kvstore.errors import ConfigurationError, CorruptionError, KVStoreError, ResourceExhausted
+from kvstore.storage.engine.engine import WriteStall
 from kvstore.system.file_errors import advice_for, errno_in, retryable_error
 from kvstore.system.real import SystemFileSystem
 
@@ -75,7 +76,7 @@ def operating_error(path: str, message: str) -> KVStoreError | OSError:
     if "Space limit reached" in message:
         return ResourceExhausted(f"the disk under {path} is full: {message}")
     if "Write stall" in message:
-        return ResourceExhausted(f"the engine in {path} cannot keep up: {message}")
+        return WriteStall(f"the engine in {path} cannot keep up: {message}")
     if "Corruption" in message:
         return CorruptionError(f"the engine in {path} is damaged: {message}")
     problem = OSError(errno_in(message) or errno.EIO, message)

@@ -139,10 +139,7 @@ def test_writes_that_a_majority_could_not_store_are_refused_at_once_with_the_rea
     world.run()
     assert refused.response is not None
     assert refused.status is SectionStatus.OVERLOADED
-    assert (
-        "is short of space: 2 of its 3 replicas are on disks that are full"
-        in refused.response.detail
-    )
+    assert "2 of its 3 replicas are on disks that are full" in refused.response.detail
 
 
 def test_writes_are_accepted_again_once_a_majority_has_disk_space() -> None:

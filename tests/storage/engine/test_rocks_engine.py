@@ -23,7 +23,7 @@ from kvstore.proof.simulation.fingerprint import fingerprint
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
 from kvstore.storage.apply.header_cache import HeaderCache
 from kvstore.storage.engine import rocks_engine
-from kvstore.storage.engine.engine import EngineStopped
+from kvstore.storage.engine.engine import EngineStopped, WriteStall
 from kvstore.storage.engine.rocks_engine import BLOCK_CACHE_BYTES_DEFAULT, RocksEngine
 from kvstore.storage.engine.rocks_errors import operating_error
 from kvstore.storage.state.partition_state import PartitionState
@@ -320,7 +320,7 @@ def test_a_write_that_would_stall_is_rejected_and_can_be_retried(
         key = b"%d" % number
         try:
             put_all(engine, {key: value})
-        except ResourceExhausted as problem:
+        except WriteStall as problem:
             refused = key, str(problem)
             break
         written.add(key)

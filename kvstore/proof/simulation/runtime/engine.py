@@ -9,9 +9,8 @@ from typing import Final
 from kvstore.cluster.ids import GroupId
 from kvstore.codec.record import HEADER
 from kvstore.codec.watch.events import Events, decode_events, encode_events
-from kvstore.errors import ResourceExhausted
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
-from kvstore.storage.engine.engine import WriteBatch
+from kvstore.storage.engine.engine import WriteBatch, WriteStall
 from kvstore.storage.engine.keys import Keyspace, keyspace_end, keyspace_prefix
 from kvstore.storage.state.position import load_generation
 
@@ -42,11 +41,11 @@ class SimulatedEngine(MemoryEngine):
         self._is_behind = False
 
     def write(self, batch: WriteBatch) -> None:
-        """Writes `batch`. Raises ResourceExhausted during a stall."""
+        """Writes `batch`. Raises WriteStall during a stall."""
         if self.stalls:
             self.refusals += 1
             self._is_behind = True
-            raise ResourceExhausted("Write stall")
+            raise WriteStall("Write stall")
         super().write(batch)
         if self._is_behind:
             self._is_behind = False
