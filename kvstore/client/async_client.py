@@ -368,6 +368,16 @@ class AsyncClient(AsyncAdmin[V], AsyncReader[V]):
         )
         return await self.apply(operation, fence=fence, receipts=receipts, timeout_s=timeout_s)
 
+    async def _renew(self, key: bytes, ttl: float, *, if_value: bytes, timeout_s: float) -> bool:
+        """Works like `touch`, but does not wait behind this client's other writes."""
+        operation = Touch(key, ttl, if_value=if_value)
+        key = self._full_key(key)
+        dispatcher, deadline_s = await self._core.begin(timeout_s)
+        change = to_mutation(operation, None)
+        kind, argument = encode_mutation(key, change, dispatcher.routing.limits)
+        revision, extra = await dispatcher.renew(kind, key, argument, deadline_s)
+        return result_of(operation, revision, extra)
+
     async def apply(
         self,
         operation: Write[R],

@@ -33,6 +33,7 @@ from kvstore.client.dispatch.routing import Routing
 from kvstore.client.dispatch.sections import (
     OPERATION_COST_BYTES,
     BackgroundWrites,
+    RenewalWrites,
     Section,
     WriteSection,
 )
@@ -185,6 +186,16 @@ class Dispatcher:
         elif queue.state is QueueState.PARKED and not queue.failures:
             self.resubmit(queue)
         future = self._enqueue(queue, key, len(argument), deadline_s, receipts)
+        queue.section.codes.append(code)
+        queue.section.arguments.append(argument)
+        return future
+
+    def renew(
+        self, code: int, key: bytes, argument: bytes, deadline_s: float
+    ) -> asyncio.Future[Any]:
+        """Queues the renewal of a TTL, apart from all other writes. Works like `write`."""
+        queue = self._outbox(RenewalWrites).queues[self.partition_of(key)]
+        future = self._enqueue(queue, key, len(argument), deadline_s)
         queue.section.codes.append(code)
         queue.section.arguments.append(argument)
         return future

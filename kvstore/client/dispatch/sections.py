@@ -335,6 +335,11 @@ class BackgroundWrites(WriteSection):
     """Background writes. They are sent in calls of their own, so that they delay no other write."""
 
 
+class RenewalWrites(WriteSection):
+    """Renewals of locks and registrations. They have calls and sessions of their own, so that they
+    do not wait behind the client's bulk writes."""
+
+
 def _retry_reason(code: int, extra: bytes) -> ChangeStatus | None:
     """Returns why a write must be retried, or None if it needs no retry.
 

@@ -243,7 +243,7 @@ class Lock:
         """Renews the TTL. Returns False if the key no longer belongs to this holder."""
         now_s = self._now_s()
         try:
-            exists = await self._client.touch(
+            exists = await self._client._renew(
                 self.name, self._ttl_s, if_value=self._owner + self._holder, timeout_s=timeout_s
             )
         except ConditionFailed:

@@ -33,7 +33,7 @@ class LockClient(Protocol):
     ) -> int:
         """Stores `value` under `key`, and returns the revision of the write."""
 
-    async def touch(self, key: bytes, ttl: float, *, if_value: bytes, timeout_s: float) -> bool:
+    async def _renew(self, key: bytes, ttl: float, *, if_value: bytes, timeout_s: float) -> bool:
         """Sets the TTL of `key` if it has the value `if_value`. Returns whether `key` exists."""
 
     async def delete(self, key: bytes, *, if_value: bytes | None = None) -> bool:

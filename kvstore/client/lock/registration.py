@@ -98,7 +98,7 @@ class Registration:
         """Resets the TTL, or writes the key if it is absent. Returns False for another value."""
         client, key, value, ttl_s = self._client, self.key, self._value, self._ttl_s
         with suppress(ConditionFailed):
-            if await client.touch(key, ttl_s, if_value=value, timeout_s=timeout_s):
+            if await client._renew(key, ttl_s, if_value=value, timeout_s=timeout_s):
                 return True
         with suppress(ConditionFailed):
             await client.put(key, value, ttl=ttl_s, if_absent=True, timeout_s=timeout_s)

@@ -130,6 +130,28 @@ async def test_a_held_lock_is_renewed_before_its_ttl_expires(
         assert lock.token == 1
 
 
+@pytest.mark.parametrize("kind", ["lock", "registration"])
+async def test_a_renewal_does_not_wait_behind_the_slow_writes_of_its_client(
+    kv: AsyncClient, cluster: FakeCluster, kind: str
+) -> None:
+    async def hang_bulk(node, request, context):
+        is_bulk = any(b"bulk" in body for body in request.bodies)
+        return await fake.hang(node, request, context) if is_bulk else node.honest(request)
+
+    node, partition = cluster.leader_of(NAME), cluster.partition_of(NAME)
+    stored = cluster.partitions[partition]
+    async with kv.lock(NAME, ttl=0.9) if kind == "lock" else kv.register(NAME, b"v", ttl=0.9):
+        node.always, writes = hang_bulk, []
+        for key in cluster.keys_of(partition, 3):
+            writes.append(asyncio.create_task(kv.put(key, b"bulk", timeout_s=60)))
+            await asyncio.sleep(0.05)
+        before = stored.data[NAME]
+        expire(cluster, 0.1)
+        await until(lambda: stored.data.get(NAME) != before)
+        node.release.set()
+        await asyncio.gather(*writes)
+
+
 async def test_a_lock_that_expired_is_lost_and_does_not_come_back(
     kv: AsyncClient, other: AsyncClient, cluster: FakeCluster
 ) -> None:
