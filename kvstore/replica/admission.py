@@ -42,6 +42,10 @@ class AdmissionLimits:
     bytes_max: int = 64 << 20
 
 
+_UNKNOWN_AT_DISK: Final = SectionResult(
+    SectionStatus.UNKNOWN,
+    detail="the write timed out while the node waited for its disk: it may be applied",
+)
 _STALLED: Final = SectionResult(
     SectionStatus.UNAVAILABLE,
     detail="the node's disk cannot keep up with the writes, and requests wait until flushes and"
@@ -169,7 +173,7 @@ class Admission:
         self._completed = 0
         for request in self._expiring.pop(self._ticks, ()):
             if isinstance(request, WriteRequest) and request.is_proposed:
-                request.settle(OUTCOME_UNKNOWN)
+                request.settle(_UNKNOWN_AT_DISK if is_disk_busy or is_stalled else OUTCOME_UNKNOWN)
             elif is_stalled:
                 request.settle(_STALLED)
             elif request.waits_for_disk or is_disk_busy:

@@ -130,6 +130,16 @@ def test_writes_that_time_out_blame_the_disk_and_are_never_applied(world):
     assert (read(world, COLD), read(world, HOT)) == (b"old", b"hot")
 
 
+def test_a_proposed_write_that_times_out_behind_cold_entries_blames_the_disk(world):
+    world.hold_reads()
+    world.propose(PUT, [COLD], b"new")
+    write = world.send(PUT, [HOT], b"new")
+    world.tick(LONG_TICKS)
+    assert write.status is SectionStatus.UNKNOWN
+    assert "disk" in write.response.detail
+    world.finish_reads()
+
+
 def test_a_write_whose_read_finishes_after_a_change_of_leader_is_redirected(world):
     old = world.leader
     old.readers.is_holding = True
