@@ -21,7 +21,8 @@ from kvstore.node.settings.settings_fields import MEMORY_BYTES_DEFAULT, MEMORY_B
 _MIB: Final = 1 << 20
 _MEMTABLES_BYTES_MAX: Final = 96 * _MIB
 """Larger memtables would lengthen the replay after a crash, and outgrow the disk's reserve."""
-_LOG_CACHE_BYTES_MAX: Final = 1 * _MIB
+LOG_CACHE_BYTES_MAX = 1 * _MIB
+"""Not Final, because the simulation changes it."""
 _GROUPS_PLANNED: Final = 1024
 _PEERS_BYTES_MAX: Final = 320 * _MIB
 _FEEDS_BYTES_MAX: Final = 32 * _MIB
@@ -69,7 +70,7 @@ def memory_plan(settings: NodeSettings) -> MemoryPlan:
         block_cache_bytes=total * 3 // 8 - 80 * _MIB,
         memtables_bytes=min(total * 3 // 32, _MEMTABLES_BYTES_MAX),
         header_cache_bytes=total // 16,
-        log_cache_bytes=min(total // 8 // _GROUPS_PLANNED, _LOG_CACHE_BYTES_MAX),
+        log_cache_bytes=min(total // 8 // _GROUPS_PLANNED, LOG_CACHE_BYTES_MAX),
         pending_bytes=pending,
         requests_bytes=min(max(total // 8, 4 * limits.request_bytes_max), 4 * MESSAGE_BYTES_MAX),
         responses_bytes=min(max(total // 16, 4 * limits.batch_bytes_max), MESSAGE_BYTES_MAX),

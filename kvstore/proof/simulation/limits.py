@@ -18,6 +18,7 @@ from kvstore.client.txn import pieces, two_phase
 from kvstore.client.watch import inbox
 from kvstore.client.watch import initial_scan as snapshot
 from kvstore.control import intent_resolver as open_transactions
+from kvstore.node.settings import memory
 from kvstore.replica.reads import read_gate
 from kvstore.replica.watch import feeds, recent_changes
 from kvstore.storage.apply import two_phase as steps
@@ -42,7 +43,10 @@ _LOWERED_LIMITS: Final[tuple[tuple[ModuleType, str, tuple[Any, ...]], ...]] = (
     (pieces, "PIECE_KEYS", (1, 1, 2)),
 )
 """The limits that a run may lower: module, name of the constant, and values to draw from."""
-_SLOW_READS_LIMITS: Final = ((read_gate, "COLD_KEYS_MAX", (1, 2)),)
+_SLOW_READS_LIMITS: Final = (
+    (read_gate, "COLD_KEYS_MAX", (1, 2)),
+    (memory, "LOG_CACHE_BYTES_MAX", (0, 4)),  # so that replicas outrun their disks
+)
 """Further such limits, for runs with slow reads."""
 _DELAYED_RESOLUTION_LIMITS: Final = {"_BATCH_RESOLVES_ABOVE": 0, "_RESOLVE_EVERY_S": 0.2}
 """The limits that make clients with many open transactions resolve intents later, in batches."""

@@ -88,7 +88,7 @@ def test_finished_reads_are_freed_without_the_garbage_collector(world):
 
 
 def test_a_record_that_was_read_ahead_for_one_entry_does_not_serve_a_later_one(world):
-    world.do(CHANGE, [KEY], put_value(b"first"))
+    world.propose(CHANGE, [KEY], put_value(b"first"))
     world.do(CHANGE, [KEY], encode_change(Mutation(Action.PUT, b"second", if_value=b"first")))
     assert read(world) == b"second"
 
