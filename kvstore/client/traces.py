@@ -33,7 +33,7 @@ _TRACED_METHODS: Final = (
         "delete_range",
         "exists",
     ),
-    *("transaction", "run"),
+    *("transaction", "run", "_renew"),
 )
 _BATCH_METHODS: Final = ("get_many", "get_many_records", "put_many", "delete_many")
 
@@ -115,13 +115,14 @@ class ClientTraces:
     def _wrap_in_span(self, kind: type[Any], name: str) -> Callable[..., Awaitable[Any]]:
         """Returns the method `name` of `kind`, wrapped in a span."""
         method = getattr(kind, name)
+        operation = "touch" if name == "_renew" else name
 
         @wraps(method)
         async def call(client: Any, *args: Any, **options: Any) -> Any:
             # An untraced twin of the client, so that nested calls get no spans of their own.
             plain = object.__new__(kind)
             plain.__dict__ = client.__dict__
-            span = self._start_span(name, args[0] if args else None)
+            span = self._start_span(operation, args[0] if args else None)
             if span is None:
                 return await method(plain, *args, **options)
             with self._use_span(span):

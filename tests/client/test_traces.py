@@ -15,7 +15,7 @@ from opentelemetry.sdk.trace.sampling import ALWAYS_OFF
 
 from kvstore import AsyncClient, Client, ClientTraces, NotANumber, Put
 from kvstore.generated.kvstore.v1 import kv_pb2
-from tests.client.fake_cluster import FakeCluster
+from tests.client.fake_cluster import FakeCluster, until
 from tests.client.memory_world import CallFault, World
 
 
@@ -73,6 +73,16 @@ async def test_an_operation_that_calls_other_operations_creates_one_span(
     attributes = program.spans["put_many"].attributes
     assert attributes is not None
     assert attributes["db.operation.batch.size"] == 2
+
+
+async def test_the_renewal_of_a_lock_has_a_span_of_its_own(
+    cluster: FakeCluster, program: Program
+) -> None:
+    async with AsyncClient(cluster.endpoints, traces=program.traces) as kv:
+        with program.tracer.start_as_current_span("request"):
+            async with kv.lock("nightly", ttl=0.9):
+                await until(lambda: "touch" in program.spans)
+    assert not program.spans["request"].attributes
 
 
 async def test_sync_client_operations_create_child_spans_too(
