@@ -125,7 +125,7 @@ class Request:
 class WriteRequest(Request):
     """A client's write to one partition: an encoded command to replicate and apply."""
 
-    __slots__ = ("command", "is_prefetched", "is_proposed")
+    __slots__ = ("command", "is_prefetched", "is_proposed", "queued_behind")
 
     def __init__(self, reply: ResponseSink, slot: int, command: bytes) -> None:
         super().__init__(reply, slot)
@@ -135,9 +135,13 @@ class WriteRequest(Request):
         self.is_proposed = False
         """Whether the write was proposed. If so, its outcome is unknown until its entry is applied
         or replaced."""
+        self.queued_behind: tuple[int, set[bytes]] | None = None
+        """While this bulk write heads the queue: the number of writes that keep their order, itself
+        included, and their clients (disk/write_gate.py)."""
 
     def _release(self) -> None:
         self.command = b""
+        self.queued_behind = None
 
 
 @dataclass(slots=True)

@@ -78,15 +78,17 @@ class WriteGate:
         """Moves small writes ahead of a bulk write that waits for the disk. Returns whether any
         have moved.
 
-        The steps of a transaction stay in place, because its pieces must arrive in order.
+        The steps of a transaction stay in place, because its pieces must arrive in order. Each
+        round examines only the writes that have arrived since the last one.
         """
         waiting = replica.waiting_writes
         if len(waiting) < 2 or not waiting[0].waits_for_disk or _is_small(waiting[0]):
             return False
+        first = waiting[0]
+        examined, clients_behind = first.queued_behind or (1, {client_of(first.command)})
+        arrivals = [waiting.pop() for _ in range(len(waiting) - examined)]
         ahead: list[WriteRequest] = []
-        behind: list[WriteRequest] = []
-        clients_behind: set[bytes] = set()
-        for write in waiting:
+        for write in reversed(arrivals):
             if write.is_settled:
                 continue
             client = client_of(write.command)
@@ -97,11 +99,10 @@ class WriteGate:
             ):
                 ahead.append(write)
             else:
-                behind.append(write)
+                waiting.append(write)
                 clients_behind.add(client)
-        if ahead:
-            waiting.clear()
-            waiting.extend(ahead + behind)
+        first.queued_behind = len(waiting), clients_behind
+        waiting.extendleft(reversed(ahead))
         return bool(ahead)
 
     def _read_ahead(self, state: PartitionState, waiting: deque[WriteRequest]) -> None:
@@ -145,9 +146,9 @@ def _is_small(write: WriteRequest) -> bool:
 
 
 def _first_writes(waiting: deque[WriteRequest]) -> tuple[list[WriteRequest], list[Command]]:
-    """Returns the first unsettled writes that have _KEYS_TOGETHER keys, and their commands.
+    """Returns writes from among the first _KEYS_TOGETHER waiting keys, and their commands.
 
-    They are either all small or all bulk writes, and none of them has been read ahead.
+    Like the first write, they are all small or all bulk writes, and none has been read ahead.
     """
     is_small = _is_small(waiting[0])
     writes: list[WriteRequest] = []
@@ -157,10 +158,11 @@ def _first_writes(waiting: deque[WriteRequest]) -> tuple[list[WriteRequest], lis
         if write.is_settled:
             continue
         if _is_small(write) != is_small or write.waits_for_disk or write.is_prefetched:
-            break
-        writes.append(write)
-        commands.append(decode_command(write.command))
-        keys += len(keys_of(commands[-1]))
+            keys += len(kinds_of(write.command))
+        else:
+            writes.append(write)
+            commands.append(decode_command(write.command))
+            keys += len(keys_of(commands[-1]))
         if keys >= _KEYS_TOGETHER:
             break
     return writes, commands

@@ -6,7 +6,7 @@ from kvstore.codec.change import Action, Mutation, encode_change
 from kvstore.codec.command import OperationKind, RequestId, encode_command
 from kvstore.codec.transaction import Operations, PartitionTransaction, encode_transaction
 from kvstore.replica.requests import SectionStatus
-from tests.replica.disk.cold_world import ColdWorld
+from tests.replica.disk.cold_world import ColdWorld, command_of
 from tests.replica.world import LONG_TICKS, TICK_MS, value_of
 
 PUT, DELETE, CHANGE = OperationKind.PUT, OperationKind.DELETE, OperationKind.CHANGE
@@ -97,6 +97,30 @@ def test_a_small_write_of_a_cold_key_is_read_apart_from_the_bulk_write_that_it_o
     world.finish_reads()
     assert (bulk.status, small.status) == (OK, OK)
     assert small.response.index < bulk.response.index
+
+
+def test_small_and_bulk_writes_that_alternate_are_read_together_and_keep_their_order(world):
+    world.hold_reads()
+    values = [b"x" * 4000, b"small"] * 10
+    commands = [command_of(PUT, [key], value) for key, value in zip(KEYS, values, strict=False)]
+    writes = [world.write(world.group, each, world.leader.replica_id) for each in commands]
+    world.run()
+    assert world.leader.host.prefetcher.keys_waiting == len(writes) // 2
+    world.finish_reads()
+    indexes = [each.response.index for each in writes]
+    assert indexes == sorted(indexes)
+
+
+def test_a_write_behind_a_bulk_write_is_examined_once_and_not_in_each_round(world):
+    world.hold_reads()
+    send_as(world, b"a", KEYS, b"bulk")
+    own = [send_as(world, b"a", [HOT], b"%d" % number, number) for number in range(2, 12)]
+    first = world.leader.host.replicas[world.group].waiting_writes[0]
+    assert first.queued_behind == (1 + len(own), {b"a" * 16})
+    assert send_as(world, b"b", [HOT], b"other").status is OK
+    assert first.queued_behind == (1 + len(own), {b"a" * 16})
+    world.finish_reads()
+    assert read(world, HOT) == b"11"
 
 
 def test_a_write_waits_behind_many_cold_entries_without_keeping_the_node_busy(world):
