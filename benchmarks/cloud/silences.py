@@ -121,7 +121,7 @@ WORK: Final[dict[str, tuple[str, Callable[[Job], None]]]] = {
     "scrub": ("a scrub", _scrub),
     "expiry": (f"one in {_EXPIRING_SHARE} keys expires", _expiry),
     "ranges": (f"transactions that read {_RANGE_KEYS:,} keys as a range", _transactions),
-    "join": ("a node joins (without the leadership transfers to it)", _join),
+    "join": ("a node joins (transfers between the old nodes count as elections)", _join),
 }
 
 
