@@ -15,7 +15,6 @@ from tempfile import TemporaryDirectory
 from typing import Final
 
 from benchmarks.cloud.delays import Injector
-from benchmarks.cloud.stores import NODES
 from benchmarks.large.data import Dataset
 from benchmarks.large.join import partitions_when_settled
 from benchmarks.large.timed import scrub
@@ -121,7 +120,7 @@ WORK: Final[dict[str, tuple[str, Callable[[Job], None]]]] = {
     "scrub": ("a scrub", _scrub),
     "expiry": (f"one in {_EXPIRING_SHARE} keys expires", _expiry),
     "ranges": (f"transactions that read {_RANGE_KEYS:,} keys as a range", _transactions),
-    "join": ("a node joins (transfers between the old nodes count as elections)", _join),
+    "join": ("a node joins (each leadership transfer counts as an election)", _join),
 }
 
 
@@ -142,10 +141,7 @@ def measure_work(
             took_s = time.monotonic() - began_s
             time.sleep(_AFTERMATH_S)
         cluster.wait_ready()
-        status = client.status()
-    # A leadership transfer starts a term, as an election does.
-    transfers = sum(group.leader not in (*NODES, None) for group in status.partitions)
-    elections = tally.since_last(status) - transfers
+        elections = tally.since_last(client.status())
     slow_reads, silence_ms = reads.read().number - reads_before, 1000 * max(silences_s)
     return what, f"{took_s:.0f}", outcome, f"{slow_reads:,}", elections, f"{silence_ms:.0f}"
 
@@ -155,7 +151,10 @@ def _run_in_process(work: Callable[[Job], None], job: Job, limit_s: float) -> st
     process = get_context("spawn").Process(target=work, args=(job,))
     process.start()
     try:
-        process.join(limit_s)
+        # A plain join would also wait for a node that the work has started.
+        until_s = time.monotonic() + limit_s
+        while process.is_alive() and time.monotonic() < until_s:
+            process.join(0.1)
         return {None: "stopped", 0: "finished"}.get(process.exitcode, "failed")
     finally:
         process.kill()
