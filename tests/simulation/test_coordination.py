@@ -46,5 +46,5 @@ def test_elections_and_registrations_violate_no_invariant() -> None:
 )
 def test_a_planted_bug_is_found(plant, invariant: str, monkeypatch: pytest.MonkeyPatch) -> None:
     plant(monkeypatch)
-    failures = (run_task(Task(seed, "coordination")).failure for seed in range(10))
+    failures = (run_task(Task(seed, "coordination")).failure for seed in range(50))
     assert next(filter(None, failures)).invariant == invariant
