@@ -61,8 +61,8 @@ class SilentDamage:
 
     The damage adds an expiry time to the record of a key that has no TTL, and changes
     nothing else. Clients therefore still read what they wrote, and any anomaly that they
-    see is still a bug. Keys that will get a TTL later are never damaged. The watch history
-    may hold copies of the damaged record, as the previous value of a write.
+    see is still a bug. The watch history may hold copies of the damaged record, as the
+    previous value of a write.
     """
 
     __slots__ = ("_generation", "_key", "group")
@@ -94,7 +94,7 @@ class SilentDamage:
     def is_in(self, engine: SimulatedEngine) -> bool:
         """Returns whether the damage remains. A write, crash or snapshot may have repaired it."""
         (record,) = engine.get_many([self._key])
-        return (record is not None and _has_ttl(record)) or bool(self._copies(engine))
+        return _is_damaged(record) or bool(self._copies(engine))
 
     def repair(self, engine: SimulatedEngine) -> None:
         """Repairs the damage, including its copies in the change history."""
@@ -102,11 +102,12 @@ class SilentDamage:
             return
         batch = engine.new_batch()
         for key, events in self._copies(engine).items():
-            previous = events.previous or ()
-            events.previous = [each and _with_expiry(each, 0) for each in previous]
+            events.previous = [each and _repaired(each) for each in events.previous or ()]
             batch.put(key, encode_events(events))
+        (record,) = engine.get_many([self._key])
+        if record is not None:
+            batch.put(self._key, _repaired(record))
         engine.force_write(batch)
-        self._set_expiry(engine, 0)
 
     def _copies(self, engine: SimulatedEngine) -> dict[bytes, Events]:
         """Returns the watch history entries that contain a copy of the damaged record.
@@ -121,7 +122,7 @@ class SilentDamage:
     def _is_copied(self, events: Events) -> bool:
         key = self._key[len(keyspace_prefix(self.group, self._generation, Keyspace.DATA)) :]
         replaced = zip(events.keys, events.previous or (), strict=False)
-        return any(each == key and old is not None and _has_ttl(old) for each, old in replaced)
+        return any(each == key and _is_damaged(old) for each, old in replaced)
 
     def _set_expiry(self, engine: SimulatedEngine, expiry: int) -> None:
         (record,) = engine.get_many([self._key])
@@ -139,6 +140,15 @@ def _has_ttl(record: bytes) -> bool:
     """Returns whether the record has a TTL."""
     expiry_ms: int = HEADER.unpack_from(record)[_EXPIRY_FIELD]
     return expiry_ms != 0
+
+
+def _is_damaged(record: bytes | None) -> bool:
+    """Returns whether the record has the injected expiry time, which no real TTL reaches."""
+    return record is not None and bool(HEADER.unpack_from(record)[_EXPIRY_FIELD] & _NEVER_MS)
+
+
+def _repaired(record: bytes) -> bytes:
+    return _with_expiry(record, 0) if _is_damaged(record) else record
 
 
 def _with_expiry(record: bytes, expiry: int) -> bytes:
