@@ -27,9 +27,9 @@ COMPILED_PYTHON := $(CURDIR)/$(COMPILED)/venv/bin/python
 RUN_COMPILED := cd $(COMPILED) && $(COMPILED_PYTHON) -m
 SOURCES := $(shell find cluster kvstore -name '*.py')
 
-# The earlier release that current nodes must work with, as a commit of this repository: 0.3.0.
-# For 0.2.0: make test-upgrade RELEASE=6831d8e8
-RELEASE := c03620b7
+# The earlier release that current nodes must work with, as a commit of this repository: 0.4.0.
+# For 0.3.0: make test-upgrade RELEASE=c03620b7
+RELEASE := 54ac6a30
 RELEASED := build/released-$(RELEASE)
 RELEASED_PYTHON := $(CURDIR)/$(RELEASED)/venv/bin/python
 
@@ -37,7 +37,7 @@ RELEASED_PYTHON := $(CURDIR)/$(RELEASED)/venv/bin/python
 MUTANTS ?=
 
 .DEFAULT_GOAL := help
-.PHONY: help environment demo test test-slow test-tools chaos chaos-redis chaos-docker chaos-storage simulate mutants soak wheel test-compiled test-wheel test-wheel-built test-upgrade test-installation test-kubernetes check format proto docs site release clean
+.PHONY: help environment demo test test-slow test-tools chaos chaos-redis chaos-docker chaos-zones chaos-storage simulate mutants soak wheel test-compiled test-wheel test-wheel-built test-upgrade test-installation test-kubernetes check format proto docs site release clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z%-]+:.*## / {printf "make %-14s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -88,6 +88,9 @@ chaos-redis: $(READY_DEV) ## Kill nodes and Redis gateways under MULTI, scripts,
 
 chaos-docker: $(READY) ## Inject faults into a cluster of containers and check the history (2 minutes; needs Docker)
 	$(BIN)/kvstore chaos --compose docker-compose.yml --duration 120
+
+chaos-zones: $(COMPILED_READY) ## Inject lasting faults into nine hosts in three zones, with TLS and a Redis gateway (20 minutes; needs root)
+	$(RUN_COMPILED) kvstore chaos --network namespaces --nodes 9 --zones 3 --round-trip 40ms --secure --redis --duration 20m
 
 chaos-storage: $(READY_DEV) ## Kill nodes during log rotation and compaction, damage files, and check for data loss (an hour)
 	$(BIN)/python -m pytest tests/chaos/test_storage_rounds.py tests/chaos/test_damage_rounds.py \
@@ -155,7 +158,7 @@ test-installation: $(READY_DEV) ## Run the README's commands with the wheel, and
 test-kubernetes: $(READY_DEV) ## Run the Helm chart in Kubernetes while a client writes (15 minutes; CONTEXT=, IMAGE=, NEXT_IMAGE=, RELEASED_IMAGE=)
 	@test -n "$(CONTEXT)" -a -n "$(IMAGE)" -a -n "$(NEXT_IMAGE)" -a -n "$(RELEASED_IMAGE)" || { echo "name a \
 	context of kubectl, two images of this checkout, and one of commit $(RELEASE): make $@ \
-	CONTEXT=NAME IMAGE=kvstore:a NEXT_IMAGE=kvstore:b RELEASED_IMAGE=kvstore:0.3.0" >&2; exit 2; }
+	CONTEXT=NAME IMAGE=kvstore:a NEXT_IMAGE=kvstore:b RELEASED_IMAGE=kvstore:0.4.0" >&2; exit 2; }
 	KUBERNETES_TEST_CONTEXT=$(CONTEXT) KUBERNETES_TEST_IMAGE=$(IMAGE) KUBERNETES_TEST_NEXT_IMAGE=$(NEXT_IMAGE) \
 		KUBERNETES_TEST_RELEASE=$(RELEASE) KUBERNETES_TEST_RELEASED_IMAGE=$(RELEASED_IMAGE) \
 		$(BIN)/python -m pytest tests/kubernetes -m chaos -s -vv --durations=0

@@ -15,6 +15,7 @@ BENCHMARKS: Final = {
     "costs": ("costs", "rounds, messages, syncs and CPU time per put"),
     "etcd": ("etcd.run", "kvstore and etcd on the same machine"),
     "fairness": ("fairness", "the effect of greedy clients on others"),
+    "faults": ("faults.run", "kvstore and etcd with a bad node, a blocked route or thin links"),
     "idle": ("idle", "the cost of an idle node among 10, 30 and 100 simulated nodes"),
     "large": ("large.run", "rates, memory, a join, a restart and scans with many keys"),
     "mirror": ("mirror", "the lag of a distant mirror, the cost of its marks, and a switchover"),

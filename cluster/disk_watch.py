@@ -1,4 +1,4 @@
-"""Detects a stuck disk by timing log writes in ticks, and decides how a leader reacts.
+"""Detects a stuck disk by timing log writes in ticks. fitness.py says how a leader reacts.
 
 ```
             a write takes stuck_ticks            the write ends
@@ -14,11 +14,8 @@ proposals while its own write is in progress, so a stuck disk stalls its clients
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from dataclasses import dataclass
 from enum import Enum, auto, unique
-
-from kvstore.cluster.ids import ReplicaId
 
 
 @unique
@@ -95,41 +92,3 @@ class DiskWatch:
             self._recovery_ticks_left = self._timeout.recovery_ticks
         elif self._recovery_ticks_left:
             self._recovery_ticks_left -= 1
-
-
-@dataclass(frozen=True, slots=True)
-class TransferLeadership:
-    """The decision to transfer leadership to replica `to`."""
-
-    to: ReplicaId
-
-
-@dataclass(frozen=True, slots=True)
-class StepDown:
-    """The decision to step down without waiting for a successor."""
-
-
-def plan_step_down(
-    timeout: DiskTimeout,
-    *,
-    writing_ticks: int,
-    successors: Sequence[ReplicaId],
-    attempt: int,
-    others_can_elect: bool,
-) -> TransferLeadership | StepDown | None:
-    """Decides how a leader with a full or stuck disk gives up leadership; None means not yet.
-
-    `writing_ticks` is the age of the leader's current log write. `successors` are the voters that
-    are nearly caught up, recently active and fit to lead; each `attempt` picks the next of them,
-    since a transfer may fail. `others_can_elect` says whether the other voters are believed to form
-    a majority that can persist its votes. If there is no such majority, and the local disk cannot
-    persist a vote either, no other node can be elected. Stepping down would then only stop reads,
-    which need no disk.
-    """
-    if writing_ticks >= timeout.stuck_ticks and not others_can_elect:
-        return None
-    if writing_ticks >= timeout.step_down_ticks:
-        return StepDown()
-    if successors:
-        return TransferLeadership(successors[attempt % len(successors)])
-    return None

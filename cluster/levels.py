@@ -9,6 +9,7 @@
 |       |          | nodes send keep-alives only to their neighbors                         |
 | 3     | 0.4.0    | prefixes can be read-only; a node coordinates a cluster snapshot;      |
 |       |          | large transactions are prepared in pieces                              |
+| 4     | 0.5.0    | clients renew the locks of transactions that take long to commit       |
 
 Each node announces the level of its release to its peers. The cluster's own level is recorded in
 the cluster map (`ClusterMap.level`). Nothing is stored or sent that a node of that level cannot
@@ -32,7 +33,9 @@ READ_ONLY_PREFIXES: Final = 3
 the pause of a cluster snapshot for its client."""
 LARGE_TRANSACTIONS: Final = 3
 """From this level on, a transaction may be prepared in pieces (codec/steps.py)."""
-LEVEL: Final = READ_ONLY_PREFIXES
+SLOW_LINKS: Final = 4
+"""From this level on, a client may renew the locks of its transaction (codec/steps.py)."""
+LEVEL: Final = SLOW_LINKS
 """The highest level that this release supports."""
 
 

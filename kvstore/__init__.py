@@ -22,13 +22,13 @@ if TYPE_CHECKING:
     from kvstore.client.async_client import AsyncClient
     from kvstore.client.cache.near_cache import NearCacheStatus
     from kvstore.client.consistency import Answer, Consistency, Receipt, Seen, Stale
-    from kvstore.client.lock.campaign import Term
+    from kvstore.client.lock.campaign import Campaign, Term
     from kvstore.client.lock.lock import Lock
     from kvstore.client.lock.registration import Registration
     from kvstore.client.metrics import ClientMetrics
     from kvstore.client.scan.scan import AsyncScan
     from kvstore.client.snapshot.snapshot import AsyncSnapshot
-    from kvstore.client.sync.coordination import SyncRegistration, SyncTerm
+    from kvstore.client.sync.coordination import SyncCampaign, SyncRegistration, SyncTerm
     from kvstore.client.sync.scan import SyncScan
     from kvstore.client.sync.snapshot import SyncSnapshot
     from kvstore.client.sync.sync_client import Client, SyncLock
@@ -91,6 +91,7 @@ __all__ = [
     "AsyncTransaction",
     "AsyncWatch",
     "BatchFailed",
+    "Campaign",
     "Change",
     "ChangeKind",
     "Client",
@@ -146,6 +147,7 @@ __all__ = [
     "SessionExpired",
     "SnapshotExpired",
     "Stale",
+    "SyncCampaign",
     "SyncLock",
     "SyncRegistration",
     "SyncScan",
@@ -169,10 +171,10 @@ _EXPORTS_BY_MODULE: Final = {
     "kvstore.client.admin.hot_keys": "HotKey HotSpot",
     "kvstore.client.admin.leaders": "LeaderPlacement",
     "kvstore.client.consistency": "Answer Consistency Receipt Seen Stale",
-    "kvstore.client.lock.campaign": "Term",
+    "kvstore.client.lock.campaign": "Campaign Term",
     "kvstore.client.lock.lock": "Lock",
     "kvstore.client.lock.registration": "Registration",
-    "kvstore.client.sync.coordination": "SyncRegistration SyncTerm",
+    "kvstore.client.sync.coordination": "SyncCampaign SyncRegistration SyncTerm",
     "kvstore.client.metrics": "ClientMetrics",
     "kvstore.client.cache.near_cache": "NearCacheStatus",
     "kvstore.client.admin.node_metrics": "NodeMetrics",

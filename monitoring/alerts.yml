@@ -33,6 +33,16 @@ groups:
         annotations:
           summary: "{{ $value }} partitions led by {{ $labels.instance }} have a replica on a silent node."
 
+      - alert: KvstoreLinkFaulty
+        # The links from a node that is down are cut too, but KvstoreNodeDown covers that node.
+        expr: >-
+          kvstore_link_faulty == 1
+          and on (job, sender) label_replace(kvstore_info, "sender", "$1", "node", "(.*)")
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "The cluster is degraded: the link from {{ $labels.sender }} to {{ $labels.receiver }} is {{ $labels.fault }}."
+
       - alert: KvstoreDiskFull
         expr: kvstore_disk_full == 1
         for: 1m

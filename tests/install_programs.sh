@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Installs the programs without which some tests skip: Helm, SeaweedFS, Prometheus, nginx, Redis,
-# BullMQ and a browser.
+# BullMQ, a browser, and the programs that build hosts from network namespaces.
 #
 # Helm and SeaweedFS come from conda-forge, through micromamba, and BullMQ from npm. They go into
 # build/programs and build/node. The others take root on a Debian. Where that is not possible or
@@ -37,6 +37,9 @@ fi
 missing=()
 for program in prometheus chromium nginx redis-server; do # Debian's packages have the same names
     command -v "$program" >/dev/null || [ -x "/usr/sbin/$program" ] || missing+=("$program")
+done
+for pair in ip:iproute2 iptables:iptables vde_switch:vde-switch wirefilter:vde-wirefilter; do
+    command -v "${pair%:*}" >/dev/null || missing+=("${pair#*:}")
 done
 [ -e /usr/lib/nginx/modules/ngx_stream_module.so ] || missing+=(libnginx-mod-stream)
 [ "${#missing[@]}" -gt 0 ] || exit 0

@@ -18,6 +18,7 @@ import kvstore
 from kvstore.client.admin.read_only import ReadOnlyPrefix
 from kvstore.client.admin.status import NodeShape, Shape
 from kvstore.client.values import ByKey
+from kvstore.cluster.links import LinkStatus
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.errors import ConfigurationError
 from kvstore.local.cluster import NodeReport
@@ -71,7 +72,10 @@ SECTIONS: Final[tuple[tuple[str, str, tuple[str, ...]], ...]] = (
     (
         "Locks",
         "The results of `lock`, `campaign` and `register`, and the fences of locks.",
-        ("Lock", "SyncLock", "Fence", "Term", "SyncTerm", "Registration", "SyncRegistration"),
+        (
+            *("Lock", "SyncLock", "Fence", "Campaign", "SyncCampaign", "Term", "SyncTerm"),
+            *("Registration", "SyncRegistration"),
+        ),
     ),
     (
         "Errors",
@@ -143,15 +147,17 @@ INTERNAL: Final = frozenset(
     (
         *("AsyncScan.cursor_behind", "AsyncWatch.there", "AsyncWatch.wait"),
         *("AsyncTransaction.changed", "AsyncTransaction.commit.in_order"),
+        *("Campaign.asend", "Campaign.athrow", "SyncCampaign.send", "SyncCampaign.throw"),
         *("ClientMetrics.measuring", "Codec.decoded", "Codec.encoded", "Codec.value_of"),
     )
 )
-"""Methods and parameters for other parts of kvstore. They keep their names for compatibility."""
+"""Methods and parameters for other parts of kvstore, or for Python. Their names must stay."""
 
 OTHER_TYPES: Final = (
     ByKey,
     ClusterMap,
     Shape,
+    LinkStatus,
     NodeShape,
     NodeReport,
     ProcessState,

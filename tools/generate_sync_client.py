@@ -69,7 +69,7 @@ MODULES: Final[dict[str, tuple[str, *tuple[BlockingClass, ...]]]] = {
 _BLOCKING_IMPORTS: Final = {
     "background": "collected",
     "contexts": "ThreadedSnapshot, ThreadedTransaction",
-    "coordination": "SyncRegistration, SyncTerm, terms_of",
+    "coordination": "SyncCampaign, SyncRegistration",
     "lock": "ThreadedLock",
     "scan": "SyncScan",
     "snapshot": "SyncSnapshot",
@@ -98,10 +98,10 @@ _FIRST: Final = {
 }
 """Code that a method runs before it calls the async client."""
 _CAMPAIGN: Final = (
-    "Generator[SyncTerm, None, None]",
-    "return terms_of(self._client._campaign(name, holder, ttl), self._background, self)",
+    "SyncCampaign",
+    "return SyncCampaign(self._client._candidate(name, holder, ttl), self._background, self)",
 )
-"""The return type and the body of `campaign`, the only method that returns a generator."""
+"""The return type and the body of `campaign`, whose blocking form does not wrap the async one."""
 _ON_ONE_KEY: Final = frozenset(
     ("get", "exists", "get_record", "put", "delete", "increment", "append", "touch", "apply")
 )
@@ -130,7 +130,6 @@ def render(target: Path, docstring: str, classes: Sequence[BlockingClass]) -> st
                 for module, names in _BLOCKING_IMPORTS.items()
                 if module != target.stem
             ),
-            "from collections.abc import Generator",
             *_imports(trees),
             *dict.fromkeys(_type_variables(trees)),
             *(line for each in classes for line in _for_threads(each)),

@@ -1,4 +1,4 @@
-"""Builds the load generator in Go, with the etcd and gRPC libraries that Debian packages."""
+"""Builds load generators in Go, with the etcd and gRPC libraries that Debian packages."""
 
 from __future__ import annotations
 
@@ -9,7 +9,6 @@ from pathlib import Path
 from typing import Final
 
 _LIBRARY: Final = Path("/usr/share/gocode")
-_SOURCES: Final = tuple(Path(__file__).parent.glob("*.go"))
 BUILD: Final = Path(__file__).parents[1] / ".build"
 """The build directory, which git ignores."""
 
@@ -24,14 +23,15 @@ def missing_packages() -> list[str]:
     return [package for package, is_there in needs.items() if not is_there]
 
 
-def build() -> Path:
-    """Returns the program, rebuilt if its sources have changed. Raises CalledProcessError."""
-    program = BUILD / "load"
-    if program.exists() and program.stat().st_mtime > max(map(os.path.getmtime, _SOURCES)):
+def build(folder: Path = Path(__file__).parent) -> Path:
+    """Returns the program in `folder`, rebuilt if it has changed. Raises CalledProcessError."""
+    sources = tuple(folder.glob("*.go"))
+    program = BUILD / f"{folder.name}-load"
+    if program.exists() and program.stat().st_mtime > max(map(os.path.getmtime, sources)):
         return program
-    package = BUILD / "src" / "load"
+    package = BUILD / "src" / program.name
     package.mkdir(parents=True, exist_ok=True)
-    for source in _SOURCES:
+    for source in sources:
         shutil.copy(source, package)
     environment = os.environ | {
         "GO111MODULE": "off",

@@ -8,9 +8,10 @@ import time
 import urllib.error
 import urllib.request
 from collections.abc import Callable, Sequence
+from itertools import cycle
 from pathlib import Path
 from types import TracebackType
-from typing import Final, Self
+from typing import Any, Final, Self
 
 from kvstore.local.plan import free_ports
 
@@ -27,6 +28,7 @@ class EtcdCluster:
 
     `ports` has the nodes' client ports, then their peer ports, then the ports at which their peers
     reach them. `wrapper` returns a command that execs the node with the given data directory.
+    `hosts` has the nodes' IP addresses, if they are not on loopback.
     """
 
     def __init__(
@@ -35,10 +37,12 @@ class EtcdCluster:
         nodes: int = 3,
         *,
         ports: Sequence[int] = (),
+        hosts: Sequence[str] = (),
         wrapper: Callable[[Path], Sequence[str]] = lambda _data_dir: (),
         flags: Sequence[str] = (),
     ) -> None:
         self._ports = ports
+        self._hosts = hosts or [_HOST] * nodes
         self._wrapper = wrapper
         self._flags = flags
         self._folder = folder
@@ -58,12 +62,18 @@ class EtcdCluster:
 
     def term(self) -> int:
         """Returns the highest Raft term that a node reports."""
-        return max(map(_term_of, self.addresses))
+        return max(int(_status_of(address)["raftTerm"]) for address in self.addresses)
+
+    def leader(self) -> int:
+        """Returns the position of the leader among the nodes."""
+        statuses = [_status_of(address) for address in self.addresses]
+        return [each["header"]["member_id"] for each in statuses].index(statuses[0]["leader"])
 
     def __enter__(self) -> Self:
         ports = self._ports or free_ports(_HOST, 2 * self._nodes)
-        clients = [f"{_HOST}:{port}" for port in ports[: self._nodes]]
-        urls = [f"http://{_HOST}:{port}" for port in ports[self._nodes :]]
+        addresses = [f"{host}:{port}" for host, port in zip(cycle(self._hosts), ports)]
+        clients = addresses[: self._nodes]
+        urls = [f"http://{address}" for address in addresses[self._nodes :]]
         listens, peers = urls[: self._nodes], urls[-self._nodes :]
         names = [f"n{number}" for number in range(1, self._nodes + 1)]
         members = ",".join(f"{name}={peer}" for name, peer in zip(names, peers, strict=True))
@@ -123,9 +133,9 @@ class EtcdCluster:
                 process.wait()
 
 
-def _term_of(address: str) -> int:
+def _status_of(address: str) -> Any:
     with urllib.request.urlopen(f"http://{address}/v3/maintenance/status", b"{}", 30) as answer:
-        return int(json.load(answer)["raftTerm"])
+        return json.load(answer)
 
 
 def _is_healthy(address: str) -> bool:

@@ -53,7 +53,7 @@ class ClientProcess:
 
     def wait_ready(self) -> None:
         """Waits until the client has connected."""
-        if self._receive(_READY_TIMEOUT_S) != {"ready": True}:
+        if self.receive(_READY_TIMEOUT_S) != {"ready": True}:
             raise ClientFailed("a client process did not get ready")
 
     def go(self) -> None:
@@ -63,7 +63,7 @@ class ClientProcess:
     def outcome(self, timeout_s: float) -> LoadResult:
         """Waits for the load's outcome. The process keeps running, so its CPU time can be read."""
         while True:
-            message = self._receive(timeout_s)
+            message = self.receive(timeout_s)
             if "outcome" in message:
                 return LoadResult.from_wire(message["outcome"])
 
@@ -80,7 +80,8 @@ class ClientProcess:
         except BrokenPipeError:
             raise ClientFailed("a client process ended before it was done") from None
 
-    def _receive(self, timeout_s: float) -> dict[str, Any]:
+    def receive(self, timeout_s: float) -> dict[str, Any]:
+        """Waits for the next line of JSON that the process prints."""
         assert self._process.stdout is not None
         timer = threading.Timer(timeout_s, self._process.kill)
         timer.start()

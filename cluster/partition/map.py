@@ -183,6 +183,8 @@ class ClusterMap:
     (cluster/recovery.py), or 0. Whatever a client saw below it may be lost."""
     recoveries: Lineage = ()
     """The recoveries so far, oldest first. Empty if the last one ran below feature level 3."""
+    gathered_on: str = ""
+    """The node or zone where an operator has gathered the leaders, from feature level 4 on."""
 
     _by_replica: dict[ReplicaId, NodeInfo] = field(init=False, repr=False, compare=False)
     _by_node_id: dict[NodeId, NodeInfo] = field(init=False, repr=False, compare=False)
@@ -226,6 +228,12 @@ class ClusterMap:
     def node(self, node_id: NodeId) -> NodeInfo | None:
         """Returns the node named `node_id`, or None if it is not in the cluster."""
         return self._by_node_id.get(node_id)
+
+    def replicas_named(self, name: str) -> frozenset[ReplicaId]:
+        """Returns the node called `name`, or else the nodes of that zone, which may be none."""
+        if node := self.node(NodeId(name)):
+            return frozenset((node.replica,))
+        return frozenset([each.replica for each in self.nodes if name and each.zone == name])
 
     @property
     def members(self) -> tuple[ReplicaId, ...]:

@@ -12,6 +12,7 @@ from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from kvstore.cluster.ids import PartitionId, ReplicaId
+from kvstore.cluster.levels import SLOW_LINKS
 from kvstore.cluster.partition.effects import Effect, MetaResult, changed, refused, unchanged
 from kvstore.cluster.partition.map import ClusterMap, InvalidMap, PartitionInfo
 from kvstore.cluster.partition.moves import (
@@ -50,6 +51,7 @@ __all__ = [
     "DescribeNode",
     "Effect",
     "EndMove",
+    "GatherLeaders",
     "MetaCommand",
     "MetaResult",
     "Move",
@@ -83,6 +85,15 @@ class SetPreferredLeaders:
 
 
 @dataclass(frozen=True, slots=True)
+class GatherLeaders:
+    """Like SetPreferredLeaders, but later moves respect the choice. Needs feature level 4."""
+
+    leaders: Mapping[PartitionId, ReplicaId]
+    name: str
+    """The node or zone that is to lead, or empty if the leaders are spread."""
+
+
+@dataclass(frozen=True, slots=True)
 class RaiseLevel:
     """Raises the cluster's feature level by one, once every node supports the new level."""
 
@@ -107,6 +118,7 @@ class PauseBalance:
 MetaCommand = (
     BootstrapCluster
     | SetPreferredLeaders
+    | GatherLeaders
     | RecordIncarnations
     | ReplaceReplica
     | RaiseLevel
@@ -134,7 +146,7 @@ def apply(state: ClusterMap | None, command: MetaCommand) -> MetaResult:
     if state is None:
         return refused(state, "the cluster is not bootstrapped yet")
     if not state.level and type(command) not in _AT_ANY_LEVEL:
-        return refused(state, "this needs newer releases of kvstore on every node of the cluster")
+        return refused(state, _NEEDS_UPGRADE)
     try:
         return _APPLY[type(command)](state, command)
     except InvalidMap as problem:
@@ -175,6 +187,15 @@ def _set_preferred_leaders(state: ClusterMap, command: SetPreferredLeaders) -> M
     )
 
 
+def _gather_leaders(state: ClusterMap, command: GatherLeaders) -> MetaResult:
+    if state.level < SLOW_LINKS:
+        return refused(state, _NEEDS_UPGRADE)
+    result = _set_preferred_leaders(state, SetPreferredLeaders(command.leaders))
+    if result.effect is Effect.REFUSED or command.name == state.gathered_on:
+        return result
+    return changed(state, partitions=(result.state or state).partitions, gathered_on=command.name)
+
+
 def _raise_level(state: ClusterMap, command: RaiseLevel) -> MetaResult:
     if command.level <= state.level:
         return unchanged(state, f"the cluster is at level {state.level} already")
@@ -200,10 +221,12 @@ def _pause_balance(state: ClusterMap, command: PauseBalance) -> MetaResult:
     return changed(state, is_paused=command.is_paused)
 
 
+_NEEDS_UPGRADE: Final = "this needs newer releases of kvstore on every node of the cluster"
 _AT_ANY_LEVEL: Final = (SetPreferredLeaders, RecordIncarnations, ReplaceReplica, RaiseLevel)
 """The commands that release 0.1.0 knows, plus RaiseLevel, which enables the others."""
 _APPLY: Final[Mapping[type[MetaCommand], Callable[[ClusterMap, Any], MetaResult]]] = {
     SetPreferredLeaders: _set_preferred_leaders,
+    GatherLeaders: _gather_leaders,
     RaiseLevel: _raise_level,
     SetMetaVoters: _set_meta_voters,
     PauseBalance: _pause_balance,

@@ -185,13 +185,15 @@ def _as_tuple(member: MemberId) -> tuple[MemberId, ...]:
 def _least_loaded_leader(state: ClusterMap, info: PartitionInfo) -> MemberId:
     """Returns the partition's member that leads the fewest partitions for its node's weight.
 
-    On a tie, that is the current preferred leader.
+    On a tie, that is the current preferred leader. If the leaders are gathered on a node or in a
+    zone, the members there come first.
     """
     led = Counter(each.preferred_leader for each in state.partitions if each is not info)
     weights = {node.replica: node.weight for node in state.nodes}
+    gathered = state.replicas_named(state.gathered_on)
 
-    def burden(member: MemberId) -> float:
+    def burden(member: MemberId) -> tuple[bool, float]:
         replica = replica_of(member)
-        return (led[replica] + 1) / weights[replica]
+        return replica not in gathered, (led[replica] + 1) / weights[replica]
 
     return min(info.members, key=burden)  # on a tie the first wins, which is the current one

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Container, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, TypeVar
 
@@ -141,14 +141,22 @@ def concentrate_leaders(
     }
 
 
-def spread_leaders(cluster_map: ClusterMap) -> dict[PartitionId, ReplicaId]:
+def spread_leaders(
+    cluster_map: ClusterMap, zone: Container[ReplicaId] = ()
+) -> dict[PartitionId, ReplicaId]:
     """Returns the changes of preferred leaders that spread leadership as evenly as possible.
 
-    The result is empty if leadership is already even.
+    A partition with a replica on the nodes of `zone` is led there. The result is empty if
+    leadership is already even.
     """
-    even = spread([info.settled or info.replicas for info in cluster_map.partitions])
+    options = [
+        [each for each in info.settled if each in zone] or info.settled or info.replicas
+        for info in cluster_map.partitions
+    ]
+    even = spread(options)
     preferred = [info.preferred_leader for info in cluster_map.partitions]
-    if _loads(preferred) == _loads(even):
+    is_allowed = all(leader in each for leader, each in zip(preferred, options, strict=True))
+    if is_allowed and _loads(preferred) == _loads(even):
         return {}
     return {
         info.partition: leader

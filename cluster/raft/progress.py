@@ -13,10 +13,11 @@
 
 - PROBE: the leader does not know where the logs diverge. It sends one request at a time, and `next`
   stays fixed until the response arrives. A heartbeat response allows another probe, since the
-  request or its response may have been lost.
+  request or its response may have been lost. Probes are small, because they may be repeated.
 - REPLICATE: `next` runs ahead of `match` (pipelining, dissertation 10.2.1), within a window limited
   in messages and bytes. If nothing is acknowledged between two heartbeat responses, an empty
-  request checks for lost messages.
+  request checks for lost messages. After a rejection or a snapshot the window starts small, and
+  grows by the bytes that are acknowledged (slow start), so a backlog does not flood a thin link.
 - SNAPSHOT: one snapshot is in flight (5.3), and no entries are sent. `next` is the index after the
   snapshot. After a heartbeat response, an empty request checks whether the snapshot has arrived,
   since its acknowledgement may have been lost. Rejections are ignored: they are either stale or
@@ -27,6 +28,10 @@ from __future__ import annotations
 
 from collections import deque
 from enum import IntEnum, unique
+from typing import Final
+
+PROBE_BYTES_MAX: Final = 4 << 10
+SLOW_START_BYTES: Final = 256 << 10
 
 
 @unique
@@ -46,6 +51,7 @@ class Progress:
         "_last_sent_at",
         "_window",
         "_window_bytes",
+        "_window_bytes_max",
         "bytes_max",
         "has_append_response",
         "is_request_due",
@@ -95,6 +101,7 @@ class Progress:
         self._window: deque[tuple[int, int]] = deque()
         """Requests in flight, as (last index, payload bytes), in ascending order."""
         self._window_bytes = 0
+        self._window_bytes_max = bytes_max
         self._has_recent_ack = False
         """Whether any request in flight was acknowledged since the last heartbeat response."""
 
@@ -113,10 +120,10 @@ class Progress:
         less means none."""
         if self.state is not ProgressState.REPLICATE:
             is_probe_due = self.state is ProgressState.PROBE and self.is_request_due
-            return self.bytes_max if is_probe_due else 0
+            return min(self.bytes_max, PROBE_BYTES_MAX) if is_probe_due else 0
         if len(self._window) >= self.messages_max:
             return 0
-        return self.bytes_max - self._window_bytes
+        return self._window_bytes_max - self._window_bytes
 
     def needs_append(self, last_index: int) -> bool:
         """Returns whether the leader should send this follower an AppendRequest now."""
@@ -125,9 +132,11 @@ class Progress:
     def fits(self, size: int) -> bool:
         """Returns whether a request of `size` bytes fits in the flow-control window, assuming
         that `sendable_bytes()` is positive."""
+        if self.state is ProgressState.PROBE:
+            return size <= PROBE_BYTES_MAX
         # A request larger than the whole window is sent when nothing else is in flight. Otherwise
         # it could never be sent.
-        return not self._window or size <= self.bytes_max - self._window_bytes
+        return not self._window or size <= self._window_bytes_max - self._window_bytes
 
     def on_sent(self, count: int, size: int, now: int) -> None:
         """Records that an AppendRequest was sent at tick `now`, with `count` entries from index
@@ -160,7 +169,10 @@ class Progress:
         self.has_append_response = True
         window = self._window
         while window and window[0][0] <= index:
-            self._window_bytes -= window.popleft()[1]
+            size = window.popleft()[1]
+            self._window_bytes -= size
+            if self._window_bytes_max < self.bytes_max:
+                self._window_bytes_max = min(self.bytes_max, self._window_bytes_max + size)
             self._has_recent_ack = True
         if index < self.match:
             return False  # a stale response
@@ -207,5 +219,7 @@ class Progress:
         self.state = state
         self.next = next_index
         self.snapshot_index = 0
+        if state is not ProgressState.REPLICATE:
+            self._window_bytes_max = min(self.bytes_max, SLOW_START_BYTES)
         self._window.clear()
         self._window_bytes = 0

@@ -24,6 +24,10 @@ _BASE: Final = re.compile(rf"{BASES}/(\d{{12}})-(\d+)-(\d+)-{_TIME}-(\d+)\.backu
 _INCREMENT: Final = re.compile(
     rf"{INCREMENTS}/\d{{9}}/(\d{{12}})-(\d+)-{_TIME}-(\d+)(?:-([a-z]+)-{_TIME})?\.increment"
 )
+_SKIMMED: Final = re.compile(
+    rf"^{INCREMENTS}/\d{{9}}/(\d{{12}})-(\d+)-[\dT.]{{19}}Z-(\d+)\.increment$",
+    re.MULTILINE | re.ASCII,
+)
 
 
 @unique
@@ -139,6 +143,22 @@ def parse_increment(name: str) -> Increment | None:
         return Increment(int(number), int(writer), _decode_time(time), int(size), interruption)
     except ValueError:
         return None
+
+
+def plain_run(names: list[str], sizes: list[int] | None) -> range:
+    """Returns the numbers of the files `names`, which ascend, if all are consecutive increments of
+    one writer, without an interruption, and of the right `sizes`. Otherwise the range is empty.
+
+    This is many times faster than `parse_increment` for each name.
+    """
+    rows = _SKIMMED.findall("\n".join(names))
+    if not rows or len(rows) != len(names):
+        return range(0)
+    numbers, writers, named_sizes = zip(*rows, strict=True)
+    run = range(int(numbers[0]), int(numbers[-1]) + 1)
+    is_plain = len(run) == len(rows) == len(set(numbers)) and len(set(writers)) == 1
+    has_sizes = sizes is None or sizes == list(map(int, named_sizes))
+    return run if is_plain and has_sizes else range(0)
 
 
 def unix_ms(moment: datetime) -> int:

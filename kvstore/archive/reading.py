@@ -6,10 +6,9 @@ import io
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import BinaryIO, Final, TypeVar
 
-from kvstore.archive import names
 from kvstore.archive.names import Base, Increment
 from kvstore.archive.store import Store
 from kvstore.archive.timeline import Timeline
@@ -19,7 +18,7 @@ from kvstore.errors import ConfigurationError, CorruptionError
 
 F = TypeVar("F", bound=Base | Increment)
 
-SAMPLE_FILES_MAX: Final = 2000
+SAMPLE_FILES_MAX: Final = 500
 SAMPLE_BYTES_MAX: Final = 64 << 20
 _PREFETCH_BYTES_MAX: Final = 1 << 20
 """The size up to which a file is read ahead into memory."""
@@ -55,6 +54,13 @@ def read_increment(store: Store, increment: Increment, file: BinaryIO) -> Increm
     if reader.mark.time_ms != increment.time_ms:
         raise CorruptionError(f"{path} is damaged: it has the contents of another increment")
     return reader
+
+
+def read_mark(store: Store, increment: Increment) -> StoredMark | None:
+    """Returns the mark of `increment` without reading its changes, or None if it is damaged."""
+    with suppress(DamagedFile), open_file(store, increment) as file:
+        return read_increment(store, increment, file).mark
+    return None
 
 
 def require_successor(
@@ -130,8 +136,7 @@ def check_newest_files(timeline: Timeline) -> bool:
     """Checks as many of the newest files as take a few seconds. Returns whether those were all."""
     if not timeline.bases:
         return True
-    newest = timeline.head and names.parse_increment(timeline.head.increment)
-    first = max(0, (newest.number if newest else timeline.bases[-1].mark) - SAMPLE_FILES_MAX)
+    first = max(0, timeline.newest_number - SAMPLE_FILES_MAX)
     increments = deque(timeline.increments(first), SAMPLE_FILES_MAX)
     candidates: list[Base | Increment] = [*increments, *timeline.bases]
     candidates.sort(key=lambda each: each.mark if isinstance(each, Base) else each.number)

@@ -20,14 +20,15 @@ from kvstore.archive.reading import (
     open_file,
     prefetched,
     read_increment,
+    read_mark,
     require_successor,
 )
-from kvstore.archive.scratch import scratch_database
 from kvstore.archive.store import Store
 from kvstore.archive.timeline import Choice, Timeline
 from kvstore.backup.increment_file import KeyChange, StoredMark
 from kvstore.backup.reader import BackupReader
 from kvstore.backup.writer import BackupEncoder
+from kvstore.bulk.scratch import scratch_database
 from kvstore.cluster.ids import Index, PartitionId, Term
 from kvstore.codec.backup import CHUNK_BYTES, SectionStart, SectionVerifier, encode_rows
 from kvstore.codec.record import record_expiry_ms, with_time_left
@@ -48,10 +49,11 @@ def rebuild(
     at_ms: int | None,
     path: Path,
     advance: Callable[[int], None] = lambda _records: None,
-) -> StoredMark:
+) -> tuple[StoredMark, int]:
     """Writes the state at the last mark up to `at_ms`, or at the newest one, to `path`.
 
-    Returns that mark. Damaged files go to `timeline.problems`, and older ones stand in if they can.
+    Returns that mark, and the time from which the TTLs count. Damaged files go to
+    `timeline.problems`, and older ones stand in if they can.
     Raises ConfigurationError if that state cannot be restored.
     """
     done = 0
@@ -65,9 +67,10 @@ def rebuild(
         choice = timeline.choose(at_ms)
         try:
             with scratch_database(_SCHEMA) as changes, path.open("wb") as file:
-                mark = _load_increments(timeline, choice, changes, count)
-                _merge(timeline.store, choice, changes, mark, BackupEncoder(file, path), count)
-                return mark
+                number, mark = _load_increments(timeline, choice, changes, count)
+                aged = _advance_clocks(timeline, number, mark, choice.until_ms)
+                _merge(timeline.store, choice, changes, aged, BackupEncoder(file, path), count)
+                return mark, choice.until_ms
         except DamagedFile as problem:
             if problem.name in timeline.problems:
                 raise
@@ -76,8 +79,8 @@ def rebuild(
 
 def _load_increments(
     timeline: Timeline, choice: Choice, changes: sqlite3.Connection, count: Callable[[int], None]
-) -> StoredMark:
-    """Stores the last change of each key in `changes`, and returns the last mark."""
+) -> tuple[int, StoredMark]:
+    """Stores the last change of each key in `changes`. Returns the last mark, and its number."""
     store, base = timeline.store, choice.base
     wanted = takewhile(
         lambda each: each.time_ms <= choice.until_ms and not each.begins_chain,
@@ -98,7 +101,21 @@ def _load_increments(
                 count(len(rows))
     if mark is None or mark.time_ms < base.time_ms:
         raise DamagedFile(f"the increments of {store.describe(base.name)} are missing", base.name)
-    return mark
+    return number, mark
+
+
+def _advance_clocks(timeline: Timeline, number: int, mark: StoredMark, until_ms: int) -> StoredMark:
+    """Returns `mark`, whose number is `number`, with the partitions' clocks at `until_ms`.
+
+    TTLs run while no key changes. The clocks of the next mark are the limit, because a partition's
+    clock stands still without a leader, and the wall clock may have jumped.
+    """
+    clocks_ms = [each + until_ms - mark.time_ms for each in mark.clocks_ms]
+    following = next(timeline.increments(number + 1), None)
+    later = following and read_mark(timeline.store, following)
+    if later and later.follows == mark.fingerprint:
+        clocks_ms = list(map(min, clocks_ms, later.clocks_ms))
+    return replace(mark, clocks_ms=tuple(map(max, clocks_ms, mark.clocks_ms)))
 
 
 def _merge(

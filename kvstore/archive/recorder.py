@@ -12,13 +12,13 @@ import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import partial
-from typing import BinaryIO, Final, NoReturn, TypeVar
+from enum import Enum, auto
+from typing import BinaryIO, Final, Generic, NoReturn, TypeVar
 
 from kvstore.archive.claim import BEAT_S, ArchiveRefused, Claim
 from kvstore.archive.marks import write_increment
 from kvstore.archive.names import Base, Cause, format_time
-from kvstore.archive.retention import delete_before, oldest_needed_base
+from kvstore.archive.retention import Ages, delete_before, oldest_needed_base
 from kvstore.archive.store import Store
 from kvstore.archive.tail import BASE_AGE_MS_MAX, Tail, reaches_newest_mark
 from kvstore.archive.timeline import Timeline
@@ -39,6 +39,7 @@ from kvstore.metrics.services import BackupMetrics
 T = TypeVar("T")
 
 _STALL_S_MIN: Final = 10.0
+_LATE_S_MAX: Final = 5.0
 _TIDY_EVERY_S_MAX: Final = 600.0
 _RETRY_S_MIN: Final = 0.25
 _RETRY_S_MAX: Final = 5.0
@@ -66,9 +67,54 @@ class Schedule:
         return round(1000 * max(_STALL_S_MIN, 3 * self.interval_s))
 
     @property
+    def late_ms(self) -> int:
+        """After this time without news, even an idle cluster gets a mark. Its clocks may have stood
+        still, or the wall clock may have jumped, and a restore needs them for the TTLs."""
+        return round(1000 * (self.interval_s + _LATE_S_MAX))
+
+    @property
     def tidy_every_s(self) -> float:
         """The time between two looks for old and missing files."""
         return min(_TIDY_EVERY_S_MAX, self.keep_s / 4)
+
+
+class _Phase(Enum):
+    """How far the recorder has come with the increments."""
+
+    CLAIMING = auto()
+    """The head does not name this process yet, so no file may be added."""
+    STARTING = auto()
+    """No round has succeeded yet. Until one has, errors of the setup are not retried."""
+    WATCHING = auto()
+    """All changes since the newest mark are being noted."""
+    DETACHED = auto()
+    """The watch has failed, and the next round starts another."""
+
+
+class _NextBase(Enum):
+    """The state of the next base."""
+
+    NOT_DUE = auto()
+    DUE = auto()
+    AWAITS_MARK = auto()
+    """The keys are written, and a mark that is taken from now on completes the base."""
+
+
+class _State(Generic[T]):
+    """A value for which tasks can wait."""
+
+    def __init__(self, value: T) -> None:
+        self.value = value
+        self._has_changed = asyncio.Event()
+
+    def set(self, value: T) -> None:
+        self.value = value
+        self._has_changed.set()
+
+    async def reach(self, value: T) -> None:
+        while self.value is not value:
+            self._has_changed.clear()
+            await self._has_changed.wait()
 
 
 def _wall_ms() -> int:
@@ -97,16 +143,11 @@ class Recorder:
         self._claim = Claim(store, report)
         self._increments = Increments(client)
         self._tail = Tail()
-        self._is_watching = False
-        self._has_worked = False
-        """Whether a round has succeeded. Until then, errors of the setup are not retried."""
-        self._is_claimed = asyncio.Event()
+        self._ages = Ages()
+        self._phase = _State(_Phase.CLAIMING)
+        self._next_base = _State(_NextBase.NOT_DUE)
         self._has_news = asyncio.Event()
-        self._round_ended = asyncio.Event()
-        self._base_waits = asyncio.Event()
-        """Set while `_mark_wanted` is."""
-        self._mark_wanted: asyncio.Future[tuple[int, int]] | None = None
-        """Asks for the number and the time of a mark that is taken from now on."""
+        """Set when the head is out of date."""
         self._current_s: float | None = None
         """The monotonic time up to which the stored increments have all writes."""
         self._restorable_s: float | None = None
@@ -161,36 +202,33 @@ class Recorder:
         while True:
             self._has_news.clear()
             await self._retry("head", lambda: asyncio.to_thread(self._claim.save, self._tail.head))
-            self._is_claimed.set()
+            if self._phase.value is _Phase.CLAIMING:
+                self._phase.set(_Phase.STARTING)
             with suppress(TimeoutError):
                 async with asyncio.timeout(BEAT_S):
                     await self._has_news.wait()
 
     async def _add_increments(self) -> NoReturn:
-        await self._is_claimed.wait()
+        await self._phase.reach(_Phase.STARTING)
         while True:
             next_s = time.monotonic() + self._schedule.interval_s
             await self._retry("increment", self._follow_cluster)
-            self._has_worked = True
-            self._round_ended.set()
+            is_due = self._tail.needs_base(self._now_ms(), self._schedule.base_age_ms_max)
+            if is_due and self._next_base.value is _NextBase.NOT_DUE:
+                self._next_base.set(_NextBase.DUE)
             with suppress(TimeoutError):
                 async with asyncio.timeout(next_s - time.monotonic()):
-                    await self._base_waits.wait()
+                    await self._next_base.reach(_NextBase.AWAITS_MARK)
 
     async def _add_bases(self) -> NoReturn:
         while True:
-            await self._round_ended.wait()
-            self._round_ended.clear()
-            if self._tail.needs_base(self._now_ms(), self._schedule.base_age_ms_max):
-                await self._retry("base", self._add_base, _BASE_RETRY_S_MAX)
+            await self._next_base.reach(_NextBase.DUE)
+            await self._retry("base", self._add_base, _BASE_RETRY_S_MAX)
+            self._next_base.set(_NextBase.NOT_DUE)
 
     async def _tidy(self) -> NoReturn:
-        started_ms, started_s = self._now_ms(), time.monotonic()
         while True:
-            # A clock that jumps ahead must not make all files look old.
-            steady_ms = started_ms + round(1000 * (time.monotonic() - started_s))
-            now_ms = min(self._now_ms(), steady_ms)
-            await self._retry("retention", partial(self._tidy_once, now_ms), _BASE_RETRY_S_MAX)
+            await self._retry("retention", self._tidy_once, _BASE_RETRY_S_MAX)
             await asyncio.sleep(self._schedule.tidy_every_s)
 
     # --- their steps
@@ -210,41 +248,47 @@ class Recorder:
                 cluster = await self._client.cluster_map()
                 is_recovered = tail.mark and cluster.recovery_index > tail.mark.recovery
                 self._break_chain(Cause.RECOVERY if is_recovered else Cause.ROLLBACK, str(problem))
-        self._is_watching = False
+        self._detach()
         await self._store_changes()
 
     async def _store_changes(self) -> None:
         tail, increments = self._tail, self._increments
-        if not self._is_watching:
+        if self._phase.value is not _Phase.WATCHING:
             await increments.start(tail.position)
             if increments.position.cluster_id != tail.cluster_id:
                 raise self._replaced_error()
-            self._is_watching = True
-        wanted, began_ms, began_s = self._mark_wanted, self._now_ms(), time.monotonic()
+        wanted = self._next_base.value is _NextBase.AWAITS_MARK
+        began_ms, began_s = self._now_ms(), time.monotonic()
         try:
             if wanted or tail.broken_by or await increments.has_changes():
                 await self._add_increment()
+            elif began_ms - tail.confirmed_ms > self._schedule.late_ms:
+                await self._add_increment(idle_ms=began_ms - 1)
             else:
                 tail.confirm(began_ms - 1)
         except KVStoreError as problem:
-            self._is_watching = isinstance(problem, _TEMPORARY)
+            if not isinstance(problem, _TEMPORARY):
+                self._detach()
             raise
-        if wanted is not None and not wanted.done():
-            wanted.set_result((tail.number, tail.confirmed_ms))
-            self._mark_wanted = None
-            self._base_waits.clear()
+        self._phase.set(_Phase.WATCHING)
+        if wanted:
+            self._next_base.set(_NextBase.DUE)
         self._current_s = began_s
         if tail.is_restorable:
             self._restorable_s = began_s
 
-    async def _add_increment(self) -> None:
+    def _detach(self) -> None:
+        if self._phase.value is _Phase.WATCHING:
+            self._phase.set(_Phase.DETACHED)
+
+    async def _add_increment(self, idle_ms: int = 0) -> None:
         tail = self._tail
         follows = "" if tail.broken_by or tail.mark is None else tail.mark.fingerprint
         with self._store.draft() as draft:
             async with self._increments.mark() as mark:
                 time_ms = tail.next_time_ms(self._now_ms())
                 stored = await write_increment(draft, mark, time_ms, follows)
-            increment = tail.next_increment(time_ms, draft.tell(), self._schedule.stall_ms)
+            increment = tail.next_increment(time_ms, draft.tell(), self._schedule.stall_ms, idle_ms)
             await self._publish(draft, increment.name, increment.size)
         self._increments.advance(mark)
         tail.add_increment(increment, stored, mark.position)
@@ -257,11 +301,11 @@ class Recorder:
         with self._store.draft() as draft:
             encoder = BackupEncoder(draft, self._store.draft_folder, compress=True)
             await self._write_base(self._client, encoder)
-            self._mark_wanted = asyncio.get_running_loop().create_future()
-            self._base_waits.set()
-            mark, time_ms = await self._mark_wanted
-            if tail.chain != chain:
+            self._next_base.set(_NextBase.AWAITS_MARK)
+            await self._next_base.reach(_NextBase.DUE)
+            if tail.chain != chain or tail.mark is None:
                 return
+            mark, time_ms = tail.number, tail.mark.time_ms
             base = Base(mark, first, chain, time_ms, encoder.bytes)
             await self._publish(draft, base.name, base.size)
         tail.add_base(base)
@@ -272,13 +316,13 @@ class Recorder:
             f"wrote a base of {base.size / (1 << 20):.1f} MiB, for {format_time(time_ms)} and later"
         )
 
-    async def _tidy_once(self, now_ms: int) -> None:
+    async def _tidy_once(self) -> None:
         """Deletes old files, and asks for a new base if the newest mark lacks a file."""
         base = self._tail.base
         timeline = await asyncio.to_thread(Timeline, self._store)
         timeline.problems.update(self._problems)
-        keep_ms = round(1000 * self._schedule.keep_s)
-        if oldest := await asyncio.to_thread(oldest_needed_base, timeline, now_ms, keep_ms):
+        ages, now_ms, keep_ms = self._ages, self._now_ms(), round(1000 * self._schedule.keep_s)
+        if oldest := await asyncio.to_thread(oldest_needed_base, timeline, ages, now_ms, keep_ms):
             self._tail.give_up_before(oldest)
             with suppress(OSError):  # a full disk has room for the head only afterwards
                 await asyncio.to_thread(self._claim.save, self._tail.head)
@@ -323,9 +367,11 @@ class Recorder:
     def _is_final(self, problem: KVStoreError | OSError) -> bool:
         if isinstance(problem, ArchiveRefused):
             return True
+        if self._phase.value not in (_Phase.CLAIMING, _Phase.STARTING):
+            return False
         if isinstance(problem, OSError):
-            return not self._has_worked and problem.errno in _SETUP_ERRNOS
-        return not self._has_worked and not isinstance(problem, _TEMPORARY)
+            return problem.errno in _SETUP_ERRNOS
+        return not isinstance(problem, _TEMPORARY)
 
     def _break_chain(self, cause: Cause, reason: str) -> None:
         self._tail.break_chain(cause)

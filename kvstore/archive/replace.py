@@ -1,48 +1,51 @@
 """Puts one prefix of a running cluster back to its state in a backup.
 
-The prefix is read-only meanwhile. Each run owns that state under a name of its own, so a later run
-shuts out an earlier one, and its delayed writes too. A run writes only what differs, and so
-continues the work of an interrupted one.
+The run owns the prefix meanwhile (mirror/ownership.py). A later run takes over, and shuts out the
+delayed writes of the earlier one. A run writes only what differs, and so continues the work of an
+interrupted one.
 """
 
 from __future__ import annotations
 
-import secrets
+import asyncio
 import sqlite3
-from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import dataclass, field
 from enum import StrEnum, unique
-from typing import Final
+from functools import partial
+from itertools import starmap
+from typing import Any, Final
 
-from kvstore import AsyncClient, Fence, InvalidArgument, PermissionDenied, ReadOnly, Receipt
-from kvstore.archive.scratch import scratch_database
+from kvstore import (
+    AsyncClient,
+    Fence,
+    Fenced,
+    InvalidArgument,
+    KVStoreError,
+    PermissionDenied,
+    ReadOnly,
+)
 from kvstore.archive.standby import SavedStandby
 from kvstore.archive.table import BackupTable, KeyPair
 from kvstore.backup.reader import BackupReader
-from kvstore.client.admin.read_only import lift_read_only, read_only_prefixes, set_read_only
+from kvstore.bulk.pairs import difference
+from kvstore.bulk.rows import STATE_KEY_SUFFIX, Row, Update, is_state_key
+from kvstore.bulk.scratch import scratch_database
+from kvstore.bulk.writer import gather_all, in_batches, write_in_order
+from kvstore.client.admin.read_only import ReadOnlyPrefix, read_only_prefixes
 from kvstore.cluster.levels import READ_ONLY_PREFIXES
 from kvstore.codec.record import record_value
 from kvstore.codec.text import prefix_option, to_cell
-from kvstore.mirror.sides import STATE_KEY_SUFFIX, gather_all, is_state_key
-from kvstore.mirror.stored_increment import in_batches
+from kvstore.mirror.ownership import Overruled, Ownership, Role, overlapping
 from kvstore.redis.core.buffer import MESSAGE_TTL_S
-from kvstore.redis.core.layout import KeyLayout, ValueType, unpack_value
-from kvstore.redis.tree.layout import PAGES, REGISTRY, is_sweeper_key
+from kvstore.redis.core.layout import KeyLayout
+from kvstore.redis.tree.layout import REGISTRY, is_sweeper_key
+from kvstore.redis.write_order import Step, step_of
 
 EXAMPLES_MAX: Final = 5
-_OWNER: Final = b".kvstore-restore/"
 _CHANNELS: Final = KeyLayout(b"").channel(b"")
-_PAGE: Final = b"/" + PAGES + b"{"
 _SCHEMA: Final = "CREATE TABLE writes (step INTEGER, key BLOB, value BLOB, ttl_ms INTEGER)"
-_STEPS: Final = range(6)
-_HIDE_SWEEPER_KEYS, _PUT_PAGES, _WRITE_DATA, _PUT_LISTS, _DELETE_PAGES, _PUT_SWEEPER_KEYS = _STEPS
-"""In this order, no root of a Redis collection lacks a page, which would fail its readers, and a
-gateway's sweeper never takes a half-restored collection for garbage. Lists come late, because a job
-queue's worker tries to pop as soon as it sees one, and may exit if the prefix is read-only."""
-
-_Write = tuple[bytes, bytes | None, int]
-"""A key, its value or None to delete it, and its TTL in milliseconds or 0."""
 
 
 @unique
@@ -89,7 +92,6 @@ class Replacement:
         self._prefix = prefix
         self._warn = warn
         self._only_add = only_add
-        self._owner = prefix + _OWNER + secrets.token_hex(8).encode()
         self._origin = ""
         """The id of the backup's cluster."""
         self._standby = SavedStandby(prefix)
@@ -108,7 +110,9 @@ class Replacement:
 
     async def plan(self, client: AsyncClient, advance: Callable[[int], None]) -> Tally:
         """Returns what `run` would do now. Raises InvalidArgument or ReadOnly if it must not."""
-        await self._require_no_other_owner(client)
+        await self._require_free(
+            client, overlapping(await read_only_prefixes(client), self._prefix)
+        )
         cluster, tally = await client.cluster_map(), Tally()
         if not self._only_add:
             self._standby.require_complete(cluster.cluster_id)
@@ -127,23 +131,57 @@ class Replacement:
 
     async def run(self, client: AsyncClient, advance: Callable[[int], None]) -> Tally:
         """Makes the prefix read-only, writes what differs, and makes it writable again."""
-        await self._require_no_other_owner(client)
-        fence, tally = await self._make_read_only(client), Tally()
-        self.has_begun = True
+        if (await client.cluster_map()).level < READ_ONLY_PREFIXES:
+            await self._require_free(client, [])
+            return await self._write_differences(client, None, advance)
+        reason = (
+            "kvstore restore --replace is putting it back. If that command was interrupted, run it"
+            f" again, or give up with {lift_command(self._prefix)}"
+        )
+        ownership = Ownership(client, Role.RESTORE.entry(self._prefix, reason))
+        self.is_read_only = True
+        try:
+            await ownership.take(partial(self._require_free, client))
+            await self._require_free(client, [])  # a mirror may have claimed the prefix meanwhile
+            tally = await self._write_differences(client, await ownership.fence(), advance)
+            await ownership.require_held()
+            await ownership.release()
+        except BaseException as problem:
+            await self._give_up(ownership, problem)
+            raise
+        return tally
+
+    async def _give_up(self, ownership: Ownership, problem: BaseException) -> None:
+        """Makes the prefix writable, unless this run or an earlier one may have changed keys."""
+        if ownership.replaced is None:
+            return
+        if isinstance(problem, Overruled | Fenced) or (
+            self.has_begun and isinstance(problem, ReadOnly)
+        ):
+            self.has_begun = False
+            raise Overruled(
+                ", so this run has stopped, and the keys may be half restored"
+            ) from None
+        is_untouched, self.has_begun = not (self.has_begun or ownership.replaced), True
+        if is_untouched:
+            with suppress(KVStoreError):
+                await ownership.release()
+                self.has_begun = False
+
+    async def _write_differences(
+        self, client: AsyncClient, fence: Fence | None, advance: Callable[[int], None]
+    ) -> Tally:
+        tally = Tally()
         with scratch_database(_SCHEMA) as todo:
             async for pair, effect in self._compare(client, advance):
                 tally.add(pair.key, effect)
                 # Unless the prefix is read-only, even an unchanged key could mislead a sweeper.
                 if effect is not Effect.KEEP or (fence is None and is_sweeper_key(pair.key)):
-                    todo.executemany("INSERT INTO writes VALUES (?, ?, ?, ?)", _steps_of(pair))
-            if (problem := self._refusal(tally)) is None:
-                compared = sum(tally.counts.values())
-                await _write_all(client, todo, fence, lambda done: advance(compared + done))
-        if fence is not None:
-            await self._make_writable(client)
-        self.has_begun = False
-        if problem is not None:
-            raise problem
+                    _add_write(todo, pair)
+            if problem := self._refusal(tally):
+                raise problem
+            self.has_begun, compared = True, sum(tally.counts.values())
+            await _write_all(client, todo, fence, lambda done: advance(compared + done))
         return tally
 
     def _add(self, rows: Sequence[tuple[bytes, bytes]]) -> None:
@@ -185,43 +223,16 @@ class Replacement:
                 f" whole database, with{prefix_option(database)}"
             )
 
-    async def _require_no_other_owner(self, client: AsyncClient) -> None:
-        """Refuses a prefix that a mirror, a switchover or another prefix's restore has claimed."""
+    async def _require_free(self, client: AsyncClient, entries: list[ReadOnlyPrefix]) -> None:
+        """Refuses a standby, and all `entries` but those of an earlier restore of the prefix."""
         prefix = self._prefix
-        for each in await read_only_prefixes(client):
-            is_earlier_run = each.prefix == prefix and each.owner.startswith(prefix + _OWNER)
-            overlaps = each.prefix.startswith(prefix) or prefix.startswith(each.prefix)
-            if overlaps and not is_earlier_run:
+        for each in entries:
+            if each.prefix != prefix or not Role.RESTORE.is_in(each):
                 raise ReadOnly(f"prefix {to_cell(each.prefix)!r} is read-only: {each.reason}")
         for length in range(len(prefix) + 1):
             with suppress(PermissionDenied):
                 if await client.get(key := prefix[:length] + STATE_KEY_SUFFIX) is not None:
                     raise _standby_error(key)
-
-    async def _make_read_only(self, client: AsyncClient) -> Fence | None:
-        """Returns the fence for the restore's writes, or None if the cluster is too old for one."""
-        if (await client.cluster_map()).level < READ_ONLY_PREFIXES:
-            return None
-        reason = (
-            "kvstore restore --replace is putting it back. If that command was interrupted, run it"
-            f" again, or give up with {lift_command(self._prefix)}"
-        )
-        receipts: list[Receipt] = []
-        await client.count(prefix=self._owner, receipts=receipts)
-        try:
-            self.has_begun = self.is_read_only = True
-            await set_read_only(client, self._prefix, owner=self._owner, reason=reason)
-        except (InvalidArgument, PermissionDenied):
-            self.has_begun = False
-            raise
-        # A restored cluster refuses tokens below its first revision.
-        return Fence(self._owner, max(1, *(each.revision for each in receipts)))
-
-    async def _make_writable(self, client: AsyncClient) -> None:
-        found = await read_only_prefixes(client)
-        if [each.owner for each in found if each.prefix == self._prefix] != [self._owner]:
-            raise ReadOnly("another command has lifted or taken over the prefix's read-only state")
-        await lift_read_only(client, self._prefix)
 
 
 def lift_command(prefix: bytes) -> str:
@@ -258,25 +269,18 @@ def _effect_on(pair: KeyPair, *, is_origin: bool) -> Effect:
         return Effect.DELETE
     if current is None:
         return Effect.ADD
-    if saved.value != current.value or bool(saved.expiry_ms) != bool(current.expiry_ms):
+    if difference(saved, current):
         return Effect.OVERWRITE
     has_same_ttl = not saved.expiry_ms or (is_origin and saved.mod_revision == current.mod_revision)
     return Effect.KEEP if has_same_ttl else Effect.OVERWRITE
 
 
-def _steps_of(pair: KeyPair) -> Iterator[tuple[int, bytes, bytes | None, int]]:
-    key, saved, current = pair
+def _add_write(todo: sqlite3.Connection, pair: KeyPair) -> None:
+    key, saved, _current = pair
     value, ttl_ms = (None, 0) if saved is None else (saved.value, saved.expiry_ms)
-    if is_sweeper_key(key):
-        if current is not None:
-            yield _HIDE_SWEEPER_KEYS, key, None, 0
-        if saved is not None:
-            yield _PUT_SWEEPER_KEYS, key, value, ttl_ms
-    elif _PAGE in key:
-        yield _DELETE_PAGES if saved is None else _PUT_PAGES, key, value, ttl_ms
-    else:
-        is_list = unpack_value(value or b"")[0] is ValueType.LIST
-        yield _PUT_LISTS if is_list else _WRITE_DATA, key, value, ttl_ms
+    todo.execute(
+        "INSERT INTO writes VALUES (?, ?, ?, ?)", (step_of(key, value), key, value, ttl_ms)
+    )
 
 
 async def _write_all(
@@ -286,16 +290,22 @@ async def _write_all(
     advance: Callable[[int], None],
 ) -> None:
     done = 0
-    for step in _STEPS:
-        rows = todo.execute("SELECT key, value, ttl_ms FROM writes WHERE step = ?", (step,))
-        for batch in in_batches(rows, lambda write: len(write[0]) + len(write[1] or b"")):
-            await gather_all(_write(client, each, fence) for each in batch)
-            advance(done := done + len(batch))
+
+    async def batches() -> AsyncIterator[list[Update]]:
+        for step in Step:
+            rows = todo.execute("SELECT key, value, ttl_ms FROM writes WHERE step = ?", (step,))
+            for batch in in_batches(starmap(Row, rows)):
+                yield batch
+                await asyncio.sleep(0)  # the first pass writes nothing, and must not block the loop
+
+    async def write(batch: list[Update]) -> None:
+        nonlocal done
+        await gather_all(_write(client, row, fence) for row in batch)
+        advance(done := done + len(batch))
+
+    await write_in_order(batches, write)
 
 
-async def _write(client: AsyncClient, write: _Write, fence: Fence | None) -> None:
-    key, value, ttl_ms = write
-    if value is None:
-        await client.delete(key, fence=fence)
-    else:
-        await client.put(key, value, ttl=ttl_ms / 1000 or None, fence=fence)
+async def _write(client: AsyncClient, row: Update, fence: Fence | None) -> None:
+    write: Any = row.as_write()
+    await client.apply(write, fence=fence)

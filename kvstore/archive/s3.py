@@ -7,13 +7,15 @@ from __future__ import annotations
 
 import errno
 import io
+import re
 import tempfile
 from collections.abc import Iterator
 from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO, Final
+from urllib.parse import unquote_plus
 
-from kvstore.archive.store import Store, StoredFile
+from kvstore.archive.store import Page, Store
 from kvstore.backup.file_io import errors_with_path
 from kvstore.errors import ConfigurationError, PermissionDenied
 
@@ -21,6 +23,7 @@ try:
     import boto3
     from botocore import exceptions
     from botocore.config import Config
+    from urllib3.exceptions import HTTPError
 except ImportError as missing:
     raise ConfigurationError("s3:// needs kvstore's extra `s3`: pip install boto3") from missing
 
@@ -39,6 +42,11 @@ _SETUP_ERRORS: Final = (
     exceptions.ProfileNotFound,
     exceptions.ConfigParseError,
 )
+_TRANSFER_ERRORS: Final = (exceptions.BotoCoreError, HTTPError)
+"""boto3 passes on some errors of urllib3, such as a failure of TLS in the middle of a body."""
+_DIRECTORY_BUCKETS: Final = ("--x-s3", "--xa-s3")
+_KEY: Final = re.compile("<Key>([^<]*)</Key>")
+_SIZE: Final = re.compile(r"<Size>(\d+)</Size>")
 _SETUP_HINT: Final = (
     "check the URL, AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and AWS_ENDPOINT_URL if the"
     " service is not Amazon's"
@@ -66,6 +74,7 @@ class S3Store(Store):
                 self._client = boto3.Session().client("s3", config=config)
         except ValueError as problem:
             raise ConfigurationError(f"{url}: {problem}: {_SETUP_HINT}") from problem
+        self._client.meta.events.register_first("before-parse.s3.ListObjectsV2", _take_contents)
 
     def close(self) -> None:
         """Closes the connections."""
@@ -85,17 +94,30 @@ class S3Store(Store):
             return False
         return True
 
-    def files(self, folder: str, after: str = "") -> Iterator[StoredFile]:
-        """Lists the objects below `folder`, a page at a time."""
+    def pages(self, folder: str, after: str = "", sized_after: str = "") -> Iterator[Page]:
+        """Lists the objects below `folder`. Raises ConfigurationError if they come unsorted."""
+        if self._bucket.endswith(_DIRECTORY_BUCKETS):
+            raise self._unsorted_error()
         start = {"StartAfter": self._prefix + after} if after else {}
-        pages = self._client.get_paginator("list_objects_v2").paginate(
+        responses = self._client.get_paginator("list_objects_v2").paginate(
             Bucket=self._bucket, Prefix=f"{self._prefix}{folder}/", **start
         )
         with self._translating_errors(folder):
-            for page in pages:
-                for each in page.get("Contents", ()):
-                    yield StoredFile(each["Key"].removeprefix(self._prefix), each["Size"])
+            for response in responses:
+                rest = [(each["Key"], each["Size"]) for each in response.get("Contents", ())]
+                if listed := response.get("Taken", rest):
+                    names = [key.removeprefix(self._prefix) for key, _size in listed]
+                    if names[0] < after or names != sorted(names):
+                        raise self._unsorted_error()
+                    yield Page(names, [size for _key, size in listed])
+                    after = names[-1]
                 self.require_open()
+
+    def _unsorted_error(self) -> ConfigurationError:
+        return ConfigurationError(
+            f"bucket {self._bucket} does not list its objects in order, as a continuous backup"
+            " needs: use a general purpose bucket, not a directory bucket"
+        )
 
     def open(self, name: str) -> BinaryIO:
         """Opens an object, which is then downloaded in ranges as it is read."""
@@ -139,10 +161,10 @@ class S3Store(Store):
 
     def read_tagged(self, name: str, bytes_max: int) -> tuple[bytes, str]:
         """Returns the beginning of an object, and its ETag."""
+        request = self._object(name)
         with self._translating_errors(name):
-            response = self._client.get_object(**self._object(name))
-            with closing(response["Body"]) as body:
-                return body.read(bytes_max), response["ETag"]
+            data, _size, tag = self._get_range({**request, "Range": f"bytes=0-{bytes_max - 1}"})
+            return data[:bytes_max], tag or self._client.head_object(**request)["ETag"]
 
     def replace(self, name: str, data: bytes, tag: str | None) -> None:
         """Writes a small object with a conditional request."""
@@ -177,7 +199,7 @@ class S3Store(Store):
         try:
             with closing(response["Body"]) as body:
                 data = body.read()
-        except exceptions.BotoCoreError:  # boto3 retries only until the body begins
+        except (*_TRANSFER_ERRORS, OSError):  # boto3 retries only until the body begins
             if attempts == 1:
                 raise
             return self._get_range(request, attempts - 1)
@@ -203,8 +225,29 @@ class S3Store(Store):
             if problem.response.get("ResponseMetadata", {}).get("HTTPStatusCode") == 403:
                 raise PermissionDenied(f"{url}: access denied ({code}): {_SETUP_HINT}") from problem
             raise OSError(errno.EIO, str(problem), url) from problem
-        except exceptions.BotoCoreError as problem:
+        except _TRANSFER_ERRORS as problem:
             raise OSError(errno.EIO, str(problem), url) from problem
+
+
+def _take_contents(
+    response_dict: dict[str, Any], customized_response_dict: dict[str, Any], **_others: object
+) -> None:
+    """Moves the keys and sizes from the XML of a listing to the response's field `Taken`.
+
+    boto3 would need minutes for the increments of a week. It still parses the rest of the XML, and
+    all of a listing that has an unusual form.
+    """
+    text = response_dict["body"].decode(errors="replace")
+    start, end = text.find("<Contents>"), text.rfind("</Contents>") + len("</Contents>")
+    contents = text[start:end] if 0 <= start < end else ""
+    keys, sizes = _KEY.findall(contents), _SIZE.findall(contents)
+    between = contents.count("</Contents><Contents>") + 1
+    if len(keys) == len(sizes) == between and "&" not in "".join(keys):
+        rest = text[:start] + text[end:]
+        if "<EncodingType>url<" in rest:
+            keys = list(map(unquote_plus, keys))
+        response_dict["body"] = rest.encode()
+        customized_response_dict["Taken"] = list(zip(keys, map(int, sizes), strict=True))
 
 
 def _code_of(problem: Any) -> str:

@@ -7,10 +7,10 @@ from typing import Final
 
 from kvstore.archive.table import BackupTable
 from kvstore.backup.increment_file import KeyChange
+from kvstore.bulk.rows import STATE_KEY_SUFFIX
 from kvstore.codec.record import encode_record
 from kvstore.codec.text import to_cell
 from kvstore.errors import CorruptionError, InvalidArgument
-from kvstore.mirror.sides import STATE_KEY_SUFFIX
 from kvstore.mirror.state import MirrorState, decode_state
 from kvstore.mirror.stored_increment import stored_batches
 
@@ -42,7 +42,7 @@ class SavedStandby:
         for mirrored, state in self._overlapping().items():
             if state.has_whole_increment:
                 for batch in stored_batches(mirrored + STATE_KEY_SUFFIX, state.stored_chunks, read):
-                    for key, value, ttl_ms in batch:
+                    for key, value, ttl_ms, _line in batch:
                         yield key, None if value is None else encode_record(value, 1, 0, 0, ttl_ms)
 
     def require_complete(self, cluster_id: str) -> None:

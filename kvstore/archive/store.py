@@ -7,12 +7,21 @@ import os
 import secrets
 import threading
 from abc import ABC, abstractmethod
+from bisect import bisect_right
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
+from itertools import groupby
+from operator import attrgetter
 from pathlib import Path
 from typing import BinaryIO, Final, NamedTuple, Self
 
-from kvstore.backup.file_io import errors_with_path, rename_durably, sync_directory, try_lock
+from kvstore.backup.file_io import (
+    errors_with_path,
+    rename_durably,
+    sync_and_close,
+    sync_directory,
+    try_lock,
+)
 from kvstore.errors import ConfigurationError
 
 _DRAFTS: Final = "partial"
@@ -25,6 +34,14 @@ class StoredFile(NamedTuple):
     name: str
     """The path below the store's root, with slashes."""
     size: int
+
+
+class Page(NamedTuple):
+    """A part of a listing."""
+
+    names: list[str]
+    sizes: list[int] | None
+    """None if the caller did not need them."""
 
 
 class Store(ABC):
@@ -62,6 +79,11 @@ class Store(ABC):
         """Returns the path or URL of the file `name`."""
         return f"{self.root.rstrip('/')}/{name}"
 
+    def files(self, folder: str, after: str = "") -> Iterator[StoredFile]:
+        """Yields the files below `folder` whose names sort after `after`, in ascending order."""
+        for names, sizes in self.pages(folder, after):
+            yield from map(StoredFile, names, sizes or ())
+
     @abstractmethod
     def lock(self) -> bool:
         """Keeps other processes from locking the store until `close`, or until this process dies.
@@ -74,8 +96,11 @@ class Store(ABC):
         """Returns whether the file `name` exists."""
 
     @abstractmethod
-    def files(self, folder: str, after: str = "") -> Iterator[StoredFile]:
-        """Yields the files below `folder` whose names sort after `after`, in ascending order."""
+    def pages(self, folder: str, after: str = "", sized_after: str = "") -> Iterator[Page]:
+        """Yields the files below `folder` whose names sort after `after`, in ascending order.
+
+        A page whose names all sort before `sized_after` may lack the sizes.
+        """
 
     @abstractmethod
     def open(self, name: str) -> BinaryIO:
@@ -104,7 +129,7 @@ class Store(ABC):
 
 
 class DirectoryStore(Store):
-    """A store in a directory of this machine."""
+    """A store in a directory of this machine. Only the owner can read new files and folders."""
 
     def __init__(self, path: Path) -> None:
         super().__init__(str(path), path / _DRAFTS)
@@ -125,7 +150,7 @@ class DirectoryStore(Store):
             )
         _make_directory(self.draft_folder)
         if self._lock_file is None:
-            self._lock_file = (self._path / _LOCK).open("ab")
+            self._lock_file = open(self._path / _LOCK, "ab", opener=_open_private)  # noqa: SIM115
         is_locked = try_lock(self._lock_file.fileno())
         if is_locked is False:
             raise ConfigurationError(
@@ -140,21 +165,28 @@ class DirectoryStore(Store):
         """Returns whether the file `name` exists."""
         return (self._path / name).is_file()
 
-    def files(self, folder: str, after: str = "") -> Iterator[StoredFile]:
+    def pages(self, folder: str, after: str = "", sized_after: str = "") -> Iterator[Page]:
         """Walks `folder`, and holds the names of only one directory of each level in memory."""
         try:
             with os.scandir(self._path / folder) as found:
-                entries = sorted(found, key=lambda entry: entry.name)
+                entries = sorted(found, key=attrgetter("name"))
         except FileNotFoundError:
             return
-        for entry in entries:
-            name = f"{folder}/{entry.name}"
-            if entry.is_dir():
-                if name > after or after.startswith(name):
-                    yield from self.files(name, after)
-            elif name > after:
-                with suppress(FileNotFoundError):  # deleted meanwhile
-                    yield StoredFile(name, entry.stat().st_size)
+        for is_folder, run in groupby(entries, os.DirEntry.is_dir):
+            names = [f"{folder}/{entry.name}" for entry in run]
+            if is_folder:
+                for name in names:
+                    if name > after or after.startswith(name):
+                        yield from self.pages(name, after, sized_after)
+            elif names := names[bisect_right(names, after) :]:
+                yield Page(names, None) if names[-1] < sized_after else self._with_sizes(names)
+
+    def _with_sizes(self, names: list[str]) -> Page:
+        sizes = {}
+        for name in names:
+            with suppress(FileNotFoundError):  # deleted meanwhile
+                sizes[name] = os.stat(f"{self.root}/{name}").st_size
+        return Page(list(sizes), list(sizes.values()))
 
     def open(self, name: str) -> BinaryIO:
         """Opens a file for reading."""
@@ -163,9 +195,10 @@ class DirectoryStore(Store):
     @contextmanager
     def draft(self) -> Iterator[BinaryIO]:
         """Yields a file in the store's own file system, so that `publish` only renames it."""
-        self.draft_folder.mkdir(exist_ok=True)  # a cleanup of empty directories may have taken it
+        # A cleanup of empty directories may have taken the folder.
+        self.draft_folder.mkdir(0o700, exist_ok=True)
         path = self.draft_folder / f"{secrets.token_hex(8)}.draft"
-        file = path.open("xb")
+        file = open(path, "xb", opener=_open_private)  # noqa: SIM115
         try:
             with errors_with_path(self._path):
                 yield file
@@ -176,10 +209,8 @@ class DirectoryStore(Store):
 
     def publish(self, draft: BinaryIO, name: str) -> None:
         """Syncs `draft`, and renames it."""
-        draft.flush()
-        os.fsync(draft.fileno())
-        draft.close()
         path = self._path / name
+        sync_and_close(draft, Path(draft.name), path)
         _make_directory(path.parent)
         rename_durably(Path(draft.name), path)
 
@@ -204,9 +235,13 @@ class DirectoryStore(Store):
             self.publish(file, name)
 
 
+def _open_private(path: str, flags: int) -> int:
+    return os.open(path, flags, 0o600)
+
+
 def _make_directory(path: Path) -> None:
     """Creates `path` and its parents, so that they survive a crash."""
     if not path.is_dir():
         _make_directory(path.parent)
-        path.mkdir(exist_ok=True)
+        path.mkdir(0o700, exist_ok=True)
         sync_directory(path.parent)

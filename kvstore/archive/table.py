@@ -7,7 +7,8 @@ from collections.abc import AsyncGenerator, Iterable, Iterator
 from contextlib import aclosing, contextmanager
 from typing import Final, NamedTuple
 
-from kvstore.archive.scratch import scratch_database
+from kvstore.bulk.pairs import merge_by_key
+from kvstore.bulk.scratch import scratch_database
 from kvstore.client import AsyncClient
 from kvstore.codec.record import Record, decode_record, encode_record
 
@@ -50,22 +51,15 @@ class BackupTable:
 
     async def pairs(self, client: AsyncClient, prefix: bytes) -> AsyncGenerator[KeyPair, None]:
         """Yields, in order, each key that is in the table, or in the cluster under `prefix`."""
-        rows = self._database.execute("SELECT key, record FROM records ORDER BY key")
-        saved = (KeyPair(key, decode_record(record), None) for key, record in rows)
-        pending = next(saved, None)
-        async with aclosing(client.scan_records(prefix=prefix)) as records:
-            async for key, current in records:
-                while pending is not None and pending.key < key:
-                    yield pending
-                    pending = next(saved, None)
-                if pending is not None and pending.key == key:
-                    yield KeyPair(key, pending.saved, current)
-                    pending = next(saved, None)
-                else:
-                    yield KeyPair(key, None, current)
-        while pending is not None:
-            yield pending
-            pending = next(saved, None)
+        async with aclosing(
+            merge_by_key(self._sorted(), client.scan_records(prefix=prefix))
+        ) as found:
+            async for key, saved, current in found:
+                yield KeyPair(key, saved and saved[1], current and current[1])
+
+    async def _sorted(self) -> AsyncGenerator[tuple[bytes, Record], None]:
+        for key, record in self._database.execute("SELECT key, record FROM records ORDER BY key"):
+            yield key, decode_record(record)
 
 
 @contextmanager

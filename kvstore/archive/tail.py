@@ -124,10 +124,14 @@ class Tail:
         self.latest_ms = max(now_ms, self.latest_ms + 1)
         return self.latest_ms
 
-    def next_increment(self, time_ms: int, size: int, stall_ms: int) -> Increment:
-        """Names the next increment. More than `stall_ms` without news count as a gap."""
-        cause = self.broken_by or (Cause.STALL if time_ms - self.confirmed_ms > stall_ms else None)
-        interruption = Interruption(cause, self.confirmed_ms or time_ms) if cause else None
+    def next_increment(self, time_ms: int, size: int, stall_ms: int, idle_ms: int) -> Increment:
+        """Names the next increment. More than `stall_ms` without news count as a gap.
+
+        `idle_ms` is a time up to which no key has changed, or 0.
+        """
+        known_ms = max(self.confirmed_ms, idle_ms)
+        cause = self.broken_by or (Cause.STALL if time_ms - known_ms > stall_ms else None)
+        interruption = Interruption(cause, known_ms or time_ms) if cause else None
         return Increment(self.number + 1, self.writer, time_ms, size, interruption)
 
     def add_increment(self, increment: Increment, mark: StoredMark, position: Position) -> None:

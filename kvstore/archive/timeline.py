@@ -6,15 +6,15 @@ Everything here blocks. The increments are listed as a stream, so their number d
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence, Set
 from dataclasses import dataclass
-from itertools import groupby
+from itertools import chain, groupby, pairwise
 from typing import Final, NamedTuple
 
 from kvstore.archive import names
 from kvstore.archive.head import HEAD, Head, read_head
 from kvstore.archive.names import Base, Increment, format_time
-from kvstore.archive.store import Store
+from kvstore.archive.store import Page, Store
 from kvstore.errors import ConfigurationError, CorruptionError
 
 _PROBLEMS_MAX: Final = 10_000
@@ -44,6 +44,24 @@ class Choice(NamedTuple):
 
     base: Base
     until_ms: int
+
+
+class _Listed(NamedTuple):
+    increment: Increment
+    size: int
+    left_out: int
+    """The number of plain increments directly before this one that were not parsed."""
+
+
+def _parse_page(page: Page, landmarks: Set[int] | None) -> Iterator[_Listed]:
+    """Yields the increments of `page`. Of a plain run, the ends and the `landmarks` are enough."""
+    places: Iterable[int] = range(len(page.names))
+    if landmarks is not None and (run := names.plain_run(*page)):
+        # Two at each end, because the outer one may have a rival on another page.
+        places = sorted(n - run.start for n in {*run[:2], *run[-2:], *landmarks} if n in run)
+    for before, place in pairwise(chain([-1], places)):
+        if each := names.parse_increment(page.names[place]):
+            yield _Listed(each, page.sizes[place] if page.sizes else each.size, place - before - 1)
 
 
 class Timeline:
@@ -81,6 +99,12 @@ class Timeline:
                 fresh.report(name, problem)
         return fresh
 
+    @property
+    def newest_number(self) -> int:
+        """The number of the newest mark that the head names or, without a head, that has a base."""
+        newest = names.parse_increment(self.head.increment) if self.head else None
+        return newest.number if newest else self.bases[-1].mark if self.bases else 0
+
     def report(self, name: str, problem: str) -> None:
         """Records a damaged or missing file. Raises CorruptionError if there are too many."""
         self.problems[name] = problem
@@ -93,28 +117,40 @@ class Timeline:
         A writer that repeats an upload may leave two increments of one number, and the later one
         counts. A writer that was replaced may add increments before it notices, and they do not.
         """
-        files = self.store.files(names.INCREMENTS, names.increment_stem(first))
-        found = ((each, size) for name, size in files if (each := names.parse_increment(name)))
+        return (each.increment for each in self._chosen(first))
+
+    def _chosen(
+        self, first: int, landmarks: Set[int] | None = None, sized_from: int = 0
+    ) -> Iterator[_Listed]:
+        """Yields the increments from `first` on that count. If `landmarks` is given, leaves out
+        those within a plain run, unless it has their numbers."""
+        after, sized_after = names.increment_stem(first), names.increment_stem(sized_from)
+        pages = self.store.pages(names.INCREMENTS, after, sized_after)
+        found = (each for page in pages for each in _parse_page(page, landmarks))
         writer = 0
-        for _number, rivals in groupby(found, lambda pair: pair[0].number):
-            increment, size = max(rivals, key=lambda pair: (pair[0].writer, pair[0].time_ms))
-            if increment.writer >= writer:
-                writer = increment.writer
-                self._check_size(increment, size)
-                yield increment
+        for _number, rivals in groupby(found, lambda each: each.increment.number):
+            last = max(rivals, key=lambda each: (each.increment.writer, each.increment.time_ms))
+            if last.increment.writer >= writer:
+                writer = last.increment.writer
+                self._check_size(last.increment, last.size)
+                yield last
 
     def spans(
-        self, bases: Sequence[Base] | None = None, until_ms: float = math.inf
+        self, bases: Sequence[Base] | None = None, until_ms: float = math.inf, sized_from: int = 0
     ) -> Iterator[Period | Gap]:
         """Yields the periods and gaps in the order in which they were recorded.
 
         Uses only `bases`, by default all. Stops after the first mark that is later than `until_ms`.
+        Need not compare the sizes of the increments before the number `sized_from`.
         """
         bases = self.bases if bases is None else bases
         first = min((base.first for base in bases), default=0)
         walk = _Walk(self, bases, first)
-        for increment in self.increments(first):
-            yield from walk.step(increment)
+        damaged = filter(None, map(names.parse_increment, self.problems))
+        landmarks = {base.mark for base in bases} | {each.number for each in damaged}
+        listed = self._chosen(first, landmarks if until_ms == math.inf else None, sized_from)
+        for increment, _size, left_out in listed:
+            yield from walk.step(increment, left_out)
             if increment.time_ms > until_ms:
                 yield from walk.end(None)
                 return
@@ -199,10 +235,10 @@ class _Walk:
         """The start of the current period; None in a gap."""
         self._gap: Gap | None = None
 
-    def step(self, increment: Increment) -> Iterator[Period | Gap]:
-        """Takes the next increment, and yields the spans that it ends."""
+    def step(self, increment: Increment, left_out: int) -> Iterator[Period | Gap]:
+        """Takes an increment that follows `left_out` plain ones. Yields the spans that it ends."""
         problems = self._timeline.problems
-        if 0 < self._expected < increment.number:
+        if 0 < self._expected < increment.number - left_out:
             yield from self._skip_missing(increment.number - 1)
         if increment.interruption is not None:
             cause, since_ms = increment.interruption

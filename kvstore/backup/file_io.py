@@ -141,15 +141,12 @@ def _remove_if_abandoned(path: Path) -> None:
 def sync_and_close(file: BinaryIO, scratch: Path, path: Path) -> None:
     """Syncs and closes `file`, a temporary file at `scratch` that will replace `path`.
 
-    Until this call, only the owner can read the temporary file. This call gives it the mode
-    of the existing file at `path` and, if permitted, the same owner.
+    Only the owner can read the temporary file. If a file exists at `path`, this call gives the new
+    one its mode and, if permitted, its owner.
     """
     file.flush()
-    try:
+    with suppress(FileNotFoundError):
         before = path.stat()
-    except FileNotFoundError:
-        scratch.chmod(0o666 & ~_umask())
-    else:
         with suppress(OSError, AttributeError):  # needs root; not available on Windows
             os.chown(scratch, before.st_uid, before.st_gid)
         scratch.chmod(stat.S_IMODE(before.st_mode))
@@ -172,10 +169,3 @@ def sync_directory(path: Path) -> None:
         os.fsync(descriptor)
     finally:
         os.close(descriptor)
-
-
-def _umask() -> int:
-    """Returns the process's umask, which can only be read by setting it."""
-    mask = os.umask(0o077)
-    os.umask(mask)
-    return mask

@@ -116,7 +116,10 @@ COMMANDS: Final[dict[str, tuple[str, str]]] = {
     "local logs": ("process.local", "Print the last lines of a node's log."),
     "local down": ("process.local", "Stop all nodes."),
     "leaders": ("", "Choose which nodes lead partitions."),
-    "leaders gather": ("admin.cluster", "Have one node lead all partitions that it holds."),
+    "leaders gather": (
+        "admin.cluster",
+        "Have a node or a zone lead all partitions it holds.",
+    ),
     "leaders spread": ("admin.cluster", "Have all nodes lead about the same number of partitions."),
     "bench": ("", "Measure throughput and latencies."),
     "bench put": ("proof.bench", "Put random values to random keys of a fixed set."),

@@ -106,6 +106,8 @@ class Options:
     client_id: bytes | None = field(default=None, repr=False)
     """The client id of a write that the fast path (cli/fast) has sent without getting a result.
     The full client retries under this id, so that the write is applied only once."""
+    is_bulk: bool = field(default=False, kw_only=True)
+    """Whether the client runs a bulk job, whose timeouts begin anew while its data move."""
 
     def with_defaults(self, defaults: Options) -> Options:
         """Returns these options, with unset fields taken from `defaults`."""
@@ -152,7 +154,7 @@ class Options:
 
         timeout_s = DEFAULT_TIMEOUT_S if self.timeout_s is None else self.timeout_s
         try:
-            return AsyncClient(
+            client = AsyncClient(
                 self.endpoints or DEFAULT_ENDPOINTS,
                 timeout_s=timeout_s,
                 tls=self.tls,
@@ -161,6 +163,12 @@ class Options:
             )
         except InvalidArgument as problem:
             raise ConfigurationError(str(problem)) from problem
+        client._core.has_idle_timeout = self.is_bulk
+        return client
+
+    def run_bulk(self, work: Callable[[AsyncClient], Awaitable[T]]) -> T:
+        """Runs a bulk job, such as a restore, as `run` does. --timeout limits only its silence."""
+        return replace(self, is_bulk=True).run(work)
 
     def run(self, work: Callable[[AsyncClient], Awaitable[T]]) -> T:
         """Runs the async function `work` with a client, and returns its result.
@@ -261,7 +269,8 @@ class CliConnection:
 def _connection_settings(options: Options) -> tuple[object, ...]:
     """Returns the options that configure a client, for comparison."""
     certificates = options.tls_ca, *options.cert_and_key
-    return options.endpoints, options.timeout_s, options.token_file, options.token, *certificates
+    login = options.token_file, options.token
+    return options.endpoints, options.timeout_s, options.is_bulk, *login, *certificates
 
 
 @contextmanager

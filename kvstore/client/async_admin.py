@@ -125,13 +125,14 @@ class AsyncAdmin(ClientBase[V]):
     ) -> LeaderPlacement:
         """Makes `node_id` the leader of every partition that it holds, and waits until it is.
 
-        The preference is stored in the cluster map, so it survives restarts until you call
-        `spread_leaders`. Other nodes lead while this node is down, or its disk is full or stuck.
+        If no node has that name, it names a zone, whose nodes then share the leaders evenly.
+        The preference is stored in the cluster map, and survives restarts and moves until you call
+        `spread_leaders`. Other nodes lead while the preferred one cannot.
         The result lists as `unsettled` the partitions whose leader did not move within `timeout_s`.
-        The call raises InvalidArgument if the node does not exist.
+        The call raises InvalidArgument if there is no such node or zone.
         """
         if not node_id:
-            raise InvalidArgument("node_id is empty; it must be the name of a node")
+            raise InvalidArgument("node_id is empty; it must be the name of a node or a zone")
         return await self._place_leaders(node_id, timeout_s)
 
     async def spread_leaders(self, *, timeout_s: float | None = None) -> LeaderPlacement:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from copy import copy
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar, overload
@@ -12,7 +12,7 @@ from kvstore.client.async_reader import AsyncReader
 from kvstore.client.consistency import Receipt, checked_receipts
 from kvstore.client.dispatch.levels import require_versioned_rules
 from kvstore.client.dispatch.many import delete_each, put_each
-from kvstore.client.lock.campaign import Campaign, Term
+from kvstore.client.lock.campaign import Campaign, Candidate
 from kvstore.client.lock.holder import checked_holder
 from kvstore.client.lock.lock import LOCK_TTL_S, Lock
 from kvstore.client.lock.registration import Registration
@@ -563,30 +563,31 @@ class AsyncClient(AsyncAdmin[V], AsyncReader[V]):
 
     def campaign(
         self, name: bytes | str, holder: bytes | str, *, ttl: Ttl = LOCK_TTL_S
-    ) -> AsyncGenerator[Term, None]:
+    ) -> Campaign:
         """Stands for election as the leader, and yields a term each time this caller is elected.
 
         ```python
-        async for term in kv.campaign("{jobs}leader", "host-a"):
-            await work(term.fence, until=term.lost)
+        async with kv.campaign("{jobs}leader", "host-a") as terms:
+            async for term in terms:
+                await work(term.fence, until=term.lost)
         ```
 
         The leader is whoever holds the lock `name`, so `kv.lock(name).holder()` returns the
         leader's `holder`. A term ends when the lock is lost, or with the body of the loop. The
-        caller then queues behind the other candidates. Leaving the loop ends the campaign.
+        caller then queues behind the other candidates. Leaving the block ends the campaign at once.
 
         An outage ends a term, but not the loop; the body must catch the errors of its own calls.
         The loop raises only InvalidArgument, Unauthenticated, PermissionDenied, ClusterReplaced and
         ClientClosed.
         """
-        return self._campaign(name, holder, ttl).terms()
+        return Campaign(self._candidate(name, holder, ttl))
 
-    def _campaign(self, name: bytes | str, holder: bytes | str, ttl: Ttl) -> Campaign:
+    def _candidate(self, name: bytes | str, holder: bytes | str, ttl: Ttl) -> Candidate:
         # With the longest timeout, so that a candidate keeps its place in the lock's queue.
         new_lock = partial(
             self.lock, name, ttl=ttl, holder=checked_holder(holder), timeout_s=TIMEOUT_S_MAX
         )
-        return Campaign(self._core, new_lock)
+        return Candidate(self._core, new_lock)
 
     def register(
         self,

@@ -12,7 +12,12 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn, Self
 from kvstore.client.base import ClientBase
 from kvstore.client.configuration import parse_environment, parse_url
 from kvstore.client.consistency import Answer, Consistency, Level, Receipt, checked_receipts
-from kvstore.client.dispatch.core import ENDPOINTS_DEFAULT, TIMEOUT_S_DEFAULT, ClientCore
+from kvstore.client.dispatch.core import (
+    ENDPOINTS_DEFAULT,
+    TIMEOUT_S_DEFAULT,
+    ClientCore,
+    running_loop,
+)
 from kvstore.client.dispatch.many import get_each
 from kvstore.client.dispatch.read_sections import FreshnessBound, TtlReads, read_section_for
 from kvstore.client.dispatch.sections import Section
@@ -143,6 +148,7 @@ class AsyncReader(ClientBase[V]):
         raise TypeError("an AsyncClient cannot be pickled; create one in each process instead")
 
     async def __aenter__(self) -> Self:
+        running_loop()
         return self
 
     async def __aexit__(self, *_error: object) -> None:

@@ -83,10 +83,11 @@ def _describe_replica(node: NodeStatus, group: GroupStatus) -> dict[str, Any]:
     """Returns the JSON object for the replica of `group` on `node`."""
     name = node.node_id
     leads = name == group.leader
+    role = "leader" if leads else "follower"
     return {
         "node": name,
         "address": node.address,
-        "role": "down" if node.problem else "leader" if leads else "follower",
+        "role": ("late" if node.is_heard else "down") if node.problem else role,
         "applied_index": (group.applied or {}).get(name),
         "lag": 0 if leads else (group.lag or {}).get(name),
         "problem": node.problem,

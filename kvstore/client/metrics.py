@@ -6,12 +6,12 @@ import time
 from collections import Counter
 from collections.abc import Awaitable
 from itertools import chain
-from typing import Final
+from typing import Any, Final
 
-from kvstore.client.transport.channel import Channel, OpenChannel
+from kvstore.client.transport.channel import Channel, OpenChannel, report_silence
 from kvstore.generated.kvstore.v1 import kv_pb2
 from kvstore.net.methods import Method, Q, R
-from kvstore.net.status import CallFailed
+from kvstore.net.status import CallFailed, Code
 from kvstore.system.exposition import Labels, MetricKind, MetricValue, metric_lines
 from kvstore.system.histogram import Histogram
 
@@ -97,6 +97,26 @@ class _MeasuredChannel:
         self.is_down = channel.is_down
         self.connected = channel.connected
         self.close = channel.close
+
+    def __getattr__(self, name: str) -> Any:
+        """Passes on the optional members of the channel."""
+        return getattr(self._channel, name)
+
+    @property
+    def on_silence(self) -> Any:
+        """See `DirectChannel.on_silence`."""
+        return getattr(self._channel, "on_silence", None)
+
+    @on_silence.setter
+    def on_silence(self, callback: Any) -> None:
+        report_silence(self._channel, callback)
+
+    async def open_tunnel(self, node_id: str) -> Channel:
+        """Opens a tunnel like `DirectChannel.open_tunnel`, and measures its calls too."""
+        open_tunnel = getattr(self._channel, "open_tunnel", None)
+        if open_tunnel is None:
+            raise CallFailed(Code.UNIMPLEMENTED, "this transport has no tunnels")
+        return _MeasuredChannel(await open_tunnel(node_id), self._metrics)
 
     def call(self, method: Method[Q, R], request: Q, timeout_s: float) -> Awaitable[R]:
         """Implements `Channel.call`: forwards the call and measures it."""

@@ -29,7 +29,7 @@ from enum import Enum, IntEnum, auto, unique
 from struct import Struct
 from typing import Final, NamedTuple
 
-from kvstore.cluster.levels import ELASTIC, READ_ONLY_PREFIXES, VERSIONED_RULES
+from kvstore.cluster.levels import ELASTIC, READ_ONLY_PREFIXES, SLOW_LINKS, VERSIONED_RULES
 from kvstore.codec.byteslist import ABSENT, CodecError, decode_list, encode_list
 
 COMMAND_FORMAT: Final = 3
@@ -98,6 +98,10 @@ class OperationKind(IntEnum):
     READ_ONLY = 21
     """argument: a prefix to make read-only or to lift (codec/read_only.py); the key is empty.
     Leaders only, from feature level 3 on."""
+    RENEW = 22
+    """RENEW and TIME_OUT are the steps that extend and enforce the lease of a cross-partition
+    transaction (codec/steps.py), from feature level 4 on."""
+    TIME_OUT = 23
 
 
 class Origin(Enum):
@@ -141,6 +145,8 @@ class RequiredPermission(Enum):
     CLEANUP = auto()
     """For resolving or forgetting a transaction: read or write permission, or none for an anchor
     key."""
+    ANY_WRITE = auto()
+    """For renewing a transaction's lease: write permission for any key at all."""
 
 
 class ClockUsage(Enum):
@@ -209,6 +215,12 @@ OPERATIONS: Final[dict[int, OperationTraits]] = {
     ),
     OperationKind.READ_ONLY: OperationTraits(
         Origin.LEADER, READ_ONLY_PREFIXES, KeyUsage.NONE, RequiredPermission.NOBODY
+    ),
+    OperationKind.RENEW: OperationTraits(
+        Origin.STEP, SLOW_LINKS, KeyUsage.NONE, RequiredPermission.ANY_WRITE, ClockUsage.ALWAYS
+    ),
+    OperationKind.TIME_OUT: OperationTraits(
+        Origin.STEP, SLOW_LINKS, KeyUsage.NONE, RequiredPermission.END, ClockUsage.ALWAYS
     ),
 }
 """What validation, permissions, clients and leaders need to know about each operation.

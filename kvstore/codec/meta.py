@@ -11,7 +11,8 @@ map       {"cluster_id": "…", "epoch": 1, "format": 2, "next_replica": 4,
           in each partition: "coming": 0, "leaving": […], and "members": […] for "replicas";
           after a cancelled move, also "cancelled_at": 7;
           after a recovery, which raises the level to 2, the map has "recovery_index": …
-          and from level 3 on "recoveries": [{"first_skipped": 4, "id": …, "index": …}, …]
+          and from level 3 on "recoveries": [{"first_skipped": 4, "id": …, "index": …}, …];
+          from level 4 on, while the leaders are gathered, "gathered_on": "…"
 command   {"format": 1, "kind": "bootstrap_cluster", "map": map}
           {"format": 1, "kind": "set_preferred_leaders",
            "leaders": [{"partition": 0, "replica": 2}, …]}        sorted by partition
@@ -49,6 +50,7 @@ from kvstore.cluster.partition.meta import (
     CancelMove,
     DescribeNode,
     EndMove,
+    GatherLeaders,
     MetaCommand,
     Move,
     PauseBalance,
@@ -133,6 +135,8 @@ def _map_fields(cluster_map: ClusterMap) -> dict[str, object]:
         fields["is_paused"] = cluster_map.is_paused
     if cluster_map.recovery_index:
         fields["recovery_index"] = cluster_map.recovery_index
+    if cluster_map.gathered_on:
+        fields["gathered_on"] = cluster_map.gathered_on
     if cluster_map.recoveries:
         fields["recoveries"] = [
             {"index": each.index, "id": each.id, "first_skipped": each.first_skipped}
@@ -182,6 +186,7 @@ def _read_map(fields: JsonFields) -> ClusterMap:
         if fields.has("recovery_index")
         else 0,
         recoveries=_read_recoveries(fields),
+        gathered_on=fields.text("gathered_on") if fields.has("gathered_on") else "",
     )
     fields.end()
     return cluster_map
@@ -313,6 +318,7 @@ _PAIRS: Final[Mapping[str, tuple[str, str, _Reader]]] = {
 """For each command field that is a mapping: the JSON names of key and value, and the reader."""
 _COMMANDS: Final[Mapping[str, tuple[Callable[..., MetaCommand], Mapping[str, _Reader]]]] = {
     "set_preferred_leaders": (SetPreferredLeaders, {"leaders": _decode_pairs}),
+    "gather_leaders": (GatherLeaders, {"leaders": _decode_pairs, "name": _TEXT}),
     "record_lives": (RecordIncarnations, {"lives": _decode_pairs}),
     "replace_replica": (
         ReplaceReplica,

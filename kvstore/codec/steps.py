@@ -9,6 +9,8 @@ commit    u8 format = 1 | 16 bytes id | u64 ticket | u32 writes elsewhere | u32 
 resolve   u8 format = 1 | 16 bytes id | u64 intent | u32 writes        both 0: it did not commit
 abort     u8 format = 1 | 16 bytes id
 forget    u8 format = 1 | 16 bytes id | u64 index of the status record that is no longer needed
+renew     u8 format = 1 | 16 bytes id | u64 ticket | u32 lease ms
+time out  u8 format = 1 | 16 bytes id                                  an abort, unless leased
 ```
 
 docs/use/transactions.md explains each step. `transaction` is encoded as in codec/transaction.py:
@@ -17,6 +19,9 @@ its comparisons must hold, and the operations of its first branch are applied.
 A large transaction is prepared in *pieces*, in its primary partition too. Each piece is a prepare
 with an intent of its own. The commit names the last piece of each partition, and each resolve
 applies one piece.
+
+While a commit makes progress, its client renews a *lease* in the primary partition. Nodes do not
+abort a transaction whose lease is running.
 
 ```
 response     u8 status | u64 number | u32 writes | 16 bytes id | rest, depending on the status
@@ -50,9 +55,14 @@ ID_BYTES: Final = 16
 WRITES_MAX: Final = (1 << 32) - 1
 """The largest count of writes that steps, responses and transaction statuses can carry."""
 INTENT_MS_MAX: Final = 2000
-"""Nodes abort a transaction that is undecided this long after a prepare, whatever its timeout."""
+"""Nodes abort a transaction that is undecided this long after a prepare, whatever its timeout,
+unless it has a lease."""
 PIECE_MS_MAX: Final = 30_000
-"""Replaces INTENT_MS_MAX for a large transaction."""
+"""Replaces INTENT_MS_MAX for a large transaction. Clients need that below feature level 4."""
+LEASE_MS_MAX: Final = 10_000
+"""The longest time for which one renewal protects a transaction."""
+HOLD_MS_MAX: Final = 300_000
+"""Nodes abort a transaction that is undecided this long after a prepare, even if it has a lease."""
 PIECES_MAX: Final = 512
 """The limit on the pieces of one transaction in one partition."""
 LARGE_KEYS_MAX: Final = 1 << 17
@@ -66,6 +76,7 @@ _COMMIT: Final = Struct("<B16sQII")
 _RESOLVE: Final = Struct("<B16sQI")
 _ABORT: Final = Struct("<B16s")
 _FORGET: Final = Struct("<B16sQ")
+_RENEW: Final = Struct("<B16sQI")
 _RESULT: Final = Struct("<BQI16s")
 _TXN_STATUS: Final = Struct("<BQII")
 _HOLDER: Final = Struct("<16sQI")
@@ -235,6 +246,8 @@ class TxnStatusKind(IntEnum):
     ABORTED = 2
     HELD = 3
     """The transaction locks keys here with intent `index`, and another partition decides it."""
+    LEASED = 4
+    """The transaction is undecided, and has a lease until `index` on the partition's clock."""
 
 
 @dataclass(init=False, slots=True, unsafe_hash=True)  # as in cluster.raft.messages
@@ -243,8 +256,7 @@ class TxnStatus:
 
     kind: TxnStatusKind
     index: int
-    """The log index of the entry that decided the transaction, or of the intent if
-    `kind` is HELD."""
+    """The log index of the entry that decided the transaction, unless `kind` says otherwise."""
     writes: int = 0
     intents: Sequence[int] = ()
     keys: Sequence[bytes] = ()
@@ -262,6 +274,15 @@ class TxnStatus:
         self.writes = writes
         self.intents = intents
         self.keys = keys
+
+    @property
+    def is_decided(self) -> bool:
+        """Whether the transaction has committed or was aborted."""
+        return self.kind is TxnStatusKind.COMMITTED or self.kind is TxnStatusKind.ABORTED
+
+    def is_leased_at(self, clock_ms: int) -> bool:
+        """Returns whether the transaction's lease is running at the partition's `clock_ms`."""
+        return self.kind is TxnStatusKind.LEASED and clock_ms < self.index
 
 
 @dataclass(frozen=True, slots=True)
@@ -338,12 +359,12 @@ def decode_resolve(data: bytes) -> Resolve:
 
 
 def encode_abort(txn_id: bytes) -> bytes:
-    """Encodes the argument of an ABORT operation for transaction `txn_id`."""
+    """Encodes the argument of an ABORT or TIME_OUT operation for transaction `txn_id`."""
     return _ABORT.pack(STEP_FORMAT, txn_id)
 
 
 def decode_abort(data: bytes) -> bytes:
-    """Returns the transaction id in the argument of an ABORT operation. Raises CodecError."""
+    """Returns the transaction id in the argument of an ABORT or TIME_OUT. Raises CodecError."""
     (txn_id,) = _unpack_step(_ABORT, data, whole=True)
     return bytes(txn_id)
 
@@ -358,6 +379,19 @@ def decode_forget(data: bytes) -> tuple[bytes, int]:
     """Returns the transaction id and index in a FORGET operation's argument. Raises CodecError."""
     txn_id, index = _unpack_step(_FORGET, data, whole=True)
     return txn_id, index
+
+
+def encode_renew(txn_id: bytes, ticket: int, lease_ms: int) -> bytes:
+    """Encodes the argument of a RENEW operation, which protects transaction `txn_id` from timing
+    out for `lease_ms`. `ticket` is that of the transaction's commit."""
+    return _RENEW.pack(STEP_FORMAT, txn_id, ticket, lease_ms)
+
+
+def decode_renew(data: bytes) -> tuple[bytes, int, int]:
+    """Returns the transaction id, the ticket and the lease in a RENEW operation's argument. The
+    lease is capped at LEASE_MS_MAX. Raises CodecError."""
+    txn_id, ticket, lease_ms = _unpack_step(_RENEW, data, whole=True)
+    return txn_id, ticket, min(lease_ms, LEASE_MS_MAX)
 
 
 def keys_of(command: Command) -> list[bytes]:

@@ -1,10 +1,9 @@
-"""Monitors the disk for lack of space and for hangs, and gives up leadership if either occurs.
+"""Monitors the disk for lack of space and for hangs.
 
 A node that is short of space refuses puts, and a node with a hung disk cannot persist them. In both
-cases other nodes should lead its groups. So the node transfers leadership to healthy voters
-(cluster/disk_watch.py), and tells its peers not to transfer any group back. While its disk hangs,
-the node wins no election, because it requests no votes before its own vote is persisted. Free space
-is measured in the log thread, so that a hung disk does not block the event loop.
+cases other nodes should lead its groups (fitness_guard.py). While its disk hangs, the node wins no
+election, because it requests no votes before its own vote is persisted. Free space is measured in
+the log thread, so that a hung disk does not block the event loop.
 """
 
 from __future__ import annotations
@@ -14,21 +13,9 @@ from typing import Final
 
 import structlog
 
-from kvstore.cluster.disk_watch import (
-    DiskState,
-    DiskTimeout,
-    DiskWatch,
-    StepDown,
-    TransferLeadership,
-    plan_step_down,
-)
-from kvstore.cluster.ids import MemberId, replica_of
-from kvstore.cluster.partition.placement import CAUGHT_UP_LAG_ENTRIES
-from kvstore.cluster.raft.quorum import is_majority
+from kvstore.cluster.disk_watch import DiskState, DiskTimeout, DiskWatch
 from kvstore.commitlog.commit_log import CommitLog
-from kvstore.control.leader_balancer import transfer_candidates
 from kvstore.replica.host import Host
-from kvstore.replica.replica import Replica
 from kvstore.replica.space import Space
 from kvstore.system.environment import Worker
 from kvstore.system.file_errors import FileErrorKind, classify_error
@@ -39,9 +26,6 @@ _FLUSH_TICKS: Final = 100
 """Ticks between engine flushes while space is short. A flush lets the log release segments, and
 lets the engine ask to be reopened.
 """
-_DECLARE_TICKS: Final = 5
-"""Ticks between announcements that this node is unfit to lead. An announcement stays in effect for
-longer than this."""
 _ENGINE_REFUSED_TICKS: Final = 20
 """If the engine refuses entries for this long, the node takes no more, as on a full disk."""
 
@@ -49,7 +33,7 @@ _log = structlog.get_logger("kvstore.node")
 
 
 class DiskGuard:
-    """Tracks the disk's space and responsiveness, and hands off leadership while it is unfit."""
+    """Tracks the disk's space and responsiveness."""
 
     def __init__(
         self,
@@ -70,10 +54,8 @@ class DiskGuard:
         self._log = log
         self._log_worker = log_worker
         self._free_bytes = free_bytes
-        self._timeout = DiskTimeout.from_election_timeout(host.config.election_ticks_max)
-        self._watch = DiskWatch(self._timeout)
+        self._watch = DiskWatch(DiskTimeout.from_election_timeout(host.config.election_ticks_max))
         self._is_measuring = False
-        self._transfer_attempts = 0
         self._last_states = (Space.ENOUGH, DiskState.HEALTHY)
 
     @property
@@ -92,11 +74,13 @@ class DiskGuard:
         """Whether the disk hangs."""
         return self._watch.state is DiskState.STUCK
 
-    def tick(self) -> None:
-        """Checks the disk. While it is full or stuck, tells the peers so and gives up leadership.
+    @property
+    def writing_ticks(self) -> int:
+        """How many ticks the current log write has taken so far."""
+        return self._watch.writing_ticks
 
-        Call this after the host's tick.
-        """
+    def tick(self) -> None:
+        """Checks the disk. Call this after the host's tick."""
         host = self._host
         if host.is_stopped:
             return
@@ -110,15 +94,6 @@ class DiskGuard:
         is_short = host.space.space is Space.SHORT or host.space.is_full
         if is_short and host.ticks % _FLUSH_TICKS == 0:
             self._expedite_compaction()
-        if self.unfit_reason:
-            if host.ticks % _DECLARE_TICKS == 0:
-                host.declare_unfit(takes_entries=not self.is_stuck)
-            # A transfer times out after this long; then try the next voter.
-            if host.ticks % (host.config.election_ticks_min + 1) == 0:
-                self._transfer_attempts += 1
-                for replica in list(host.replicas.values()):
-                    if replica.is_leader:
-                        self._give_up_leadership(replica)
 
     def _refused_by(self) -> str | None:
         if self._host.pipeline.is_refused:
@@ -155,27 +130,3 @@ class DiskGuard:
                 _log.warning("writes are refused", reason=self._host.space.reason)
         if state is not old_state and DiskState.STUCK in (state, old_state):
             _log.warning("the disk does not answer" if self.is_stuck else "the disk answers again")
-
-    def _give_up_leadership(self, replica: Replica) -> None:
-        decision = plan_step_down(
-            self._timeout,
-            writing_ticks=self._watch.writing_ticks,
-            successors=transfer_candidates(self._host, replica).caught_up(CAUGHT_UP_LAG_ENTRIES),
-            attempt=self._transfer_attempts,
-            others_can_elect=self._others_can_elect(replica),
-        )
-        if isinstance(decision, TransferLeadership):
-            self._host.transfer_leadership(replica.group, decision.to)
-        elif isinstance(decision, StepDown):
-            self._host.step_down(replica.group)
-
-    def _others_can_elect(self, replica: Replica) -> bool:
-        return is_majority(
-            replica.core.configuration,
-            lambda voter: voter != replica.me and self._can_store_entries(voter),
-        )
-
-    def _can_store_entries(self, peer: MemberId) -> bool:
-        """Whether `peer` was heard from recently and can store entries."""
-        within_ticks = self._host.config.election_ticks_min
-        return self._host.contacts.can_store_entries(replica_of(peer), within_ticks)

@@ -3,8 +3,8 @@
 A prepared transaction leaves an *intent*, its locks and pending writes, in a partition. For each
 lingering intent, the leader asks the transaction's primary partition for the outcome, and resolves
 (applies or discards) the intent accordingly. If the transaction is still undecided after its
-timeout, the primary is told to abort it. The leader of a primary partition deletes a transaction's
-status once no partition needs it.
+timeout, and its client has stopped renewing its lease, the primary is told to abort it. The leader
+of a primary partition deletes a transaction's status once no partition needs it.
 
 Clients do all this themselves right after a commit, so there is usually nothing to do here.
 
@@ -23,12 +23,15 @@ from kvstore.client import AsyncClient
 from kvstore.client.txn.resolve import abort, txn_statuses_of
 from kvstore.cluster.errors import ProposalRefused
 from kvstore.cluster.ids import GroupId, Index, group_of
+from kvstore.cluster.levels import SLOW_LINKS
 from kvstore.codec.command import OperationKind, encode_command
 from kvstore.codec.routing import partition_for
 from kvstore.codec.steps import (
+    HOLD_MS_MAX,
     Resolve,
     TxnStatus,
     TxnStatusKind,
+    encode_abort,
     encode_forget,
     encode_resolve,
 )
@@ -42,8 +45,10 @@ ABANDONED_AFTER_MS = 500
 """An intent older than this is assumed to be abandoned by its client."""
 ABORTS_KEPT_MS = 60_000
 """How long an abort is remembered. A client whose step arrives even later must start over."""
-_REQUEST_TIMEOUT_S: Final = 1.0
-"""The timeout of requests to other partitions."""
+_REQUEST_TIMEOUT_S: Final = 3.0
+"""The timeout of requests to other partitions, which may take several round trips between zones."""
+_SNAPSHOT_WAIT_S: Final = 1.0
+"""How long a snapshot waits for a status, and then for pieces, before it tries again."""
 _PIECE_PAUSE_S_MAX: Final = 0.25
 _SCAN_TICKS: Final = 4
 _TASKS_MAX: Final = 256
@@ -180,17 +185,14 @@ class IntentResolver:
             (txn_status,) = await txn_statuses_of(
                 self._client, primary, [txn_id], _REQUEST_TIMEOUT_S
             )
-            if txn_status is not None and txn_status.kind is TxnStatusKind.HELD:
-                txn_status = None  # a large transaction has pieces in its primary partition
-            age_ms = self._host.clock_ms(replica) - intent.clock_ms if replica.is_leader else 0
-            if txn_status is None and age_ms >= intent.step.abort_after_ms:
-                txn_status = await abort(self._client, primary, txn_id, _REQUEST_TIMEOUT_S)
         except KVStoreError as problem:
             detail = (
                 f"a transaction holds the key, and its primary partition does not answer: {problem}"
             )
             return SectionResult(SectionStatus.UNAVAILABLE, detail=detail), Index(0)
-        if txn_status is None:
+        if txn_status is None or not txn_status.is_decided:
+            txn_status = await self._abort_if_overdue(replica, intent, txn_status)
+        if txn_status is None or not txn_status.is_decided:
             return None, Index(0)
         if txn_status.kind is TxnStatusKind.COMMITTED:
             if intent.step.piece:
@@ -201,6 +203,28 @@ class IntentResolver:
         if not replica.snapshot_pauses:  # an expired key vanishes when its intent is discarded
             self._resolve(replica, intent, txn_status)
         return None, Index(0)
+
+    async def _abort_if_overdue(
+        self, replica: Replica, intent: Intent, txn_status: TxnStatus | None
+    ) -> TxnStatus | None:
+        """Aborts the transaction of `intent` if it has held its keys for too long. `txn_status`
+        says that it is undecided. Returns the latest status that is known."""
+        age_ms = self._host.clock_ms(replica) - intent.clock_ms if replica.is_leader else 0
+        is_leased = txn_status is not None and txn_status.kind is TxnStatusKind.LEASED
+        if age_ms < (HOLD_MS_MAX if is_leased else intent.step.abort_after_ms):
+            return txn_status
+        # A renewal may be in the primary's log already, behind entries that commit slowly.
+        cluster_map, step = self._host.meta.map, intent.step
+        may_renew = cluster_map is not None and cluster_map.level >= SLOW_LINKS
+        with contextlib.suppress(KVStoreError):  # the waiting reads need only the first status
+            return await abort(
+                self._client,
+                step.primary,
+                step.id,
+                _REQUEST_TIMEOUT_S,
+                unless_leased=may_renew and age_ms < HOLD_MS_MAX,
+            )
+        return txn_status
 
     async def _resolve_pieces(
         self, replica: Replica, txn_id: bytes, txn_status: TxnStatus
@@ -248,7 +272,7 @@ class IntentResolver:
         if not large:
             return True
         try:
-            committed = await self._find_committed(large, _REQUEST_TIMEOUT_S / 2)
+            committed = await self._find_committed(large, _SNAPSHOT_WAIT_S)
         except Unavailable:
             return False
         checks: list[asyncio.Task[None]] = []
@@ -256,7 +280,7 @@ class IntentResolver:
             self.start_status_check(replica, intent)
             checks.append(self._status_checks[replica.group, intent.step.id])
         if checks:
-            await asyncio.wait(checks, timeout=_REQUEST_TIMEOUT_S)
+            await asyncio.wait(checks, timeout=_SNAPSHOT_WAIT_S)
         return all(_first_intent(each[0], each[1].step.id) is None for each in committed)
 
     async def resolve_committed(self, replicas: Sequence[Replica], timeout_s: float) -> list[Index]:
@@ -311,7 +335,10 @@ class IntentResolver:
     # Transaction statuses, which are decided here
 
     def _clean_up_txn_statuses(self, replica: Replica) -> None:
-        """Starts deleting the stored outcomes of transactions that were decided a while ago."""
+        """Starts deleting the statuses of transactions that were decided a while ago.
+
+        A lease that expired a while ago is first replaced by an abort.
+        """
         state = replica.state
         if state is None:
             return
@@ -321,13 +348,20 @@ class IntentResolver:
         }
         self._first_seen_at[replica.group] = seen
         old: list[tuple[bytes, TxnStatus]] = []
+        aborts: list[bytes] = []
         for txn_id, txn_status in state.txn_statuses.transactions():
             age_ms = (now - seen[txn_id]) * self._tick_ms
             is_aborted = txn_status.kind is TxnStatusKind.ABORTED
             if state.intents.pieces_of(txn_id):
                 continue  # this partition still needs the status itself
-            if age_ms >= (ABORTS_KEPT_MS if is_aborted else ABANDONED_AFTER_MS):
+            if not txn_status.is_decided:
+                del seen[txn_id]  # the age of a status counts from the decision
+                if not txn_status.is_leased_at(self._host.clock_ms(replica) - ABORTS_KEPT_MS):
+                    aborts.append(encode_abort(txn_id))
+            elif age_ms >= (ABORTS_KEPT_MS if is_aborted else ABANDONED_AFTER_MS):
                 old.append((txn_id, txn_status))
+        if aborts:
+            self._propose(replica, OperationKind.ABORT, aborts[:_TASKS_MAX])
         if old:
             task = asyncio.get_running_loop().create_task(self._forget(replica, old[:_TASKS_MAX]))
             self._forgetting[replica.group] = task

@@ -148,6 +148,8 @@ def transfer_candidates(host: Host, replica: Replica) -> TransferCandidates:
         {
             peer: lag
             for peer, lag in lags.items()
-            if host.contacts.is_fit_to_lead(peer) and host.admission.silence_ticks(peer) < recently
+            if host.contacts.is_fit_to_lead(peer)
+            and host.links.can_take_over(peer)
+            and host.admission.silence_ticks(peer) < recently
         }
     )

@@ -7,7 +7,12 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Final
 
-from kvstore.client.admin.health import Severity, partitions_without_majority, pluralize
+from kvstore.client.admin.health import (
+    Severity,
+    describe_degraded_links,
+    partitions_without_majority,
+    pluralize,
+)
 from kvstore.client.admin.status import ClusterStatus, NodeStatus, Shape
 from kvstore.cluster.ids import GroupId, NodeId
 from kvstore.dashboard.observer import PollResult
@@ -117,7 +122,8 @@ def _has_restarted(old: NodeStatus, node: NodeStatus) -> bool:
 
 
 def _availability_events(before: ClusterStatus, now: ClusterStatus) -> Iterator[_EventText]:
-    """Yields an event when more partitions lose their majority, or when all have regained it."""
+    """Yields an event when more partitions lose their majority, when all have regained it, and
+    when links fail or recover."""
     earlier, halted = partitions_without_majority(before), partitions_without_majority(now)
     if halted > earlier:
         yield (
@@ -126,6 +132,10 @@ def _availability_events(before: ClusterStatus, now: ClusterStatus) -> Iterator[
         )
     elif earlier and not halted:
         yield Severity.GOOD, "All partitions can be used again"
+    if set(now.badly_linked_nodes) - set(before.badly_linked_nodes):
+        yield Severity.WARNING, f"Degraded: {describe_degraded_links(now)}"
+    elif before.badly_linked_nodes and now.is_healthy and not now.badly_linked_nodes:
+        yield Severity.GOOD, "All links work again"
 
 
 def _placement_events(before: Shape | None, now: Shape | None) -> Iterator[_EventText]:

@@ -9,7 +9,7 @@ from itertools import chain
 from typing import Any, Final, NamedTuple
 from urllib.parse import quote
 
-from kvstore.client.admin.health import summarize_health
+from kvstore.client.admin.health import describe_faulty_links, summarize_health, unreachable_state
 from kvstore.client.admin.hot_keys import HotKey
 from kvstore.client.admin.security import security_of
 from kvstore.client.admin.status import ClusterStatus, GroupStatus, NodeStatus
@@ -115,6 +115,8 @@ def explain_unreachable(problem: str) -> str:
     """Translates a node's connection error into its likely cause."""
     if REJOINING in problem:
         return REJOINING.capitalize()
+    if "DNS lookup" in problem:
+        return problem
     if any(each in problem for each in ("refused", "Connect call failed")):
         return "Its process has ended"
     if any(each in problem for each in ("Deadline", "no answer", "no connection")):
@@ -137,11 +139,15 @@ def _node_record(
 ) -> dict[str, Any]:
     placement = status.shape.nodes.get(node.node_id) if status.shape else None
     why = node.problem and explain_unreachable(node.problem)
-    notes = [*filter(None, (why, node.unfit_reason, placement and placement.waiting))]
+    if node.is_heard:
+        why = "Other nodes hear from it"
+    is_badly_linked = node.node_id in status.badly_linked_nodes
+    fault = describe_faulty_links(status, node.node_id) if is_badly_linked else node.unfit_reason
+    notes = [*filter(None, (why, fault, placement and placement.waiting))]
     return {
         "name": node.node_id,
         "address": node.address,
-        "state": _state(node, is_draining=bool(placement and placement.is_draining)),
+        "state": _state(status, node, is_draining=bool(placement and placement.is_draining)),
         "notes": [*notes, *(node.warnings or ())],
         "zone": placement.zone if placement else "",
         "leads": counts.leads[node.node_id],
@@ -163,11 +169,13 @@ def _node_record(
     }
 
 
-def _state(node: NodeStatus, *, is_draining: bool) -> str:
+def _state(status: ClusterStatus, node: NodeStatus, *, is_draining: bool) -> str:
     if not node.is_reachable:
-        return "rejoining" if node.is_rejoining else "down"
+        return unreachable_state(node)
     if node.short_of_space:
         return "full"
+    if node.unfit_reason or node.node_id in status.badly_linked_nodes:
+        return "degraded"
     return "draining" if is_draining else "up"
 
 

@@ -11,6 +11,7 @@ from collections.abc import Callable
 from typing import Final
 
 from kvstore.cluster.ids import META_GROUP, replica_of
+from kvstore.cluster.links import LinkStatus
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.metrics import process
 from kvstore.metrics.families import MetricFamily
@@ -87,6 +88,16 @@ def _lags(sources: MetricSources) -> dict[Labels, MetricValue]:
                 name = (node.node_id,)
                 lags[name] = max(lags.get(name, 0), peer.lag)  # type: ignore[type-var]
     return lags
+
+
+def _link_figure(
+    read: Callable[[LinkStatus], float],
+) -> Callable[[MetricSources], dict[Labels, MetricValue]]:
+    return lambda sources: {
+        (link.sender, link.receiver): read(link)
+        for link in sources.this_node.links()
+        if link.receiver == sources.this_node.node_id
+    }
 
 
 def _count_moving(sources: MetricSources) -> int:
@@ -285,6 +296,32 @@ FAMILIES: Final[dict[str, tuple[MetricFamily, ...]]] = {
             "It grows for minutes: the follower cannot keep up.",
         ),
         MetricFamily(
+            "kvstore_link_faulty",
+            MetricKind.GAUGE,
+            "1 for each link of the node that is cut, lossy, slow or stuck.",
+            lambda sources: {
+                (link.sender, link.receiver, link.fault): 1
+                for link in sources.this_node.links()
+                if link.fault
+            },
+            ("sender", "receiver", "fault"),
+            "Any link while its sender runs: the cluster is degraded.",
+        ),
+        MetricFamily(
+            "kvstore_link_round_trip_seconds",
+            MetricKind.GAUGE,
+            "The shortest round trip to a peer in the last ten seconds.",
+            _link_figure(lambda link: link.round_trip_ms / 1000),
+            ("sender", "receiver"),
+        ),
+        MetricFamily(
+            "kvstore_link_stalled_ratio",
+            MetricKind.GAUGE,
+            "The share of the last twenty seconds in which a peer's messages were held up.",
+            _link_figure(lambda link: link.stalled_share),
+            ("sender", "receiver"),
+        ),
+        MetricFamily(
             "kvstore_raft_messages_sent_total",
             MetricKind.COUNTER,
             "Messages to other nodes. One message carries the traffic of all groups.",
@@ -373,7 +410,7 @@ FAMILIES: Final[dict[str, tuple[MetricFamily, ...]]] = {
         MetricFamily(
             "kvstore_unfit_to_lead",
             MetricKind.GAUGE,
-            "1 while the node hands its partitions over, since its disk is full, slow or stuck.",
+            "1 while the node hands its partitions over, because of its disk or its links.",
             lambda sources: int(bool(sources.this_node.unfit_reason())),
             alert_when="1: `kvstore status` gives the reason.",
         ),

@@ -5,7 +5,10 @@ from __future__ import annotations
 from contextlib import aclosing, suppress
 
 from kvstore import AsyncClient, InvalidArgument, PermissionDenied, Record
-from kvstore.mirror.sides import STATE_KEY_SUFFIX, label_errors
+from kvstore.bulk.rows import STATE_KEY_SUFFIX
+from kvstore.client.admin.read_only import read_only_prefixes
+from kvstore.mirror.ownership import Role, overlapping
+from kvstore.mirror.sides import label_errors
 from kvstore.mirror.state import OVERWRITE_HINT, MirrorState, decode_state
 from kvstore.mirror.target import MirrorTarget
 
@@ -19,11 +22,7 @@ async def state_to_resume(
     only it has.
     """
     if record is None:
-        async for key in target.client.scan_keys(prefix=target.prefix, limit=1):
-            raise InvalidArgument(
-                f"it has key {key[:100]!r}, and is not a mirror of this prefix. If it was promoted,"
-                f" or the direction is wrong, it may have the newest data; {OVERWRITE_HINT}"
-            )
+        await require_empty(target)
         return fresh
     found = decode_state(record.value)
     if found is None:
@@ -43,6 +42,16 @@ async def state_to_resume(
     raise InvalidArgument(f"{problem}; {OVERWRITE_HINT}")
 
 
+async def require_empty(target: MirrorTarget) -> None:
+    """Raises InvalidArgument if the target has any key with the prefix but the state key."""
+    for key in [each async for each in target.client.scan_keys(prefix=target.prefix, limit=2)]:
+        if key != target.key:
+            raise InvalidArgument(
+                f"it has key {key[:100]!r}, and is not a mirror of this prefix. If it was promoted,"
+                f" or the direction is wrong, it may have the newest data; {OVERWRITE_HINT}"
+            )
+
+
 def refusal(reason: str) -> InvalidArgument:
     """Returns the error of a mirror whose source may have lost writes for `reason`."""
     return InvalidArgument(
@@ -56,12 +65,15 @@ async def find_upstream(
 ) -> tuple[str, ...]:
     """Returns the ids of the clusters from which the source gets its keys with `prefix`.
 
-    Raises InvalidArgument if the target is one of them. Mirrors of longer prefixes are found only
-    with `scan`, which reads all keys.
+    Raises InvalidArgument if the target is one of them, or if a switchover has moved the keys
+    there. Mirrors of longer prefixes are found only with `scan`, which reads all keys.
     """
     keys = [prefix[:length] + STATE_KEY_SUFFIX for length in range(len(prefix) + 1)]
     upstream: dict[str, None] = {}
     with label_errors("source"):
+        for each in overlapping(await read_only_prefixes(source), prefix):
+            if Role.DECISION.is_in(each, target_id):
+                raise InvalidArgument(f"a mirror would undo the target's writes: {each.reason}")
         if scan:
             async with aclosing(source.scan_keys(prefix=prefix)) as found:
                 keys += [key async for key in found if key.endswith(STATE_KEY_SUFFIX)]

@@ -11,14 +11,10 @@ from contextlib import aclosing
 from dataclasses import dataclass, field
 from typing import Final
 
-from kvstore import AsyncClient, Record
-from kvstore.mirror.sides import (
-    is_state_key,
-    label_errors,
-    labelled,
-    merge_by_key,
-    require_distinct,
-)
+from kvstore import AsyncClient
+from kvstore.bulk.pairs import difference, merge_by_key
+from kvstore.bulk.rows import is_state_key
+from kvstore.mirror.sides import label_errors, labelled, require_distinct
 
 DIFFERENCES_MAX: Final = 10_000
 """The most differing keys that are remembered and read again."""
@@ -61,9 +57,9 @@ async def compare(
                 continue
             result.keys += original is not None
             progress(result.keys)
-            if difference := _difference(original and original[1], copy and copy[1]):
+            if how := difference(original and original[1], copy and copy[1]):
                 if len(result.differences) < DIFFERENCES_MAX:
-                    result.differences[key] = difference
+                    result.differences[key] = how
                 else:
                     result.unlisted += 1
     loop = asyncio.get_running_loop()
@@ -85,17 +81,6 @@ async def _still_different(
         with label_errors("target"):
             copies = await target.get_many_records(batch)
         for key in batch:
-            if difference := _difference(originals.get(key), copies.get(key)):
-                differences[key] = difference
+            if how := difference(originals.get(key), copies.get(key)):
+                differences[key] = how
     return differences
-
-
-def _difference(original: Record | None, copy: Record | None) -> str:
-    """Describes how the two records of a key differ. Returns "" if they are equal."""
-    if original is None:
-        return "" if copy is None else "only in the target"
-    if copy is None:
-        return "only in the source"
-    if original.value != copy.value:
-        return "the values differ"
-    return "" if bool(original.expiry_ms) == bool(copy.expiry_ms) else "only one has a TTL"

@@ -16,12 +16,13 @@ be in the target.
 from __future__ import annotations
 
 import asyncio
+import math
 import secrets
 import time
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, aclosing, suppress
 from dataclasses import dataclass
-from enum import StrEnum, unique
+from enum import Enum, StrEnum, auto, unique
 from typing import Final, NoReturn
 
 from kvstore import (
@@ -33,26 +34,31 @@ from kvstore import (
     InvalidArgument,
     KVStoreError,
     OutcomeUnknown,
+    PermissionDenied,
     Record,
     ResourceExhausted,
     ScanExpired,
     TransactionConflict,
     Unavailable,
 )
+from kvstore.bulk.rows import Update
 from kvstore.client.admin.increments import Increments, Mark
 from kvstore.client.admin.positions import Position, SourceWentBack
+from kvstore.client.admin.revisions import raise_revisions
 from kvstore.cluster.levels import VERSIONED_RULES
 from kvstore.cluster.partition.map import ClusterMap
-from kvstore.mirror.claims import find_upstream, refusal, state_to_resume
-from kvstore.mirror.expiries import TargetExpiries
+from kvstore.cluster.revisions import revision_floor
+from kvstore.mirror.claims import find_upstream, refusal, require_empty, state_to_resume
 from kvstore.mirror.overlaps import (
     end_narrower_mirrors,
     require_no_other_owner,
     require_no_wider_mirror,
 )
+from kvstore.mirror.ownership import RestoreWatch
 from kvstore.mirror.sides import Warn, label_errors, require_distinct
 from kvstore.mirror.state import MirrorState, decode_state
-from kvstore.mirror.stored_increment import StoredIncrement, Update, apply_updates
+from kvstore.mirror.stored_increment import StoredIncrement
+from kvstore.mirror.strays import StrayChanges
 from kvstore.mirror.target import MirrorTarget, Superseded
 from kvstore.mirror.updates import MarkUpdates
 
@@ -61,8 +67,8 @@ SAVE_INTERVAL_S: Final = 60.0
 """How often an idle mirror saves its position, so that the histories reach back to it."""
 RETRY_S: Final = 0.5
 TRANSACTION_KEYS: Final = 1000
-TRANSACTION_BYTES: Final = 2 << 20
-"""An increment up to these limits is applied by one transaction."""
+TRANSACTION_BYTES: Final = 1 << 20
+"""An increment up to these limits is applied by one transaction, whose timeout is fixed."""
 
 _TEMPORARY: Final = (Unavailable, OutcomeUnknown, ResourceExhausted, ScanExpired)
 _CLAIM_IN_DOUBT: Final = (Fenced, ConditionFailed, TransactionConflict)
@@ -75,6 +81,19 @@ class MirrorPhase(StrEnum):
     COPYING = "copying"
     FOLLOWING = "following"
     RETRYING = "retrying"
+
+
+class _Stage(Enum):
+    """What a mirror knows of the changes after its stored state."""
+
+    NEW = auto()
+    """It has not claimed the target yet."""
+    RESUMING = auto()
+    """It has to read them from the histories of both clusters."""
+    WATCHING = auto()
+    """It notes them all."""
+    GAP = auto()
+    """Some are unknown, so it has to begin a full copy."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,26 +128,29 @@ class Mirror:
         self._source = source
         self._warn = warn
         self._increments = Increments(source, prefix)
-        self._expiries = TargetExpiries(target, prefix, warn)
+        self._strays = StrayChanges(self.target, warn)
+        self._restores = RestoreWatch(source, prefix)
+        self._raise_above = -1
+        """The source's revision beyond which the target's revisions have to be raised again."""
         self._stored: StoredIncrement
         self._cluster: ClusterMap
         """The target's map at the latest claim."""
         self._owner = secrets.token_hex(16)
         self._now_s = asyncio.get_running_loop().time
-        self._is_started = self._is_watching = self._has_gap = self._has_failed = False
-        self._changes = self._failures = 0
+        self._stage = _Stage.NEW
+        self._changes = self._failures = self._failures_in_a_row = 0
         self._complete_s: float | None = None
         self._saved_s = self._now_s()
 
     @property
     def status(self) -> MirrorStatus:
         """The current progress."""
-        if not self._is_started:
+        if self._stage is _Stage.NEW:
             return MirrorStatus()
         state = self.target.state
         phase = MirrorPhase.FOLLOWING if state.copy_from is None else MirrorPhase.COPYING
         return MirrorStatus(
-            MirrorPhase.RETRYING if self._has_failed else phase,
+            MirrorPhase.RETRYING if self._failures_in_a_row else phase,
             self._changes,
             None if self._complete_s is None else self._now_s() - self._complete_s,
             self._failures,
@@ -151,10 +173,14 @@ class Mirror:
         with label_errors("source"):  # change nothing in the target if the keys cannot be read
             async with source.watch(prefix=prefix, keys_only=True):
                 pass
+            await self._restores.check()
         upstream = await find_upstream(source, prefix, target_id, scan=overwrite)
         await self._clear_the_way(overwrite=overwrite)
+        earlier: MirrorState | None = None
 
         async def choose(record: Record | None) -> MirrorState:
+            nonlocal earlier
+            earlier = None if record is None else decode_state(record.value)
             self._cluster = await target.client.cluster_map()
             fresh = MirrorState(
                 owner=self._owner, source=source_id, upstream=upstream, is_switching=is_switching
@@ -164,9 +190,17 @@ class Mirror:
             return state.for_target(self._cluster)
 
         await target.claim(choose)
+        try:
+            # Another mirror, a switchover or a program may have come between the checks and now.
+            await find_upstream(source, prefix, target_id)
+            if not (overwrite or target.state.position or target.state.is_former_source):
+                with label_errors("target"):
+                    await require_empty(target)
+        except InvalidArgument:
+            await (target.release() if earlier is None else target.save(earlier))
+            raise
         self._stored = StoredIncrement(target, self._cluster.settings.value_bytes_max)
-        self._is_started = True
-        await find_upstream(source, prefix, target_id)  # two mirrors may have started at once
+        self._stage = _Stage.RESUMING
         await self._stored.delete_leftovers()
 
     async def _clear_the_way(self, *, overwrite: bool) -> None:
@@ -182,11 +216,11 @@ class Mirror:
     def close(self) -> None:
         """Stops watching both clusters."""
         self._increments.close()
-        self._expiries.close()
+        self._strays.close()
 
     async def finish_increment(self) -> None:
         """Applies the stored increment that a cancelled `run` has left half applied, if it can."""
-        if self._is_started:
+        if self._stage is not _Stage.NEW:
             with suppress(KVStoreError):
                 await self._confirm_claim()
                 await self._stored.finish()
@@ -202,12 +236,16 @@ class Mirror:
             due_s = await self.catch_up() + MARK_INTERVAL_S
             await asyncio.sleep(max(0.0, due_s - self._now_s()))
 
-    async def catch_up(self, *, always_mark: bool = False) -> float:
+    async def catch_up(self, *, always_mark: bool = False, retry_s: float = math.inf) -> float:
         """Brings the target to a state of the source from after the call. Raises as `run` does.
 
         Returns the time of that state on the event loop's clock. Without `always_mark`, the state
-        may lack a transaction that has committed in the last moments.
+        may lack a transaction that has committed in the last moments. Only the owner of the
+        source's prefix may give `always_mark`, because the mirror then looks for no restore.
+
+        Raises Unavailable at the first failure after `retry_s`, but never interrupts a transfer.
         """
+        until_s = self._now_s() + retry_s
         while True:
             began_s = self._now_s()
             try:
@@ -218,15 +256,18 @@ class Mirror:
                 raise
             except HistoryGone as problem:
                 self._warn(f"{problem}; comparing all keys")
-                self._has_gap = True
+                self._stage = _Stage.GAP
                 await asyncio.sleep(RETRY_S)
             except (*_TEMPORARY, *_CLAIM_IN_DOUBT) as problem:
+                if self._now_s() >= until_s:
+                    raise Unavailable(f"{problem}; giving up after {retry_s:g} s") from None
                 if isinstance(problem, _TEMPORARY):
                     self._warn(f"{problem}; trying again")
-                self._has_failed, self._failures = True, self._failures + 1
+                self._failures += 1
+                self._failures_in_a_row += 1
                 await asyncio.sleep(RETRY_S)
             else:
-                self._has_failed = False
+                self._failures_in_a_row = 0
                 if self.target.state.copy_from is None:
                     self._complete_s = began_s
                     return began_s
@@ -244,12 +285,14 @@ class Mirror:
         await self._confirm_claim()
         await self._stored.finish()
         await self._watch()
-        expired, expiries_since = await self._expiries.collect()
+        strays, expiries_since = await self._strays.collect()
         state = self.target.state.changed(expiries_since=expiries_since)
-        is_idle = not (always_mark or expired or state.copy_from is not None or state.mark is None)
+        is_idle = not (always_mark or strays or state.copy_from is not None or state.mark is None)
+        is_idle = is_idle and not state.may_be_half_restored
         with label_errors("source"):
             is_idle = is_idle and not await self._increments.has_changes()
         if is_idle:
+            await self._keep_tokens_ahead(self._increments.position)
             if self._now_s() - self._saved_s >= SAVE_INTERVAL_S:
                 await self.target.save(_at_mark(state, self._increments.position, complete_ms))
                 self._saved_s = self._now_s()
@@ -257,11 +300,40 @@ class Mirror:
         async with AsyncExitStack() as closing:
             with label_errors("source"):
                 mark = await closing.enter_async_context(self._increments.mark())
-            await self._transfer(mark, expired, state, complete_ms)
+                while not (always_mark or await self._restores.check()):
+                    await closing.aclose()  # a restore may have ended just after that mark
+                    mark = await closing.enter_async_context(self._increments.mark())
+            is_suspect = not always_mark and self._restores.is_running
+            await self._keep_tokens_ahead(mark.position)
+            await self._transfer(mark, strays, state, complete_ms, is_suspect=is_suspect)
             self._increments.advance(mark)
-        self._expiries.forget(expiries_since)
+        self._strays.forget(expiries_since)
         self._saved_s = self._now_s()
+        is_large = self.target.state.has_whole_increment or state.copy_from is not None
         await self._stored.finish()
+        if is_large:
+            await self._skip_own_writes()
+
+    async def _skip_own_writes(self) -> None:
+        """Saves that the target's changes so far are no strays, or a restart would copy them."""
+        strays, since = await self._strays.collect()
+        if since is not None and not strays:
+            await self.target.save(self.target.state.changed(expiries_since=since))
+
+    async def _keep_tokens_ahead(self, position: Position) -> None:
+        """Keeps the target's revisions above the source's, which jump when it is restored.
+
+        Fencing tokens then keep growing even if the state key is deleted instead of a promotion.
+        """
+        highest = max(position.revisions.values())
+        if highest > self._raise_above:
+            floor = revision_floor(highest, time.time_ns() // 1000)
+            try:
+                with label_errors("target"):
+                    await raise_revisions(self.target.client, floor)
+            except PermissionDenied as problem:
+                self._warn(f"the target's fencing tokens may be lower than the source's: {problem}")
+            self._raise_above = (highest + floor) // 2
 
     async def _confirm_claim(self) -> None:
         target, before = self.target, self.target.state
@@ -278,27 +350,31 @@ class Mirror:
                 await self._stored.delete_leftovers()
         finally:
             # The last write was applied after all, or the target has lost writes.
-            self._is_watching &= target.state == before
+            if self._stage is _Stage.WATCHING and target.state != before:
+                self._stage = _Stage.RESUMING
 
     async def _watch(self) -> None:
         """Makes sure that the changes of both clusters after the stored state are being noted."""
         state = self.target.state
-        if self._has_gap or state.position is None or not state.position.revisions:
+        # A switchover promises equal clusters, so it must know what others wrote to the target.
+        if self._stage is _Stage.RESUMING and state.is_switching and state.expiries_since is None:
+            self._stage = _Stage.GAP
+        if self._stage is _Stage.GAP or state.position is None or not state.position.revisions:
             await self._begin_full_copy(state)
-        elif not self._is_watching:
+        elif self._stage is _Stage.RESUMING:
             with label_errors("source"):
                 await self._increments.start(state.position)
-            await self._expiries.start(state.expiries_since)
-        self._is_watching, self._has_gap = True, False
+            await self._strays.start(state.expiries_since)
+        self._stage = _Stage.WATCHING
 
     async def _begin_full_copy(self, state: MirrorState) -> None:
-        self._is_watching = False
+        self._stage = _Stage.GAP
         with label_errors("source"):
             if state.position is None:
                 await self._increments.start()
             else:
                 await self._increments.restart(state.position)
-        since = await self._expiries.start(None)
+        since = await self._strays.start(None)
         with label_errors("target"):
             state = state.for_target(await self.target.client.cluster_map())
         position = self._increments.position
@@ -308,15 +384,24 @@ class Mirror:
         await self._stored.delete_leftovers()
 
     async def _transfer(
-        self, mark: Mark, expired: Sequence[bytes], state: MirrorState, complete_ms: int
+        self,
+        mark: Mark,
+        strays: Sequence[bytes],
+        state: MirrorState,
+        complete_ms: int,
+        *,
+        is_suspect: bool,
     ) -> None:
-        """Brings the updates of `mark` to the target, and saves `state` at the mark's position."""
+        """Brings the updates of `mark` to the target, and saves `state` at the mark's position.
+
+        `is_suspect` says that the mark may have half of a restore.
+        """
         updates = MarkUpdates(mark, self.target, self._cluster)
         held: list[Update] = []
         chunks = state.stored_chunks
         # A transaction over many partitions may be too slow for a busy target.
-        may_commit = state.copy_from is None and not self._has_failed
-        async with aclosing(updates.batches(expired)) as batches:
+        may_commit = state.copy_from is None and not self._failures_in_a_row
+        async with aclosing(updates.batches(strays)) as batches:
             async for batch in batches:
                 held += batch
                 if any(each.ttl_ms for each in batch):
@@ -329,6 +414,7 @@ class Mirror:
         )
         if updates.copy_from is None:
             state = _at_mark(state, mark.position, complete_ms)
+            state = state.changed(may_be_half_restored=is_suspect)
         if held:
             await self.target.commit([each.as_write() for each in held], state)
             self._changes += len(held)
@@ -344,7 +430,7 @@ class Mirror:
         async def one_batch() -> AsyncIterator[Sequence[Update]]:
             yield updates
 
-        await apply_updates(self.target, one_batch)
+        await self.target.apply(one_batch)
         return chunks
 
 

@@ -10,8 +10,9 @@ import secrets
 from contextlib import aclosing, suppress
 
 from kvstore import AsyncClient, InvalidArgument, PermissionDenied, Record
+from kvstore.bulk.rows import STATE_KEY_SUFFIX
 from kvstore.client.admin.read_only import read_only_prefixes
-from kvstore.mirror.sides import STATE_KEY_SUFFIX
+from kvstore.mirror.ownership import overlapping
 from kvstore.mirror.state import MirrorState, decode_state
 from kvstore.mirror.stored_increment import StoredIncrement
 from kvstore.mirror.target import MirrorTarget
@@ -32,9 +33,8 @@ async def require_no_wider_mirror(client: AsyncClient, prefix: bytes) -> None:
 
 async def require_no_other_owner(client: AsyncClient, prefix: bytes) -> None:
     """Raises InvalidArgument if keys with `prefix` are read-only for the mirror of that prefix."""
-    for each in await read_only_prefixes(client):
-        overlaps = each.prefix.startswith(prefix) or prefix.startswith(each.prefix)
-        if overlaps and each.owner != prefix + STATE_KEY_SUFFIX:
+    for each in overlapping(await read_only_prefixes(client), prefix):
+        if each.owner != prefix + STATE_KEY_SUFFIX:
             raise InvalidArgument(f"prefix {each.prefix!r} is read-only: {each.reason}")
 
 

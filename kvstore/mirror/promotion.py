@@ -7,15 +7,53 @@ from contextlib import aclosing, suppress
 from typing import Final
 
 from kvstore import AsyncClient, InvalidArgument, PermissionDenied, Record
-from kvstore.client.admin.read_only import lift_read_only, read_only_prefixes
+from kvstore.bulk.rows import STATE_KEY_SUFFIX
+from kvstore.client.admin.read_only import (
+    Check,
+    ReadOnlyPrefix,
+    change_read_only,
+    read_only_prefixes,
+)
 from kvstore.client.admin.revisions import jump_revisions
+from kvstore.codec.text import prefix_option
 from kvstore.errors import CorruptionError
-from kvstore.mirror.sides import STATE_KEY_SUFFIX, Warn
+from kvstore.mirror.ownership import Ownership, Role
+from kvstore.mirror.sides import Warn
 from kvstore.mirror.state import MirrorState, decode_state
 from kvstore.mirror.stored_increment import StoredIncrement
 from kvstore.mirror.target import MirrorTarget
 
 _FORCE_HINT: Final = "--force promotes it anyway, perhaps with missing keys and half a transaction"
+_MAY_BE_LIVE: Final = (
+    "the target of the switchover may be live, and neither cluster gets the other's writes: keep"
+    " programs away from one of them"
+)
+_MAY_BE_HALF_RESTORED: Final = "the keys may be half restored"
+
+
+async def overrule(client: AsyncClient, prefix: bytes, warn: Warn) -> bool:
+    """Stops the command that has made `prefix` read-only, and warns of what that gives up.
+
+    Makes the keys writable, unless the cluster is a standby, which `promote` then has to end.
+    Returns whether it has made them writable.
+    """
+
+    async def warn_of_consequences(entries: list[ReadOnlyPrefix]) -> None:
+        for role, message in consequences.copy():
+            if any(e.prefix == prefix and (role.is_in(e) or Role.FORCE.is_in(e)) for e in entries):
+                consequences.remove((role, message))
+                warn(message)
+
+    consequences = [(Role.DECISION, _MAY_BE_LIVE), (Role.RESTORE, _MAY_BE_HALF_RESTORED)]
+    reason = f"kvstore promote --force{prefix_option(prefix)} is lifting that, or must be repeated"
+    ownership = Ownership(client, Role.FORCE.entry(prefix, reason))
+    await ownership.take(warn_of_consequences)
+    if await load_state(client, prefix) is None:
+        await ownership.release()
+        return True
+    await ownership.become(Role.STANDBY.entry(prefix, reason))
+    await ownership.spread()
+    return False
 
 
 async def promote(
@@ -25,14 +63,22 @@ async def promote(
     *,
     force: bool = False,
     refuse_older_tokens: bool = True,
+    require_decision: Check | None = None,
 ) -> MirrorState:
     """Ends the mirroring of `prefix` into the cluster, which then has the last complete mark.
 
     Returns the mirror's last state. Raises InvalidArgument, and changes nothing, if the cluster is
-    no standby. Without `force`, it also does so if the standby has no mark, or if a switchover has
-    moved the keys to a cluster that may still serve them.
+    no standby. Without `force`, it also does so if the standby has no mark, may have half a
+    restore, or if a switchover has moved the keys to a cluster that may still serve them.
+
+    A switchover gives `require_decision`. It runs before the claim, which then succeeds only if the
+    standby's state has not changed.
     """
-    target = await _claim(client, prefix, force=force)
+    target = await _claim(client, prefix, force=force, require_decision=require_decision)
+    if force and target.state.is_former_source:
+        warn(_MAY_BE_LIVE)
+    if force and target.state.may_be_half_restored:
+        warn(_MAY_BE_HALF_RESTORED)
     await _finish_increment(target, force=force)
     await _end_mirroring(target, warn, refuse_older_tokens=refuse_older_tokens)
     return target.state
@@ -50,7 +96,9 @@ async def _end_mirroring(target: MirrorTarget, warn: Warn, *, refuse_older_token
         )
     await jump_revisions(client, highest, warn, refuse_older_tokens=refuse_older_tokens)
     if any(each.owner == target.key for each in await read_only_prefixes(client)):
-        await lift_read_only(client, target.prefix)
+        await change_read_only(
+            client, ReadOnlyPrefix(target.prefix), target.require_claim, lift=True
+        )
     await target.release()
 
 
@@ -91,7 +139,9 @@ async def load_state(client: AsyncClient, prefix: bytes) -> MirrorState | None:
     return None if value is None else decode_state(value)
 
 
-async def _claim(client: AsyncClient, prefix: bytes, *, force: bool) -> MirrorTarget:
+async def _claim(
+    client: AsyncClient, prefix: bytes, *, force: bool, require_decision: Check | None = None
+) -> MirrorTarget:
     target, cluster = MirrorTarget(client, prefix), await client.cluster_map()
 
     async def choose(record: Record | None) -> MirrorState:
@@ -99,6 +149,9 @@ async def _claim(client: AsyncClient, prefix: bytes, *, force: bool) -> MirrorTa
         if state is None:
             raise InvalidArgument(f"it is no standby: key {target.key!r} has no mirror's state")
         state = state.for_target(cluster)
+        if require_decision is not None:
+            await require_decision()
+            state = state.changed(may_be_half_restored=False)  # the switchover owns the source
         if not (force or state.is_promoting):
             _require_promotable(state)
         chunks = state.stored_chunks if state.has_whole_increment else 0
@@ -113,6 +166,11 @@ def _require_promotable(state: MirrorState) -> None:
         raise InvalidArgument(
             "it has no state that the source had, because its full copy is incomplete, it was"
             f" recovered, or its mirror is of release 0.3.0; {_FORCE_HINT}"
+        )
+    if state.may_be_half_restored:
+        raise InvalidArgument(
+            "its last mark may have half of a `restore --replace` in the source. Let the mirror run"
+            " until after that restore, or give --force, and then repeat the restore here"
         )
     if state.is_former_source:
         raise InvalidArgument(

@@ -2,40 +2,20 @@
 
 from __future__ import annotations
 
-import re
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Iterator
+from collections.abc import AsyncGenerator, Callable, Iterator
 from contextlib import aclosing, contextmanager
-from typing import Any, Final, Literal, Protocol, TypeVar, cast, get_args
+from itertools import count
+from typing import Literal, TypeVar, get_args
 
 from kvstore import AsyncClient, InvalidArgument, KVStoreError, Receipt
-from kvstore.client.outcomes import gather_outcomes
+from kvstore.bulk.pairs import Stream
+from kvstore.bulk.rows import STATE_KEY_SUFFIX
+from kvstore.codec.routing import partition_for
 
 T = TypeVar("T")
-T_co = TypeVar("T_co", covariant=True)
-Left = TypeVar("Left", bound=tuple[Any, ...])
-Right = TypeVar("Right", bound=tuple[Any, ...])
 Side = Literal["source", "target"]
 Warn = Callable[[str], None]
 """Receives a message for the operator."""
-
-STATE_KEY_SUFFIX: Final = b".kvstore-mirror"
-"""Appended to the prefix, this is the key of a mirror's state in the target."""
-_RESERVED: Final = re.compile(re.escape(STATE_KEY_SUFFIX) + rb"(/\d+)?\Z")
-"""Matches state keys, and the numbered keys of stored increments and of fencing."""
-
-
-class Stream(Protocol[T_co]):
-    """An async iterator that has to be closed, such as a scan."""
-
-    def __aiter__(self) -> AsyncIterator[T_co]: ...
-
-    def aclose(self) -> Awaitable[None]:
-        """Ends the iteration."""
-
-
-def is_state_key(key: bytes) -> bool:
-    """Returns whether `key` is reserved for the state of any mirror, and so is not mirrored."""
-    return _RESERVED.search(key) is not None
 
 
 @contextmanager
@@ -57,33 +37,6 @@ async def labelled(side: Side, stream: Stream[T]) -> AsyncGenerator[T, None]:
                 yield item
 
 
-async def merge_by_key(
-    lefts: AsyncGenerator[Left, None], rights: AsyncGenerator[Right, None]
-) -> AsyncGenerator[tuple[bytes, Left | None, Right | None], None]:
-    """Yields each key of two streams with its row in either, and closes the streams.
-
-    A row begins with its key, and each stream is sorted by key.
-    """
-    async with aclosing(lefts), aclosing(rights):
-        left, right = await anext(lefts, None), await anext(rights, None)
-        while keys := [row[0] for row in (left, right) if row is not None]:
-            key, in_left, in_right = min(keys), None, None
-            if left is not None and left[0] == key:
-                in_left, left = left, await anext(lefts, None)
-            if right is not None and right[0] == key:
-                in_right, right = right, await anext(rights, None)
-            yield key, in_left, in_right
-
-
-async def gather_all(calls: Iterable[Awaitable[T]]) -> list[T]:
-    """Runs `calls` concurrently. If any fails, raises its error after all have ended."""
-    results = await gather_outcomes(calls)
-    for each in results:
-        if isinstance(each, BaseException):
-            raise each
-    return cast("list[T]", results)
-
-
 async def current_revisions(client: AsyncClient, prefix: bytes) -> dict[int, int]:
     """Returns the current revision of each partition that may have keys with `prefix`.
 
@@ -92,6 +45,21 @@ async def current_revisions(client: AsyncClient, prefix: bytes) -> dict[int, int
     receipts: list[Receipt] = []
     await client.count(prefix=prefix + STATE_KEY_SUFFIX, receipts=receipts)
     return {each.partition: each.revision for each in receipts}
+
+
+async def absent_keys(client: AsyncClient, prefix: bytes) -> list[bytes]:
+    """Returns a reserved key that never exists, in each partition that may have keys with `prefix`.
+
+    Only writes carry a fencing token, so deleting these keys shows a token to all partitions.
+    """
+    left = set(await current_revisions(client, prefix))
+    partitions, keys = len((await client.cluster_map()).partitions), []
+    candidates = (b"%b%b/%d" % (prefix, STATE_KEY_SUFFIX, number) for number in count())
+    while left:
+        if (partition := partition_for(key := next(candidates), partitions)) in left:
+            left.remove(partition)
+            keys.append(key)
+    return keys
 
 
 async def require_distinct(source: AsyncClient, target: AsyncClient) -> tuple[str, str]:

@@ -43,7 +43,7 @@ class MirrorState(BaseModel):
     stored_chunks: int = 0
     """The length of the stored increment. The increment is whole unless a full copy goes on."""
     expiries_since: dict[int, int] | None = None
-    """The target's own revisions, after which a key may have expired only in the target."""
+    """The target's own revisions, after which a key may have changed only in the target."""
     may_have_had_ttls: bool = True
     """False only if the target has never got a key with a TTL, so that none can have expired."""
     refusal: str = ""
@@ -54,6 +54,8 @@ class MirrorState(BaseModel):
     """Whether a promotion has begun, after which no mirror may continue."""
     is_former_source: bool = False
     """Whether a switchover has made this cluster the standby, and no mirror has run since."""
+    may_be_half_restored: bool = False
+    """Whether `restore --replace` may have been at work in the source at `mark`."""
 
     @property
     def has_whole_increment(self) -> bool:

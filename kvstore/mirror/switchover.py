@@ -1,10 +1,12 @@
 """Moves the keys with one prefix to another cluster without losing a write.
 
 1. A mirror brings the target close to the source.
-2. The source becomes read-only, and a last mark makes both equal.
-3. The source gets the state of a standby of the target. This write decides the switchover: after a
-   failure before it, the source becomes writable again, and after it, a second run finishes.
-4. The target is promoted, and the source's refusals name the target.
+2. The run becomes the owner of the source's prefix (ownership.py), which pauses all writes, and a
+   last mark makes both clusters equal.
+3. The run records its decision in the read-only entry. After a failure before that, the source
+   becomes writable again. After it, any run can finish, for as long as the decision stands.
+4. The source gets the state of a standby of the target, if it has room for that key.
+5. The target is promoted, and the source's refusals name the target.
 
 So a switchover in the other direction copies only what has changed since.
 """
@@ -14,36 +16,47 @@ from __future__ import annotations
 import asyncio
 import secrets
 import time
-from collections.abc import Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import closing, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
+from functools import partial
 from typing import Final
 
 from kvstore import (
     AsyncClient,
+    ConditionFailed,
+    Fenced,
     InvalidArgument,
     KVStoreError,
+    OutcomeUnknown,
     PermissionDenied,
     ReadOnly,
-    Record,
+    ResourceExhausted,
     Unavailable,
 )
 from kvstore.client.admin.access import UserManager
 from kvstore.client.admin.positions import Position
-from kvstore.client.admin.read_only import lift_read_only, read_only_prefixes, set_read_only
+from kvstore.client.admin.read_only import ReadOnlyPrefix, change_read_only, read_only_prefixes
 from kvstore.cluster.levels import READ_ONLY_PREFIXES
 from kvstore.codec.text import prefix_option
 from kvstore.mirror.mirror import Mirror
-from kvstore.mirror.overlaps import require_no_other_owner, require_no_wider_mirror
+from kvstore.mirror.overlaps import require_no_wider_mirror
+from kvstore.mirror.ownership import Overruled, Ownership, Role, is_deciding, overlapping
 from kvstore.mirror.promotion import load_state, promote
 from kvstore.mirror.sides import Warn, current_revisions, label_errors, require_distinct
 from kvstore.mirror.state import MirrorState
-from kvstore.mirror.target import MirrorTarget
 
 CLOSE_S: Final = 1.0
 """The source becomes read-only once an increment takes less than this, or no less than the last."""
-READ_ONLY_S_MAX: Final = 20.0
-"""If the last mark takes longer, the switchover is cancelled."""
+LAST_MARK_RETRY_S: Final = 20.0
+"""A failure of the last mark after this long cancels the switchover. A slow transfer does not."""
+_STANDBY_S: Final = 1.0
+"""How long the source's new state may delay the promotion, as it does if the source is full."""
+_NO_STANDBY: Final = "the source cannot be a standby until it has room, and you repeat the command"
+_OVERRULED: Final = (
+    " of the source, so the target may lack writes, and this run has not switched over"
+)
+_NO_SWITCHOVER: Final = "there was no switchover; if a mirror was running, start it again"
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,72 +70,65 @@ class SwitchoverResult:
     roles: int = 0
 
 
-class _Overtaken(InvalidArgument):
-    """Another command has taken charge of the source before this run could decide."""
-
-
 class Switchover:
     """One run of a switchover. `mirror` shows the progress of the copy."""
 
     def __init__(self, source: AsyncClient, target: AsyncClient, prefix: bytes, warn: Warn) -> None:
         self.mirror: Final = Mirror(source, target, prefix, warn)
         self._source, self._target, self._prefix, self._warn = source, target, prefix, warn
-        self._owner = self.mirror.target.key
-        self._name = f"switchover {secrets.token_hex(4)}"
-        """Begins the reason of the read-only state, and so tells this run's from another's."""
+        self._source_id = self._target_id = self._endpoints = ""
+        self._force = f"`kvstore promote --force{prefix_option(prefix)}` on the source"
         self._now_s = asyncio.get_running_loop().time
 
     async def run(
         self, *, overwrite: bool = False, refuse_older_tokens: bool = True
     ) -> SwitchoverResult:
         """Switches over, or finishes a switchover that was interrupted. Raises as Mirror does."""
-        source_id, target_id = await require_distinct(self._source, self._target)
+        self._source_id, self._target_id = await require_distinct(self._source, self._target)
+        with label_errors("target"):
+            self._endpoints = ",".join(e.address for e in (await self._target.cluster_map()).nodes)
         with label_errors("source"):
-            is_decided = await self._check_source(target_id)
-        if is_decided:
-            await self._finish(source_id, refuse_older_tokens=refuse_older_tokens)
-            return SwitchoverResult(None)
+            if (await self._source.cluster_map()).level < READ_ONLY_PREFIXES:
+                raise InvalidArgument("finish the upgrade of all its nodes to 0.4.0")
+            await self._require_write_permission()
+            if (decision := await self._find_decision()) is not None:
+                await self._finish(decision, refuse_older_tokens=refuse_older_tokens)
+                return SwitchoverResult(None)
+            await self._require_free(
+                overlapping(await read_only_prefixes(self._source), self._prefix)
+            )
+            await require_no_wider_mirror(self._source, self._prefix)
         with closing(self.mirror):
             await self.mirror.start(overwrite=overwrite, is_switching=True)
             try:
                 await self._come_close()
                 users, roles = await self._copy_users()
-                began_s = self._now_s()
-                await self._apply_last_mark()
             except BaseException:
-                self._warn("there was no switchover; if a mirror was running, start it again")
+                self._warn(_NO_SWITCHOVER)
                 raise
-        try:
-            await self._make_source_a_standby()
-            ended_s = await self._finish(source_id, refuse_older_tokens=refuse_older_tokens)
-        except _Overtaken:
-            raise
-        except BaseException:
-            self._warn("the source stays read-only: repeat the command to finish the switchover")
-            raise
+            began_s = self._now_s()
+            decision = await self._decide()
+        ended_s = await self._finish(decision, refuse_older_tokens=refuse_older_tokens)
         return SwitchoverResult(ended_s - began_s, users, roles)
 
-    async def _check_source(self, target_id: str) -> bool:
-        """Returns whether an earlier run has decided the switchover to this target."""
-        if (await self._source.cluster_map()).level < READ_ONLY_PREFIXES:
-            raise InvalidArgument("finish the upgrade of all its nodes to 0.4.0")
+    async def _require_free(self, entries: list[ReadOnlyPrefix]) -> None:
+        """Refuses a standby, and all `entries` but those of a switchover that is not decided."""
         if (state := await load_state(self._source, self._prefix)) is not None:
-            if state.source == target_id and state.is_former_source and not state.is_promoting:
-                return True
             raise InvalidArgument(
                 f"it is a standby of cluster {state.source}: switch over from that cluster, or run"
                 " `kvstore promote` here first"
             )
-        await require_no_other_owner(self._source, self._prefix)
-        await require_no_wider_mirror(self._source, self._prefix)
-        await self._require_write_permission()
-        return False
+        for each in entries:
+            if each.prefix != self._prefix or not (
+                Role.PAUSE.is_in(each) or Role.STANDBY.is_in(each)
+            ):
+                raise InvalidArgument(f"prefix {each.prefix!r} is read-only: {each.reason}")
 
     async def _require_write_permission(self) -> None:
         """Refuses a user who may only read, such as a mirror's, before a running mirror stops."""
         try:
             with suppress(ReadOnly):
-                await self._source.delete(self._owner + b"/0")  # never exists
+                await self._source.delete(self.mirror.target.key + b"/0")  # never exists
         except PermissionDenied:
             raise PermissionDenied(
                 "this user may not write the keys, and so may not make them read-only"
@@ -164,99 +170,168 @@ class Switchover:
                 f" {', '.join(names)}"
             )
 
-    async def _apply_last_mark(self) -> None:
-        """Makes the source read-only and the target equal, or else leaves the source writable."""
-        try:
-            await self._set_read_only(f"{self._name} to {await self._endpoints()} is in progress")
-            try:
-                async with asyncio.timeout(READ_ONLY_S_MAX):
-                    await self.mirror.catch_up(always_mark=True)
-            except TimeoutError:
-                raise Unavailable(
-                    f"the last changes did not reach the target within {READ_ONLY_S_MAX:g} s"
-                ) from None
-        except BaseException:
-            await self._cancel()
-            raise
+    async def _decide(self) -> ReadOnlyPrefix:
+        """Pauses the source, makes the target equal, and returns the entry with the decision."""
+        name = f"a switchover to {self._endpoints}"
+        ownership = Ownership(
+            self._source, Role.PAUSE.entry(self._prefix, f"{name} is in progress")
+        )
+        reason = f"{name} is decided. If that command was interrupted, run it again"
+        decision = Role.DECISION.entry(self._prefix, reason, self._target_id)
+        may_be_decided = False
 
-    async def _cancel(self) -> None:
-        """Makes the source writable again, unless another process relies on the opposite."""
-        is_lifted = False
+        async def may_pause(entries: list[ReadOnlyPrefix]) -> None:
+            await self._require_free(entries)
+            await self.mirror.target.require_claim()
+
+        async def may_decide() -> None:
+            nonlocal may_be_decided
+            await self.mirror.target.require_claim()
+            may_be_decided = True
+
+        try:
+            with label_errors("source"):
+                await ownership.take(may_pause)
+                await self._require_free([])  # a mirror may have claimed the source meanwhile
+                await self.mirror.catch_up(always_mark=True, retry_s=LAST_MARK_RETRY_S)
+                await ownership.become(decision, may_decide)
+        except Overruled:
+            raise Overruled(_OVERRULED) from None
+        except BaseException:
+            if may_be_decided:
+                self._warn_of_read_only_source()
+            else:
+                await self._cancel(ownership)
+            raise
+        return decision
+
+    async def _cancel(self, ownership: Ownership) -> None:
+        """Makes the source writable again, unless the target may take writes."""
+        is_released = ownership.replaced is None
         try:
             with suppress(KVStoreError):
-                if not await self._has_successor():
-                    await lift_read_only(self._source, self._prefix)
-                    is_lifted = True
+                if not (is_released or await self._is_target_promoted()):
+                    with suppress(Overruled):
+                        await ownership.release()
+                    is_released = True
         finally:
-            if not is_lifted:
-                option = prefix_option(self._prefix)
-                self._warn(
-                    "the source may still be read-only: repeat the command or, unless the target"
-                    f" has taken over, run `kvstore promote --force{option}` on the source"
-                )
+            self._warn(_NO_SWITCHOVER)
+            if not is_released:
+                self._warn_of_read_only_source()
 
-    async def _read_only_by_this_run(self) -> set[bool]:
-        """Returns, for each read-only state of the prefix, whether this run has set it."""
-        found = await read_only_prefixes(self._source)
-        return {e.reason.startswith(self._name) for e in found if e.prefix == self._prefix}
-
-    async def _has_successor(self) -> bool:
-        """Returns whether another switchover or a promotion is known to have taken over."""
-        if await load_state(self._source, self._prefix) is not None:
-            return True
-        if await self._read_only_by_this_run() == {False}:
-            return True
+    async def _is_target_promoted(self) -> bool:
         try:
             found = await load_state(self._target, self._prefix)
         except Unavailable:
             return False
-        if found is None or found.is_promoting:
-            return True
-        return found.is_switching and found.owner != self.mirror.target.state.owner
+        return found is None or found.is_promoting
 
-    async def _make_source_a_standby(self) -> None:
+    def _warn_of_read_only_source(self) -> None:
+        self._warn(
+            "the source may still be read-only: repeat the command to finish the switchover or,"
+            f" unless the target has taken over, give up with {self._force}"
+        )
+
+    async def _find_decision(self) -> ReadOnlyPrefix | None:
+        """Returns the source's entry if the decision of any run for this target stands."""
+        for each in await read_only_prefixes(self._source):
+            if each.prefix != self._prefix or not await is_deciding(self._source, each):
+                continue
+            if Role.DECISION.is_in(each, self._target_id):
+                return each
+            state = await load_state(self._source, self._prefix)
+            if Role.STANDBY.is_in(each) and state and state.source == self._target_id:
+                return each if state.is_former_source and not state.is_promoting else None
+        return None
+
+    async def _require_decision(self, *owners: bytes) -> None:
+        """Raises Overruled unless a decision stands, in an entry of one of any given `owners`."""
+        with label_errors("source"):
+            found = await self._find_decision()
+        if found is None or (owners and found.owner not in owners):
+            raise Overruled
+
+    async def _finish(self, decision: ReadOnlyPrefix, *, refuse_older_tokens: bool) -> float:
+        """Promotes the target if necessary, and returns the time from which it takes writes."""
+        try:
+            store = await self._prepare_standby(decision) if Role.DECISION.is_in(decision) else None
+            if store is not None:
+                with suppress(ResourceExhausted, Unavailable, OutcomeUnknown):
+                    await store(_STANDBY_S)
+                    store = None
+            await self._promote_target(refuse_older_tokens=refuse_older_tokens)
+            promoted_s = self._now_s()
+            if store is not None:
+                try:
+                    await store(None)
+                except ResourceExhausted as problem:
+                    self._warn(f"{_NO_STANDBY}: {problem}")
+            await self._name_target(decision)
+            await self._require_decision()
+        except Overruled:
+            raise Overruled(f"{_OVERRULED}. Both clusters may take writes: check them") from None
+        except BaseException:
+            self._warn_of_read_only_source()
+            raise
+        return promoted_s
+
+    async def _prepare_standby(
+        self, decision: ReadOnlyPrefix
+    ) -> Callable[[float | None], Awaitable[None]]:
+        """Returns a function that makes the source a standby of the target, within a timeout."""
+        ownership = Ownership(self._source, decision)
         with label_errors("target"):
             cluster = await self._target.cluster_map()
             revisions = await current_revisions(self._target, self._prefix)
+            copy = await load_state(self._target, self._prefix)
         state = MirrorState(
-            owner=secrets.token_hex(16),
-            source=cluster.cluster_id,
-            position=Position(cluster.cluster_id, cluster.recovery_index, revisions),
-            copy_from=None,
-            mark=revisions,
-            complete_ms=time.time_ns() // 1_000_000,
-            expiries_since=self.mirror.target.state.mark,
-            is_former_source=True,
+            owner=secrets.token_hex(16), source=cluster.cluster_id, is_former_source=True
         )
-
-        async def choose(record: Record | None) -> MirrorState:
-            if record is not None:
-                raise _Overtaken("another switchover or a mirror has claimed it")
-            if await self._read_only_by_this_run() != {True}:
-                raise _Overtaken(
-                    "another command has lifted or taken over its read-only state, so the target"
-                    " may lack writes, and this run has not switched over"
-                )
-            return state.for_target(await self._source.cluster_map())
-
-        await MirrorTarget(self._source, self._prefix, "source").claim(choose)
-
-    async def _finish(self, source_id: str, *, refuse_older_tokens: bool) -> float:
-        """Promotes the target if necessary, and returns the time from which it takes writes."""
-        with label_errors("target"):
-            state = await load_state(self._target, self._prefix)
-            if state is not None and state.source == source_id:
-                await promote(
-                    self._target, self._prefix, self._warn, refuse_older_tokens=refuse_older_tokens
-                )
-        promoted_s = self._now_s()
-        await self._set_read_only(f"a switchover has moved the keys to {await self._endpoints()}")
-        return promoted_s
-
-    async def _endpoints(self) -> str:
-        with label_errors("target"):
-            return ",".join(node.address for node in (await self._target.cluster_map()).nodes)
-
-    async def _set_read_only(self, reason: str) -> None:
+        if copy is not None and not copy.is_promoting:  # or else programs may have written there
+            # Nothing has undone what others wrote to the target after the last mark.
+            revisions = copy.expiries_since or revisions
+            state = state.changed(
+                position=Position(cluster.cluster_id, cluster.recovery_index, revisions),
+                copy_from=None,
+                mark=revisions,
+                complete_ms=time.time_ns() // 1_000_000,
+                expiries_since=copy.mark,
+            )
         with label_errors("source"):
-            await set_read_only(self._source, self._prefix, owner=self._owner, reason=reason)
+            value = state.for_target(await self._source.cluster_map()).encode()
+            key, fence = self.mirror.target.key, await ownership.fence()
+            await ownership.spread()
+
+        async def store(timeout_s: float | None) -> None:
+            # After a refusal, another run has stored the state, or the decision no longer stands.
+            with label_errors("source"), suppress(ConditionFailed, Fenced, ReadOnly):
+                await self._source.put(key, value, if_revision=0, fence=fence, timeout_s=timeout_s)
+
+        return store
+
+    async def _promote_target(self, *, refuse_older_tokens: bool) -> None:
+        with label_errors("target"):
+            if (state := await load_state(self._target, self._prefix)) is None:
+                return
+            if state.source != self._source_id:
+                raise InvalidArgument(f"it has become a standby of cluster {state.source}")
+            await promote(
+                self._target,
+                self._prefix,
+                self._warn,
+                refuse_older_tokens=refuse_older_tokens,
+                require_decision=self._require_decision,
+            )
+
+    async def _name_target(self, decision: ReadOnlyPrefix) -> None:
+        """Makes the source's refusals name the target, and lets a mirror write to a standby."""
+        reason = f"a switchover has moved the keys to {self._endpoints}"
+        with label_errors("source"):
+            is_standby = await load_state(self._source, self._prefix) is not None
+            entry = (
+                Role.STANDBY.entry(self._prefix, reason)
+                if is_standby
+                else replace(decision, reason=reason)
+            )
+            check = partial(self._require_decision, decision.owner, self.mirror.target.key)
+            await change_read_only(self._source, entry, check)

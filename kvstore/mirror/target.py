@@ -9,9 +9,8 @@ a switchover leaves.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
-from itertools import count, islice
 from typing import Any, Final
 
 from kvstore import (
@@ -25,12 +24,12 @@ from kvstore import (
     Receipt,
     Record,
 )
-from kvstore.mirror.sides import STATE_KEY_SUFFIX, Side, current_revisions, gather_all, label_errors
+from kvstore.bulk.rows import STATE_KEY_SUFFIX, Update
+from kvstore.bulk.writer import gather_all, write_in_order
+from kvstore.mirror.sides import absent_keys, label_errors
 from kvstore.mirror.state import MirrorState
 
 Write = Put | Delete
-
-_FENCE_BATCH_KEYS: Final = 256
 
 
 class Superseded(Fenced):
@@ -43,14 +42,14 @@ class MirrorTarget:
     Call `claim` first. After any failed write, call `confirm` before the next one.
     """
 
-    def __init__(self, client: AsyncClient, prefix: bytes, side: Side = "target") -> None:
-        """`side` labels the errors."""
-        self._side = side
+    def __init__(self, client: AsyncClient, prefix: bytes) -> None:
         self.client: Final = client
         self.prefix: Final = prefix
         self.key: Final = prefix + STATE_KEY_SUFFIX
         self.state: MirrorState
         """The state that was last stored."""
+        self.on_write: Callable[[Write], None] = lambda _write: None
+        """Gets each write of data before it is sent."""
         self._fence: Fence | None = None
         self._revision = 0
         """The revision of the state key when `state` was stored."""
@@ -65,20 +64,24 @@ class MirrorTarget:
         with self._writing():
             while not await self._try_claim(choose):
                 pass  # the earlier owner has just saved its progress
-            await self._fence_all()
+            await gather_all(
+                map(self._apply, map(Delete, await absent_keys(self.client, self.prefix)))
+            )
 
     async def confirm(self, choose: Callable[[Record | None], Awaitable[MirrorState]]) -> bool:
         """Claims the target again if a write has failed or the state key has changed.
 
         Returns whether it did. A new fencing token makes the target refuse delayed writes.
         """
-        if not self._is_in_doubt:
-            with label_errors(self._side):
-                record = await self.client.get_record(self.key)
-            if record is not None and record.mod_revision == self._revision:
-                return False
+        if not self._is_in_doubt and await self._is_unchanged():
+            return False
         await self.claim(choose)
         return True
+
+    async def require_claim(self) -> None:
+        """Raises Superseded if another process has changed the state key."""
+        if not await self._is_unchanged():
+            raise self.superseded()
 
     async def save(self, state: MirrorState) -> None:
         """Stores `state`. Raises Fenced or ConditionFailed if the claim is no longer valid."""
@@ -89,6 +92,8 @@ class MirrorTarget:
         """Applies `writes` and stores `state` in one transaction."""
         with self._writing():
             put = Put(self.key, state.encode(), if_revision=self._revision)
+            for each in writes:
+                self.on_write(each)
             await self.client.transaction(then=[*writes, put], fence=self._fence)
             record = await self.client.get_record(self.key)
             if record is None or record.value != put.value:
@@ -99,6 +104,10 @@ class MirrorTarget:
         """Applies writes to distinct keys, in any order."""
         with self._writing():
             await gather_all(map(self._apply, writes))
+
+    async def apply(self, batches: Callable[[], AsyncIterator[Sequence[Update]]]) -> None:
+        """Applies the updates that `batches` yields at each call, batch after batch."""
+        await write_in_order(batches, lambda rows: self.write(row.as_write() for row in rows))
 
     async def release(self) -> None:
         """Deletes the state key, so that no mirror continues without --overwrite."""
@@ -112,16 +121,22 @@ class MirrorTarget:
             " changed"
         )
 
+    async def _is_unchanged(self) -> bool:
+        with label_errors("target"):
+            record = await self.client.get_record(self.key)
+        return record is not None and record.mod_revision == self._revision
+
     @contextmanager
     def _writing(self) -> Iterator[None]:
         self._is_in_doubt = True
-        with label_errors(self._side):
+        with label_errors("target"):
             yield
         self._is_in_doubt = False
 
-    async def _apply(self, write: Any, receipts: list[Receipt] | None = None) -> None:
+    async def _apply(self, write: Any) -> None:
+        self.on_write(write)
         try:
-            await self.client.apply(write, fence=self._fence, receipts=receipts)
+            await self.client.apply(write, fence=self._fence)
         except InvalidArgument as problem:
             raise InvalidArgument(f"key {write.key[:100]!r}: {problem}") from problem
 
@@ -143,17 +158,3 @@ class MirrorTarget:
             self.key, value, if_revision=if_revision, fence=fence
         )
         self.state = state
-
-    async def _fence_all(self) -> None:
-        """Makes every partition record the fencing token, so that it refuses older tokens.
-
-        Only writes carry a token, so this method deletes a nonexistent key in each partition.
-        """
-        left = set(await current_revisions(self.client, self.prefix))
-        deletes = (Delete(b"%b/%d" % (self.key, number)) for number in count())
-        while left:
-            receipts: list[Receipt] = []
-            await gather_all(
-                self._apply(each, receipts) for each in islice(deletes, _FENCE_BATCH_KEYS)
-            )
-            left -= {each.partition for each in receipts}

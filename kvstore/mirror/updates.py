@@ -8,19 +8,16 @@ from contextlib import aclosing, suppress
 from typing import Final
 
 from kvstore import InvalidArgument, PermissionDenied, Record, Unavailable
+from kvstore.bulk.pairs import difference, merge_by_key
+from kvstore.bulk.rows import STATE_KEY_SUFFIX, Row, Update, is_state_key
+from kvstore.bulk.writer import BATCH_BYTES, BATCH_KEYS
 from kvstore.client.admin.increments import Entry, Mark
 from kvstore.client.admin.positions import SourceWentBack
+from kvstore.client.scan.scan_part import stage_s
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.mirror.claims import require_no_loop
-from kvstore.mirror.sides import (
-    STATE_KEY_SUFFIX,
-    is_state_key,
-    label_errors,
-    labelled,
-    merge_by_key,
-)
+from kvstore.mirror.sides import label_errors, labelled
 from kvstore.mirror.state import decode_state
-from kvstore.mirror.stored_increment import BATCH_BYTES, BATCH_KEYS, Update
 from kvstore.mirror.target import MirrorTarget
 
 COPY_S_PER_MARK: Final = 5.0
@@ -56,13 +53,14 @@ class MarkUpdates:
                     yield batch
 
     async def _differences(self, start: bytes) -> AsyncGenerator[list[Update], None]:
-        """Compares source and target from `start` on, for COPY_S_PER_MARK."""
+        """Compares source and target from `start` on, for COPY_S_PER_MARK on a fast link."""
         target, now_s = self._target, asyncio.get_running_loop().time
         originals = labelled("source", self._mark.scan(start))
         copies = labelled("target", target.client.scan_records(prefix=target.prefix, start=start))
-        batch, size, until_s = [], 0, now_s() + COPY_S_PER_MARK
+        batch, size, began_s, until_s = [], 0, now_s(), 0.0
         async with aclosing(merge_by_key(originals, copies)) as pairs:
             async for key, original, copy in pairs:
+                until_s = until_s or now_s() + stage_s(COPY_S_PER_MARK, now_s() - began_s)
                 entry = original or Entry(key, 0, None)
                 if self._is_mirrored(entry) and self._differs(entry, copy and copy[1]):
                     batch.append(self._update(entry))
@@ -88,7 +86,7 @@ class MarkUpdates:
             elif not original.expiry_ms:  # any other key may have expired only in the target
                 _require_after_mark(state.mark, entry, original.mod_revision)
             return True
-        if copy.value == original.value and bool(copy.expiry_ms) == bool(original.expiry_ms):
+        if not difference(original, copy):
             return bool(original.expiry_ms)  # the clusters' TTLs cannot be compared
         _require_after_mark(state.mark, entry, original.mod_revision)
         return True
@@ -114,21 +112,23 @@ class MarkUpdates:
         """Returns the update for `entry`. No increment is stored that the target cannot apply."""
         key, record, limits = entry.key, entry.record, self._cluster.settings
         if record is None:
-            return Update(key, None)
+            return Row(key, None)
         if len(key) > limits.key_bytes_max or len(record.value) > limits.value_bytes_max:
             raise InvalidArgument(
                 f"target: key {key[:100]!r}: it has {len(key)} bytes and its value"
                 f" {len(record.value)}; the limits are {limits.key_bytes_max} and"
                 f" {limits.value_bytes_max} (--value-bytes-max of the first start)"
             )
-        return Update(key, record.value, record.expiry_ms)
+        return Row(key, record.value, record.expiry_ms)
 
 
 def _require_no_half_increment(key: bytes, value: bytes | None) -> None:
-    """Raises Unavailable if the source is itself a standby, and is between two marks."""
+    """Raises Unavailable if the source is itself a standby, and has no state to pass on."""
     state = decode_state(value) if value and key.endswith(STATE_KEY_SUFFIX) else None
     if state is not None and state.has_whole_increment:
         raise Unavailable("it is a standby, whose own mirror is in the middle of an increment")
+    if state is not None and state.may_be_half_restored:
+        raise Unavailable("it is a standby that may have half of a `restore --replace`")
 
 
 def _require_after_mark(mark: Mapping[int, int] | None, entry: Entry, revision: int) -> None:

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import errno
 import socket
+from asyncio.trsock import TransportSocket
+from contextlib import suppress
 from typing import Final
 
 from kvstore.errors import ConfigurationError, Unavailable
@@ -11,6 +13,15 @@ from kvstore.errors import ConfigurationError, Unavailable
 _BACKLOG: Final = 1024
 _PORT_MAX: Final = 65_535
 _MISSING_ADDRESS: Final = (errno.EADDRNOTAVAIL, socket.EAI_AGAIN, socket.EAI_NONAME)
+KEEP_ALIVE_S: Final = 10
+"""The kernel probes a caller after this long without traffic, and then at this interval."""
+_KEEP_ALIVE_PROBES: Final = 5
+_KEEP_ALIVE_OPTIONS: Final = {
+    "TCP_KEEPIDLE": KEEP_ALIVE_S,
+    "TCP_KEEPALIVE": KEEP_ALIVE_S,  # the name of TCP_KEEPIDLE on macOS
+    "TCP_KEEPINTVL": KEEP_ALIVE_S,
+    "TCP_KEEPCNT": _KEEP_ALIVE_PROBES,
+}
 
 
 def bind(listen: str, flag: str = "--listen") -> socket.socket:
@@ -38,7 +49,20 @@ def bind(listen: str, flag: str = "--listen") -> socket.socket:
         ) from problem
     # Accepted sockets inherit this option; the event loop sets it only for some sockets.
     listening.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+    enable_keep_alive(listening)
     return listening
+
+
+def enable_keep_alive(listening: socket.socket | TransportSocket) -> None:
+    """Turns on TCP keepalive for the connections that `listening` accepts.
+
+    The kernel then closes the connection of a caller whose host has vanished, and a NAT does not
+    forget an idle connection.
+    """
+    listening.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    for name, value in _KEEP_ALIVE_OPTIONS.items():
+        with suppress(AttributeError, OSError):  # the system's own intervals apply
+            listening.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
 
 
 def _create_server(host: str, port: int) -> socket.socket:

@@ -12,6 +12,8 @@ from urllib.parse import unquote_to_bytes
 
 import h11
 
+from kvstore.net.binding import enable_keep_alive
+
 TEXT_TYPE: Final = "text/plain; charset=utf-8"
 _BODY_BYTES_MAX: Final = 4 << 10
 
@@ -57,7 +59,10 @@ class HttpServer:
 
     async def listen(self, host: str, port: int) -> asyncio.Server:
         """Binds an address and serves it. Raises OSError."""
-        return await asyncio.start_server(self._serve, host, port, limit=self.head_bytes_max)
+        server = await asyncio.start_server(self._serve, host, port, limit=self.head_bytes_max)
+        for listening in server.sockets:
+            enable_keep_alive(listening)
+        return server
 
     async def listen_on(self, bound: socket.socket) -> asyncio.Server:
         """Serves a socket that is already bound."""

@@ -9,6 +9,7 @@ response = await channel.call(SCRUB, request, timeout_s)
 from __future__ import annotations
 
 import re
+from collections.abc import Callable
 from copy import copy
 from typing import Final, Generic, TypeVar
 
@@ -28,18 +29,19 @@ def python_name(method: str) -> str:
 class Method(Generic[Q, R]):
     """Describes one RPC: its path, message types and extra headers.
 
-    The path is looked up in the protobuf services by the `request` and `response` types.
+    The path is looked up in the protobuf services by the `request` and `response` types, and by
+    `name` if several RPCs share these types.
     """
 
-    __slots__ = ("headers", "is_slow", "name", "path", "request", "response")
+    __slots__ = ("headers", "is_slow", "name", "on_progress", "path", "request", "response")
 
-    def __init__(self, request: type[Q], response: type[R]) -> None:
+    def __init__(self, request: type[Q], response: type[R], name: str = "") -> None:
         wanted = (request.DESCRIPTOR, response.DESCRIPTOR)
         (self.path,) = [
             f"/{service.full_name}/{method.name}"
             for service in request.DESCRIPTOR.file.services_by_name.values()
             for method in service.methods
-            if (method.input_type, method.output_type) == wanted
+            if (method.input_type, method.output_type) == wanted and name in ("", method.name)
         ]
         self.name = python_name(self.path.rpartition("/")[2])
         self.request = request
@@ -49,6 +51,14 @@ class Method(Generic[Q, R]):
         self.is_slow = False
         """Whether calls are expected to wait for most of their timeout. A connection that carries
         only such calls is pinged rarely."""
+        self.on_progress: Callable[[], None] | None = None
+        """Called whenever a part of a large response arrives."""
+
+    def reporting(self, on_progress: Callable[[], None]) -> Method[Q, R]:
+        """Returns a copy of this RPC whose calls report the parts of large responses."""
+        method = copy(self)
+        method.on_progress = on_progress
+        return method
 
     def slow(self) -> Method[Q, R]:
         """Returns a copy of this RPC that is marked as slow (`is_slow`), such as a long poll."""

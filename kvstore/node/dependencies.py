@@ -12,7 +12,7 @@ from random import Random
 from typing import Protocol
 
 from kvstore.client.transport.channel import OpenChannel
-from kvstore.cluster.ids import ReplicaId
+from kvstore.cluster.ids import GroupId, ReplicaId
 from kvstore.cluster.levels import LEVEL
 from kvstore.net.http2.handler import Handler
 from kvstore.net.wire.peer import PeerHandshake
@@ -48,6 +48,10 @@ class PeerLinks(Protocol):
 
     def send(self, to: ReplicaId, messages: Sequence[GroupMessage]) -> None:
         """Implements `Transport.send`: sends `messages` to the peer `to`, best effort."""
+        ...
+
+    def is_sending(self, to: ReplicaId, group: GroupId) -> bool:
+        """Implements `Transport.is_sending`."""
         ...
 
     def set_peers(self, peers: Mapping[ReplicaId, Sequence[str]]) -> None:
@@ -120,3 +124,5 @@ class NodeDependencies:
     """Whether peers have their own settings, so that the node must ask what they require."""
     certificate_expiries: Callable[[], Mapping[str, float]] = dict
     """Returns the expiry of the certificates in use, as Unix times, under "node" and "ca"."""
+    traffic: Callable[[], tuple[int, int]] = lambda: (0, 0)
+    """Returns how many bytes the machine has sent and received over the network."""

@@ -20,6 +20,7 @@ from kvstore.cluster.partition.map import ClusterMap
 from kvstore.commitlog.commit_log import CommitLog
 from kvstore.control.compactor import Compactor
 from kvstore.control.disk_guard import DiskGuard
+from kvstore.control.fitness_guard import FitnessGuard
 from kvstore.control.leader_balancer import LeaderBalancer
 from kvstore.control.membership import MembershipReconciler
 from kvstore.control.moves import MoveTracker
@@ -240,6 +241,7 @@ class Node:
             free_bytes=self._storage.free_bytes,
             expedite_compaction=self._compactor.expedite,
         )
+        self._fitness_guard = FitnessGuard(self.host, self._disk_guard, self._dependencies.traffic)
         voters = self._local_member.initial_voters(self._local_member.founders)
         self.host.add_replica(
             self._storage.replica_factory.create(META_GROUP, member_of(self.me, 0), voters)
@@ -283,7 +285,8 @@ class Node:
             loop_lag=self._loop_lag,
             round_times=self._round_times,
             slowest_log_write_s=lambda: self._storage.timed_log.slowest_s,
-            unfit_reason=lambda: self._disk_guard.unfit_reason,
+            unfit_reason=lambda: self._fitness_guard.unfit_reason,
+            links=lambda: self._fitness_guard.links(),  # noqa: PLW0108 - the guard is created later
             rebuilds=lambda: self._directory.rebuilds,
             addresses=self._peers.addresses,
             warnings=lambda: [
@@ -335,6 +338,7 @@ class Node:
             self._services.copy_ages,
             self._compactor,
             self._disk_guard,
+            self._fitness_guard,
             RebuildResetTimer(self._directory, self._settings.tick_ms),
             self._services.auth_interceptor,
         ]
@@ -397,6 +401,7 @@ class Node:
                 self._on_map,
                 self._on_failure,
                 self._dependencies.clock.boot_us if settings.lease_reads else None,
+                settings.tick_ms / 1000,
             ),
             traces=traces,
         )

@@ -36,6 +36,7 @@ from kvstore.service.auth.interceptor import AuthInterceptor
 from kvstore.service.auth.user_clients import UserClients
 from kvstore.service.kv.kv_service import KVService
 from kvstore.service.kv.snapshots import SnapshotCalls
+from kvstore.service.relay import RelayService
 from kvstore.service.rpc.handlers import Methods
 
 
@@ -97,15 +98,23 @@ class Services:
             backups.handler(),
             peers.service(host.on_peer_connected, host.receive).handler(),
         ]
+        if dependencies.has_real_peers:
+            relay = RelayService(
+                settings.node_id, lambda: host.meta.map, self._is_silent, settings.peer_routes
+            )
+            methods.append(relay.handler())
         guarded = [*map(self.auth_interceptor.wrap_methods, methods)]
         guarded.append(self._build_recovery_service(directory, is_auth_on=is_auth_on))
         self.methods: Final = [self._with_node_id(each) for each in guarded]
         """The handlers of all services, for the server."""
 
     def _with_node_id(self, methods: Methods) -> Methods:
-        """Tags `methods` with this node's id, so that RPCs meant for another node are refused."""
-        node_id = self._settings.node_id
-        return {path: replace(each, node_id=node_id) for path, each in methods.items()}
+        """Tags `methods` with this node's ids, so that RPCs meant for another node are refused."""
+        node_id, this_node = self._settings.node_id, self._this_node
+        return {
+            path: replace(each, node_id=node_id, cluster_id=lambda: this_node.cluster_id)
+            for path, each in methods.items()
+        }
 
     def _build_recovery_service(self, directory: DataDirectory, *, is_auth_on: bool) -> Methods:
         """Builds the service of `kvstore recover`, and returns its handlers with their guard."""

@@ -26,6 +26,8 @@ DRAIN_TICKS_MAX: Final = 20
 """The longest retry delay that a refused caller is given."""
 PARTITION_REQUESTS_MIN: Final = 64
 """A partition with fewer requests in flight is never refused for exceeding its share."""
+_KEPT_TICKS_MAX: Final = 40
+"""A settled request is forgotten within this many ticks, however far away its expiry is."""
 _RATE_WEIGHT: Final = 1 / 8
 """The weight of the last tick in the moving average of the completion rate."""
 
@@ -93,7 +95,7 @@ class Admission:
         self._completion_rate = 0.0
         """The moving average of requests completed per tick."""
         self._ticks = 0
-        # By the tick at which they expire; settled requests hold no payload while they stay here.
+        # By the tick of their next check; settled requests hold no payload while they stay here.
         self._expiring: dict[int, list[Request]] = {}
 
     def admit(self, peer: str, requests: int, size: int) -> str | None:
@@ -160,7 +162,9 @@ class Admission:
 
     def expire_in(self, request: Request, ticks: int) -> None:
         """Fails `request` after `ticks` ticks, unless it has been answered by then."""
-        self._expiring.setdefault(self._ticks + max(1, ticks), []).append(request)
+        tick = self._ticks + max(1, ticks)
+        request.expiry_tick = min(tick, request.expiry_tick or tick)
+        self._expiring.setdefault(min(tick, self._ticks + _KEPT_TICKS_MAX), []).append(request)
 
     def tick(self, *, is_disk_busy: bool = False, is_stalled: bool = False) -> None:
         """Advances time, and fails the requests that expire.
@@ -172,7 +176,11 @@ class Admission:
         self._completion_rate += (self._completed - self._completion_rate) * _RATE_WEIGHT
         self._completed = 0
         for request in self._expiring.pop(self._ticks, ()):
-            if isinstance(request, WriteRequest) and request.is_proposed:
+            if request.is_settled:
+                continue
+            if request.expiry_tick > self._ticks:
+                self.expire_in(request, request.expiry_tick - self._ticks)
+            elif isinstance(request, WriteRequest) and request.is_proposed:
                 request.settle(_UNKNOWN_AT_DISK if is_disk_busy or is_stalled else OUTCOME_UNKNOWN)
             elif is_stalled:
                 request.settle(_STALLED)
@@ -198,7 +206,7 @@ class Admission:
             map(replica_of, voters), self._silence_ticks_max + 1
         )
         name = "the meta group" if replica.group == META_GROUP else "the partition"
-        detail = f"{name} has no leader; {reached} of {len(voters)} replicas answer"
+        detail = f"this node knows no leader of {name}; {reached} of {len(voters)} replicas answer"
         if 0 < 2 * reached <= len(voters):
             detail += f": {NO_MAJORITY_ADVICE}"
         return SectionResult(SectionStatus.UNAVAILABLE, detail=detail)

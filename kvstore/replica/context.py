@@ -14,6 +14,7 @@ from types import TracebackType
 from typing import Final
 
 from kvstore.cluster.ids import META_GROUP, REPLICA_MAX, GroupId, ReplicaId, member_of
+from kvstore.cluster.links import LinkMeter
 from kvstore.cluster.membership import PeerContacts
 from kvstore.cluster.raft.config import RaftConfig
 from kvstore.cluster.raft.messages import AppendRequest
@@ -71,6 +72,8 @@ class HostHooks:
     """Called once when the host stops because a disk failed or an invariant was violated."""
     lease_us: Callable[[], int] | None = None
     """The clock for leader leases (cluster/raft/lease.py); None if leases are off."""
+    tick_s: float = 0.05
+    """The time between two ticks of a node that is not held up."""
 
 
 class HostGuard:
@@ -280,6 +283,7 @@ class PeerOutbox:
 
     def __init__(self, transport: Transport, contacts: PeerContacts, scheduler: Scheduler) -> None:
         self._transport = transport
+        self.is_sending: Final = transport.is_sending
         self._contacts = contacts
         self._scheduler = scheduler
         self._outgoing: dict[ReplicaId, list[GroupMessage]] = {}
@@ -328,15 +332,19 @@ class PeerOutbox:
             self._sent_to.add(peer)
             self._transport.send(peer, messages)
 
-    def send_keep_alives(self, me: ReplicaId) -> None:
-        """Sends a keep-alive to each peer that this node monitors or is monitored by, unless that
-        peer was sent a message since the last call."""
+    def send_keep_alives(self, links: LinkMeter, now_s: float) -> None:
+        """Sends a probe to each peer whose link is measured. Sends a keep-alive to each other peer
+        that this node monitors or is monitored by, unless that peer was sent a message since the
+        last call."""
         for peer in self._contacts.peers:
-            if peer not in self._sent_to:
+            probe = links.probe(peer, now_s)
+            if probe is not None:
+                self._transport.send(peer, [(META_GROUP, probe)])
+            elif peer not in self._sent_to:
                 self._transport.send(peer, ())
         for peer in self._contacts.observers:
             if peer not in self._sent_to:
-                reply = KeepAliveReply(member_of(me, 0), member_of(peer, 0))
+                reply = KeepAliveReply(member_of(links.me, 0), member_of(peer, 0))
                 self._transport.send(peer, [(META_GROUP, reply)])
         self._sent_to.clear()
 
@@ -356,6 +364,7 @@ class HostContext:
     stores: Stores
     space: SpaceMonitor
     contacts: PeerContacts
+    links: LinkMeter
     monotonic_s: Callable[[], float]
     on_map: Callable[[], None]
     replicas: dict[GroupId, Replica]

@@ -24,6 +24,7 @@ from typing import Final
 
 from kvstore.cluster.errors import ProposalRefused
 from kvstore.cluster.ids import META_GROUP, GroupId, Index, ReplicaId, member_of
+from kvstore.cluster.links import LinkMeter, LinkProbe
 from kvstore.cluster.membership import PeerContacts
 from kvstore.cluster.partition.meta import MetaCommand
 from kvstore.cluster.raft.config import RaftConfig
@@ -96,6 +97,7 @@ class Host:
         """The Raft timing of all groups, which the host also uses for its own timers."""
         self.meta: Final = stores.meta
         self.contacts: Final = contacts
+        self.links: Final = LinkMeter(me, contacts, config, hooks.tick_s)
         self.space: Final = space
         self.ticks = 0
         self.monotonic_s: Final = hooks.monotonic_s
@@ -138,6 +140,7 @@ class Host:
             stores=stores,
             space=self.space,
             contacts=self.contacts,
+            links=self.links,
             monotonic_s=hooks.monotonic_s,
             on_map=hooks.on_map,
             replicas=self.replicas,
@@ -230,6 +233,9 @@ class Host:
         if isinstance(message, (LeadershipRequest, LeadershipResponse)):
             self._rounds.checks.receive(message)
             return
+        if isinstance(message, LinkProbe):
+            self.links.on_probe(sender, message, self.monotonic_s())
+            return
         if isinstance(message, TracedEntry):
             if self.traces is not None:
                 self.traces.on_traced_entry(group, message)
@@ -240,6 +246,7 @@ class Host:
         if isinstance(message, SnapshotChunk):
             self.receiver.on_chunk(group, message)
         elif isinstance(message, SnapshotAck):
+            self.links.on_snapshot_ack(sender)
             self.sender.on_ack(group, message)
         elif isinstance(message, (ScrubHash, ScrubReply)):
             self.scrubber.receive(group, message)
@@ -329,11 +336,12 @@ class Host:
             self.guard.tick()
             return
         with self.guard:
+            self.links.tick(self.monotonic_s())
             for peer in self.contacts.tick():
                 self._scheduler.on_peer_silent(peer, self.contacts.silent_ticks(peer))
             self._scheduler.tick(None if self._lease_us is None else self._lease_us())
             if self.ticks % self.config.heartbeat_ticks == 0:
-                self._outbox.send_keep_alives(self.admission.me)
+                self._outbox.send_keep_alives(self.links, self.monotonic_s())
             if self._proposer.has_writes:
                 self._scheduler.schedule()
             for part in self._rounds.parts:

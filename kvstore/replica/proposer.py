@@ -12,10 +12,11 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 
 from kvstore.cluster.errors import ProposalRefused
-from kvstore.cluster.ids import GroupId
+from kvstore.cluster.ids import GroupId, Index
 from kvstore.cluster.levels import VERSIONED_RULES
 from kvstore.codec.command import with_rules
 from kvstore.replica.admission import STOPPED
+from kvstore.replica.bulk_writes import SMALL_BYTES_MAX, BulkWindow, let_small_writes_overtake
 from kvstore.replica.context import HostContext
 from kvstore.replica.disk.allowance import TickAllowance
 from kvstore.replica.disk.write_gate import WriteGate
@@ -44,6 +45,7 @@ class Proposer(HostPart):
         self._is_overloaded = is_overloaded
         self._reservations = reservations
         self._gate = gate
+        self._bulk = BulkWindow(shared.admission.may_commit)
         self._replicas = shared.replicas
         self._meta = shared.stores.meta
         self._admission = shared.admission
@@ -56,7 +58,7 @@ class Proposer(HostPart):
         self._expirer = expirer
         self._in_doubt_ticks = shared.config.election_ticks_max
         """How long a proposed write waits for its outcome once leadership is lost."""
-        # The groups with waiting writes, in order of arrival.
+        # The groups with waiting writes, in the order of their turns.
         self._writers: dict[GroupId, Replica] = {}
         self._next_context = 1
 
@@ -99,8 +101,9 @@ class Proposer(HostPart):
         return records
 
     def tick(self) -> None:
-        """Renews the time for reading the records that writes replace."""
+        """Renews the time for reading the records that writes replace, and the bulk window."""
         self._allowance.renew()
+        self._bulk.tick()
 
     def read(self, group: GroupId, request: ReadRequest, expires_in_ticks: int) -> None:
         """Queues a linearizable read, which is answered within `expires_in_ticks`."""
@@ -120,6 +123,7 @@ class Proposer(HostPart):
     def drop(self, group: GroupId) -> None:
         """Forgets `group`, whose replica has closed."""
         self._writers.pop(group, None)
+        self._bulk.drop(group)
 
     def propose(self) -> None:
         """Proposes the waiting writes of every group that can reach a majority.
@@ -141,20 +145,40 @@ class Proposer(HostPart):
                 # The leader is removing itself, and would never learn the outcome of later entries.
                 continue
             if may_all_commit or self._admission.may_commit(replica):
-                replica.propose_waiting(self._prepare_command)
-                if replica.waiting_writes and self._gate.let_small_writes_overtake(replica):
-                    replica.propose_waiting(self._prepare_command)
-                if replica.core.has_ready:
-                    self._scheduler.add_to_round(replica)
+                self._propose_waiting(replica)
             elif self._admission.reaches_majority(replica):
                 replica.refuse_writes(self._admission.out_of_space_result(replica))
             if not replica.waiting_writes:
                 del self._writers[group]
 
+    def _propose_waiting(self, replica: Replica) -> None:
+        """Proposes the writes of `replica` that need not wait for the disk or the bulk window."""
+        replica.propose_waiting(self._prepare_command, self._on_proposed)
+        if replica.waiting_writes and self._let_small_writes_overtake(replica):
+            replica.propose_waiting(self._prepare_command, self._on_proposed)
+        if replica.core.has_ready:
+            self._scheduler.add_to_round(replica)
+
+    def _let_small_writes_overtake(self, replica: Replica) -> bool:
+        waiting = replica.waiting_writes
+        if not waiting[0].waits_for_disk and self._exceeds_window(waiting[0].command):
+            return let_small_writes_overtake(waiting, SMALL_BYTES_MAX)
+        return self._gate.let_small_writes_overtake(replica)
+
+    def _exceeds_window(self, command: bytes) -> bool:
+        return len(command) > SMALL_BYTES_MAX and self._bulk.is_full()
+
+    def _on_proposed(self, replica: Replica, index: Index, size: int) -> None:
+        if size > SMALL_BYTES_MAX:
+            self._bulk.add(replica, index, size)
+            self._writers[replica.group] = self._writers.pop(replica.group)  # groups take turns
+
     def _prepare_command(self, replica: Replica, command: bytes) -> bytes:
         """Returns `command` in the form that enters the log. Raises ProposalRefused."""
         if self._gate.holds(replica):
             raise ProposalRefused("the records of the keys are being read from disk")
+        if self._exceeds_window(command):
+            raise ProposalRefused("earlier bulk writes are still being replicated")
         state = replica.state
         if state is not None and (resolves := resolves_in(command)):
             self._reservations.note_resolves(state, resolves)

@@ -140,10 +140,15 @@ class Replica:
         has_waiters = bool(self._proposed or self.confirmed_reads or self.follower_reads)
         return has_waiters or self.is_watched or self.is_leader
 
-    def propose_waiting(self, prepare: Callable[[Replica, bytes], bytes]) -> None:
+    def propose_waiting(
+        self,
+        prepare: Callable[[Replica, bytes], bytes],
+        on_proposed: Callable[[Replica, Index, int], None],
+    ) -> None:
         """Proposes the waiting writes in order, until the core refuses one.
 
-        `prepare` returns the final form of a command, and may raise ProposalRefused.
+        `prepare` returns the final form of a command, and may raise ProposalRefused. `on_proposed`
+        gets the index and size of each proposed write.
         """
         waiting = self.waiting_writes
         while waiting:
@@ -154,6 +159,7 @@ class Replica:
                 except ProposalRefused:
                     break
                 self._record_proposed(index, request)
+                on_proposed(self, index, len(request.command))
             waiting.popleft()
 
     def request_read_index(self, context: int, now_us: int | None) -> None:

@@ -88,11 +88,13 @@ class Request:
     """The part of a batch that concerns one partition. A request is settled (answered or abandoned)
     exactly once, and then releases its payload."""
 
-    __slots__ = ("_reply", "_slot", "waits_for_disk")
+    __slots__ = ("_reply", "_slot", "expiry_tick", "waits_for_disk")
 
     def __init__(self, reply: ResponseSink, slot: int) -> None:
         self._reply: ResponseSink | None = reply
         self._slot = slot
+        self.expiry_tick = 0
+        """The tick at which the request fails; 0 until admission control has set it."""
         self.waits_for_disk = False
         """Whether the request is held back until the node has read from a slow disk."""
 
@@ -119,7 +121,7 @@ class Request:
         self._release()
 
     def _release(self) -> None:
-        """Releases the payload, since the request may stay in a list until its deadline."""
+        """Releases the payload, since the request may stay in a list for a while."""
 
 
 class WriteRequest(Request):
@@ -137,7 +139,7 @@ class WriteRequest(Request):
         or replaced."""
         self.queued_behind: tuple[int, set[bytes]] | None = None
         """While this bulk write heads the queue: the number of writes that keep their order, itself
-        included, and their clients (disk/write_gate.py)."""
+        included, and their clients (bulk_writes.py)."""
 
     def _release(self) -> None:
         self.command = b""

@@ -10,6 +10,10 @@ tries to prepare: it *yields*. The existing intents then end, and the retry of t
 succeeds. A distributed lock is reserved in the same way if its former holder keeps preparing
 transactions with an older fencing token.
 
+A piece of a large transaction needs all its keys at once, and would never find them all free beside
+many small transactions. So a blocked piece reserves every key that it writes, though not against
+other pieces. A single-partition transaction with many keys does the same.
+
 Reservations exist only in the leader's memory, so the leader logs a refused prepare as a YIELD
 operation. The other operations in the same command still run, and all replicas reach the same
 result.
@@ -17,21 +21,26 @@ result.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
 from kvstore.cluster.ids import GroupId
 from kvstore.codec.command import SIMPLE_KINDS, OperationKind, decode_command, with_operations
-from kvstore.codec.steps import decode_prepare, decode_resolve
+from kvstore.codec.steps import PIECE_FORMAT, decode_prepare, decode_resolve
 from kvstore.replica.context import HostContext
 from kvstore.replica.part import HostPart
 from kvstore.storage.state.intents import Intents, KeyClaims, claims_in
 from kvstore.storage.state.locked_ranges import first_key_in_ranges
 from kvstore.storage.state.partition_state import PartitionState
 
-RESERVED_S: Final = 0.4
-"""A reservation expires this long after the last attempt of its write. Clients retry sooner."""
+RESERVED_S: Final = 1.0
+"""A reservation expires this long after the last attempt of its write. Clients retry sooner, even
+from another continent."""
+_BULK_KEYS_MIN: Final = 8
+_BULK_BYTES_PER_S: Final = 256 << 10
+_BULK_RESEND_S_MAX: Final = 4.0
+"""The reservation of a bulk write also lasts while its client sends it again, at that rate."""
 
 
 @dataclass(slots=True)
@@ -44,12 +53,14 @@ class _PartitionReservations:
     """Keys that prepares may not write either."""
     locks: dict[bytes, tuple[int, float]] = field(default_factory=dict)
     """By lock: the fencing token of a write that waits for intents with older tokens."""
+    for_bulk: dict[bytes, float] = field(default_factory=dict)
+    """Keys that no prepare may lock, except for the pieces of large transactions."""
     resolving: dict[bytes, float] = field(default_factory=dict)
     """The transactions whose resolves have been proposed. Their locks block no later entry."""
     sorted_keys: tuple[list[bytes], list[bytes]] | None = None
     """The sorted keys of `from_readers` and `from_writers`, once a command has needed them."""
 
-    def find_conflict(self, claims: KeyClaims) -> bytes | None:
+    def find_conflict(self, claims: KeyClaims, *, is_piece: bool) -> bytes | None:
         """Returns a key or lock that a transaction needs but that is reserved, or None.
 
         `claims` lists what the transaction needs. Keys and locks are reserved for writes that
@@ -64,6 +75,10 @@ class _PartitionReservations:
         for lock, token in claims.fences:
             if lock in self.locks and token < self.locks[lock][0]:
                 return lock
+        if self.for_bulk and not is_piece:
+            for key in (*claims.written, *claims.read):
+                if key in self.for_bulk:
+                    return key
         return self._find_range_conflict(claims) if claims.ranges else None
 
     def _find_range_conflict(self, claims: KeyClaims) -> bytes | None:
@@ -107,6 +122,21 @@ class _PartitionReservations:
             elif not is_locked and key not in self.from_writers:
                 self.from_readers.pop(key, None)
 
+    def reserve_for_bulk(
+        self, keys: Sequence[bytes], intents: Intents, until_s: float, *, is_piece: bool
+    ) -> None:
+        """Reserves all `keys` of a bulk write if a small transaction has locked one of them, or
+        if a piece must yield to a write of one. Otherwise ends their reservations."""
+        for key in keys:
+            holder = intents.holder(key) if self._is_locked(key, intents) else None
+            yields = is_piece and key in self.from_writers
+            if yields if holder is None else not holder.step.piece:
+                self.for_bulk.update(dict.fromkeys(keys, until_s))
+                return
+        if self.for_bulk:
+            for key in keys:
+                self.for_bulk.pop(key, None)
+
     def reserve_fenced_locks(self, claims: KeyClaims, intents: Intents, until_s: float) -> None:
         """Reserves locks for a blocked write, so that earlier lock holders cannot starve it.
 
@@ -123,8 +153,9 @@ class _PartitionReservations:
         self.from_readers = {key: end for key, end in self.from_readers.items() if end > now_s}
         self.from_writers = {key: end for key, end in self.from_writers.items() if end > now_s}
         self.locks = {lock: each for lock, each in self.locks.items() if each[1] > now_s}
+        self.for_bulk = {key: end for key, end in self.for_bulk.items() if end > now_s}
         self.resolving = {name: end for name, end in self.resolving.items() if end > now_s}
-        return bool(self.from_readers or self.locks or self.resolving)
+        return bool(self.from_readers or self.locks or self.for_bulk or self.resolving)
 
 
 class Reservations(HostPart):
@@ -172,12 +203,19 @@ class Reservations(HostPart):
             return data
         kinds, reserved.sorted_keys = bytearray(command.kinds), None
         for position, claims in enumerate(claims_in(command)):
-            is_prepare = kinds[position] == OperationKind.PREPARE
-            conflict = reserved.find_conflict(claims) if is_prepare else None
-            if conflict is not None and not _holds(intents, command.arguments[position], conflict):
+            kind, argument = kinds[position], command.arguments[position]
+            is_prepare = kind == OperationKind.PREPARE
+            is_piece = is_prepare and argument[0] == PIECE_FORMAT
+            has_many_keys = len(claims.written) >= _BULK_KEYS_MIN
+            if is_piece or (has_many_keys and kind == OperationKind.TRANSACTION):
+                resend_s = min(len(argument) / _BULK_BYTES_PER_S, _BULK_RESEND_S_MAX)
+                end_s = until_s + RESERVED_S + resend_s
+                reserved.reserve_for_bulk(claims.written, intents, end_s, is_piece=is_piece)
+            conflict = reserved.find_conflict(claims, is_piece=is_piece) if is_prepare else None
+            if conflict is not None and not _holds(intents, argument, conflict):
                 kinds[position], command.arguments[position] = OperationKind.YIELD, conflict
                 continue
-            if is_prepare or kinds[position] == OperationKind.COMMIT:
+            if is_prepare or kind == OperationKind.COMMIT:
                 reserved.reserve_for_transaction(claims.written, intents, until_s)
             else:
                 reserved.reserve_for_write(claims.written, intents, until_s)

@@ -6,6 +6,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from kvstore.cluster.ids import META_GROUP, NodeId, PartitionId, ReplicaId, partition_of
+from kvstore.cluster.links import LinkStatus
 from kvstore.codec.limits import Limits
 from kvstore.generated.kvstore.v1 import map_pb2
 from kvstore.net.wire.map import map_to_wire
@@ -41,6 +42,8 @@ class NodeContext:
     """Returns the current addresses of all nodes, as far as this node knows them."""
     warnings: Callable[[], Sequence[str]] = tuple
     """Returns the warnings about this machine that the node's status shows."""
+    links: Callable[[], Sequence[LinkStatus]] = tuple
+    """Returns the links from this node's peers, and its faulty links to them."""
     zone: str | None = None
     weight: int | None = None
     """`zone` and `weight` are None unless the settings give them explicitly."""

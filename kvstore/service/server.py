@@ -29,6 +29,7 @@ from kvstore.service.rpc.handlers import (
     KV,
     PEER,
     RECOVERY,
+    RELAY,
     CallRefused,
     Context,
     Methods,
@@ -59,7 +60,7 @@ _HEALTH: Final = health_pb2.DESCRIPTOR.services_by_name["Health"]
 _REFLECTION: Final = reflection_pb2.DESCRIPTOR.services_by_name["ServerReflection"]
 _REFLECT: Final = "/grpc.reflection.{}.ServerReflection/ServerReflectionInfo"
 _SERVICES: Final = tuple(
-    each.full_name for each in (KV, ADMIN, RECOVERY, PEER, _HEALTH, _REFLECTION)
+    each.full_name for each in (KV, ADMIN, RECOVERY, RELAY, PEER, _HEALTH, _REFLECTION)
 )
 
 
@@ -126,6 +127,7 @@ class NodeServer:
             methods,
             self.links,
             refusal="" if accepts_clients else _TOO_MANY_CONNECTIONS,
+            identity=_identity_of(next(iter(methods.values()))),
             admit=self._request_budget.try_reserve,
             release=self._request_budget.release,
         )
@@ -204,6 +206,12 @@ class NodeServer:
         # transport without telling its link.
         await asyncio.gather(*self._setup_tasks, return_exceptions=True)
         await asyncio.gather(*[link.stop(grace_s) for link in list(self.links)])
+
+
+def _identity_of(handler: Handler) -> str:
+    """Returns the ids of the cluster and the node that serve `handler`, or "" if unknown."""
+    cluster_id = "" if handler.cluster_id is None else handler.cluster_id()
+    return f"{cluster_id}/{handler.node_id}" if cluster_id else ""
 
 
 def _for_nodes_only(handler: Handler) -> Handler:

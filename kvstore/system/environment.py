@@ -53,6 +53,9 @@ class Transport(Protocol):
     def send(self, to: ReplicaId, messages: Sequence[GroupMessage]) -> None:
         """Sends a batch of Raft messages, possibly none, to a peer. Never blocks."""
 
+    def is_sending(self, to: ReplicaId, group: GroupId) -> bool:
+        """Returns whether entries or snapshot chunks of `group` still wait for the link to `to`."""
+
 
 class File(Protocol):
     """One open file; offsets and lengths in bytes. Failures raise OSError."""

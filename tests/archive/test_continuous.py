@@ -345,3 +345,10 @@ async def test_a_time_that_the_backup_has_not_seen_is_a_gap(
     assert [type(each) for each in spans_of(folder)] == [Period, Gap, Period]
     assert spans_of(folder)[1].reason == cause.explanation
     assert state_at(folder, None, tmp_path / "state") == {b"key": b"1"}
+
+
+async def test_an_idle_cluster_gets_a_mark_when_the_clock_jumps(clusters, source, folder):
+    offset_ms = 0
+    async with recording(clusters[0], folder, lambda: now_ms() + offset_ms):
+        offset_ms = 60_000
+        await eventually(lambda: time_of(increments_in(folder)[-1]) > now_ms())

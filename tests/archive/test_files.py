@@ -3,16 +3,21 @@
 from __future__ import annotations
 
 import io
+import os
 from dataclasses import replace
 from pathlib import Path
+from random import Random
+from unittest.mock import Mock
 
 import pytest
 
+from kvstore.archive import names
 from kvstore.archive.head import HEAD, Head
 from kvstore.archive.names import Base, Cause, Increment, Interruption
-from kvstore.archive.retention import delete_before, oldest_needed_base
+from kvstore.archive.retention import Ages, delete_before, oldest_needed_base
 from kvstore.archive.store import DirectoryStore
-from kvstore.archive.timeline import Timeline
+from kvstore.archive.timeline import Period, Timeline
+from kvstore.backup.file_io import atomic_write
 from kvstore.backup.increment_file import IncrementReader, IncrementWriter, StoredMark
 from kvstore.backup.reader import BackupReader
 from kvstore.backup.writer import BackupEncoder
@@ -30,11 +35,15 @@ class Archive:
         self.folder = folder
         self._number = 1
         self._follows = ""
+        self.ages, self.monotonic_s = Ages(lambda: self.monotonic_s), 0
+        self.clock_lag_ms = 0
+        """How far the partition's clock is behind the wall clock."""
 
     def add_increment(self, changes, *, expiry_ms=0, writer=1, interruption=None) -> Path:
         self._number += 1
         time_ms, file = 1000 * self._number, io.BytesIO()
-        mark = StoredMark("c1", 0, (100 + self._number,), (time_ms,), time_ms, self._follows)
+        clocks_ms = (time_ms - self.clock_lag_ms,)
+        mark = StoredMark("c1", 0, (100 + self._number,), clocks_ms, time_ms, self._follows)
         increment = IncrementWriter(file, mark)
         increment.add(
             (key, value and encode_record(value, 1, 1, 1, expiry_ms))
@@ -61,9 +70,12 @@ class Archive:
     def state_at(self, second: float | None) -> dict[bytes, bytes]:
         return state_at(self.folder, second and round(1000 * second), self.folder / "state")
 
-    def delete_old_files(self, now_s: int, keep_s: int) -> int:
+    def delete_old_files(self, now_s: int, keep_s: int, *, is_clock_right=True) -> int:
         timeline = Timeline(DirectoryStore(self.folder))
-        base = oldest_needed_base(timeline, 1000 * now_s, 1000 * keep_s)
+        if is_clock_right:  # a backup has been running since the newest mark
+            for self.monotonic_s in (self._number, now_s):  # noqa: B020
+                self.ages.count_older(timeline, timeline.bases, 1 << 40)
+        base = oldest_needed_base(timeline, self.ages, 1000 * now_s, 1000 * keep_s)
         return delete_before(timeline, base) if base else 0
 
     def _store(self, name: str, file: io.BytesIO) -> Path:
@@ -156,6 +168,82 @@ def test_files_go_only_when_no_time_within_keep_needs_them(archive):
     assert not first.exists()
     assert archive.delete_old_files(now_s=10_000, keep_s=10) == 0
     assert archive.state_at(4) == {b"a": b"2"}
+
+
+def test_a_clock_that_is_ahead_deletes_nothing_until_monotonic_time_has_passed(archive):
+    archive.add_base({})
+    archive.add_base({})
+    for archive.monotonic_s, deleted in ((0, 0), (9, 0), (10, 2)):
+        assert archive.delete_old_files(now_s=10**7, keep_s=10, is_clock_right=False) == deleted
+
+
+@pytest.mark.parametrize(("keep_s", "deleted"), [(19, 2), (20, 0)])
+def test_the_cluster_confirms_an_age_at_a_start_even_if_its_clock_was_reset(
+    archive, keep_s, deleted
+):
+    archive.add_base({})
+    archive.add_base({})
+    for number in range(4, 23):
+        archive.clock_lag_ms = 12_000 * (number >= 12)
+        archive.add_increment({})
+    archive.add_base({})
+    assert archive.delete_old_files(now_s=10**7, keep_s=keep_s, is_clock_right=False) == deleted
+
+
+@pytest.mark.parametrize(("lag_ms", "left_ms"), [(0, 5250), (900, 5900)])
+def test_a_ttl_runs_between_marks_as_far_as_the_cluster_s_clock_did(archive, lag_ms, left_ms):
+    archive.add_base({})
+    archive.add_increment({b"session": b"1"}, expiry_ms=9000)
+    archive.clock_lag_ms = lag_ms
+    archive.add_increment({})
+    archive.state_at(3.75)
+    with BackupReader.open(archive.folder / "state") as reader:
+        ((_key, record),) = next(reader.chunks())
+    assert decode_record(record).expiry_ms == left_ms
+
+
+@pytest.mark.parametrize("seed", range(30))
+def test_skipping_plain_increments_changes_no_span_and_no_problem(archive, seed):
+    random, writer = Random(seed), 1
+    archive._number = 980
+    archive.add_base({})
+    for _ in range(40):
+        event = random.randrange(60)
+        writer += event == 0
+        stall = Interruption(Cause.STALL, 1000 * archive._number) if event == 1 else None
+        path = archive.add_increment({}, writer=writer, interruption=stall)
+        if event == 2:
+            path.unlink()
+        elif event == 3:
+            path.write_bytes(b"")
+        elif event < 8:
+            archive.add_base({})
+    fast, slow = (Timeline(DirectoryStore(archive.folder)) for _ in range(2))
+    assert list(fast.spans()) == list(slow.spans(until_ms=1e18))
+    assert fast.problems == slow.problems
+
+
+def test_a_list_parses_only_the_ends_of_a_run_of_plain_increments(archive, monkeypatch):
+    archive.add_base({})
+    for _ in range(100):
+        archive.add_increment({})
+    monkeypatch.setattr(names, "parse_increment", parse := Mock(wraps=names.parse_increment))
+    assert list(Timeline(DirectoryStore(archive.folder)).spans()) == [Period(2000, 102_000)]
+    assert parse.call_count < 10
+
+
+def test_only_the_owner_reads_new_files_and_existing_ones_keep_their_modes(tmp_path):
+    before, root = os.umask(0), tmp_path / "archive"
+    try:
+        with DirectoryStore(root) as store, atomic_write(root.with_name("export")):
+            store.lock()
+            store.replace("bases/file", b"1", None)
+    finally:
+        os.umask(before)
+    assert {each.stat().st_mode & 0o777 for each in tmp_path.rglob("*")} == {0o600, 0o700}
+    (root / "bases/file").chmod(0o640)
+    store.replace("bases/file", b"2", None)
+    assert (root / "bases/file").stat().st_mode & 0o777 == 0o640
 
 
 def test_old_files_that_go_during_a_check_are_not_missed(command, archive, monkeypatch):

@@ -12,10 +12,10 @@ import pytest
 
 from kvstore import AsyncClient, ReadOnly, Unavailable
 from kvstore.archive import replace
+from kvstore.bulk.rows import Update
 from kvstore.client.admin.read_only import lift_read_only, set_read_only
 from kvstore.mirror import stored_increment
 from kvstore.mirror.state import MirrorState
-from kvstore.mirror.stored_increment import Update
 from kvstore.redis.core.buffer import MESSAGE_TTL_S
 from kvstore.redis.core.layout import KeyLayout, ValueType, pack_value
 from kvstore.redis.tree.layout import PAGES, REGISTRY
@@ -155,11 +155,11 @@ def test_a_sweeper_finds_no_registry_entry_while_its_collection_is_incomplete(re
 
 
 def test_a_reader_finds_no_root_without_its_pages(restore, writes):
-    root, page, _entry = COLLECTION
+    root, page, entry = COLLECTION
     later_page = b"redis/0/" + PAGES + b"{t}ia1"
     run = restore(COLLECTION, {root: b"a new list", later_page: b"page"})
     assert run("--prefix=redis/0/", "--replace", "--yes").code == 0
-    assert writes[:3] == [(page, b"page"), (root, b"root"), (later_page, None)]
+    assert writes[:4] == [(entry, None), (page, b"page"), (root, b"root"), (later_page, None)]
 
 
 def test_a_queue_comes_back_after_the_other_keys(restore, writes):

@@ -25,6 +25,8 @@ from tests.client.fake_cluster import FakeCluster, FakeNode
 
 WRITE = kv_pb2.SECTION_KIND_WRITE
 RUN_S_MAX = 600
+SILENT_S = 2.0
+"""How long the connection to a silent node lasts."""
 LATE_S = 3.0
 """The longest delay with which a write may be applied after its call."""
 
@@ -51,7 +53,7 @@ class CallFault(Enum):
     SLOW = auto()
     """Succeeds after a delay."""
     HANGS = auto()
-    """Applied, but the response never comes."""
+    """Applied, but the node is silent until the keep-alive drops the connection."""
     MOVED = auto()
     """The partitions have another leader now."""
     FORGOTTEN = auto()
@@ -84,7 +86,7 @@ class MemoryChannel:
         pass
 
     async def call(self, method: Method[Any, Any], request: Any, timeout_s: float) -> Any:
-        if method is BATCH:
+        if method.path == BATCH.path:
             return await self._world.batch(self._node, request, timeout_s)
         assert method is GET_MAP
         return admin_pb2.GetMapResponse(map=self._world.cluster.map_message())
@@ -172,8 +174,11 @@ class World:
                     self._forget(request)
                 raise CallFailed(Code.UNAVAILABLE, "connection lost")
             case CallFault.HANGS:
-                await asyncio.sleep(timeout_s)
-                raise CallFailed(Code.DEADLINE_EXCEEDED, "no answer")
+                await asyncio.sleep(min(timeout_s, SILENT_S))
+                is_lost = timeout_s > SILENT_S
+                raise CallFailed(
+                    Code.UNAVAILABLE if is_lost else Code.DEADLINE_EXCEEDED, "no answer"
+                )
         return response
 
     @staticmethod

@@ -250,3 +250,13 @@ async def test_close_completes_although_a_call_was_cancelled_before_it_started(
     await kv.aclose()
     with pytest.raises(OutcomeUnknown, match="then the client was closed"):
         await write
+
+
+async def test_a_closed_client_starts_no_map_refresh(cluster: FakeCluster) -> None:
+    kv = await connected(cluster)
+    dispatcher, _ = await kv._core.begin(None)
+    await kv.aclose()
+    tasks = asyncio.all_tasks()
+    refresh = dispatcher.refresher.request()  # as does a call that fails during the close
+    assert asyncio.all_tasks() <= tasks
+    assert not await refresh

@@ -71,6 +71,8 @@ ARGUMENTS = [
     (OperationKind.RESOLVE, steps.encode_resolve(steps.Resolve(ID, 1, 2))),
     (OperationKind.ABORT, steps.encode_abort(ID)),
     (OperationKind.FORGET, steps.encode_forget(ID, 1)),
+    (OperationKind.RENEW, steps.encode_renew(ID, 1, 2)),
+    (OperationKind.TIME_OUT, steps.encode_abort(ID)),
 ]
 TEXTS = [
     tokens.encode_cursor(tokens.Cursor("id", b"a", None, True, b"b", 7, {0: 1, 1: 2})),

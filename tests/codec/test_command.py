@@ -121,6 +121,8 @@ def test_the_numbers_of_operations_are_stable() -> None:
         "POSTPONE": 15,
         "RAISE_FLOORS": 20,
         "READ_ONLY": 21,
+        "RENEW": 22,
+        "TIME_OUT": 23,
     }
 
 

@@ -48,11 +48,15 @@ class Release:
         """By key: value, version, create revision, mod revision, expiry in ms."""
         return self.read("records")["records"]
 
+    def unpack(self, name: str, folder: Path) -> None:
+        """Unpacks one of its tar files below `folder`."""
+        with tarfile.open(self.folder / f"{name}.tar.xz") as archive:
+            archive.extractall(folder, filter="data")
+
     @contextmanager
     def cluster(self, folder: Path, name: str = "cluster") -> Iterator[LocalCluster]:
         """Unpacks a stored local cluster below `folder`, and runs it with today's code."""
-        with tarfile.open(self.folder / f"{name}.tar.xz") as archive:
-            archive.extractall(folder, filter="data")
+        self.unpack(name, folder)
         with _ports_reserved(), LocalCluster(data_dir=folder / "c") as cluster:
             yield cluster
 
@@ -66,7 +70,8 @@ class Release:
 V0_1: Final = Release("0.1.0", "f8b6424", level=0)
 V0_2: Final = Release("0.2.0", "6831d8e8", level=1)
 V0_3: Final = Release("0.3.0", "c03620b7", level=2)
-RELEASES: Final = (V0_1, V0_2, V0_3)
+V0_4: Final = Release("0.4.0", "54ac6a30", level=3)
+RELEASES: Final = (V0_1, V0_2, V0_3, V0_4)
 
 for_each_release: Final = pytest.mark.parametrize(
     "release", RELEASES, ids=lambda release: release.version

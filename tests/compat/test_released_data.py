@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import json
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from hashlib import sha256
 from itertools import islice
 from pathlib import Path
@@ -15,7 +16,7 @@ from redis import Redis
 from kvstore import Client, LocalCluster, ScrubVerdict
 from kvstore.cluster.levels import LEVEL
 from tests.compat import released
-from tests.compat.released import V0_2, V0_3, Release, for_each_release
+from tests.compat.released import V0_2, V0_3, V0_4, Release, for_each_release
 from tests.conftest import Command
 from tests.redis.test_process import gateway
 
@@ -54,7 +55,7 @@ def test_a_cluster_stored_by_a_release_serves_all_its_data(
         assert kv.get("after-n3") == b"n3 has this"
 
 
-@pytest.mark.parametrize("release", [V0_2, V0_3], ids=lambda release: release.version)
+@pytest.mark.parametrize("release", [V0_2, V0_3, V0_4], ids=lambda release: release.version)
 def test_cursors_users_and_roles_of_a_release_still_work(
     release: Release, tmp_path: Path, command: Command
 ) -> None:
@@ -77,7 +78,7 @@ def test_cursors_users_and_roles_of_a_release_still_work(
         assert roles == [{"role": "app", "read": ["app/"], "write": ["app/"], "admin": False}]
 
 
-def _as_listed(redis: Redis, key: str) -> list[object]:
+def _as_listed(redis: Redis, key: bytes) -> list[object]:
     """Returns a Redis key as in redis.json: its type, a digest, and whether it has a TTL."""
     kind = redis.type(key).decode()
     match kind:
@@ -93,22 +94,52 @@ def _as_listed(redis: Redis, key: str) -> list[object]:
             content = list(map(tuple, redis.zrange(key, 0, -1, withscores=True)))
         case _:
             content = [(name, list(fields.items())) for name, fields in redis.xrange(key)]
+            if key.startswith(b"group:"):
+                pending = redis.xpending_range(key, "workers", "-", "+", 9999)
+                names = "message_id", "consumer", "times_delivered"
+                content = [content, [tuple(each[name] for name in names) for each in pending]]
     return [kind, sha256(repr(content).encode()).hexdigest(), redis.pttl(key) > 0]
 
 
-def test_redis_data_of_a_release_can_be_read_and_changed(tmp_path: Path) -> None:
-    stored = V0_3.read("redis")
+@contextmanager
+def _redis_of(release: Release, folder: Path) -> Iterator[Redis]:
+    """A connection to today's gateway, in front of the stored cluster of `release`."""
     with (
-        V0_3.cluster(tmp_path) as cluster,
+        release.cluster(folder) as cluster,
         gateway("--endpoints", cluster.endpoints, "--listen", "127.0.0.1:0") as (_, port),
         Redis(port=port, host="127.0.0.1", socket_timeout=60) as redis,
     ):
+        yield redis
+
+
+@pytest.mark.parametrize("release", [V0_3, V0_4], ids=lambda release: release.version)
+def test_redis_data_of_a_release_can_be_read_and_changed(release: Release, tmp_path: Path) -> None:
+    stored = release.read("redis")
+    with _redis_of(release, tmp_path) as redis:
         assert {key.decode(): _as_listed(redis, key) for key in redis.scan_iter()} == stored["keys"]
         assert redis.evalsha(stored["script"], 1, "number") == 42
         assert redis.hset("hash:large", "new", 1) == redis.sadd("set:large", "new") == 1
         assert redis.zadd("zset:large", {"new": 1}) == 1
         assert redis.rpush("{list}:large", "last") == 3301
         assert redis.xadd("stream:large", {"n": 1}, id="9000-0") == b"9000-0"
+
+
+def test_consumer_groups_hyperloglogs_and_places_of_a_release_still_work(tmp_path: Path) -> None:
+    """A consumer has read 2,000 of the 2,003 entries, and has acknowledged the first one."""
+    with _redis_of(V0_4, tmp_path) as redis:
+        [(_, unread)] = redis.xreadgroup("workers", "b", {"group:large": ">"})
+        assert [name for name, _ in unread] == [b"2001-0", b"2002-0", b"2003-0"]
+        assert redis.xclaim("group:large", "workers", "b", 0, ["2-0"], justid=True) == [b"2-0"]
+        assert redis.xack("group:large", "workers", "1-0", "3-0") == 1
+        consumers = redis.xpending("group:large", "workers")["consumers"]
+        assert {each["name"]: each["pending"] for each in consumers} == {b"a": 1997, b"b": 4}
+
+        assert redis.pfadd("visitors", *range(5000)) == 0
+        assert redis.pfcount("visitors") == pytest.approx(5000, rel=0.02)
+
+        near = redis.geosearch("places", longitude=2, latitude=49, radius=100, unit="km")
+        assert near == [b"Paris"]
+        assert redis.geodist("places", "Berlin", "Paris", "km") == pytest.approx(876, abs=2)
 
 
 def test_a_cluster_that_crashed_on_fenced_transactions_starts_again(tmp_path: Path) -> None:
@@ -136,6 +167,25 @@ def test_a_backup_of_a_release_is_restored_completely(
         finished = command("restore", str(backup), "--verify", *at)
         assert finished.code == 0, finished.err
         with Client(cluster.endpoints, timeout_s=30) as kv:
-            found = {released.hex_or_digest(key): value for key, value in kv.scan()}
+            _assert_has_all_values(kv, release)
+
+
+@pytest.mark.parametrize(("is_at_time", "archived"), [(True, b"step 2"), (False, b"step 3")])
+def test_a_continuous_backup_of_a_release_is_restored_to_a_time_and_to_its_end(
+    is_at_time: bool, archived: bytes, tmp_path: Path, command: Command
+) -> None:
+    V0_4.unpack("archive", tmp_path)
+    when = ("--at", (V0_4.folder / "archive.time").read_text().strip()) if is_at_time else ()
+    with LocalCluster(nodes=1, partitions=8) as cluster:
+        at = ("--endpoints", cluster.endpoints, "--timeout", "30")
+        finished = command("restore", str(tmp_path / "archive"), *when, "--verify", *at)
+        assert finished.code == 0, finished.err
+        with Client(cluster.endpoints, timeout_s=30) as kv:
+            assert kv.get("archived") == archived
+            _assert_has_all_values(kv, V0_4)
+
+
+def _assert_has_all_values(kv: Client, release: Release) -> None:
+    found = {released.hex_or_digest(key): value for key, value in kv.scan()}
     values = {key: fields[0] for key, fields in release.records().items()}
     assert {key: released.hex_or_digest(found[key]) for key in values} == values

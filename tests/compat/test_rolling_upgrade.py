@@ -33,7 +33,7 @@ from kvstore.client.admin.scrub import ScrubVerdict
 from kvstore.client.txn import two_phase
 from kvstore.client.txn.large_commit import LargeCommit
 from kvstore.client.txn.two_phase import TwoPhaseCommit
-from kvstore.cluster.levels import LEVEL
+from kvstore.cluster.levels import LARGE_TRANSACTIONS, LEVEL
 from kvstore.codec.steps import PIECE_MS_MAX
 from tests.compat import upgrade_load
 from tests.compat.released import RELEASES
@@ -49,8 +49,10 @@ RELEASE = {each.commit: each for each in RELEASES}[
 ]
 REGISTERS = 32
 STEPS_BETWEEN = 10
-AUDITS_BETWEEN = 2
-"""Fewer, because nodes ration snapshots. The second begins after the last change of nodes."""
+RARE = ("audit", "load")
+"""The work that pauses between its steps: nodes ration snapshots, and large transactions cost."""
+RARE_STEPS_BETWEEN = 2
+"""The second step begins after the last change of nodes."""
 WRITES_BETWEEN = 500
 
 pytestmark = [pytest.mark.chaos, pytest.mark.process, pytest.mark.timeout(600)]
@@ -86,7 +88,7 @@ async def program(
 
     async def advances() -> None:
         goals = {
-            key: count + (AUDITS_BETWEEN if counters[key] == "audit" else STEPS_BETWEEN)
+            key: count + (RARE_STEPS_BETWEEN if counters[key] in RARE else STEPS_BETWEEN)
             for key, count in (await read()).items()
         }
         async with asyncio.timeout(120):
@@ -138,6 +140,7 @@ async def _read_only_prefix_stops_all_clients(kv: AsyncClient, endpoints: str) -
         assert re.search("read-only.*moved elsewhere", refused.stderr)
     await lift_read_only(kv, b"frozen/")
     await kv.put("frozen/key", "new", if_absent=True)
+    await kv.delete("frozen/key")
 
 
 async def _put_5000(txn: AsyncTransaction[bytes]) -> None:
@@ -168,6 +171,20 @@ async def _the_release_meets_a_large_transaction(kv: AsyncClient, endpoints: str
         patch.setattr(LargeCommit, "_resolve_intents", leave_to_nodes)
         await kv.run(_put_5000)
     assert (seen[-1], await get_last()) == ("old", "new")
+
+
+async def _only_features_of_the_release_work(kv: AsyncClient, endpoints: str) -> None:
+    """Asserts that read-only prefixes and large transactions work if the release has them, and
+    that they are refused with advice if it does not."""
+    if RELEASE.level >= LARGE_TRANSACTIONS:
+        await _read_only_prefix_stops_all_clients(kv, endpoints)
+        await kv.run(_put_5000)
+        assert await kv.count(prefix="{large}/") == 5000
+        return
+    with pytest.raises(InvalidArgument, match="finish the upgrade"):
+        await set_read_only(kv, b"frozen/", owner=b"", reason="too early")
+    with pytest.raises(InvalidArgument, match="finish the upgrade"):
+        await kv.run(_put_5000)
 
 
 def _the_release_refuses(data: Path) -> None:
@@ -201,10 +218,7 @@ async def test_a_rolling_upgrade_under_load_loses_nothing(
             for place, node in enumerate(cluster.node_ids):
                 status = await kv.status()
                 assert status.level == RELEASE.level
-                with pytest.raises(InvalidArgument, match="finish the upgrade"):
-                    await set_read_only(kv, b"frozen/", owner=b"", reason="too early")
-                with pytest.raises(InvalidArgument, match="finish the upgrade"):
-                    await kv.run(_put_5000)
+                await _only_features_of_the_release_work(kv, cluster.endpoints)
                 assert status.older_nodes == (cluster.node_ids[place:] if place else ())
                 await asyncio.to_thread(getattr(cluster, how), node)
                 await all_advance()

@@ -31,7 +31,9 @@ LEDGER = [f"{{ledger/{number}}}" for number in range(4)]
 LOCK = f"{LEDGER[1]}/lock"
 """The lock is in a partition where ledger transactions prepare, so it meets their intents."""
 PAUSE_S = 0.02
-AUDIT_PAUSE_S = 1.0
+RARE_PAUSE_S = 1.0
+LOAD_KEYS = 5000
+"""More than one log entry takes, so the transaction is prepared in pieces."""
 TIMEOUT_S = 60
 
 
@@ -42,6 +44,8 @@ def counters_of(name: str, level: int) -> dict[str, str]:
         counters |= {f"transfers/{name}": "transfer", f"{LEDGER[0]}/{name}": "book"}
     if level >= 2:
         counters[f"audits/{name}"] = "audit"
+    if level >= 3:
+        counters[f"loads/{name}"] = "load"
     return counters
 
 
@@ -107,7 +111,22 @@ class Program:
         assert sum(map(int, balances.values())) == 0, balances
         await self.kv.increment(counter)
         self.done[counter] += 1
-        await asyncio.sleep(AUDIT_PAUSE_S)
+        await asyncio.sleep(RARE_PAUSE_S)
+
+    async def load(self, counter: str) -> None:
+        """A large transaction, of which the first and the last piece are applied together."""
+        keys = [f"{{load/{self.name}}}/{number}" for number in range(LOAD_KEYS)]
+        value = str(random.random()).encode()
+
+        async def write(txn: AsyncTransaction) -> None:
+            for key in keys:
+                txn.put(key, value)
+            txn.increment(counter)
+
+        await self.kv.run(write)
+        self.done[counter] += 1
+        assert [*(await self.kv.get_many([keys[0], keys[-1]])).values()] == [value, value]
+        await asyncio.sleep(RARE_PAUSE_S)
 
     async def book(self, counter: str) -> None:
         """A fenced transaction over partitions, which writes the lock's token to the ledger."""

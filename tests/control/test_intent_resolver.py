@@ -57,13 +57,14 @@ async def test_a_transaction_is_aborted_at_the_intent_age_limit_despite_a_longer
     async def txn_statuses_of(*_: Any) -> list[None]:
         return [None]
 
-    async def abort(_client: Any, _primary: bytes, name: bytes, _time_s: float) -> None:
+    async def abort(_client: Any, _primary: bytes, name: bytes, _time_s: float, **_: Any) -> None:
         aborted.append(name)
 
     monkeypatch.setattr(open_transactions, "txn_statuses_of", txn_statuses_of)
     monkeypatch.setattr(open_transactions, "abort", abort)
     resolver: Any = IntentResolver.__new__(IntentResolver)
-    resolver._client, resolver._host = None, SimpleNamespace(clock_ms=lambda _replica: age_ms)
+    resolver._client = None
+    resolver._host = SimpleNamespace(clock_ms=lambda _: age_ms, meta=SimpleNamespace(map=None))
     part = PartitionTransaction([], Operations(), Operations())
     intent = Intent(1, 0, Prepare(b"T" * 16, 3_600_000, b"home", part), claims_of(part))
     await resolver._check_and_resolve(SimpleNamespace(is_leader=True), intent)

@@ -1,5 +1,6 @@
-"""Runs every Python block of docs/start/examples.md on a model and on a real cluster. Those of the
-pages on transactions and snapshots run only on the cluster, because the model has neither."""
+"""Runs every Python block of the examples and of the page on locks, on a model and on a real
+cluster. Those of the pages on transactions and snapshots run only on the cluster, because the
+model has neither."""
 
 from __future__ import annotations
 
@@ -22,6 +23,7 @@ from tests.client.background import in_background
 
 PAGE = Path(__file__).parents[2] / "docs" / "start" / "examples.md"
 TRANSACTIONS = PAGE.parents[1] / "use" / "transactions.md"
+LOCKS = PAGE.parents[1] / "use" / "locks.md"
 SNAPSHOTS = PAGE.parents[1] / "use" / "snapshots.md"
 _BLOCK = re.compile(r"^```python\n(.*?)^```$", re.DOTALL | re.MULTILINE)
 _TIMEOUT_S = 60.0
@@ -39,7 +41,7 @@ def _examples(page: Path) -> list[Any]:
     return examples
 
 
-EXAMPLES = _examples(PAGE)
+EXAMPLES = _examples(PAGE) + _examples(LOCKS)
 
 
 def _compiled(block: str) -> CodeType:
@@ -69,7 +71,7 @@ async def _execute(block: str, endpoints: str) -> None:
 
 
 def test_the_examples_cover_the_main_operations() -> None:
-    text = PAGE.read_text()
+    text = PAGE.read_text() + LOCKS.read_text()
     assert len(EXAMPLES) >= 11
     for name in ("put", "delete", "increment", "append", "touch", "transaction", "lock"):
         assert re.search(rf"kv\.{name}\(", text), name

@@ -38,7 +38,7 @@ def include_directory() -> Path:
 def test_the_package_has_the_proto_files() -> None:
     directory = include_directory()
     shipped = {each.relative_to(directory) for each in directory.rglob("*.proto")}
-    names = ("admin", "kv", "map", "recovery")
+    names = ("admin", "kv", "map", "recovery", "relay")
     assert shipped == {Path(f"kvstore/v1/{name}.proto") for name in names}
 
 

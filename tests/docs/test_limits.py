@@ -24,7 +24,6 @@ from kvstore.service.admin import read_only_service, revision_service
 from kvstore.service.admin.backup_service import BACKUPS_PER_NODE_MAX, BACKUPS_PER_USER_MAX
 from kvstore.service.kv import batch, events, plain_calls, plain_watch
 from kvstore.service.kv.watch_quotas import UnreadMessages
-from kvstore.service.rpc import handlers
 from kvstore.storage.apply.changes import WORK_BYTES_MAX
 from kvstore.storage.state import intents, partition_view
 
@@ -46,7 +45,7 @@ LIMITS = {
     "headers of a call": headers.BLOCK_BYTES_MAX,
     "open calls": serving._STREAMS_MAX,
     "unanswered requests": MEMORY.requests_bytes,
-    "time for which a node works": handlers._TIMEOUT_S_MAX,
+    "time for which a node works": TIMEOUT_S_MAX,
     "`timeout_s`": TIMEOUT_S_MAX,
     "keys of `GetMany`": plain_calls.KEYS_MAX,
     "records in the response to `GetMany`": plain_calls._RESPONSE_BYTES_MAX,
@@ -77,7 +76,7 @@ LIMITS = {
     "writes, reads, or keys in the ranges": steps.LARGE_KEYS_MAX,
     "size of a large transaction": steps.LARGE_BYTES_MAX,
     "large transactions that hold": intents.LARGE_TRANSACTIONS_MAX,
-    "time for which a large": steps.PIECE_MS_MAX,
+    "time for which a transaction with": steps.HOLD_MS_MAX,
     "stored values": WORK_BYTES_MAX,
     "keys in the ranges": transaction.RANGE_KEYS_MAX,
     "size of these keys": transaction.RANGE_BYTES_MAX,

@@ -19,6 +19,24 @@ tests:
           - exp_labels: {severity: critical, job: kvstore, instance: n1}
             exp_annotations: {summary: "Node n1 does not answer."}
 
+  - name: a lossy link between running nodes, and a cut link from a node that is down
+    interval: 1m
+    input_series:
+      - series: kvstore_link_faulty{instance="a", sender="n2", receiver="n1", fault="lossy"}
+        values: 1x10
+      - series: kvstore_link_faulty{instance="a", sender="n3", receiver="n1", fault="cut"}
+        values: 1x10
+      - series: kvstore_info{instance="b", node="n2"}
+        values: 1x10
+    alert_rule_test:
+      - {alertname: KvstoreLinkFaulty, eval_time: 1m}
+      - alertname: KvstoreLinkFaulty
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: {severity: warning, instance: a, sender: n2, receiver: n1, fault: lossy}
+            exp_annotations:
+              summary: "The cluster is degraded: the link from n2 to n1 is lossy."
+
   - name: a disk that loses 10 GB an hour, and has 100 GB left after 6 hours
     interval: 5m
     input_series:

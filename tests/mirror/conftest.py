@@ -4,6 +4,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from kvstore.bulk import writer
 from kvstore.mirror import mirror, stored_increment
 from tests.mirror.sites import Sites, two_sites
 
@@ -19,4 +20,5 @@ def small_batches(monkeypatch: pytest.MonkeyPatch) -> None:
     """Makes an increment of a few keys take the path of a large one."""
     monkeypatch.setattr(mirror, "TRANSACTION_KEYS", 3)
     monkeypatch.setattr(stored_increment, "BATCH_KEYS", 5)
+    monkeypatch.setattr(writer, "BATCH_KEYS", 5)
     monkeypatch.setattr(stored_increment, "CHUNK_BYTES", 100)

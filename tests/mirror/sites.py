@@ -4,18 +4,24 @@ from __future__ import annotations
 
 import asyncio
 import gc
+from argparse import Namespace
 from collections.abc import Callable, Coroutine, Iterator
 from contextlib import closing, contextmanager
 from functools import partial
 from itertools import count
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 from kvstore import AsyncClient
+from kvstore.archive.replace import Replacement
+from kvstore.archive.table import backup_table
+from kvstore.bulk.rows import is_state_key
+from kvstore.cli.standby.switch_jobs import run_promote
+from kvstore.codec.record import encode_record
 from kvstore.mirror.compare import compare
 from kvstore.mirror.mirror import Mirror
 from kvstore.mirror.promotion import load_state, promote
-from kvstore.mirror.sides import is_state_key
 from kvstore.mirror.state import MirrorState
 from kvstore.mirror.switchover import Switchover
 from kvstore.node.settings.settings import NodeSettings
@@ -73,6 +79,7 @@ class Process(SimulatedMachine):
         self.task: asyncio.Task[Any]
         """The command that the process runs."""
         self.mirror: Mirror
+        self.replacement: Replacement
 
     def client(self, cluster: SimulatedCluster) -> AsyncClient:
         return AsyncClient(
@@ -161,6 +168,27 @@ class Sites:
 
         process.task = process.start(run())
         self.until(lambda: hasattr(process, "mirror"))
+        return process
+
+    def restore(self, saved: dict[bytes, bytes], prefix: bytes = b"") -> Process:
+        """Starts `restore --replace` in A, of a backup with the keys in `saved`."""
+        process = self.process()
+
+        async def run() -> None:
+            with backup_table() as table:
+                table.add((key, encode_record(value, 1, 1, 1)) for key, value in saved.items())
+                process.replacement = Replacement(table, prefix, process.warnings.append)
+                await process.replacement.run(process.a, lambda _done: None)
+
+        process.task = process.start(run())
+        return process
+
+    def force(self, prefix: bytes = b"") -> Process:
+        """Starts `promote --force` in A."""
+        process = self.process()
+        options = SimpleNamespace(show=lambda *_output: None)
+        arguments = Namespace(prefix=prefix, force=True, accept_old_fences=False)
+        process.task = process.start(run_promote(process.a, options, arguments))
         return process
 
     def promote(self, client: AsyncClient, prefix: bytes = b"", **options: bool) -> MirrorState:

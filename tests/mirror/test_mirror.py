@@ -4,17 +4,20 @@ from __future__ import annotations
 
 import asyncio
 import json
+import time
 from collections.abc import Callable
 from itertools import pairwise
 
 import pytest
 
 from kvstore import Delete, Fenced, InvalidArgument, OutcomeUnknown, Put
+from kvstore.bulk.rows import STATE_KEY_SUFFIX
 from kvstore.client.admin import changed_keys
+from kvstore.client.admin.revisions import raise_revisions
 from kvstore.mirror import updates
 from kvstore.mirror.compare import compare
 from kvstore.mirror.mirror import SAVE_INTERVAL_S, Mirror, MirrorPhase
-from kvstore.mirror.sides import STATE_KEY_SUFFIX, current_revisions
+from kvstore.mirror.sides import current_revisions
 from kvstore.mirror.state import MirrorState
 from kvstore.mirror.target import MirrorTarget
 from tests.mirror.sites import Sites, crash, numbered, start, two_sites
@@ -100,6 +103,66 @@ def test_keys_that_expire_only_in_the_standby_come_back_after_an_outage(
 
 async def lag_s(mirror: Mirror) -> float | None:
     return mirror.status.lag_s
+
+
+@pytest.mark.parametrize("follower", ["mirror", "restarted mirror", "switchover"])
+def test_the_writes_of_other_clients_to_a_standby_are_undone(sites: Sites, follower: str) -> None:
+    sites.run(sites.kv.a.put_many(keys := numbered(10)))
+    mirror = sites.mirror()
+    mirror.catch_up()
+    if follower != "mirror":
+        mirror.end_process()
+    sites.run(sites.kv.b.delete("0001"))
+    sites.run(sites.kv.b.put_many({"0002": "stray", "new": "stray"}))
+    sites.run(sites.kv.b.touch("0003", 1000))
+    if follower == "switchover":
+        sites.switchover().result()
+    else:
+        (mirror if follower == "mirror" else sites.mirror()).catch_up()
+    assert sites.contents(sites.kv.b) == keys
+    assert not sites.differences()
+    assert any("another client" in each for each in mirror.warnings) == (follower == "mirror")
+
+
+def test_a_mirror_does_not_take_its_own_writes_for_those_of_others(sites: Sites) -> None:
+    mirror = sites.mirror()
+    sites.run(sites.kv.a.put_many(numbered(10), ttl=1000))
+    mirror.catch_up()
+    sites.run(sites.kv.a.delete("0001"))
+    sites.wait(5)
+    assert (mirror.mirror._changes, mirror.warnings) == (11, [])
+
+
+def test_a_switchover_compares_all_keys_if_the_target_keeps_no_history() -> None:
+    with two_sites(b={"history_bytes": 0}) as sites:
+        sites.run(sites.kv.a.put_many(numbered(10)))
+        sites.mirror_once()
+        sites.run(sites.kv.b.delete("0001"))
+        with pytest.raises(InvalidArgument, match="somebody has written to the target"):
+            sites.switchover().result()
+
+
+def test_the_standbys_tokens_stay_ahead_when_the_sources_revisions_jump(sites: Sites) -> None:
+    mirror = sites.mirror()
+    mirror.catch_up()
+    sites.run(raise_revisions(sites.kv.a, time.time_ns() // 1000))
+    token = sites.run(sites.kv.a.put("lock", "holder"))
+    mirror.catch_up()
+    assert sites.run(sites.kv.b.put("lock", "next holder")) > token
+
+
+def test_a_stalled_start_leaves_a_target_alone_that_has_got_keys_meanwhile(sites: Sites) -> None:
+    mirror = sites.mirror()
+    put_state = mirror.mirror.target._put_state
+
+    async def after_a_write(*arguments: object) -> None:
+        await mirror.b.put("order", "paid")
+        await put_state(*arguments)
+
+    mirror.mirror.target._put_state = after_a_write
+    with pytest.raises(InvalidArgument, match="it has key b'order'"):
+        mirror.result()
+    assert sites.contents(sites.kv.b, reserved=True) == {b"order": b"paid"}
 
 
 def test_an_idle_source_pays_nothing(sites: Sites) -> None:

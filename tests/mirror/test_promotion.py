@@ -13,11 +13,12 @@ from typing import Any
 import pytest
 
 from kvstore import Change, Fence, Fenced, InvalidArgument, KVStoreError, Put
+from kvstore.bulk import writer
+from kvstore.bulk.rows import STATE_KEY_SUFFIX
 from kvstore.mirror import mirror as mirror_module
 from kvstore.mirror import stored_increment, updates
 from kvstore.mirror.mirror import Mirror
 from kvstore.mirror.promotion import finish_restored_standby, promote
-from kvstore.mirror.sides import STATE_KEY_SUFFIX
 from kvstore.proof.workloads.mixed import MixedWorkload
 from kvstore.proof.workloads.session import OperationJournal, WorkloadSession
 from kvstore.redis.server.gateway import GatewaySettings, RedisGateway
@@ -244,6 +245,7 @@ def test_source_and_mirror_die_together_at_a_random_moment(
     random = Random(seed)
     monkeypatch.setattr(mirror_module, "TRANSACTION_KEYS", random.choice((3, 3, 1000)))
     monkeypatch.setattr(stored_increment, "BATCH_KEYS", 16)
+    monkeypatch.setattr(writer, "BATCH_KEYS", 16)
     with two_sites(seed, nodes=3) as sites:
         load, mirror, b = Load(sites, random), sites.mirror(), sites.kv.b
         mirror.catch_up()

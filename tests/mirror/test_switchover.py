@@ -9,11 +9,11 @@ from itertools import count
 import pytest
 
 from kvstore import AsyncClient, Fence, Fenced, InvalidArgument, Put, ReadOnly, Unavailable
+from kvstore.bulk.rows import STATE_KEY_SUFFIX
 from kvstore.client.admin.access import UserManager
 from kvstore.client.admin.read_only import lift_read_only, set_read_only
 from kvstore.mirror.promotion import load_state
-from kvstore.mirror.sides import STATE_KEY_SUFFIX
-from kvstore.mirror.switchover import READ_ONLY_S_MAX, Switchover
+from kvstore.mirror.switchover import LAST_MARK_RETRY_S, Switchover
 from kvstore.security.access import Role
 from tests.mirror.sites import Process, Sites, a_site, crash, numbered, start
 
@@ -48,9 +48,9 @@ def until_last_mark(sites: Sites, switchover: Process) -> None:
     """Runs the switchover until the source is read-only."""
     catch_up, calls = switchover.mirror.catch_up, []
 
-    async def note(*, always_mark: bool = False) -> float:
+    async def note(*, always_mark: bool = False, **options: float) -> float:
         calls.append(always_mark)
-        return await catch_up(always_mark=always_mark)
+        return await catch_up(always_mark=always_mark, **options)
 
     switchover.mirror.catch_up = note
     sites.until(lambda: any(calls))
@@ -159,11 +159,38 @@ def test_the_source_is_writable_again_if_the_target_fails_meanwhile(sites: Sites
     switchover = sites.switchover()
     until_last_mark(sites, switchover)
     crash(sites.b)
-    with pytest.raises(Unavailable, match=f"within {READ_ONLY_S_MAX:g} s"):
+    with pytest.raises(Unavailable, match=f"giving up after {LAST_MARK_RETRY_S:g} s"):
         switchover.result()
     assert is_writable(sites, sites.kv.a)
     start(sites.b)
     sites.mirror_once()
+
+
+@pytest.mark.usefixtures("small_batches")
+def test_a_slow_last_mark_is_not_discarded(sites: Sites) -> None:
+    switchover = sites.switchover()
+    copy_users = Switchover._copy_users
+
+    async def after_many_writes(self: Switchover) -> tuple[int, int]:
+        await switchover.a.put_many(keys)
+        sites.separate(switchover, sites.b, 0.8)
+        return await copy_users(self)
+
+    keys = numbered(100)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(Switchover, "_copy_users", after_many_writes)
+        assert switchover.result().read_only_s > 2 * LAST_MARK_RETRY_S
+    assert sites.contents(sites.kv.b) == keys
+
+
+def test_a_write_to_the_target_after_the_last_mark_survives_a_switchover_back(sites: Sites) -> None:
+    switchover = sites.switchover()
+    until_decision(sites, switchover)
+    sites.run(sites.kv.b.put("early", "v"))
+    switchover.loop.resume()
+    switchover.result()
+    sites.switchover(back=True).result()
+    assert sites.contents(sites.kv.a) == {b"early": b"v"}
 
 
 @pytest.mark.parametrize("successor", ["mirror", "promote"])
@@ -186,14 +213,17 @@ def test_a_superseded_switchover_lifts_the_read_only_state_only_for_a_mirror(
 def until_decision(sites: Sites, switchover: Process) -> None:
     """Runs the switchover until it has applied the last mark, and stops its process."""
     until_last_mark(sites, switchover)
-    is_closed = []
+    require_claim, is_stopped = switchover.mirror.target.require_claim, []
 
-    def stop() -> None:
-        is_closed.append(True)
-        switchover.loop.pause()
+    async def stop() -> None:
+        await require_claim()
+        if not is_stopped:
+            is_stopped.append(True)
+            switchover.loop.pause()
+            await asyncio.sleep(0)
 
-    switchover.mirror.close = stop
-    sites.until(lambda: is_closed)
+    switchover.mirror.target.require_claim = stop
+    sites.until(lambda: is_stopped)
 
 
 @pytest.mark.parametrize("is_repeated", [False, True])

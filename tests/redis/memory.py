@@ -276,6 +276,7 @@ class MemoryTransaction:
 class MemoryWatch:
     def __init__(self, client: MemoryClient, key: bytes | None, prefix: bytes) -> None:
         self._client = client
+        self._taken = client.revision
         self.covers = lambda each: each.startswith(prefix) if key is None else each == key
         self.changes: asyncio.Queue[Change | Exception] = asyncio.Queue()
 
@@ -291,4 +292,9 @@ class MemoryWatch:
         change = await self.changes.get()
         if isinstance(change, Exception):
             raise change
+        self._taken = change.revision
         return [change]
+
+    @property
+    def progress(self) -> dict[int, int]:
+        return {0: self._client.revision if self.changes.empty() else self._taken}

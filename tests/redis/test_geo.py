@@ -53,3 +53,15 @@ async def test_any_score_is_a_position(redis: Commands, score: str) -> None:
     await redis("ZADD places", score, "odd")
     assert await redis("GEODIST places odd odd") == b"0.0000"
     assert await redis("GEOSEARCH places FROMMEMBER odd BYBOX inf inf km") == []
+
+
+@pytest.mark.parametrize("anchor", [Position(0, 0), Position(13.4, 52.5), Position(180, 85)])
+async def test_the_nearest_members_are_the_first_of_all(redis: Commands, anchor: Position) -> None:
+    random = Random(0)
+    places = [near(anchor, random.choice([0.01, 1]), random) for _ in range(200)] * 2
+    await redis("GEOADD places", *(word for n, at in enumerate(places) for word in (*at, n)))
+    for _ in range(30):
+        center, limit = near(anchor, random.choice([0, 0.01, 1]), random), random.randint(1, 20)
+        shape = random.choice(["BYRADIUS 1 km", "BYRADIUS 500 km", "BYBOX 90 2 km"])
+        search = "GEOSEARCH places FROMLONLAT {} {} {} ASC".format(*center, shape)
+        assert await redis(search, "COUNT", limit) == (await redis(search))[:limit]

@@ -43,15 +43,14 @@ async def test_users_cause_and_see_only_what_their_roles_allow(
         await everything("CONFIG SET notify-keyspace-events E$x slowlog-log-slower-than 0")
         database, subscriber = await log_in(ROLES[1]), await log_in(ROLES[2])
         assert (await database("CONFIG SET notify-keyspace-events KA")).startswith("-NOPERM")
-        assert await database("SET silent 1") == await subscriber("SET silent 2") == "OK"
+        assert await database("SET early 1") == await subscriber("SET early 2") == "OK"
         assert (await info(database, "stats"))["expired_keys"] == "0"
 
         await subscriber("PSUBSCRIBE __keyevent@*")
         await everything.pipeline("SELECT 4", "SET kept 1", "PEXPIRE kept 99999999")
         await admin.put(b"redis/4/hidden", b"", ttl=0.001)
         await everything.pipeline("SELECT 3", "SET brief 1 PX 500")
-        assert {tuple((await subscriber.reply())[2:]) for _ in range(3)} == {
-            (b"__keyevent@4__:set", b"kept"),
+        assert {tuple((await subscriber.reply())[2:]) for _ in range(2)} == {
             (b"__keyevent@3__:set", b"brief"),
             (b"__keyevent@3__:expired", b"brief"),
         }

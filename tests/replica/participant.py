@@ -24,9 +24,9 @@ from tests.storage.apply.test_changes import operations
 GROUP = group_of(PartitionId(0))
 
 
-def prepare(name, *steps, ranges=()):
+def prepare(name, *steps, ranges=(), piece=0):
     part = PartitionTransaction([], operations(*steps), Operations(), ranges)
-    step = Prepare(name.ljust(16), 1000, b"home", part)
+    step = Prepare(name.ljust(16), 1000, b"home", part, piece)
     return OperationKind.PREPARE, b"any", encode_prepare(step)
 
 

@@ -142,6 +142,21 @@ def test_a_request_times_out_at_its_deadline_and_not_before() -> None:
     assert reply.status is SectionStatus.UNAVAILABLE
 
 
+def test_a_distant_deadline_holds_and_keeps_no_settled_request_in_memory() -> None:
+    controller = admission()
+    reply = RecordedReply()
+    settled = ReadRequest(RecordedReply(), 0, [b"key"])
+    controller.expire_in(ReadRequest(reply, 0, [b"key"]), 1000)
+    controller.expire_in(settled, 1000)
+    settled.abandon()
+    for _ in range(999):
+        controller.tick()
+    assert reply.status is None
+    assert sum(map(len, controller._expiring.values())) == 1
+    controller.tick()
+    assert reply.status is SectionStatus.UNAVAILABLE
+
+
 def test_a_write_that_times_out_is_unavailable_unless_it_was_already_proposed() -> None:
     controller = admission()
     waiting, proposed = RecordedReply(), RecordedReply()

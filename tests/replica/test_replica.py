@@ -44,7 +44,7 @@ class Leader:
     def write(self) -> RecordedReply:
         reply = RecordedReply()
         self.replica.waiting_writes.append(WriteRequest(reply, 0, b"command"))
-        self.replica.propose_waiting(lambda _, command: command)
+        self.replica.propose_waiting(lambda _, command: command, lambda *_: None)
         self.step()
         return reply
 

@@ -150,3 +150,37 @@ def test_a_write_that_carries_a_resolve_finds_no_expired_key(world, is_set_by_tr
     world.tick(2)
     _, counted = world.do(resolve(b"first", prepared.number), increment(K, 1))
     assert decode_change_result(counted).number == 1
+
+
+MANY = [put(b"%d" % number, b"1") for number in range(8)]
+BULK_WRITES = pytest.mark.parametrize(
+    "bulk", [prepare(b"large", *MANY, piece=1), transaction([], MANY)], ids=["piece", "one entry"]
+)
+
+
+@BULK_WRITES
+def test_a_blocked_bulk_write_reserves_all_its_keys_until_it_has_had_its_turn(world, bulk):
+    world.step(prepare(b"first", MANY[0]))
+    world.do(bulk)
+    assert world.step(prepare(b"later", MANY[7])).status is HELD
+    assert not world.is_blocked(MANY[6])
+    world.step(resolve(b"first"))
+    world.do(bulk)
+    world.step(resolve(b"large"))
+    assert world.step(prepare(b"later", MANY[7])).status is DONE
+
+
+@BULK_WRITES
+def test_a_bulk_write_that_is_not_retried_loses_its_reservations(world, bulk):
+    world.step(prepare(b"first", MANY[0]))
+    world.do(bulk)
+    world.tick(math.ceil(2 * RESERVED_S / TICK_S) + 2)
+    assert world.step(prepare(b"later", MANY[7])).status is DONE
+
+
+def test_pieces_neither_yield_to_pieces_nor_reserve_keys_because_of_them(world):
+    world.step(prepare(b"first", MANY[0]))
+    assert world.step(prepare(b"large", *MANY[:4], piece=1)).status is HELD
+    assert world.step(prepare(b"other", MANY[3], MANY[4], piece=1)).status is DONE
+    assert world.step(prepare(b"third", *MANY[4:], piece=1)).status is HELD
+    assert world.step(prepare(b"later", MANY[7])).status is DONE

@@ -40,6 +40,7 @@ from kvstore.commitlog.commit_log import CommitLog
 from kvstore.commitlog.options import CommitLogOptions
 from kvstore.control.compactor import CompactionPolicy, Compactor
 from kvstore.control.disk_guard import DiskGuard
+from kvstore.control.fitness_guard import FitnessGuard
 from kvstore.control.leader_balancer import LeaderBalancer
 from kvstore.node.local_member import LocalMember
 from kvstore.node.replica_manager import ReplicaManager
@@ -149,6 +150,9 @@ class Link:
     world: World
     sender: ReplicaId
 
+    def is_sending(self, to: ReplicaId, group: GroupId) -> bool:
+        return False
+
     def send(self, to: ReplicaId, messages: Sequence[GroupMessage]) -> None:
         held = tuple(messages)
         for checker in self.world.checkers:
@@ -232,6 +236,7 @@ class Member:
             free_bytes=partial(files.free_bytes, "log"),
             expedite_compaction=self.compactor.expedite,
         )
+        self.fitness_guard = FitnessGuard(self.host, self.disk_guard, lambda: (0, 0))
         voters = local_member.initial_voters(world.members_ids)
         self.host.add_replica(self.replica_factory.create(META_GROUP, member_of(me, 0), voters))
         self._on_map()
@@ -360,6 +365,7 @@ class World:
                 member.leader_balancer.tick()
             member.compactor.tick()
             member.disk_guard.tick()
+            member.fitness_guard.tick()
 
     def until(self, condition: Callable[[], bool], ticks: int = LONG_TICKS) -> None:
         for _ in range(ticks):

@@ -145,8 +145,8 @@ class _Gate:
 
 
 @contextmanager
-def a_stage(**settings: object) -> Iterator[Stage]:
-    stage = Stage(a_cluster(Kernel(1, RunTrace()), None, **settings))
+def a_stage(*, seed: int = 1, **settings: object) -> Iterator[Stage]:
+    stage = Stage(a_cluster(Kernel(seed, RunTrace()), None, **settings))
     try:
         for node in stage.cluster.machines.values():
             node.start()

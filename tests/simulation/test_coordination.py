@@ -24,11 +24,11 @@ def registrations_are_only_renewed(patch: pytest.MonkeyPatch) -> None:
 
 
 def campaigns_have_one_term(patch: pytest.MonkeyPatch) -> None:
-    async def terms(candidate: campaign.Campaign):
+    async def terms(candidate: campaign.Candidate):
         yield await candidate.next_term()
         await candidate.resign()
 
-    patch.setattr(campaign.Campaign, "terms", terms)
+    patch.setattr(campaign.Candidate, "terms", terms)
 
 
 def test_elections_and_registrations_violate_no_invariant() -> None:

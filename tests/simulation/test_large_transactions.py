@@ -130,6 +130,7 @@ def test_a_failed_condition_in_the_last_piece_leaves_nothing(stage, keys):
 def test_the_keys_of_a_client_that_dies_before_the_commit_are_unlocked_in_time(stage, keys):
     other, dying = with_old_values(stage, keys), stage.program()
     attempt = dying.start_until(once(dying.kv, put_all(keys, "new")), from_step(COMMIT))
+    dying.holds = lambda _node, _request: True
     assert values(other, keys) == {b"old"}
     stage.wait(INTENT_MS_MAX / 1000 + 0.5)
     assert intents(stage) == 0

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from dataclasses import replace
 
 import pytest
 
@@ -22,9 +23,13 @@ PAUSE_S = RIDE_S_MAX / 100
 """Long enough for a resolve to leave unless it waits."""
 
 
-@pytest.fixture
-def stage():
-    with a_stage() as stage:
+@pytest.fixture(params=[1, 2, 4], ids="seed {}".format)
+def stage(request):
+    """Calls arrive in order, as on a TCP connection. With the simulator's random delays, a prepare
+    may overtake the resolve that has just left alone, and then meets its locks."""
+    with a_stage(seed=request.param) as stage:
+        network = stage.cluster.network
+        network.conditions = replace(network.conditions, delay_s_mean=0.0)
         yield stage
 
 

@@ -27,8 +27,9 @@ pytestmark = pytest.mark.slow
 
 PARTITIONS = 4
 DISK_S = 0.002
-WRITE_S_MAX = 0.1
-"""A sixth of the shortest election timeout."""
+WRITE_S_MAX = 0.2
+"""A third of the shortest election timeout. A write that meets the few milliseconds in which a
+leader hands over finds no leader, and backs off for up to about 0.1 s."""
 MOVED_S_MAX = 30.0
 
 

@@ -12,7 +12,7 @@ from random import Random
 from typing import Any
 
 from kvstore import AsyncClient, KVStoreError, Outcome
-from kvstore.client.transport.channel import BATCH, DirectChannel
+from kvstore.client.transport.channel import DirectChannel
 from kvstore.generated.kvstore.v1 import kv_pb2
 from kvstore.net.methods import Method
 from kvstore.net.status import CallFailed, Code
@@ -48,7 +48,7 @@ class DroppingChannel(DirectChannel):
     async def call(self, method: Method[Any, Any], request: Any, timeout_s: float) -> Any:
         response = await super().call(method, request, timeout_s)
         dropper = self._dropper
-        parts = zip(request.kinds, response.statuses, strict=True) if method is BATCH else ()
+        parts = zip(request.kinds, response.statuses, strict=True) if method.name == "batch" else ()
         applied = sum(kind == _WRITE and status == _OK for kind, status in parts)
         if not applied or dropper.random.random() >= dropper.share:
             return response

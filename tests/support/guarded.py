@@ -62,7 +62,7 @@ class AuthCluster:
         secure = {"auth": "on", "tls_ca": files.ca, "tls_cert": files.cert, "tls_key": files.key}
         settings = NodeSettings(
             node_id=name,
-            listen=self.addresses[name],
+            listen=f"{HOST}:{self.addresses[name].rpartition(':')[2]}",
             data_dir=self.folder / name,
             **({"join": join} if join else {"initial_nodes": self.addresses}),
             partitions=PARTITIONS,

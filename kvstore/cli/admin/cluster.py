@@ -29,7 +29,12 @@ from kvstore.cli.printing import (
     write_table,
 )
 from kvstore.cli.progress import progress
-from kvstore.client.admin.health import describe_read_only, disk_bound_nodes
+from kvstore.client.admin.health import (
+    describe_degraded_links,
+    describe_faulty_links,
+    describe_read_only,
+    disk_bound_nodes,
+)
 from kvstore.client.admin.security import security_of
 from kvstore.cluster.errors import NO_MAJORITY_ADVICE, REJOINING
 from kvstore.codec.text import to_json
@@ -45,9 +50,10 @@ def add_status(parser: Parser) -> None:
     """Show nodes, partitions, leaders and lag.
 
     The command asks every node. It shows a node as down if it does not respond within a second, as
-    rejoining if it has lost its data and waits for a majority, and as full if its disk is too full
-    for writes. On a terminal it prints a verdict and a short table. In a pipe, or with --output,
-    it prints all partitions and these figures:
+    late if other nodes still hear from it, as rejoining if it has lost its data and waits for a
+    majority, and as full if its disk is too full for writes. A degraded cluster serves, but
+    tolerates fewer failures than it should. On a terminal the command prints a verdict and a short
+    table. In a pipe, or with --output, it prints all partitions and these figures:
 
       leads       partitions that the node leads, meta included
       write ms    the slowest write to its commit log in the last minute
@@ -102,6 +108,7 @@ def _print_status_json(status: ClusterStatus) -> None:
             "epoch": status.epoch,
             "level": status.level,
             "healthy": status.is_healthy,
+            "degraded": status.is_degraded,
             "lacks_majority": status.lacks_majority,
             "security": as_record(security_of(status)),
             "waiting": waiting_reasons(status.shape),
@@ -115,6 +122,7 @@ def _print_status_json(status: ClusterStatus) -> None:
                 for each in status.read_only
             ],
             "nodes": [_node_record(node) for node in status.nodes],
+            "links": [as_record(link) for link in status.links],
             "meta": _group_record(status.meta),
             "partitions": [
                 {"partition": number, **_group_record(group)}
@@ -127,6 +135,8 @@ def _print_status_json(status: ClusterStatus) -> None:
 def _print_status(options: Options, status: ClusterStatus) -> None:
     # Scripts may match this line. The notes below it name the nodes.
     health = "healthy" if status.is_healthy else "not all nodes answer or not all partitions serve"
+    if status.is_healthy and status.is_degraded:
+        health += ", but degraded"
     write_line(
         f"cluster {status.cluster_id}, map epoch {status.epoch}, level {status.level}: {health}"
     )
@@ -144,19 +154,10 @@ def _notes(status: ClusterStatus) -> Iterator[str]:
         yield f"security: {security.summary}"
     for sentence in security.warnings:
         yield f"note: {sentence}"
+    if degraded := describe_degraded_links(status):
+        yield f"note: degraded: {degraded}: {describe_faulty_links(status)}"
     for node in status.nodes:
-        if node.is_rejoining:
-            yield f"note: node {node.node_id}: {REJOINING}"
-        elif node.problem:
-            yield f"note: node {node.node_id} did not answer: {node.problem}"
-        if node.unfit_reason:
-            yield f"note: node {node.node_id} should not lead: {node.unfit_reason}"
-        for sentence in node.warnings or ():
-            if sentence not in security.warnings:
-                yield f"note: node {node.node_id}: {sentence}"
-        if node.open_transactions:
-            count = node.open_transactions
-            yield f"note: node {node.node_id}: {count} transactions hold keys (kvstore explain KEY)"
+        yield from _node_notes(node, security.warnings)
     yield from (f"note: node {name} {advice}" for name, advice in disk_bound_nodes(status).items())
     yield from (f"note: {describe_read_only(each)}" for each in status.read_only)
     if status.older_nodes:
@@ -167,6 +168,23 @@ def _notes(status: ClusterStatus) -> Iterator[str]:
         yield f"note: waiting: {reason}"
     for spot in status.hot_spots:
         yield f"note: {describe_hot_spot(spot, len(status.partitions))}"
+
+
+def _node_notes(node: NodeStatus, said: Sequence[str]) -> Iterator[str]:
+    """Yields the notes on one node, without the warnings in `said`."""
+    if node.is_rejoining:
+        yield f"note: node {node.node_id}: {REJOINING}"
+    elif node.problem:
+        heard = ", although other nodes hear from it" if node.is_heard else ""
+        yield f"note: node {node.node_id} did not answer{heard}: {node.problem}"
+    if node.unfit_reason:
+        yield f"note: node {node.node_id} should not lead: {node.unfit_reason}"
+    for sentence in node.warnings or ():
+        if sentence not in said:
+            yield f"note: node {node.node_id}: {sentence}"
+    if node.open_transactions:
+        count = node.open_transactions
+        yield f"note: node {node.node_id}: {count} transactions hold keys (kvstore explain KEY)"
 
 
 def add_health(parser: Parser) -> None:
@@ -204,17 +222,18 @@ def _health(options: Options, args: Namespace) -> int:
 
 
 def add_gather(parser: Parser) -> None:
-    """Have one node lead all partitions that it holds.
+    """Have a node or a zone lead all partitions it holds.
 
-    The cluster map keeps this preference, even across restarts, until kvstore leaders spread ends
-    it. Other nodes lead while NODE cannot. The command waits until all leaders have moved, or until
-    --timeout. In that case the exit code is 3, and the rest move later.
+    The nodes of a zone share the leaders evenly. The cluster map keeps this preference, even across
+    restarts and moves, until kvstore leaders spread ends it. Other nodes lead while the preferred
+    ones cannot. The command waits until all leaders have moved, or until --timeout. In that case
+    the exit code is 3, and the rest move later.
 
     examples:
       kvstore leaders gather n1
-      kvstore leaders gather n1 --timeout 30s
+      kvstore leaders gather eu-west-1a --timeout 30s
     """
-    parser.add_argument("node", metavar="NODE", help="The node's name.")
+    parser.add_argument("node", metavar="NAME", help="The name of a node, or else of a zone.")
     parser.set_defaults(run=_gather)
 
 

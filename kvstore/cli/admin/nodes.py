@@ -122,7 +122,7 @@ def require_placement(status: ClusterStatus) -> Shape:
 
     Raises Unavailable if the meta group's leader has not reported it.
     """
-    if status.shape is None and status.meta.leader is not None:
+    if status.shape is None and status.meta.leader not in (None, *status.slow_nodes):
         raise Unavailable(
             f"node {status.meta.leader} leads the meta group and runs an older release, which does"
             f" not report moves: upgrade all nodes first"

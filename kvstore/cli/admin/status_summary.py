@@ -6,7 +6,12 @@ from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Final
 
 from kvstore.cli.printing import write_line, write_table
-from kvstore.client.admin.health import Severity, summarize_health
+from kvstore.client.admin.health import (
+    Severity,
+    describe_faulty_links,
+    summarize_health,
+    unreachable_state,
+)
 
 if TYPE_CHECKING:
     from kvstore.client.admin.status import ClusterStatus, NodeStatus
@@ -32,6 +37,8 @@ def problems(status: ClusterStatus) -> Iterator[str]:
     verdict = summarize_health(status)
     if verdict.mood.is_worse_than(Severity.NOTICE):
         yield verdict.sentence
+    if links := describe_faulty_links(status):
+        yield links
     if status.meta.leader is None:
         yield "the meta group has no leader"
     for node in status.nodes:
@@ -42,10 +49,8 @@ def problems(status: ClusterStatus) -> Iterator[str]:
 
 
 def health_state(node: NodeStatus) -> str:
-    """Returns the node's state for display: "rejoining", "down", "full" (its disk) or "up"."""
-    if node.is_rejoining:
-        return "rejoining"
-    return "down" if node.problem else "full" if node.short_of_space else "up"
+    """Returns the node's state for display: "rejoining", "late", "down", "full" or "up"."""
+    return unreachable_state(node) if node.problem else "full" if node.short_of_space else "up"
 
 
 def _cells(node: NodeStatus) -> tuple[object, ...]:

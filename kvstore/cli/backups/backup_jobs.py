@@ -78,7 +78,7 @@ def _write_file(options: Options, args: Namespace) -> _Written:
         errors_with_path(file),
         BackupWriter(file, replace=args.force, compress=args.compress) as writer,
     ):
-        return options.run(write)
+        return options.run_bulk(write)
 
 
 def _write_object(options: Options, args: Namespace) -> _Written:
@@ -92,7 +92,7 @@ def _write_object(options: Options, args: Namespace) -> _Written:
         return header, footer, encoder.bytes
 
     with _reporting_failure(f"nothing was written to {args.file}"):
-        return options.run(write)
+        return options.run_bulk(write)
 
 
 @asynccontextmanager

@@ -5,6 +5,7 @@ from __future__ import annotations
 from argparse import Namespace
 from functools import partial
 from itertools import chain
+from typing import Final
 
 from kvstore.archive.locations import open_store
 from kvstore.archive.names import format_time
@@ -21,6 +22,9 @@ from kvstore.cli.service import as_service
 from kvstore.client import AsyncClient
 from kvstore.errors import ConfigurationError
 
+_SIZED_FILES_MAX: Final = 10_000
+"""In a local directory, each size costs a system call, so a list compares only the newest."""
+
 
 def back_up_continuously(options: Options, args: Namespace, schedule: Schedule) -> None:
     """Backs up until SIGTERM or Ctrl-C."""
@@ -32,7 +36,7 @@ def back_up_continuously(options: Options, args: Namespace, schedule: Schedule) 
             async with as_service(args.metrics_listen, recorder.metrics):
                 await recorder.run()
 
-    options.run(serve)
+    options.run_bulk(serve)
 
 
 def list_times(options: Options, store: Store, *, check_all: bool) -> int:
@@ -47,10 +51,10 @@ def list_times(options: Options, store: Store, *, check_all: bool) -> int:
         with progress(None, label="checking", unit="files") as advance:
             check_files(timeline, chain(timeline.bases, timeline.increments()), partial(advance, 0))
     elif not check_newest_files(timeline):
-        print_message("of older files, only names and sizes were checked: --check reads them all")
+        print_message("of older files, only the listing was checked: --check reads them all")
     while True:
         timeline = timeline.refreshed()
-        spans = list(timeline.spans())
+        spans = list(timeline.spans(sized_from=max(0, timeline.newest_number - _SIZED_FILES_MAX)))
         if not timeline.bases or store.has(timeline.bases[0].name):  # or old files went meanwhile
             break
     _print_spans(options, spans)

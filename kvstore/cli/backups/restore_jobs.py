@@ -4,18 +4,24 @@ from __future__ import annotations
 
 import time
 from argparse import Namespace
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
 from dataclasses import asdict
+from functools import cache
 from pathlib import Path
+from tempfile import NamedTemporaryFile
+from typing import IO
 
 from kvstore.archive.locations import open_store
+from kvstore.archive.repair import Repair, find_marks
 from kvstore.backup.contents import ContentsChecksum
 from kvstore.backup.file_format import BackupHeader
 from kvstore.backup.reader import BackupReader, Chunk
+from kvstore.bulk.rows import Row
+from kvstore.bulk.writer import sweeper_keys_last
 from kvstore.cli.backups.backup_summary import backup_record, describe_scope, format_mib, hex_hash
 from kvstore.cli.backups.continuous import list_times
 from kvstore.cli.backups.restore_cluster import continue_revisions, restore_users, try_restore_users
-from kvstore.cli.backups.restore_missing import Repair, find_marks, saving_replaced
 from kvstore.cli.backups.restore_prefix import restore_prefix
 from kvstore.cli.backups.restore_source import (
     Source,
@@ -25,17 +31,17 @@ from kvstore.cli.backups.restore_source import (
     state_at,
 )
 from kvstore.cli.exits import ExitCode
-from kvstore.cli.files.importer import Importer, Row, describe_speed
+from kvstore.cli.files.importer import Importer, describe_speed
 from kvstore.cli.options import Options
-from kvstore.cli.printing import print_message, reporting_applied_write, shortened
+from kvstore.cli.printing import json_line, print_message, reporting_applied_write, shortened
 from kvstore.cli.progress import progress
 from kvstore.cli.service import abort_on_sigterm
 from kvstore.client import AsyncClient
 from kvstore.cluster.partition.map import ClusterSettings
 from kvstore.codec.record import decode_record
+from kvstore.codec.text import to_json
 from kvstore.errors import ConfigurationError, CorruptionError, InvalidArgument, PermissionDenied
 from kvstore.mirror.promotion import finish_restored_standby
-from kvstore.redis.tree.layout import is_sweeper_key
 
 
 def restore(options: Options, args: Namespace) -> int:
@@ -119,10 +125,10 @@ def _restore_missing(options: Options, file: Path, args: Namespace) -> int:
         marks = find_marks(rows, cluster, print_message)
     with (
         BackupReader.open(file) as reader,
-        saving_replaced(print_message) as save,
+        _saving_replaced() as save,
         progress(reader.size_bytes, label="restoring") as advance,
     ):
-        counts = options.run(
+        counts = options.run_bulk(
             lambda client: Repair(client, cluster, args.missing_in, marks, save).run(
                 backup_rows(reader), lambda done: advance(reader.position_bytes, done)
             )
@@ -141,8 +147,8 @@ def _restore(options: Options, source: Source, args: Namespace) -> int:
     with BackupReader.open(file) as reader:  # refuse a foreign file before asking the cluster
         settings = options.run(lambda client: _check_cluster(client, reader.header, args))
     reader, contents = check_backup(file, settings)
-    put, found = options.run(lambda client: _load_rows(client, source, reader, args))
-    options.run(_finish_standby)
+    put, found = options.run_bulk(lambda client: _load_rows(client, source, reader, args))
+    options.run_bulk(_finish_standby)
     # Restore users last, so that their applications never see a partial restore.
     added = options.run(lambda client: try_restore_users(client, reader.users))
     records, contents_hash = contents.records, hex_hash(contents.hash)
@@ -261,7 +267,7 @@ def check_backup(
     return reader, contents
 
 
-def _check_limits(row: Row, settings: ClusterSettings) -> None:
+def _check_limits(row: Row[bytes], settings: ClusterSettings) -> None:
     key, size, limit = f"key {shortened(row.key)}", len(row.key), f"{settings.key_bytes_max}"
     if size <= settings.key_bytes_max:
         key, size = f"the value of {key}", len(row.value)
@@ -271,26 +277,17 @@ def _check_limits(row: Row, settings: ClusterSettings) -> None:
     raise InvalidArgument(f"{key} has {size} bytes; the cluster's limit is {limit}")
 
 
-def _rows(chunk: Chunk) -> list[Row]:
+def _rows(chunk: Chunk) -> list[Row[bytes]]:
     found = ((key, decode_record(record)) for key, record in chunk)
     return [Row(key, each.value, each.expiry_ms) for key, each in found]
 
 
-def backup_rows(reader: BackupReader, present: frozenset[int] = frozenset()) -> Iterator[Row]:
-    """Yields the rows of the file, except for the chunks whose numbers are in `present`.
-
-    The bookkeeping keys of Redis collections come last. Otherwise a gateway's garbage collection
-    could delete the data of a half-restored collection.
-    """
-    last: list[Row] = []
-    for number, chunk in enumerate(reader.chunks()):
-        if number not in present:
-            for row in _rows(chunk):
-                if is_sweeper_key(row.key):
-                    last.append(row)
-                else:
-                    yield row
-    yield from last
+def backup_rows(
+    reader: BackupReader, present: frozenset[int] = frozenset()
+) -> Iterator[Row[bytes]]:
+    """Yields the rows in the order for a restore, without the chunks numbered in `present`."""
+    chunks = (chunk for number, chunk in enumerate(reader.chunks()) if number not in present)
+    return sweeper_keys_last(row for chunk in chunks for row in _rows(chunk))
 
 
 async def require_empty_cluster(client: AsyncClient) -> None:
@@ -342,3 +339,20 @@ async def summarize_cluster(client: AsyncClient) -> ContentsChecksum:
             contents.add(key, record.value, expires=record.expiry_ms > 0)
             advance(0, contents.records)
     return contents
+
+
+@contextmanager
+def _saving_replaced() -> Iterator[Callable[[bytes, bytes], None]]:
+    """Yields a function that appends a key and a value to a new file for `kvstore import`."""
+    with ExitStack() as files:
+
+        @cache
+        def file() -> IO[bytes]:
+            new = NamedTemporaryFile(prefix="replaced-", suffix=".jsonl", buffering=0, delete=False)  # noqa: SIM115
+            print_message(f"saving the values that are overwritten or deleted in {new.name}")
+            return files.enter_context(new)
+
+        def save(key: bytes, value: bytes) -> None:
+            file().write(json_line({"key": to_json(key), "value": to_json(value)}))
+
+        yield save

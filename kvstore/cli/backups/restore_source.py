@@ -64,13 +64,12 @@ def state_at(location: Location, at_ms: int | None) -> Iterator[Source]:
         with open_store(location) as store, progress(None, label="reading") as advance:
             timeline = Timeline(store)
             try:
-                mark = rebuild(timeline, at_ms, path, partial(advance, 0))
+                mark, until_ms = rebuild(timeline, at_ms, path, partial(advance, 0))
             finally:
                 for problem in timeline.problems.values():
                     print_message(problem)
-        time = format_time(mark.time_ms)
-        print_message(f"using the mark of {time}")
-        yield Source(path, shlex.join([str(location), "--at", time]))
+        print_message(f"using the mark of {format_time(mark.time_ms)}")
+        yield Source(path, shlex.join([str(location), "--at", format_time(until_ms)]))
 
 
 @contextmanager

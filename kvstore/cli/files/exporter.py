@@ -6,13 +6,13 @@ import time
 from collections.abc import Callable
 from contextlib import aclosing, suppress
 
+from kvstore.bulk.rows import is_state_key
 from kvstore.cli.printing import print_message, shortened
 from kvstore.client import AsyncClient
 from kvstore.client.snapshot.snapshot import AsyncSnapshot
 from kvstore.codec.record import Record
 from kvstore.codec.routing import partition_for
 from kvstore.errors import ResourceExhausted, SnapshotExpired, Unavailable
-from kvstore.mirror.sides import is_state_key
 from kvstore.redis.core.layout import ValueType, unpack_value
 from kvstore.redis.tree.errors import UnreadableCollection
 from kvstore.redis.tree.layout import is_sweeper_key

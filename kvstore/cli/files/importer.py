@@ -3,17 +3,16 @@
 from __future__ import annotations
 
 import asyncio
-import pickle
 import threading
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
-from tempfile import SpooledTemporaryFile
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
 
+from kvstore.bulk.rows import Row, is_state_key
+from kvstore.bulk.writer import gather_all, in_steps, sweeper_keys_last
 from kvstore.cli.printing import print_message, shortened
 from kvstore.errors import BatchFailed, InvalidArgument, KVStoreError, OutcomeUnknown
-from kvstore.mirror.sides import is_state_key
-from kvstore.redis.tree.layout import is_sweeper_key
+from kvstore.redis.write_order import Step
 
 if TYPE_CHECKING:
     from kvstore.client import AsyncClient
@@ -23,38 +22,19 @@ _READ_AHEAD_BYTES: Final = 1 << 20
 _ROW_OVERHEAD_BYTES: Final = 256
 
 
-class Row(NamedTuple):
-    """A key with the value and TTL to put."""
-
-    key: bytes
-    value: bytes
-    ttl_ms: int = 0
-    """0 if the key does not expire."""
-    line: int = 0
-    """The row's line in the file; 0 if the file has no lines."""
-
-
-def safe_to_import(rows: Iterator[Row]) -> Iterator[Row]:
+def safe_to_import(rows: Iterator[Row[bytes]]) -> Iterator[Row[bytes]]:
     """Yields `rows` without the state of mirrors, and with the Redis sweeper's keys last.
 
     A mirror's state would let that mirror overwrite this cluster. And a gateway's sweeper would
     delete the pages of a collection whose root is later in the file, or past a wrong row.
     """
-    held = skipped = 0
-    with SpooledTemporaryFile(_READ_AHEAD_BYTES) as spool:
-        for row in rows:
-            if is_state_key(row.key):
-                if not skipped:
-                    print_message(f"keys of a mirror, such as {shortened(row.key)}, are left out")
-                skipped += 1
-            elif is_sweeper_key(row.key):
-                pickle.dump(row, spool)
-                held += 1
-            else:
-                yield row
-        spool.seek(0)
-        for _ in range(held):
-            yield pickle.load(spool)  # noqa: S301 - written above
+    has_warned = False
+    for row in sweeper_keys_last(rows):
+        if not is_state_key(row.key):
+            yield row
+        elif not has_warned:
+            print_message(f"keys of a mirror, such as {shortened(row.key)}, are left out")
+            has_warned = True
 
 
 class Importer:
@@ -65,7 +45,7 @@ class Importer:
     """
 
     def __init__(
-        self, rows: Iterator[Row], advance: Callable[[int], None], origin: str = ""
+        self, rows: Iterator[Row[bytes]], advance: Callable[[int], None], origin: str = ""
     ) -> None:
         """Prepares to import `rows`, whose iteration may raise KVStoreError.
 
@@ -83,23 +63,19 @@ class Importer:
         source = _ReadAhead(self._rows)
         while rows := await source.take():
             latest = {row.key: row for row in rows}
-            repeated = len(rows) - len(latest)
-            last = [latest.pop(key) for key in list(filter(is_sweeper_key, latest))]
-            await self._put_all(client, latest.values())
-            await self._put_all(client, last)
-            self.done += repeated
+            # Only the sweeper's keys wait, so that all other rows before an invalid one are put.
+            for step in in_steps(latest.values(), first=Step.DELETE_PAGES):
+                await self._put_all(client, step)
+            self.done += len(rows) - len(latest)
 
-    async def _put_all(self, client: AsyncClient, rows: Iterable[Row]) -> None:
+    async def _put_all(self, client: AsyncClient, rows: Iterable[Row[bytes]]) -> None:
         """Puts rows with distinct keys, in any order."""
-        by_ttl: dict[int, list[Row]] = {}
+        by_ttl: dict[int, list[Row[bytes]]] = {}
         for row in rows:
             by_ttl.setdefault(row.ttl_ms, []).append(row)
-        puts = (self._put(client, each) for each in by_ttl.values())
-        for problem in await asyncio.gather(*puts, return_exceptions=True):
-            if problem is not None:
-                raise problem
+        await gather_all(self._put(client, each) for each in by_ttl.values())
 
-    async def _put(self, client: AsyncClient, rows: list[Row]) -> None:
+    async def _put(self, client: AsyncClient, rows: list[Row[bytes]]) -> None:
         """Puts rows with distinct keys and the same TTL."""
         for attempt in range(1, _ATTEMPTS_MAX + 1):
             try:
@@ -130,11 +106,11 @@ class Importer:
 class _ReadAhead:
     """Reads rows in a separate thread, so that the event loop never blocks on a file or pipe."""
 
-    def __init__(self, rows: Iterator[Row]) -> None:
+    def __init__(self, rows: Iterator[Row[bytes]]) -> None:
         self._loop = asyncio.get_running_loop()
         self._lock = threading.Condition()
         """Guards the fields below, and is notified when there is space for more rows."""
-        self._rows: list[Row] = []
+        self._rows: list[Row[bytes]] = []
         self._bytes = 0
         self._is_finished = False
         self._problem: Exception | None = None
@@ -142,7 +118,7 @@ class _ReadAhead:
         # A daemon: the process can end while the thread waits for its pipe.
         threading.Thread(target=self._read, args=(rows,), daemon=True).start()
 
-    async def take(self) -> list[Row]:
+    async def take(self) -> list[Row[bytes]]:
         """Waits for rows, and returns all that were read since the last call. Returns an empty list
         at the end, or raises the reader's error."""
         while True:
@@ -159,7 +135,7 @@ class _ReadAhead:
                 return rows
             await self._has_update.wait()
 
-    def _read(self, rows: Iterator[Row]) -> None:
+    def _read(self, rows: Iterator[Row[bytes]]) -> None:
         try:
             for row in rows:
                 with self._lock:

@@ -63,10 +63,11 @@ def _parse_int(text: str) -> int | ExactNumber:
 
 
 _encode: Final = json.JSONEncoder(ensure_ascii=False).encode
+_INFINITIES: Final = {"Infinity": "infinity", "-Infinity": "-infinity"}
 _DECODER: Final = json.JSONDecoder(
-    parse_float=_parse_float, parse_int=_parse_int, parse_constant=lambda _name: None
+    parse_float=_parse_float, parse_int=_parse_int, parse_constant=_INFINITIES.get
 )
-"""Reads NaN and Infinity, which JSON does not have, as null. JavaScript writes null for them."""
+"""Reads the numbers that JSON lacks as in Parquet: infinities as text, and NaN as null."""
 
 
 def parse_json(text: str | bytes) -> object:

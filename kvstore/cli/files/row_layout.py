@@ -26,8 +26,8 @@ _NATIVE_FIELDS: Final = ("key", "value", TTL_FIELD)
 _TTL_MS_MAX: Final = int(DURATION_S_MAX * 1000)
 _TTL_TEXT: Final = re.compile(r" *\+?\d+(?!\.\d{3} *$)(\.\d*)?([eE][-+]?\d+)? *")
 """A number such as 60000.0 or 6e4, but not 60.000, which is 60000 in many countries."""
-_NO_TTL: Final = frozenset(("", "null", "none", "nan", "na", "<na>", "\\n"))
-"""How databases, pandas and R spell a missing number, in lower case."""
+_NO_TTL: Final = frozenset(("", "null", "none", "nan", "na", "<na>", "\\n", "infinity"))
+"""How databases, pandas and R spell a missing or endless TTL, in lower case."""
 
 
 @unique

@@ -4,18 +4,17 @@ from __future__ import annotations
 
 import math
 import pickle
-import re
 import shutil
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack
-from datetime import timedelta
+from contextlib import ExitStack, suppress
 from decimal import Decimal
+from functools import partial
 from tempfile import TemporaryFile
 from typing import IO, Any, Final
 
 from kvstore.cli.files.input_file import DECOMPRESSION_ERRORS, InputFile
-from kvstore.cli.files.row_json import ExactNumber, LineError, NumberedRow, dump_json
+from kvstore.cli.files.row_json import ExactNumber, LineError, NumberedRow, dump_json, parse_json
 from kvstore.cli.files.row_layout import (
     COLUMNS_MAX,
     TTL_FIELD,
@@ -44,17 +43,33 @@ _GROUP_CELLS: Final = 300_000
 """A row group ends at `_GROUP_BYTES`, or at this many cells."""
 _EXACT_FLOAT_MAX: Final = 1 << 53
 _INTERVAL_BYTES: Final = 12
-_PANDAS_INDEX: Final = re.compile(r"__index_level_\d+__")
-"""The column in which pandas saves the row numbers of a table that was filtered or sorted."""
+_UNNAMED_INDEX: Final = "__index_level_0__"
+"""The column of an index of pandas without a name, such as the row numbers of a sorted table."""
+_UNIT_EXPONENTS: Final = {"s": 0, "ms": -3, "us": -6, "ns": -9}
+
+_open: Final = partial(
+    pq.ParquetFile,
+    buffer_size=_READ_BUFFER_BYTES,
+    pre_buffer=False,
+    page_checksum_verification=True,
+)
 
 
 # --- reading
 
 
 def parquet_rows(
-    file: InputFile, mapper: RowMapper, warn: Callable[[str], None]
+    file: InputFile,
+    partition: dict[str, object],
+    guessed_types: dict[str, str],
+    mapper: RowMapper,
+    warn: Callable[[str], None],
 ) -> Iterator[NumberedRow]:
-    """Yields each row as its number and a dict of JSON values by column name. Raises LineError."""
+    """Yields each row as its number and a dict of JSON values by column name. Raises LineError.
+
+    `partition` has the cells of further columns, which are the same in all rows. A warning names
+    the `guessed_types` of those that are used, unless the file has the column too.
+    """
     number = 0
     with ExitStack() as stack:
         try:
@@ -62,48 +77,122 @@ def parquet_rows(
             if file.is_compressed or file.size_bytes is None:  # the index is at the file's end
                 source = stack.enter_context(TemporaryFile())
                 shutil.copyfileobj(file.contents, source)
-            table = pq.ParquetFile(
-                source,
-                buffer_size=_READ_BUFFER_BYTES,
-                pre_buffer=False,
-                page_checksum_verification=True,
-            )
-            columns = _choose_columns(table, mapper)
-            names = list(columns)
-            value_columns = [at for at, name in enumerate(names) if name == mapper.value_field]
-            for whole in table.iter_batches(_READ_ROWS, use_threads=False):
-                batch = whole.select(list(columns.values()))
-                if any(batch[at].null_count for at in value_columns):
-                    warn("some values are null, and are stored as the text null")
-                for cells in _json_rows(batch, number + 1):
-                    number += 1
-                    yield number, dict(zip(names, cells, strict=True))
+            table = _open(source)
+            ranges, left_out = _pandas_index(table, partition, mapper, warn)
+            columns = _choose_columns(table, mapper, left_out)
+            names = mapper.field_names([*columns, *ranges])
+            more = dict(zip(mapper.field_names(list(partition)), partition.values(), strict=True))
+            more = {name: cell for name, cell in more.items() if name not in names}
+            _warn_of_guesses(guessed_types, names, mapper, warn)
+            rows = _rows(table, columns, mapper, warn)
+            if any(leaf.physical_type == "INT96" for leaf in table.schema):
+                wide = _open(source, coerce_int96_timestamp_unit="us")
+                rows = map(_unwrapped, rows, _rows(wide, columns, mapper, warn))
+            for number, cells in enumerate(rows, 1):
+                index = [each[number - 1] for each in ranges.values()]
+                yield number, dict(zip(names, (*cells, *index), strict=True)) | more
         except (pa.ArrowException, OSError, *DECOMPRESSION_ERRORS) as problem:
             if getattr(problem, "errno", None):  # from the system, not about the file's contents
                 raise
             raise LineError(number + 1, f"cannot be read as Parquet: {problem}") from problem
 
 
-def _choose_columns(table: Any, mapper: RowMapper) -> dict[str, int]:
+def _warn_of_guesses(
+    types: dict[str, str], in_file: list[str], mapper: RowMapper, warn: Callable[[str], None]
+) -> None:
+    guesses = ", ".join(
+        f"column {abbreviated(name)} as {kind}"
+        for name, kind in zip(mapper.field_names(list(types)), types.values(), strict=True)
+        if name not in in_file and _is_used(name, mapper)
+    )
+    if guesses:
+        warn(f"the types of partitions are guessed from folder names: {guesses}")
+
+
+def _rows(
+    table: Any, columns: dict[str, int], mapper: RowMapper, warn: Callable[[str], None]
+) -> Iterator[Sequence[object]]:
+    """Yields the cells of `columns` in each row, and warns of values that become null."""
+    first = 1
+    for whole in table.iter_batches(_READ_ROWS, use_threads=False):
+        batch = whole.select(list(columns.values()))
+        for name, column in zip(columns, batch.columns, strict=True):
+            if name == mapper.value_field and column.null_count:
+                warn(f"some values of column {name} are null, and are stored as the text null")
+            if _is_used(name, mapper) and _has_nan(column):
+                warn(f"column {abbreviated(name)} has NaN, which is stored as null")
+        yield from _json_rows(batch, first)
+        first += len(batch)
+
+
+def _has_nan(column: Any) -> bool:
+    if pa.types.is_floating(column.type):
+        return any(math.isnan(each or 0) for each in column.to_pylist())
+    if pa.types.is_struct(column.type):
+        return any(map(_has_nan, column.flatten()))
+    return pa.types.is_nested(column.type) and _has_nan(column.values)
+
+
+def _unwrapped(exact: Any, wide: Any) -> Any:
+    """Merges two readings of cells with Spark's INT96 timestamps. In `exact` they have nanoseconds,
+    but wrap around outside the years 1677 to 2262. In `wide` they have microseconds."""
+    if isinstance(exact, tuple | list):
+        return list(map(_unwrapped, exact, wide))
+    if isinstance(exact, dict):
+        return dict(map(_unwrapped, exact.items(), wide.items()))
+    return wide if isinstance(exact, str) and exact[:5] != wide[:5] else exact  # another year
+
+
+def _pandas_index(
+    table: Any, partition: dict[str, object], mapper: RowMapper, warn: Callable[[str], None]
+) -> tuple[dict[str, range], str | None]:
+    """Returns the index that pandas has saved only as a range, by its name, and the column to leave
+    out. A single index of integers without a name counts as row numbers."""
+    schema, name, numbers = table.schema_arrow, _UNNAMED_INDEX, None
+    with suppress(LookupError, TypeError, ValueError):  # the index is in columns, or is absent
+        (saved,) = schema.pandas_metadata["index_columns"]
+        numbers = range(saved["start"], saved["stop"], saved["step"])
+        if saved["name"] is not None and saved["name"] not in (*schema.names, *partition):
+            name = str(saved["name"])
+    is_wanted = name != _UNNAMED_INDEX or _is_named(name, mapper)
+    if numbers is None:
+        is_single = name in schema.names and "__index_level_1__" not in schema.names
+        if is_wanted or not is_single or not pa.types.is_integer(schema.field(name).type):
+            return {}, None
+    elif is_wanted and len(numbers) == table.metadata.num_rows:
+        return {name: numbers}, None
+    elif is_wanted:  # pandas has split the table into partitions
+        warn(f"the index {abbreviated(name)} is not in the file; save it with index=True")
+    has_gaps = numbers is None or (numbers.start, numbers.step) != (0, 1)
+    if has_gaps and not is_wanted and (mapper.is_native or mapper.value_field is None):
+        warn(f"pandas' index {name} is left out as row numbers; if it holds data, give it a name")
+    return {}, name
+
+
+def _is_named(column: str, mapper: RowMapper) -> bool:
+    """Returns whether the key or the value is `column`, or a field within it."""
+    fields = filter(None, (*mapper.key_fields, mapper.value_field))
+    return any(f"{each}.".casefold().startswith(f"{column}.".casefold()) for each in fields)
+
+
+def _is_used(column: str, mapper: RowMapper) -> bool:
+    return mapper.value_field is None or _is_named(column, mapper)
+
+
+def _choose_columns(table: Any, mapper: RowMapper, left_out: str | None) -> dict[str, int]:
     """Returns the positions of the columns to read, by their field names. Raises LineError."""
     schema = table.schema_arrow
     names = mapper.field_names(schema.names)
     if repeated := [name for name, times in Counter(names).items() if times > 1]:
         raise LineError(1, f"several columns have the name {abbreviated(repeated[0])!r}")
-    named = [f"{each}.".casefold() for each in (*mapper.key_fields, mapper.value_field) if each]
-    columns: dict[str, int] = {}
     for at, name in enumerate(names):
-        is_named = any(each.startswith(f"{name}.".casefold()) for each in named)
-        if _PANDAS_INDEX.fullmatch(name) and not is_named:
-            continue
-        if (is_named or mapper.value_field is None) and (kind := _opaque_type(table, schema[at])):
+        if _is_used(name, mapper) and (kind := _opaque_type(table, schema[at])):
             raise LineError(
                 1,
                 f"column {abbreviated(name)} has the type {kind}, which cannot be read: convert it"
                 " to text, or choose other columns by --key and --value",
             )
-        columns[name] = at
-    return columns
+    return {name: at for at, name in enumerate(names) if name != left_out}
 
 
 def _opaque_type(table: Any, field: Any) -> str | None:
@@ -129,11 +218,13 @@ def _opaque_type(table: Any, field: Any) -> str | None:
 
 def _json_rows(batch: Any, first: int) -> Iterator[tuple[object, ...]]:
     """Yields the cells of each row of `batch`, whose first row has the number `first`."""
+    columns: list[list[object]] = []
     try:
-        columns = [_json_values(column) for column in batch.columns]
+        columns.extend(map(_json_values, batch.columns))
     except ValueError as problem:
         if len(batch) == 1:
-            raise LineError(first, f"a cell cannot be read: {problem}") from problem
+            name = abbreviated(batch.schema.names[len(columns)])
+            raise LineError(first, f"a cell cannot be read: column {name}: {problem}") from problem
         for offset in range(len(batch)):  # to yield the rows before the wrong one, and name it
             yield from _json_rows(batch.slice(offset, 1), first + offset)
     else:
@@ -148,12 +239,20 @@ def _json_values(column: Any) -> list[object]:
     if pa.types.is_nested(getattr(kind, "storage_type", kind)):
         return _nested_values(getattr(column, "storage", column))
     if pa.types.is_duration(kind):
-        column = column.cast(pa.duration("us"), safe=False)
-    elif pa.types.is_temporal(kind):  # Python's types have no nanoseconds, and end in 9999
+        return [_duration(count, kind.unit) for count in column.view(pa.int64()).to_pylist()]
+    if pa.types.is_temporal(kind):  # Python's types have no nanoseconds, and end in 9999
         return _time_values(column)
-    elif pa.types.is_float32(kind):  # as text, 0.1 does not turn into 0.10000000149
+    if pa.types.is_float32(kind):  # as text, 0.1 does not turn into 0.10000000149
         column = column.cast(pa.string()).cast(pa.float64())
     return [_json_scalar(value) for value in column.to_pylist()]
+
+
+def _duration(count: int | None, unit: str) -> str | None:
+    """Returns a duration in seconds, such as "1.5s". It has more digits than a float if needed."""
+    if count is None:
+        return None
+    seconds = Decimal(count).scaleb(_UNIT_EXPONENTS[unit])
+    return f"{dump_json(parse_json(f'{seconds:.9f}'))}s"
 
 
 def _time_values(column: Any) -> list[object]:
@@ -201,8 +300,6 @@ def _json_scalar(value: object) -> object:
             return None if math.isnan(value) else _infinity(value)
         case Decimal():
             return ExactNumber(f"{value:f}")
-        case timedelta():
-            return f"{value.total_seconds()}s"
     return value if isinstance(value, int | float | None) else str(value)
 
 

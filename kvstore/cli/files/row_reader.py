@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import AbstractContextManager, nullcontext
 from functools import cache
 from pathlib import Path
 from typing import Final
 
 from kvstore.backup.file_format import MAGIC
+from kvstore.backup.file_io import STDIO
+from kvstore.bulk.rows import Row
 from kvstore.cli.files import row_cells
-from kvstore.cli.files.importer import Row
+from kvstore.cli.files.input_directory import PARQUET_SIGNATURE, InputDirectory
 from kvstore.cli.files.input_file import DECOMPRESSION_ERRORS, InputFile
 from kvstore.cli.files.row_dumps import dump_hint, dump_rows
 from kvstore.cli.files.row_json import LineError, NumberedRow, json_rows
@@ -26,17 +29,27 @@ _BINARY_SIGNATURES: Final = {
     b"BZh": "compressed by bzip2: unpack it first, or use gzip or xz",
     b"\x28\xb5\x2f\xfd": "compressed by zstd: unpack it first, or use gzip or xz",
 }
-_PARQUET: Final = b"PAR1"
 _DAMAGED: Final = "the compressed data is damaged"
 _UNDECODED: Final = re.compile("[\udc80-\udcff]")
 
+Input = InputFile | InputDirectory
 
-def read_rows(file: InputFile, layout: FileLayout = FileLayout()) -> Iterator[Row]:  # noqa: B008 - frozen
+
+def open_input(path: Path) -> AbstractContextManager[Input]:
+    """Opens a file, or a directory of Parquet files. Raises OSError and ConfigurationError."""
+    return nullcontext(InputDirectory(path)) if path != STDIO and path.is_dir() else InputFile(path)
+
+
+def read_rows(file: Input, layout: FileLayout = FileLayout()) -> Iterator[Row[bytes]]:  # noqa: B008 - frozen
     """Yields the rows of `file`, and prints each warning once. Raises ConfigurationError, which
     names the file and the line, and says what to do."""
     warn = cache(lambda warning: print_message(f"{file.name}: {warning}"))
     mapper, line, hint = RowMapper(layout), 1, ""
     noun = row_noun(file, layout)
+    path = Path(file.name)
+    folder = (path if isinstance(file, InputDirectory) else path.parent).absolute().name
+    if "=" in folder and file.size_bytes is not None:
+        warn(f"the partition {folder} is not added to the rows; import the table's directory")
     try:
         for count, (line, fields) in enumerate(_records(file, layout, mapper, warn)):
             if not isinstance(fields, dict):
@@ -57,9 +70,11 @@ def read_rows(file: InputFile, layout: FileLayout = FileLayout()) -> Iterator[Ro
         ) from None
 
 
-def row_noun(file: InputFile, layout: FileLayout) -> str:
+def row_noun(file: Input, layout: FileLayout) -> str:
     """Returns what messages about `file` count, "line" or "row". Call it before reading a row."""
-    return "row" if _declared_format(file, layout) is FileFormat.PARQUET else "line"
+    if isinstance(file, InputDirectory) or _declared_format(file, layout) is FileFormat.PARQUET:
+        return "row"
+    return "line"
 
 
 def _declared_format(file: InputFile, layout: FileLayout) -> FileFormat | None:
@@ -67,7 +82,9 @@ def _declared_format(file: InputFile, layout: FileLayout) -> FileFormat | None:
     if layout.dump:
         return FileFormat.JSON
     kind = layout.format or format_of(Path(file.name))
-    return kind or (FileFormat.PARQUET if _first_bytes(file).startswith(_PARQUET) else None)
+    return kind or (
+        FileFormat.PARQUET if _first_bytes(file).startswith(PARQUET_SIGNATURE) else None
+    )
 
 
 def _first_bytes(file: InputFile) -> bytes:
@@ -78,8 +95,14 @@ def _first_bytes(file: InputFile) -> bytes:
 
 
 def _records(
-    file: InputFile, layout: FileLayout, mapper: RowMapper, warn: Callable[[str], None]
+    file: Input, layout: FileLayout, mapper: RowMapper, warn: Callable[[str], None]
 ) -> Iterator[NumberedRow]:
+    if isinstance(file, InputDirectory):
+        if layout.dump or layout.format not in (None, FileFormat.PARQUET):
+            raise LineError(1, "a directory is read as Parquet; leave out --format")
+        for warning in file.warnings:
+            warn(warning)
+        return _parquet_rows(file, file.guessed_types, layout, mapper, warn)
     start = _first_bytes(file)
     for magic, what in _BINARY_SIGNATURES.items():
         if start.startswith(magic):
@@ -89,11 +112,9 @@ def _records(
     if kind is None:
         is_json = start.decode(encoding, "ignore").lstrip("\ufeff \t\r\n")[:1] in ("{", "[")
         kind = FileFormat.JSONL if is_json else FileFormat.CSV
-    layout.check(kind)
     if kind is FileFormat.PARQUET:
-        from kvstore.cli.files.row_parquet import parquet_rows  # noqa: PLC0415 - optional
-
-        return parquet_rows(file, mapper, warn)
+        return _parquet_rows([(file, {})], {}, layout, mapper, warn)
+    layout.check(kind)
     if not start and not layout.dump:  # some programs print nothing for a table without rows
         warn("there is no data; check whether the program that writes it has failed")
     text = file.text(encoding, "surrogateescape")
@@ -107,6 +128,20 @@ def _records(
     return row_cells.csv_rows(chunks, kind, layout, mapper, warn)
 
 
+def _parquet_rows(
+    files: Iterable[tuple[InputFile, dict[str, object]]],
+    guessed_types: dict[str, str],
+    layout: FileLayout,
+    mapper: RowMapper,
+    warn: Callable[[str], None],
+) -> Iterator[NumberedRow]:
+    layout.check(FileFormat.PARQUET)
+    from kvstore.cli.files.row_parquet import parquet_rows  # noqa: PLC0415 - optional
+
+    for file, cells in files:
+        yield from parquet_rows(file, cells, guessed_types, mapper, warn)
+
+
 def _validated_chunks(chunks: Iterator[str], encoding: str) -> Iterator[str]:
     """Yields `chunks`, and raises LineError at the first damaged or wrongly encoded line."""
     line = 1
@@ -116,7 +151,7 @@ def _validated_chunks(chunks: Iterator[str], encoding: str) -> Iterator[str]:
             if wrong is not None:
                 if line == 1 and chunk.startswith(MAGIC.decode()):
                     raise LineError(line, "this is a backup; load it with kvstore restore")
-                if line == 1 and chunk.startswith(_PARQUET.decode()):
+                if line == 1 and chunk.startswith(PARQUET_SIGNATURE.decode()):
                     raise LineError(line, "this is Parquet; give --format parquet")
                 whole = chunk[: chunk.rfind("\n", 0, wrong.start()) + 1]
                 if whole:  # an empty string would signal the end of the file

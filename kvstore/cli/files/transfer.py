@@ -22,6 +22,7 @@ if TYPE_CHECKING:
 
 _FORMATS = ("jsonl", "json", "csv", "tsv", "parquet")
 _FILE_OPTIONS = ("key", "value", "encoding", "delimiter", "format", "spreadsheet", "dry-run")
+_REDIS_OPTIONS = "--overwrite, --prefix and --verify"
 _URL = re.compile(r"(?:redis|valkey)s?:/|[\w+]+://.*@", re.IGNORECASE)
 
 
@@ -29,7 +30,8 @@ def add_import(parser: Parser) -> None:
     """Put all rows of a file, or copy a Redis server.
 
     FILE holds JSON Lines, a JSON array, CSV, TSV or Parquet, and may be compressed by gzip or xz.
-    - is standard input. --format etcd and --format consul decode the dumps of those stores.
+    - is standard input. --format etcd and --format consul decode the dumps of those stores. FILE
+    may also be a directory of Parquet files, whose partitions such as year=2024/ become fields.
 
     Rows have the fields key and value, and may have ttl_ms, after which the key expires. For other
     fields, --key names the one that holds the key, or builds a key from several. --value names the
@@ -41,8 +43,10 @@ def add_import(parser: Parser) -> None:
 
     If FILE is a redis:// or rediss:// URL, the command copies that running Redis or Valkey for
     kvstore redis to serve. REDISCLI_AUTH may hold the password. Another run copies only what
-    differs, and deletes the imported keys that Redis has deleted. Keys that cannot be copied are
-    listed, and the exit code is then 1.
+    differs, and deletes the imported keys that Redis has deleted. Keys that anyone but an import
+    has written or deleted in kvstore stay as they are, unless you give --overwrite. They are
+    listed, as are keys that cannot be copied and collections that changed while they were read.
+    The exit code is then 1.
 
     examples:
       kvstore import users.jsonl
@@ -68,6 +72,7 @@ def add_import(parser: Parser) -> None:
     text = "For Redis: the prefix of the gateway that will serve the keys. [default: redis/]"
     parser.option("--prefix PREFIX", text, argument_bytes)
     parser.switch("--verify", "For Redis: write nothing, and list the keys that differ.")
+    parser.switch("--overwrite", "For Redis: also copy keys that others have written or deleted.")
     parser.extra_argument_hint = "--key {}"
     parser.set_defaults(run=_import)
 
@@ -142,9 +147,9 @@ def _layout(args: Namespace) -> FileLayout:
 def _import(options: Options, args: Namespace) -> int | None:
     if isinstance(args.file, str):
         return _import_redis(options, args)
-    if args.verify or args.prefix is not None:
+    if args.verify or args.overwrite or args.prefix is not None:
         raise ConfigurationError(
-            "--prefix and --verify need a redis:// URL; for a file, use --key 'PREFIX{key}'"
+            f"{_REDIS_OPTIONS} need a redis:// URL; for a file, use --key 'PREFIX{{key}}'"
         )
     _import_file(options, args)
     return None
@@ -157,28 +162,31 @@ def _import_redis(options: Options, args: Namespace) -> int:
     address = parse_url(args.file)
     for name in _FILE_OPTIONS:
         if getattr(args, name.replace("-", "_")):
-            raise ConfigurationError(f"--{name} is for files; Redis takes --prefix and --verify")
+            raise ConfigurationError(f"--{name} is for files; Redis takes {_REDIS_OPTIONS}")
     if args.quotes is not None or not args.header:
-        raise ConfigurationError("options of CSV are for files; Redis takes --prefix and --verify")
+        raise ConfigurationError(f"options of CSV are for files; Redis takes {_REDIS_OPTIONS}")
+    if args.verify and args.overwrite:
+        raise ConfigurationError("--verify writes nothing; give either it or --overwrite")
     if args.prefix == b"":
         raise ConfigurationError("--prefix must not be empty")
     if not (find_spec("redis") and find_spec("msgpack")):
         raise ConfigurationError("redis:// needs the extra redis: pip install '.[redis]'")
-    from kvstore.cli.from_redis.job import import_redis  # noqa: PLC0415 - needs the extra
+    from kvstore.cli.from_redis.copier import Mode  # noqa: PLC0415 - needs the extra
+    from kvstore.cli.from_redis.job import import_redis  # noqa: PLC0415
 
-    return import_redis(options, address, args.prefix or PREFIX_DEFAULT, verify=args.verify)
+    mode = Mode.VERIFY if args.verify else Mode.OVERWRITE if args.overwrite else Mode.COPY
+    return import_redis(options, address, args.prefix or PREFIX_DEFAULT, mode)
 
 
 def _import_file(options: Options, args: Namespace) -> None:
     from kvstore.cli.files.importer import Importer, describe_speed, safe_to_import  # noqa: PLC0415 - not for --help
-    from kvstore.cli.files.input_file import InputFile  # noqa: PLC0415
-    from kvstore.cli.files.row_reader import read_rows, row_noun  # noqa: PLC0415
+    from kvstore.cli.files.row_reader import open_input, read_rows, row_noun  # noqa: PLC0415
     from kvstore.cli.files.row_writer import row_writer  # noqa: PLC0415
 
     if args.file == STDIO:
         require_standard_input(options)
     started_s = time.monotonic()
-    with errors_with_path(args.file), InputFile(args.file) as file:
+    with errors_with_path(args.file), open_input(args.file) as file:
         layout = _layout(args)
         origin = f"{file.name}, {row_noun(file, layout)}"
         rows = safe_to_import(read_rows(file, layout))
@@ -190,7 +198,7 @@ def _import_file(options: Options, args: Namespace) -> None:
         with progress(file.size_bytes, label="importing") as advance:
             importer = Importer(rows, lambda done: advance(file.position_bytes, done), origin)
             try:
-                options.run(importer.run)
+                options.run_bulk(importer.run)
             except (KVStoreError, OSError, KeyboardInterrupt):
                 if importer.done:
                     print_message(f"{importer.done} records had been put when the import ended")
@@ -222,7 +230,7 @@ def _export(options: Options, args: Namespace) -> None:
             advance(0, exporter.done)
 
         exporter = Exporter(args.prefix, write)
-        options.run(lambda client: exporter.run(client, requires_snapshot=args.snapshot))
+        options.run_bulk(lambda client: exporter.run(client, requires_snapshot=args.snapshot))
     count = exporter.done
     took, seconds = describe_speed(count, time.monotonic() - started_s)
     line = f"exported {count} records {took}"

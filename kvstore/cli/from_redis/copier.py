@@ -1,19 +1,20 @@
 """Compares the keys of one database with the cluster's, and copies those that differ.
 
-Nothing else tracks progress: a repeated import finds the keys that an earlier one has copied.
+A key is written only if the journal shows that nobody but an import has written or deleted it, and
+only while it is as it was read. A repeated import finds the keys that an earlier one has copied.
 """
 
 from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import AsyncIterator
 from contextlib import closing
+from enum import Enum, auto
 from typing import Final, NamedTuple
 
-from kvstore import Record
-from kvstore.cli.from_redis.elements import Digest, Elements
-from kvstore.cli.from_redis.journal import Journal
+from kvstore import AsyncTransaction, Record
+from kvstore.cli.from_redis.elements import Digest, without_cached_count
+from kvstore.cli.from_redis.journal import Journal, KeyState
 from kvstore.cli.from_redis.source import KINDS, KeyChanged, RedisSource, SourceKey
 from kvstore.cli.from_redis.spool import Spool
 from kvstore.cli.from_redis.tally import Tally
@@ -25,39 +26,49 @@ from kvstore.redis.core.store import TTL_MS_MAX, ttl_s
 
 TTL_TOLERANCE_S: Final = 2.0
 """TTLs that differ by less count as equal. A copy's TTL starts only when the write is applied."""
-_HYPERLOGLOG_HEADERS: Final = (b"HYLL\0\0\0\0", b"HYLL\1\0\0\0")
 _BATCHES_AT_ONCE: Final = 4
 _LARGE_AT_ONCE: Final = 8
 _ATTEMPTS_MAX: Final = 3
-"""How often to read a collection that is replaced while it is being read."""
+"""How often to try a key that is replaced, on either side, while it is being copied."""
+
+
+class Mode(Enum):
+    """What a run does with the keys that differ."""
+
+    VERIFY = auto()
+    COPY = auto()
+    OVERWRITE = auto()
+    """Also writes the keys that others have written or deleted."""
+
+
+class _Write(Enum):
+    """What is written of a key, besides its journal entry."""
+
+    VALUE = auto()
+    TTL = auto()
+    NOTHING = auto()
 
 
 class _Copy(NamedTuple):
-    """A key of the server, and its form in the cluster."""
+    """A key of the server, its state in the cluster, and the form that it should have there."""
 
     source: SourceKey
-    key: bytes
+    state: KeyState
     stored: bytes | None
     """The value, unless the collection must be read in pages or stored in pages."""
 
 
 class DatabaseCopier:
-    """Copies one database. With `only_verifies`, lists the keys that differ instead."""
+    """Copies or verifies one database."""
 
     def __init__(
-        self,
-        source: RedisSource,
-        target: GatewayTarget,
-        database: int,
-        tally: Tally,
-        *,
-        only_verifies: bool,
+        self, source: RedisSource, target: GatewayTarget, database: int, tally: Tally, mode: Mode
     ) -> None:
         self._source = source
         self._target = target
         self._database = database
         self._tally = tally
-        self._only_verifies = only_verifies
+        self._mode = mode
         self._journal = Journal(source, target, database)
         self._large_turns = asyncio.Semaphore(_LARGE_AT_ONCE)
 
@@ -75,22 +86,30 @@ class DatabaseCopier:
 
     async def _copy_keys(self, names: list[bytes], attempts: int) -> None:
         target = self._target
+        # Writes expect the entries from before Redis was read, so that they fail if another import
+        # has copied a newer value since. Only the entries are read here: values may be large.
+        entry_records = await self._journal.entry_records(names)
         async for keys in self._source.read(self._database, names, target.store.value_bytes_max):
-            copies = await self._convert(keys)
-            records = await target.client.get_many_records([each.key for each in copies])
+            copies = await self._convert(keys, entry_records)
+            entries = filter(None, (each.state.entry for each in copies))
+            self._tally.overlapping.update(each.address for each in entries)
             large = [each for each in copies if each.stored is None]
-            await self._copy_small([each for each in copies if each.stored is not None], records)
-            self._tally.advance(len(keys) - len(large))
-            replaced = await run_all(self._try_large(each, records.get(each.key)) for each in large)
-            for each, is_replaced in zip(large, replaced, strict=True):
-                if is_replaced and attempts > 1:
-                    await self._copy_keys([each.source.name], attempts - 1)
-                elif is_replaced:
-                    self._leave_out(each.source.name, "it keeps being replaced; import again")
+            again = await self._copy_small([each for each in copies if each.stored is not None])
+            self._tally.advance(len(keys) - len(large) - len(again))
+            again += [
+                name for name in await run_all(map(self._try_large, large)) if name is not None
+            ]
+            if attempts > 1:
+                await self._copy_keys(again, attempts - 1)
+            else:
+                for name in again:
+                    self._leave_out(name, "it keeps being replaced; import again")
 
-    async def _convert(self, keys: list[SourceKey]) -> list[_Copy]:
+    async def _convert(
+        self, keys: list[SourceKey], entry_records: dict[bytes, Record]
+    ) -> list[_Copy]:
         """Returns the `keys` that a gateway can hold, and lists the others."""
-        store, copies = self._target.store, []
+        store, fitting = self._target.store, []
         small = [each for each in keys if each.type_name != b"string" and each.value is not None]
         values = await self._target.encode([(KINDS[each.type_name], each.value) for each in small])
         encoded = {each.name: stored for each, stored in zip(small, values, strict=True)}
@@ -104,77 +123,107 @@ class DatabaseCopier:
                 else:
                     raise RedisError(f"the gateway lacks the type {each.type_name.decode()}")
                 store.check_size(len(stored or b""))
-                copies.append(_Copy(each, store.key(self._database, each.name), stored))
+                store.key(self._database, each.name)  # checks its length
+                fitting.append((each, stored))
             except RedisError as problem:
                 self._leave_out(each.name, str(problem))
-        return copies
+        states = await self._journal.read([each.name for each, _ in fitting])
+        states = [each._replace(entry_record=entry_records.get(each.entry_key)) for each in states]
+        return [_Copy(key, at, value) for (key, value), at in zip(fitting, states, strict=True)]
 
     def _leave_out(self, name: bytes, reason: str) -> None:
         self._tally.list_key(self._database, name, f"not copied: {reason.removeprefix('ERR ')}")
 
+    async def _choose(self, copy: _Copy, has_same_value: bool) -> _Write | None:
+        """Returns what to write of a key, or None. Counts an equal key, and lists a kept one."""
+        source, state, mode = copy.source, copy.state, self._mode
+        if has_same_value and await self._has_same_ttl(source, state):
+            self._tally.unchanged += 1
+            is_adopted = mode is Mode.OVERWRITE and await self._journal.foreign_write(state)
+            is_unknown = mode is Mode.COPY and not state.entry_record
+            return _Write.NOTHING if is_adopted or is_unknown else None
+        if mode is Mode.VERIFY:
+            difference = "the TTL differs" if has_same_value else "the value differs"
+            self._list_difference(source, difference if state.record else "only in Redis")
+        elif mode is Mode.COPY and (reason := await self._journal.foreign_write(state)):
+            is_added = await self._journal.add_listed(state, _ttl_ms(source, time.monotonic()))
+            # The key and its entry were not read at one moment: another import may be in between.
+            if not is_added and await self._journal.read([source.name]) != [state]:
+                raise KeyChanged
+            self._list_difference(source, f"not copied: {reason}; --overwrite copies it")
+        else:
+            return _Write.TTL if has_same_value else _Write.VALUE
+        return None
+
+    async def _write(self, writes: list[tuple[_Copy, _Write]]) -> list[bytes]:
+        """Commits `writes`, and returns the names of the keys that have changed meanwhile."""
+
+        def write(txn: AsyncTransaction[bytes], state: KeyState) -> None:
+            (source, _, stored), kind = by_name[state.name]
+            ttl_ms, version = _ttl_ms(source, time.monotonic()), _next_version(state)
+            if kind is _Write.VALUE or not state.record:
+                txn.put(state.key, stored := stored or b"", ttl=ttl_s(ttl_ms))
+            elif kind is _Write.TTL:
+                stored = state.record.value
+                txn.touch(state.key, ttl_s(ttl_ms))
+            else:
+                stored = state.record.value
+                version = state.record.version if self._mode is Mode.OVERWRITE else 0
+            entry, entry_ttl_ms = self._journal.new_entry(state.name, stored, version, ttl_ms)
+            txn.put(state.entry_key, entry, ttl=ttl_s(entry_ttl_ms))
+
+        by_name = {each[0].source.name: each for each in writes}
+        done = await self._journal.commit([each.state for each, _ in by_name.values()], write)
+        names = [name for name, (_, kind) in by_name.items() if kind is not _Write.NOTHING]
+        self._tally.copied += len(done.intersection(names))
+        return [name for name in names if name not in done]
+
     # --- values that are one record
 
-    async def _copy_small(self, copies: list[_Copy], records: dict[bytes, Record]) -> None:
-        equal, different = [], []
+    async def _copy_small(self, copies: list[_Copy]) -> list[bytes]:
+        """Returns the names of the keys that must be tried again."""
+
+        async def choose(copy: _Copy, has_same_value: bool) -> None:
+            try:
+                if kind := await self._choose(copy, has_same_value):
+                    writes.append((copy, kind))
+            except KeyChanged:
+                again.append(copy.source.name)
+
+        writes: list[tuple[_Copy, _Write]] = []
+        again: list[bytes] = []
+        slow = []
         for each in copies:
-            record = records.get(each.key)
-            if record is not None and await self._has_same_value(each, record):
-                equal.append((each, record))
+            is_same = await self._has_same_value(each)
+            is_new = not (each.state.record or each.state.entry_record)
+            if is_new or (is_same and each.source.deadline_s is None):  # needs no further read
+                await choose(each, is_same)
             else:
-                different.append(each)
-        expiring = [pair for pair in equal if pair[1].expiry_ms or pair[0].source.deadline_s]
-        self._tally.unchanged += len(equal) - len(expiring)
-        await run_all(self._copy_ttl(c.source, c.key, record) for c, record in expiring)
-        if self._only_verifies:
-            for each in different:
-                self._list_difference(each.source, records.get(each.key))
-            return
-        await self._journal.add((each.source.name, each.stored or b"") for each in different)
-        by_ttl: dict[int | None, dict[bytes, bytes]] = {}
-        now_s = time.monotonic()
-        for source, key, stored in different:
-            by_ttl.setdefault(_ttl_ms(source, now_s), {})[key] = stored or b""
-        await run_all(self._put(values, ttl_s(ttl_ms)) for ttl_ms, values in by_ttl.items())
-        self._tally.copied += len(different)
+                slow.append((each, is_same))
+        await run_all(choose(*each) for each in slow)
+        return again + await self._write(writes)
 
-    async def _put(self, values: dict[bytes, bytes], ttl: float | None) -> None:
-        if len(values) == 1:  # most keys with a TTL; a single put costs less
-            await self._target.client.put(*values.popitem(), ttl=ttl)
-        else:
-            await self._target.client.put_many(values, ttl=ttl)
-
-    async def _has_same_value(self, copy: _Copy, record: Record) -> bool:
-        if record.value == copy.stored:
-            return True
-        kind = KINDS[copy.source.type_name]
+    async def _has_same_value(self, copy: _Copy) -> bool:
+        record, kind = copy.state.record, KINDS[copy.source.type_name]
+        if record is None or record.value == copy.stored:
+            return record is not None
         if kind is ValueType.STRING:
-            return _is_same_hyperloglog(record.value, copy.source.value)
+            return without_cached_count(record.value) == without_cached_count(copy.stored or b"")
         # Equal collections may differ in their bytes, for example in the order of a hash's fields.
-        return await self._has_digest(copy.source, record, Digest(kind, copy.source.value))
+        return await self._has_digest(copy, Digest(kind, copy.source.value).value)
 
-    async def _has_digest(self, source: SourceKey, record: Record, digest: Digest) -> bool:
-        return unpack_value(record.value)[0] is KINDS[source.type_name] and (
-            digest.value == await self._target.digest(self._database, source.name, record.value)
+    async def _has_digest(self, copy: _Copy, digest: int) -> bool:
+        stored = copy.state.record.value if copy.state.record else b""
+        return unpack_value(stored)[0] is KINDS[copy.source.type_name] and (
+            digest == await self._target.digest(self._database, copy.source.name, stored)
         )
 
-    async def _copy_ttl(self, source: SourceKey, key: bytes, record: Record) -> None:
-        """Finishes a key whose value is equal on both sides."""
-        if await self._has_same_ttl(source, key, record):
-            self._tally.unchanged += 1
-        elif self._only_verifies:
-            self._tally.list_key(self._database, source.name, "the TTL differs")
-        else:
-            ttl = ttl_s(_ttl_ms(source, time.monotonic()))
-            if await self._target.client.touch(key, ttl):
-                self._tally.copied += 1
-            else:  # the old TTL has just ended
-                await self._copy_keys([source.name], 1)
-
-    async def _has_same_ttl(self, source: SourceKey, key: bytes, record: Record) -> bool:
-        if source.deadline_s is None or not record.expiry_ms:
-            return source.deadline_s is None and not record.expiry_ms
+    async def _has_same_ttl(self, source: SourceKey, state: KeyState) -> bool:
+        expires = state.record is not None and state.record.expiry_ms > 0
+        if source.deadline_s is None or not expires:
+            return source.deadline_s is None and not expires
         longest_ms = _ttl_ms(source, time.monotonic()) or 0
-        left_s = await self._target.client.ttl(key)
+        left_s = await self._target.client.ttl(state.key)
         shortest_ms = _ttl_ms(source, time.monotonic()) or 0
         if longest_ms == TTL_MS_MAX:  # each import would reduce this TTL to a later time
             shortest_ms //= 2
@@ -182,79 +231,88 @@ class DatabaseCopier:
             shortest_ms / 1000 - TTL_TOLERANCE_S <= left_s <= longest_ms / 1000 + TTL_TOLERANCE_S
         )
 
-    def _list_difference(self, source: SourceKey, record: Record | None) -> None:
+    def _list_difference(self, source: SourceKey, problem: str) -> None:
         if source.deadline_s is None or source.deadline_s > time.monotonic() + TTL_TOLERANCE_S:
-            problem = "only in Redis" if record is None else "the value differs"
             self._tally.list_key(self._database, source.name, problem)
 
     # --- large collections and streams
 
-    async def _try_large(self, copy: _Copy, record: Record | None) -> bool:
-        """Copies a collection. Returns True if Redis has replaced or deleted it meanwhile."""
+    async def _try_large(self, copy: _Copy) -> bytes | None:
+        """Copies a collection. Returns its name if it has been replaced or deleted meanwhile."""
         try:
             async with self._large_turns:
-                await self._copy_large(copy.source, copy.key, record)
+                source = await self._source.read_again(self._database, copy.source)
+                await self._copy_large(copy._replace(source=source))
         except KeyChanged:
-            return True
+            return copy.source.name
         except RedisError as problem:
             self._leave_out(copy.source.name, str(problem))
         finally:
             self._tally.unfinished.pop(copy.source.name, None)
         self._tally.advance(1)
-        return False
+        return None
 
-    async def _copy_large(self, source: SourceKey, key: bytes, record: Record | None) -> None:
-        if record is not None and await self._has_same_elements(source, record):
-            await self._copy_ttl(await self._with_current_ttl(source), key, record)
-        elif self._only_verifies:
-            self._list_difference(await self._with_current_ttl(source), record)
-        else:
-            with closing(Spool(KINDS[source.type_name])) as spool:
-                async for elements in self._read_large(source, spool):
-                    await self._target.add_to_spool(spool, elements)
-                if not spool.count and spool.kind is not ValueType.STREAM:
+    async def _copy_large(self, copy: _Copy) -> None:
+        source, record, kind = copy.source, copy.state.record, KINDS[copy.source.type_name]
+        digest = None
+        if record is not None and collection_length(record.value, kind) == source.length:
+            digest = await self._read_large(source)
+        has_same_value = digest is not None and await self._has_digest(copy, digest)
+        copy = copy._replace(source=await self._source.read_again(self._database, source))
+        write = await self._choose(copy, has_same_value)
+        if write is _Write.VALUE:
+            with closing(Spool(kind)) as spool:
+                digest = await self._read_large(source := copy.source, spool)
+                copy = copy._replace(source=await self._source.read_again(self._database, source))
+                if not spool.count and kind is not ValueType.STREAM:
                     raise KeyChanged
-                await self._write_large(await self._with_current_ttl(source), spool)
+                has_changed = await self._has_changed(source, digest, copy.source)
+                await self._write_large(copy, spool)
+        else:
+            has_changed = has_same_value and await self._has_changed(source, digest, copy.source)
+            if write and await self._write([(copy, write)]):
+                raise KeyChanged
+        if has_changed:
+            problem = "it changed in Redis while it was read, so the copy may lack elements"
+            self._tally.list_key(self._database, source.name, f"{problem}; import again")
 
-    async def _has_same_elements(self, source: SourceKey, record: Record) -> bool:
-        kind = KINDS[source.type_name]
-        if collection_length(record.value, kind) != source.length:
-            return False
-        digest = Digest(kind)
-        with closing(Spool(kind)) as spool:
-            async for elements in self._read_large(source, spool):
-                digest.add(elements)
-        return await self._has_digest(source, record, digest)
-
-    async def _read_large(self, source: SourceKey, spool: Spool) -> AsyncIterator[Elements]:
-        """Yields each element of a collection once. That counts as half of the key's work."""
-        count = 0
-        async for page in self._source.pages(self._database, source):
-            elements = spool.without_repeats(page)
-            yield elements
-            count += len(elements)
-            self._tally.advance_within(source.name, min(count / (source.length or 1), 1) / 2)
-
-    async def _with_current_ttl(self, source: SourceKey) -> SourceKey:
-        """Reads the TTL again. Raises KeyChanged, since the pages of a deleted key just end."""
-        return source._replace(
-            deadline_s=await self._source.deadline_s(self._database, source.name)
+    async def _has_changed(self, before: SourceKey, digest: int | None, now: SourceKey) -> bool:
+        """Reads a collection a second time, unless the first read showed one moment."""
+        return before.value is None and (
+            before.length != now.length or digest != await self._read_large(now)
         )
 
-    async def _write_large(self, source: SourceKey, spool: Spool) -> None:
-        def advance(entries: int) -> None:
-            self._tally.advance_within(source.name, (1 + entries / (spool.count or 1)) / 2)
+    async def _read_large(self, source: SourceKey, spool: Spool | None = None) -> int:
+        """Returns a collection's digest, and fills `spool`. That is half of the key's work."""
+        digest, count = Digest(KINDS[source.type_name]), 0
+        with closing(Spool(KINDS[source.type_name])) as members:
+            async for page in self._source.pages(self._database, source):
+                elements = members.without_repeats(page)
+                digest.add(elements)
+                if spool is not None:
+                    await self._target.add_to_spool(spool, elements)
+                count += len(elements)
+                self._tally.advance_within(source.name, min(count / (source.length or 1), 1) / 2)
+        return digest.value
 
-        target = self._target
-        staged = await target.stage(self._database, source.name, spool, advance)
-        await self._journal.add([(source.name, await target.client.get(staged) or b"")])
-        await target.publish(self._database, source.name, staged, _ttl_ms(source, time.monotonic()))
+    async def _write_large(self, copy: _Copy, spool: Spool) -> None:
+        def advance(entries: int) -> None:
+            self._tally.advance_within(state.name, (1 + entries / (spool.count or 1)) / 2)
+
+        target, state = self._target, copy.state
+        staged = await target.stage(self._database, state.name, spool, advance)
+        stored = await target.client.get(staged) or b""
+        ttl_ms = _ttl_ms(copy.source, time.monotonic())
+        entry = self._journal.new_entry(state.name, stored, _next_version(state), ttl_ms)
+        expected = {state.key: state.record, state.entry_key: state.entry_record}
+        writes = {state.key: (stored, ttl_ms), state.entry_key: entry}
+        if not await target.publish(self._database, state.name, staged, expected, writes):
+            raise KeyChanged
         self._tally.copied += 1
 
 
-def _is_same_hyperloglog(one: bytes, other: bytes) -> bool:
-    """Compares two HyperLogLogs without their cached counts, which even PFCOUNT changes."""
-    return one[:8] == other[:8] and one[:8] in _HYPERLOGLOG_HEADERS and one[16:] == other[16:]
+def _next_version(state: KeyState) -> int:
+    return state.record.version + 1 if state.record else 1
 
 
 def _ttl_ms(key: SourceKey, now_s: float) -> int | None:

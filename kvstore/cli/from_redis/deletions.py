@@ -7,18 +7,18 @@ its present value came from the very process that now lacks it.
 
 from __future__ import annotations
 
-from contextlib import aclosing, suppress
+from contextlib import aclosing
 from typing import Final
 
-from kvstore import ConditionFailed
+from kvstore import AsyncTransaction
 from kvstore.cli.from_redis.copier import TTL_TOLERANCE_S
-from kvstore.cli.from_redis.journal import Journal, JournalRecord, checksum
+from kvstore.cli.from_redis.journal import Entry, Journal, KeyState
 from kvstore.cli.from_redis.source import KEYS_PER_BATCH, RedisSource
 from kvstore.cli.from_redis.tally import Tally
 from kvstore.cli.from_redis.target import GatewayTarget
 from kvstore.cli.from_redis.tasks import for_each, run_all
 
-_RECORDS_AT_ONCE: Final = 4
+_BATCHES_AT_ONCE: Final = 4
 _VALUES_AT_ONCE: Final = 64
 
 
@@ -34,61 +34,72 @@ class Deletions:
         self._database = database
         self._tally = tally
         self._journal = Journal(source, target, database)
-        self._has_kept = False
 
     async def follow(self) -> None:
         """Deletes the imported keys that Redis has deleted. Lists those that lack the proof."""
-        await for_each(self._journal.records(), self._delete_proven, _RECORDS_AT_ONCE)
-        if self._has_kept:  # only now is it known that no other record had the proof
-            async for record in self._journal.records():
-                await self._list_kept(record)
+        await for_each(self._journal.entries(), self._follow_batch, _BATCHES_AT_ONCE)
 
-    async def _absent(self, record: JournalRecord) -> set[bytes]:
-        """Returns the names in `record` that Redis lacks, if the record is about this server."""
+    async def _follow_batch(self, entries: list[Entry]) -> None:
         self._tally.advance()
-        if not self._is_same_process(record) and record.address != str(self._source.address):
-            return set()
-        names = [name for name, _ in record.written]
-        return set(await self._source.find_absent(self._database, names))
+        chosen = {each.name: each for each in entries if self._is_about_this_server(each)}
+        absent = await self._source.find_absent(self._database, list(chosen)) if chosen else ()
+        for start in range(0, len(absent), _VALUES_AT_ONCE):
+            states = await self._journal.read(absent[start : start + _VALUES_AT_ONCE])
+            by_proof: dict[bool, list[KeyState]] = {True: [], False: []}
+            for each in states:
+                if each.entry == chosen[each.name]:  # otherwise another import has seen to it
+                    by_proof[self._is_same_process(chosen[each.name])].append(each)
+            await self._delete(by_proof[True])
+            await self._list_unproven(by_proof[False])
 
-    def _is_same_process(self, record: JournalRecord) -> bool:
-        return bool(record.run_id) and record.run_id == self._source.run_id
+    def _is_same_process(self, entry: Entry) -> bool:
+        return bool(entry.run_id) and entry.run_id == self._source.run_id
 
-    async def _delete_proven(self, record: JournalRecord) -> None:
-        absent = await self._absent(record)
-        candidates = [each for each in record.written if each[0] in absent]
-        gone: set[bytes] = set()
+    def _is_about_this_server(self, entry: Entry) -> bool:
+        """Whether a key came from this process, or from one that it has replaced and is unlisted.
 
-        async def delete(name: bytes, written: int) -> None:
-            key = self._layout.key(self._database, name)
-            found = await self._client.get_record(key)
-            if found is None:
-                gone.add(name)
-            elif self._is_same_process(record) and checksum(found.value) == written:
-                with suppress(ConditionFailed):
-                    is_deleted = await self._client.delete(key, if_revision=found.mod_revision)
-                    self._tally.deleted += is_deleted
-                    gone.add(name)
+        The keys of an unrelated server, such as another primary of a Redis Cluster, are left alone.
+        """
+        source = self._source
+        if (
+            entry.address == str(source.address)
+            or entry.address in self._tally.overlapping
+            or (entry.replication_id and entry.replication_id in source.history)
+        ):
+            return self._is_same_process(entry) or entry.listed_for != source.run_id
+        if not self._is_same_process(entry):
+            self._tally.unrelated.add(entry.address)
+        return self._is_same_process(entry)
 
-        for start in range(0, len(candidates), _VALUES_AT_ONCE):
-            await run_all(delete(*each) for each in candidates[start : start + _VALUES_AT_ONCE])
-        self._has_kept = self._has_kept or gone != absent
-        await self._forget(record, gone)
+    async def _delete(self, states: list[KeyState]) -> None:
+        """Deletes the entries, and the keys that only imports have written. Lists other keys."""
 
-    async def _list_kept(self, record: JournalRecord) -> None:
-        """Lists the keys of `record` that only the cluster has. They then no longer count as
-        imported."""
-        absent = await self._absent(record)
-        is_same = self._is_same_process(record)
-        reason = "it has changed in kvstore" if is_same else "Redis has restarted or failed over"
+        def write(txn: AsyncTransaction[bytes], state: KeyState) -> None:
+            txn.delete(state.entry_key)
+            if state.name in imported:
+                txn.delete(state.key)
+
+        present = [each for each in states if each.record]
+        foreign = await run_all(map(self._journal.foreign_write, present))
+        imported = {each.name for each, reason in zip(present, foreign, strict=True) if not reason}
+        changed = [each.name for each in present if each.name not in imported]
+        await self._list_kept(changed, "it has changed in kvstore")
+        done = await self._journal.commit(states, write)
+        self._tally.deleted += len(imported & done)
+        await self._list_kept(sorted(imported - done), "it has changed in kvstore")
+
+    async def _list_unproven(self, states: list[KeyState]) -> None:
+        def write(txn: AsyncTransaction[bytes], state: KeyState) -> None:
+            if state.entry:
+                entry = state.entry._replace(listed_for=self._source.run_id)
+                txn.put(state.entry_key, entry.encode(), keep_ttl=True)
+
+        await self._list_kept([each.name for each in states], "Redis has restarted or failed over")
+        await self._journal.commit(states, write)
+
+    async def _list_kept(self, names: list[bytes], reason: str) -> None:
         problem = f"only in kvstore, and not deleted: {reason} since it was imported"
-        await self._list_existing(sorted(absent), problem)
-        await self._forget(record, absent)
-
-    async def _forget(self, record: JournalRecord, names: set[bytes]) -> None:
-        if names:
-            rest = [each for each in record.written if each[0] not in names]
-            await self._journal.put(record._replace(written=rest))
+        await self._list_existing(names, problem)
 
     async def list_extra_keys(self) -> None:
         """Lists all keys that only the cluster has, wherever they came from."""

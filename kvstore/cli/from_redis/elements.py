@@ -25,6 +25,7 @@ STRUCTURES: Final[dict[ValueType, type[RedisCollection]]] = {
 PAGE_BYTES: Final = 1 << 20
 """About how much of a collection is read or written at a time."""
 _PAGE_ELEMENTS_MIN, _PAGE_ELEMENTS_MAX = 16, 1024
+_HYPERLOGLOG_HEADERS: Final = (b"HYLL\0\0\0\0", b"HYLL\1\0\0\0")
 
 Elements = Sequence[Any]
 
@@ -101,6 +102,11 @@ def _without_time(element: object) -> object:
     if isinstance(element, Pending):
         return element._replace(delivery=element.delivery._replace(time_ms=0))
     return element
+
+
+def without_cached_count(value: bytes) -> bytes:
+    """Returns `value`, or a HyperLogLog without its cached count, which even PFCOUNT changes."""
+    return value[:8] + value[16:] if value[:8] in _HYPERLOGLOG_HEADERS else value
 
 
 async def add_elements(collection: RedisCollection, elements: Elements) -> None:

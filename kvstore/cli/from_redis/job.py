@@ -10,8 +10,9 @@ from typing import Final
 from kvstore import AsyncClient, KVStoreError
 from kvstore.cli.exits import ExitCode
 from kvstore.cli.from_redis.address import RedisAddress
-from kvstore.cli.from_redis.copier import DatabaseCopier
+from kvstore.cli.from_redis.copier import DatabaseCopier, Mode
 from kvstore.cli.from_redis.deletions import Deletions
+from kvstore.cli.from_redis.journal import Journal
 from kvstore.cli.from_redis.source import RedisSource
 from kvstore.cli.from_redis.tally import Tally
 from kvstore.cli.from_redis.target import GatewayTarget
@@ -28,14 +29,14 @@ _FIELD_TTL_FIGURES: Final = ("subexpiry", "keys_with_volatile_items")
 """What Redis and Valkey call their count of hashes whose fields have TTLs."""
 
 
-def import_redis(options: Options, address: RedisAddress, prefix: bytes, *, verify: bool) -> int:
+def import_redis(options: Options, address: RedisAddress, prefix: bytes, mode: Mode) -> int:
     """Copies the server at `address`, or only compares it. Returns the exit code."""
     started_s = time.monotonic()
-    job = _Job(options, address, prefix, verify)
-    tally = job.tally
+    job = _Job(options, address, prefix, mode)
+    tally, verify = job.tally, mode is Mode.VERIFY
     try:
         with abort_on_sigterm():
-            options.run(job.run)
+            options.run_bulk(job.run)
     except sqlite3.OperationalError as problem:
         raise ConfigurationError(
             f"a large collection could not be sorted: {problem}; set TMPDIR to a place with room"
@@ -62,31 +63,29 @@ def import_redis(options: Options, address: RedisAddress, prefix: bytes, *, veri
 class _Job:
     """One run over all chosen databases."""
 
-    def __init__(
-        self, options: Options, address: RedisAddress, prefix: bytes, verify: bool
-    ) -> None:
+    def __init__(self, options: Options, address: RedisAddress, prefix: bytes, mode: Mode) -> None:
         self.tally = Tally(lambda _position, _done: None, self._show_key)
         self.loses_field_ttls = False
         self._options = options
         self._source = RedisSource(address, options.timeout_s or DEFAULT_TIMEOUT_S)
         self._prefix = prefix
-        self._verify = verify
+        self._mode = mode
 
     async def run(self, client: AsyncClient) -> None:
         async with aclosing(self._source) as source:
             await source.connect()
             sizes = await self._survey()
             value_bytes_max = (await client.cluster_map()).settings.value_bytes_max
-            label = "comparing" if self._verify else "importing"
+            label = "comparing" if self._mode is Mode.VERIFY else "importing"
             total = sum(sizes.values()) * _STEPS_PER_KEY
             async with aclosing(GatewayTarget(client, self._prefix, value_bytes_max)) as target:
                 with progress(total, label=label, unit="keys") as advance:
                     self.tally.show_progress = lambda at, done: advance(
                         min(int(at * _STEPS_PER_KEY), total), done
                     )
-                    for database in sorted({*sizes, *filter(self._is_chosen, range(DATABASES))}):
-                        await self._run_database(target, database, has_keys=database in sizes)
+                    await self._run_databases(target, sorted(sizes))
             await source.require_same_process()
+            await self._warn_of_omissions()
 
     def _is_chosen(self, database: int) -> bool:
         return self._source.address.database in (None, database)
@@ -107,13 +106,29 @@ class _Job:
                 )
         return sizes
 
-    async def _run_database(self, target: GatewayTarget, database: int, *, has_keys: bool) -> None:
-        source, tally = self._source, self.tally
-        if has_keys:
-            await DatabaseCopier(source, target, database, tally, only_verifies=self._verify).run()
-        if database < DATABASES:
+    async def _run_databases(self, target: GatewayTarget, filled: list[int]) -> None:
+        source, tally, verify = self._source, self.tally, self._mode is Mode.VERIFY
+        chosen = list(filter(self._is_chosen, range(DATABASES)))
+        for database in () if verify else chosen:
+            await Journal(source, target, database).convert()
+        for database in filled:
+            await DatabaseCopier(source, target, database, tally, self._mode).run()
+        for database in chosen:  # only now is it known which servers had this one's keys
             deletions = Deletions(source, target, database, tally)
-            await (deletions.list_extra_keys() if self._verify else deletions.follow())
+            await (deletions.list_extra_keys() if verify else deletions.follow())
+
+    async def _warn_of_omissions(self) -> None:
+        for address in sorted(self.tally.unrelated):
+            print_message(
+                f"the keys imported from {address} were left alone; if this server has replaced"
+                " that one, --verify lists the keys that it lacks"
+            )
+        if (flags := await self._source.notification_flags()) != "":
+            found = "has keyspace notifications on" if flags else "did not show its configuration"
+            print_message(
+                f"Redis {found}, and an import does not copy notify-keyspace-events; if programs"
+                f" need it, send a gateway CONFIG SET notify-keyspace-events {flags or 'FLAGS'}"
+            )
 
     def _show_key(self, database: int, name: bytes, problem: str) -> None:
         if self._options.output is Output.JSON:

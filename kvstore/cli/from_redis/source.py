@@ -6,6 +6,7 @@ import asyncio
 import re
 import time
 from collections.abc import AsyncIterator, Sequence
+from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
 import msgpack
@@ -28,9 +29,11 @@ from kvstore.redis.core.layout import ValueType
 from kvstore.redis.streams.groups import UNKNOWN, Delivery
 from kvstore.redis.structures.stream import ID_MAX, StreamEntry, StreamMetadata
 
-KEYS_PER_BATCH: Final = 1000
+KEYS_PER_BATCH: Final = 500
+"""These keys and their journal entries fit into one log entry."""
 KINDS: Final = {kind.name.lower().encode(): kind for kind in ValueType}
 _SCANS: Final = {ValueType.HASH: "HSCAN", ValueType.SET: "SSCAN", ValueType.ZSET: "ZSCAN"}
+_DENIED_IN_SCRIPT: Final = re.compile("user executing the script|ACL failure|NOPERM")
 
 # One MessagePack string is many times faster to parse than a reply for each key and property.
 _READ_KEYS: Final = """
@@ -39,26 +42,32 @@ local readers = {
   hash = {'HLEN', 'HGETALL'}, set = {'SCARD', 'SMEMBERS'}, list = {'LLEN', 'LRANGE', 0, -1},
   zset = {'ZCARD', 'ZRANGE', 0, -1, 'WITHSCORES'},
 }
+local function call(name, ...)  -- the errors of redis.call do not name the command
+  local reply = redis.pcall(name, ...)
+  if type(reply) == 'table' and reply.err then error(reply.err .. ': ' .. name, 0) end
+  return reply
+end
 local rows = {}
 for index, key in ipairs(KEYS) do
-  local kind, length, value = redis.call('TYPE', key).ok, 0, false
+  local kind, length, value = call('TYPE', key).ok, 0, false
   local reader = readers[kind]
   if kind == 'string' then
-    length = redis.call('STRLEN', key)
+    length = call('STRLEN', key)
     if length <= string_bytes_max then
-      value, bytes_left = redis.call('GET', key), bytes_left - length
+      value, bytes_left = call('GET', key), bytes_left - length
     end
   elseif kind == 'stream' then
-    length = redis.call('XLEN', key)
+    length = call('XLEN', key)
   elseif reader then
-    length = redis.call(reader[1], key)
-    local bytes = length <= 512 and redis.call('MEMORY', 'USAGE', key, 'SAMPLES', 0)
-    if bytes and bytes <= 65536 then
-      value = redis.call(reader[2], key, unpack(reader, 3))
-      bytes_left = bytes_left - bytes - 64 * length
+    length = call(reader[1], key)
+    local bytes = length <= 512 and redis.pcall('MEMORY', 'USAGE', key, 'SAMPLES', 0)
+    if type(bytes) == 'table' then  -- MEMORY is disabled, so measure a short collection
+      bytes = length <= 128 and #table.concat(call(reader[2], key, unpack(reader, 3)))
     end
+    if bytes and bytes <= 65536 then value = call(reader[2], key, unpack(reader, 3)) end
+    bytes_left = bytes_left - (bytes and bytes + 64 * length or 0)
   end
-  rows[index] = {kind, redis.call('PTTL', key), length, value}
+  rows[index] = {kind, call('PTTL', key), length, value}
   if bytes_left <= 0 then break end
 end
 return cmsgpack.pack(rows)
@@ -86,7 +95,7 @@ class SourceKey(NamedTuple):
 
 
 class KeyChanged(Exception):
-    """A collection was deleted or replaced while it was being read."""
+    """A collection was deleted or replaced while it was being copied."""
 
 
 class RedisSource:
@@ -96,6 +105,8 @@ class RedisSource:
         self.address = address
         self.run_id = ""
         """Changes whenever the server may have lost keys without a command to delete them."""
+        self.history = ["", ""]
+        """The server's replication id, and that of the primary which it has replaced."""
         self._timeout_s = timeout_s
         self._clients: dict[int, Redis] = {}
 
@@ -114,6 +125,7 @@ class RedisSource:
                 " serves the RDB file of a primary (docs/start/from-redis-and-etcd.md)"
             )
         self.run_id = _run_id(server)
+        self.history = [server.get(name, "") for name in ("master_replid", "master_replid2")]
 
     async def aclose(self) -> None:
         """Closes all connections."""
@@ -134,6 +146,13 @@ class RedisSource:
             for name, figures in (await self._info()).items()
             if re.fullmatch(r"db\d+", name)
         }
+
+    async def notification_flags(self) -> str | None:
+        """Returns the setting notify-keyspace-events, or None if the server does not tell."""
+        with suppress(KVStoreError):
+            for flags in (await self._call(0, "CONFIG", "GET", "notify-keyspace-events"))[1:]:
+                return str(flags.decode(errors="replace"))
+        return None
 
     async def scan(self, database: int) -> AsyncIterator[list[bytes]]:
         """Yields the names of all keys in batches. A name may occur more than once."""
@@ -166,12 +185,12 @@ class RedisSource:
         await self.require_same_process()
         return absent
 
-    async def deadline_s(self, database: int, name: bytes) -> float | None:
-        """Returns when the key `name` expires. Raises KeyChanged if it is gone."""
-        ttl_ms = await self._call(database, "PTTL", name)
-        if ttl_ms == -2:
+    async def read_again(self, database: int, key: SourceKey) -> SourceKey:
+        """Returns the collection `key` as it is now. Raises KeyChanged if it is gone."""
+        found = [each async for keys in self.read(database, [key.name], 0) for each in keys]
+        if not found or found[0].type_name != key.type_name:
             raise KeyChanged
-        return _deadline_s(ttl_ms, time.monotonic())
+        return found[0]
 
     # --- large collections
 
@@ -298,15 +317,19 @@ class RedisSource:
         return client
 
     def _describe(self, problem: Exception) -> KVStoreError:
-        reason = str(problem)
-        if self.address.password:  # the error for an unknown command quotes its arguments
-            reason = reason.partition(", with args")[0]
+        # The error for an unknown command quotes its arguments, such as a password or a script.
+        reason = re.split(r", with args| script: \w{40}", str(problem))[0]
         text = f"Redis at {self.address}: {reason.rstrip('.')}"
         if isinstance(problem, exceptions.AuthenticationError):
             return Unauthenticated(f"{text}; put its password into {PASSWORD_VARIABLE}")
-        if isinstance(problem, exceptions.ResponseError):
+        if isinstance(problem, exceptions.NoPermissionError) or _DENIED_IN_SCRIPT.search(reason):
             return PermissionDenied(
                 f"{text}; an import needs +@read +eval +info +select on all keys"
+            )
+        if re.search(r"unknown (redis )?command", reason, re.IGNORECASE):
+            return ConfigurationError(
+                f"{text}; an import needs that command, so enable it, or import a replica or an RDB"
+                " file of this server (docs/start/from-redis-and-etcd.md)"
             )
         return Unavailable(text)
 

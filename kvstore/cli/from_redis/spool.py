@@ -6,16 +6,17 @@ would rewrite a page for almost every member. In sorted order, each page is writ
 
 from __future__ import annotations
 
-import sqlite3
 from collections.abc import Iterator
+from contextlib import ExitStack
 from typing import Final
 
+from kvstore.bulk.scratch import scratch_database
 from kvstore.cli.from_redis.elements import PAGE_BYTES, Elements
 from kvstore.redis.core.layout import ValueType
 
 _ENTRY_OVERHEAD_BYTES: Final = 32
 _SCHEMA: Final = """
-PRAGMA journal_mode = OFF;
+PRAGMA cache_size = -2000;
 CREATE TABLE members (name BLOB PRIMARY KEY) WITHOUT ROWID;
 CREATE TABLE entries (tree INT, position INT, entry BLOB, PRIMARY KEY (tree, position, entry))
     WITHOUT ROWID;
@@ -30,12 +31,12 @@ class Spool:
         self.metadata = b""
         """The collection's metadata after the entries so far."""
         self.count = 0
-        self._file = sqlite3.connect("")
-        self._file.executescript(_SCHEMA)
+        self._closing = ExitStack()
+        self._file = self._closing.enter_context(scratch_database(_SCHEMA))
 
     def close(self) -> None:
         """Deletes the file."""
-        self._file.close()
+        self._closing.close()
 
     def without_repeats(self, elements: Elements) -> Elements:
         """Returns the `elements` whose member has not been passed to this method before."""

@@ -21,6 +21,10 @@ class Tally:
     listed: int = 0
     unfinished: dict[bytes, float] = field(default_factory=dict)
     """The share that is done of each large collection in progress."""
+    overlapping: set[str] = field(default_factory=set)
+    """The addresses from which imports have copied a key that this server has, too."""
+    unrelated: set[str] = field(default_factory=set)
+    """The addresses of other imported servers, whose keys were left alone."""
 
     def advance(self, keys: int = 0) -> None:
         """Counts `keys` as done. Without any, shows that the import is still working."""
@@ -29,7 +33,7 @@ class Tally:
 
     def advance_within(self, name: bytes, share: float) -> None:
         """Shows that `share` of the large collection `name` is done."""
-        self.unfinished[name] = share
+        self.unfinished[name] = max(share, self.unfinished.get(name, 0))
         self.advance()
 
     def list_key(self, database: int, name: bytes, problem: str) -> None:

@@ -7,11 +7,11 @@ deletes the pages that an interrupted import leaves behind.
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
 from typing import Final, TypeVar
 
-from kvstore import AsyncClient, Unavailable
+from kvstore import AsyncClient, Record, Unavailable
 from kvstore.cli.from_redis.elements import (
     STRUCTURES,
     Digest,
@@ -119,17 +119,33 @@ class GatewayTarget:
             advance(written)
         return key
 
-    async def publish(self, database: int, name: bytes, staged: bytes, ttl_ms: int | None) -> None:
-        """Replaces the key `name` by the collection under the staging key `staged`."""
+    async def publish(
+        self,
+        database: int,
+        name: bytes,
+        staged: bytes,
+        expected: Mapping[bytes, Record | None],
+        writes: Mapping[bytes, tuple[bytes, int | None]],
+    ) -> bool:
+        """Moves the collection under the staging key `staged` to the key `name`.
 
-        async def rename(txn: RedisTransaction) -> None:
+        `writes` has the values and TTLs of that key and its journal entry. Returns False, and
+        discards the collection, unless the cluster still has the records `expected`.
+        """
+
+        async def rename(txn: RedisTransaction) -> bool:
             stored, final = await _read_staged(txn, staged), root_location(txn, name)
+            txn.buffer.write(staged, None, None)
+            for key, record in expected.items():
+                if await txn.buffer.reads.record(key) != record:
+                    return False
             place = final._replace(key=staged.removeprefix(final.database))
             txn.buffer.pages.rename(unpack_value(stored)[1], place, final)
-            txn.buffer.write(txn.stored_key(name), stored, ttl_ms)
-            txn.buffer.write(staged, None, None)
+            for key, (value, ttl_ms) in writes.items():
+                txn.buffer.write(key, value, ttl_ms)
+            return True
 
-        await self._run(database, rename)
+        return await self._run(database, rename)
 
     async def digest(self, database: int, name: bytes, stored: bytes) -> int | None:
         """Returns the digest of the collection `name`, whose root is in the value `stored`.

@@ -26,7 +26,8 @@ def add_lock(parser: Parser) -> None:
 
     Waits for the lock, renews it while COMMAND runs, and exits with the exit code of COMMAND. The
     variables KVSTORE_LOCK_NAME and KVSTORE_LOCK_TOKEN tell COMMAND the lock and its fencing token.
-    SIGINT, SIGTERM and SIGHUP are passed on to COMMAND.
+    SIGINT, SIGTERM and SIGHUP are passed on to COMMAND. On Linux, all processes that COMMAND starts
+    get the same signals, and the lock is held until they have exited too, even daemons.
 
     If the lock is lost, COMMAND gets SIGTERM, and SIGKILL 5 s later; the exit code is then 4. With
     --no-wait, exit code 6 says that another process holds the lock.
@@ -80,7 +81,7 @@ async def _lock_and_run(args: Namespace, client: AsyncClient) -> int:
         print_message(taken if args.no_wait else f"{taken}; waiting")
         if args.no_wait:
             return ExitCode.CONDITION
-        term = await client._campaign(args.name, me, args.ttl).next_term()
+        term = await client._candidate(args.name, me, args.ttl).next_term()
     try:
         return await _run_command(args, term)
     finally:
@@ -107,6 +108,5 @@ async def _run_command(args: Namespace, term: Term) -> int:
         job.send(signal.SIGTERM)
         print_message(f"lock {shortened(args.name)} was lost; stopping the command")
         await asyncio.wait((exited,), timeout=_KILL_AFTER_S)
-        job.send(getattr(signal, "SIGKILL", signal.SIGTERM))
         exited.cancel()
         return ExitCode.UNKNOWN

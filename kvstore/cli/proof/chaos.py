@@ -14,6 +14,7 @@ from kvstore.proof.chaos import NetworkKind
 
 _SEED_MAX: Final = (1 << 63) - 1
 _RANDOM_SEED_LIMIT: Final = 1_000_000
+_ROUND_TRIP_S_MAX: Final = 1.0
 _WEEK_S: Final = 7 * 86_400.0
 
 
@@ -22,7 +23,8 @@ def add_chaos(parser: Parser) -> None:
 
     The command starts a cluster of its own, puts a load on it, and injects one fault after another.
     Then it heals the cluster, reads everything back, judges what clients saw, and writes a report.
-    Ctrl-C does the same early; a second Ctrl-C ends the command at once.
+    Ctrl-C does the same early; a second Ctrl-C ends the command at once. From 30 s into a fault
+    that spares a majority, the cluster must also serve every key within 5 s.
 
     With --endpoints it uses a running cluster instead. It injects no faults there unless you add
     --i-own-this-cluster. KVSTORE_ENDPOINTS is ignored here.
@@ -37,6 +39,7 @@ def add_chaos(parser: Parser) -> None:
     examples:
       kvstore chaos
       kvstore chaos --seed 7 --duration 5m --faults leader-kill,partition --workload register
+      sudo kvstore chaos --network namespaces --faults loss,thin --duration 5m
       kvstore chaos --endpoints 10.0.0.1:7001 --faults none
     """
     add = parser.add_argument
@@ -45,6 +48,8 @@ def add_chaos(parser: Parser) -> None:
     text = "How long to inject faults, such as 5m."
     add("--duration", metavar="TIME", type=duration(_WEEK_S), default=60.0, help=text)
     add("--faults", metavar="NAME,…", help="Which faults, or none. [default: all possible ones]")
+    text = "How long each fault lasts, if it can last. [default: depends on the fault]"
+    add("--fault-duration", metavar="TIME", type=duration(_WEEK_S), help=text)
     add("--workload", metavar="NAME,…", help="What clients do. [default: all workloads]")
     add("--clients", metavar="N", type=integer(1, 1024), default=8, help="Number of clients.")
     text = "Maximum operations per second, of all clients together. 0: no limit."
@@ -57,6 +62,10 @@ def add_chaos(parser: Parser) -> None:
     kinds = tuple(kind.value for kind in NetworkKind)
     text = "How to break its network. Namespaces need root."
     add("--network", metavar="|".join(kinds), choices=kinds, default=kinds[0], help=text)
+    add("--zones", metavar="N", type=integer(1, 16), default=1, help="How many zones it has.")
+    text = "The round trip between zones, such as 40ms. Needs --network namespaces."
+    add("--round-trip", metavar="TIME", type=duration(_ROUND_TRIP_S_MAX), help=text)
+    add("--redis", action="store_true", help="Send a part of the load through a Redis gateway.")
     text = "Encrypt connections, and change users, tokens and certificates meanwhile."
     add("--secure", action="store_true", help=text)
     add("--compose", metavar="FILE", type=Path, help="Start the containers of this compose file.")

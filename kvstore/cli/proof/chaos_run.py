@@ -33,6 +33,7 @@ from kvstore.proof.chaos.target import ChaosTarget
 from kvstore.proof.judge.judgement import Judgement
 from kvstore.proof.report.report import REPORT_NAME
 from kvstore.proof.workloads import WORKLOADS, workloads_named
+from kvstore.proof.workloads.service import BOUND_S, SETTLE_S
 
 _POLL_S: Final = 0.25
 _LINE_EVERY_S: Final = 5.0
@@ -62,6 +63,8 @@ def run_chaos(args: Namespace, options: Options) -> int:
         prefix=_prefix(target, args.seed),
         folder=folder,
         has_users=args.secure,
+        has_redis=args.redis,
+        fault_duration_s=args.fault_duration,
     )
     summary = _run(plan, target)
     summary.election_timeout_ms = target.election_timeout_ms
@@ -83,19 +86,28 @@ def choose_target(args: Namespace, options: Options) -> ChaosTarget:
         name = "--i-own-this-cluster" if args.data_dir is None else "--data-dir"
         raise ConfigurationError(f"{name} is for a running cluster: name it by --endpoints")
     network = NetworkKind(args.network)
+    if args.round_trip is not None and (args.zones == 1 or network is NetworkKind.PROXY):
+        raise ConfigurationError("--round-trip needs --network namespaces, and --zones 2 or more")
     if args.endpoints is None and args.compose is None:
         return LocalTarget(
             nodes=args.nodes,
             partitions=args.partitions,
             network=network,
             secure=args.secure,
+            zones=args.zones,
+            round_trip_s=args.round_trip or 0.0,
             notify=print_message,
         )
-    if args.secure:
-        raise ConfigurationError(
-            "--secure is for a cluster that this command starts itself: leave --endpoints and"
-            " --compose out"
-        )
+    for name, is_given in (
+        ("secure", args.secure),
+        ("redis", args.redis),
+        ("zones", args.zones > 1),
+    ):
+        if is_given:
+            raise ConfigurationError(
+                f"--{name} is for a cluster that this command starts itself: leave --endpoints and"
+                " --compose out"
+            )
     if network is not NetworkKind.PROXY:
         raise ConfigurationError(
             f"--network {network.value} is for a cluster of processes that this command starts"
@@ -121,7 +133,7 @@ def reproduce_command(
     """
     words = ["kvstore", "chaos", "--faults", ",".join(kind.name for kind in kinds) or "none"]
     words += ["--workload", ",".join(workloads)]
-    names = ["seed", "duration", "clients", "rate"]
+    names = ["seed", "duration", "fault_duration", "clients", "rate"]
     if args.endpoints is not None:
         names += ["endpoints", "data_dir"]
         words += ["--i-own-this-cluster"] if args.i_own_this_cluster else []
@@ -129,7 +141,8 @@ def reproduce_command(
         names += ["compose"]
     else:
         names += ["nodes", "partitions", "network"]
-        words += ["--secure"] if args.secure else []
+        names += ["zones", "round_trip"] if args.zones > 1 else []
+        words += [f"--{name}" for name in ("secure", "redis") if getattr(args, name)]
     for name in names:
         value = getattr(args, name)
         if value is not None:
@@ -240,6 +253,12 @@ def _print_summary(
     for name, counts in (("reads", summary.reads), ("faults", summary.faults)):
         kinds = ", ".join(f"{count} {kind}" for kind, count in counts.most_common())
         write_line(f"{name}: {counts.total()}" + (f" ({kinds})" if kinds else ""))
+    if summary.service_requests:
+        write_line(
+            f"service from {SETTLE_S:.0f} s into a fault: {summary.service_failures} of"
+            f" {summary.service_requests} requests failed or took over {BOUND_S:.0f} s; the slowest"
+            f" took {summary.service_slowest_ms:.0f} ms"
+        )
     if summary.permissions_checked:
         write_line(f"permissions checked: {summary.permissions_checked} times")
     if summary.needless_elections:

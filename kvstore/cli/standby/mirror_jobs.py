@@ -16,14 +16,10 @@ from kvstore.cli.printing import print_message, shortened
 from kvstore.cli.progress import progress
 from kvstore.cli.service import as_service
 from kvstore.client import AsyncClient
-from kvstore.client.admin.revisions import raise_revisions
-from kvstore.cluster.revisions import revision_floor
 from kvstore.codec.text import to_json
-from kvstore.errors import PermissionDenied
 from kvstore.metrics.services import MirrorMetrics
 from kvstore.mirror.compare import compare
 from kvstore.mirror.mirror import Mirror, MirrorStatus
-from kvstore.mirror.sides import current_revisions, label_errors
 
 _POLL_S: Final = 0.1
 _DIFFERENCES_SHOWN: Final = 10
@@ -37,7 +33,6 @@ async def run_mirror(
         with closing(Mirror(source, target, args.prefix, print_message)) as mirror:
             async with as_service(args.metrics_listen, lambda: _metrics(mirror.status)):
                 await mirror.start(overwrite=args.overwrite)
-                await _continue_revisions(source, target, args.prefix)
                 running: asyncio.Task[object] = asyncio.create_task(mirror.run())
                 try:
                     await _print_status_loop(mirror, running, options, args.interval)
@@ -56,20 +51,6 @@ def _metrics(status: MirrorStatus) -> MirrorMetrics:
         failures_total=status.failures,
         consistent=status.has_mark,
     )
-
-
-async def _continue_revisions(source: AsyncClient, target: AsyncClient, prefix: bytes) -> None:
-    """Raises the target's revisions above the source's.
-
-    Fencing tokens then keep growing even if an operator deletes the state key instead of promoting.
-    """
-    with label_errors("source"):
-        highest = max((await current_revisions(source, prefix)).values())
-    try:
-        with label_errors("target"):
-            await raise_revisions(target, revision_floor(highest, time.time_ns() // 1000))
-    except PermissionDenied as problem:
-        print_message(f"the target's fencing tokens may be lower than the source's: {problem}")
 
 
 async def _print_status_loop(

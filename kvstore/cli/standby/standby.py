@@ -17,7 +17,7 @@ def add_mirror(parser: Parser) -> None:
 
     The command copies all keys with their TTLs. Until it is stopped, it then moves the target from
     one state of the source to the next, about once a second. The target may have any number of
-    nodes and partitions. No other client should write there.
+    nodes and partitions. The mirror undoes what other clients write there.
 
     The mirror saves its position in the target, and continues from there after a restart. If the
     source no longer has the changes since then, it compares all keys. A second mirror of the same
@@ -53,16 +53,19 @@ def add_promote(parser: Parser) -> None:
     has a state that the source had. Revisions and fencing tokens then continue above those of the
     source, and writes with an older fence are refused. If it is interrupted, run it again.
 
-    It refuses a standby whose first copy is incomplete, and the former source of a switchover
-    unless a mirror has brought back the writes since. --force promotes these as they are. --force
-    also lifts the read-only state that an interrupted switchover or restore has left.
+    It refuses a standby whose first copy is incomplete or that may have half of a restore, and the
+    former source of a switchover unless a mirror has brought back the writes since.
+
+    --force promotes these as they are. It also stops a switchover or restore that has made the keys
+    read-only, and lifts that state. It prints which promise it gives up: the keys may be half
+    restored, or the target of a switchover may take writes too, which this cluster never gets.
 
     examples:
       kvstore promote --endpoints standby:7001
       kvstore promote --prefix app/ --force
     """
     parser.option("--prefix P", "The prefix that was mirrored, or is read-only.", argument_bytes)
-    parser.switch("--force", "Make the keys writable, even if they are incomplete or outdated.")
+    parser.switch("--force", "Make the keys writable, even if incomplete or live elsewhere.")
     parser.switch("--accept-old-fences", _OLD_FENCES)
     parser.set_defaults(run=_promote, prefix=b"")
 
@@ -78,7 +81,8 @@ def add_switchover(parser: Parser) -> None:
     it has a user or role of the same name, it keeps its own.
 
     The source becomes the standby: run `kvstore mirror` in the other direction to keep it up to
-    date, or `kvstore switchover` to move back. If the command is interrupted, run it again.
+    date, or `kvstore switchover` to move back. If the command is interrupted, run it again, or give
+    up with `kvstore promote --force` on the source.
 
     --endpoints, --tls-* and --token-file are for the source, and the options --to-* for the target.
 
@@ -116,6 +120,7 @@ def _target_options(options: Options, args: Namespace) -> Options:
         tls_cert=args.to_tls_cert,
         tls_key=args.to_tls_key,
         token_file=args.to_token_file,
+        is_bulk=True,
     )
 
 
@@ -126,17 +131,17 @@ def _mirror(options: Options, args: Namespace) -> int:
     if args.verify and args.overwrite:
         raise ConfigurationError("--verify changes nothing, so it excludes --overwrite")
     job = mirror_jobs.verify_mirror if args.verify else mirror_jobs.run_mirror
-    return options.run(lambda source: job(source, target, options, args))
+    return options.run_bulk(lambda source: job(source, target, options, args))
 
 
 def _promote(options: Options, args: Namespace) -> int:
     from kvstore.cli.standby.switch_jobs import run_promote  # noqa: PLC0415 - not for --help
 
-    return options.run(lambda client: run_promote(client, options, args))
+    return options.run_bulk(lambda client: run_promote(client, options, args))
 
 
 def _switchover(options: Options, args: Namespace) -> int:
     from kvstore.cli.standby.switch_jobs import run_switchover  # noqa: PLC0415 - not for --help
 
     target = _target_options(options, args)
-    return options.run(lambda source: run_switchover(source, target, options, args))
+    return options.run_bulk(lambda source: run_switchover(source, target, options, args))

@@ -6,6 +6,7 @@ import asyncio
 from argparse import Namespace
 from contextlib import suppress
 from datetime import UTC, datetime
+from functools import cache
 from typing import Final
 
 from kvstore.cli.exits import ExitCode
@@ -14,12 +15,12 @@ from kvstore.cli.printing import print_message, reporting_applied_write
 from kvstore.cli.progress import progress
 from kvstore.cli.service import abort_on_sigterm
 from kvstore.client import AsyncClient
-from kvstore.client.admin.read_only import ReadOnlyPrefix, lift_read_only, read_only_prefixes
+from kvstore.client.admin.read_only import ReadOnlyPrefix, read_only_prefixes
 from kvstore.codec.text import to_shell_word
 from kvstore.errors import InvalidArgument, PermissionDenied
 from kvstore.mirror.mirror import Mirror
-from kvstore.mirror.promotion import load_state, mirrored_prefixes, promote
-from kvstore.mirror.sides import STATE_KEY_SUFFIX
+from kvstore.mirror.ownership import Role
+from kvstore.mirror.promotion import load_state, mirrored_prefixes, overrule, promote
 from kvstore.mirror.state import MirrorState
 from kvstore.mirror.switchover import Switchover
 
@@ -30,31 +31,28 @@ async def run_promote(client: AsyncClient, options: Options, args: Namespace) ->
     """Promotes a standby, or lifts a read-only prefix that belongs to no standby."""
     prefix, read_only = args.prefix, await read_only_prefixes(client)
     is_standby = await load_state(client, prefix) is not None
-    for each in read_only:
-        if each.prefix == prefix and not (is_standby and each.owner == prefix + STATE_KEY_SUFFIX):
-            return await _lift(client, each, options, force=args.force)
-    if not is_standby:
+    owned = [each for each in read_only if each.prefix == prefix]
+    others = [each for each in owned if not (is_standby and Role.STANDBY.is_in(each))]
+    if others and not args.force:
+        raise InvalidArgument(
+            f"the keys are read-only: {others[0].reason}. If that command no longer runs, repeat"
+            " it, or give --force to make the keys writable as they are"
+        )
+    if not (is_standby or others):
         raise InvalidArgument(await _describe_other_prefixes(client, prefix, read_only))
+    warn_once = cache(print_message)
     with abort_on_sigterm():
+        if others and await overrule(client, prefix, warn_once):
+            with reporting_applied_write():
+                options.show(
+                    {"source": None, "complete_until": None}, "the keys are writable again"
+                )
+            return ExitCode.DONE
         refuse = not args.accept_old_fences
         state = await promote(
-            client, prefix, print_message, force=args.force, refuse_older_tokens=refuse
+            client, prefix, warn_once, force=args.force, refuse_older_tokens=refuse
         )
     _show_promotion(state, options)
-    return ExitCode.DONE
-
-
-async def _lift(
-    client: AsyncClient, found: ReadOnlyPrefix, options: Options, *, force: bool
-) -> int:
-    if not force:
-        raise InvalidArgument(
-            f"the keys are read-only: {found.reason}. If that command no longer runs, repeat it, or"
-            " give --force to make the keys writable as they are"
-        )
-    await lift_read_only(client, found.prefix)
-    with reporting_applied_write():
-        options.show({"source": None, "complete_until": None}, "the keys are writable again")
     return ExitCode.DONE
 
 

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 
 from kvstore.cli.admin.nodes import membership_state
-from kvstore.client.admin.health import HealthSummary, summarize_health
+from kvstore.client.admin.health import HealthSummary, summarize_health, unreachable_state
 from kvstore.client.admin.hot_keys import HotBy, HotKey
 from kvstore.client.admin.security import SecuritySummary, security_of
 from kvstore.client.admin.status import ClusterStatus, NodeStatus
@@ -27,7 +27,7 @@ class NodeFigures:
     node: str
     address: str
     state: str
-    """One of up, joining, draining, down, rejoining, full, or unfit (to lead)."""
+    """One of up, joining, draining, down, late, rejoining, full, unfit (to lead), or degraded."""
     leads: int
     """The number of partitions that the node leads."""
     lag: int
@@ -49,7 +49,7 @@ class NodeFigures:
     @property
     def is_healthy(self) -> bool:
         """Whether the node needs no attention."""
-        return self.state not in {"down", "rejoining", "full", "unfit"}
+        return self.state not in {"down", "late", "rejoining", "full", "unfit", "degraded"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -179,9 +179,11 @@ def _node_figures(
 
 def _state_of_node(status: ClusterStatus, node: NodeStatus) -> str:
     if not node.is_reachable:
-        return "rejoining" if node.is_rejoining else "down"
+        return unreachable_state(node)
     if node.short_of_space:
         return "full"
+    if node.node_id in status.badly_linked_nodes:
+        return "degraded"
     if node.unfit_reason:
         return "unfit"
     own = status.shape.nodes.get(node.node_id) if status.shape else None

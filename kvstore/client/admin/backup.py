@@ -17,6 +17,7 @@ from typing import Final
 
 from kvstore.client.dispatch.core import ClientCore
 from kvstore.client.dispatch.dispatcher import Dispatcher
+from kvstore.client.dispatch.idle_timeouts import IdleTimeouts
 from kvstore.client.snapshot.coordinator import take_snapshot
 from kvstore.client.snapshot.views import SnapshotViews
 from kvstore.client.transport.channel import (
@@ -42,7 +43,7 @@ from kvstore.net.http2.calls import ClientLink
 from kvstore.net.http2.connecting import CONNECT_ERRORS, connect
 from kvstore.net.methods import Method
 from kvstore.net.status import NODE_KEY, CallFailed, Code
-from kvstore.security.login import Headers
+from kvstore.security.login import Headers, Login
 from kvstore.security.tls import TlsCredentials
 
 BACKUP: Final = Method(admin_pb2.BackupRequest, admin_pb2.BackupChunk)
@@ -51,7 +52,7 @@ RESTARTS_MAX: Final = 5
 EXTRA_WAIT_S: Final = 30.0
 """How long a backup waits for its turn to pause writes, in addition to its timeout."""
 CHUNK_TIMEOUT_S_MIN: Final = 10.0
-"""The minimum timeout for a chunk, which a busy node may need whatever the client's timeout is."""
+"""How long a stream may be silent at least. A busy node may need that, whatever the timeout is."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -121,8 +122,8 @@ async def partition_events(
     The data include every write that was acknowledged before the call. With `views`, they
     come from that cluster snapshot instead, and the call may raise ScanExpired.
 
-    `timeout_s` limits each attempt to start the stream, and the wait for each chunk. The
-    timeout for a chunk is at least CHUNK_TIMEOUT_S_MIN. Raises Unavailable,
+    `timeout_s` limits each attempt to start the stream, and how long the stream may then
+    be silent, which is at least CHUNK_TIMEOUT_S_MIN. Raises Unavailable,
     ResourceExhausted and InvalidArgument.
     """
     timeout_s = core.checked_timeout_s(timeout_s)
@@ -208,14 +209,16 @@ async def _stream_from_node(
     tally = SectionVerifier(partition, dispatcher.partitions)
     headers = (*core.login.headers, (NODE_KEY, node.node_id))
     attempts = ATTEMPTS_PER_NODE * len(dispatcher.routing.nodes)
+    idle_timeouts, silence_s = IdleTimeouts(dispatcher.loop), max(timeout_s, CHUNK_TIMEOUT_S_MIN)
     async with (
         _connect_to_node(node, address, core.tls, headers) as link,
-        aclosing(_chunks(link, request, headers, attempts)) as chunks,
+        aclosing(_chunks(link, request, headers, attempts, idle_timeouts)) as chunks,
     ):
         for sequence in count():
-            async with asyncio.timeout_at(deadline_s):
+            if sequence:
+                deadline_s = dispatcher.loop.time() + silence_s
+            async with idle_timeouts.timeout_at(deadline_s, silence_s):
                 chunk = await anext(chunks, None)
-            deadline_s = dispatcher.loop.time() + max(timeout_s, CHUNK_TIMEOUT_S_MIN)
             if chunk is None:
                 raise CodecError("the stream ended before the partition did")
             rows, at = chunk.rows, chunk.position
@@ -236,12 +239,17 @@ async def _stream_from_node(
 
 
 async def _chunks(
-    link: ClientLink, request: admin_pb2.BackupRequest, headers: Headers, attempts: int
+    link: ClientLink,
+    request: admin_pb2.BackupRequest,
+    headers: Headers,
+    attempts: int,
+    idle_timeouts: IdleTimeouts,
 ) -> AsyncGenerator[admin_pb2.BackupChunk, None]:
     """Yields the chunks for `request`. Retries if a gRPC proxy routes it to another node."""
     message = request.SerializeToString()
     for attempts_left in reversed(range(attempts)):
         call = link.read_stream(BACKUP.path, message, BACKUP.response.FromString, headers)
+        call.on_progress = idle_timeouts.on_progress
         try:
             while (chunk := await call.read()) is not None:
                 yield chunk
@@ -256,9 +264,10 @@ async def _connect_to_node(
     node: NodeInfo, address: str, tls: TlsCredentials | None, headers: Headers
 ) -> AsyncGenerator[ClientLink, None]:
     """Connects to `node`, and redials if a shared endpoint leads to another node."""
+    login = Login(tuple(each for each in headers if each[0] != NODE_KEY))  # for a relay
     for _ in range(DIALS_MAX):
         try:
-            link = await connect(address, CONNECT_TIMEOUT_S, is_direct=False, tls=tls)
+            link = await connect(address, CONNECT_TIMEOUT_S, is_direct=False, tls=tls, login=login)
         except CONNECT_ERRORS as problem:
             raise CallFailed(Code.UNAVAILABLE, f"cannot connect: {problem}") from None
         link.keep_alive(KEEP_ALIVE_IDLE_S, KEEP_ALIVE_TIMEOUT_S)

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Final
 
 from kvstore.client.base import ClientBase
 from kvstore.client.scan.ranges import parse_range
-from kvstore.client.watch.change import ChangeKind
+from kvstore.client.watch.change import Change
 from kvstore.client.watch.feed import FeedSubscription
 from kvstore.client.watch.feeds import ClientFeeds, feeds_of
 from kvstore.client.watch.subscribers import PartitionProgress
@@ -32,13 +32,13 @@ class ChangedKeys:
         self,
         client: ClientBase[bytes],
         prefix: bytes,
-        kinds: Collection[ChangeKind] = tuple(ChangeKind),
+        counts: Callable[[Change[bytes]], bool] | None = None,
     ) -> None:
-        """Only changes of these `kinds` count."""
+        """`counts` gets each change once, and says whether to note it. By default all count."""
         self.by_partition: dict[int, dict[bytes, int]] = {}
         self._core = client._core
         self._range = parse_range(b"", prefix, None, None)
-        self._kinds = frozenset(kinds)
+        self._counts = counts
         self._bytes = 0
         self._subscription: FeedSubscription | None = None
         self._problem: Exception | None = None
@@ -89,22 +89,31 @@ class ChangedKeys:
         Raises the error that has ended the watch, or Unavailable if the watch makes no progress
         within the client's timeout.
         """
-        loop, timeout_s = asyncio.get_running_loop(), self._core.checked_timeout_s(None)
-        missing, deadline_s = self._missing(revisions), loop.time() + timeout_s
-        while missing and self._subscription is not None:
+        missing = self._missing(revisions)
+        if not missing:
+            return
+        feeds, _partitions, deadline_s = await self._begin()
+        feed = feeds.feed(keys_only=True)
+        try:
+            async with feed.idle_timeouts.timeout_at(deadline_s, self._core.timeout_s):
+                while missing:
+                    before, missing = missing, await self._ask_for_progress(revisions)
+                    if missing < before:
+                        feed.idle_timeouts.on_progress()
+        except TimeoutError:
+            raise Unavailable(f"no changes arrive: {feed.problem}") from None
+
+    async def _ask_for_progress(self, revisions: Mapping[int, int]) -> int:
+        """Waits briefly for the changes up to `revisions`, and returns how many are missing."""
+        if self._subscription is not None:
             # Nodes report the changes of other keys as progress only every few seconds.
             self._subscription.request_progress()
-            with suppress(TimeoutError):
-                async with asyncio.timeout(_ASK_AGAIN_S):
-                    while self._missing(revisions):
-                        self._has_news.clear()
-                        await self._has_news.wait()
-            before, missing = missing, self._missing(revisions)
-            if missing < before:
-                deadline_s = loop.time() + timeout_s
-            elif loop.time() >= deadline_s:
-                feeds, _partitions, _deadline_s = await self._begin()
-                raise Unavailable(f"no changes arrive: {feeds.feed(keys_only=True).problem}")
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_ASK_AGAIN_S):
+                while self._missing(revisions):
+                    self._has_news.clear()
+                    await self._has_news.wait()
+        return self._missing(revisions)
 
     async def wait_for_change(self) -> None:
         """Waits until a key is noted, or the watch has failed."""
@@ -139,7 +148,7 @@ class ChangedKeys:
     def _note(self, update: PartitionProgress) -> bool:
         keys = self.by_partition.setdefault(update.partition, {})
         for change in update.events:
-            if change.kind in self._kinds:
+            if self._counts is None or self._counts(change):
                 if change.key not in keys:
                     self._bytes += _KEY_COST_BYTES + len(change.key)
                 keys[change.key] = change.revision

@@ -14,7 +14,7 @@ from kvstore.cluster.ids import NodeId
 from kvstore.codec.text import prefix_option, to_cell
 
 if TYPE_CHECKING:
-    from kvstore.client.admin.status import ClusterStatus
+    from kvstore.client.admin.status import ClusterStatus, NodeStatus
     from kvstore.codec.read_only import ReadOnlyPrefix
 
 _NAMED_MAX: Final = 3
@@ -90,7 +90,8 @@ def _summarize_recovery(status: ClusterStatus) -> HealthSummary | None:
 
 def _summarize_availability(status: ClusterStatus) -> HealthSummary:
     halted = partitions_without_majority(status)
-    if halted and status.slow_nodes:
+    is_heard = [node.is_heard for node in status.nodes if not node.is_reachable]
+    if (halted and status.slow_nodes) or (is_heard and all(is_heard)):
         return _summarize_slow_nodes(status)
     if halted:
         return _summarize_lost_majority(status, halted)
@@ -98,13 +99,19 @@ def _summarize_availability(status: ClusterStatus) -> HealthSummary:
         return _summarize_nodes_down(status)
     electing = _describe_elections(status)
     if electing:
-        return HealthSummary(Severity.WARNING, electing, ("Their reads and writes wait a moment.",))
+        more = ("Their reads and writes wait a moment.", *_link_sentences(status))
+        return HealthSummary(Severity.WARNING, electing, more)
     return _summarize_all_reachable(status)
 
 
 def unreachable_nodes(status: ClusterStatus) -> list[NodeId]:
     """Returns the nodes that do not respond."""
     return [node.node_id for node in status.nodes if not node.is_reachable]
+
+
+def unreachable_state(node: NodeStatus) -> str:
+    """Returns the state of a node that did not respond: "rejoining", "late" or "down"."""
+    return "rejoining" if node.is_rejoining else "late" if node.is_heard else "down"
 
 
 def partitions_without_majority(status: ClusterStatus) -> int:
@@ -201,7 +208,7 @@ def _summarize_slow_nodes(status: ClusterStatus) -> HealthSummary:
     return HealthSummary(
         Severity.WARNING,
         f"{_format_names(unreachable_nodes(status))} did not respond in time",
-        (more,),
+        (more, *_link_sentences(status)),
     )
 
 
@@ -223,7 +230,7 @@ def _summarize_nodes_down(status: ClusterStatus) -> HealthSummary:
     return HealthSummary(
         Severity.WARNING,
         f"{_describe_down_nodes(status)}; nothing was lost; {rest}",
-        (usable, advice),
+        (usable, advice, *_link_sentences(status)),
     )
 
 
@@ -268,7 +275,11 @@ def _summarize_all_reachable(status: ClusterStatus) -> HealthSummary:
         f" {pluralize(partitions, 'partition', 'partitions')},"
         f" {pluralize(replicas, 'replica', 'replicas')} of each."
     )
-    troubles = [*_disk_warnings(status), *_underreplication_warnings(status)]
+    troubles = [
+        *_link_warnings(status),
+        *_disk_warnings(status),
+        *_underreplication_warnings(status),
+    ]
     notices, in_progress = [*_notices(status)], [*_background_work(status)]
     if troubles:
         return HealthSummary(
@@ -282,11 +293,43 @@ def _summarize_all_reachable(status: ClusterStatus) -> HealthSummary:
     return HealthSummary(Severity.GOOD, "; ".join(["All is well", *in_progress]), (shape,))
 
 
+def describe_faulty_links(status: ClusterStatus, node: NodeId | None = None) -> str:
+    """Describes the faulty links, or only those of `node`; empty if there are none."""
+    problems = [
+        link.problem
+        for link in status.links
+        if link.fault and node in (None, link.sender, link.receiver)
+    ]
+    hidden = len(problems) - _NAMED_MAX - 1
+    return "; ".join(problems[: _NAMED_MAX + 1]) + (f"; and {hidden} more" if hidden > 0 else "")
+
+
+def describe_degraded_links(status: ClusterStatus) -> str:
+    """Names the nodes whose links degrade the cluster; empty if no link is faulty."""
+    names = status.badly_linked_nodes
+    return f"the network of {_format_names(names)} is faulty" if names else ""
+
+
+def _link_sentences(status: ClusterStatus) -> Iterator[str]:
+    if links := describe_faulty_links(status):
+        yield f"Faulty links: {links}."
+
+
+def _link_warnings(status: ClusterStatus) -> Iterator[str]:
+    """Yields a headline, the links and advice if any link is faulty."""
+    if degraded := describe_degraded_links(status):
+        yield f"Degraded: {degraded}"
+        yield from _link_sentences(status)
+        yield "Check firewalls, packet loss and the MTU on these links."
+
+
 def _disk_warnings(status: ClusterStatus) -> Iterator[str]:
     """Yields a sentence for each node whose disk is full or that is unfit to lead."""
     for node in status.nodes:
         if node.short_of_space:
             yield f"The disk of {node.node_id} is full, and it takes no writes"
+        elif node.unfit_reason and node.node_id in status.badly_linked_nodes:
+            yield f"{node.node_id} hands its leaderships to the other nodes."
         elif node.unfit_reason:
             yield f"{node.node_id} should not lead: {node.unfit_reason}"
 
@@ -339,6 +382,8 @@ def _describe_down_nodes(status: ClusterStatus) -> str:
     phrases = []
     if stopped := _stopped_nodes(status):
         phrases.append(f"{_format_names(stopped)} {'is' if len(stopped) == 1 else 'are'} down")
+    if heard := [node.node_id for node in status.nodes if node.is_heard]:
+        phrases.append(f"{_format_names(heard)} did not respond in time")
     if waiting := [node.node_id for node in status.nodes if node.is_rejoining]:
         phrases.append(
             f"{_format_names(waiting)} {'waits' if len(waiting) == 1 else 'wait'} to rejoin"
@@ -347,7 +392,11 @@ def _describe_down_nodes(status: ClusterStatus) -> str:
 
 
 def _stopped_nodes(status: ClusterStatus) -> list[NodeId]:
-    return [node.node_id for node in status.nodes if not (node.is_reachable or node.is_rejoining)]
+    return [
+        node.node_id
+        for node in status.nodes
+        if not (node.is_reachable or node.is_rejoining or node.is_heard)
+    ]
 
 
 def _format_names(names: Sequence[str]) -> str:

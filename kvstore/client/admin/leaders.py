@@ -15,6 +15,7 @@ from kvstore.client.admin.status import fetch_status
 from kvstore.client.transport.connection import ConnectionPool
 from kvstore.client.transport.retry import AttemptFailure, RetryVerdict, classify_error
 from kvstore.cluster.ids import NodeId, PartitionId
+from kvstore.cluster.levels import SLOW_LINKS
 from kvstore.cluster.partition.map import ClusterMap, InvalidMap, NodeInfo
 from kvstore.errors import InvalidArgument, OutcomeUnknown, Unavailable
 from kvstore.generated.kvstore.v1 import admin_pb2
@@ -142,10 +143,10 @@ class AdminCall:
 
 
 class PreferLeadersCall(AdminCall):
-    """One admin call that gathers the partition leaders on a node, or spreads them evenly."""
+    """One admin call that gathers the partition leaders, or spreads them evenly."""
 
     async def run(self, node_id: str) -> LeaderPlacement:
-        """Makes node `node_id` the leader of all partitions that it holds.
+        """Makes the node or zone `node_id` the leader of all partitions that it holds.
 
         If `node_id` is empty, spreads the leaders evenly over the nodes instead.
         """
@@ -164,6 +165,13 @@ class PreferLeadersCall(AdminCall):
 
         Returns the new cluster map, or None to retry.
         """
+        name = NodeId(request.node_id)
+        is_zone = cluster_map.replicas_named(name) and not cluster_map.node(name)
+        if is_zone and cluster_map.level < SLOW_LINKS:
+            raise Unavailable(
+                "gathering leaders in a zone needs release 0.5.0 or later on every node: finish "
+                "the upgrade, or name a node; nothing was changed"
+            )
         status = await fetch_status(self._connections, cluster_map, self._left_s())
         node = None if status.meta.leader is None else cluster_map.node(status.meta.leader)
         if node is None:

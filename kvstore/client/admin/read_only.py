@@ -8,8 +8,9 @@ prefix of a derived client is not added.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from copy import deepcopy
+from dataclasses import dataclass, field
 from functools import partial
 from itertools import count
 from typing import Any, Final
@@ -26,13 +27,39 @@ from kvstore.errors import InvalidArgument
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.net.methods import Method
 
-__all__ = ["ReadOnlyPrefix", "lift_read_only", "read_only_prefixes", "set_read_only"]
+__all__ = [
+    "Check",
+    "ReadOnlyPrefix",
+    "Survey",
+    "change_read_only",
+    "lift_read_only",
+    "read_only_prefixes",
+    "set_read_only",
+    "survey_read_only",
+]
+
+Check = Callable[[], Awaitable[object]]
+"""Raises an error if a change must not be sent."""
 
 READ_ONLY: Final = Method(pb.ReadOnlyRequest, pb.ReadOnlyResponse)
 _ROUND_S_MAX: Final = 1.5
 """How long to wait for a node, before all nodes are asked again: its partitions may have new
 leaders by then."""
 _INTENTS_POLL_S: Final = 0.02
+_INTENTS_S_MAX: Final = 60.0
+"""How long `change_read_only` waits for transactions. Nodes abort an abandoned one within 30 s."""
+
+
+@dataclass(slots=True)
+class Survey:
+    """What the leaders of some partitions have reported. Empty below feature level 3."""
+
+    entries: list[ReadOnlyPrefix] = field(default_factory=list)
+    """The read-only prefixes of these partitions, and perhaps of others, in order."""
+    versions: dict[int, int] = field(default_factory=dict)
+    """How many changes each partition has applied."""
+    holders: set[int] = field(default_factory=set)
+    """The partitions that have the entry which was asked for."""
 
 
 async def set_read_only(
@@ -47,8 +74,8 @@ async def set_read_only(
     Raises PermissionDenied unless the user may write the whole prefix, and InvalidArgument if the
     cluster is below feature level 3 or has too many read-only prefixes.
     """
-    change = pb.ReadOnlyPrefix(prefix=prefix, owner=owner, reason=_one_line(reason))
-    if await _run(client, pb.ReadOnlyRequest(change=change)) is None:
+    request = _request(ReadOnlyPrefix(prefix, owner, reason))
+    if not (await _run(client, _Progress(request))).versions:
         raise InvalidArgument(
             "a read-only prefix needs release 0.4.0 on all nodes: finish the upgrade first"
         )
@@ -59,7 +86,23 @@ async def lift_read_only(client: ClientBase[Any], prefix: bytes) -> None:
 
     Raises PermissionDenied unless the user may write the whole prefix.
     """
-    await _run(client, pb.ReadOnlyRequest(change=pb.ReadOnlyPrefix(prefix=prefix), lift=True))
+    await _run(client, _Progress(_request(ReadOnlyPrefix(prefix), lift=True)))
+
+
+async def change_read_only(
+    client: ClientBase[Any],
+    entry: ReadOnlyPrefix,
+    check: Check,
+    *,
+    lift: bool = False,
+    only: Callable[[int], bool] | None = None,
+) -> None:
+    """Sets or lifts `entry` by compare-and-set, in all partitions or `only` in some.
+
+    A partition applies the change only if its read-only prefixes have not changed since before the
+    latest call of `check`. Waits beyond the client's timeout for transactions that still write.
+    """
+    await _run(client, _Progress(_request(entry, lift=lift), check=check), only)
 
 
 async def read_only_prefixes(client: ClientBase[Any]) -> list[ReadOnlyPrefix]:
@@ -68,7 +111,23 @@ async def read_only_prefixes(client: ClientBase[Any]) -> list[ReadOnlyPrefix]:
     Leaves out those under which the user may use no key. A prefix appears more than once if
     partitions disagree about its owner or reason.
     """
-    return await _run(client, pb.ReadOnlyRequest()) or []
+    return (await survey_read_only(client)).entries
+
+
+async def survey_read_only(
+    client: ClientBase[Any],
+    entry: ReadOnlyPrefix | None = None,
+    only: Callable[[int], bool] | None = None,
+) -> Survey:
+    """Asks all partitions, or `only` some. To ask for `entry`, a user must be allowed to set it."""
+    request = pb.ReadOnlyRequest() if entry is None else _request(entry)
+    return await _run(client, _Progress(request, is_query=True), only)
+
+
+def _request(entry: ReadOnlyPrefix, *, lift: bool = False) -> pb.ReadOnlyRequest:
+    reason = _one_line(entry.reason)
+    change = pb.ReadOnlyPrefix(prefix=entry.prefix, owner=entry.owner, reason=reason)
+    return pb.ReadOnlyRequest(change=change, lift=lift)
 
 
 def _one_line(reason: str) -> str:
@@ -78,32 +137,41 @@ def _one_line(reason: str) -> str:
     return data.decode(errors="ignore")
 
 
-async def _run(client: ClientBase[Any], request: pb.ReadOnlyRequest) -> list[ReadOnlyPrefix] | None:
-    """Sends `request` until all partitions have served it, and returns their read-only prefixes.
-    Returns None if the cluster's feature level is too low to have any."""
+async def _run(
+    client: ClientBase[Any], progress: _Progress, only: Callable[[int], bool] | None = None
+) -> Survey:
+    """Sends the request of `progress` until all partitions, or `only` some, have served it."""
     dispatcher, deadline_s = await client._core.begin(None)
     if dispatcher.routing.map.level < READ_ONLY_PREFIXES:
         await dispatcher.refresh(deadline_s)
-    if dispatcher.routing.map.level < READ_ONLY_PREFIXES:
-        return None
+    progress.pending.update(filter(only or (lambda _: True), range(dispatcher.partitions)))
+    if dispatcher.routing.map.level < READ_ONLY_PREFIXES or not progress.pending:
+        return Survey()
 
     async def newest_map() -> ClusterMap:
         return dispatcher.routing.map
 
     call = _ReadOnlyCall(dispatcher.connections, newest_map, deadline_s)
-    return await call.run(request, dispatcher.refresher.request)
+    return await call.run(progress, dispatcher.refresher.request)
 
 
 class _Progress:
     """What the leaders have reported about one request so far."""
 
-    def __init__(self, request: pb.ReadOnlyRequest, partitions: int) -> None:
+    def __init__(
+        self, request: pb.ReadOnlyRequest, *, is_query: bool = False, check: Check | None = None
+    ) -> None:
         self.request: Final = request
         """The request for the next round. Its `versions` are those to which the change applies."""
-        self.pending: Final = set(range(partitions))
+        self.check: Final = check
+        self.is_checked = True
+        """Whether `check` has run since the request got its versions."""
+        self.survey: Final = Survey()
+        self.pending: Final[set[int]] = set()
         self.unheard: set[int] = set()
         """The pending partitions whose leaders have not responded in this round."""
         self.prefixes: Final[list[pb.ReadOnlyPrefix]] = []
+        self._is_query = is_query
 
     def record(self, response: pb.ReadOnlyResponse) -> None:
         """Records the state of the partitions in a node's response."""
@@ -117,10 +185,13 @@ class _Progress:
             self.unheard.discard(partition)
             # Only a higher version than any that was sent makes all delayed requests harmless.
             is_applied = sent is not None and each.version > sent
-            if not request.HasField("change"):
+            self.survey.versions[partition] = each.version
+            if self._is_query:
+                self.survey.holders.update([partition] * each.has_change)
                 self.pending.remove(partition)
             elif not (is_applied and each.has_change):
                 request.versions[partition] = each.version
+                self.is_checked = False
             elif not each.has_earlier_writers:
                 self.pending.remove(partition)
 
@@ -128,24 +199,31 @@ class _Progress:
 class _ReadOnlyCall(AdminCall):
     """One call of `Admin.ReadOnly`, sent to all nodes until every leader has served it."""
 
-    async def run(
-        self, request: pb.ReadOnlyRequest, refresh_map: Callable[[], object]
-    ) -> list[ReadOnlyPrefix]:
-        progress = _Progress(request, len((await self._newest_map()).partitions))
+    async def run(self, progress: _Progress, refresh_map: Callable[[], object]) -> Survey:
         await self._retry_until_response(partial(self._call_while_served, progress, refresh_map))
-        return prefixes_from_wire(progress.prefixes)
+        progress.survey.entries = prefixes_from_wire(progress.prefixes)
+        return progress.survey
 
     async def _call_while_served(
         self, progress: _Progress, refresh_map: Callable[[], object], cluster_map: ClusterMap
     ) -> bool | None:
         """Calls all nodes in rounds. Returns True when done, or None if a leader is missing."""
+        until_s = self._loop.time() + _INTENTS_S_MAX
         for rounds in count():
+            began_s = self._loop.time()
+            if progress.check is not None and not progress.is_checked:
+                await progress.check()
+                progress.is_checked = True
+                self._deadline_s += self._loop.time() - began_s  # the check has its own timeouts
+                began_s = self._loop.time()
             await self._call_all_nodes(progress, cluster_map)
             if not progress.pending:
                 return True
             if progress.unheard or self._left_s() <= POLL_S:
                 break
-            await asyncio.sleep(_INTENTS_POLL_S if rounds else 0)
+            await asyncio.sleep(min(POLL_S, _INTENTS_POLL_S * rounds))
+            if progress.check is not None and began_s < until_s:
+                self._deadline_s += self._loop.time() - began_s  # all leaders have responded
         refresh_map()
         problem = (
             f"no leader of partition {min(progress.unheard)} has responded"

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, fields
+from collections import Counter
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, fields, replace
 from typing import Final
 
 from kvstore.client.admin.hot_keys import HotSpot, find_hot_spots
@@ -21,6 +22,7 @@ from kvstore.cluster.ids import (
     group_of,
     partition_of,
 )
+from kvstore.cluster.links import LinkStatus
 from kvstore.cluster.partition.map import ClusterMap, NodeInfo
 from kvstore.codec.read_only import ReadOnlyPrefix
 from kvstore.generated.kvstore.v1 import admin_pb2
@@ -28,6 +30,14 @@ from kvstore.net.status import CallFailed
 
 STATUS_TIMEOUT_S: Final = 1.0
 """The timeout for each node's status. The client asks all nodes concurrently."""
+_SECOND_TIMEOUT_S: Final = 3.0
+"""The timeout of a second request to a node that is late, but that other nodes hear from."""
+_HEARD_WITHIN_S: Final = 0.8
+_CONNECTING_S: Final = 3.0
+"""For this long after its start, a node may not have connected to its peers yet."""
+
+_Responses = dict[NodeId, admin_pb2.StatusResponse | str]
+"""Each node's status response, or the reason why there is none."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,7 +83,7 @@ class NodeStatus:
     log_write_ms_max: float | None = None
     """The slowest recent commit log write, including one still in progress."""
     unfit_reason: str | None = None
-    """Why the node should currently not be a leader. Empty if its disk is healthy."""
+    """Why the node should currently not be a leader. Empty if its disk and links are healthy."""
     scrubs: int | None = None
     """The number of completed scrubs that the node has seen since it started."""
     scrub_mismatches: int | None = None
@@ -101,6 +111,8 @@ class NodeStatus:
     """Whether the node requires authentication: "off" or "on". Empty before release 0.3.0."""
     disk_wait_share: float | None = None
     """The share of the last five seconds in which work waited for reads from a slow disk."""
+    is_heard: bool = False
+    """Whether other nodes hear from this node, although it did not respond in time."""
 
     @property
     def is_reachable(self) -> bool:
@@ -165,12 +177,13 @@ class GroupStatus:
     group: GroupId
     replicas: tuple[NodeId, ...]
     leader: NodeId | None
-    """The group's leader, or None if no responding node leads it."""
+    """The group's leader, or None if no node that is known to run leads it."""
     term: int | None = None
     commit_index: int | None = None
     applied_index: int | None = None
     lag: Mapping[NodeId, int] | None = None
-    """The number of log entries that each follower is behind. None without a leader."""
+    """The number of log entries that each follower is behind. None unless the leader responded.
+    """
     applied: Mapping[NodeId, int] | None = None
     """The applied index that each responding member reports."""
     reads_per_s: float = 0.0
@@ -187,7 +200,8 @@ class GroupStatus:
 class ClusterStatus:
     """The status of all nodes and Raft groups.
 
-    Each node has one second to respond and reports separately, so this is not an atomic snapshot.
+    Each node reports separately, so this is not an atomic snapshot. A node has one second to
+    respond, and three more if other nodes hear from it.
     """
 
     cluster_id: str
@@ -209,6 +223,27 @@ class ClusterStatus:
     read_only: tuple[ReadOnlyPrefix, ...] = ()
     """The prefixes that are read-only in any partition whose leader responded, each with its
     `prefix`, `owner` and `reason`."""
+    links: tuple[LinkStatus, ...] = ()
+    """The links between running nodes that hold a partition together, in each direction."""
+
+    @property
+    def badly_linked_nodes(self) -> tuple[NodeId, ...]:
+        """The nodes that have the most faulty links, and so are the likely cause."""
+        ends = Counter(
+            end for link in self.links if link.fault for end in (link.sender, link.receiver)
+        )
+        return tuple(sorted(name for name in ends if ends[name] == max(ends.values())))
+
+    @property
+    def is_degraded(self) -> bool:
+        """Whether every group has a leader, but the cluster tolerates fewer failures than it
+        should: a node does not respond or is unfit to lead, a link is faulty, or replicas are
+        missing."""
+        groups = (self.meta, *self.partitions)
+        if self.frozen_nodes or self.split or any(group.leader is None for group in groups):
+            return False
+        has_bad_node = any(node.problem or node.unfit_reason for node in self.nodes)
+        return has_bad_node or bool(self.badly_linked_nodes or self.underreplicated)
 
     @property
     def underreplicated(self) -> tuple[GroupStatus, ...]:
@@ -274,22 +309,18 @@ async def fetch_status(
     connections: ConnectionPool, cluster_map: ClusterMap, timeout_s: float
 ) -> ClusterStatus:
     """Collects the status of every node. Unreachable nodes are reported, and raise no error."""
-    responses = await asyncio.gather(
-        *(
-            _fetch_node_status(connections, node, min(timeout_s, STATUS_TIMEOUT_S))
-            for node in cluster_map.nodes
-        )
-    )
+    responses, heard = await _ask_nodes(connections, cluster_map.nodes, timeout_s)
     nodes = tuple(
-        _node_status(node, response)
-        for node, response in zip(cluster_map.nodes, responses, strict=True)
+        _node_status(node, responses[node.node_id], is_heard=node.node_id in heard)
+        for node in cluster_map.nodes
     )
-    received = [response for response in responses if not isinstance(response, str)]
+    received = [response for response in responses.values() if not isinstance(response, str)]
     members = {META_GROUP: tuple(node.replica for node in cluster_map.nodes)}
     members |= {group_of(info.partition): info.replicas for info in cluster_map.partitions}
     leaders = leaders_in(received)
-    meta, *partitions = _group_statuses(cluster_map, members, leaders, received)
-    hot_spots = await find_hot_spots(connections, cluster_map, partitions, STATUS_TIMEOUT_S)
+    groups = list(_group_statuses(cluster_map, members, leaders, received))
+    hot_spots = await find_hot_spots(connections, cluster_map, groups[1:], STATUS_TIMEOUT_S)
+    meta, *partitions = _with_silent_leaders(groups, nodes, received)
     level = max((response.cluster_level for response in received), default=0)
     return ClusterStatus(
         cluster_map.cluster_id,
@@ -303,7 +334,94 @@ async def fetch_status(
         _slow_nodes(nodes, received),
         is_recovered=cluster_map.recovery_index > 0,
         read_only=tuple(prefixes_from_wire(each for one in received for each in one.read_only)),
+        links=_links(nodes, received),
     )
+
+
+async def _ask_nodes(
+    connections: ConnectionPool, nodes: Sequence[NodeInfo], timeout_s: float
+) -> tuple[_Responses, set[NodeId]]:
+    """Returns the responses of `nodes`, and the late nodes that the others still hear from."""
+    clock = asyncio.get_running_loop().time
+    end_s = clock() + timeout_s
+    responses: _Responses = {}
+    late: set[NodeId] = set()
+
+    async def ask_one(node: NodeInfo, within_s: float) -> None:
+        began_s = clock()
+        responses[node.node_id] = found = await _fetch_node_status(connections, node, within_s)
+        if isinstance(found, str) and clock() - began_s > _HEARD_WITHIN_S:
+            late.add(node.node_id)
+
+    async def ask(names: Collection[NodeId], within_s: float) -> None:
+        within_s = max(0.001, min(within_s, end_s - clock()))
+        await asyncio.gather(*(ask_one(node, within_s) for node in nodes if node.node_id in names))
+
+    await ask({node.node_id for node in nodes}, STATUS_TIMEOUT_S)
+    if end_s - clock() < STATUS_TIMEOUT_S / 4:
+        return responses, set()
+    answered = {name for name, each in responses.items() if not isinstance(each, str)}
+    if not answered:  # the client may be far away
+        await ask(set(late), _SECOND_TIMEOUT_S)
+    elif suspects := late & _heard_nodes(responses):
+        await ask(answered, STATUS_TIMEOUT_S)  # a suspect may have stopped just before
+        heard = suspects & _heard_nodes(responses)
+        await ask(heard, _SECOND_TIMEOUT_S)
+        return responses, heard
+    return responses, set()
+
+
+def _heard_nodes(responses: _Responses) -> set[NodeId]:
+    """Returns the nodes from which a responding node has just received a message."""
+    return {
+        NodeId(link.sender)
+        for name, response in responses.items()
+        if not isinstance(response, str)
+        for link in response.links
+        if link.receiver == name and link.silent_s < _HEARD_WITHIN_S
+    }
+
+
+def _links(
+    nodes: Sequence[NodeStatus], responses: Sequence[admin_pb2.StatusResponse]
+) -> tuple[LinkStatus, ...]:
+    """Returns the links between running nodes. If both ends report a fault, the receiver wins."""
+    running = {node.node_id for node in nodes if node.is_reachable or node.is_heard}
+    starting = {each.node_id for each in responses if each.uptime_s < _CONNECTING_S}
+    reports = [
+        (bool(link.fault), link.receiver == response.node_id, link)
+        for response in responses
+        for link in response.links
+        if {link.sender, link.receiver} <= running and not (link.fault and link.sender in starting)
+    ]
+    found = {
+        (link.sender, link.receiver): LinkStatus(
+            *(getattr(link, each.name) for each in fields(LinkStatus))
+        )
+        for _, _, link in sorted(reports, key=lambda report: report[:2])
+    }
+    return tuple(found[ends] for ends in sorted(found))
+
+
+def _with_silent_leaders(
+    groups: Sequence[GroupStatus],
+    nodes: Sequence[NodeStatus],
+    responses: Sequence[admin_pb2.StatusResponse],
+) -> list[GroupStatus]:
+    """Adds the leaders that did not respond, but that voters hear from and follow."""
+    heard = {node.replica: node.node_id for node in nodes if node.is_heard}
+    followed = {
+        replica.group_id: heard[ReplicaId(replica.leader_replica_id)]
+        for response in responses
+        for replica in response.replicas
+        if replica.leader_replica_id in heard and response.replica_id in replica.voter_ids
+    }
+    return [
+        replace(each, leader=followed[each.group])
+        if each.leader is None and each.group in followed
+        else each
+        for each in groups
+    ]
 
 
 def prefixes_from_wire(messages: Iterable[admin_pb2.ReadOnlyPrefix]) -> list[ReadOnlyPrefix]:
@@ -317,8 +435,8 @@ def _slow_nodes(
 ) -> tuple[NodeId, ...]:
     """Returns the nodes that did not respond to the status request, but are probably alive.
 
-    A node counts as alive if a responding voter still follows it as leader. Learners prove nothing:
-    only voters give up on a silent leader after an election timeout.
+    A node counts as alive if other nodes hear from it, or a responding voter still follows it as
+    leader. Learners prove nothing: only voters give up on a silent leader.
     """
     followed = {
         replica.leader_replica_id
@@ -327,7 +445,9 @@ def _slow_nodes(
         if response.replica_id in replica.voter_ids
     }
     return tuple(
-        node.node_id for node in nodes if not node.is_reachable and node.replica in followed
+        node.node_id
+        for node in nodes
+        if node.is_heard or (not node.is_reachable and node.replica in followed)
     )
 
 
@@ -373,9 +493,11 @@ async def _fetch_node_status(
     return response
 
 
-def _node_status(node: NodeInfo, response: admin_pb2.StatusResponse | str) -> NodeStatus:
+def _node_status(
+    node: NodeInfo, response: admin_pb2.StatusResponse | str, *, is_heard: bool
+) -> NodeStatus:
     if isinstance(response, str):
-        return NodeStatus(node.node_id, node.replica, node.address, response)
+        return NodeStatus(node.node_id, node.replica, node.address, response, is_heard=is_heard)
     reported = {name: getattr(response, name) for name in _REPORTED_FIELDS}
     reported["warnings"] = tuple(response.warnings)
     if not response.scrubs:

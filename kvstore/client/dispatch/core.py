@@ -88,6 +88,8 @@ class ClientCore:
         login = NO_LOGIN if token is None else with_token(token)
         self.endpoints = parsed_endpoints(endpoints)
         self.timeout_s = checked_timeout_s(timeout_s)
+        self.has_idle_timeout = False
+        """Whether the client runs a bulk job (module `deadlines`). Set before the first call."""
         # Processes that fork must not write under the same identity.
         self.random = SystemRandom() if random is None else random
         self.boot_time = boot_time
@@ -159,7 +161,7 @@ class ClientCore:
                 "this AsyncClient was used before the process was forked, and its connections are "
                 "the parent's; make one in the child, or use Client, which works in both"
             )
-        loop = get_running_loop()
+        loop = running_loop()
         deadline_s = loop.time() + self.checked_timeout_s(timeout_s)
         if self.dispatcher is None:
             self.dispatcher = self._make_dispatcher(
@@ -167,6 +169,7 @@ class ClientCore:
                 inherited_session=self._inherited_session,
                 after_callers=self._after_callers,
             )
+            self.dispatcher.idle_timeout_s = self.timeout_s if self.has_idle_timeout else 0.0
         _check_loop(self.dispatcher, loop)
         self._thread = get_ident()
         await self.dispatcher.start(deadline_s)
@@ -236,6 +239,16 @@ def _credentials(tls: Tls | None) -> TlsCredentials | None:
         return None if tls is None else TlsCredentials(tls)
     except ConfigurationError as problem:
         raise InvalidArgument(str(problem)) from None
+
+
+def running_loop() -> AbstractEventLoop:
+    """Returns asyncio's running loop, or raises a RuntimeError that says what to do without one."""
+    try:
+        return get_running_loop()
+    except RuntimeError:
+        raise RuntimeError(
+            "AsyncClient needs asyncio; under trio, call a Client through trio.to_thread.run_sync"
+        ) from None
 
 
 def _check_loop(dispatcher: Dispatcher, loop: AbstractEventLoop) -> None:

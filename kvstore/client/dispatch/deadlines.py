@@ -9,6 +9,9 @@ RESOLUTION_S.
 A program may block the event loop until long after a deadline. The operation's response may
 then be waiting in a socket, or its request may not have been sent yet. So overdue operations
 get a grace period in which to complete.
+
+A bulk job, such as a scan or a restore, has no deadline as a whole. Its operations have an *idle
+timeout*, which begins anew whenever the job's bytes move, however thin the link is.
 """
 
 from __future__ import annotations
@@ -21,6 +24,8 @@ from typing import Final
 RESOLUTION_S: Final = 0.01
 GRACE_S_MAX: Final = 1.0
 """The grace period is as long as the program delayed the event loop, up to this limit."""
+EXTEND_EVERY_S: Final = 0.1
+"""Idle timeouts are extended at most this often."""
 
 
 class DeadlineTimer:

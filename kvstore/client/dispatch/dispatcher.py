@@ -19,7 +19,7 @@ from random import Random
 from typing import Any, Final
 
 from kvstore.client.consistency import Receipt, ReceiptFuture
-from kvstore.client.dispatch.deadlines import DeadlineTimer, timeouts_until
+from kvstore.client.dispatch.deadlines import EXTEND_EVERY_S, DeadlineTimer, timeouts_until
 from kvstore.client.dispatch.lane import Lane, Queue, Schedule
 from kvstore.client.dispatch.last_results import releasing_write
 from kvstore.client.dispatch.outbox import OUTBOX_BYTES_MAX, Outbox, PartitionQueue, QueueState
@@ -104,6 +104,11 @@ class Dispatcher:
         self.closed = False
         self.thread_sessions: list[tuple[PartitionId, WriteSession]] = []
         """Sessions that threads used without the dispatcher, to be released on close."""
+        self.idle_timeout_s = 0.0
+        """In the client of a bulk job, the timeout of all operations after any progress; else 0."""
+        self._idle_timeouts_s: dict[asyncio.Future[Any], float] = {}
+        """The same for single operations, by their futures."""
+        self._extended_s: dict[ReplicaId, float] = {}
         self._endpoints = endpoints
         self._random = random
         self._make_lane = make_lane
@@ -527,6 +532,32 @@ class Dispatcher:
         )
 
     # --- deadlines and closing
+
+    def set_idle_timeout(self, future: asyncio.Future[Any], silence_s: float) -> None:
+        """Leaves the operation of `future` at least `silence_s` after each progress of its node."""
+        self._idle_timeouts_s[future] = silence_s
+        future.add_done_callback(self._idle_timeouts_s.pop)
+
+    def extend_deadlines(self, replica: ReplicaId) -> None:
+        """Restarts the idle timeouts of the operations that wait for the node `replica`, because
+        a large request or response of that node has made progress."""
+        if not (self.idle_timeout_s or self._idle_timeouts_s):
+            return
+        now_s = self.loop.time()
+        if now_s < self._extended_s.get(replica, -math.inf) + EXTEND_EVERY_S:
+            return
+        self._extended_s[replica] = now_s
+        lanes = [lane for lane in self.lanes if lane.node.replica == replica]
+        sections = [section for lane in lanes for _, section in lane.in_flight]
+        for queue in self._queues:
+            leader = self.routing.routes[queue.partition].leader
+            if queue.has_pending and leader and (leader == replica or queue.lane in lanes):
+                sections += queue.sections
+        for section in sections:
+            for position, future in enumerate(section.futures):
+                silence_s = self._idle_timeouts_s.get(future, self.idle_timeout_s)
+                if silence_s and section.deadlines[position] < now_s + silence_s:
+                    section.deadlines[position] = now_s + silence_s
 
     def _sweep(self, now_s: float) -> float:
         """Fails all operations that are overdue at `now_s`; returns the earliest deadline left."""

@@ -3,11 +3,15 @@
 A lane sends the operations of all partitions in as few calls as possible. An idle lane sends at
 once, and operations accumulate while a call is in flight, so batching adds no delay. A call
 that carries such a batch is a *main* call. A lane has one main call in flight at a time.
+Between zones, waiting for it would double the latency, so a few small calls may follow it early.
 
 If a main call takes longer than usual, one of its partitions may be stuck and may be delaying
 the results of all the others. The lane then starts the next main call without waiting, and
 marks the partitions of the slow call as *suspects*. The operations of each suspect are sent in
 a separate call, a *probe*. A partition stays a suspect until a call to it completes.
+
+A call has no timeout besides its callers' deadlines. It goes on while its connection lives, because
+a retry would only compete with it. Instead the lane sizes its calls (module `call_size`).
 """
 
 from __future__ import annotations
@@ -18,29 +22,35 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
+from kvstore.client.dispatch.call_size import CallSize
 from kvstore.client.dispatch.deadlines import GRACE_S_MAX
 from kvstore.client.dispatch.outbox import PartitionQueue, QueueState
 from kvstore.client.dispatch.routing import Routing
-from kvstore.client.dispatch.sections import PAGE_BYTES_MAX, Section, WriteSection
+from kvstore.client.dispatch.sections import PAGE_BYTES_MAX, SMALL_BYTES, Section
 from kvstore.client.transport.channel import BATCH, CONNECT_TIMEOUT_S
 from kvstore.client.transport.connection import NodeConnection
 from kvstore.cluster.ids import PartitionId
 from kvstore.cluster.partition.map import NodeInfo
 from kvstore.codec.limits import MESSAGE_BYTES_MAX
 from kvstore.generated.kvstore.v1 import kv_pb2
+from kvstore.net.status import CallFailed, Code
 
 CALLS_MAX: Final = 8
 """The most calls in flight on one lane. Probes leave one slot free for the main call."""
-CALL_BYTES_MAX: Final = 8 << 20
+LARGE_WRITES_MAX: Final = 3
+"""The most calls in flight on one lane whose writes exceed SMALL_BYTES."""
 SMALL_CALLS_S: Final = 60.0
 """After a proxy has refused a large call, calls stay smaller for this long."""
-CALL_OPERATIONS_MAX: Final = 16_384
-"""The most operations in one call."""
-READ_RESPONSE_BYTES_TARGET: Final = 8 << 20
 OVERDUE_S_MIN: Final = 0.02
 OVERDUE_S_MAX: Final = 0.5
 OVERDUE_FACTOR: Final = 4
 """A call is overdue at this multiple of the usual latency, so a busy node does not seem stuck."""
+DISTANT_S: Final = 0.015
+"""If no call was ever served faster than this, the lane waits for the network, not for the node."""
+EARLY_CALLS: Final = 4
+"""How many calls of such a lane may follow the main call, evenly spaced over its round trip."""
+EARLY_BYTES_MAX: Final = 64 << 10
+"""No call follows early while more than this is in flight."""
 RETRY_MARGIN_S: Final = 0.1
 """A write that was definitely refused is not retried with less time left than this, or than a call
 may take: timing out in flight would turn a definite outcome into an unknown one. A write whose
@@ -48,13 +58,9 @@ outcome is already unknown is always retried."""
 CALL_TIMEOUT_MARGIN_S: Final = 0.1
 """A call times out this much later than its callers, so that their errors can name the node."""
 SLOW_S: Final = 0.5
-"""After a call has been in flight this long, the client refreshes the map and resends the call's
-writes to any new leader."""
-WRITE_TIMEOUT_S: Final = 2.0
-"""The timeout of a write's first attempt. It doubles with each retry, because a write cannot be
-split when it is resent and would otherwise never get through a slow network."""
-WRITE_BYTES_PER_S: Final = 1 << 20
-"""The assumed bandwidth to a node, by which the timeout of a large call is extended."""
+"""After a call has been in flight this long, the client looks for another node to serve it."""
+LARGE_WRITE_S_MAX: Final = 300.0
+"""How long a large write of a bulk job may take, while its connection lives and its node leads."""
 
 Schedule = Callable[[Callable[[], object]], object]
 """Schedules a function on the event loop."""
@@ -80,12 +86,17 @@ def batch_request(
 class BatchRpc:
     """One Batch RPC in flight."""
 
-    __slots__ = ("parts", "response", "started_s")
+    __slots__ = ("cost_bytes", "ends_s", "is_dropped", "parts", "resent", "response", "started_s")
 
     def __init__(self, parts: CallSections, started_s: float) -> None:
         self.parts = parts
-        self.started_s = started_s
+        self.cost_bytes = sum([section.cost_bytes() for _, section in parts])
+        self.started_s = self.ends_s = started_s
         self.response: asyncio.Future[kv_pb2.BatchResponse] | None = None
+        self.resent: tuple[Section, ...] = ()
+        """The sections that were also queued for another node."""
+        self.is_dropped = False
+        """Whether the call was cancelled because no caller waits for it."""
 
 
 class Lane(ABC):
@@ -98,8 +109,12 @@ class Lane(ABC):
         kind: type[Section],
         node: NodeInfo,
         after_callers: Schedule,
+        has_idle_timeout: bool,
     ) -> None:
-        """`after_callers` defers a send until the tasks that just woke have queued more work."""
+        """`after_callers` defers a send until the tasks that just woke have queued more work.
+        `has_idle_timeout` says that the operations are those of a bulk job (module `deadlines`)."""
+        self._has_idle_timeout = has_idle_timeout
+        self._method = BATCH.reporting(self._on_response_part)
         self._routing = routing
         self._loop = asyncio.get_running_loop()
         self.kind = kind
@@ -107,10 +122,7 @@ class Lane(ABC):
         self.name = f"{node.node_id} ({node.address})"
         """The name of the node in error messages."""
         self.connection = connection
-        self.operations_max = CALL_OPERATIONS_MAX
-        """The most operations in one call. For reads and scans it adapts to the response size."""
-        self._bytes_max = CALL_BYTES_MAX
-        """The size limit of a call. A single section that cannot be split may exceed it."""
+        self.size = CallSize()
         self._small_until_s = 0.0
         self._queues: dict[PartitionId, Queue] = {}
         self._calls: dict[BatchRpc, None] = {}
@@ -119,6 +131,9 @@ class Lane(ABC):
         """The partitions that may be stuck, each with its separate call in flight, if any."""
         self._latency_s = 0.0
         """A moving average of the duration of calls."""
+        self._fastest_s = 0.0
+        """The duration of the fastest call that was served, or 0 before the first."""
+        self._early_timer: asyncio.TimerHandle | None = None
         self._overdue_timer: asyncio.TimerHandle | None = None
         self._connecting: asyncio.Task[None] | None = None
         self._flush_scheduled = False
@@ -141,8 +156,8 @@ class Lane(ABC):
         queue.leave()
 
     @abstractmethod
-    def _on_response(self, parts: CallSections, response: kv_pb2.BatchResponse) -> None:
-        """Completes or retries the operations in `parts`, according to the node's `response`."""
+    def _on_response(self, call: BatchRpc, response: kv_pb2.BatchResponse) -> None:
+        """Completes or retries the operations of `call`, according to the node's `response`."""
 
     @abstractmethod
     def _on_call_failed(self, parts: CallSections, error: BaseException) -> None:
@@ -153,16 +168,18 @@ class Lane(ABC):
         """Reroutes `queues`, which were not sent because the node could not be reached."""
 
     @abstractmethod
-    def _on_slow_call(self, parts: CallSections) -> None:
-        """Called when the RPC that carries the batches `parts` has been in flight for SLOW_S.
+    def _on_slow_call(self, call: BatchRpc, waited_s: float) -> None:
+        """Called repeatedly while `call` is in flight for SLOW_S or more."""
 
-        It is then called repeatedly until the RPC completes.
-        """
+    @abstractmethod
+    def _on_response_part(self) -> None:
+        """Called whenever a part of a large response arrives."""
 
     async def close(self) -> None:
         """Cancels the calls in flight. Their callers must already have been notified."""
-        if self._overdue_timer is not None:
-            self._overdue_timer.cancel()
+        for timer in (self._overdue_timer, self._early_timer):
+            if timer is not None:
+                timer.cancel()
         self._queues.clear()
         for task in self._tasks():
             task.cancel()
@@ -194,14 +211,30 @@ class Lane(ABC):
             # stay queued here are known not to have been sent.
             self._connecting = self._loop.create_task(self._connect())
             return
-        if self._bytes_max < CALL_BYTES_MAX and self._loop.time() >= self._small_until_s:
-            self._bytes_max = CALL_BYTES_MAX
         if self._main is None and len(self._calls) < CALLS_MAX:
             self._main = self._send(self._dequeue_batch())
+        elif self._fastest_s > DISTANT_S and self._early_timer is None and not self._suspects:
+            self._send_early()
         if self._suspects:
             self._send_probes()
         if self._calls and self._overdue_timer is None:
             self._overdue_timer = self._loop.call_later(self._overdue_s, self._check_overdue)
+
+    def _send_early(self) -> None:
+        """Sends the queued operations without waiting for the main call, or sets a timer for it."""
+        in_flight_bytes = sum([call.cost_bytes for call in self._calls])
+        if len(self._calls) > EARLY_CALLS or in_flight_bytes > EARLY_BYTES_MAX:
+            return
+        due_s = max([call.started_s for call in self._calls]) + self._fastest_s / EARLY_CALLS
+        # The first call follows at once. A timer may fire a little early.
+        if len(self._calls) > 1 and self._loop.time() + 0.001 < due_s:
+            self._early_timer = self._loop.call_at(due_s, self._on_early_timer)
+        else:
+            self._send(self._dequeue_batch())
+
+    def _on_early_timer(self) -> None:
+        self._early_timer = None
+        self._schedule_flush()
 
     def _dequeue_batch(self) -> CallSections:
         """Dequeues the operations for the next RPC, by partition and within the size limits.
@@ -209,11 +242,14 @@ class Lane(ABC):
         Skips the partitions that may be stuck, because those are sent separately.
         """
         parts: CallSections = []
-        bytes_left = self._bytes_max
+        bytes_left = self.size.bytes_max
         is_single = self.kind.is_single
-        count = min(self.operations_max, self._pages_max()) if is_single else self.operations_max
+        count = self.size.operations_max
+        if is_single:
+            count = min(count, self._pages_max())
+        is_full = self._is_full()
         for queue in list(self._queues.values()):
-            if queue.partition in self._suspects:
+            if queue.partition in self._suspects or (is_full and not queue.is_small()):
                 continue
             while count > 0 and (not parts or queue.min_cost_bytes() < bytes_left):
                 section = self._dequeue_section(queue, bytes_left, 1 if is_single else count)
@@ -225,6 +261,12 @@ class Lane(ABC):
                 if not is_single:
                     break  # one log entry for each partition and call
         return parts
+
+    def _is_full(self) -> bool:
+        """Returns whether large writes must wait for those in flight."""
+        if len(self._calls) < LARGE_WRITES_MAX or not self.kind.is_write:
+            return False
+        return sum([each.cost_bytes > SMALL_BYTES for each in self._calls]) >= LARGE_WRITES_MAX
 
     def _pages_max(self) -> int:
         """Returns how many scan pages one RPC may request, so that they fit in half a message."""
@@ -263,10 +305,11 @@ class Lane(ABC):
         self._calls[call] = None
         # Operations that are overdue but still pending were delayed by the program itself.
         left_s = latest - now + CALL_TIMEOUT_MARGIN_S if latest > now else GRACE_S_MAX
+        if self._has_idle_timeout and self.kind.is_write and call.cost_bytes > SMALL_BYTES:
+            left_s += LARGE_WRITE_S_MAX
+        call.ends_s = now + left_s
         try:
-            request = self._build_request(parts)
-            timeout_s = min(left_s, self._timeout_s(parts, request))
-            pending = self.connection.call(BATCH, request, timeout_s)
+            pending = self.connection.call(self._method, self._build_request(parts), left_s)
             call.response = asyncio.ensure_future(pending, loop=self._loop)
         except Exception as error:  # reported like any failed call
             call.response = self._loop.create_future()
@@ -275,12 +318,20 @@ class Lane(ABC):
         return call
 
     def _on_call_done(self, call: BatchRpc, pending: asyncio.Future[kv_pb2.BatchResponse]) -> None:
-        if pending.cancelled():
+        if pending.cancelled() and not call.is_dropped:
             return  # the client is closed, or the event loop ends: `close` tells the callers
         try:
-            error = pending.exception()
+            error = (
+                CallFailed(Code.DEADLINE_EXCEEDED, "no response while its callers waited")
+                if pending.cancelled()
+                else pending.exception()
+            )
             if error is None:
-                self._on_response(call.parts, pending.result())
+                response, took_s = pending.result(), self._loop.time() - call.started_s
+                is_fastest = not 0 < self._fastest_s <= took_s
+                if is_fastest and kv_pb2.SECTION_STATUS_OK in response.statuses:
+                    self._fastest_s = took_s
+                self._on_response(call, response)
             else:  # any failure becomes an outcome for the callers
                 self._on_call_failed(call.parts, error)
         finally:
@@ -290,16 +341,6 @@ class Lane(ABC):
         partitions = [queue.partition for queue, _ in parts]
         bodies = [section.body() for _, section in parts]
         return batch_request(self._routing, self.kind.wire_kind, partitions, bodies)
-
-    def _timeout_s(self, parts: CallSections, request: kv_pb2.BatchRequest) -> float:
-        """Returns how long to wait for a response before the operations are retried."""
-        if not self.kind.is_write:
-            return self.kind.timeout_s
-        first_s = WRITE_TIMEOUT_S + sum(map(len, request.bodies)) / WRITE_BYTES_PER_S
-        attempts = max(
-            section.attempts for _, section in parts if isinstance(section, WriteSection)
-        )
-        return min(self.kind.timeout_s, first_s * 2.0 ** min(attempts - 1, 8))
 
     def _remove_call(self, call: BatchRpc) -> None:
         """Forgets a finished RPC, updates the latency estimate, and schedules the next send."""
@@ -336,13 +377,14 @@ class Lane(ABC):
 
     @property
     def _overdue_s(self) -> float:
-        return min(OVERDUE_S_MAX, max(OVERDUE_S_MIN, OVERDUE_FACTOR * self._latency_s))
+        usual_s = max(self._latency_s, self._fastest_s)  # the average starts at 0
+        return min(OVERDUE_S_MAX, max(OVERDUE_S_MIN, OVERDUE_FACTOR * usual_s))
 
     def _check_overdue(self) -> None:
         """Checks the RPCs in flight for delays. Runs periodically on a timer.
 
         If the current RPC is overdue, the next RPC no longer has to wait for it. Slow RPCs are
-        reported to `_on_slow_call`.
+        reported to `_on_slow_call`, or cancelled if no caller waits for them.
         """
         self._overdue_timer = None
         if not self._calls:
@@ -357,9 +399,12 @@ class Lane(ABC):
             for queue, _ in main.parts:
                 self._suspects.setdefault(queue.partition, None)
             self._schedule_flush()
-        slow = [each for each in self._calls if now - each.started_s >= SLOW_S]
-        if slow:
-            self._on_slow_call([part for call in slow for part in call.parts])
+        for call in [each for each in self._calls if now - each.started_s >= SLOW_S]:
+            if call.response is not None and all(each.is_abandoned for _, each in call.parts):
+                call.is_dropped = True
+                call.response.cancel()
+            else:
+                self._on_slow_call(call, now - call.started_s)
         self._overdue_timer = self._loop.call_later(max(due_s, 0.001), self._check_overdue)
 
     def _send_probes(self) -> None:
@@ -372,8 +417,10 @@ class Lane(ABC):
                 return
             if partition not in self._suspects or self._suspects[partition] is not None:
                 continue
-            count = 1 if self.kind.is_single else self.operations_max
-            section = self._dequeue_section(queue, self._bytes_max, count)
+            if self._is_full() and not queue.is_small():
+                continue
+            count = 1 if self.kind.is_single else self.size.operations_max
+            section = self._dequeue_section(queue, self.size.bytes_max, count)
             if section is not None:
                 self._suspects[partition] = self._send([(queue, section)])
 
@@ -388,21 +435,21 @@ class Lane(ABC):
         if len(parts) == 1 and (len(first) == 1 or first.doubt is not None):
             return False
         cost_bytes = sum([section.cost_bytes() for _, section in parts])
-        self._bytes_max = min(self._bytes_max, cost_bytes // 2)
+        self.size.bytes_max = min(self.size.bytes_max, cost_bytes // 2)
         self._small_until_s = self._loop.time() + SMALL_CALLS_S
         return True
 
-    def _adapt_to_response_size(self, operations: int, response_bytes: int) -> None:
-        """Halves or doubles the read batch size to aim at READ_RESPONSE_BYTES_TARGET."""
-        if response_bytes > READ_RESPONSE_BYTES_TARGET:
-            self.operations_max = max(1, operations // 2)
-        elif operations >= self.operations_max and response_bytes < READ_RESPONSE_BYTES_TARGET // 4:
-            self.operations_max = min(CALL_OPERATIONS_MAX, self.operations_max * 2)
+    def _adapt_call_size(self, call: BatchRpc, response_bytes: int) -> None:
+        """Shrinks the next calls if `call` was slow, and lets them grow if it was fast."""
+        now_s, size = self._loop.time(), max(call.cost_bytes, response_bytes)
+        self.size.record_call(size, now_s - call.started_s, now_s >= self._small_until_s)
+        if not self.kind.is_write:
+            self.size.record_reads(sum([len(each) for _, each in call.parts]), response_bytes)
 
     def _halve_read_batch(self, operations: int) -> bool:
         """Halves the number of reads per RPC after an RPC with `operations` reads has failed.
 
         Returns whether that RPC can be split.
         """
-        self.operations_max = max(1, min(self.operations_max, operations) // 2)
+        self.size.operations_max = max(1, min(self.size.operations_max, operations) // 2)
         return operations > 1

@@ -12,7 +12,7 @@ from collections.abc import Callable
 from enum import Enum, auto
 from typing import Any, Final, Generic, Protocol, TypeVar
 
-from kvstore.client.dispatch.sections import OPERATION_COST_BYTES, Section
+from kvstore.client.dispatch.sections import OPERATION_COST_BYTES, SMALL_BYTES, Section
 from kvstore.client.transport.retry import AttemptFailure, closed_error, expired_in_queue
 from kvstore.cluster.ids import PartitionId
 from kvstore.errors import ResourceExhausted
@@ -92,6 +92,17 @@ class PartitionQueue(Generic[S]):
         """Whether any operation is waiting to be sent."""
         return bool(self.section.futures)
 
+    @property
+    def sections(self) -> list[S]:
+        """The batches that wait to be sent."""
+        return [self.section]
+
+    def is_small(self) -> bool:
+        """Returns whether all that waits has at most SMALL_BYTES."""
+        if len(self.section) * OPERATION_COST_BYTES > SMALL_BYTES:
+            return False
+        return sum([each.cost_bytes() for each in self.sections]) <= SMALL_BYTES
+
     def join(self, lane: QueueSender) -> None:
         """Records that this queue is scheduled to be sent by `lane`, the send queue to one node."""
         self.state, self.lane = QueueState.ON_LANE, lane
@@ -140,6 +151,13 @@ class PartitionQueue(Generic[S]):
             self.outbox.cost_bytes += section.cost_bytes()
             section.extend_with(self.section)
             self.section = section
+
+    def requeue_in_flight(self, section: S, doubt: str) -> None:
+        """Queues the operations of a batch in flight for another node too. The first result counts.
+
+        For a write, `doubt` says why the attempt in flight may be applied.
+        """
+        self.requeue(section.without([False] * len(section)))
 
     def record_failure(self, failure: AttemptFailure) -> None:
         """Records a failed attempt."""

@@ -30,7 +30,6 @@ class ReadSection(Section):
     """Linearizable reads. Each caller gets the stored record of its key, or None."""
 
     wire_kind: ClassVar[int] = kv_pb2.SECTION_KIND_READ
-    timeout_s: ClassVar[float] = 2.0
 
     def body(self) -> bytes:
         """Returns the encoded list of keys."""
@@ -85,7 +84,6 @@ class SessionReads(ReceiptReads):
     """
 
     wire_kind: ClassVar[int] = kv_pb2.SECTION_KIND_READ_SESSION
-    timeout_s: ClassVar[float] = 1.0
     allows_any_replica: ClassVar[bool] = True
     level: ClassVar[Consistency] = Consistency.SESSION
 
@@ -142,7 +140,6 @@ class ScanSection(Section):
     """A scan of one page of one partition. `keys` holds the encoded request."""
 
     wire_kind: ClassVar[int] = kv_pb2.SECTION_KIND_SCAN
-    timeout_s: ClassVar[float] = 5.0
     is_single: ClassVar[bool] = True
 
     def body(self) -> bytes:
@@ -163,14 +160,11 @@ class IndexScans(ScanSection):
     therefore need not be as recent as these scans.
     """
 
-    timeout_s: ClassVar[float] = 2.0
-
 
 class SessionScans(ScanSection):
     """A request for one page of a scan, from any replica that has applied the index in `bounds`."""
 
     wire_kind: ClassVar[int] = kv_pb2.SECTION_KIND_SCAN_SESSION
-    timeout_s: ClassVar[float] = 3.0
     allows_any_replica: ClassVar[bool] = True
     level: ClassVar[Consistency] = Consistency.SESSION
 

@@ -6,7 +6,8 @@ The tables say how an operation is retried, and what its caller gets if no retry
 | what happened | writes | reads |
 | --- | --- | --- |
 | refused, or never sent | retried, then fail as not applied | retried |
-| no response | retried with the same request id, then unknown | retried on another node |
+| connection lost | retried with the same request id, then unknown | retried on another node |
+| no response yet | also sent to a new leader, if any | also sent to another node that can serve |
 | no space in the response | retried with the same request id, then unknown | retried |
 | invalid, or too large for a proxy | batch halved until one operation fails alone | as writes |
 
@@ -26,13 +27,21 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 from itertools import compress
+from math import inf
 from typing import Final
 
 from kvstore.client.consistency import Receipt
 from kvstore.client.dispatch.dispatcher import Dispatcher
-from kvstore.client.dispatch.lane import CallSections, Lane, Queue
+from kvstore.client.dispatch.lane import (
+    LARGE_WRITE_S_MAX,
+    SLOW_S,
+    BatchRpc,
+    CallSections,
+    Lane,
+    Queue,
+)
 from kvstore.client.dispatch.read_sections import IndexScans, StaleReads
-from kvstore.client.dispatch.sections import Section, WriteSection
+from kvstore.client.dispatch.sections import SMALL_BYTES, Section, WriteSection
 from kvstore.client.dispatch.write_queue import WriteQueue
 from kvstore.client.transport.retry import AttemptFailure, RetryVerdict, classify_error
 from kvstore.cluster.errors import NO_MAJORITY_ADVICE
@@ -56,6 +65,8 @@ REDIRECTS_MAX: Final = 2
 
 After that the client backs off, to protect nodes that disagree about the leader.
 """
+OTHER_READER_S: Final = 1.0
+"""A session or stale read is also sent to another replica once its node is silent for this long."""
 
 _OK: Final = int(kv_pb2.SECTION_STATUS_OK)
 _VERDICTS: Final[dict[int, RetryVerdict]] = {
@@ -78,7 +89,12 @@ class RetryingLane(Lane):
 
     def __init__(self, dispatcher: Dispatcher, kind: type[Section], node: NodeInfo) -> None:
         connection = dispatcher.connections.to(node.address)
-        super().__init__(dispatcher.routing, connection, kind, node, dispatcher.after_callers)
+        has_idle_timeout = dispatcher.idle_timeout_s > 0
+        super().__init__(
+            dispatcher.routing, connection, kind, node, dispatcher.after_callers, has_idle_timeout
+        )
+        self._receiving_s = -inf
+        """When a part of a large response last arrived."""
         self._dispatcher = dispatcher
 
     def _request_map_refresh(self) -> None:
@@ -98,17 +114,39 @@ class RetryingLane(Lane):
             self._dispatcher.park(queue)
         self._request_map_refresh()
 
-    def _on_slow_call(self, parts: CallSections) -> None:
-        """Refreshes the cluster map, and resends the writes of a slow RPC to any new leaders."""
+    def _on_response_part(self) -> None:
+        self._receiving_s = self._loop.time()
+        self._dispatcher.extend_deadlines(self.node.replica)
+
+    def _on_slow_call(self, call: BatchRpc, waited_s: float) -> None:
+        """Sends the sections of `call` to another node too, if this node is silent and the other
+        can serve them. The call goes on, and the first result counts."""
+        silent_s = min(waited_s, self._loop.time() - self._receiving_s)
+        if silent_s < (OTHER_READER_S if self.kind.allows_any_replica else SLOW_S):
+            return
         self._request_map_refresh()
-        for queue, section in parts:
-            leader = self._routing.routes[queue.partition].leader
-            if leader is None or leader == self.node.replica:
+        is_large_write = (
+            self.kind.is_write and call.cost_bytes > SMALL_BYTES and waited_s < LARGE_WRITE_S_MAX
+        )
+        for queue, section in call.parts:
+            if section in call.resent or section.is_abandoned:
                 continue
-            if isinstance(queue, WriteQueue) and isinstance(section, WriteSection):
-                doubt = f"{self.name} had the write and does not lead any more"
-                if queue.requeue_in_flight(section, doubt):
-                    self._dispatcher.resubmit(queue)
+            leader = self._routing.routes[queue.partition].leader
+            if self.kind.allows_any_replica:
+                self._avoid_node(queue)
+                has_other = self._routing.has_readers(queue.partition)
+            else:
+                has_other = leader is not None and leader != self.node.replica
+            if has_other:
+                call.resent += (section,)
+                queue.requeue_in_flight(
+                    section, f"{self.name} had the write and does not lead any more"
+                )
+                self._dispatcher.resubmit(queue)
+            elif is_large_write and leader is not None and not _keeps_being_refused(queue):
+                # The client cannot see the write being replicated, but a leader that loses its
+                # majority says so.
+                self._dispatcher.extend_deadlines(self.node.replica)
 
     def _on_call_failed(self, parts: CallSections, error: BaseException) -> None:
         """Splits a failed RPC if it was too large, or else fails or retries its batches."""
@@ -121,7 +159,7 @@ class RetryingLane(Lane):
                 self._rebatch(queue, section)
             return
         if not self.kind.is_write:
-            # Shrink after a timeout too: a large response may have been in transit all that time.
+            # Shrink after any failure: the connection may never last for a large response.
             fewer = self._halve_read_batch(sum([len(section) for _, section in parts]))
             if failure.response_too_large and fewer:
                 for queue, section in parts:
@@ -143,22 +181,22 @@ class RetryingLane(Lane):
             else:
                 self._rebatch(queue, section)
 
-    def _on_response(self, parts: CallSections, response: kv_pb2.BatchResponse) -> None:
+    def _on_response(self, call: BatchRpc, response: kv_pb2.BatchResponse) -> None:
         """Completes or retries the batch of each partition in `response`, independently."""
-        statuses, results = response.statuses[:], response.results[:]
+        parts, statuses, results = call.parts, response.statuses[:], response.results[:]
         if not len(statuses) == len(results) == len(parts):
             problem = f"{len(statuses)} sections answered of {len(parts)}"
             self._on_call_failed(parts, CodecError(problem))
             return
         if response.HasField("map"):
             self._dispatcher.adopt_map(response.map)
-        if not self.kind.is_write:
-            operations = sum([len(section) for _, section in parts])
-            self._adapt_to_response_size(operations, sum(map(len, results)))
+        if _OK in statuses:
+            self._on_served(call, sum(map(len, results)))
         indexes = response.indexes[:]
         receipts: list[Receipt] | None = None
         for number, (queue, section) in enumerate(parts):
             if statuses[number] != _OK:
+                self._give_up_if_too_late(call, section, response, number)
                 self._on_section_refused(queue, section, response, number)
                 continue
             if number < len(indexes):
@@ -182,6 +220,27 @@ class RetryingLane(Lane):
             elif rest is not None:
                 queue.requeue(rest)
                 self._dispatcher.resubmit(queue)
+
+    def _on_served(self, call: BatchRpc, response_bytes: int) -> None:
+        """Sizes the next calls by `call`, and counts it as progress if it was large."""
+        self._adapt_call_size(call, response_bytes)
+        if max(call.cost_bytes, response_bytes) > SMALL_BYTES:
+            self._dispatcher.extend_deadlines(self.node.replica)
+
+    def _give_up_if_too_late(
+        self, call: BatchRpc, section: Section, response: kv_pb2.BatchResponse, number: int
+    ) -> None:
+        """Fails a large write that the leader was still replicating when the call's time ran out.
+        A retry could not finish, and would compete with that attempt for the leader's links."""
+        now_s = self._loop.time()
+        if (
+            response.statuses[number] == kv_pb2.SECTION_STATUS_UNKNOWN
+            and call.ends_s - now_s < (now_s - call.started_s) / 4
+            and section not in call.resent
+            and section.cost_bytes() > SMALL_BYTES
+        ):
+            details = response.details[number : number + 1]
+            section.fail(partial(OutcomeUnknown, ": ".join([self.name, *details])))
 
     def _record_index(self, partition: PartitionId, index: int) -> None:
         """Records the log index of a response, so that later session reads see nothing older."""
@@ -424,6 +483,11 @@ class RetryingLane(Lane):
                 error = partial(OutcomeUnknown, explanation)
         section.fail(error)
         queue.settle(section)
+
+
+def _keeps_being_refused(queue: Queue) -> bool:
+    """Returns whether the leader had no room for the last batch of `queue`, as on a full disk."""
+    return queue.failure is not None and queue.failure.verdict is RetryVerdict.OVERLOADED
 
 
 def _encoding_error(section: Section) -> str:

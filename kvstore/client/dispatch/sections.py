@@ -41,6 +41,9 @@ OPERATION_COST_BYTES: Final = 128
 """The cost counted for an operation in addition to its key and argument. It exceeds the overhead on
 the wire, so that byte limits bound both the message size and the number of operations."""
 
+SMALL_BYTES: Final = 16 << 10
+"""A section or a response up to this size takes no time worth mentioning, even on a thin link."""
+
 PAGE_BYTES_MAX: Final = 1 << 20
 """The largest page that a scan requests from one partition."""
 
@@ -58,9 +61,6 @@ class Section(ABC):
 
     wire_kind: ClassVar[int]
     """The section kind in the protobuf request."""
-    timeout_s: ClassVar[float]
-    """The timeout of one attempt. Every kind can be retried, so a hung node need not use up the
-    caller's whole timeout."""
     is_single: ClassVar[bool] = False
     """Whether a section holds only one operation: a page, or a read that may get no response."""
     allows_any_replica: ClassVar[bool] = False
@@ -195,7 +195,6 @@ class WriteSection(Section):
     """
 
     wire_kind: ClassVar[int] = kv_pb2.SECTION_KIND_WRITE
-    timeout_s: ClassVar[float] = 30.0
     is_write: ClassVar[bool] = True
 
     def __init__(self) -> None:
@@ -208,8 +207,6 @@ class WriteSection(Section):
         self._body: bytes | None = None
         self.order = 0
         """The section's position in its queue, in the order of first attempts."""
-        self.attempts = 0
-        """The number of attempts so far."""
         self.attempts_in_flight = 0
         """The number of attempts in flight."""
         self.doubt_reason: str | None = None

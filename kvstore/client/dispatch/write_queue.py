@@ -33,7 +33,7 @@ from random import Random
 from typing import Final
 
 from kvstore.client.dispatch.outbox import Outbox, PartitionQueue
-from kvstore.client.dispatch.sections import WriteSection
+from kvstore.client.dispatch.sections import SMALL_BYTES, WriteSection
 from kvstore.client.transport.retry import closed_error, expired_in_doubt, expired_in_queue
 from kvstore.cluster.ids import PartitionId
 from kvstore.codec.command import CLIENT_ID_BYTES, RequestId
@@ -142,6 +142,11 @@ class WriteQueue(PartitionQueue[WriteSection]):
         """Whether any new write or retry is waiting to be sent."""
         return bool(self.retries) or bool(self.section.futures)
 
+    @property
+    def sections(self) -> list[WriteSection]:
+        """The retries, and the new writes."""
+        return [*self.retries, self.section]
+
     # --- sending and requeueing
 
     def min_cost_bytes(self) -> int:
@@ -162,7 +167,6 @@ class WriteQueue(PartitionQueue[WriteSection]):
         section = self._next_section(cost_bytes_max, count_max)
         if section is not None:
             section.attempts_in_flight += 1
-            section.attempts += 1
         return section
 
     def _next_section(self, cost_bytes_max: int, count_max: int) -> WriteSection | None:
@@ -196,7 +200,7 @@ class WriteQueue(PartitionQueue[WriteSection]):
         This is called when the session has reached its limit of unfinished sequence numbers, so
         the oldest batch is blocking all new writes. It is better to resend that batch than to
         wait for its response, because another partition in the same RPC may be delaying the
-        response.
+        response. A large batch is not resent: it may still be on its way.
         """
         self.compact()
         oldest = self.session.oldest
@@ -204,7 +208,7 @@ class WriteQueue(PartitionQueue[WriteSection]):
             return None
         if oldest in self.retries:
             return self._remove_retry(oldest)
-        if oldest.attempts_in_flight == 1:
+        if oldest.attempts_in_flight == 1 and oldest.cost_bytes() <= SMALL_BYTES:
             oldest.resend_reason = "the first try was not answered"
             return oldest
         self._is_blocked = True
@@ -242,17 +246,11 @@ class WriteQueue(PartitionQueue[WriteSection]):
         self.outbox.cost_bytes += section.cost_bytes()
         self._unseal_if_refused(section)
 
-    def requeue_in_flight(self, section: WriteSection, doubt: str) -> bool:
-        """Requeues a batch that is still in flight, so that it is also sent to another node.
-
-        Returns whether the batch was requeued.
-        """
-        is_over = section.is_settled or section.is_abandoned
-        if is_over or section.attempts_in_flight != 1 or section in self.retries:
-            return False
-        section.resend_reason = doubt
-        self.requeue(section)
-        return True
+    def requeue_in_flight(self, section: WriteSection, doubt: str) -> None:
+        """Requeues a batch that is still in flight, so that it is also sent to another node."""
+        if not (section.is_settled or section.is_abandoned or section in self.retries):
+            section.resend_reason = doubt
+            self.requeue(section)
 
     def settle(self, section: WriteSection) -> None:
         """Marks the batch `section` as finished: it is not resent, and its result is not needed."""

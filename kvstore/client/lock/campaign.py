@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import AsyncGenerator, Callable
-from typing import Final
+from typing import Any, Final, Self
 
 from kvstore.client.dispatch.core import ClientCore
 from kvstore.client.lock.lock import Lock
@@ -85,20 +85,24 @@ class _LostEvent(asyncio.Event):
         return self._was_lost or super().is_set()
 
 
-class Campaign:
+class Candidate:
     """One candidate's terms, one after another."""
 
     def __init__(self, core: ClientCore, new_lock: Callable[[], Lock]) -> None:
         self._core = core
         self._new_lock = new_lock
         self._term: Term | None = None
+        self.has_withdrawn = False
+        """Whether the campaign is closed, so that its loops yield no further term."""
         new_lock()  # rejects invalid arguments now, not at the first iteration
 
     async def terms(self) -> AsyncGenerator[Term, None]:
         """Yields each term, and ends it when the caller asks for the next one or stops."""
         try:
-            while True:
-                yield await self.next_term()
+            while not self.has_withdrawn:
+                term = await self.next_term()
+                if not self.has_withdrawn:
+                    yield term
         finally:
             await self.resign()
 
@@ -134,3 +138,36 @@ class Campaign:
             await self._term._end()
             self._term = None
             self._core.shared(Renewals).endings.pop(self.resign, None)
+
+
+class Campaign(AsyncGenerator[Term, None]):
+    """An async generator of terms, which `async with` closes. Made by `AsyncClient.campaign`."""
+
+    def __init__(self, candidate: Candidate) -> None:
+        self._candidate = candidate
+        self._terms = candidate.terms()
+
+    def __aiter__(self) -> AsyncGenerator[Term, None]:
+        # Only the loop refers to this generator, so leaving the loop ends the term, even if a
+        # traceback keeps the campaign alive.
+        return self._candidate.terms()
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_error: object) -> None:
+        await self.aclose()
+
+    async def asend(self, value: None) -> Term:
+        """As for any async generator."""
+        return await self._terms.asend(value)
+
+    async def athrow(self, *error: Any) -> Term:
+        """As for any async generator."""
+        return await self._terms.athrow(*error)
+
+    async def aclose(self) -> None:
+        """Ends the current term and the campaign."""
+        self._candidate.has_withdrawn = True
+        await self._candidate.resign()
+        await self._terms.aclose()

@@ -19,6 +19,7 @@ from functools import partial
 from random import Random, SystemRandom
 from typing import TYPE_CHECKING, Final, Self
 
+from kvstore.client.dispatch.core import running_loop
 from kvstore.client.lock.holder import checked_holder, holder_in, new_owner
 from kvstore.client.lock.lock_queue import LockQueue, LockQueueHead
 from kvstore.client.lock.lock_wait import ClockPair, LockWaiter
@@ -195,7 +196,7 @@ class Lock:
                 f"this object for lock {self.name!r} is in use: it holds the lock, or waits for it."
                 " Call kv.lock once in each thread or task"
             )
-        self._loop = asyncio.get_running_loop()
+        self._loop = running_loop()
         self._owner = new_owner(self._random, is_named=bool(self._holder))
         self._lost_reason, self._is_inherited = None, False
         waiter = LockWaiter(
@@ -259,10 +260,11 @@ class Lock:
         while True:
             await asyncio.sleep(pause_s)
             try:
-                if not await self._renew(max(_CALL_S_MIN, third_s)):
+                left_s = min(self._ttl_s - self._age_s, TIMEOUT_S_MAX)
+                if not await self._renew(max(_CALL_S_MIN, left_s)):
                     self._lost_reason = _KEY_IS_GONE
                     return
-                pause_s = third_s
+                pause_s = max(0.0, third_s - self._age_s)
             except KVStoreError as problem:
                 if self.is_lost or isinstance(problem, ClientClosed):
                     self._lost_reason = f"it could not be renewed in time: {problem}"

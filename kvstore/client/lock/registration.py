@@ -85,7 +85,7 @@ class Registration:
         while not isinstance(problem, ClientClosed):
             await asyncio.sleep(third_s if problem is None else third_s / 10)
             try:
-                was_ours, is_ours = is_ours, await self._renew(third_s)
+                was_ours, is_ours = is_ours, await self._renew(min(self._ttl_s, TIMEOUT_S_MAX))
                 if was_ours and not is_ours:
                     log.warning("%r has another value; do two processes register it?", self.key)
                 problem = None

@@ -24,6 +24,7 @@ Otherwise little of the timeout remains.
 """
 VIEW_ACTION_TIMEOUT_S: Final = 1.0
 """The timeout for closing or renewing a snapshot. A node that misses the request lets it expire."""
+_QUICK_START_S: Final = 0.5
 
 Row = tuple[bytes, bytes]
 """A key and its stored record. The record is empty in a keys-only scan."""
@@ -47,7 +48,7 @@ class LivePageSource:
     """A `PageSource` that reads live data through the dispatcher, at one consistency level."""
 
     timeout_s: float
-    """The timeout for each page."""
+    """The timeout for each page. It begins anew while large responses of the node arrive."""
     kind: type[Section]
     bound: FreshnessBound
     """The consistency bound that goes with `kind`."""
@@ -59,7 +60,9 @@ class LivePageSource:
     ) -> Future[Page]:
         """Implements `PageSource.page`: queues the request in the dispatcher."""
         body = encode_scan(query)
-        return dispatcher.query(self.kind, partition, body, deadline_s, self.bound, self.receipts)
+        page = dispatcher.query(self.kind, partition, body, deadline_s, self.bound, self.receipts)
+        dispatcher.set_idle_timeout(page, self.timeout_s)
+        return page
 
 
 class PartitionScan:
@@ -161,6 +164,15 @@ class PartitionScan:
         """Discards the prefetched page."""
         if self._next is not None:
             _discard(self._next)
+
+
+def stage_s(usual_s: float, first_row_s: float) -> float:
+    """Returns how long a job reads from one scan, before it continues with a newer scan.
+
+    Closing a scan discards its prefetched pages. So the slower the first pages were, the longer
+    the job keeps the scan.
+    """
+    return usual_s * max(1.0, first_row_s / _QUICK_START_S)
 
 
 def send_view_action(

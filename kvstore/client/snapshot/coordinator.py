@@ -12,19 +12,23 @@ from typing import Final
 from kvstore.client.dispatch.core import ClientCore
 from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.dispatch.levels import require_versioned_rules
-from kvstore.client.snapshot.steps import STEP_S_MAX, AttemptFailed, check_leaders, pause_and_open
+from kvstore.client.snapshot.steps import AttemptFailed, check_leaders, pause_and_open
 from kvstore.client.snapshot.views import SNAPSHOT, SnapshotViews
+from kvstore.client.transport.channel import GET_MAP
+from kvstore.client.transport.map_refresh import GET_MAP_TIMEOUT_S
 from kvstore.client.transport.retry import AttemptFailure, RetryVerdict, backoff_s, classify_error
 from kvstore.cluster.ids import PartitionId, ReplicaId
 from kvstore.cluster.levels import READ_ONLY_PREFIXES
 from kvstore.cluster.partition.map import NodeInfo
 from kvstore.errors import ResourceExhausted
+from kvstore.generated.kvstore.v1 import admin_pb2
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.net.status import CallFailed
 
 NODE_WAIT_S_MAX: Final = 0.5
 """The longest delay between snapshots that a coordinating node waits for. It leaves a longer one to
-the client, which could not tell the wait from a hung node."""
+the client."""
+_CHECK_NODE_EVERY_S: Final = 1.5
 
 
 async def take_snapshot(
@@ -114,7 +118,7 @@ class _Attempts:
     async def _ask(
         self, node: NodeInfo, presumed: SnapshotViews, *, has_waited: bool
     ) -> pb.SnapshotResponse:
-        """Asks `node` to take the snapshot."""
+        """Asks `node` to take the snapshot, and waits for as long as that node responds."""
         dispatcher = self._dispatcher
         dispatcher._check_open()
         request = pb.SnapshotRequest(
@@ -123,12 +127,19 @@ class _Attempts:
             has_waited=has_waited,
         )
         left_s = max(0.001, self.deadline_s - dispatcher.loop.time())
+        connection = dispatcher.connections.to(node.address)
+        taking = asyncio.ensure_future(connection.call(SNAPSHOT, request, left_s))
         try:
-            return await dispatcher.connections.to(node.address).call(
-                SNAPSHOT, request, min(STEP_S_MAX + NODE_WAIT_S_MAX, left_s)
-            )
+            while not (await asyncio.wait([taking], timeout=_CHECK_NODE_EVERY_S))[0]:
+                left_s = max(0.001, self.deadline_s - dispatcher.loop.time())
+                await connection.call(
+                    GET_MAP, admin_pb2.GetMapRequest(), min(GET_MAP_TIMEOUT_S, left_s)
+                )
+            return taking.result()
         except CallFailed as problem:
             failure = classify_error(problem, f"{node.node_id} ({node.address})")
+        finally:
+            taking.cancel()
         if failure.verdict is RetryVerdict.UNKNOWN:
             for partition in presumed.partitions.get(node, ()):
                 dispatcher.routing.avoid_replica(partition, node.replica)

@@ -35,7 +35,8 @@ class _SnapshotPageSource:
     def page(
         self, dispatcher: Dispatcher, partition: PartitionId, query: Scan, deadline_s: float
     ) -> asyncio.Future[Page]:
-        return dispatcher.loop.create_task(self.views.page(partition, query, deadline_s))
+        page = self.views.page(partition, query, deadline_s, self.timeout_s)
+        return dispatcher.loop.create_task(page)
 
 
 class AsyncSnapshot(Generic[V]):

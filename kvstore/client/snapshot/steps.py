@@ -21,7 +21,7 @@ from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.net.status import CallFailed
 
 STEP_S_MAX: Final = 2.0
-"""The timeout of one step. Nodes resume writes sooner than this, whatever the caller does."""
+"""The timeout of one step. Nodes limit their pause of writes, whatever the caller does."""
 
 
 class AttemptFailed(Exception):
@@ -68,11 +68,13 @@ async def _check_node(views: SnapshotViews, node: NodeInfo, deadline_s: float) -
 
 async def pause_and_open(views: SnapshotViews, deadline_s: float) -> None:
     """Pauses writes, opens the views and resumes writes. Closes the snapshot if that fails."""
+    tickets = dict.fromkeys(views.partitions, 0)
     try:
-        paused = await _on_all_nodes(views, pb.SNAPSHOT_STEP_PAUSE, deadline_s, {})
+        paused = await _on_nodes(views, pb.SNAPSHOT_STEP_PAUSE, deadline_s, tickets)
         tickets = {node: response.ticket for node, response in paused.items()}
-        opened = await _on_all_nodes(views, pb.SNAPSHOT_STEP_OPEN, deadline_s, tickets)
-        await _on_all_nodes(views, pb.SNAPSHOT_STEP_RESUME, deadline_s, tickets)
+        unopened = {node: tickets[node] for node, each in paused.items() if not each.indexes}
+        opened = paused | await _on_nodes(views, pb.SNAPSHOT_STEP_OPEN, deadline_s, unopened)
+        await _on_nodes(views, pb.SNAPSHOT_STEP_RESUME, deadline_s, tickets)
     except (Exception, asyncio.CancelledError):
         await views.close()
         raise
@@ -80,17 +82,16 @@ async def pause_and_open(views: SnapshotViews, deadline_s: float) -> None:
         views.record_opened(views.partitions[node], response)
 
 
-async def _on_all_nodes(
+async def _on_nodes(
     views: SnapshotViews, step: pb.SnapshotStep, deadline_s: float, tickets: Mapping[NodeInfo, int]
 ) -> dict[NodeInfo, pb.SnapshotResponse]:
-    """Performs `step` on all nodes concurrently, and returns their responses.
+    """Performs `step` on the nodes of `tickets` concurrently, and returns their responses.
 
     Raises the first error without waiting for the other nodes, because the cluster's writes
     may be paused in the meantime.
     """
-    nodes = views.partitions
-    sent = (_send(views, node, step, deadline_s, tickets.get(node, 0)) for node in nodes)
-    return dict(zip(nodes, await all_or_first_error(sent), strict=True))
+    sent = (_send(views, node, step, deadline_s, ticket) for node, ticket in tickets.items())
+    return dict(zip(tickets, await all_or_first_error(sent), strict=True))
 
 
 async def _send(

@@ -13,7 +13,9 @@ from collections.abc import Mapping, Sequence
 from random import Random
 from typing import Final
 
+from kvstore.client.dispatch.call_size import CallSize
 from kvstore.client.dispatch.dispatcher import Dispatcher
+from kvstore.client.dispatch.idle_timeouts import IdleTimeouts
 from kvstore.client.dispatch.lane import batch_request
 from kvstore.client.outcomes import gather_outcomes
 from kvstore.client.transport.channel import BATCH
@@ -27,6 +29,7 @@ from kvstore.errors import DeadlineExceeded, SnapshotExpired
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.net.methods import Method
 from kvstore.net.status import CallFailed
+from kvstore.operations.arguments import TIMEOUT_S_MAX
 
 SNAPSHOT: Final = Method(pb.SnapshotRequest, pb.SnapshotResponse)
 KEEP_ALIVE_EVERY_S: Final = 5.0
@@ -79,6 +82,9 @@ class SnapshotViews:
         """The node that has taken the snapshot; None if this client has run the steps itself."""
         self._random = random
         self._slots = asyncio.Semaphore(CALLS_MAX)
+        self._size = CallSize(KEYS_AT_ONCE)
+        self._idle_timeouts = IdleTimeouts(dispatcher.loop)
+        self._method = BATCH.reporting(self._idle_timeouts.on_progress)
         self._keep_alive_task: asyncio.Task[None] | None = None
         self._is_closed = False
 
@@ -143,11 +149,14 @@ class SnapshotViews:
 
     # --- reads
 
-    async def page(self, partition: PartitionId, scan: Scan, deadline_s: float) -> Page:
-        """Returns one page of a partition."""
+    async def page(
+        self, partition: PartitionId, scan: Scan, deadline_s: float, idle_timeout_s: float = 0.0
+    ) -> Page:
+        """Returns one page of a partition. While large responses arrive, the deadline stays at
+        least `idle_timeout_s` away."""
         body = with_bound(self.snapshot_id, encode_scan(scan))
-        result = await self._read(partition, pb.SECTION_KIND_SNAPSHOT_SCAN, body, deadline_s)
-        return decode_page(result)
+        kind = pb.SECTION_KIND_SNAPSHOT_SCAN
+        return decode_page(await self._read(partition, kind, body, deadline_s, idle_timeout_s))
 
     async def records(
         self, partition: PartitionId, keys: Sequence[bytes], deadline_s: float
@@ -166,12 +175,21 @@ class SnapshotViews:
     ) -> list[bytes | None]:
         """Like `records`, but with one request: returns the records of as many of the first `keys`
         as fit in a response, and at least one."""
-        body = encode_level_read(self.snapshot_id, keys[:KEYS_AT_ONCE])
-        result = await self._read(partition, pb.SECTION_KIND_SNAPSHOT_READ, body, deadline_s)
-        return decode_optional_list(result)[0]
+        body = encode_level_read(self.snapshot_id, keys[: self._size.operations_max])
+        kind, began_s = pb.SECTION_KIND_SNAPSHOT_READ, self.dispatcher.loop.time()
+        result = await self._read(partition, kind, body, deadline_s, self.dispatcher.idle_timeout_s)
+        records = decode_optional_list(result)[0]
+        self._size.record_call(len(result), self.dispatcher.loop.time() - began_s)
+        self._size.record_reads(len(records), len(result))
+        return records
 
     async def _read(
-        self, partition: PartitionId, kind: int, body: bytes, deadline_s: float
+        self,
+        partition: PartitionId,
+        kind: int,
+        body: bytes,
+        deadline_s: float,
+        idle_timeout_s: float,
     ) -> bytes:
         """Sends one read request to the node that has the partition's part of the snapshot.
 
@@ -180,15 +198,17 @@ class SnapshotViews:
         request = batch_request(self.dispatcher.routing, kind, [partition], [body])
         failure: AttemptFailure | None = None
         failures = 0
+        # The response may wait behind others, so only the idle timeout, if any, ends the call.
+        call_ends_s = deadline_s + TIMEOUT_S_MAX if idle_timeout_s else deadline_s
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout_at(deadline_s):
+            async with self._idle_timeouts.timeout_at(deadline_s, idle_timeout_s):
                 while failure is None or not failure.is_final:
                     if failure is not None:
                         await asyncio.sleep(
                             failure.retry_after_s + backoff_s(failures, self._random)
                         )
                     async with self._slots:
-                        outcome = await self._read_once(partition, request, deadline_s)
+                        outcome = await self._read_once(partition, request, call_ends_s)
                     if isinstance(outcome, bytes):
                         return outcome
                     failure, failures = outcome, failures + 1
@@ -211,7 +231,7 @@ class SnapshotViews:
         connection = dispatcher.connections.to(self.nodes[partition].address)
         timeout_s = max(0.001, deadline_s - dispatcher.loop.time())
         try:
-            response = await connection.call(BATCH, request, timeout_s)
+            response = await connection.call(self._method, request, timeout_s)
         except CallFailed as problem:
             return classify_error(problem, where)
         if response.statuses[0] == pb.SECTION_STATUS_OK:

@@ -201,7 +201,10 @@ class BlockingCalls:
 
     def _run_on_loop(self, begin: Callable[[], Future[Any]], deadline_s: float) -> Any:
         background = self._background
-        return (background.handover or background.start()).run(begin, deadline_s - time.monotonic())
+        began_s = time.monotonic()
+        result = (background.handover or background.start()).run(begin, deadline_s - began_s)
+        self._sockets.record_loop_call(time.monotonic() - began_s)
+        return result
 
     # --- direct calls, while only one thread is calling
 
@@ -254,7 +257,6 @@ class BlockingCalls:
     def _retry_on_loop(self, partition: PartitionId, section: WriteSection, doubt: str) -> Any:
         """Has the dispatcher retry a write that may have been applied, and waits for its result."""
         section.doubt_reason = doubt
-        section.attempts = 1
 
         def resend() -> Future[Any]:
             self._dispatcher.resend_write(partition, section)

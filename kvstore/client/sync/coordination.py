@@ -6,9 +6,9 @@ import asyncio
 import threading
 from collections.abc import Generator
 from contextlib import suppress
-from typing import Self
+from typing import Any, Self
 
-from kvstore.client.lock.campaign import Campaign, Term
+from kvstore.client.lock.campaign import Candidate, Term
 from kvstore.client.lock.registration import Registration
 from kvstore.client.sync.background import BackgroundLoop, may_hide_success
 from kvstore.codec.change import Fence
@@ -94,12 +94,47 @@ class _LostEvent(threading.Event):
                 await self._term.lost.wait()
 
 
-def terms_of(
-    campaign: Campaign, background: BackgroundLoop, _owner: object
+class SyncCampaign(Generator[SyncTerm, None, None]):
+    """A generator of terms, which `with` closes. Made by `Client.campaign`."""
+
+    def __init__(self, source: Candidate, background: BackgroundLoop, owner: object) -> None:
+        self._source = source
+        self._background = background
+        self._owner = owner
+        self._terms = self.__iter__()
+
+    def __iter__(self) -> Generator[SyncTerm, None, None]:
+        return _terms_of(self._source, self._background, self._owner)  # see Campaign.__aiter__
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_error: object) -> None:
+        self.close()
+
+    def send(self, value: None) -> SyncTerm:
+        """As for any generator."""
+        return self._terms.send(value)
+
+    def throw(self, *error: Any) -> SyncTerm:
+        """As for any generator."""
+        return self._terms.throw(*error)
+
+    def close(self) -> None:
+        """Ends the current term and the campaign."""
+        self._source.has_withdrawn = True
+        self._background.clean_up(self._source.resign())
+        self._terms.close()
+
+
+def _terms_of(
+    candidate: Candidate, background: BackgroundLoop, _owner: object
 ) -> Generator[SyncTerm, None, None]:
-    """Yields the terms of `campaign`. Keeps `_owner`, the Client, from being garbage collected."""
+    """Yields the terms of `candidate`. Keeps `_owner`, the Client, from garbage collection."""
     try:
-        while True:
-            yield SyncTerm(background.run(campaign.next_term(), TIMEOUT_S_MAX), background)
+        while not candidate.has_withdrawn:
+            term = background.run(candidate.next_term(), TIMEOUT_S_MAX)
+            if not candidate.has_withdrawn:
+                yield SyncTerm(term, background)
     finally:
-        background.clean_up(campaign.resign())
+        background.clean_up(candidate.resign())

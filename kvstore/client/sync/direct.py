@@ -44,10 +44,10 @@ if TYPE_CHECKING:
 COOLDOWN_S: Final = 1.0
 """For this long after a failure, all calls use the event loop, which finds the right node."""
 TIMEOUT_S: Final = 0.5
-"""The timeout of a direct call. A slower node may be paused or cut off."""
+"""A node that is silent for this long may be paused or cut off, so the event loop takes over."""
 _FAILURES: Final = (OSError, ValueError, DecodeError)
 """The errors of a broken connection or a malformed response."""
-_CONNECT_S: Final = 0.25
+_CONNECT_S: Final = TIMEOUT_S
 _IDLE_S: Final = 10.0
 """A connection that was idle for this long may have been dropped by a firewall or proxy."""
 _CONNECTIONS_MAX: Final = 16
@@ -125,6 +125,11 @@ class DirectSockets:
         if self.lock.acquire(blocking=False):
             self.release()
 
+    def record_loop_call(self, took_s: float) -> None:
+        """Keeps calls on the event loop while they are slow. Each would otherwise be sent twice."""
+        if took_s > TIMEOUT_S:
+            self._cool_down()
+
     # --- for the thread that holds `lock`
 
     def send_section(
@@ -146,6 +151,7 @@ class DirectSockets:
         timeout_s = min(TIMEOUT_S, deadline_s - time.monotonic())
         if timeout_s <= 0:
             raise NotExecuted
+        connection.deadline_s = deadline_s
         try:
             data = _call_blocking(connection, headers, request, timeout_s)
             response = self._decode_response(dispatcher, data, partition)

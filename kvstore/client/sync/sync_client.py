@@ -3,19 +3,14 @@
 
 from __future__ import annotations
 
-from collections.abc import (
-    Generator,
-    Iterable,
-    Mapping,
-    Sequence,
-)
+from collections.abc import Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Literal, Self, TypeVar, overload
 
 from kvstore.client.consistency import Answer, Consistency, Level, Receipt
 from kvstore.client.lock.lock import LOCK_TTL_S
 from kvstore.client.scan.range_ops import CountProgress, DeleteProgress
 from kvstore.client.sync.background import collected
-from kvstore.client.sync.coordination import SyncRegistration, SyncTerm, terms_of
+from kvstore.client.sync.coordination import SyncCampaign, SyncRegistration
 from kvstore.client.sync.lock import ThreadedLock
 from kvstore.client.sync.scan import SyncScan
 from kvstore.client.sync.snapshot import SyncSnapshot
@@ -877,23 +872,24 @@ class Client(ThreadedClient[V]):
 
     def campaign(
         self, name: bytes | str, holder: bytes | str, *, ttl: Ttl = LOCK_TTL_S
-    ) -> Generator[SyncTerm, None, None]:
+    ) -> SyncCampaign:
         """Stands for election as the leader, and yields a term each time this caller is elected.
 
         ```python
-        for term in kv.campaign("{jobs}leader", "host-a"):
-            work(term.fence, until=term.lost)
+        with kv.campaign("{jobs}leader", "host-a") as terms:
+            for term in terms:
+                work(term.fence, until=term.lost)
         ```
 
         The leader is whoever holds the lock `name`, so `kv.lock(name).holder()` returns the
         leader's `holder`. A term ends when the lock is lost, or with the body of the loop. The
-        caller then queues behind the other candidates. Leaving the loop ends the campaign.
+        caller then queues behind the other candidates. Leaving the block ends the campaign at once.
 
         An outage ends a term, but not the loop; the body must catch the errors of its own calls.
         The loop raises only InvalidArgument, Unauthenticated, PermissionDenied, ClusterReplaced and
         ClientClosed.
         """
-        return terms_of(self._client._campaign(name, holder, ttl), self._background, self)
+        return SyncCampaign(self._client._candidate(name, holder, ttl), self._background, self)
 
     def register(
         self,
@@ -997,10 +993,11 @@ class Client(ThreadedClient[V]):
     def gather_leaders(self, node_id: str, *, timeout_s: float | None = None) -> LeaderPlacement:
         """Makes `node_id` the leader of every partition that it holds, and waits until it is.
 
-        The preference is stored in the cluster map, so it survives restarts until you call
-        `spread_leaders`. Other nodes lead while this node is down, or its disk is full or stuck.
+        If no node has that name, it names a zone, whose nodes then share the leaders evenly.
+        The preference is stored in the cluster map, and survives restarts and moves until you call
+        `spread_leaders`. Other nodes lead while the preferred one cannot.
         The result lists as `unsettled` the partitions whose leader did not move within `timeout_s`.
-        The call raises InvalidArgument if the node does not exist.
+        The call raises InvalidArgument if there is no such node or zone.
         """
         return self._background.run(
             self._client.gather_leaders(node_id, timeout_s=timeout_s), timeout_s

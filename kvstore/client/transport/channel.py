@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
-from typing import Final, Protocol
+from typing import Any, Final, Protocol
 
 from kvstore.client.transport.fork import redirect_to_devnull, register_fork_handler
 from kvstore.generated.kvstore.v1 import admin_pb2, kv_pb2
+from kvstore.net.http2.calls import ClientLink
+from kvstore.net.http2.connecting import unfinished_lookup
 from kvstore.net.http2.dialer import Dialer
 from kvstore.net.http2.error_statuses import NOT_READ_TRAILERS
+from kvstore.net.http2.tunnel import TUNNEL
 from kvstore.net.methods import Method, Q, R
 from kvstore.net.status import CallFailed, Code
 from kvstore.security.login import NO_LOGIN, Login
@@ -17,6 +20,9 @@ from kvstore.security.tls import TlsCredentials
 
 CONNECT_TIMEOUT_S: Final = 1.0
 """How long the client waits for a connection before it tries other nodes."""
+CONNECTING_S_MAX: Final = 5.0
+"""The longest wait for a connection attempt that makes progress. A silent one ends sooner."""
+_TUNNEL_TIMEOUT_S: Final = 2.0
 _SHORT_TIMEOUT_S: Final = 1.0
 _BACKOFF_S_MIN: Final = 0.1
 _BACKOFF_S_MAX: Final = 1.0
@@ -33,7 +39,8 @@ STATUS: Final = Method(admin_pb2.StatusRequest, admin_pb2.StatusResponse)
 class Channel(Protocol):
     """Carries calls to one address.
 
-    A channel connects on first use, and reconnects whenever the connection is lost.
+    A channel connects on first use, and reconnects whenever the connection is lost. It may also
+    have the members `open_tunnel`, `on_silence`, `is_handshaking` and `problem` of `DirectChannel`.
     """
 
     def call(self, method: Method[Q, R], request: Q, timeout_s: float) -> Awaitable[R]:
@@ -59,7 +66,11 @@ class DirectChannel:
         self, address: str, tls: TlsCredentials | None = None, login: Login = NO_LOGIN
     ) -> None:
         """Without `tls` the connection is not encrypted. Each call sends `login` as credentials."""
+        self.address = address
+        self._tls = tls
         self._login = login
+        self.on_silence: Callable[[Callable[[], bool]], None] = lambda _is_still_silent: None
+        """Called when the connection falls silent, with a test of whether it still is."""
         self._dialer = Dialer(
             address,
             connect_timeout_s=CONNECT_TIMEOUT_S,
@@ -68,8 +79,39 @@ class DirectChannel:
             idle_s=KEEP_ALIVE_IDLE_S,
             ping_timeout_s=KEEP_ALIVE_TIMEOUT_S,
             tls=tls,
+            login=login,
+            on_silence=self._report_silence,
         )
         register_fork_handler(self, DirectChannel._on_fork)
+
+    def _report_silence(self, link: ClientLink) -> None:
+        before = link.signs_of_life
+        self.on_silence(lambda: link.signs_of_life == before)
+
+    @property
+    def problem(self) -> str:
+        """Why there is no connection, if that is known."""
+        return unfinished_lookup(self.address) or self._dialer.problem
+
+    @property
+    def is_handshaking(self) -> bool:
+        """Whether TCP has connected, and the handshakes are under way."""
+        return self._dialer.is_handshaking
+
+    async def open_tunnel(self, node_id: str) -> Channel:
+        """Returns a connected channel to the node `node_id`, which this channel's node relays.
+        Raises CallFailed if it cannot."""
+        # Ask first on this connection. If the node is down, a new one would be wasted.
+        await self.call(TUNNEL, TUNNEL.request(node_id=node_id), _TUNNEL_TIMEOUT_S)
+        tunnel, is_open = DirectChannel(f"{self.address}/{node_id}", self._tls, self._login), False
+        try:
+            is_open = await tunnel.connected(CONNECTING_S_MAX)
+            if not is_open:
+                raise CallFailed(Code.UNAVAILABLE, tunnel.problem)
+        finally:
+            if not is_open:
+                await tunnel.close()
+        return tunnel
 
     def _on_fork(self) -> None:
         """Detaches the inherited socket, so that the child cannot close the parent's connection."""
@@ -103,7 +145,8 @@ class DirectChannel:
             return self._connect_and_call(method, request, timeout_s)
         decode = method.response.FromString
         headers = self._login.headers + method.headers
-        response = link.unary(method.path, request.SerializeToString(), timeout_s, decode, headers)
+        message = request.SerializeToString()
+        response = link.unary(method.path, message, timeout_s, decode, headers, method.on_progress)
         if method.is_slow:
             self._dialer.on_slow_request_sent(response, timeout_s)
         else:
@@ -114,7 +157,7 @@ class DirectChannel:
         loop = asyncio.get_running_loop()
         end_s = loop.time() + timeout_s
         if not await self._dialer.connected(timeout_s):
-            problem = self._dialer.problem or f"no connection within {timeout_s:g} s"
+            problem = self.problem or f"no connection within {timeout_s:g} s"
             raise CallFailed(Code.UNAVAILABLE, problem, NOT_READ_TRAILERS)
         return await self._call(method, request, max(0.001, end_s - loop.time()))
 
@@ -144,6 +187,12 @@ class DirectChannel:
         await self._dialer.close()
 
 
+def report_silence(channel: Any, callback: Callable[[Callable[[], bool]], None]) -> None:
+    """Sets the `on_silence` of `channel`, if it has one."""
+    if hasattr(channel, "on_silence"):
+        channel.on_silence = callback
+
+
 async def call_once(channel: Channel, method: Method[Q, R], request: Q, timeout_s: float) -> R:
     """Makes one call on `channel`, closes the channel, and returns the response."""
     try:
@@ -155,9 +204,14 @@ async def call_once(channel: Channel, method: Method[Q, R], request: Q, timeout_
 async def try_call_node(channel: Channel, method: Method[Q, R], request: Q) -> R | None:
     """Makes one call with a short timeout and closes `channel`. Returns None if the call fails."""
     try:
-        return await call_once(channel, method, request, _SHORT_TIMEOUT_S)
+        # The handshakes with a distant node may outlast the timeout, so they come first.
+        if isinstance(channel, DirectChannel) and not await channel.connected(CONNECTING_S_MAX):
+            return None
+        return await channel.call(method, request, _SHORT_TIMEOUT_S)
     except CallFailed:
         return None
+    finally:
+        await channel.close()
 
 
 OpenChannel = Callable[[str], Channel]

@@ -4,12 +4,26 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import Awaitable, Callable, Collection
-from typing import Final
+from collections.abc import Awaitable, Callable, Collection, Coroutine
+from functools import partial
+from typing import Any, Final
 
-from kvstore.client.transport.channel import CONNECT_TIMEOUT_S, Channel, DirectChannel, OpenChannel
+from kvstore.client.transport.channel import (
+    CONNECT_TIMEOUT_S,
+    Channel,
+    DirectChannel,
+    OpenChannel,
+    report_silence,
+)
 from kvstore.client.transport.fallback import FallbackRoute, FallbackRoutes
-from kvstore.net.http2.connecting import any_succeeds
+from kvstore.client.transport.relays import (
+    RelayedRoute,
+    Relays,
+    RelaySearch,
+    carries_full_packets,
+    log,
+)
+from kvstore.net.http2.connecting import any_succeeds, wait_unless_busy
 from kvstore.net.methods import Method, Q, R
 from kvstore.net.status import CallFailed, Code
 
@@ -17,6 +31,13 @@ HEAD_START_S: Final = 0.1
 """A node's own address is tried for this long before the user's endpoints are."""
 RETRY_DIRECT_S: Final = 5.0
 """While a fallback route is in use, the node's own address is retried at this interval."""
+RELAY_AFTER_S: Final = 0.25
+"""A relay is tried after a node has not accepted a connection, or stayed silent, for this long."""
+_GRACE_S: Final = 0.5
+_GRACE_TUNNELS: Final = 2
+"""A silent connection may only be waiting for TCP to resend a packet. Once a tunnel is open, the
+connection gets _GRACE_S, and this many times as long as opening the tunnel took."""
+_CHECK_TIMEOUT_S: Final = 3.0
 
 _LOOPBACK: Final = re.compile(r"127\.|localhost:|\[::1\]:")
 
@@ -30,7 +51,7 @@ def never_suspected(_address: str) -> bool:
 
 
 class NodeConnection:
-    """The connection to one node, through a direct channel or a fallback route.
+    """The connection to one node, through a direct channel, a fallback route or a relay.
 
     While the node is suspected to be down, the connection counts as lost even if it is open. A hung
     node neither performs nor refuses a request, so a write sent to it would have an unknown
@@ -43,15 +64,23 @@ class NodeConnection:
         suspects: IsSuspected,
         open_channel: OpenChannel,
         fallback_routes: FallbackRoutes,
+        relays: Relays,
     ) -> None:
         self.address = address
         self._suspects = suspects
-        self._direct = open_channel(address)
+        self._open_channel = open_channel
+        self._direct = self._open_direct()
+        self._relays = RelaySearch(address, relays, fallback_routes)
+        self._may_relay = hasattr(self._direct, "open_tunnel")
         self._fallback_routes = fallback_routes
         self._fallback_route: FallbackRoute | None = None
-        """The fallback route in use, or None for the direct channel."""
+        """The fallback route or tunnel in use, or None for the direct channel."""
         self._route_search: asyncio.Task[None] | None = None
-        self._direct_retry: asyncio.Task[bool] | None = None
+        self._relay_search: asyncio.Task[None] | None = None
+        self._direct_retry: asyncio.Task[None] | None = None
+        self._tasks: dict[asyncio.Task[None], None] = {}
+        self._tunnels: dict[Channel, None] = {}
+        self._is_closed = False
         self._retry_direct_at_s = 0.0
         self._is_verified = False
         """Whether the expected node was verified at this address. Needed for loopback only."""
@@ -59,8 +88,17 @@ class NodeConnection:
     @property
     def advice(self) -> str:
         """A hint to append to the error message if the node cannot be reached."""
-        is_replaceable = self.address in self._fallback_routes
-        return "; no endpoint leads there either: give one that does" if is_replaceable else ""
+        if self.address in self._fallback_routes:
+            return f"{self._failed_lookup}; no endpoint leads there either: give one that does"
+        return self._failed_lookup
+
+    @property
+    def relay_channel(self) -> Channel | None:
+        """The channel on which this node can be asked to relay: one that is open, and no tunnel."""
+        route = self._fallback_route
+        if isinstance(route, RelayedRoute) or not self.is_ready():
+            return None
+        return self._direct if route is None else route.channel
 
     @property
     def endpoint(self) -> str:
@@ -82,8 +120,7 @@ class NodeConnection:
         """Connects. Returns False as soon as an attempt fails, or after `timeout_s`."""
         if self._suspects(self.address):
             return False
-        # The address may have become an endpoint since the fallback route was found.
-        if self.address in self._fallback_routes or self._fallback_route is not None:
+        if self._has_other_routes:
             is_open = self._is_open() or await self._wait_for_route(timeout_s)
         else:
             is_open = await self._direct.connected(timeout_s)
@@ -96,37 +133,67 @@ class NodeConnection:
 
     async def reachable_address(self, timeout_s: float) -> str:
         """Returns an address that reaches the node, for callers that open their own connection."""
-        if self.address in self._fallback_routes:
-            await self.connected(timeout_s)
+        if self._has_other_routes and not self._is_open():
+            await self._wait_for_any_route(timeout_s)
         return self.endpoint
 
     async def close(self) -> None:
         """Closes the connection and ends its calls in flight."""
-        for task in (self._route_search, self._direct_retry):
-            if task is not None:
+        self._is_closed = True
+        while self._tasks:
+            for task in self._tasks:
                 task.cancel()
-                await asyncio.wait((task,))
-        await self._direct.close()
+            await asyncio.wait(list(self._tasks))
+        for channel in (*self._tunnels, self._direct):
+            await channel.close()
 
     def call(self, method: Method[Q, R], request: Q, timeout_s: float) -> Awaitable[R]:
         """Calls the node over whichever route reaches it. Raises CallFailed if the call fails."""
-        if (
-            self.address in self._fallback_routes or self._fallback_route is not None
-        ) and not self._is_open():
+        if self._has_other_routes and not self._is_open():
             return self._reach_and_call(method, request, timeout_s)
         return self._channel.call(method, request, timeout_s)
 
     async def _reach_and_call(self, method: Method[Q, R], request: Q, timeout_s: float) -> R:
         loop = asyncio.get_running_loop()
         end_s = loop.time() + timeout_s
-        if not await self._wait_for_route(timeout_s):
+        if await self._wait_for_any_route(timeout_s):
+            channel = self._channel
+        elif self.address in self._fallback_routes:
             raise CallFailed(
                 Code.UNAVAILABLE,
-                f"no node answers at {self.address}, and no endpoint leads to that node",
+                f"no node answers at {self.address}{self._failed_lookup}, and no endpoint leads to"
+                " that node",
             )
-        return await self._channel.call(method, request, max(0.001, end_s - loop.time()))
+        else:
+            channel = self._direct  # which says why it fails, or is still connecting
+        return await channel.call(method, request, max(0.001, end_s - loop.time()))
+
+    def _start(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        task = asyncio.get_running_loop().create_task(work)
+        self._tasks[task] = None
+        task.add_done_callback(self._tasks.pop)
+        return task
 
     # --- direct and fallback routes
+
+    def _open_direct(self) -> Channel:
+        channel = self._open_channel(self.address)
+        report_silence(channel, partial(self._on_silence, channel))
+        return channel
+
+    @property
+    def _failed_lookup(self) -> str:
+        problem: str = getattr(self._direct, "problem", "")
+        return f" ({problem})" if "DNS lookup" in problem else ""
+
+    @property
+    def _has_other_routes(self) -> bool:
+        # The address may have become an endpoint since the fallback route was found.
+        return not self._is_closed and (
+            self._may_relay
+            or self.address in self._fallback_routes
+            or self._fallback_route is not None
+        )
 
     @property
     def _channel(self) -> Channel | FallbackRoute:
@@ -146,31 +213,69 @@ class NodeConnection:
         if self._fallback_route is None:
             return self._direct.is_ready() and (self._is_verified or not self._may_be_wrong_host)
         loop = asyncio.get_running_loop()
-        if loop.time() >= self._retry_direct_at_s:
+        if loop.time() >= self._retry_direct_at_s and not self._is_closed:
             self._retry_direct_at_s = loop.time() + RETRY_DIRECT_S
-            self._direct_retry = loop.create_task(self._try_direct())
+            if self._direct_retry is None or self._direct_retry.done():
+                self._direct_retry = self._start(self._retry_direct())
         return self._fallback_route.is_ready()
 
     async def _wait_for_route(self, timeout_s: float) -> bool:
-        """Waits up to `timeout_s` for a route to the node, and returns whether one is open."""
+        """Waits up to `timeout_s` for a route to the node, and returns whether one is open.
+
+        Returns as soon as the node's own address and the endpoints have failed, so that a dead node
+        delays nobody. The search for a relay goes on.
+        """
         if self._route_search is None:
-            self._route_search = asyncio.get_running_loop().create_task(self._choose_route())
+            self._route_search = self._start(self._choose_route())
+        if self._may_relay and (self._relay_search is None or self._relay_search.done()):
+            self._relay_search = self._start(self._relay_unless_reached(self._route_search))
         await asyncio.wait((self._route_search,), timeout=timeout_s)
+        return self._is_open()
+
+    async def _wait_for_any_route(self, timeout_s: float) -> bool:
+        """Like `_wait_for_route`, but waits for the search for a relay too."""
+        loop = asyncio.get_running_loop()
+        end_s = loop.time() + timeout_s
+        if not await self._wait_for_route(timeout_s) and self._relay_search is not None:
+            await asyncio.wait((self._relay_search,), timeout=max(0.0, end_s - loop.time()))
         return self._is_open()
 
     async def _choose_route(self) -> None:
         """Chooses the route on which the node responds first."""
         # Once fallback routes were needed, do not wait for a direct address again.
         head_start_s = 0.0 if self._fallback_routes.are_needed else HEAD_START_S
+        attempts = [self._try_direct]
+        if self.address in self._fallback_routes:
+            attempts.append(self._try_fallback)
         try:
-            if not await any_succeeds((self._try_direct, self._try_fallback), head_start_s):
-                self._fallback_route = None
+            if not await any_succeeds(attempts, head_start_s):
+                self._use(None)
         finally:
-            self._route_search = None
+            if self._route_search is asyncio.current_task():
+                self._route_search = None
+
+    def _use(self, route: FallbackRoute | None) -> None:
+        """Switches to `route`, or to the direct channel. A tunnel closes after its last call."""
+        before, self._fallback_route = self._fallback_route, route
+        self._retry_direct_at_s = asyncio.get_running_loop().time() + RETRY_DIRECT_S
+        if isinstance(before, RelayedRoute):
+            self._start(self._close_tunnel(before))
+
+    async def _retry_direct(self) -> None:
+        """Leaves a fallback route or a tunnel, if a better route works again."""
+        if not isinstance(self._fallback_route, RelayedRoute):
+            await self._try_direct()
+        elif (
+            await carries_full_packets(self._direct, _CHECK_TIMEOUT_S) and await self._try_direct()
+        ):
+            log.info("%s is reached directly again", self.address)
+        elif self.address in self._fallback_routes:
+            await self._try_fallback()
 
     async def _try_direct(self) -> bool:
         """Connects to the node's own address, and switches to it. Returns whether that worked."""
-        timeout_s = HEAD_START_S if self._fallback_routes.are_needed else CONNECT_TIMEOUT_S
+        is_doubtful = self._fallback_routes.are_needed and self.address in self._fallback_routes
+        timeout_s = HEAD_START_S if is_doubtful else CONNECT_TIMEOUT_S
         if not await self._direct.connected(timeout_s):
             return False
         if self._may_be_wrong_host:
@@ -178,7 +283,7 @@ class NodeConnection:
             self._is_verified = found == self.address
             if not self._is_verified:
                 return False
-        self._fallback_route = None
+        self._use(None)
         self._fallback_routes.are_needed = False
         return True
 
@@ -187,10 +292,70 @@ class NodeConnection:
         fallback_route = await self._fallback_routes.find(self.address)
         if fallback_route is None:
             return False
-        self._fallback_route = fallback_route
-        self._retry_direct_at_s = asyncio.get_running_loop().time() + RETRY_DIRECT_S
+        self._use(fallback_route)
         self._fallback_routes.are_needed = True
         return True
+
+    # --- relays
+
+    async def _relay_unless_reached(self, route_search: asyncio.Task[None]) -> None:
+        """Switches to a tunnel, unless `route_search` finds a route first."""
+        await wait_unless_busy(route_search, RELAY_AFTER_S)
+        while getattr(self._direct, "is_handshaking", False):
+            # The node or the client is busy, and a tunnel would add two more handshakes.
+            await self._direct.connected(CONNECT_TIMEOUT_S)
+        if (
+            self._is_open()
+            or self._suspects(self.address)
+            or not (route := await self._find_relay())
+        ):
+            return
+        if self._is_open():
+            await self._close_tunnel(route)
+            return
+        if self._route_search is not None:
+            self._route_search.cancel()  # this wakes the callers that wait for a route
+            self._route_search = None
+        self._use_tunnel(route, getattr(self._direct, "problem", "") or "it does not answer")
+
+    def _on_silence(self, channel: Channel, is_still_silent: Callable[[], bool]) -> None:
+        if not self._is_closed and (self._relay_search is None or self._relay_search.done()):
+            self._relay_search = self._start(self._relay_if_silent(channel, is_still_silent))
+
+    async def _relay_if_silent(self, channel: Channel, is_still_silent: Callable[[], bool]) -> None:
+        """Replaces the silent `channel` by a tunnel, if the node answers only there."""
+        await wait_unless_busy(asyncio.get_running_loop().create_future(), RELAY_AFTER_S)
+        loop, before = asyncio.get_running_loop(), self._fallback_route
+        began_s = loop.time()
+        if not is_still_silent() or channel is not (before.channel if before else self._direct):
+            return
+        route = await self._find_relay(before.relay_id if isinstance(before, RelayedRoute) else "")
+        if route is None:
+            return
+        # The channel may have a new connection by now, which works unless it meets a black hole.
+        grace_s = _GRACE_S + _GRACE_TUNNELS * (loop.time() - began_s)
+        if await carries_full_packets(channel, grace_s) or not is_still_silent():
+            await self._close_tunnel(route)
+            return
+        self._use_tunnel(route, "its connection fell silent")
+        if channel is self._direct:
+            self._direct, self._is_verified = self._open_direct(), False
+        await asyncio.shield(channel.close())  # its calls are repeated through the tunnel
+
+    async def _find_relay(self, avoid: str = "") -> RelayedRoute | None:
+        route = await self._relays.find(avoid)
+        if route is not None:
+            self._tunnels[route.channel] = None
+        return route
+
+    def _use_tunnel(self, route: RelayedRoute, reason: str) -> None:
+        log.warning("%s is reached through node %s: %s", self.address, route.relay_id, reason)
+        report_silence(route.channel, partial(self._on_silence, route.channel))
+        self._use(route)
+
+    async def _close_tunnel(self, route: RelayedRoute) -> None:
+        await route.close_when_idle()
+        del self._tunnels[route.channel]
 
 
 class ConnectionPool:
@@ -209,10 +374,14 @@ class ConnectionPool:
         connection = self._by_address.get(address)
         if connection is None:
             connection = NodeConnection(
-                address, self._suspects, self._open_channel, self.fallback_routes
+                address, self._suspects, self._open_channel, self.fallback_routes, self._relays
             )
             self._by_address[address] = connection
         return connection
+
+    def _relays(self) -> list[tuple[str, Channel]]:
+        channels = [(address, each.relay_channel) for address, each in self._by_address.items()]
+        return [(address, channel) for address, channel in channels if channel is not None]
 
     def is_down(self, address: str) -> bool:
         """Returns whether `address` is known to be unreachable."""

@@ -19,7 +19,7 @@ from functools import partial
 from random import Random
 from typing import Final
 
-from kvstore.client.transport.channel import CONNECT_TIMEOUT_S, STATUS, Channel, OpenChannel
+from kvstore.client.transport.channel import CONNECTING_S_MAX, STATUS, Channel, OpenChannel
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.generated.kvstore.v1 import admin_pb2
 from kvstore.net.http2.connecting import any_succeeds
@@ -136,6 +136,10 @@ class FallbackRoutes:
         """Returns whether the node with the cluster map's `address` may have a fallback route."""
         return address in self._replaceable
 
+    def node_at(self, address: str) -> str | None:
+        """Returns the id of the node with the cluster map's `address`, if there is one."""
+        return next((each for each, at in self._addresses.items() if at == address), None)
+
     def update_map(self, endpoints: Collection[str], cluster_map: ClusterMap) -> None:
         """Updates the node addresses from a new cluster map, and drops outdated routes.
 
@@ -181,7 +185,7 @@ class FallbackRoutes:
 
         Returns None if the node is unknown or silent.
         """
-        if not await channel.connected(CONNECT_TIMEOUT_S):
+        if not await channel.connected(CONNECTING_S_MAX):
             return None
         try:
             status = await channel.call(STATUS, admin_pb2.StatusRequest(), IDENTIFY_TIMEOUT_S)
@@ -231,8 +235,7 @@ class FallbackRoutes:
                 return False
             last, times = self._repeats.get(endpoint, ("", 0))
             self._repeats[endpoint] = (address, times + 1 if address == last else 1)
-            if self.open_route_to(address) is None:
-                node_id = next(each for each, at in self._addresses.items() if at == address)
+            if self.open_route_to(address) is None and (node_id := self.node_at(address)):
                 self._routes[address] = FallbackRoute(
                     endpoint, channel, node_id, len(self._addresses)
                 )

@@ -44,7 +44,8 @@ class MapRefresher:
         self._addresses = addresses
         self._adopt = adopt
         self._random = random
-        self._task: asyncio.Task[bool] | None = None
+        self._task: asyncio.Future[bool] | None = None
+        self._is_closed = False
         self._avoid: set[str] = set()
         self._has_map = False
         self._failures = 0
@@ -54,20 +55,26 @@ class MapRefresher:
         self.refusal: KVStoreError | None = None
         """The error of the last refresh, if access was denied or the cluster has split."""
 
-    def request(self, avoid: str | None = None) -> asyncio.Task[bool]:
+    def request(self, avoid: str | None = None) -> asyncio.Future[bool]:
         """Starts a refresh of the cluster map unless one is running, and returns its task.
 
         The task's result says whether a map was accepted. `avoid` is an address to ask last,
-        because its node probably knows the least.
+        because its node probably knows the least. After `close`, nothing is started.
         """
+        loop = asyncio.get_running_loop()
+        if self._is_closed:  # a call that ends while the client closes still asks for a refresh
+            self._task = loop.create_future()
+            self._task.set_result(False)
+            return self._task
         if avoid is not None:
             self._avoid.add(avoid)
         if self._task is None or self._task.done():
-            self._task = asyncio.get_running_loop().create_task(self._run())
+            self._task = loop.create_task(self._run())
         return self._task
 
     async def close(self) -> None:
-        """Cancels the running refresh."""
+        """Cancels the running refresh, and prevents further ones."""
+        self._is_closed = True
         if self._task is not None:
             self._task.cancel()
             await asyncio.wait((self._task,))

@@ -1,29 +1,29 @@
 """Two-phase commit of a large transaction, which is prepared in pieces (docs/use/transactions.md).
 
 Every partition prepares its pieces in order, the primary too. The commit holds only the decision.
-Then every partition applies its pieces in order. Few pieces are in flight at a time, so that other
-callers' writes do not queue up behind them.
+Then every partition applies its pieces in order. Few keys and bytes are in flight at a time, so
+that other callers' writes do not queue up behind them.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager
 from typing import Any, Final
 
 from kvstore.client.dispatch.core import ClientCore
 from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.outcomes import gather_outcomes
 from kvstore.client.txn import two_phase
-from kvstore.client.txn.pacing import TxnDeadline, allowance_s
+from kvstore.client.txn.pacing import RequestWindow, TxnDeadline, allowance_s
 from kvstore.client.txn.parts import TxnPart, TxnParts, anchor_of
-from kvstore.client.txn.pieces import TxnSize, split
+from kvstore.client.txn.pieces import TxnSize, size_of, split
 from kvstore.client.txn.resolve import TxnStatusReads
 from kvstore.client.txn.two_phase import TwoPhaseCommit, not_applied_error, too_slow_error
 from kvstore.cluster.ids import PartitionId
 from kvstore.codec.command import OperationKind
 from kvstore.codec.steps import (
-    PIECE_MS_MAX,
     Prepare,
     Resolve,
     StepResult,
@@ -37,10 +37,12 @@ from kvstore.operations.operation import operation_bytes_max
 
 COMMITS_MAX: Final = 2
 """The number of large transactions that one client commits at a time."""
-_PIECES_IN_FLIGHT: Final = 2
 _RETRY_DELAYS_S: Final = (0.01, 0.03, 0.1, 0.2, 0.3)
 """The delays before a piece that has met another transaction is sent again. Most transactions end
 within milliseconds, and giving up would waste all earlier pieces."""
+_PATIENCE_S_MAX: Final = 5.0
+"""After those delays, a piece is retried for as long as the commit had taken before, up to this
+limit. Of two large transactions that wait for each other, the younger one thus gives up."""
 _RETRIED: Final = (bytes((StepStatus.HELD,)), bytes((StepStatus.FULL,)))
 _NAMING_KEY_BYTES_MAX: Final = 256
 """The commit names each partition by a key. A longer one is replaced, to keep the entry small."""
@@ -82,7 +84,10 @@ class LargeCommit(TwoPhaseCommit):
         self._pieces: dict[PartitionId, list[TxnPart]] = {}
         self._indexes: dict[PartitionId, list[int]] = {partition: [] for partition in parts}
         """The log index of each prepared piece."""
-        self._abort_at_s = 0.0
+        self._window = RequestWindow()
+        self._began_s = 0.0
+        self._hold_s = 0.0
+        """How long the pieces stay locked without a lease."""
         self._unanswered = 0
         """The number of pieces that were sent, and whose outcome is not known."""
         self._has_failed = False
@@ -99,8 +104,9 @@ class LargeCommit(TwoPhaseCommit):
             self.intents_released.set_result(None)
             raise
         self.intents_released.add_done_callback(lambda _: slots.release())
-        hold_s = two_phase.TIMEOUT_MS_MAX / 1000 + allowance_s(size.keys, size.bytes)
-        self._abort_at_s = self._dispatcher.loop.time() + min(hold_s, PIECE_MS_MAX / 1000)
+        self._began_s, self._hold_s = self._dispatcher.loop.time(), two_phase.TIMEOUT_MS_MAX / 1000
+        if not self._may_renew():
+            self._hold_s += allowance_s(size.keys, size.bytes)
         try:
             await self.commit(in_order=in_order)
         except KVStoreError:
@@ -144,11 +150,12 @@ class LargeCommit(TwoPhaseCommit):
         async def prepare_pieces(partition: PartitionId) -> None:
             indexes, writes = self._indexes[partition], 0
             for number, piece in enumerate(self._pieces[partition], 1):
-                if self._has_failed:
-                    return
-                if number == 1:
-                    self._maybe_prepared.append(partition)
-                result = await self._prepare_piece(partition, number, piece)
+                async with self._room_for(piece):
+                    if self._has_failed:
+                        return
+                    if number == 1:
+                        self._maybe_prepared.append(partition)
+                    result = await self._prepare_piece(partition, number, piece)
                 indexes.append(result.number)
                 writes += result.writes
             results[partition] = StepResult(StepStatus.DONE, indexes[-1], writes)
@@ -159,13 +166,15 @@ class LargeCommit(TwoPhaseCommit):
     async def _prepare_piece(
         self, partition: PartitionId, number: int, piece: TxnPart
     ) -> StepResult:
-        primary, delays_s = self._parts[self._primary].key, iter(_RETRY_DELAYS_S)
+        loop, delays_s = self._dispatcher.loop, iter(_RETRY_DELAYS_S)
+        primary, first_s = self._parts[self._primary].key, loop.time()
+        patient_until_s = first_s + min(first_s - self._began_s, _PATIENCE_S_MAX)
         while True:
-            now_s = self._dispatcher.loop.time()
-            if now_s > self._deadline.end_s:
+            left_s = self._deadline.of_piece(loop, 0) - loop.time()
+            if left_s < 0:
                 raise too_slow_error()
-            left_s = min(self._abort_at_s, self._deadline.end_s) - now_s
-            step = Prepare(self._id, max(1, int(left_s * 1000)), primary, piece.transaction, number)
+            hold_s = min(left_s, self._hold_s) if self._deadline.is_fixed else self._hold_s
+            step = Prepare(self._id, max(1, int(hold_s * 1000)), primary, piece.transaction, number)
             self._unanswered += 1
             try:
                 response = await self._send(OperationKind.PREPARE, partition, encode_prepare(step))
@@ -173,17 +182,28 @@ class LargeCommit(TwoPhaseCommit):
                 problem = f"partition {partition} did not prepare in time"
                 raise not_applied_error(self._dispatcher, problem) from None
             self._unanswered -= 1
-            delay_s = next(delays_s, left_s)
+            is_patient = loop.time() < patient_until_s
+            delay_s = next(delays_s, _RETRY_DELAYS_S[-1] if is_patient else left_s)
             if response[1][:1] not in _RETRIED or 2 * delay_s >= left_s or self._has_failed:
                 return self._decode_result(piece, response)
             await asyncio.sleep(delay_s * self._core.random.uniform(0.5, 1.5))
 
-    def _send(
-        self, kind: OperationKind, partition: PartitionId, step: bytes
-    ) -> asyncio.Future[Any]:
-        self._dispatcher._check_open()
-        deadline_s = self._deadline.of_request(self._dispatcher.loop)
-        return self._dispatcher.write(kind, self._parts[partition].key, step, deadline_s)
+    def _room_for(self, piece: TxnPart) -> AbstractAsyncContextManager[None]:
+        size = size_of([piece])
+        return self._window.room_for(size.weight, size.bytes)
+
+    def _has_writes(self) -> bool:
+        return True
+
+    def _deadline_of(self, step: bytes) -> float:
+        return self._deadline.of_piece(self._dispatcher.loop, len(step))
+
+    async def wait_until_resolved(self) -> None:
+        """Waits until the partitions have released their locks, or until the caller's deadline."""
+        if self._deadline.is_fixed:
+            await super().wait_until_resolved()
+        else:
+            await asyncio.wait((self.intents_released,))  # each resolve has a timeout
 
     async def _send_resolves(self, results: Mapping[PartitionId, StepResult], writes: int) -> None:
         if not results:
@@ -191,9 +211,11 @@ class LargeCommit(TwoPhaseCommit):
             return
 
         async def resolve_pieces(partition: PartitionId) -> None:
-            for index in self._indexes[partition]:
+            for index, piece in zip(self._indexes[partition], self._pieces[partition], strict=True):
                 step = encode_resolve(Resolve(self._id, index, writes))
-                await self._send_cleanup(OperationKind.RESOLVE, partition, step, 0.0)
+                async with self._room_for(piece):
+                    if not self._has_failed:
+                        await self._send_cleanup(OperationKind.RESOLVE, partition, step, 0.0)
 
         await self._for_each(self._others, resolve_pieces)
 
@@ -208,18 +230,16 @@ class LargeCommit(TwoPhaseCommit):
     async def _for_each(
         self, partitions: Sequence[PartitionId], job: Callable[[PartitionId], Awaitable[None]]
     ) -> None:
-        """Runs `job` for `partitions`, a few at a time. Raises the first error once the jobs that
-        are under way have ended."""
-        waiting = iter(partitions)
+        """Runs `job` for all `partitions`. Raises the first error once all jobs have ended."""
+        errors: list[Exception] = []
 
-        async def work() -> None:
+        async def work(partition: PartitionId) -> None:
             try:
-                for partition in waiting:
-                    await job(partition)
-            except BaseException:
+                await job(partition)
+            except Exception as problem:
                 self._has_failed = True
-                raise
+                errors.append(problem)
 
-        for outcome in await gather_outcomes([work() for _ in range(_PIECES_IN_FLIGHT)]):
-            if outcome is not None:
-                raise outcome
+        await gather_outcomes(map(work, partitions))
+        if errors:
+            raise errors[0]

@@ -1,9 +1,11 @@
-"""The pace of large transactions: a deadline that grows with their size, and work in slices."""
+"""The pace of large transactions: a deadline that grows with their size, a window for their
+requests, and work in slices."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
+from contextlib import asynccontextmanager
 from typing import Final, TypeVar
 
 T = TypeVar("T")
@@ -14,6 +16,9 @@ ALLOWANCE_S_MAX: Final = 90.0
 _S_PER_KEY: Final = 0.001
 _S_PER_BYTE: Final = 0.5 / (1 << 20)
 _SMALL_BYTES: Final = 4 << 20
+_WINDOW_KEYS: Final = 2 * SLICE_KEYS
+_BYTES_PER_KEY: Final = 1024
+_REQUEST_KEYS_MIN: Final = 16
 
 
 def allowance_s(keys: int, size: int) -> float:
@@ -38,6 +43,11 @@ class TxnDeadline:
         self.end_s = 0.0
         """When the transaction must end, on the event loop's clock. Set by each attempt."""
 
+    @property
+    def is_fixed(self) -> bool:
+        """Whether the caller has chosen the timeout."""
+        return self._default_s is None
+
     def allow_for(self, keys: int, size: int) -> None:
         """Makes time for a transaction with `keys` reads and writes, and `size` bytes."""
         more_s = allowance_s(keys, size) - self._allowance_s
@@ -50,6 +60,46 @@ class TxnDeadline:
         if self._default_s is None or not self._allowance_s:
             return self.end_s
         return min(self.end_s, loop.time() + self._default_s)
+
+    def of_piece(self, loop: asyncio.AbstractEventLoop, size: int) -> float:
+        """Returns the deadline of a step of `size` bytes that a large commit sends now.
+
+        The default timeout applies to each step, and once more for each MiB, but not to the whole
+        commit: a commit whose steps are answered goes on, however slow the link is.
+        """
+        if self._default_s is None:
+            return self.end_s
+        return loop.time() + self._default_s * (1 + size / (1 << 20))
+
+
+class RequestWindow:
+    """Limits the requests of one transaction that are in flight, to 2,048 keys or 2 MiB.
+
+    More would delay other callers. Fewer would cost a distant client many round trips.
+    """
+
+    def __init__(self) -> None:
+        self._keys = 0
+        self._turn = asyncio.Lock()
+        self._has_shrunk = asyncio.Event()
+
+    @asynccontextmanager
+    async def room_for(self, keys: int, size: int) -> AsyncIterator[None]:
+        """Waits, in order of arrival, until a request with `keys` and `size` bytes may be sent.
+
+        Two requests are always allowed, however large they are.
+        """
+        keys = min(max(keys, size // _BYTES_PER_KEY, _REQUEST_KEYS_MIN), _WINDOW_KEYS // 2)
+        async with self._turn:
+            while self._keys + keys > _WINDOW_KEYS:
+                self._has_shrunk.clear()
+                await self._has_shrunk.wait()
+            self._keys += keys
+        try:
+            yield
+        finally:
+            self._keys -= keys
+            self._has_shrunk.set()
 
 
 def slices_of(items: Sequence[T], size: int) -> Iterator[Sequence[T]]:

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from dataclasses import dataclass
 from typing import Final
 
 from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.txn.pacing import in_turns
 from kvstore.client.txn.parts import TxnPart, TxnParts, check_limit, check_limits
-from kvstore.cluster.levels import LARGE_TRANSACTIONS
+from kvstore.cluster.levels import LARGE_TRANSACTIONS, SLOW_LINKS
 from kvstore.codec.steps import LARGE_BYTES_MAX, LARGE_KEYS_MAX, PIECES_MAX
 from kvstore.codec.transaction import OPERATIONS_MAX, RANGES_MAX, Comparison
 from kvstore.errors import InvalidArgument
@@ -21,6 +22,7 @@ _PIECES_AT_ONCE: Final = 4
 """A transaction that would fill more pieces is sent in pieces even if each part fits an entry.
 Otherwise the nodes would apply all its parts at once, and other writes would wait for that."""
 _BYTES_AT_ONCE: Final = 8 << 20
+_STARVING_WRITES_MIN: Final = 64
 _FRAMING_BYTES: Final = 9
 """The most bytes that encode an operation or a comparison, besides its key and operand."""
 
@@ -40,11 +42,16 @@ class TxnSize:
         """The number of reads and writes."""
         return self.writes + self.comparisons + self.range_keys
 
+    @property
+    def weight(self) -> int:
+        """The work of checking and applying it, counted in writes."""
+        return self.writes + self.comparisons + self.range_keys // 4
 
-def size_of(parts: TxnParts) -> TxnSize:
+
+def size_of(parts: Iterable[TxnPart]) -> TxnSize:
     """Returns the size of the transaction that consists of `parts`."""
     size = TxnSize()
-    for part in parts.values():
+    for part in parts:
         size.writes += len(part.keys)
         size.comparisons += len(part.comparisons)
         size.bytes += sum(map(len, part.keys)) + sum(map(len, part.arguments))
@@ -71,8 +78,7 @@ async def is_large(
         if size.writes:  # a transaction that only reads sends no pieces
             _check_large_limits(size)
         return True
-    weight = size.writes + size.comparisons + size.range_keys // 4
-    is_light = weight <= _PIECES_AT_ONCE * PIECE_KEYS and size.bytes <= _BYTES_AT_ONCE
+    is_light = size.weight <= _PIECES_AT_ONCE * PIECE_KEYS and size.bytes <= _BYTES_AT_ONCE
     if is_light and all(len(part.keys) <= PIECE_KEYS for part in parts.values()):
         return False
     try:
@@ -80,6 +86,21 @@ async def is_large(
     except InvalidArgument:
         return False  # it has hundreds of parts, and each fits into an entry
     return dispatcher.routing.map.level >= LARGE_TRANSACTIONS
+
+
+def needs_reservations(dispatcher: Dispatcher, parts: TxnParts, size: TxnSize) -> bool:
+    """Returns whether a transaction that keeps meeting conflicts should be committed in pieces.
+
+    With many writes, it may never find all its keys unlocked, and only pieces reserve their keys.
+    Each partition must get a single piece, so that watches still deliver its writes together.
+    """
+    return (
+        size.writes >= _STARVING_WRITES_MIN
+        and len(parts) > 1
+        and dispatcher.routing.map.level >= SLOW_LINKS
+        and size.weight <= _PIECES_AT_ONCE * PIECE_KEYS
+        and all(size_of([part]).bytes <= _PIECE_BYTES // 2 for part in parts.values())
+    )
 
 
 def _check_large_limits(size: TxnSize) -> None:

@@ -58,14 +58,17 @@ async def txn_statuses_of(
     return [None if each is None else decode_txn_status(each) for each in await gather(*pending)]
 
 
-async def abort(client: ClientBase, primary: bytes, txn_id: bytes, timeout_s: float) -> TxnStatus:
-    """Aborts transaction `txn_id` unless it is already decided, and returns its final status.
+async def abort(
+    client: ClientBase, primary: bytes, txn_id: bytes, timeout_s: float, *, unless_leased: bool
+) -> TxnStatus:
+    """Aborts transaction `txn_id` unless it is already decided, and returns its status.
 
-    `primary` is a key in the transaction's primary partition.
+    `primary` is a key in the transaction's primary partition. `unless_leased` spares a transaction
+    whose lease is running, and needs feature level 4.
     """
     dispatcher, deadline_s = await client._core.begin(timeout_s)
-    step = encode_abort(txn_id)
-    _, result = await dispatcher.write(OperationKind.ABORT, primary, step, deadline_s)
+    kind = OperationKind.TIME_OUT if unless_leased else OperationKind.ABORT
+    _, result = await dispatcher.write(kind, primary, encode_abort(txn_id), deadline_s)
     try:
         return decode_txn_status(decode_step_result(result).rest)
     except CodecError as problem:

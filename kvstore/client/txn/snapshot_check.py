@@ -8,13 +8,15 @@ from __future__ import annotations
 
 from asyncio import get_running_loop
 from collections.abc import Sequence
+from itertools import starmap
 from typing import Final
 
 from kvstore.client.dispatch.core import ClientCore
+from kvstore.client.outcomes import gather_outcomes
 from kvstore.client.snapshot.coordinator import take_snapshot
 from kvstore.client.snapshot.views import KEYS_AT_ONCE, SnapshotViews
-from kvstore.client.txn.pacing import TxnDeadline, slices_of
-from kvstore.client.txn.parts import TxnParts, fits_log_entries
+from kvstore.client.txn.pacing import RequestWindow, TxnDeadline, slices_of
+from kvstore.client.txn.parts import TxnPart, TxnParts, fits_log_entries
 from kvstore.client.txn.range_reads import PAGE_BYTES_MAX, PAGE_KEYS_MAX
 from kvstore.client.txn.two_phase import changed_key_error, changed_range_error
 from kvstore.client.values import record_of
@@ -62,15 +64,22 @@ async def confirm_in_snapshot(
 async def _check_parts(
     views: SnapshotViews, parts: TxnParts, deadline: TxnDeadline, prefix_bytes: int
 ) -> None:
-    loop = get_running_loop()
-    for partition, part in parts.items():
+    loop, window = get_running_loop(), RequestWindow()
+
+    async def check_part(partition: PartitionId, part: TxnPart) -> None:
         for some in slices_of(part.comparisons, KEYS_AT_ONCE):
-            key = await _changed_key(views, partition, some, deadline.of_request(loop))
+            async with window.room_for(len(some), 0):
+                key = await _changed_key(views, partition, some, deadline.of_request(loop))
             if key is not None:
                 raise changed_key_error(key[prefix_bytes:])
-        for check in part.ranges:
-            if not await _is_unchanged(views, partition, check, deadline.of_request(loop)):
-                raise changed_range_error(check.start[prefix_bytes:])
+        for check, size in zip(part.ranges, part.range_sizes, strict=True):
+            async with window.room_for(check.count, size):
+                if not await _is_unchanged(views, partition, check, deadline.of_request(loop)):
+                    raise changed_range_error(check.start[prefix_bytes:])
+
+    for outcome in await gather_outcomes(starmap(check_part, parts.items())):
+        if outcome is not None:
+            raise outcome
 
 
 async def _changed_key(

@@ -23,7 +23,7 @@ from kvstore.client.txn.key_queue import KeyQueueTurn
 from kvstore.client.txn.large_commit import LargeCommit
 from kvstore.client.txn.pacing import SLICE_KEYS, TxnDeadline, in_turns, slices_of
 from kvstore.client.txn.parts import TxnPart, TxnParts
-from kvstore.client.txn.pieces import TxnSize, is_large, size_of
+from kvstore.client.txn.pieces import TxnSize, is_large, needs_reservations, size_of
 from kvstore.client.txn.range_reads import (
     RangePage,
     RangeReads,
@@ -426,6 +426,9 @@ class AsyncTransaction(TransactionWrites[V]):
             return
         parts = await self._parts(dispatcher, self._writes.operations)
         large_size = await self._size_if_large(parts)
+        if large_size is None and in_order:
+            size = size_of(parts.values())
+            large_size = size if needs_reservations(dispatcher, parts, size) else None
         deadline_s = self._context[1]
         if self._writes.keeps_ttl:
             await require_versioned_rules(dispatcher, deadline_s, "keep_ttl")
@@ -462,7 +465,7 @@ class AsyncTransaction(TransactionWrites[V]):
 
         Raises InvalidArgument beyond a limit.
         """
-        size = size_of(parts)
+        size = size_of(parts.values())
         self._allow_for(more_bytes=size.bytes)
         dispatcher, deadline_s = self._context
         prefix_bytes = len(self._client._prefix)

@@ -21,6 +21,7 @@ from kvstore.client.consistency import Receipt
 from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.outcomes import gather_outcomes
 from kvstore.client.transport.retry import closed_error
+from kvstore.client.txn.lease import TxnLease, ignore_result
 from kvstore.client.txn.parts import TxnPart, TxnParts, primary_of
 from kvstore.cluster import levels
 from kvstore.cluster.ids import PartitionId
@@ -51,7 +52,12 @@ from kvstore.errors import (
 from kvstore.operations.operation import rejection_error, undecodable_error
 
 TIMEOUT_MS_MAX = INTENT_MS_MAX
-"""Other parties may abort a transaction that is undecided this long after its first step."""
+"""Other parties may abort a transaction that is undecided this long after its first step, unless
+it has a lease."""
+_IN_ORDER_S_MAX: Final = 0.3
+"""Partitions prepare one at a time for at most this long, and the others then prepare together.
+Otherwise a distant client would lock its first keys for as many round trips as it has partitions.
+"""
 _FORGET_EVERY_S: Final = 0.25
 """How often primary partitions are told to forget finished transactions, in one batch."""
 _BATCH_RESOLVES_ABOVE: Final = 8
@@ -61,6 +67,7 @@ calls and log entries, but keeps the keys locked for longer.
 _RESOLVE_EVERY_S: Final = 0.01
 _RESOLVE_TIMEOUT_S: Final = 5.0
 """The timeout for resolving intents after the decision. After that, the nodes take over."""
+_GET: Final = int(OperationKind.GET)
 
 
 class TwoPhaseCommit:
@@ -90,6 +97,7 @@ class TwoPhaseCommit:
         self._others = sorted(parts.keys() - {self._primary})
         self._maybe_prepared: list[PartitionId] = []
         """The partitions that may have prepared."""
+        self._lease: TxnLease | None = None
         self._receipts: list[Receipt] | None = None
         """The receipts of all steps, in order. None if the caller wants none."""
         self.last_revisions: dict[PartitionId, int] = dict.fromkeys(self._others, 0)
@@ -140,14 +148,13 @@ class TwoPhaseCommit:
 
     async def _commit(self, in_order: bool) -> dict[PartitionId, StepResult]:
         ticket = self._dispatcher.routing.floors[self._primary]
-        results: dict[PartitionId, StepResult] = {}
+        if self._may_renew():
+            key = self._parts[self._primary].key
+            self._lease = TxnLease(self._dispatcher, key, self._id, ticket)
         try:
-            if in_order:
-                for partition in self._others:
-                    results |= await self._prepare([partition])
-            else:
-                results = await self._prepare(self._others)
+            results = await (self._prepare_in_order() if in_order else self._prepare(self._others))
         except BaseException:
+            self._stop_renewing()
             if self._dispatcher.closed:
                 self.intents_released.set_result(None)  # the nodes abort the transaction
             else:
@@ -157,6 +164,24 @@ class TwoPhaseCommit:
         self._run_in_background(self._decide(ticket, results, decided))
         # Cancelling the caller must not stop the transaction, which may have committed.
         return results | {self._primary: await asyncio.shield(decided)}
+
+    def _may_renew(self) -> bool:
+        """Returns whether nodes grant a lease, which is only for users who may write."""
+        return self._dispatcher.routing.map.level >= levels.SLOW_LINKS and self._has_writes()
+
+    def _has_writes(self) -> bool:
+        return any(len(each.kinds) > each.kinds.count(_GET) for each in self._parts.values())
+
+    def _stop_renewing(self) -> None:
+        if self._lease is not None:
+            self._lease.stop()
+
+    async def _prepare_in_order(self) -> dict[PartitionId, StepResult]:
+        loop, results = self._dispatcher.loop, dict[PartitionId, StepResult]()
+        until_s = loop.time() + _IN_ORDER_S_MAX
+        while rest := self._others[len(results) :]:
+            results |= await self._prepare(rest[:1] if loop.time() < until_s else rest)
+        return results
 
     async def _prepare(self, partitions: Sequence[PartitionId]) -> dict[PartitionId, StepResult]:
         """Prepares the transaction in `partitions` concurrently, and returns their results."""
@@ -207,8 +232,13 @@ class TwoPhaseCommit:
             self._parts[self._primary].transaction,
         )
         try:
-            commits = self._send(OperationKind.COMMIT, self._primary, encode_commit(step))
-            decision = self._decode_result(self._parts[self._primary], await commits)
+            try:
+                response = await self._send(
+                    OperationKind.COMMIT, self._primary, encode_commit(step)
+                )
+            finally:
+                self._stop_renewing()
+            decision = self._decode_result(self._parts[self._primary], response)
         except Exception as problem:
             if not decided.done():
                 decided.set_exception(problem)
@@ -224,8 +254,14 @@ class TwoPhaseCommit:
 
     def _send(self, kind: OperationKind, partition: PartitionId, step: bytes) -> Future[Any]:
         self._dispatcher._check_open()
-        key = self._parts[partition].key
-        return self._dispatcher.write(kind, key, step, self._deadline_s, self._receipts)
+        key, deadline_s = self._parts[partition].key, self._deadline_of(step)
+        response = self._dispatcher.write(kind, key, step, deadline_s, self._receipts)
+        if self._lease is not None:
+            self._lease.follow(response, len(step))
+        return response
+
+    def _deadline_of(self, _step: bytes) -> float:
+        return self._deadline_s
 
     def _send_cleanup(
         self, kind: OperationKind, partition: PartitionId, step: bytes, interval_s: float
@@ -284,7 +320,7 @@ class TwoPhaseCommit:
                 sent = self._send_cleanup(
                     OperationKind.FORGET, self._primary, forget, _FORGET_EVERY_S
                 )
-                sent.add_done_callback(_ignore_result)
+                sent.add_done_callback(ignore_result)
 
     async def _send_resolves(self, results: Mapping[PartitionId, StepResult], writes: int) -> None:
         """Resolves the intents of all prepared partitions. Raises KVStoreError if one is left."""
@@ -334,12 +370,6 @@ def changed_range_error(start: bytes) -> TransactionConflict:
     """Returns the conflict for a range that has changed."""
     message = f"the range that starts at {start!r} has changed since it was read"
     return TransactionConflict(f"{message}; nothing was applied", None)
-
-
-def _ignore_result(done: Future[Any]) -> None:
-    """Retrieves a future's exception, so that asyncio does not log it."""
-    if not done.cancelled():
-        done.exception()
 
 
 def _conflict_error(part: TxnPart, result: StepResult, prefix_bytes: int) -> TransactionConflict:

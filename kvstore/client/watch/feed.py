@@ -14,6 +14,7 @@ from __future__ import annotations
 import asyncio
 from asyncio import Future, Task, TimerHandle
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from random import Random
 from typing import Any, Final
@@ -63,12 +64,16 @@ class FeedSubscription:
     async def wait_started(self, timeout_s: float) -> None:
         """Waits until every partition has responded once, or the subscriber's buffer is full.
 
-        Raises the error that ended the subscription, if any, and Unavailable after `timeout_s`.
+        Raises the error that ended the subscription, if any, and Unavailable once no changes have
+        arrived for `timeout_s`.
         """
-        done, _ = await asyncio.wait((self._started,), timeout=max(0.0, timeout_s))
+        deadline_s = asyncio.get_running_loop().time() + timeout_s
+        with suppress(TimeoutError):
+            async with self._feed.idle_timeouts.timeout_at(deadline_s, timeout_s):
+                await asyncio.wait((self._started,))
         if self.problem is not None:
             raise self.problem
-        if not done:
+        if not self._started.done():
             raise Unavailable(f"no changes can be watched yet: {self._feed.problem}")
 
     def check_started(self) -> None:
@@ -114,6 +119,7 @@ class Feed:
         self._dispatcher = dispatcher
         self._loop = dispatcher.loop
         self._poller = EventPoller(dispatcher, random, keys_only=keys_only, previous=previous)
+        self.idle_timeouts = self._poller.idle_timeouts
         self._sources = self._poller.sources
         self._throttle = self._poller.throttle
         self._long_polls: dict[ReplicaId, LongPoll] = {}

@@ -20,6 +20,7 @@ from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.dispatch.read_sections import ScanSection
 from kvstore.client.scan.ranges import ScanRange
 from kvstore.client.scan.scan import begin_scan
+from kvstore.client.scan.scan_part import stage_s
 from kvstore.client.values import record_of
 from kvstore.client.watch.change import Change, ChangeKind
 from kvstore.client.watch.feed import Feed
@@ -33,6 +34,8 @@ from kvstore.errors import ResourceExhausted, ScanExpired, Unavailable
 
 LEG_S: Final = 10.0
 """How long the scan reads from one set of revisions before it moves on to newer ones."""
+SLOW_LEG_S_MAX: Final = 40.0
+"""The same on a thin link. The cluster's history must reach back that far."""
 PAUSE_S: Final = 0.2
 """The delay before an interrupted initial scan continues."""
 SMALL_BYTES: Final = 1 << 20
@@ -93,7 +96,7 @@ class InitialScan:
         return self._position.revisions
 
     async def _scan_leg(self, timeout_s: float, on_begin: Callable[[], None]) -> None:
-        """Runs one stage (leg) of the scan, which delivers keys for up to LEG_S seconds.
+        """Runs one stage (leg) of the scan, which usually delivers keys for LEG_S seconds.
 
         Within a leg, all keys of a partition are read at the same revision.
         """
@@ -123,14 +126,15 @@ class InitialScan:
         query = encode_scan(Scan(rest.start, rest.end, 0, bytes_max, rest.keys_only))
         deadline_s = self._dispatcher.loop.time() + timeout_s
         receipts: dict[int, list[Receipt]] = {each: [] for each in self._partitions}
-        pages = await _pages_if_small(
-            [
-                self._dispatcher.query(
-                    ScanSection, PartitionId(each), query, deadline_s, receipts=receipts[each]
-                )
-                for each in self._partitions
-            ]
-        )
+        requests = [
+            self._dispatcher.query(
+                ScanSection, PartitionId(each), query, deadline_s, receipts=receipts[each]
+            )
+            for each in self._partitions
+        ]
+        for request in requests:
+            self._dispatcher.set_idle_timeout(request, timeout_s)
+        pages = await _pages_if_small(requests)
         if pages is None:
             return False
         revisions = {each: receipt.revision for each, (receipt,) in receipts.items()}
@@ -141,7 +145,7 @@ class InitialScan:
     async def _read_large(
         self, rest: ScanRange, timeout_s: float, on_begin: Callable[[], None]
     ) -> bool:
-        """Delivers keys from a consistent scan, for up to LEG_S. Returns False if keys remain."""
+        """Delivers keys from a consistent scan, for one leg. Returns False if keys remain."""
         loop = self._dispatcher.loop
         scan = begin_scan(
             self._core,
@@ -152,10 +156,12 @@ class InitialScan:
             timeout_s=timeout_s,
         )
         async with aclosing(scan):
+            began_s = loop.time()
             row = await anext(scan, None)
+            leg_s = min(SLOW_LEG_S_MAX, stage_s(LEG_S, loop.time() - began_s))
             revisions = {each: scan.revisions[each] for each in self._partitions}
             await self._catch_up_to(revisions, timeout_s, on_begin)
-            until_s = loop.time() + LEG_S
+            until_s = loop.time() + leg_s
             while row is not None:
                 has_space = self._inbox.put((self._as_change(row),))
                 self._position.covered = row[0]

@@ -12,6 +12,7 @@ from random import Random
 from typing import Final
 
 from kvstore.client.dispatch.dispatcher import Dispatcher
+from kvstore.client.dispatch.idle_timeouts import IdleTimeouts
 from kvstore.client.dispatch.routing import Routing
 from kvstore.client.transport.channel import CONNECT_TIMEOUT_S
 from kvstore.client.transport.retry import RetryVerdict, backoff_s, classify_error
@@ -24,7 +25,6 @@ from kvstore.net.methods import Method
 from kvstore.net.status import CallFailed, Code
 
 EVENTS: Final = Method(pb.EventsRequest, pb.EventsResponse)
-_THROTTLED_EVENTS: Final = EVENTS.slow()
 WATCHES_DISABLED: Final = "watches are disabled in this cluster"
 """In every release, a node that keeps no history begins its refusal with these words."""
 _OK: Final = pb.PartitionEvents.STATUS_OK
@@ -261,6 +261,10 @@ class EventPoller:
     ) -> None:
         self.sources = PollTargets(dispatcher.routing, random, dispatcher.loop.time)
         self.throttle = PollThrottle(random)
+        self.idle_timeouts = IdleTimeouts(dispatcher.loop)
+        """Extends waits for changes while the responses of polls arrive."""
+        self._method = EVENTS.reporting(self.idle_timeouts.on_progress)
+        self._throttled_method = self._method.slow()
         self._dispatcher = dispatcher
         self._keys_only = keys_only
         self._previous = previous
@@ -299,7 +303,7 @@ class EventPoller:
             previous=self._previous,
             wait_ms=self.throttle.wait_ms(wait_ms) if is_throttled else wait_ms,
         )
-        method = _THROTTLED_EVENTS if is_throttled else EVENTS
+        method = self._throttled_method if is_throttled else self._method
         timeout_s = self.throttle.timeout_s(wait_ms, is_throttled=is_throttled)
         try:
             response = await self._call(address, method, request, timeout_s)

@@ -12,6 +12,7 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from kvstore.cluster.ids import Index, MemberId, Term
+from kvstore.cluster.links import LinkProbe
 from kvstore.cluster.raft.messages import SnapshotRequest
 from kvstore.cluster.raft.snapshot import SnapshotMeta
 from kvstore.cluster.scrub import Outcome
@@ -19,7 +20,7 @@ from kvstore.cluster.scrub import Outcome
 
 @dataclass(slots=True)
 class UnfitToLead:
-    """Announces that the sender should not lead for now, because its disk is nearly full or stuck.
+    """Announces that the sender should not lead for now, because of its disk or its links.
 
     The node repeats the message while the condition lasts. It is only a hint: it may be lost or
     ignored without harm, and expires automatically when it is no longer repeated.
@@ -215,4 +216,5 @@ HostMessage = (
     | LeadershipRequest
     | LeadershipResponse
     | TracedEntry
+    | LinkProbe
 )

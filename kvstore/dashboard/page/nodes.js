@@ -9,6 +9,8 @@ const STATES = {
   down: "× down",
   rejoining: "… rejoining",
   full: "! full",
+  late: "? late",
+  degraded: "! degraded",
   draining: "→ emptying",
   up: "✓ up",
 };

@@ -9,6 +9,7 @@ from __future__ import annotations
 import socket
 import time
 from collections.abc import Callable
+from math import inf
 
 from kvstore.net.http2 import frames
 from kvstore.net.http2.frames import FrameType, Setting
@@ -64,6 +65,8 @@ class BlockingConnection:
         failed."""
         self.used_s = time.monotonic()
         """When the connection was last used. The connection's owner updates this."""
+        self.deadline_s = inf
+        """When a call fails even if its response keeps arriving. The owner may set this."""
         self._received = b""
         self._stream = -1
         self._window = frames.WINDOW_DEFAULT
@@ -200,6 +203,8 @@ class BlockingConnection:
         if len(received) < count:
             parts, length = [received], len(received)
             while length < count:
+                if received and time.monotonic() > self.deadline_s:
+                    raise TimeoutError("the deadline has passed")
                 part = self._socket.recv(_RECEIVE_BYTES)
                 if not part:
                     raise ConnectionError("the peer closed the connection")

@@ -24,6 +24,8 @@ _CODES: Final = {str(int(code)): code for code in Code}
 _TIMEOUT_BITS: Final = 7
 _UNREAD_BYTES_MAX: Final = 4 << 20
 """The most response bytes that may wait for the reader of one call."""
+RESPONSE_SILENCE_S: Final = 5.0
+"""A response that has begun outlasts its call's timeout, until no part arrives for this long."""
 
 R = TypeVar("R")
 
@@ -37,7 +39,7 @@ def status_in(trailers: Mapping[str, str]) -> CallStatus:
 class CallStream(Stream):
     """The base class of all client calls. A call ends exactly once, with a status."""
 
-    __slots__ = ("_has_headers", "_link", "_response", "_status")
+    __slots__ = ("_has_headers", "_is_arriving", "_link", "_response", "_status", "on_progress")
 
     def __init__(self, link: ClientLink, number: int) -> None:
         super().__init__(number, link.outflow.stream_window)
@@ -45,6 +47,18 @@ class CallStream(Stream):
         self._response: bytes | None = None
         self._has_headers = False
         self._status: CallStatus | None = None
+        self._is_arriving = False
+        self.on_progress: Callable[[], None] | None = None
+        """Called while a large response arrives, or waits behind another one that arrives."""
+
+    def on_partial(self) -> None:
+        """Reports a part of a large response, as progress of all responses that have begun."""
+        for stream in self._link.streams.values():
+            call = cast("CallStream", stream)
+            if call._has_headers:
+                call._is_arriving = True
+                if call.on_progress is not None:
+                    call.on_progress()
 
     def on_headers(self, block: bytes, *, is_last: bool) -> None:
         """Reads the status from the response's headers or trailers, which may be a proxy's."""
@@ -120,10 +134,16 @@ class UnaryCall(CallStream):
     __slots__ = ("_decode", "_timer", "future")
 
     def __init__(
-        self, link: ClientLink, number: int, timeout_s: float | None, decode: Callable[[bytes], Any]
+        self,
+        link: ClientLink,
+        number: int,
+        timeout_s: float | None,
+        decode: Callable[[bytes], Any],
+        on_progress: Callable[[], None] | None,
     ) -> None:
         super().__init__(link, number)
         self._decode = decode
+        self.on_progress = on_progress
         self.future: asyncio.Future[Any] = link.loop.create_future()
         self.future.add_done_callback(self._on_done)
         self._timer = (
@@ -154,6 +174,10 @@ class UnaryCall(CallStream):
             self.cancel()
 
     def _on_deadline(self) -> None:
+        if self._is_arriving:
+            self._is_arriving = False
+            self._timer = self._link.loop.call_later(RESPONSE_SILENCE_S, self._on_deadline)
+            return
         self.cancel()
         self.end((Code.DEADLINE_EXCEEDED, "Deadline Exceeded", NO_TRAILERS))
 
@@ -226,6 +250,26 @@ class MessageStream(CallStream):
             self._on_closed(code, details)
 
 
+class DuplexStream(MessageStream):
+    """A call that streams in both directions. `on_response` is called with each message."""
+
+    __slots__ = ("_on_response",)
+
+    def __init__(
+        self,
+        link: ClientLink,
+        number: int,
+        on_response: Callable[[bytes], None],
+        on_closed: Callable[[Code, str], None],
+    ) -> None:
+        super().__init__(link, number, on_closed)
+        self._on_response = on_response
+
+    def on_message(self, message: bytes) -> None:
+        """Passes a response on."""
+        self._on_response(message)
+
+
 class ClientLink(Link):
     """The client's end of an HTTP/2 connection, which starts gRPC calls. The future `opened`
     completes when the server's SETTINGS arrive."""
@@ -240,6 +284,8 @@ class ClientLink(Link):
         self._is_going_away = False
         self.goaway_reason = ""
         """The reason in the peer's GOAWAY, if one has arrived."""
+        self.peer_identity = 0
+        """The node's `Setting.IDENTITY`; 0 if it has announced none."""
         self.is_retired = False
         """Whether another connection has replaced this one. A retired connection closes after its
         last call."""
@@ -266,14 +312,19 @@ class ClientLink(Link):
         timeout_s: float | None,
         decode: Callable[[bytes], Any],
         headers: Headers = (),
+        on_progress: Callable[[], None] | None = None,
     ) -> asyncio.Future[Any]:
-        """Starts a unary call with extra `headers`. Cancelling the future cancels the call."""
+        """Starts a unary call with extra `headers`. Cancelling the future cancels the call.
+
+        `timeout_s` limits the wait for the beginning of the response. `on_progress` is called for
+        each part of a response that does not arrive at once.
+        """
         if not self.is_open:
             future: asyncio.Future[Any] = self.loop.create_future()
             closed = CallFailed(Code.UNAVAILABLE, "the connection is closed", NOT_READ_TRAILERS)
             future.set_exception(closed)
             return future
-        call = UnaryCall(self, self._allocate_stream_id(), timeout_s, decode)
+        call = UnaryCall(self, self._allocate_stream_id(), timeout_s, decode, on_progress)
         self.streams[call.number] = call
         headers_frame = self._headers_frame(call, method, timeout_s, headers)
         self.outflow.send(call, request, is_last=True, before=headers_frame)
@@ -298,6 +349,19 @@ class ClientLink(Link):
         call = MessageStream(self, self._allocate_stream_id(), on_closed)
         self.streams[call.number] = call
         self.outflow.write(self._headers_frame(call, method, None))
+        return call
+
+    def open_duplex(
+        self,
+        method: str,
+        headers: Headers,
+        on_response: Callable[[bytes], None],
+        on_closed: Callable[[Code, str], None],
+    ) -> DuplexStream:
+        """Starts a call that streams in both directions. The link must be open."""
+        call = DuplexStream(self, self._allocate_stream_id(), on_response, on_closed)
+        self.streams[call.number] = call
+        self.outflow.write(self._headers_frame(call, method, None, headers))
         return call
 
     def pause(self, *, is_paused: bool) -> None:
@@ -345,6 +409,11 @@ class ClientLink(Link):
         """Ignores late headers of a finished call. Raises ValueError for an unopened stream."""
         if not number or self.is_unopened(number):
             raise ValueError(f"headers on stream {number}, which is not open")
+
+    def _on_settings(self, flags: int, number: int, payload: bytes) -> None:
+        super()._on_settings(flags, number, payload)
+        values = dict(frames.read_settings(payload))
+        self.peer_identity = values.get(frames.Setting.IDENTITY, self.peer_identity)
 
     def on_settings(self) -> None:
         """Marks the connection as established (`opened`), since the server's SETTINGS have

@@ -7,20 +7,30 @@ import contextlib
 import ipaddress
 import socket
 import threading
-from collections.abc import Callable, Coroutine, Iterable, Sequence
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Sequence
 from functools import partial
 from typing import Any, Final
 from weakref import WeakKeyDictionary
 
 from kvstore.net.http2.calls import ClientLink
 from kvstore.net.http2.encrypted import EncryptedTransport
+from kvstore.net.http2.known_addresses import KnownAddresses, Sighting
 from kvstore.net.http2.names import authority, server_name
+from kvstore.net.http2.tunnel import TunnelTransport
 from kvstore.net.native import NativeThread, unpatched
+from kvstore.security.login import NO_LOGIN, Login
 from kvstore.security.tls import TlsCredentials
 from kvstore.security.tls_contexts import node_certificate_error
 
 STAGGER_S: Final = 0.25
 """The next address of a host is tried after this long without a response."""
+_HANDSHAKE_ROUND_TRIPS: Final = 6
+"""The handshakes of TLS and HTTP/2 need two round trips. The others are for lost packets."""
+_TIMEOUT_STEPS: Final = 10
+_NO_SUCH_NAME: Final = (socket.EAI_NONAME, getattr(socket, "EAI_NODATA", socket.EAI_NONAME))
+_LATE_ANSWER_S: Final = 5.0
+"""The answer of a slow lookup is kept this long, because its callers may have stopped waiting."""
 _READ_BYTES: Final = 64 << 10
 """asyncio allocates this much before each read. With its default of 256 KiB, allocating takes four
 times as long as the read."""
@@ -38,10 +48,15 @@ _pending_lookups: Final[
     dict[tuple[asyncio.AbstractEventLoop, str], asyncio.Future[IpAddresses | Exception]]
 ] = {}
 """DNS lookups in progress, by event loop and name."""
+_late_answers: Final[dict[str, tuple[float, IpAddresses]]] = {}
+"""The last answer of a slow lookup and its time, by name."""
+_known: Final = KnownAddresses()
 
 
 Attempt = Callable[[], Coroutine[Any, Any, bool]]
 """An attempt that returns whether it succeeded."""
+Attach = Callable[[asyncio.Protocol], Awaitable[None]]
+"""Connects a protocol to a new socket or tunnel."""
 
 
 class _ThreadConnections(threading.local):
@@ -61,44 +76,106 @@ async def connect(
     is_direct: bool = True,
     tls: TlsCredentials | None = None,
     is_peer: bool = False,
+    login: Login = NO_LOGIN,
+    on_accepted: Callable[[], None] = lambda: None,
 ) -> ClientLink:
     """Opens an HTTP/2 connection to `address` ("host:port"), and waits for the server's SETTINGS.
-    Raises one of CONNECT_ERRORS.
+    Raises one of CONNECT_ERRORS. `timeout_s` limits each step: lookup, TCP, and the handshakes.
+
+    If the lookup fails temporarily or hangs, the IP addresses that last worked are tried, and
+    accepted if the same node of the same cluster answers there.
 
     With `is_direct` the link identifies itself as kvstore's own client. Leave that off for
     server-streaming calls, which a node of release 0.1.0 cannot serve on such a link. Without `tls`
     the connection is not encrypted. `is_peer` marks a connection between nodes, whose TLS handshake
     a busy node serves before those of clients.
+
+    The address "host:port/id" means the node with that id, through a tunnel at "host:port". That
+    relay gets `login`. `on_accepted` is called once TCP has connected.
     """
+    address, _, node_id = address.partition("/")
     host, _, port = address.rpartition(":")
     host = host.strip("[]")
+    open_link = partial(
+        _open, host, int(port), tls, on_accepted, is_direct=is_direct, is_peer=is_peer
+    )
+    if node_id:
+        relay = partial(connect, address, timeout_s, tls=tls)
+        return await open_link(partial(_attach_tunnel, relay, node_id, login), timeout_s)
+    try:
+        ips = await _find_ips(address, host, timeout_s)
+    except OSError as lookup_problem:
+        known = _known.of(address)
+        if not known:
+            raise
+        try:
+            ips = tuple(dict.fromkeys(ip for ip, _identity in known))
+            return (await _open_any(open_link, ips, int(port), timeout_s, known))[1]
+        except CONNECT_ERRORS as problem:
+            raise ConnectionError(f"{lookup_problem}; at its last address: {problem}") from None
+    ip, link = await _open_any(open_link, ips, int(port), timeout_s)
+    if link.peer_identity and ip != host:
+        _known.record(address, (ip, link.peer_identity))
+    return link
+
+
+async def _find_ips(address: str, host: str, timeout_s: float) -> IpAddresses:
+    """Looks `host` up, and forgets the known addresses that the answer lacks. Waits only briefly if
+    there are known addresses to fall back on. Raises an OSError that names the lookup."""
+    wait_s = min(timeout_s, STAGGER_S) if _known.of(address) else timeout_s
+    try:
+        async with asyncio.timeout(wait_s):
+            ips = await resolve_host(host)
+    except TimeoutError:
+        raise TimeoutError(f"the DNS lookup of {host} did not finish within {wait_s:g} s") from None
+    except OSError as problem:
+        if problem.errno in _NO_SUCH_NAME:
+            _known.keep_only(address, ())
+        raise ConnectionError(f"the DNS lookup of {host} failed: {problem}") from None
+    _known.keep_only(address, ips)
+    return ips
+
+
+async def _open_any(
+    open_link: Callable[[Attach, float], Awaitable[ClientLink]],
+    ips: IpAddresses,
+    port: int,
+    timeout_s: float,
+    expected: Sequence[Sighting] = (),
+) -> tuple[str, ClientLink]:
+    """Returns the first of `ips` at which a link opens, and that link. With `expected`, only these
+    nodes count: an IP address may have been reassigned since."""
     problems: dict[str, None] = {}
-    opened: list[ClientLink] = []
+    opened: list[tuple[str, ClientLink]] = []
 
     async def attempt(target: SocketAddress) -> bool:
         try:
-            opened.append(await _open(host, target, tls, is_direct=is_direct, is_peer=is_peer))
+            link = await open_link(partial(_attach_socket, target, timeout_s), timeout_s)
+            if expected and (target[0], link.peer_identity) not in expected:
+                link.disconnect("another node was expected")
+                raise ConnectionError(f"another node or cluster is at {target[0]} now")
         except CONNECT_ERRORS as problem:
             problems[str(problem)] = None
             return False
+        _connections.addresses[link] = target
+        opened.append((target[0], link))
         return True
 
-    timeout_reason = f"the DNS lookup of {host} did not finish"
+    targets = _least_used_first([(each, port) for each in ips])
+    stagger_s = min(STAGGER_S, timeout_s / (len(targets) + 1))
     try:
-        async with asyncio.timeout(timeout_s):
-            found = await resolve_host(host)
-            timeout_reason = "no answer"
-            targets = _least_used_first([(each, int(port)) for each in found])
-            stagger_s = min(STAGGER_S, timeout_s / (len(targets) + 1))
-            await any_succeeds([partial(attempt, target) for target in targets], stagger_s)
-            if opened:
-                return opened.pop(0)
-    except TimeoutError:
-        raise TimeoutError(f"{timeout_reason} within {timeout_s:g} s") from None
+        await any_succeeds([partial(attempt, target) for target in targets], stagger_s)
+        if opened:
+            return opened.pop(0)
     finally:
-        for link in opened:
+        for _ip, link in opened:
             link.disconnect("another one is used")
-    raise ConnectionError("; ".join(problems))
+    reason = "; ".join(problems)
+    raise TimeoutError(reason) if reason == _no_answer(timeout_s) else ConnectionError(reason)
+
+
+def _no_answer(timeout_s: float) -> str:
+    return f"no answer within {timeout_s:g} s"
 
 
 def _least_used_first(targets: Sequence[SocketAddress]) -> Sequence[SocketAddress]:
@@ -111,11 +188,19 @@ def _least_used_first(targets: Sequence[SocketAddress]) -> Sequence[SocketAddres
 
 
 async def _open(
-    host: str, target: SocketAddress, tls: TlsCredentials | None, *, is_direct: bool, is_peer: bool
+    host: str,
+    port: int,
+    tls: TlsCredentials | None,
+    on_accepted: Callable[[], None],
+    attach: Attach,
+    timeout_s: float,
+    *,
+    is_direct: bool,
+    is_peer: bool,
 ) -> ClientLink:
-    """Connects to one IP address of `host`. If TLS is optional and the server does not speak it,
-    connects again without."""
-    make = partial(ClientLink, authority(host, target[1]), is_direct=is_direct)
+    """Opens a link over the transport that `attach` provides. If TLS is optional and the server
+    does not speak it, connects again without."""
+    make = partial(ClientLink, authority(host, port), is_direct=is_direct)
     if tls is not None:
         link = make(scheme="https")
         encrypted = EncryptedTransport(
@@ -125,32 +210,61 @@ async def _open(
             server_name=server_name(host),
         )
         try:
-            return await _establish(link, encrypted, target)
+            return await _establish(link, encrypted, attach, timeout_s, on_accepted)
         except CONNECT_ERRORS:
             if not (tls.files.is_optional and encrypted.is_peer_plaintext):
                 raise
     link = make()
-    return await _establish(link, link, target)
+    return await _establish(link, link, attach, timeout_s, on_accepted)
+
+
+async def _attach_socket(
+    target: SocketAddress, timeout_s: float, protocol: asyncio.Protocol
+) -> None:
+    loop = asyncio.get_running_loop()
+    try:
+        async with timeout_unless_busy(timeout_s):
+            transport, _ = await loop.create_connection(lambda: protocol, *target)
+    except TimeoutError:
+        raise TimeoutError(_no_answer(timeout_s)) from None
+    if hasattr(transport, "max_size"):
+        transport.max_size = _READ_BYTES
+    if _is_self_connected(transport):
+        transport.abort()
+        raise ConnectionRefusedError("connection refused")
+
+
+async def _attach_tunnel(
+    connect_relay: Callable[[], Awaitable[ClientLink]],
+    node_id: str,
+    login: Login,
+    protocol: asyncio.Protocol,
+) -> None:
+    TunnelTransport(await connect_relay(), node_id, login.headers, protocol)
 
 
 async def _establish(
-    link: ClientLink, protocol: asyncio.Protocol, target: SocketAddress
+    link: ClientLink,
+    protocol: asyncio.Protocol,
+    attach: Attach,
+    timeout_s: float,
+    on_accepted: Callable[[], None],
 ) -> ClientLink:
-    loop = asyncio.get_running_loop()
-    transport, _ = await loop.create_connection(lambda: protocol, *target)
-    if hasattr(transport, "max_size"):
-        transport.max_size = _READ_BYTES
+    """Attaches `protocol`, and waits for the handshakes of `link`. Distant nodes get more time."""
+    began_s = link.loop.time()
+    await attach(protocol)
     try:
-        if _is_self_connected(transport):
-            transport.abort()
-            raise ConnectionRefusedError("connection refused")
-        await link.opened
+        distance_s = _HANDSHAKE_ROUND_TRIPS * (link.loop.time() - began_s)
+        on_accepted()
+        await wait_unless_busy(link.opened, timeout_s + distance_s)
+        if not link.opened.done():
+            raise TimeoutError(_no_answer(timeout_s))
+        link.opened.result()
         if link.goaway_reason:
             raise ConnectionError(link.goaway_reason)
     except BaseException:
         link.disconnect("the connection attempt was abandoned")
         raise
-    _connections.addresses[link] = target
     return link
 
 
@@ -174,6 +288,8 @@ async def resolve_host(name: str) -> IpAddresses:
     with contextlib.suppress(ValueError):
         ipaddress.ip_address(name)
         return (name,)
+    if (late := _late_answers.get(name)) and time.monotonic() - late[0] < _LATE_ANSWER_S:
+        return late[1]
     loop = asyncio.get_running_loop()
     lookup = _pending_lookups.get((loop, name))
     if lookup is None:
@@ -187,17 +303,56 @@ async def resolve_host(name: str) -> IpAddresses:
     return found
 
 
+def unfinished_lookup(address: str) -> str:
+    """Returns an error message if the name in `address` is still being looked up, or else ""."""
+    host = address.rpartition(":")[0]
+    is_pending = (asyncio.get_running_loop(), host) in _pending_lookups
+    return f"the DNS lookup of {host} did not finish" if is_pending else ""
+
+
 def _look_up(name: str, lookup: asyncio.Future[IpAddresses | Exception]) -> None:
     found: IpAddresses | Exception
+    began_s = time.monotonic()
     try:
         answers = unpatched("socket", "getaddrinfo")(name, None, type=socket.SOCK_STREAM)
         found = tuple(dict.fromkeys(str(where[0]) for *_, where in answers))
+        if found and time.monotonic() - began_s > STAGGER_S:
+            _late_answers[name] = time.monotonic(), found
     except Exception as problem:  # any error is passed on to the waiters
         found = problem
     try:
         lookup.get_loop().call_soon_threadsafe(lookup.set_result, found)
     except RuntimeError:  # the event loop is closed
         _pending_lookups.pop((lookup.get_loop(), name), None)
+
+
+@contextlib.asynccontextmanager
+async def timeout_unless_busy(timeout_s: float) -> AsyncIterator[None]:
+    """Like `asyncio.timeout`, but counts in steps, so that the timeout stretches while the event
+    loop is late. A program that is short of CPU would otherwise blame the peer, and start over."""
+    loop = asyncio.get_running_loop()
+    timer: asyncio.TimerHandle
+    async with asyncio.timeout(None) as timeout:
+
+        def step(left: int) -> None:
+            nonlocal timer
+            if left:
+                timer = loop.call_later(timeout_s / _TIMEOUT_STEPS, step, left - 1)
+            else:
+                timeout.reschedule(loop.time())
+
+        timer = loop.call_later(timeout_s / _TIMEOUT_STEPS, step, _TIMEOUT_STEPS - 1)
+        try:
+            yield
+        finally:
+            timer.cancel()
+
+
+async def wait_unless_busy(future: asyncio.Future[Any], timeout_s: float) -> None:
+    """Waits until `future` is done, or `timeout_unless_busy` expires. Never cancels `future`."""
+    with contextlib.suppress(TimeoutError):
+        async with timeout_unless_busy(timeout_s):
+            await asyncio.wait((future,))
 
 
 async def any_succeeds(attempts: Iterable[Attempt], stagger_s: float = 0.0) -> bool:

@@ -3,16 +3,20 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
 from kvstore.net.http2.calls import ClientLink
 from kvstore.net.http2.connecting import CONNECT_ERRORS, connect
 from kvstore.net.http2.keep_alive import ClientKeepAlive
+from kvstore.security.login import NO_LOGIN, Login
 from kvstore.security.tls import TlsCredentials
 
-_GRACE_S: Final = 0.1
-"""A multithreaded peer may accept a new connection before it responds on an old one."""
+GRACE_S: Final = 0.5
+_GRACE_CONNECTS: Final = 4
+"""A silent connection may only be waiting for TCP to resend a lost packet. Once a new connection
+has worked, the old one gets GRACE_S, and this many times as long as connecting took."""
 
 
 class Dialer:
@@ -32,16 +36,22 @@ class Dialer:
         ping_timeout_s: float,
         tls: TlsCredentials | None = None,
         is_peer: bool = False,
+        login: Login = NO_LOGIN,
+        on_silence: Callable[[ClientLink], None] = lambda _link: None,
     ) -> None:
         """Creates a dialer that connects to `address`.
 
         It checks an unused connection every `idle_s`, and drops a connection that does not
         answer a ping within `ping_timeout_s`. Without `tls`, connections are not encrypted.
         `is_peer` marks a connection between nodes. A busy node handles the TLS handshakes of
-        such connections before those of clients.
+        such connections before those of clients. `login` is for the relay, if `address` is a
+        tunnel. `on_silence` is called when a ping has not been answered in the usual time.
         """
         self._address = address
-        self._connect = partial(connect, address, connect_timeout_s, tls=tls, is_peer=is_peer)
+        self._connect = partial(
+            connect, address, connect_timeout_s, tls=tls, is_peer=is_peer, login=login
+        )
+        self._on_silence = on_silence
         self._backoff_s_min = backoff_s_min
         self._backoff_s_max = backoff_s_max
         self._idle_s = idle_s
@@ -54,6 +64,8 @@ class Dialer:
         self._failures = 0
         self._retry_s = 0.0
         self._is_closed = False
+        self.is_handshaking = False
+        """Whether TCP has connected, and the handshakes of TLS and HTTP/2 are under way."""
         self.problem = ""
         """Why the last attempt failed, or why no more will be made."""
 
@@ -124,12 +136,13 @@ class Dialer:
 
     async def _dial(self) -> None:
         try:
-            link = await self._connect()
+            link = await self._connect(on_accepted=partial(setattr, self, "is_handshaking", True))
         except CONNECT_ERRORS as problem:
             self._record_failure(str(problem))
         else:
             self._retire()
             self._link = link
+            self.problem = ""
             self._failures = 0
             self._retry_s = 0.0
             self._keep_alive = ClientKeepAlive(
@@ -137,8 +150,10 @@ class Dialer:
             )
         finally:
             self._connecting = None
+            self.is_handshaking = False
 
     def _start_probe(self, link: ClientLink) -> None:
+        self._on_silence(link)
         if self._probe_task is None and not self._is_closed:
             self._probe_task = asyncio.get_running_loop().create_task(
                 self._probe_with_new_connection(link)
@@ -151,15 +166,16 @@ class Dialer:
         If the peer responds on the new connection only, it is not just busy: a firewall or NAT has
         forgotten the old one.
         """
+        began_s, signs_of_life = link.loop.time(), link.signs_of_life
         try:
             other = await self._connect()
             other.disconnect("it was only to see whether the peer answers")
-            await asyncio.sleep(_GRACE_S)
+            await asyncio.sleep(GRACE_S + _GRACE_CONNECTS * (link.loop.time() - began_s))
         except CONNECT_ERRORS:
             return
         finally:
             self._probe_task = None
-        if not link.has_received:
+        if link.signs_of_life == signs_of_life:
             link.disconnect("the peer answers on new connections only", abort=True)
 
     def _record_failure(self, problem: str) -> None:

@@ -76,6 +76,8 @@ class Setting(IntEnum):
     MAX_FRAME_SIZE = 5
     DIRECT = 0xF4B5
     """A private setting that identifies kvstore's own implementation. Other peers ignore it."""
+    IDENTITY = 0xF4B6
+    """A private setting of nodes: a checksum of the cluster's and the node's id."""
 
 
 class ProtocolViolation(ValueError):

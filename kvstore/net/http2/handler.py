@@ -46,6 +46,8 @@ class Handler:
     decompressed. None: MESSAGE_BYTES_MAX."""
     node_id: str = ""
     """The serving node, which refuses calls meant for another node. If empty, it refuses none."""
+    cluster_id: Callable[[], str] | None = None
+    """Returns the id of the serving node's cluster, which is empty until the node has a map."""
     begin: Callable[[Any, Any], PendingResponse | None] | None = None
     """An optional fast path that starts a small request without a task, with the same arguments as
     `serve`. If it returns None, it has done nothing, and `serve` handles the call. Any check that

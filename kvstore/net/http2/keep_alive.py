@@ -9,7 +9,8 @@ from typing import Any, Final, Protocol
 CHECK_INTERVAL_S: Final = 0.25
 """The interval between checks of a connection in use. It doubles after a ping was answered."""
 PONG_WAIT_S: Final = 0.25
-"""A peer that sends nothing for this long after a ping is either gone or busy."""
+"""A peer that sends nothing for this long after a ping is either gone or busy. On a distant or
+lossy link, the wait is twice the time of the slowest recent ping."""
 CHECKS_PER_SLOW_CALL: Final = 4
 """A connection with only slow calls is checked this often per timeout of such a call."""
 
@@ -19,13 +20,15 @@ class Pingable(Protocol):
     them."""
 
     transport: asyncio.Transport
-    has_received: bool
     is_closed: bool
+    round_trip_s: float
 
     @property
     def loop(self) -> asyncio.AbstractEventLoop: ...  # noqa: D102
     @property
     def streams(self) -> Sized: ...  # noqa: D102
+    @property
+    def has_received(self) -> bool: ...  # noqa: D102
     def is_drained(self) -> bool: ...  # noqa: D102
     def is_reading_paused(self) -> bool: ...  # noqa: D102
     def ping(self) -> None: ...  # noqa: D102
@@ -192,7 +195,7 @@ class ClientKeepAlive(KeepAlive):
         self.is_idle = False
         self._pinged = True
         self._link.ping()
-        self._schedule_check(min(self._ping_timeout_s, pong_s))
+        self._schedule_check(min(self._ping_timeout_s, max(pong_s, 2 * self._link.round_trip_s)))
 
     def _schedule_check(self, wait_s: float) -> None:
         self._link.on_keep_alive_check()

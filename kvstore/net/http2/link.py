@@ -1,8 +1,8 @@
 """The part of an HTTP/2 connection common to both ends: frames, settings, pings and closing.
 
-Messages are written at once (outflow.py). Data that exceed the peer's flow-control window wait in
-their stream, and `FlowControlledWriter.is_full` reports a backlog there or in the socket. A writer
-of unbounded data must then stop until `on_writable` is called.
+Small messages are written at once (outflow.py). Large ones, and data that exceed the peer's window,
+wait in their stream. `FlowControlledWriter.is_full` reports a backlog there or in the socket. A
+writer of unbounded data must then stop until `on_writable` is called.
 """
 
 from __future__ import annotations
@@ -25,13 +25,15 @@ _HEADER_BYTES: Final = frames.HEADER_BYTES
 _DATA: Final = int(FrameType.DATA)
 _PADDED_OR_PRIORITY: Final = frames.PADDED | frames.PRIORITY
 _WINDOW_REFILL: Final = frames.WINDOW_MAX // 2
-_WRITE_BUFFER_BYTES: Final = 1 << 20
+WRITE_BUFFER_BYTES_MAX: Final = 1 << 20
+"""Writers of small messages stop too, once this many bytes wait in the transport."""
 _WAITING_BYTES_MAX: Final = 2 * MESSAGE_BYTES_MAX
 """The most bytes of incomplete messages, and of requests whose streams have not ended."""
 _CONTROL_FRAMES_MAX: Final = 10_000
 """The most consecutive frames without data that a peer may send between two keep-alive checks."""
 _PING_BYTES: Final = 8
 _LINGER_S: Final = 5.0
+_ROUND_TRIP_DECAY: Final = 0.9
 PREFACE: Final = frames.PREFACE[3]
 """The client preface parses as an oversized frame of this type."""
 _PREFACE_BYTES: Final = len(frames.PREFACE)
@@ -70,7 +72,7 @@ class Link(asyncio.Protocol):
         """Whether the peer has identified itself as a kvstore client or node."""
         self.waits_for_peer = False
         """Whether this end sends its settings only after it has received the peer's."""
-        self.outflow: Final = FlowControlledWriter()
+        self.outflow: Final = FlowControlledWriter(self.loop)
         self._streams_max = streams_max
         self._is_direct = is_direct
         self._partial_frame = b""
@@ -83,8 +85,13 @@ class Link(asyncio.Protocol):
         self._header_block = b""
         self._received_bytes = 0
         self._control_frames = 0
-        self.has_received = True
-        """Whether the peer has sent anything since the last keep-alive check."""
+        self.signs_of_life = 1
+        """How often bytes have arrived, or the peer has acknowledged so much that a full socket has
+        drained."""
+        self._signs_at_check = 0
+        self.round_trip_s = 0.0
+        """How long the slowest of the recent pings took."""
+        self._pinged_s: float | None = None
         self._keep_alive: KeepAlive | None = None
         self._on_frame: dict[int, Callable[[int, int, bytes], None]] = {
             FrameType.HEADERS: self._on_headers,
@@ -101,8 +108,8 @@ class Link(asyncio.Protocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Stores the transport and sends the settings, unless `waits_for_peer` is set."""
-        self.transport = self.outflow.transport = cast("asyncio.Transport", transport)
-        self.transport.set_write_buffer_limits(high=_WRITE_BUFFER_BYTES)
+        self.transport = cast("asyncio.Transport", transport)
+        self.outflow.attach(self.transport)
         if not self.waits_for_peer:
             self._send_settings()
 
@@ -123,16 +130,18 @@ class Link(asyncio.Protocol):
 
     def pause_writing(self) -> None:
         """Records that the transport's write buffer is full."""
-        self.outflow.is_transport_full = True
+        self.outflow.pause()
 
     def resume_writing(self) -> None:
         """Records that the write buffer has drained, and notifies the writers."""
-        self.outflow.is_transport_full = False
-        self.outflow.on_writable()
+        self.signs_of_life += 1
+        self.outflow.resume()
 
     def data_received(self, data: bytes) -> None:
         """Splits `data` into frames and handles them, buffering an incomplete last frame."""
-        self.has_received = True
+        self.signs_of_life += 1
+        if self.outflow.is_transport_full:
+            self.on_data_while_full()
         if self._partial_frame:
             data = self._partial_frame + data
         start, end = 0, len(data)
@@ -309,12 +318,15 @@ class Link(asyncio.Protocol):
         if number:
             raise ValueError(f"PING on stream {number}")
         if flags & frames.ACK:
+            if self._pinged_s is not None:
+                took_s, self._pinged_s = self.loop.time() - self._pinged_s, None
+                self.round_trip_s = max(took_s, self.round_trip_s * _ROUND_TRIP_DECAY)
             return
         self._count_control_frame()
         reply = frames.frame(FrameType.PING, frames.ACK, 0, payload)
         if len(self.streams) > 1:
             # Go's gRPC pings after most responses, to size its windows. More responses will follow.
-            self.outflow.defer(reply, self.loop)
+            self.outflow.defer(reply)
         else:
             self.outflow.write(reply)
 
@@ -377,10 +389,15 @@ class Link(asyncio.Protocol):
         set."""
         self._keep_alive = KeepAlive(self, idle_s, ping_timeout_s, without_calls=without_calls)
 
+    @property
+    def has_received(self) -> bool:
+        """Whether the peer has given a sign of life since the last keep-alive check."""
+        return self.signs_of_life != self._signs_at_check
+
     def on_keep_alive_check(self) -> None:
         """Starts a new keep-alive interval: resets the control frame count and `has_received`."""
         self._control_frames = 0
-        self.has_received = False
+        self._signs_at_check = self.signs_of_life
 
     def reset_control_frame_count(self) -> None:
         """Resets the flood limit on the peer's control frames, because this end has sent a message
@@ -388,7 +405,9 @@ class Link(asyncio.Protocol):
         self._control_frames = 0
 
     def ping(self) -> None:
-        """Sends a PING."""
+        """Sends a PING, whose reply updates `round_trip_s`."""
+        if self._pinged_s is None:
+            self._pinged_s = self.loop.time()
         self.outflow.write(frames.frame(FrameType.PING, 0, 0, bytes(_PING_BYTES)))
 
     def fail(self, code: ErrorCode, reason: str) -> None:
@@ -437,6 +456,9 @@ class Link(asyncio.Protocol):
     def on_settings(self) -> None:
         """Called when the peer's settings have arrived."""
 
+    def on_data_while_full(self) -> None:
+        """Called when bytes arrive while the socket accepts no more."""
+
     def on_goaway(self, last: int, reason: str) -> None:
         """Called on GOAWAY: the peer serves no streams above `last`."""
 
@@ -454,7 +476,15 @@ class Link(asyncio.Protocol):
 
 
 def close_with_linger(transport: asyncio.WriteTransport) -> None:
-    """Closes a connection once its buffered data are sent, or aborts it after a few seconds."""
+    """Closes a connection once its buffered data are sent. Aborts it if none are sent for a few
+    seconds."""
     transport.close()
-    if transport.get_write_buffer_size():
-        asyncio.get_running_loop().call_later(_LINGER_S, transport.abort)
+    _abort_unless_draining(transport, None)
+
+
+def _abort_unless_draining(transport: asyncio.WriteTransport, before: int | None) -> None:
+    unsent = transport.get_write_buffer_size()
+    if unsent == before:
+        transport.abort()
+    elif unsent:
+        asyncio.get_running_loop().call_later(_LINGER_S, _abort_unless_draining, transport, unsent)

@@ -1,7 +1,9 @@
 """Sends messages on a connection, subject to HTTP/2 flow control (RFC 9113, 5.2).
 
-A message that fits into one frame, and into the windows of its stream and connection, is written at
-once. Otherwise it waits in its stream, and is sent piece by piece as the windows open.
+A small message that fits into the windows of its stream and connection is written at once. Any
+other message waits in its stream, and is sent in slices while the windows are open and the socket
+keeps up. The socket's own queue is kept short. So on a thin link, pings and small messages wait for
+a slice or two, and not for the large messages that were sent before them.
 
 Each write is a system call that wakes the peer. So a server can `cork` a connection, to send the
 responses of one turn of the event loop together.
@@ -10,7 +12,9 @@ responses of one turn of the event loop together.
 from __future__ import annotations
 
 import asyncio
+import socket
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from typing import Final
 
 from kvstore.net.http2 import frames
@@ -21,12 +25,22 @@ _HEADER: Final = frames.HEADER
 _DATA: Final = int(FrameType.DATA)
 _CORKED_BYTES_MAX: Final = 64 << 10
 DEFERRED_S_MAX: Final = 0.01
+WHOLE_BYTES_MAX: Final = 64 << 10
+"""A message up to this size is not sliced, unless the socket is full."""
+_SLICE_BYTES_MIN: Final = 16 << 10
+"""A message up to this size is never sliced."""
+_SLICE_BYTES_FIRST: Final = 32 << 10
+_SLICE_BYTES_MAX: Final = 1 << 20
+_SLICE_S: Final = 0.05
+"""Slices grow or shrink until the link carries one in about this time."""
+_NOTSENT_LOWAT: Final[int] = getattr(socket, "TCP_NOTSENT_LOWAT", 0)
 
 
 class FlowControlledWriter:
-    """The flow-controlled sending side of a connection. `transport` is set once it is connected."""
+    """The flow-controlled sending side of a connection. Call `attach` once it is connected."""
 
-    def __init__(self) -> None:
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self._loop = loop
         self.transport: asyncio.Transport
         self.on_writable: Callable[[], None] = lambda: None
         """Called when there may be space to send again."""
@@ -35,8 +49,14 @@ class FlowControlledWriter:
         self.frame_bytes = frames.FRAME_BYTES_DEFAULT
         """The maximum size of a frame."""
         self.is_transport_full = False
+        """Whether the socket has refused bytes, which now wait in the transport."""
+        self.drains = 0
+        """How often the transport has been full and has drained."""
+        self._full_since_s = 0.0
+        self._slice_bytes = 0
         self._window = frames.WINDOW_DEFAULT
         self._blocked: dict[int, Stream] = {}
+        """The streams with waiting data, oldest first."""
         self._corked: list[bytes | memoryview] | None = None
         """The frames that wait for `uncork`; None if the connection is not corked."""
         self._corked_bytes = 0
@@ -44,9 +64,45 @@ class FlowControlledWriter:
         """A frame that waits for the next write."""
         self._deferral: asyncio.TimerHandle | None = None
 
+    def attach(self, transport: asyncio.Transport) -> None:
+        """Starts writing to `transport`, and limits its buffer and the queue of its socket."""
+        self.transport = transport
+        transport.set_write_buffer_limits(high=_SLICE_BYTES_MIN, low=0)
+        self._resize_slices(_SLICE_BYTES_FIRST)
+
+    def pause(self) -> None:
+        """Stops sending slices, because the socket is full."""
+        self.is_transport_full = True
+        self._full_since_s = self._loop.time()
+
+    def resume(self) -> None:
+        """Continues after the socket has drained. Writers of small messages go first."""
+        self.is_transport_full = False
+        self.drains += 1
+        full_s = self._loop.time() - self._full_since_s
+        if full_s > 2 * _SLICE_S:
+            self._resize_slices(max(_SLICE_BYTES_MIN, self._slice_bytes // 4))
+        elif full_s < _SLICE_S / 2:
+            self._resize_slices(min(_SLICE_BYTES_MAX, self._slice_bytes * 2))
+        self.on_writable()
+        self.flush_blocked()
+        if not self.is_full and self._slice_bytes > _SLICE_BYTES_FIRST:
+            self._resize_slices(_SLICE_BYTES_FIRST)  # the link may be slower for the next message
+
+    def _resize_slices(self, size: int) -> None:
+        """Sets the size of a slice, which is also the limit on unsent bytes in the socket."""
+        if size == self._slice_bytes:
+            return
+        self._slice_bytes = size
+        # Without this option, small messages wait behind whatever fits into the socket's buffer.
+        with suppress(OSError):
+            tcp_socket = self.transport.get_extra_info("socket")
+            if tcp_socket is not None and _NOTSENT_LOWAT:
+                tcp_socket.setsockopt(socket.IPPROTO_TCP, _NOTSENT_LOWAT, size)
+
     @property
     def is_blocked(self) -> bool:
-        """Whether any data are waiting for a window to open."""
+        """Whether any data are waiting in their streams, for a window or for the socket."""
         return bool(self._blocked)
 
     @property
@@ -66,25 +122,25 @@ class FlowControlledWriter:
         if self._corked_bytes > _CORKED_BYTES_MAX:
             self.uncork()
 
-    def defer(self, frame: bytes, loop: asyncio.AbstractEventLoop) -> None:
+    def defer(self, frame: bytes) -> None:
         """Sends a small frame with the next write, or else within DEFERRED_S_MAX."""
         if self._deferred:
             self.write(frame)
             return
         self._deferred = frame
         if self._deferral is None:
-            self._deferral = loop.call_later(DEFERRED_S_MAX, self._end_deferral)
+            self._deferral = self._loop.call_later(DEFERRED_S_MAX, self._end_deferral)
 
     def _end_deferral(self) -> None:
         self._deferral = None
         if self._deferred and not self.transport.is_closing():
             self.write(b"")
 
-    def cork(self, loop: asyncio.AbstractEventLoop) -> None:
-        """Collects all writes until the callbacks that are ready in `loop` have run."""
+    def cork(self) -> None:
+        """Collects all writes until the event loop's ready callbacks have run."""
         if self._corked is None:
             self._corked = []
-            loop.call_soon(self.uncork)
+            self._loop.call_soon(self.uncork)
 
     def uncork(self) -> None:
         """Sends the collected frames in one write."""
@@ -115,6 +171,9 @@ class FlowControlledWriter:
             and size <= self._window
             and size <= stream.send_window
             and not stream.unsent
+            and (
+                size <= _SLICE_BYTES_MIN or (size <= WHOLE_BYTES_MAX and not self.is_transport_full)
+            )
         ):
             self._window -= size
             stream.send_window -= size
@@ -157,11 +216,11 @@ class FlowControlledWriter:
         self.stream_window = size
 
     def flush_blocked(self) -> None:
-        """Sends as much of the blocked streams' data as the flow-control windows allow, stream by
+        """Sends as much of the blocked streams' data as the windows and the socket allow, stream by
         stream."""
         if self._blocked:
             for stream in list(self._blocked.values()):
-                if self._window <= 0:
+                if self._window <= 0 or self.is_transport_full:
                     break
                 if stream.number in self._blocked:
                     self._flush_stream(stream)
@@ -179,11 +238,11 @@ class FlowControlledWriter:
             self._deferral.cancel()
 
     def _flush_stream(self, stream: Stream) -> None:
-        """Sends as much of a stream's waiting data as the windows allow."""
+        """Sends as much of a stream's waiting data as the windows and the socket allow."""
         while stream.unsent:
-            capacity = min(self._window, stream.send_window, self.frame_bytes)
+            capacity = min(self._window, stream.send_window, self.frame_bytes, self._slice_bytes)
             data = stream.unsent[0]
-            if capacity <= 0 < len(data):
+            if capacity <= 0 < len(data) or self.is_transport_full or self.transport.is_closing():
                 return
             piece, rest = data[:capacity], data[capacity:]
             if rest:
@@ -196,8 +255,7 @@ class FlowControlledWriter:
             stream.send_window -= size
             flags = frames.END_STREAM if is_last else 0
             header = _HEADER.pack(size >> 16, size & 0xFFFF, _DATA, flags, stream.number)
-            self.write(header)
-            self.write(piece)
+            self.write(header + piece)
         if self._blocked.pop(stream.number, None) is not None:
             stream.on_sent()
 

@@ -173,6 +173,10 @@ class ServedCall(Stream):
         self._link.reset_control_frame_count()
         await self._link.wait_until_writable(self)
 
+    def unsent_bytes(self) -> int:
+        """Returns how much of the responses still waits for the client, or for the socket."""
+        return sum([len(each) for each in self.unsent])
+
     def _decoded(self, message: bytes) -> Any:
         try:
             return self._handler.decode(message)
@@ -467,7 +471,7 @@ class ServedCall(Stream):
             return
         self._has_response_started = True
         if len(link.streams) > 1:  # other responses are likely to follow in this turn
-            link.outflow.cork(link.loop)
+            link.outflow.cork()
         before = _pack(0, len(RESPONSE_BLOCK), _HEADERS, _FIRST_HEADERS, number) + RESPONSE_BLOCK
         after = _pack(0, len(OK_TRAILERS), _HEADERS, _LAST_HEADERS, number) + OK_TRAILERS
         if link.outflow.send(self, body, before=before, after=after):

@@ -7,12 +7,13 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from kvstore.net.http2.headers import HeaderBlockReader
-from kvstore.net.http2.link import Link
+from kvstore.net.http2.link import WRITE_BUFFER_BYTES_MAX, Link
 from kvstore.net.http2.stream import Stream
 from kvstore.security.caller import Caller
 
-_INBOX_BYTES_MAX: Final = 8 << 20
-"""If a handler has more unread bytes than this, the node stops reading from the peer."""
+_INBOX_BYTES_MAX: Final = 256 << 10
+"""If a handler has more unread bytes than this, the node stops reading from the peer. The pings
+in a tunnel wait behind these bytes."""
 
 
 class ServerLinkBase(Link):
@@ -47,10 +48,10 @@ class ServerLinkBase(Link):
         """Removes the task of a handler that has ended from `tasks`."""
         self.tasks.pop(task, None)
 
-    def pause_writing(self) -> None:
+    def on_data_while_full(self) -> None:
         """Stops reading from a client that does not read its responses."""
-        super().pause_writing()
-        self._pause(0)
+        if self.transport.get_write_buffer_size() > WRITE_BUFFER_BYTES_MAX:
+            self._pause(0)
 
     def resume_writing(self) -> None:
         """Resumes reading once the client has read its responses."""
@@ -58,12 +59,18 @@ class ServerLinkBase(Link):
         self._resume(0)
 
     async def wait_until_writable(self, call: Stream) -> None:
-        """Waits until `call` has no unsent data and the socket accepts more data, or the link
-        closes."""
-        while (call.unsent or self.outflow.is_transport_full) and not self.is_closed:
-            turn = self.loop.create_future()
-            self._writers.append(turn)
-            await turn
+        """Waits until the socket has taken all data of `call`, or the link closes."""
+        while call.unsent and not self.is_closed:
+            await self._next_wakeup()
+        # One drain is enough. Large responses of other calls may fill the socket again at once.
+        drains, outflow = self.outflow.drains, self.outflow
+        while outflow.is_transport_full and outflow.drains == drains and not self.is_closed:
+            await self._next_wakeup()
+
+    def _next_wakeup(self) -> asyncio.Future[None]:
+        turn = self.loop.create_future()
+        self._writers.append(turn)
+        return turn
 
     def wake_writers(self) -> None:
         """Wakes the handlers that wait in `wait_until_writable`."""

@@ -15,6 +15,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import ssl
+import zlib
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from http import HTTPStatus
@@ -51,6 +52,8 @@ class ServerLink(ServerLinkBase):
 
     `admit` reserves capacity for a large request, or returns False if there is none.
     `release` frees the capacity when the call ends.
+
+    `identity` names the node and its cluster. Clients get its checksum with the settings.
     """
 
     def __init__(
@@ -59,12 +62,14 @@ class ServerLink(ServerLinkBase):
         links: dict[ServerLink, None],
         *,
         refusal: str = "",
+        identity: str = "",
         admit: Callable[[str, int], bool] = lambda _peer, _size: True,
         release: Callable[[str, int], None] = lambda _peer, _size: None,
     ) -> None:
         super().__init__(_STREAMS_MAX, admit, release)
         self.expected_frame_type = PREFACE
         self._refusal = refusal
+        self._identity = identity
         self.waits_for_peer = bool(refusal) and not methods
         self._methods = methods
         self._links = links
@@ -84,6 +89,12 @@ class ServerLink(ServerLinkBase):
                 host = name[0].removeprefix("::ffff:")  # IPv4, on a socket that takes both
                 self.peer = f"[{host}]:{name[1]}"
         self.caller = Caller(self.peer)
+
+    def _preface(self) -> bytes:
+        if not self._identity:
+            return b""
+        checksum = zlib.crc32(self._identity.encode()) or 1
+        return frames.settings([(frames.Setting.IDENTITY, checksum)])
 
     @property
     def has_methods(self) -> bool:
@@ -154,7 +165,7 @@ class ServerLink(ServerLinkBase):
         if self._refusal and not self._methods:
             raise RequestRejected(Code.UNAVAILABLE, self._refusal)
         handler = handler_for(headers, self._methods)
-        if self._refusal and not handler.is_client_streaming:
+        if self._refusal and (handler.is_server_streaming or not handler.is_client_streaming):
             raise RequestRejected(Code.UNAVAILABLE, self._refusal)
         try:
             timeout_s = header_blocks.timeout_s(headers)

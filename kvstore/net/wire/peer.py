@@ -8,9 +8,11 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 from functools import partial
+from math import isfinite
 from typing import Any, Final
 
 from kvstore.cluster.ids import (
+    META_GROUP,
     REPLICA_MAX,
     GroupId,
     Index,
@@ -21,6 +23,7 @@ from kvstore.cluster.ids import (
     member_of,
     replica_of,
 )
+from kvstore.cluster.links import FIGURES_PER_LINK, LinkProbe
 from kvstore.cluster.raft.configuration_format import decode_configuration, encode_configuration
 from kvstore.cluster.raft.messages import (
     Message,
@@ -116,6 +119,8 @@ def encode_messages(messages: Iterable[GroupMessage]) -> pb.Round:
             encoded.traced.add(
                 group_id=group, index=message.index, term=message.term, span=message.span
             )
+        elif isinstance(message, LinkProbe):
+            _encode_probe(encoded.probes.add, message)  # in a separate field too
         else:
             _ENCODERS[type(message)](add, group, message)
             if message.sender | message.to > REPLICA_MAX:
@@ -180,7 +185,40 @@ def decode_round(message: pb.Round) -> list[GroupMessage]:
         sender, to = member_of(sending, 0), member_of(receiving, 0)
         traced = TracedEntry(sender, to, Index(entry.index), Term(entry.term), entry.span)
         decoded.append((GroupId(entry.group_id), traced))
+    for probe in message.probes[:]:
+        decoded.append((META_GROUP, _decode_probe(sending, receiving, probe)))
     return decoded
+
+
+def _encode_probe(add: _Add, probe: LinkProbe) -> None:
+    add(
+        number=probe.number,
+        sent_s=probe.sent_s,
+        echo_s=probe.echo_s,
+        sent_bytes_per_s=probe.sent_bytes_per_s,
+        received_bytes_per_s=probe.received_bytes_per_s,
+        is_unfit=probe.is_unfit,
+        figures=probe.figures,
+        padding=bytes(probe.padding_bytes),
+    )
+
+
+def _decode_probe(sending: ReplicaId, receiving: ReplicaId, probe: pb.LinkProbe) -> LinkProbe:
+    figures: list[int] = probe.figures[:]
+    if len(figures) % FIGURES_PER_LINK or not isfinite(probe.sent_s + probe.echo_s):
+        raise CodecError("a probe has incomplete figures, or a time that is not finite")
+    return LinkProbe(
+        member_of(sending, 0),
+        member_of(receiving, 0),
+        probe.number,
+        probe.sent_s,
+        probe.echo_s,
+        probe.sent_bytes_per_s,
+        probe.received_bytes_per_s,
+        probe.is_unfit,
+        figures,
+        len(probe.padding),
+    )
 
 
 def _encode_snapshot_request(add: _Add, group: GroupId, message: SnapshotRequest) -> None:

@@ -100,7 +100,10 @@ class RecoveryService:
             address=self.address,
             attempt=self.mark.attempt if self.mark else 0,
             rolled_back=self.mark is not None and self.mark.is_rolled_back,
-            map=encode_map(replace(cluster_map, recoveries=())) if cluster_map else b"",
+            # Older clients refuse a map with these fields.
+            map=encode_map(replace(cluster_map, recoveries=(), gathered_on=""))
+            if cluster_map
+            else b"",
             recoveries=lineage_to_wire(cluster_map.recoveries if cluster_map else ()),
             level=self.dependencies.level,
             peers=[

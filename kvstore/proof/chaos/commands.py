@@ -20,7 +20,7 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 _TIMEOUT_S: Final = 20.0
-_REQUIRED_COMMANDS: Final = ("ip", "iptables")
+_REQUIRED_COMMANDS: Final = ("ip", "iptables", "iptables-restore")
 _DEAD_STATES: Final = ("Z", "X")
 """The states of a dead process in /proc/PID/stat, after the command name in parentheses."""
 
@@ -40,7 +40,12 @@ async def in_thread(work: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> 
 
 
 def run_command(
-    command: Sequence[str], timeout_s: float, *, display_name: str, is_interruptible: bool = True
+    command: Sequence[str],
+    timeout_s: float,
+    *,
+    display_name: str,
+    is_interruptible: bool = True,
+    stdin: str | None = None,
 ) -> str:
     """Runs `command` and returns its output.
 
@@ -53,6 +58,7 @@ def run_command(
             command,
             capture_output=True,
             check=False,
+            input=stdin,
             text=True,
             timeout=timeout_s,
             start_new_session=not is_interruptible,
@@ -71,17 +77,31 @@ def why_namespaces_unavailable() -> str | None:
         return "they exist only on Linux"
     if os.geteuid() != 0:
         return "only root may make them: run it as root"
-    for name in _REQUIRED_COMMANDS:
+    return why_missing(*_REQUIRED_COMMANDS)
+
+
+def why_missing(*programs: str) -> str | None:
+    """Returns a sentence that names the first of `programs` that is not installed, or None."""
+    for name in programs:
         if shutil.which(name) is None:
             return f"there is no {name} command: install it"
     return None
 
 
-def run(command: Sequence[str]) -> str:
+def run(command: Sequence[str], stdin: str | None = None) -> str:
     """Runs `command` and returns its output. Raises Unavailable if it fails."""
     return run_command(
-        command, _TIMEOUT_S, display_name=f"`{' '.join(command)}`", is_interruptible=False
+        command,
+        _TIMEOUT_S,
+        display_name=f"`{' '.join(command)}`",
+        is_interruptible=False,
+        stdin=stdin,
     )
+
+
+def run_ip(namespace: str | None, *lines: str) -> None:
+    """Runs `ip` commands in `namespace`, or in this process's if it is None."""
+    run(("ip", *(("-n", namespace) if namespace else ()), "-batch", "-"), "\n".join((*lines, "")))
 
 
 def namespace_exec_prefix(namespace: str) -> tuple[str, ...]:

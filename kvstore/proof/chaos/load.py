@@ -95,7 +95,7 @@ class ChaosLoad:
         """
         try:
             async with self.client(_READ_BACK_TIMEOUT_S) as client, asyncio.timeout(timeout_s):
-                numbered = enumerate(self._workloads, self._clients + 1)
+                numbered = enumerate(dict.fromkeys(self._workloads), self._clients + 1)
                 await asyncio.gather(
                     *(
                         _read_all(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import shutil
 from collections.abc import Callable
@@ -11,10 +12,11 @@ from typing import Final
 from kvstore.client.admin.draining import wait_until_drained
 from kvstore.client.transport.channel import Channel, DirectChannel, OpenChannel
 from kvstore.cluster.partition.planner_state import SILENT_AFTER_S
-from kvstore.local import LocalCluster
+from kvstore.local import LocalCluster, ProcessState
 from kvstore.local.certs import FOLDER as CERTS
 from kvstore.proof.chaos import NetworkKind
-from kvstore.proof.chaos.commands import in_thread
+from kvstore.proof.chaos.commands import in_thread, why_missing
+from kvstore.proof.chaos.hosts.delay_line import why_delays_unavailable
 from kvstore.proof.chaos.machine import NodeClocks, SmallDisks, why_disks_unavailable
 from kvstore.proof.chaos.mesh import CLIENTS, Mesh, ProxyMesh, SenderReceiver, both_ways
 from kvstore.proof.chaos.namespace_mesh import NamespaceMesh
@@ -30,11 +32,13 @@ _SETTINGS: Final[dict[str, object]] = {
     # settings also suit small disks.
     "commit_log_segment_bytes": 8 << 20,
     "disk_reserve_bytes": 16 << 20,
-    # The minimum. No other fault lasts this long.
+    # The minimum. A fault that lasts longer makes spare nodes take over the victim's replicas.
     "replace_after": SILENT_AFTER_S,
 }
 _DATA_FOLDER: Final = "data"
 _DRAIN_TIMEOUT_S: Final = 120.0
+_EXIT_POLL_S: Final = 0.02
+_PACKET_PARTS: Final = (ClusterPart.PACKETS, ClusterPart.PACKET_DELAY, ClusterPart.PACKET_RATE)
 
 
 class LocalTarget(ProcessTarget):
@@ -49,18 +53,24 @@ class LocalTarget(ProcessTarget):
         partitions: int = 16,
         network: NetworkKind = NetworkKind.PROXY,
         secure: bool = False,
+        zones: int = 1,
+        round_trip_s: float = 0.0,
         notify: Callable[[str], None] = lambda _sentence: None,
     ) -> None:
         """Raises ConfigurationError if the requested kind of network is unavailable.
 
         `secure` turns on TLS and auth. `notify` receives notices for the user, one sentence each.
+        The nodes take turns in `zones` zones, which namespaces can put `round_trip_s` apart.
         """
         super().__init__()
         self._folder = Path()
         self.nodes = tuple(f"n{number}" for number in range(1, nodes + 1))
         self._partitions = partitions
+        self._zone_of = {
+            node: f"z{index % zones + 1}" for index, node in enumerate(self.nodes) if zones > 1
+        }
         self._mesh: Mesh = (
-            NamespaceMesh(self.nodes, notify)
+            NamespaceMesh(self.nodes, notify, self._zone_of, round_trip_s)
             if network is NetworkKind.NAMESPACES
             else ProxyMesh(self.nodes, self._address_of)
         )
@@ -96,12 +106,21 @@ class LocalTarget(ProcessTarget):
     def why_unsupported(self, part: ClusterPart) -> str | None:
         """Returns why the network or this machine cannot break `part`, or None if they can."""
         if part is ClusterPart.LINK_SPEED and not self._mesh.can_delay:
-            return "iptables can drop packets but not delay them: use --network proxy"
+            return "it needs --network proxy; between hosts, use the faults delay and thin"
+        if part in _PACKET_PARTS:
+            return self._why_packets_unsupported(part)
         if part is ClusterPart.MEMBERS and not isinstance(self._mesh, ProxyMesh):
             return "a new node has no namespace: use --network proxy"
         if part is ClusterPart.DISK_SPEED:
             return why_reads_cannot_be_slowed()
         return why_disks_unavailable() if part is ClusterPart.DISKS else None
+
+    def _why_packets_unsupported(self, part: ClusterPart) -> str | None:
+        if not isinstance(self._mesh, NamespaceMesh):
+            return "a proxy sees no packets: use --network namespaces"
+        if part is ClusterPart.PACKET_DELAY:
+            return why_delays_unavailable()
+        return why_missing("tc") if part is ClusterPart.PACKET_RATE else None
 
     async def open(self, parts: frozenset[ClusterPart], folder: Path) -> None:
         """Starts the network and the cluster, with the disks and clocks that `parts` need."""
@@ -192,6 +211,19 @@ class LocalTarget(ProcessTarget):
         async with self.client(timeout_s=_DRAIN_TIMEOUT_S) as client:
             await wait_until_drained(client.status, node, stall_timeout_s=_DRAIN_TIMEOUT_S)
 
+    async def power_off(self, node: str) -> None:
+        """Powers off the node's host, and waits until the node has died."""
+        if not isinstance(self._mesh, NamespaceMesh):
+            self._raise_unsupported(f"power off {node}")
+        self._stopped.add(node)
+        await self._mesh.vanish(node)
+        while self.cluster.process_state(node) is not ProcessState.DOWN:  # noqa: ASYNC110 - no child
+            await asyncio.sleep(_EXIT_POLL_S)
+
+    async def start_redis(self) -> str:
+        """Starts a Redis gateway, which bypasses the proxy. Returns its URL."""
+        return await in_thread(self.cluster.start_redis)
+
     async def cut_off(self, node: str) -> None:
         """Cuts the node's links to all peers and clients."""
         await self._mesh.cut(self._directions_of(node))
@@ -219,11 +251,13 @@ class LocalTarget(ProcessTarget):
         self._clocks.move(node, move)
 
     def _node_settings(self, *, has_clock_files: bool) -> dict[str, dict[str, str]]:
-        """Returns each node's own settings: its routes to its peers, and its clock file."""
+        """Returns each node's own settings: its routes to its peers, its zone and clock file."""
         settings: dict[str, dict[str, str]] = {}
         for node in self.nodes:
             routes = ",".join(f"{to}={at}" for to, at in self._mesh.routes_from(node).items())
             settings[node] = {"peer_via": routes} if routes else {}
+        for node, zone in self._zone_of.items():
+            settings[node]["zone"] = zone
         if has_clock_files:
             # Next to the cluster's folder, which must be empty when the cluster is created.
             folder = self._folder.with_name(f"{self._folder.name}-clocks")

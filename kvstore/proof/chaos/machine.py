@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import shutil
 import subprocess
@@ -91,10 +92,15 @@ class SmallDisks:
 
     def fill(self, folder: Path) -> None:
         """Allocates all free space on the disk at `folder`."""
-        found = os.statvfs(folder)
         descriptor = os.open(folder / _FILLER_FILE, os.O_RDWR | os.O_CREAT)
         try:
-            os.posix_fallocate(descriptor, 0, found.f_bavail * found.f_frsize)
+            while blocks := (found := os.statvfs(folder)).f_bavail:
+                size = max(1, blocks // 2) * found.f_frsize
+                try:
+                    os.posix_fallocate(descriptor, os.fstat(descriptor).st_size, size)
+                except OSError as problem:
+                    if problem.errno != errno.ENOSPC:  # The node may have taken the space first.
+                        raise
         finally:
             os.close(descriptor)
 

@@ -8,26 +8,20 @@ the opposite direction after its first bytes.
 from __future__ import annotations
 
 import asyncio
-import os
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextlib import suppress
 from threading import Lock
-from typing import Final
+from typing import Final, ParamSpec
 
 from kvstore.errors import ConfigurationError, InvariantViolation, Unavailable
 from kvstore.local import Place
 from kvstore.proof.chaos import commands
 from kvstore.proof.chaos.commands import in_thread
-from kvstore.proof.chaos.mesh import CLIENTS, Mesh, SenderReceiver
-from kvstore.proof.chaos.namespace_plan import (
-    CommandLine,
-    IptablesRule,
-    NetworkPlan,
-    RunLeftovers,
-    free_subnet,
-    group_leftovers,
-    group_rules,
-)
+from kvstore.proof.chaos.hosts.delay_line import why_delays_unavailable
+from kvstore.proof.chaos.hosts.filters import CUT, RESET, PacketFilter
+from kvstore.proof.chaos.hosts.network import HostNetwork
+from kvstore.proof.chaos.mesh import CLIENTS, Mesh, SenderReceiver, both_ways
+
+P = ParamSpec("P")
 
 _RESET_S: Final = 0.2
 """How long connections are reset: long enough for a heartbeat to be sent on each."""
@@ -43,23 +37,30 @@ def check_namespaces() -> None:
 
 
 class NamespaceMesh(Mesh):
-    """Injects network faults with iptables, with each node in its own network namespace.
-
-    A process can have only one at a time, because all names are derived from its pid.
-    """
+    """Injects network faults between hosts, with each node on a host of its own."""
 
     can_delay = False
 
-    def __init__(self, nodes: Iterable[str], notify: Callable[[str], None]) -> None:
+    def __init__(
+        self,
+        nodes: Iterable[str],
+        notify: Callable[[str], None],
+        zone_of: Mapping[str, str] | None = None,
+        round_trip_s: float = 0.0,
+    ) -> None:
         """Raises ConfigurationError if network namespaces are unavailable.
 
-        `notify` receives a notice for each killed run whose leftovers are removed.
+        `notify` receives a notice for each killed run whose leftovers are removed. `zone_of` has
+        each node's zone, and `round_trip_s` separates the zones. The clients are in the first.
         """
         check_namespaces()
+        if round_trip_s and (reason := why_delays_unavailable()) is not None:
+            raise ConfigurationError(f"round-trip is given, and {reason}")
+        self._zone_of = zone_of or {}
         self._nodes = tuple(nodes)
-        self._notify = notify
-        self._open_plan: NetworkPlan | None = None
-        self._active_rules: list[IptablesRule] = []
+        self._network = HostNetwork(
+            zones=sorted(set(self._zone_of.values())), round_trip_s=round_trip_s, notify=notify
+        )
         self._lock = Lock()
         """Held during every change, because `close_now` may run while a thread is working."""
         self._is_closed = False
@@ -67,19 +68,21 @@ class NamespaceMesh(Mesh):
     @property
     def places(self) -> Mapping[str, Place]:
         """Each node's address, and the command prefix that enters its namespace."""
-        plan = self._plan
-        return {
-            node: Place(plan.address(node), commands.namespace_exec_prefix(plan.namespace(node)))
-            for node in self._nodes
-        }
+        return {node: self._network.hosts[node].place for node in self._nodes}
 
     async def open(self) -> None:
         """Removes the leftovers of dead runs, builds the network, and tests each kind of rule."""
-        await in_thread(self._open)
+        await self._change(self._network.open)
+        for node in self._nodes:
+            await self._change(self._network.add_host, node, self._zone_of.get(node))
+        for packet_filter in (CUT, RESET):
+            links = both_ways(CLIENTS, self._nodes[0])
+            await self._change(self._network.add_filter, packet_filter, links)
+        await self.clear()
 
     async def cut(self, pairs: Sequence[SenderReceiver]) -> None:
         """Drops all packets in these directions."""
-        await in_thread(self._add, self._plan.drop_rules(pairs))
+        await self._change(self._network.add_filter, CUT, pairs)
 
     async def slow(
         self, pairs: Sequence[SenderReceiver], *, delay_s: float, bytes_per_s: float
@@ -87,18 +90,45 @@ class NamespaceMesh(Mesh):
         """Raises InvariantViolation, because iptables cannot delay packets."""
         raise InvariantViolation("asked to slow links, which iptables cannot")
 
+    async def filter_link(self, node: str, packet_filter: PacketFilter) -> None:
+        """Applies `packet_filter` to all packets to and from `node`."""
+        await self._change(self._network.add_filter, packet_filter, self._network.links_of(node))
+
+    async def limit(self, node: str, mbit_per_s: float) -> None:
+        """Limits the speed of the node's link, in each direction."""
+        await self._change(self._network.hosts[node].limit, mbit_per_s)
+
+    async def delay(self, node: str, round_trip_s: float) -> None:
+        """Adds `round_trip_s` to the node's round trips."""
+        await self._change(self._network.hosts[node].delay, round_trip_s)
+
+    async def vanish(self, node: str) -> None:
+        """Cuts the power of the node's host."""
+        await self._change(self._network.vanish, node)
+
+    async def bring_back(self, node: str) -> None:
+        """Boots the node's host, if it has vanished."""
+        if not self._network.hosts[node].is_up:
+            await self._change(self._network.bring_back, node)
+
     async def reset(self, one: str, other: str) -> None:
-        """For a moment, answers all packets between `one` and `other` with a TCP reset."""
-        rules = self._plan.reset_rules(one, other)
+        """For a moment, answers the packets between `one` and `other` with a TCP reset.
+
+        A rule on one node is enough, because the kernel on the other side then closes its end.
+        """
+        pairs = [(one, other) if other != CLIENTS else (other, one)]
         try:
-            await in_thread(self._add, rules)
+            await self._change(self._network.add_filter, RESET, pairs)
             await asyncio.sleep(_RESET_S)
         finally:
-            await in_thread(self._remove, rules)
+            await self._change(self._network.remove_filters, pairs, RESET)
 
     async def clear(self, pairs: Sequence[SenderReceiver] | None = None) -> None:
-        """Removes the cuts from these directions, or all rules if `pairs` is None."""
-        await in_thread(self._remove, None if pairs is None else self._plan.drop_rules(pairs))
+        """Removes the filters from these directions, or all faults if `pairs` is None."""
+        if pairs is None:
+            await self._change(self._network.heal)
+        else:
+            await self._change(self._network.remove_filters, pairs)
 
     async def close(self) -> None:
         """Tears down the network in a thread."""
@@ -108,89 +138,15 @@ class NamespaceMesh(Mesh):
         """Kills any remaining nodes and tears down the network."""
         with self._lock:
             self._is_closed = True
-            if self._open_plan is not None:
-                _remove_all([each for each in _find_leftovers() if each.pid == self._open_plan.pid])
-            self._open_plan = None
-            self._active_rules.clear()
+            self._network.close()
 
-    @property
-    def _plan(self) -> NetworkPlan:
-        if self._open_plan is None:
-            raise InvariantViolation("the network is used before it is open, or after its end")
-        return self._open_plan
+    async def _change(self, work: Callable[P, object], *args: P.args, **kwargs: P.kwargs) -> None:
+        """Runs `work` in a thread, unless the network has been torn down."""
 
-    def _open(self) -> None:
-        pid = os.getpid()
-        # This process has created nothing yet, so anything with its pid is from an earlier run.
-        left = [
-            each
-            for each in _find_leftovers()
-            if each.pid == pid or not commands.is_running(each.pid)
-        ]
-        _remove_all(left)
-        for each in left:
-            self._notify(
-                f"a run that was killed (pid {each.pid}) left its network behind, perhaps with"
-                " nodes in it; they have been removed"
-            )
-        plan = NetworkPlan(pid, self._nodes, free_subnet(commands.routes(), pid))
-        with self._lock:
-            self._raise_if_closed()
-            self._open_plan = plan  # Set first, so that `close` can remove a partial network.
-        for command in plan.setup_commands():
-            self._run(command)
-        for rules in (
-            plan.drop_rules([(CLIENTS, self._nodes[0]), (self._nodes[0], CLIENTS)]),
-            plan.reset_rules(CLIENTS, self._nodes[0]),
-        ):
-            self._add(rules)
-            self._remove(rules)
+        def locked() -> None:
+            with self._lock:
+                if self._is_closed:
+                    raise Unavailable("the network has been torn down")
+                work(*args, **kwargs)
 
-    def _add(self, rules: Sequence[IptablesRule]) -> None:
-        """Adds the rules that are not yet in force."""
-        for rule_group in group_rules(
-            rule for rule in dict.fromkeys(rules) if rule not in self._active_rules
-        ):
-            self._run(self._plan.add_command(rule_group))
-            self._active_rules += rule_group
-
-    def _remove(self, rules: Sequence[IptablesRule] | None) -> None:
-        """Removes the given `rules` if they are in force, or all rules if None."""
-        for rule_group in group_rules(
-            rule for rule in self._active_rules if rules is None or rule in rules
-        ):
-            self._run(self._plan.delete_command(rule_group))
-            self._active_rules = [rule for rule in self._active_rules if rule not in rule_group]
-
-    def _run(self, command: CommandLine) -> None:
-        with self._lock:
-            self._raise_if_closed()
-            commands.run(command)
-
-    def _raise_if_closed(self) -> None:
-        if self._is_closed:
-            raise Unavailable("the network has been torn down")
-
-
-def _find_leftovers() -> list[RunLeftovers]:
-    """Returns the namespaces and links of all chaos runs on this machine, grouped by run."""
-    return group_leftovers(commands.namespaces(), commands.links())
-
-
-def _remove_all(found: Sequence[RunLeftovers]) -> None:
-    """Kills the processes in the given runs' namespaces, and removes namespaces and links.
-
-    Continues after a failure, and raises Unavailable for the first one at the end.
-    """
-    first: Unavailable | None = None
-    for each in found:
-        for namespace in each.namespaces:
-            with suppress(Unavailable):
-                commands.kill_all_in(namespace)
-        for command in each.cleanup_commands():
-            try:
-                commands.run(command)
-            except Unavailable as problem:
-                first = first or problem
-    if first is not None:
-        raise first
+        await in_thread(locked)

@@ -7,20 +7,28 @@ import math
 import time
 from collections import Counter
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field
 from random import Random
 from typing import Final
 
 from kvstore.errors import Unavailable
-from kvstore.proof.chaos.faults.fault import ChaosContext, ChaosRound, Fault
+from kvstore.proof.chaos.faults.fault import ChaosContext, ChaosRound, Fault, InjectedFault
 from kvstore.proof.chaos.recorder import ChaosRecorder
 from kvstore.proof.chaos.target import ChaosTarget, ClusterPart, NodeState
 from kvstore.proof.chaos.watcher import HealthCheck, LeaderMonitor, RecoveryProber, RecoveryTimer
+from kvstore.proof.workloads.service import BOUND_S, PROMISE, SETTLE_S, ServiceProber, ServiceResult
 
 RECOVERY_S_MAX: Final = 60.0
 _POLL_S: Final = 0.1
 _CALM_S: Final = (0.5, 2.0)
-_NETWORK_PARTS: Final = (ClusterPart.NODE_CONNECTIVITY, ClusterPart.LINKS, ClusterPart.LINK_SPEED)
+_NETWORK_PARTS: Final = (
+    ClusterPart.NODE_CONNECTIVITY,
+    ClusterPart.LINKS,
+    ClusterPart.LINK_SPEED,
+    ClusterPart.PACKETS,
+    ClusterPart.PACKET_DELAY,
+    ClusterPart.PACKET_RATE,
+)
 
 InterruptibleSleep = Callable[[float], Awaitable[None]]
 """Sleeps for the given seconds, or less if the run is ending."""
@@ -69,6 +77,10 @@ class ChaosSummary:
     """The times from a fault's start until all partitions accepted writes, during the fault."""
     since_end_ms: list[float] = field(default_factory=list)
     """The times from a fault's end until all partitions accepted writes again."""
+    service_requests: int = 0
+    """The requests that had to succeed during a fault that lasted."""
+    service_failures: int = 0
+    service_slowest_ms: float = 0.0
     election_timeout_ms: int = 0
     permissions_checked: int = 0
     """How often a user was correctly allowed or denied access."""
@@ -100,7 +112,9 @@ class FaultRunner:
         prober: RecoveryProber,
         watcher: LeaderMonitor,
         summary: ChaosSummary,
+        service: ServiceProber | None = None,
     ) -> None:
+        self._service = service
         self._target = target
         self._recorder = recorder
         self._prober = prober
@@ -147,7 +161,11 @@ class FaultRunner:
             detail=injected.detail,
         )
         timer = None if fault.ends_within_begin else self._prober.start_timer()
-        await wait(round_.duration_s)
+        if self._service and round_.duration_s > SETTLE_S and fault.spares_majority(injected):
+            result = await self._service.probe_during(wait(round_.duration_s))
+            self._record_service(round_, injected, result)
+        else:
+            await wait(round_.duration_s)
         if timer is not None and timer.done.done():
             self._record_recovery(round_.number, "begin", timer, self._summary.since_begin_ms)
         await self.heal(round_.number)
@@ -210,6 +228,23 @@ class FaultRunner:
         into.append(after_ms)
         at_ns = timer.since_ns + int(after_ms * 1e6)
         self._recorder.event("recovered", at_ns, id=number, since=since, after_ms=after_ms)
+
+    def _record_service(
+        self, round_: ChaosRound, injected: InjectedFault, result: ServiceResult
+    ) -> None:
+        """Records how the cluster served during a fault, and a violation if a request failed."""
+        summary = self._summary
+        summary.service_requests += result.requests
+        summary.service_failures += result.failed
+        summary.service_slowest_ms = max(summary.service_slowest_ms, result.slowest_ms)
+        self._recorder.event("service", id=round_.number, **asdict(result))
+        if result.failed:
+            detail = (
+                f"{SETTLE_S:.0f} s into {round_.kind.name} of {', '.join(injected.targets)} and"
+                f" later, {result.failed} of {result.requests} requests did not succeed within"
+                f" {BOUND_S:.0f} s. The last error: {result.last_error}"
+            )
+            self._recorder.event("violation", promise=PROMISE, detail=detail)
 
     def _record_node_state(self, node: str, state: NodeState) -> None:
         self.states[node] = state

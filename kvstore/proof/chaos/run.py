@@ -8,7 +8,7 @@ import shutil
 import time
 from collections.abc import AsyncIterator, Awaitable, Coroutine
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final
 
@@ -16,12 +16,14 @@ from kvstore.errors import KVStoreError
 from kvstore.proof.chaos.faults.fault import Fault
 from kvstore.proof.chaos.load import ChaosLoad
 from kvstore.proof.chaos.recorder import ChaosRecorder
+from kvstore.proof.chaos.redis_load import RedisWorkload
 from kvstore.proof.chaos.rounds import ChaosSummary, FaultRunner, draw_rounds
 from kvstore.proof.chaos.target import ChaosTarget
 from kvstore.proof.chaos.users import ChaosUsers
 from kvstore.proof.chaos.watcher import LeaderMonitor, RecoveryProber, probe_keys
 from kvstore.proof.judge.operation import OpOutcome
-from kvstore.proof.workloads import WORKLOADS
+from kvstore.proof.workloads import WORKLOADS, Workload
+from kvstore.proof.workloads.service import ServiceProber
 
 RUN_FILE: Final = "run.json"
 FORMAT: Final = 1
@@ -55,6 +57,10 @@ class ChaosPlan:
     """The existing folder that receives the run's files."""
     has_users: bool = False
     """Whether the cluster is secure, with users and tokens that change during the run."""
+    has_redis: bool = False
+    """Whether a part of the load goes through a Redis gateway."""
+    fault_duration_s: float | None = None
+    """The duration of every fault that can last, or None to draw it."""
 
 
 class ChaosRun:
@@ -127,14 +133,14 @@ class ChaosRun:
                 target.endpoints,
                 target.open_channel,
                 self.recorder,
-                [WORKLOADS[name](plan.prefix) for name in plan.workloads],
+                await self._open_workloads(stack),
                 clients=plan.clients,
                 rate=plan.rate,
                 seed=plan.seed,
                 tls=target.tls,
                 token_of=(lambda _number: target.token) if users is None else users.token_of,
             )
-            # The observer bypasses network faults.
+            # The observer bypasses the faults of a proxy.
             observer = await stack.enter_async_context(target.client())
             watcher = self.watcher = LeaderMonitor(observer, self.recorder)
             partitions = len((await observer.cluster_map(timeout_s=30.0)).partitions)
@@ -144,8 +150,15 @@ class ChaosRun:
             )
             prober.start()
             stack.push_async_callback(prober.close)
-            rounds = self.rounds = FaultRunner(target, self.recorder, prober, watcher, self.summary)
+            service = ServiceProber(
+                await stack.enter_async_context(load.client()),
+                probe_keys(plan.prefix + b"service/", partitions),
+            )
+            rounds = self.rounds = FaultRunner(
+                target, self.recorder, prober, watcher, self.summary, service
+            )
             load.start()
+            stack.push_async_callback(load.stop)
             if users is not None:
                 users.connected_since_s = lambda: rounds.connected_since_s
                 await stack.enter_async_context(_in_background(users.run()))
@@ -172,6 +185,18 @@ class ChaosRun:
                     " active"
                 )
 
+    async def _open_workloads(self, stack: AsyncExitStack) -> list[Workload]:
+        """Returns the workloads of the plan, and starts a Redis gateway if it has one."""
+        plan = self.plan
+        workloads = [WORKLOADS[name](plan.prefix) for name in plan.workloads]
+        if not plan.has_redis:
+            return workloads
+        token = None if self.users is None else await self.users.add_lasting_token("redis")
+        redis = RedisWorkload(plan.prefix, await self.target.start_redis(), token)
+        stack.callback(redis.close)
+        # The gateway gets about a quarter of the steps.
+        return [*workloads, *[redis] * max(1, len(workloads) // 3)]
+
     async def _open_users(self) -> ChaosUsers | None:
         plan = self.plan
         if not plan.has_users:
@@ -191,7 +216,9 @@ class ChaosRun:
         self.began_s = time.monotonic()
         plan, target = self.plan, self.target
         timeout_s = target.election_timeout_ms / 1000
-        for round_ in draw_rounds(plan.seed, plan.kinds, target.nodes, timeout_s):
+        for drawn in draw_rounds(plan.seed, plan.kinds, target.nodes, timeout_s):
+            lasting_s = plan.fault_duration_s if drawn.kind.can_last else None
+            round_ = replace(drawn, duration_s=lasting_s or drawn.duration_s)
             await self._wait(round_.calm_s)
             load.raise_if_failed()
             if self._stop.is_set() or self.left_s <= 0:
@@ -201,10 +228,10 @@ class ChaosRun:
         await rounds.raise_if_node_crashed()
 
     async def _catch_and_report(self, work: Awaitable[None]) -> None:
-        """Awaits `work`. A KVStoreError is not raised; the run's first one goes in the summary."""
+        """Awaits `work`. The run's first error goes in the summary, instead of being raised."""
         try:
             await work
-        except KVStoreError as problem:
+        except (KVStoreError, OSError) as problem:
             self.summary.trouble = self.summary.trouble or str(problem)
 
     async def _wait(self, wait_s: float) -> None:

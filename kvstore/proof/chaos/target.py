@@ -33,6 +33,10 @@ class ClusterPart(Enum):
     """The connections between two nodes, each direction separately."""
     LINK_SPEED = auto()
     """The delay and throughput of links."""
+    PACKETS = auto()
+    """The packets between hosts that have a TCP stack each."""
+    PACKET_DELAY = auto()
+    PACKET_RATE = auto()
     DISKS = auto()
     DISK_SPEED = auto()
     """The time that a read of a table file takes."""
@@ -164,6 +168,14 @@ class ChaosTarget(ABC):
     async def resume(self, node: str) -> None:
         """Resumes a node that `pause` suspended."""
         self._raise_unsupported(f"resume {node}")
+
+    async def power_off(self, node: str) -> None:
+        """Cuts the power of a node's host, so that its connections are not even reset."""
+        self._raise_unsupported(f"power off {node}")
+
+    async def start_redis(self) -> str:
+        """Starts a Redis gateway beside the clients, and returns its URL."""
+        self._raise_unsupported("start a Redis gateway")
 
     async def cut_off(self, node: str) -> None:
         """Disconnects a node from the network."""

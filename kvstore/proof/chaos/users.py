@@ -83,6 +83,14 @@ class ChaosUsers:
             for visitor in self._visitors:
                 await retry_until_acknowledged(partial(create_user, users, visitor))
 
+    async def add_lasting_token(self, name: str) -> str:
+        """Adds a user who may use all keys, and returns a token that is never replaced."""
+        async with self._target.client(timeout_s=_TIMEOUT_S) as client:
+            users = UserManager(client)
+            await retry_until_acknowledged(partial(users.add, name))
+            await retry_until_acknowledged(partial(users.grant, name, _ROLE))
+            return await users.new_token(name)
+
     async def run(self) -> None:
         """Keeps changing permissions, tokens and certificates while probe users test their access.
 

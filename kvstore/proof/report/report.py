@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 import os
-from dataclasses import replace
+from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Final
 
@@ -28,6 +28,7 @@ from kvstore.proof.report.sections import (
     render_guarantees,
     render_recovery,
     render_repeat_command,
+    render_service,
 )
 
 REPORT_NAME: Final = "report.html"
@@ -127,6 +128,11 @@ def verdict_record(data: ReportData) -> dict[str, object]:
             }
             for each in recoveries_of(events.faults)
         ],
+        "service": [
+            {"fault": each.kind, "targets": list(each.targets), **asdict(each.service)}
+            for each in events.faults
+            if each.service is not None
+        ],
         "errors": errors_by_kind(events),
     }
 
@@ -139,6 +145,7 @@ def report_page(data: ReportData) -> str:
         render_counterexamples(data.judgement),
         render_undecided(data.judgement),
         render_chart_section(data),
+        render_service(data),
         render_recovery(data),
         render_guarantees(data.judgement),
         render_errors(data),

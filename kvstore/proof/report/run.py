@@ -59,6 +59,19 @@ class RunInfo:
         return (at_ns - self.started_ns) / NS_PER_S
 
 
+@dataclass(frozen=True, slots=True)
+class RecordedService:
+    """How the cluster served during a fault. Counts begin `settle_ms` after the fault did."""
+
+    settle_ms: float
+    bound_ms: float
+    requests: int
+    failed: int
+    """The requests that did not succeed within `bound_ms`."""
+    slowest_ms: float
+    failed_while_settling: int
+
+
 @dataclass(slots=True)
 class RecordedFault:
     """A fault of a chaos run, as events.jsonl records it, with its recovery times."""
@@ -74,6 +87,8 @@ class RecordedFault:
     """The time from its start until all partitions accepted writes again, if observed."""
     after_end_ms: float | None = None
     """The time from its end until all partitions accepted writes again, if observed."""
+    service: RecordedService | None = None
+    """None unless the fault lasted, and spared a majority."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -207,6 +222,15 @@ class _EventCollector:
                 self._find_fault(record).end_ns = at_ns
             case "recovered":
                 self._add_recovery(record)
+            case "service":
+                self._find_fault(record).service = RecordedService(
+                    settle_ms=fields.number(record, "settle_ms"),
+                    bound_ms=fields.number(record, "bound_ms"),
+                    requests=fields.integer(record, "requests"),
+                    failed=fields.integer(record, "failed"),
+                    slowest_ms=fields.number(record, "slowest_ms"),
+                    failed_while_settling=fields.integer(record, "failed_while_settling"),
+                )
             case "leaders":
                 self._add_leaders(record, at_ns)
             case "node":

@@ -1,7 +1,7 @@
 """Renders the detailed sections of a chaos run's HTML report.
 
-These are the timeline, the recovery times, the guarantees that were checked, the errors, and
-the command that repeats the run.
+These are the timeline, the service during faults, the recovery times, the guarantees that were
+checked, the errors, and the command that repeats the run.
 """
 
 from __future__ import annotations
@@ -9,11 +9,12 @@ from __future__ import annotations
 import shlex
 from typing import Final
 
-from kvstore.proof.judge.judgement import Judgement
+from kvstore.proof.judge.judgement import Judgement, Verdict
 from kvstore.proof.report.charts import run_chart
 from kvstore.proof.report.figures import RecoveryStats, ReportData, errors_by_kind, recoveries_of
 from kvstore.proof.report.markup import (
     escaped,
+    format_ms,
     format_ms_and_timeouts,
     format_timeouts,
     table,
@@ -53,6 +54,44 @@ def render_chart_section(data: ReportData) -> str:
         tag("div", *keys, class_="keys"),
         run_chart(data.run, data.series, data.events),
         id="timeline",
+    )
+
+
+def render_service(data: ReportData) -> str:
+    """Renders how the cluster served during each fault that lasted, or "" if none did."""
+    checked = [(each, each.service) for each in data.events.faults if each.service is not None]
+    if not checked:
+        return ""
+    settle_s, bound_s = checked[0][1].settle_ms / 1000, checked[0][1].bound_ms / 1000
+    about = (
+        f"A client writes and reads a key of every partition. From {settle_s:g} s into a fault that"
+        f" spares a majority, each request must succeed within {bound_s:g} s."
+    )
+    columns = (
+        *("#at", "fault", "verdict", "#requests", "#failed", "#slowest"),
+        *(f"#failed in the first {settle_s:g} s", "detail"),
+    )
+    rows = [
+        (
+            f"{data.run.second_of(fault.begin_ns):.0f} s",
+            truncate(f"{fault.kind} of {', '.join(fault.targets)}"),
+            (Verdict.VIOLATION if service.failed else Verdict.FINE).value
+            if service.requests
+            else "ended too soon",
+            f"{service.requests:,}",
+            f"{service.failed:,}",
+            format_ms(service.slowest_ms if service.requests else None),
+            f"{service.failed_while_settling:,}",
+            truncate(fault.detail),
+        )
+        for fault, service in checked[:_FAULTS_MAX]
+    ]
+    return tag(
+        "section",
+        tag("h2", "Service during faults"),
+        tag("p", escaped(about), class_="about"),
+        table(columns, rows),
+        id="service",
     )
 
 

@@ -34,6 +34,8 @@ class SimulatedCluster(ClusterMachines):
     def __init__(self, kernel: Kernel, config: RunConfig, checkers: Iterable[object]) -> None:
         super().__init__(kernel, config, checkers)
         self._sessions_max = kernel.random("sessions").choice(_SESSIONS_MAX)
+        if config.network.bytes_per_s:
+            self._sessions_max = SESSIONS_MAX  # an eviction would fail the check of service
         self.step_downs: Final = StepDownChecker(self)
         self.operator: Final = SimulatedOperator(self)
         self.quorums: Final = QuorumTracker(self, self.operator)

@@ -6,6 +6,7 @@ from collections.abc import Iterable
 from typing import Final
 
 from kvstore.cluster.ids import META_GROUP, NodeId
+from kvstore.cluster.levels import SLOW_LINKS
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.proof.simulation.checkers.checker import CheckerHooks
 from kvstore.proof.simulation.config import RunConfig
@@ -122,3 +123,15 @@ class ClusterMachines:
         """Returns the server of the process on `machine`, or None if there is none."""
         node = self.machines.get(machine) or self.copies.get(machine)
         return node.server if node is not None and node.loop is not None else None
+
+    def relayed_address(self, relay: str, node_id: str) -> str | None:
+        """Returns where the node on `relay` forwards a tunnel to `node_id`; None if it refuses.
+
+        This stands in for `RelayService`, which needs real sockets.
+        """
+        node = self.machines.get(relay)
+        if node is None or not node.is_up or node.level < SLOW_LINKS or node.name == node_id:
+            return None
+        cluster_map = node.host.meta.map
+        info = None if cluster_map is None else cluster_map.node(NodeId(node_id))
+        return None if info is None or node.host.admission.is_silent(info.replica) else info.address

@@ -28,6 +28,14 @@ _ELASTIC_FAULT_PHASE_S: Final = (30.0, 60.0)
 _SHARED_FAULT_PHASE_S: Final = (5.0, 6.0)
 _CONTENTION_DEFAULTS: Final = ("pending_requests_max", "inflight_messages_max")
 """The settings that keep their default values in the contention workload."""
+_THIN_LINKS_DEFAULTS: Final = (
+    *_CONTENTION_DEFAULTS,
+    *("heartbeat_ms", "election_timeout_ms_min", "election_timeout_ms_max"),
+    *("commit_log_kept_segments", "commit_log_lagging_segments", "snapshot_chunk_bytes"),
+)
+"""The settings that keep their default values on thin links."""
+_THIN_BYTES_PER_S: Final = (1_250_000, 1_250_000, 6_250_000)
+"""10 and 50 Mbit/s."""
 _SLOW_SNAPSHOTS: Final = {
     "snapshot_chunk_bytes": 256,
     "snapshot_bytes_per_s": 20_000,
@@ -87,7 +95,9 @@ class FaultProfile:
     upgrade_share: float = 0.3
     """Share of seeds that begin with nodes of older releases."""
     cluster_sizes: tuple[int, ...] = (1, 2, 3, 3, 3, 3, 3, 4, 5, 5, 5, 6, 7)
-    """The numbers of initial nodes to draw from, unless the guests share keys."""
+    """The numbers of initial nodes to draw from. Most profiles with shared keys have their own."""
+    has_thin_links: bool = False
+    """Whether all links are thin, and each seed begins with a lasting fault (lasting.py)."""
     is_disaster: bool = False
     """Whether each seed loses a majority and is recovered (recovery/run.py)."""
 
@@ -167,6 +177,7 @@ class RunConfig:
             f"{self.nodes} nodes, {shared.partitions} partitions of {shared.replicas} replicas,"
             f" {load.clients} clients of {load.workers} workers on {load.keys} keys,"
             f" {self.fault_phase_s:.0f} s of faults"
+            + (f", {8 * rate / 1e6:g} Mbit/s" if (rate := self.network.bytes_per_s) else "")
         )
 
 
@@ -176,7 +187,8 @@ def draw_config(random: Random, busy_random: Random, profile: FaultProfile) -> R
     `busy_random` is a separate random source, which decides on heavy load and membership changes.
     """
     is_shared = profile.guests is not GuestWorkloads.SEPARATE
-    nodes = random.choice((1, 3, 3, 3, 4) if is_shared else profile.cluster_sizes)
+    has_own_sizes = profile.has_thin_links or not is_shared
+    nodes = random.choice(profile.cluster_sizes if has_own_sizes else (1, 3, 3, 3, 4))
     config = draw_base_config(random, profile, nodes, {})
     in_background = {
         "scrub_bytes_per_s": random.choice((0, 4096, 1 << 20)),
@@ -189,6 +201,8 @@ def draw_config(random: Random, busy_random: Random, profile: FaultProfile) -> R
         config = _with_settings(config, _SLOW_SNAPSHOTS)
     if is_shared:
         config = _for_shared_keys(random, config)
+        if profile.has_thin_links:
+            return _for_thin_links(random, config)
         if profile.upgrade_share == 1:
             config = replace(config, fault_phase_s=2 * config.fault_phase_s)
         return _for_contention(config) if profile.guests is GuestWorkloads.CONTENTION else config
@@ -295,6 +309,15 @@ def _for_contention(config: RunConfig) -> RunConfig:
         load=replace(config.load, timeout_s=2.0),
     )
     return _with_settings(slow, {**defaults, "partitions": 4})
+
+
+def _for_thin_links(random: Random, config: RunConfig) -> RunConfig:
+    """Limits the bandwidth of all machines, and adapts the settings to large values."""
+    settings = {name: NodeSettings.model_fields[name].default for name in _THIN_LINKS_DEFAULTS}
+    # With the smaller segments, a node that a fault holds back needs a snapshot.
+    settings["commit_log_segment_bytes"] = random.choice((1 << 19, 1 << 26))
+    network = replace(config.network, bytes_per_s=random.choice(_THIN_BYTES_PER_S))
+    return _with_settings(replace(config, network=network), settings)
 
 
 def _make_elastic(random: Random, config: RunConfig) -> RunConfig:

@@ -14,15 +14,17 @@ from random import Random
 from types import ModuleType
 from typing import Any, Final
 
-from kvstore.client.txn import pieces, two_phase
+from kvstore.client.txn import lease, pieces, two_phase
 from kvstore.client.watch import inbox
 from kvstore.client.watch import initial_scan as snapshot
 from kvstore.control import intent_resolver as open_transactions
 from kvstore.node.settings import memory
 from kvstore.replica.reads import read_gate
 from kvstore.replica.watch import feeds, recent_changes
+from kvstore.service.admin import admin_service
 from kvstore.storage.apply import two_phase as steps
 from kvstore.storage.state import history
+from kvstore.system.machine import INTERPRETED
 
 _LOWERED_LIMITS: Final[tuple[tuple[ModuleType, str, tuple[Any, ...]], ...]] = (
     (inbox, "BYTES_MAX", (600, 2000)),
@@ -41,6 +43,8 @@ _LOWERED_LIMITS: Final[tuple[tuple[ModuleType, str, tuple[Any, ...]], ...]] = (
     (feeds, "MANY_CALLS_MIN", (1,)),
     (feeds, "WAIT_MS_PER_CALL", (500, 1000)),
     (pieces, "PIECE_KEYS", (1, 1, 2)),
+    (lease, "RENEW_EVERY_S", (0.005, 0.05)),
+    (lease, "LEASE_S_MIN", (0.01, 0.1)),
 )
 """The limits that a run may lower: module, name of the constant, and values to draw from."""
 _SLOW_READS_LIMITS: Final = (
@@ -80,6 +84,18 @@ def lowered_limits(random: Random, *, is_busy: bool, has_slow_reads: bool) -> It
     finally:
         for module, name, value in before:
             setattr(module, name, value)
+
+
+@contextmanager
+def same_build_name() -> Iterator[None]:
+    """Makes nodes report the interpreted build. The length of that name counts as traffic, and a
+    seed must give the same trace in both builds."""
+    names = vars(admin_service)
+    before, names["installed_build"] = names["installed_build"], lambda: INTERPRETED
+    try:
+        yield
+    finally:
+        names["installed_build"] = before
 
 
 @contextmanager

@@ -88,6 +88,7 @@ class NodeEnvironment:
             call_soon=partial(self._run_soon, loop),
             sessions_max=self._sessions_max,
             level=machine.level,
+            traffic=partial(cluster.network.traffic, machine.name),
         )
 
     def _channel_opener_for(self, user: str) -> OpenChannel:

@@ -31,8 +31,9 @@ _KNOWN_META_COMMANDS: Final = frozenset(
     {"BootstrapCluster", "SetPreferredLeaders", "RecordIncarnations", "ReplaceReplica"}
 )
 """The commands of the meta group that release 0.1.0 knows."""
-_FIELD_NUMBERS_MAX: Final = {pb.Round: 6, pb.CommonMessages: 4, pb.Message: 19}
-"""The highest known field of each message. An introduction may have more, which are ignored."""
+_FIELD_NUMBERS_MAX: Final = {pb.Round: 8, pb.CommonMessages: 4, pb.Message: 19}
+"""The highest known field of each message. An introduction may have more, which are ignored, as
+are a batch's traces and probes."""
 
 
 class OldReleaseServer(SimulatedServer):

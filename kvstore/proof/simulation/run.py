@@ -39,7 +39,12 @@ from kvstore.proof.simulation.config import (
 from kvstore.proof.simulation.convergence import ConvergenceCheck
 from kvstore.proof.simulation.faults.injector import FaultInjector
 from kvstore.proof.simulation.faults.snapshot_cuts import SnapshotInterrupter
-from kvstore.proof.simulation.limits import delayed_intent_resolution, lowered_limits
+from kvstore.proof.simulation.lasting import LastingPhase
+from kvstore.proof.simulation.limits import (
+    delayed_intent_resolution,
+    lowered_limits,
+    same_build_name,
+)
 from kvstore.proof.simulation.runtime.kernel import NS_PER_S, Kernel
 from kvstore.proof.simulation.runtime.process_loop import unraisable_errors_ignored
 from kvstore.proof.simulation.runtime.trace import RunFailure, RunTrace, SeedReport
@@ -86,6 +91,11 @@ class SimulationRun:
         self._snapshot_faults = (
             SnapshotInterrupter(self.cluster) if profile.interrupts_snapshots else None
         )
+        self._lasting = (
+            LastingPhase(self.cluster, self.clients, self.guests)
+            if profile.has_thin_links
+            else None
+        )
         self.upgrade: Final = RollingUpgrade(self.cluster, profile)
         self.permission_tester: Final = PermissionTester(self.cluster)
         self._undecided = 0
@@ -103,11 +113,16 @@ class SimulationRun:
         for guest in self.guests:
             guest.start()
         self.permission_tester.start()
+        if self._lasting is not None:
+            self.injector.counts[self._lasting.fault] = 1
+            self._lasting.run()
         self.injector.start()
         if self._snapshot_faults is not None:
             self._snapshot_faults.start()
         self.upgrade.start()
-        kernel.run_until(int(self.config.fault_phase_s * NS_PER_S))
+        kernel.run_until(kernel.now_ns + int(self.config.fault_phase_s * NS_PER_S))
+        if self._lasting is not None:
+            self._lasting.end()
         healthy = self.injector.heal()
         self._check_liveness(healthy)
         self._check_damage_is_found(healthy)
@@ -309,6 +324,7 @@ def _run_seed(
     with (
         logs_to_trace(run.kernel),
         _lower_limits(run, profile),
+        same_build_name(),
         simulated_backups(run.cluster, run.guests),
     ):
         try:
@@ -324,7 +340,7 @@ def _run_seed(
 def _lower_limits(run: SimulationRun, profile: FaultProfile) -> ExitStack:
     """Lowers the store's limits for this run, until the returned stack is closed.
 
-    Runs that check for starvation keep the real limits.
+    Runs that check for starvation or for service keep the real limits.
     """
     stack, random = ExitStack(), run.kernel.random("limits")
     if profile.guests is GuestWorkloads.SEPARATE:
@@ -335,7 +351,7 @@ def _lower_limits(run: SimulationRun, profile: FaultProfile) -> ExitStack:
                 has_slow_reads=run.config.slow_reads is not None,
             )
         )
-    elif profile.guests is GuestWorkloads.MIXED:
+    elif profile.guests is GuestWorkloads.MIXED and not profile.has_thin_links:
         stack.enter_context(
             lowered_limits(random, is_busy=True, has_slow_reads=run.config.slow_reads is not None)
         )

@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
-from kvstore.cluster.levels import ELASTIC, LEVEL, VERSIONED_RULES
+from kvstore.cluster.levels import ELASTIC, LARGE_TRANSACTIONS, LEVEL, VERSIONED_RULES
 from kvstore.proof.simulation.cluster import SimulatedCluster
 from kvstore.proof.simulation.config import FaultProfile, GuestWorkloads
 from kvstore.proof.simulation.node import SimulatedNode
@@ -26,7 +26,8 @@ _DIRECT_PATH: Final[_UpgradePath] = (0, [(LEVEL, 0.0, 1.0)])
 _MIXED_WORKLOAD_PATHS: Final[list[_UpgradePath]] = [
     (0, [(ELASTIC, 0.0, 0.15), (VERSIONED_RULES, 0.3, 0.4), (LEVEL, 0.55, 0.7)]),
     (ELASTIC, [(LEVEL, 0.2, 0.7)]),
-    (VERSIONED_RULES, [(LEVEL, 0.2, 0.7)]),
+    (VERSIONED_RULES, [(LARGE_TRANSACTIONS, 0.1, 0.3), (LEVEL, 0.5, 0.7)]),
+    (LARGE_TRANSACTIONS, [(LEVEL, 0.2, 0.7)]),
 ]
 
 

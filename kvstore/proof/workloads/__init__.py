@@ -2,6 +2,7 @@
 
 `kvstore chaos` runs them on real clusters, and `kvstore simulate` on simulated ones. Begin with
 `workload.py` and `session.py`. A new workload needs only a module here with a subclass of Workload.
+`service.py` is the check that both commands make while a fault lasts.
 """
 
 from __future__ import annotations

@@ -129,7 +129,8 @@ class _Election:
     async def _campaign(self, member: WorkloadSession) -> None:
         campaign = member.client.campaign(self._name, member.new_value(), ttl=_TTL_S)
         try:
-            async with aclosing(campaign) as terms:
+            # A simulated event loop does not finalize the generator that a loop has dropped.
+            async with campaign, aclosing(aiter(campaign)) as terms:
                 async for term in terms:
                     with suppress(KVStoreError):
                         await self._lead(member, term)

@@ -14,7 +14,7 @@ async def save_change(txn: RedisTransaction, changed: RedisCollection, event: st
 
     A new collection that stays empty causes no `event`.
     """
-    if txn.store.notified:
+    if txn.notified:
         remains = len(changed) > 0 or changed.KIND is ValueType.STREAM
         if remains or changed.collection.exists:
             notify(txn, event, changed.key)

@@ -10,7 +10,14 @@ from kvstore.redis.core.numbers import parse_count, parse_int
 from kvstore.redis.core.replies import OK, RedisError, Reply, wrong_arity
 from kvstore.redis.core.store import check_key_length
 from kvstore.redis.core.transaction import RedisTransaction
-from kvstore.redis.notifications.channels import SHARD
+from kvstore.redis.notifications.channels import (
+    EVENTS,
+    SETTING,
+    SHARD,
+    event_of_message,
+    names_no_database,
+)
+from kvstore.redis.notifications.events import new_event_key
 
 group: Final = CommandGroup[RedisTransaction]("server")
 pubsub_group: Final = CommandGroup[RedisTransaction]("pubsub")
@@ -27,8 +34,17 @@ _NO_REPLICAS: Final = "Replies OK and has no effect, as in Valkey. Reads always 
 )
 async def _publish(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     channel, message = arguments
+    if channel.startswith((EVENTS, SETTING)):
+        raise RedisError("ERR the start of the channel's name is reserved for notifications")
+    if txn.store.has_login and names_no_database(channel):
+        raise RedisError("ERR a notification channel must name a database, as __keyevent@0__:del")
+    key = check_key_length(txn.store.layout.channel(channel))
+    event = event_of_message(channel, message)
+    if event is not None and event.database not in txn.store.public_databases:
+        key, message = new_event_key(txn.store, event.database), event.encode()
+        await txn.buffer.read(key)  # only the database's readers may count its subscribers
     txn.store.check_size(len(message))
-    txn.buffer.messages.append((check_key_length(txn.store.layout.channel(channel)), message))
+    txn.buffer.messages.append((key, message))
     return txn.store.count_subscribers(channel)
 
 

@@ -4,10 +4,11 @@
 redis/0/NAME              the key NAME of database 0; a leading byte FF is stored as FF 00
 redis/0/ FF 01 NUMBER     the position of a cursor
 redis/0/ FF 02 ID         a collection that an import is still writing (cli/from_redis/target.py)
+redis/0/ FF 03 ...        keyspace events and their setting (notifications/channels.py)
 redis/0/ FF FF ...        the pages of large collections, and their registry (tree/layout.py)
 redis/{channels}/NAME     the last message to a channel
-redis/{channels}/ FF ...  shard channels, events and their setting (notifications/channels.py)
-redis/imports/0/ID        the keys that an import has written (cli/from_redis/journal.py)
+redis/{channels}/ FF ...  shard channels; events and their setting where no login is required
+redis/imports/0/keys/HASH the keys that an import has written (cli/from_redis/journal.py)
 redis/scripts/SHA1        the text of a script
 ```
 
@@ -28,6 +29,8 @@ MARKER: Final = b"\xffKV\x00"
 _RESERVED: Final = b"\xff"
 _ESCAPED: Final = b"\xff\x00"
 _CURSORS: Final = b"\xff\x01"
+_PRIVATE: Final = b"\xff\x03"
+_CHANNELS: Final = b"{channels}/"
 
 
 class ValueType(Enum):
@@ -88,7 +91,15 @@ class KeyLayout:
 
     def channel(self, name: bytes) -> bytes:
         """Returns the key of a channel. All channels share a partition, so messages are ordered."""
-        return self.prefix + b"{channels}/" + name
+        return self.prefix + _CHANNELS + name
+
+    def private_channel(self, database: int, name: bytes) -> bytes:
+        """Returns a key in the partition of the channels that the rights to `database` cover."""
+        return self.key(database, b"") + _PRIVATE + _CHANNELS + name
+
+    def database_of(self, key: bytes) -> int:
+        """Returns the number of the database whose prefix the cluster key `key` has."""
+        return int(key[len(self.prefix) :].partition(b"/")[0])
 
     def script(self, sha1: bytes) -> bytes:
         """Returns the key that holds the text of a script."""

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import itertools
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Final
 
 from kvstore import AsyncClient
 from kvstore.redis.core.cursors import CursorStore
-from kvstore.redis.core.layout import KeyLayout
+from kvstore.redis.core.layout import DATABASES, KeyLayout
 from kvstore.redis.core.optional_writes import OptionalWrites
 from kvstore.redis.core.recent import RecentValues
 from kvstore.redis.core.replies import RedisError
@@ -45,9 +45,15 @@ class UserStore:
         self.page_cache = PageCache()
         self.databases_to_sweep: set[bytes] = set()
         """The prefixes of the databases that are known to have large collections."""
-        self.notified = b""
-        """The flags of `notify-keyspace-events`, or empty if commands publish no events."""
+        self.notified = [b""] * DATABASES
+        """By database, the flags of `notify-keyspace-events`; empty if commands publish nothing."""
+        self.has_login = False
+        """Whether the client sends a token."""
+        self.public_databases: set[int] = set()
+        """The databases whose events this user publishes among the shared channels."""
         self.count_lookups: Callable[[int, int], None] = lambda _hits, _misses: None
+        self.note_writes: Callable[[Iterable[bytes]], None] = lambda _keys: None
+        """Is called with the cluster keys that commands have written."""
         self.script_context: object = None
         """What a script passes instead of a connection to commands such as INFO."""
 

@@ -78,6 +78,11 @@ class RedisTransaction:
         """The last ids of streams, by stored key. They carry `$` from one XREAD to the next."""
 
     @property
+    def notified(self) -> bytes:
+        """The classes of keyspace events that commands publish in this database, as flags."""
+        return self.store.notified[self.database]
+
+    @property
     def was_blocked(self) -> bool:
         """Whether the command has blocked, and now runs again because a key has changed."""
         return bool(self.waited_keys)

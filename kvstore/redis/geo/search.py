@@ -10,14 +10,18 @@ from kvstore.redis.collections.sorted_ranges import store_sorted_set
 from kvstore.redis.core.command import TWO_KEYS, CommandFlag, CommandGroup
 from kvstore.redis.core.replies import Reply
 from kvstore.redis.core.transaction import RedisTransaction
+from kvstore.redis.geo.areas import SearchArea
 from kvstore.redis.geo.members import format_distance, position_reply
-from kvstore.redis.geo.positions import position_of
+from kvstore.redis.geo.positions import GRID_BITS, position_of
 from kvstore.redis.geo.query import GeoQuery
 from kvstore.redis.structures.sorted_set import SortedSet
 
 group: Final = CommandGroup[RedisTransaction]("geo")
 
 _MEMBERS_PER_STEP: Final = 1000
+_SAMPLE_MIN: Final = 32
+_GRID_END: Final = 1 << 2 * GRID_BITS
+"""Higher scores all stand for positions at the edge of the grid."""
 
 
 class _Match(NamedTuple):
@@ -28,11 +32,39 @@ class _Match(NamedTuple):
     distance: float
 
 
+async def _ranges_to_read(query: GeoQuery) -> list[range]:
+    """Returns the ranges of scores that may hold a result, in the order in which Redis reads them.
+
+    Members whose scores are close to that of the center are usually near it. If `limit` of them lie
+    in the area, none of the `limit` nearest members is farther away than they are.
+    """
+    area, members, limit = query.area, query.members, query.limit
+    ranges = area.score_ranges()
+    if not limit or limit > _MEMBERS_PER_STEP or query.takes_any or query.order == b"DESC":
+        return ranges
+    middle = await members.count_below(area.center.score(), or_equal=False)
+    reach = _SAMPLE_MIN + 2 * limit
+    distances_m = sorted(
+        distance_m
+        for _, score in await members.slice(max(middle - reach, 0), middle + reach)
+        if (distance_m := area.distance_m(position_of(score))) is not None
+        and any(each.start <= score < each.stop for each in ranges)
+    )
+    if len(distances_m) < limit:
+        return ranges
+    radius_m = distances_m[limit - 1] + 1  # a margin for rounding
+    near = SearchArea(area.center, radius_m, radius_m, is_box=False).score_ranges()
+    near = [each for each in near if each.start < _GRID_END] + [range(_GRID_END, 1 << 64)]
+    near.sort(key=lambda each: each.start)
+    overlaps = (range(max(a.start, b.start), min(a.stop, b.stop)) for a in ranges for b in near)
+    return [each for each in overlaps if each]
+
+
 async def _find(query: GeoQuery) -> list[_Match]:
-    """Returns the members in the area, not sorted. With ANY, stops once there are enough."""
+    """Returns members in the area, not sorted. Leaves out some that COUNT would discard."""
     area, members = query.area, query.members
     found: list[_Match] = []
-    for scores in area.score_ranges():
+    for scores in await _ranges_to_read(query):
         start = await members.count_below(scores.start, or_equal=False)
         stop = await members.count_below(scores.stop, or_equal=False)
         for at in range(start, stop, _MEMBERS_PER_STEP):

@@ -3,10 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from typing import Final
 
+from kvstore import Change, KVStoreError
 from kvstore.redis.core.store import UserStore
-from kvstore.redis.notifications.expiries import ExpiryWatch
+from kvstore.redis.notifications.setting import NotificationSetting
+from kvstore.redis.notifications.watches import WatchGroup, expired_in
 
 IDLE_S: Final = 600.0
 """Counting ends this long after the last request for it."""
@@ -16,9 +19,11 @@ _START_S: Final = 2.0
 class ExpiredKeys:
     """The number of keys that have expired in the databases that one user may read."""
 
-    def __init__(self, store: UserStore) -> None:
+    def __init__(self, store: UserStore, setting: NotificationSetting) -> None:
         self._count = 0
-        self._watch = ExpiryWatch(store.client, store.layout, self._add, lambda _problem: None)
+        self._layout = store.layout
+        self._setting = setting
+        self._watch = WatchGroup(store.client, self._add, lambda *_lost: None, has_messages=False)
         self._timer: asyncio.TimerHandle | None = None
 
     @property
@@ -30,8 +35,10 @@ class ExpiredKeys:
         """Counts for the next IDLE_S. Waits briefly if the watch has yet to start."""
         if self._timer is not None:
             self._timer.cancel()
-        self._timer = asyncio.get_running_loop().call_later(IDLE_S, self._watch.stop)
-        await asyncio.wait([self._watch.start()], timeout=_START_S)
+        self._timer = asyncio.get_running_loop().call_later(IDLE_S, self._watch.follow, ())
+        self._watch.follow([self._layout.key(each, b"") for each in self._setting.flags])
+        with suppress(KVStoreError, TimeoutError):
+            await asyncio.wait_for(self._watch.wait_started(), _START_S)
 
     def reset(self) -> None:
         """Continues from 0."""
@@ -43,5 +50,5 @@ class ExpiredKeys:
             self._timer.cancel()
         await self._watch.aclose()
 
-    def _add(self, _database: int, _key: bytes) -> None:
-        self._count += 1
+    def _add(self, change: Change[bytes]) -> None:
+        self._count += expired_in(self._layout, change) is not None

@@ -6,6 +6,7 @@ import secrets
 from collections.abc import Iterator, Sequence
 from typing import Final
 
+from kvstore.redis.core.store import UserStore
 from kvstore.redis.core.transaction import RedisTransaction
 from kvstore.redis.notifications.channels import EVENTS, KeyspaceEvent
 
@@ -30,20 +31,26 @@ _HEADER_BYTES_MAX: Final = 64
 
 def notify(txn: RedisTransaction, event: str, *keys: bytes) -> None:
     """Publishes `event` for each of `keys`, if notifications of its class are on."""
-    store = txn.store
-    if store.notified and _CLASSES[event] in store.notified:
-        bytes_max = min(_MESSAGE_BYTES, store.value_bytes_max) - _HEADER_BYTES_MAX
+    if (flags := txn.notified) and _CLASSES[event] in flags:
+        bytes_max = min(_MESSAGE_BYTES, txn.store.value_bytes_max) - _HEADER_BYTES_MAX
         for batch in _batches(keys, bytes_max):
-            message = KeyspaceEvent(store.notified, b"%d" % txn.database, event.encode(), batch)
-            channel = store.layout.channel(EVENTS + secrets.token_hex(8).encode())
-            txn.buffer.messages.append((channel, message.encode()))
+            message = KeyspaceEvent(flags, txn.database, event.encode(), batch)
+            txn.buffer.messages.append((new_event_key(txn.store, txn.database), message.encode()))
+
+
+def new_event_key(store: UserStore, database: int) -> bytes:
+    """Returns an unused cluster key for an event of `database`."""
+    name = EVENTS + secrets.token_hex(8).encode()
+    if database in store.public_databases:
+        return store.layout.channel(name)
+    return store.layout.private_channel(database, name)
 
 
 async def notify_if_new(txn: RedisTransaction, key: bytes) -> None:
     """Publishes `new` if `key` is absent. Call it before writing a key that the command's entry in
     the command table does not declare; declared keys need no call.
     """
-    if b"n" in txn.store.notified and await txn.lookup(key) is None:
+    if b"n" in txn.notified and await txn.lookup(key) is None:
         notify(txn, "new", key)
 
 

@@ -37,7 +37,7 @@ async def _read(command: RedisCommand, txn: RedisTransaction, arguments: list[by
 def _write(
     command: RedisCommand, txn: RedisTransaction, arguments: list[bytes]
 ) -> Awaitable[Reply]:
-    if b"n" in txn.store.notified:
+    if b"n" in txn.notified:
         return _write_and_announce(command, txn, arguments)
     return command.function(txn, arguments)
 

@@ -1,26 +1,36 @@
 """The setting `notify-keyspace-events`, which is stored in the cluster for all gateways.
 
-Each gateway polls the setting in the background, so no command waits for it.
+Each database has its own setting. A database that has none follows the *shared* setting, which
+lies among the channels, and is the only one that release 0.4.0 knows. Each gateway polls the
+settings in the background, so no command waits for them. The polls also show which databases a
+user may read. A refused request is repeated only rarely, in a *probe*, because it can hide the
+user's own refusals in the audit log.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine, Iterable
 from contextlib import suppress
-from typing import Final
+from typing import Any, Final
 
 import structlog
 
 from kvstore import KVStoreError, PermissionDenied, ReadOnly, Unauthenticated
+from kvstore.redis.core.layout import DATABASES
 from kvstore.redis.core.store import UserStore
 from kvstore.redis.notifications.channels import EVENTS, SETTING
 
 POLL_S: Final = 1.0
 SPREAD_S: Final = 1.5
 """How long a change takes to reach every gateway that is in contact with the cluster."""
+PROBE_S: Final = 300.0
+"""How long a grant may take to reach an open subscription."""
 _RIGHTS_S: Final = 30.0
-"""How long the gateway relies on what it has found out about the user's permissions."""
+"""How long the gateway relies on a right to publish events, or on a token being revoked."""
+_INHERITED: Final = b"+"
+"""Ends a database's setting that has only confirmed the shared one, as programs do at their start.
+Gateways of release 0.4.0 may then still be publishing the database's events."""
 
 _ALL: Final = b"g$lshzxetd"
 """The classes of events that `A` stands for."""
@@ -39,59 +49,132 @@ def parse_flags(text: bytes) -> bytes | None:
 
 
 class NotificationSetting:
-    """One user's view of the setting. Keeps `store.notified` up to date.
+    """One user's view of the settings. Keeps `store.notified` up to date.
 
-    Notifications are off for a user who may not read the setting. A user who may not publish
-    causes no events, and can still write.
+    A user who may not write a database's events causes none, and can still write its keys.
     """
 
-    def __init__(self, store: UserStore) -> None:
-        self.flags = b""
+    def __init__(self, store: UserStore, *, is_anonymous: bool) -> None:
+        self.flags: dict[int, bytes] = {}
+        """The setting of each database that the user may read."""
         self.on_refreshed: Callable[[], object] = lambda: None
         self._store = store
-        self._key = store.layout.channel(SETTING)
+        self.is_anonymous = is_anonymous
+        store.has_login = not is_anonymous
+        self._shared_key = store.layout.channel(SETTING)
+        self._keys = [store.layout.private_channel(each, SETTING) for each in range(DATABASES)]
+        self._stored: dict[bytes, bytes | None] = {}
+        """The values of the keys that the user may read."""
         self._clock = asyncio.get_running_loop().time
         self._lock = asyncio.Lock()
+        self._may_publish_until_s: dict[bytes, float] = {}
+        self._silent_prefixes: tuple[bytes, ...] = ()
+        """The databases in which the user causes no events, except those in `_warned`."""
+        self._written: set[int] = set()
+        """The databases that the user has written without events since the last refresh."""
+        self._warned: set[int] = set()
+        store.note_writes = self._note_writes
+        self._refused: set[bytes] = set()
+        """The settings that the user may not read, and the event keys that it may not write."""
+        self._probe_at_s = self._clock() + PROBE_S
         self._pause_s = POLL_S
-        self._may_publish = True
-        self._rights_known_until_s = 0.0
 
-    @property
-    def text(self) -> bytes:
-        """The setting as CONFIG GET returns it."""
-        return self.flags.replace(_ALL, b"A")
+    def text(self, database: int) -> bytes:
+        """Returns the setting of `database`, or else of the first readable one, for CONFIG GET."""
+        return self.flags.get(database, next(iter(self.flags.values()), b"")).replace(_ALL, b"A")
 
-    @property
-    def includes_expiries(self) -> bool:
-        """Whether subscribers get the event `expired`."""
-        return self._selects(b"x")
+    def databases_with_expiries(self) -> list[int]:
+        """Returns the readable databases whose subscribers get the event `expired`."""
+        return [database for database, flags in self.flags.items() if _selects(flags, b"x")]
 
-    async def change(self, flags: bytes) -> None:
-        """Stores `flags`, and waits until the other gateways have seen them."""
+    def accepts_shared_events(self, database: int) -> bool:
+        """Returns whether the user gets the events of `database` from the shared channels."""
+        own = self._stored.get(self._keys[database])
+        return database in self.flags and (own is None or own.endswith(_INHERITED))
+
+    async def change(self, database: int, flags: bytes) -> None:
+        """Stores `flags` for all databases that the user may write, and waits for other gateways.
+
+        Raises the cluster's refusal unless `text(database)` then shows `flags`.
+        """
         await self.refresh()
-        if flags != self.flags:
-            if flags:
-                await self._store.client.put(self._key, flags)
-            else:
-                await self._store.client.delete(self._key)
-            await asyncio.gather(self.refresh(), asyncio.sleep(SPREAD_S))
+        client, before = self._store.client, self.flags
+        if set(before.values()) != {flags}:
+            await client.delete(self._store.layout.channel(EVENTS))  # needs the right to publish
+        refusals = await asyncio.gather(*(self._store_own(each, flags) for each in before))
+        if len(before) == DATABASES and not any(refusals) and set(before.values()) != {flags}:
+            key = self._shared_key
+            await (client.put(key, flags) if flags else client.delete(key))
+        await self.refresh()
+        if self.flags != before:
+            await asyncio.sleep(SPREAD_S)
+        if parse_flags(self.text(database)) != flags:
+            await client.get(self._keys[database])
+            for refusal in filter(None, refusals):
+                raise refusal
 
-    async def refresh(self) -> None:
-        """Reads the setting. Raises KVStoreError if the cluster does not answer."""
+    async def _store_own(self, database: int, flags: bytes) -> KVStoreError | None:
+        """Changes the setting of one database. Returns the cluster's refusal, if any."""
+        client, key = self._store.client, self._keys[database]
+        own, is_same = self._stored.get(key), self.flags.get(database) == flags
+        if self.is_anonymous:
+            return None if own is None or is_same else await _refusal_of(client.delete(key))
+        if own is not None and is_same:
+            return None
+        return await _refusal_of(client.put(key, flags + _INHERITED * (is_same and bool(flags))))
+
+    async def refresh(self, *, probes: bool = True) -> None:
+        """Reads the settings. Raises KVStoreError if the cluster does not answer.
+
+        Without `probes`, repeats refused requests only every PROBE_S.
+        """
         async with self._lock:  # an older read must not undo a newer one
-            try:
-                stored, self._pause_s = await self._store.client.get(self._key), POLL_S
-            except (PermissionDenied, Unauthenticated):
-                stored, self._pause_s = None, _RIGHTS_S
-            self.flags = parse_flags(stored or b"") or b""
-            publishes = self._selects(_PUBLISHED) and await self._check_may_publish()
-            self._store.notified = self.flags if publishes else b""
+            self._pause_s = POLL_S
+            written, self._written = self._written - self._warned, set()
+            probes = probes or bool(written) or self._clock() >= self._probe_at_s
+            skipped = set() if probes else self._refused.copy()
+            stored = await self._read(skipped)
+            owns = {n: stored[key] for n, key in enumerate(self._keys) if key in stored}
+            shared = stored.get(self._shared_key)
+            flags = {n: _decode(shared if own is None else own) for n, own in owns.items()}
+            public = {n for n, own in owns.items() if own is None and self.is_anonymous}
+            notified = [
+                self._published(each, flags.get(each, b""), skipped, is_public=each in public)
+                for each in range(DATABASES)
+            ]
+            self._store.notified = list(await asyncio.gather(*notified))
+            self._stored, self.flags, self._store.public_databases = stored, flags, public
+            if probes:
+                self._probe_at_s = self._clock() + PROBE_S
+            self._warn_if_silent(written)
             self.on_refreshed()
+
+    def _note_writes(self, keys: Iterable[bytes]) -> None:
+        """Has the next poll probe after a write without events: it may follow a grant."""
+        if self._silent_prefixes:
+            for key in keys:
+                if key.startswith(self._silent_prefixes):
+                    self._written.add(self._store.layout.database_of(key))
+
+    def _warn_if_silent(self, written: set[int]) -> None:
+        """Logs once for each of the `written` databases that the user causes no events there."""
+        layout = self._store.layout
+        silent = {
+            database
+            for database, key in enumerate(self._keys)
+            if key in self._refused or layout.private_channel(database, EVENTS) in self._refused
+        }
+        for database in sorted(silent & written):
+            prefix = layout.key(database, b"").decode(errors="backslashreplace")
+            advice = f"if they are wanted, add --read {prefix} --write {prefix} to the user's role"
+            _log.warning("a user's commands cause no notifications", advice=advice)
+            self._warned.add(database)
+        self._silent_prefixes = tuple(layout.key(each, b"") for each in silent - self._warned)
 
     async def load(self) -> None:
         """Reads the setting, or keeps the last one if the channels' partition does not answer."""
         with suppress(KVStoreError):
-            await self.refresh()
+            await self.refresh(probes=False)
 
     async def poll_forever(self) -> None:
         """Refreshes the setting until it is cancelled."""
@@ -99,24 +182,69 @@ class NotificationSetting:
             await asyncio.sleep(self._pause_s)
             await self.load()
 
-    def _selects(self, classes: bytes) -> bool:
-        flags = set(self.flags)
-        return not flags.isdisjoint(b"KE") and not flags.isdisjoint(classes)
-
-    async def _check_may_publish(self) -> bool:
-        """Returns whether the user may publish events, by deleting a key that never exists."""
-        if self._clock() >= self._rights_known_until_s:
-            try:
-                await self._store.client.delete(self._store.layout.channel(EVENTS))
-            except PermissionDenied as denial:
-                if self._may_publish:
-                    _log.warning("a user's commands cause no notifications", reason=str(denial))
-                self._may_publish = False
-            except ReadOnly:
-                return False  # ask again at the next poll, since a promotion ends this
-            except KVStoreError:
-                return self._may_publish
+    async def _read(self, skipped: set[bytes]) -> dict[bytes, bytes | None]:
+        """Returns the values of the settings that the user may read, with None for absent ones."""
+        client = self._store.client
+        keys = [key for key in (self._shared_key, *self._keys) if key not in skipped]
+        try:
+            found = await client.get_many(keys)
+            self._refused.difference_update(keys)
+            return {key: found.get(key) for key in keys}
+        except Unauthenticated:
+            self._pause_s = _RIGHTS_S
+            return {}
+        except PermissionDenied:
+            pass
+        stored: dict[bytes, bytes | None] = {}
+        results = await asyncio.gather(*map(client.get, keys), return_exceptions=True)
+        for key, result in zip(keys, results, strict=True):
+            if not isinstance(result, BaseException):
+                stored[key] = result
+                self._refused.discard(key)
+            elif isinstance(result, PermissionDenied):
+                self._refused.add(key)
             else:
-                self._may_publish = True
-            self._rights_known_until_s = self._clock() + _RIGHTS_S
-        return self._may_publish
+                raise result
+        return stored
+
+    async def _published(
+        self, database: int, flags: bytes, skipped: set[bytes], *, is_public: bool
+    ) -> bytes:
+        """Returns the `flags` whose events the user may publish. Finds that out by deleting a key
+        that never exists.
+        """
+        layout = self._store.layout
+        key = layout.channel(EVENTS) if is_public else layout.private_channel(database, EVENTS)
+        if key in skipped or not _selects(flags, _PUBLISHED):
+            return b""
+        if self._clock() < self._may_publish_until_s.get(key, 0.0):
+            return flags
+        try:
+            await self._store.client.delete(key)
+        except PermissionDenied:
+            self._refused.add(key)
+            return b""
+        except ReadOnly:
+            self._refused.discard(key)
+            return b"" if is_public else flags.replace(b"m", b"")  # reads must go on working
+        except KVStoreError:
+            return b"" if key in self._refused else flags
+        self._refused.discard(key)
+        self._may_publish_until_s[key] = self._clock() + _RIGHTS_S
+        return flags
+
+
+def _decode(stored: bytes | None) -> bytes:
+    return parse_flags((stored or b"").removesuffix(_INHERITED)) or b""
+
+
+def _selects(flags: bytes, classes: bytes) -> bool:
+    return not set(flags).isdisjoint(b"KE") and not set(flags).isdisjoint(classes)
+
+
+async def _refusal_of(write: Coroutine[Any, Any, object]) -> KVStoreError | None:
+    try:
+        await write
+    except (PermissionDenied, ReadOnly) as refusal:
+        return refusal
+    return None

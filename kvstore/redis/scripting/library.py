@@ -76,10 +76,11 @@ class ScriptLibrary:
             self._add_to_cache(store, script, is_stored=is_stored)
 
     async def flush(self, store: UserStore) -> None:
-        """Removes all scripts."""
+        """Removes the stored scripts and the user's own, but none that only another user has."""
         await store.client.delete_range(prefix=store.layout.script(b""))
-        self._cache.clear()
-        self._cached_bytes = 0
+        for name, cached in list(self._cache.items()):
+            if cached.is_stored or name[0] == store.number:
+                self._evict(name)
 
     def _add_to_cache(self, store: UserStore, script: LuaScript, *, is_stored: bool) -> LuaScript:
         name = store.number, script.sha1

@@ -135,6 +135,7 @@ class Attempt:
     def settle_committed(self) -> None:
         """Replies to the commands that were served, and queues those that have blocked."""
         self._waiters.note_commit(self.buffer.writes)
+        self.buffer.store.note_writes(self.buffer.writes)
         for job, result in zip(self.batch.jobs, self.results, strict=True):
             if isinstance(result, JobBlocked) and not (
                 result.waiter in self.served or job.result.cancelled()

@@ -48,4 +48,5 @@ async def run_direct(store: UserStore, key: bytes, call: CommandCall) -> Reply:
     store.check_size(len(stored))
     await store.client.put(key, stored, ttl=ttl_s(ttl_ms))
     store.recent.put(key, stored, ttl_ms)
+    store.note_writes((key,))
     return OK

@@ -81,7 +81,7 @@ async def run_command(session: RedisSession, call: CommandCall) -> Reply:
         if CommandFlag.CONNECTION in call.command.flags:
             return await call.command.function(session, call.arguments)
         user = session.user
-        if is_direct(call, user.store.notified):
+        if is_direct(call, user.store.notified[session.database]):
             key = user.store.key(session.database, call.arguments[0])
             if name == "GET" or not user.scheduler.is_busy(key):
                 return await run_direct(user.store, key, call)

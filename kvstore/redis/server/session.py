@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 import time
 from dataclasses import dataclass, field
 from typing import Final
@@ -18,6 +19,9 @@ from kvstore.redis.server.stream_ends import StreamEnds
 from kvstore.redis.server.users import GatewayUser, GatewayUsers, login_required
 
 _log: Final = structlog.get_logger("kvstore.redis")
+_ERROR_CODE: Final = re.compile("[A-Z_]+")
+"""Other first words of errors are not counted: INFO shows them to all users, and a script's error
+may begin with a key or a value."""
 _ERROR_CODES_MAX: Final = 128
 """The most distinct error codes that are counted, since scripts can invent codes."""
 _WRITE_BYTES: Final = 64 << 10
@@ -44,8 +48,6 @@ class GatewayState:
     sessions: dict[int, RedisSession] = field(default_factory=dict)
     input_bytes: int = 0
     """The bytes that have arrived on all connections, and were not yet run."""
-    ignored_settings: dict[bytes, bytes] = field(default_factory=dict)
-    """The settings stored by CONFIG SET, which have no effect."""
 
     @property
     def blocked_connections(self) -> int:
@@ -132,7 +134,7 @@ class RedisSession:
         """Returns `reply` in the connection's protocol, and counts errors."""
         if isinstance(reply, RedisError):
             errors, code = self.shared.statistics.errors, str(reply).partition(" ")[0][:32]
-            if code.isascii() and (code in errors or len(errors) < _ERROR_CODES_MAX):
+            if _ERROR_CODE.fullmatch(code) and (code in errors or len(errors) < _ERROR_CODES_MAX):
                 errors[code] += 1
         try:
             return encode(reply, self.protocol)

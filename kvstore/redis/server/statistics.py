@@ -38,8 +38,6 @@ class GatewayStatistics:
     conflicts: int = 0
     observe: Callable[[float, int], None] = lambda _took_s, _commands: None
     """A callback for the duration of commands that ran together, except blocking commands."""
-    at_reset: GatewayStatistics | None = None
-    """The totals at the last CONFIG RESETSTAT, which INFO subtracts. Metrics never go back."""
     _second: int = 0
     _calls_in_second: int = 0
     _calls_in_previous_second: int = 0
@@ -64,12 +62,12 @@ class GatewayStatistics:
         self._calls_in_second += len(calls)
         return share_us
 
-    def reset(self) -> None:
-        """Makes the counters of INFO continue from 0."""
-        self.at_reset = None
-        totals = self.at_reset = copy.copy(self)
+    def totals(self) -> GatewayStatistics:
+        """Returns a copy that keeps the current totals."""
+        totals = copy.copy(self)
         totals.calls, totals.microseconds = self.calls.copy(), self.microseconds.copy()
         totals.errors = self.errors.copy()
+        return totals
 
     def _advance(self) -> None:
         second = int(time.monotonic())

@@ -1,8 +1,9 @@
 """Delivers published messages to the subscribers of one user.
 
 PUBLISH writes the channel's key. One watch of all channels brings the messages to this gateway in
-the order of their commits, for as long as the user has subscribers here. Shard channels and
-keyspace events use reserved names under the same prefix. Expiries come from a second watch.
+the order of their commits, for as long as the user has subscribers here. While a subscription may
+match notifications, each database that the user may read adds a watch of its events, and one for
+its expiries.
 """
 
 from __future__ import annotations
@@ -24,9 +25,11 @@ from kvstore.redis.notifications.channels import (
     SHARD,
     KeyspaceEvent,
     decode_event,
+    event_of_message,
+    names_no_database,
 )
-from kvstore.redis.notifications.expiries import ExpiryWatch
 from kvstore.redis.notifications.setting import NotificationSetting
+from kvstore.redis.notifications.watches import WatchGroup, expired_in
 
 
 class ChannelSubscriber(Protocol):
@@ -54,42 +57,38 @@ class Subscriptions:
         self.patterns: dict[bytes, SubscriberRevisions] = {}
         self._matchers: dict[bytes, Callable[[bytes], object]] = {}
         self._client = client
+        self._layout = layout
         self._prefix = layout.channel(b"")
         self._subscribing_count = 0
-        self._watch_started: asyncio.Future[Exception | None] | None = None
-        """Completes when the watch has started, or with the reason why it failed to start."""
-        self._task: asyncio.Task[None] | None = None
-        self._tasks: set[asyncio.Task[None]] = set()
         self._setting = setting
-        self._expiries = ExpiryWatch(client, layout, self._deliver_expiry, self._drop_listeners)
+        self._readable = set(setting.flags)
+        self._messages = WatchGroup(client, self._deliver, self._on_lost, has_messages=True)
+        self._expiries = WatchGroup(client, self._deliver_expiry, self._on_lost, has_messages=False)
         self._listening_count = 0
         """The channels, patterns and calls of `subscribing` that may match notifications."""
-        setting.on_refreshed = self._start_or_stop_expiries
+        setting.on_refreshed = self._on_refreshed
 
     @asynccontextmanager
     async def subscribing(self, names: Sequence[bytes], *, is_pattern: bool) -> AsyncIterator[int]:
         """Returns a context manager within which the caller may `add` subscriptions to `names`.
 
-        One watch receives the messages of all channels, and entering the context starts that
-        watch if necessary. The context yields the current revision. A new subscriber gets the
-        messages that are published after this revision.
+        Entering the context starts the watches that they need. It yields the current revision.
+        A new subscriber gets the messages that are published after this revision.
         """
         listens = any(_may_match_notifications(name, is_pattern=is_pattern) for name in names)
         self._subscribing_count += 1
         self._listening_count += listens
         try:
             if listens:
-                await self._await_expiries()
+                await self._setting.refresh()
             revision = (await self._client.read(self._prefix)).receipt.revision
-            if self._watch_started is None:
-                self._start()
-            if self._watch_started and (problem := await asyncio.shield(self._watch_started)):
-                raise problem
+            self._update_watches()
+            await asyncio.gather(self._messages.wait_started(), self._expiries.wait_started())
             yield revision
         finally:
             self._subscribing_count -= 1
             self._listening_count -= listens
-            self._stop_if_idle()
+            self._update_watches()
 
     def add(
         self, subscriber: ChannelSubscriber, name: bytes, revision: int, *, is_pattern: bool
@@ -111,7 +110,8 @@ class Subscriptions:
             self._listening_count -= _may_match_notifications(name, is_pattern=is_pattern)
             if is_pattern:
                 del self._matchers[name]
-            self._stop_if_idle()
+            if not self._listening_count:
+                self._update_watches()
 
     def count(self, channel: bytes) -> int:
         """Returns the number of subscriptions that match `channel`."""
@@ -127,83 +127,71 @@ class Subscriptions:
     async def aclose(self) -> None:
         """Waits for the watches to close. All subscriptions must have ended."""
         await self._expiries.aclose()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await self._messages.aclose()
 
     def _patterns_of(self, channel: bytes) -> list[bytes]:
         if channel.startswith(RESERVED):
             return []
         return [pattern for pattern, matches in self._matchers.items() if matches(channel)]
 
-    def _start(self) -> None:
-        self._watch_started = asyncio.get_running_loop().create_future()
-        self._task = asyncio.create_task(self._watch(self._watch_started))
-        self._tasks.add(self._task)
-        self._task.add_done_callback(self._tasks.discard)
+    def _on_refreshed(self) -> None:
+        if lost := self._readable - self._setting.flags.keys():
+            self._drop(f"the user may no longer read database {min(lost)}", only_listeners=True)
+        self._readable = set(self._setting.flags)
+        self._update_watches()
 
-    async def _await_expiries(self) -> None:
-        """Waits until expiries are being watched, if the setting asks for them."""
-        await self._setting.refresh()
-        if self._setting.includes_expiries and (
-            problem := await asyncio.shield(self._expiries.start())
-        ):
-            raise problem
+    def _update_watches(self) -> None:
+        layout, setting = self._layout, self._setting
+        messages = (
+            [self._prefix] if self._subscribing_count or self.channels or self.patterns else []
+        )
+        expiring = []
+        if self._listening_count:
+            messages += [layout.private_channel(each, EVENTS) for each in setting.flags]
+            expiring = [layout.key(each, b"") for each in setting.databases_with_expiries()]
+        self._messages.follow(messages)
+        self._expiries.follow(expiring)
 
-    def _start_or_stop_expiries(self) -> None:
-        if self._listening_count and self._setting.includes_expiries:
-            self._expiries.start()
-        else:
-            self._expiries.stop()
+    def _on_lost(self, prefix: bytes, problem: KVStoreError) -> None:
+        self._drop(f"messages may have been lost: {problem}", only_listeners=prefix != self._prefix)
 
-    def _drop_listeners(self, problem: KVStoreError) -> None:
+    def _drop(self, reason: str, *, only_listeners: bool) -> None:
+        """Disconnects all subscribers, or only those who may get notifications."""
         for table, is_pattern in ((self.channels, False), (self.patterns, True)):
             for name, subscribers in table.items():
-                if _may_match_notifications(name, is_pattern=is_pattern):
+                if not only_listeners or _may_match_notifications(name, is_pattern=is_pattern):
                     for subscriber in subscribers:
-                        subscriber.drop(f"expiries may have been missed: {problem}")
-
-    def _stop_if_idle(self) -> None:
-        self._start_or_stop_expiries()
-        if self._task is not None and not (
-            self._subscribing_count or self.channels or self.patterns
-        ):
-            self._task.cancel()
-            self._task = self._watch_started = None
-
-    async def _watch(self, started: asyncio.Future[Exception | None]) -> None:
-        try:
-            async with self._client.watch(prefix=self._prefix) as watch:
-                started.set_result(None)
-                while changes := await watch.take():
-                    for change in changes:
-                        self._deliver(change)
-        except KVStoreError as problem:
-            if self._watch_started is not started:
-                return
-            self._task = self._watch_started = None
-            if not started.done():
-                started.set_result(problem)
-            for subscribers in [*self.channels.values(), *self.patterns.values()]:
-                for subscriber in subscribers:
-                    subscriber.drop(f"messages may have been lost: {problem}")
+                        subscriber.drop(reason)
 
     def _deliver(self, change: Change[bytes]) -> None:
         if change.value is None:
             return
+        if not change.key.startswith(self._prefix):
+            event = decode_event(change.value)
+            if event and event.database == self._layout.database_of(change.key):
+                self._push_event(event, change.revision)
+            return
         name = change.key.removeprefix(self._prefix)
-        if not name.startswith(RESERVED) or name.startswith(SHARD):
-            self._push(name, change.value, change.revision)
-        elif (
-            self._listening_count
-            and name.startswith(EVENTS)
-            and (event := decode_event(change.value))
+        if not self._setting.is_anonymous and names_no_database(name):
+            return  # written on the nodes, or by a gateway of release 0.4.0
+        if name.startswith(EVENTS):
+            event = decode_event(change.value) if self._listening_count else None
+        elif (event := event_of_message(name, change.value)) is None and (
+            not name.startswith(RESERVED) or name.startswith(SHARD)
         ):
-            for channel, message in event.messages():
-                self._push(channel, message, change.revision)
+            self._push(name, change.value, change.revision)
+        if event and self._setting.accepts_shared_events(event.database):
+            self._push_event(event, change.revision)
 
-    def _deliver_expiry(self, database: int, key: bytes) -> None:
-        event = KeyspaceEvent(self._setting.flags, b"%d" % database, b"expired", [key])
+    def _deliver_expiry(self, change: Change[bytes]) -> None:
+        if (database := expired_in(self._layout, change)) is not None:
+            flags, name = self._setting.flags, self._layout.name(database, change.key)
+            event = KeyspaceEvent(flags.get(database, b""), database, b"expired", [name])
+            self._push_event(event, math.inf)
+
+    def _push_event(self, event: KeyspaceEvent, revision: float) -> None:
         for channel, message in event.messages():
-            self._push(channel, message, math.inf)
+            self._push(channel, message, revision)
 
     def _push(self, channel: bytes, message: bytes, revision: float) -> None:
         """Sends `message` to those who subscribed to `channel` before `revision`."""

@@ -64,8 +64,12 @@ class GatewayUser:
         store.count_lookups = statistics.count_lookups
         self.notifications = notifications
         self.key_counts = KeyCounts(store)
-        self.expired_keys = ExpiredKeys(store)
+        self.expired_keys = ExpiredKeys(store, notifications)
         self.slow_log = SlowLog()
+        self.ignored_settings: dict[bytes, bytes] = {}
+        """The settings stored by CONFIG SET, which have no effect."""
+        self.totals_at_reset = GatewayStatistics()
+        """The totals at the last CONFIG RESETSTAT, which INFO subtracts. Metrics never go back."""
         self.scheduler = JobScheduler(store, timeout_s, statistics)
         self.subscriptions = Subscriptions(store.client, store.layout, notifications)
         self.connections = 0
@@ -218,7 +222,7 @@ class GatewayUsers:
     async def _new_user(self, client: AsyncClient) -> GatewayUser:
         value_bytes_max = (await client.cluster_map()).settings.value_bytes_max
         store = UserStore(client, self._layout, value_bytes_max, self.count_subscribers)
-        notifications = NotificationSetting(store)
+        notifications = NotificationSetting(store, is_anonymous=client is self._anonymous_client)
         await notifications.load()
         user = GatewayUser(store, self._timeout_s, self._statistics, notifications)
         store.script_context = self.make_script_context(user)

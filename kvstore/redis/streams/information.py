@@ -12,7 +12,7 @@ from kvstore.redis.core.replies import NULL_ARRAY, RedisError, Reply, syntax_err
 from kvstore.redis.core.transaction import RedisTransaction
 from kvstore.redis.streams.groups import UNKNOWN, ConsumerGroup, count_groups, list_groups
 from kvstore.redis.streams.lookup import load_group, require_group, subcommand_error
-from kvstore.redis.streams.progress import StreamHistory, read_history
+from kvstore.redis.streams.progress import count_lag, read_history
 from kvstore.redis.structures.stream import BLOCK_ENTRIES, RedisStream
 
 group: Final = CommandGroup[RedisTransaction]("stream", CommandFlag.READONLY)
@@ -40,8 +40,7 @@ async def _entries(stream: RedisStream, start: int, stop: int) -> list[Reply]:
 @group.command("XINFO STREAM", -3, difference=_NO_RADIX_TREE)
 async def _xinfo_stream(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     stream = await _load_existing(txn, arguments[0])
-    history = await read_history(stream)
-    metadata, length, first_id = history
+    metadata, length, first_id = await read_history(stream)
     blocks = -(-length // BLOCK_ENTRIES)
     info: _Fields = {
         b"length": length,
@@ -54,7 +53,7 @@ async def _xinfo_stream(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     }
     if len(arguments) > 1:
         count = _parse_full(arguments[1:]) or INT_MAX
-        groups = [await _describe_fully(each, history, count) for each in await list_groups(stream)]
+        groups = [await _describe_fully(each, count) for each in await list_groups(stream)]
         return info | {b"entries": await _entries(stream, 0, count), b"groups": groups}
     first, last = [
         (await _entries(stream, at, at + 1))[0] if length else None for at in (0, length - 1)
@@ -77,18 +76,18 @@ def _parse_full(words: list[bytes]) -> int:
     raise subcommand_error("XINFO", "STREAM")
 
 
-def _describe_position(consumers: ConsumerGroup, history: StreamHistory) -> _Fields:
+async def _describe_position(consumers: ConsumerGroup) -> _Fields:
     return {
         b"last-delivered-id": format_id(consumers.last_id),
         b"entries-read": None if consumers.entries_read == UNKNOWN else consumers.entries_read,
-        b"lag": history.lag(consumers),
+        b"lag": await count_lag(consumers),
     }
 
 
-async def _describe_fully(consumers: ConsumerGroup, history: StreamHistory, count: int) -> _Fields:
+async def _describe_fully(consumers: ConsumerGroup, count: int) -> _Fields:
     return {
         b"name": consumers.name,
-        **_describe_position(consumers, history),
+        **await _describe_position(consumers),
         **await _describe_pending(consumers, None, count),
         b"consumers": [
             {
@@ -114,16 +113,15 @@ async def _describe_pending(consumers: ConsumerGroup, name: bytes | None, count:
     }
 
 
-@group.command("XINFO GROUPS", 3)
+@group.command("XINFO GROUPS", 3, difference="`lag` is exact, also after XDEL or XTRIM.")
 async def _xinfo_groups(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     stream = await _load_existing(txn, arguments[0])
-    history = await read_history(stream)
     return [
         {
             b"name": each.name,
             b"consumers": await each.count_consumers(),
             b"pending": len(await each.pending_positions()),
-            **_describe_position(each, history),
+            **await _describe_position(each),
         }
         for each in await list_groups(stream)
     ]

@@ -1,7 +1,7 @@
 """How far a consumer group has read: the `entries-read` and the `lag` of XINFO.
 
-Both count entries that were ever added, so a deletion in the middle of the stream can make them
-unknown. They are unknown in the same cases as in Redis 7.0.
+`entries-read` counts entries that were ever added, so a deletion in the middle of the stream can
+make it unknown, in the same cases as in Redis 7.0. The lag is counted in the stream's tree.
 """
 
 from __future__ import annotations
@@ -21,13 +21,6 @@ class StreamHistory(NamedTuple):
     length: int
     first_id: int
     """The id of the oldest entry, or 0 if the stream is empty."""
-
-    def lag(self, group: ConsumerGroup) -> int | None:
-        """Returns how many entries `group` has yet to read, or None if that is unknown."""
-        added, read = self.metadata.entries_added, group.entries_read
-        if not added or read == UNKNOWN or self._has_gap_from(group.last_id):
-            read = self._added_until(group.last_id)
-        return None if read == UNKNOWN else added - read
 
     def entries_read_after(self, read: int, ids: Iterable[int]) -> int:
         """Returns the `entries_read` of a group that was at `read`, and has then read `ids`."""
@@ -50,6 +43,11 @@ class StreamHistory(NamedTuple):
         if entry_id > min(last_id, self.first_id) or max_deleted_id >= self.first_id:
             return UNKNOWN
         return added - self.length + (entry_id == self.first_id)
+
+
+async def count_lag(group: ConsumerGroup) -> int:
+    """Returns how many entries `group` has yet to read."""
+    return len(group.stream) - await group.stream.count_below(group.last_id + 1)
 
 
 async def read_history(stream: RedisStream) -> StreamHistory:

@@ -19,16 +19,10 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
-from kvstore.codec.command import (
-    CLIENT_KINDS,
-    Command,
-    client_of,
-    decode_command,
-    kinds_of,
-    reads_keys,
-)
+from kvstore.codec.command import Command, decode_command, kinds_of, reads_keys
 from kvstore.codec.steps import keys_of
 from kvstore.errors import ResourceExhausted
+from kvstore.replica.bulk_writes import let_small_writes_overtake
 from kvstore.replica.context import HostContext
 from kvstore.replica.disk.prefetch import Prefetch, Prefetcher
 from kvstore.replica.replica import Replica
@@ -76,34 +70,9 @@ class WriteGate:
 
     def let_small_writes_overtake(self, replica: Replica) -> bool:
         """Moves small writes ahead of a bulk write that waits for the disk. Returns whether any
-        have moved.
-
-        The steps of a transaction stay in place, because its pieces must arrive in order. Each
-        round examines only the writes that have arrived since the last one.
-        """
+        have moved."""
         waiting = replica.waiting_writes
-        if len(waiting) < 2 or not waiting[0].waits_for_disk or _is_small(waiting[0]):
-            return False
-        first = waiting[0]
-        examined, clients_behind = first.queued_behind or (1, {client_of(first.command)})
-        arrivals = [waiting.pop() for _ in range(len(waiting) - examined)]
-        ahead: list[WriteRequest] = []
-        for write in reversed(arrivals):
-            if write.is_settled:
-                continue
-            client = client_of(write.command)
-            if (
-                _is_small(write)
-                and client not in clients_behind
-                and not kinds_of(write.command).translate(None, CLIENT_KINDS)
-            ):
-                ahead.append(write)
-            else:
-                waiting.append(write)
-                clients_behind.add(client)
-        first.queued_behind = len(waiting), clients_behind
-        waiting.extendleft(reversed(ahead))
-        return bool(ahead)
+        return waiting[0].waits_for_disk and let_small_writes_overtake(waiting, _SMALL_BYTES_MAX)
 
     def _read_ahead(self, state: PartitionState, waiting: deque[WriteRequest]) -> None:
         writes, commands = _first_writes(waiting)

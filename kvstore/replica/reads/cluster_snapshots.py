@@ -28,6 +28,10 @@ from kvstore.storage.state.partition_view import EXPIRED_SKIPPED_MAX, PartitionV
 
 PAUSE_S_MAX: Final = 0.5
 """A pause ends automatically after this long, so that a dead client or node costs little."""
+PAUSE_ROUND_TRIPS_MAX: Final = 10
+"""Between distant nodes, it ends after this many round trips. Beside transactions it needs six."""
+DISTANT_PAUSE_S_MAX: Final = 3.0
+"""No distance extends a pause beyond this."""
 USER_COOLDOWN_FACTOR: Final = 7
 """The break after one user's write pause, as a multiple of the pause. That user's snapshots thus
 pause writes for at most an eighth of the time."""
@@ -60,7 +64,9 @@ class LocalSnapshot:
     view of each of these partitions.
     """
 
-    def __init__(self, user: str, ticket: int, replicas: Sequence[Replica], now_s: float) -> None:
+    def __init__(
+        self, user: str, ticket: int, replicas: Sequence[Replica], now_s: float, pause_s: float
+    ) -> None:
         self.user: Final = user
         self.ticket: Final = ticket
         """Identifies the pause. A delayed copy of the request may start another pause with the same
@@ -68,6 +74,8 @@ class LocalSnapshot:
         self.replicas: Final = replicas
         self.terms: Final[list[Term]] = [replica.core.term for replica in replicas]
         """The term in which each replica was paused."""
+        self.pause_s: Final = pause_s
+        """The time after which the pause ends automatically."""
         self.began_s = now_s
         self.used_s = now_s
         self.is_pausing = True
@@ -133,10 +141,13 @@ class ClusterSnapshots(HostPart):
         self.require_capacity(user)
         if self.cooldown_s(user) > EARLY_S_MAX:
             raise ResourceExhausted("snapshots have used up their share of time; writes come first")
-        now_s = self._monotonic_s()
-        snapshot = self._snapshots[user, snapshot_id] = LocalSnapshot(user, ticket, replicas, now_s)
-        self._budget.begin(now_s)
-        self._user_budgets.setdefault(user, PauseBudget(USER_COOLDOWN_FACTOR)).begin(now_s)
+        now_s, round_trip_s = self._monotonic_s(), self._shared.links.longest_round_trip_s
+        pause_s = min(DISTANT_PAUSE_S_MAX, max(PAUSE_S_MAX, PAUSE_ROUND_TRIPS_MAX * round_trip_s))
+        snapshot = LocalSnapshot(user, ticket, replicas, now_s, pause_s)
+        self._snapshots[user, snapshot_id] = snapshot
+        own_budget = self._user_budgets.setdefault(user, PauseBudget(USER_COOLDOWN_FACTOR))
+        for budget in (self._budget, own_budget):
+            budget.begin(now_s, pause_s / PAUSE_S_MAX)
         for replica in replicas:
             replica.snapshot_pauses += 1
         return snapshot
@@ -152,9 +163,7 @@ class ClusterSnapshots(HostPart):
         Unavailable."""
         snapshot = self._snapshots.get((user, snapshot_id))
         if snapshot is None or not snapshot.is_pausing or snapshot.ticket != ticket:
-            raise Unavailable(
-                f"writes pause for at most {PAUSE_S_MAX:g} s, and the snapshot took longer"
-            )
+            raise Unavailable("writes pause only briefly, and the snapshot took longer")
         for replica in snapshot.replicas:
             if self._leader_replica(replica.group) is not replica:
                 raise Unavailable("a partition moved while the snapshot was taken")
@@ -264,7 +273,7 @@ class ClusterSnapshots(HostPart):
         now_s, has_space = self._monotonic_s(), not self._shared.space.is_short
         for (user, snapshot_id), snapshot in list(self._snapshots.items()):
             snapshot.had_space |= has_space
-            age_s_max = PAUSE_S_MAX if snapshot.is_pausing else AGE_S_MAX
+            age_s_max = snapshot.pause_s if snapshot.is_pausing else AGE_S_MAX
             is_expired = (
                 now_s - snapshot.began_s >= age_s_max or now_s - snapshot.used_s >= IDLE_S_MAX
             )

@@ -22,6 +22,7 @@ class PauseBudget:
         self._cooldown_factor = cooldown_factor
         self._pauses = 0
         self._cooldown_s = 0.0
+        self._cooldown_s_max = COOLDOWN_S_MAX
         self._as_of_s = 0.0
 
     def cooldown_s(self, now_s: float) -> float:
@@ -31,16 +32,17 @@ class PauseBudget:
         """
         passed_s = now_s - self._as_of_s
         if self._pauses:
-            return min(COOLDOWN_S_MAX, self._cooldown_s + passed_s * self._cooldown_factor)
+            return min(self._cooldown_s_max, self._cooldown_s + passed_s * self._cooldown_factor)
         return max(0.0, self._cooldown_s - passed_s)
 
     def is_idle(self, now_s: float) -> bool:
         """Whether writes are not paused, and the cooldown after earlier pauses is over."""
         return not self._pauses and not self.cooldown_s(now_s)
 
-    def begin(self, now_s: float) -> None:
-        """Records the start of a pause."""
+    def begin(self, now_s: float, stretch: float = 1.0) -> None:
+        """Records the start of a pause that may last `stretch` times as long as is usual."""
         self._cooldown_s, self._as_of_s = self.cooldown_s(now_s), now_s
+        self._cooldown_s_max = COOLDOWN_S_MAX * stretch
         if not self._pauses:
             self._cooldown_s += OVERHEAD_S * self._cooldown_factor
         self._pauses += 1

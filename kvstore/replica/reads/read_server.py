@@ -195,9 +195,9 @@ class ReadServer:
     def _read_transactions(
         self, replica: Replica, state: PartitionState, request: TransactionsRead
     ) -> list[bytes | None]:
-        if not request.partitions:
-            return state.txn_statuses_of(request.names)
         clock_ms = self._expirer.clock_ms(replica)
+        if not request.partitions:
+            return state.txn_statuses_of(request.names, clock_ms)
         return state.holders_of(request.names, clock_ms, request.partitions)
 
 

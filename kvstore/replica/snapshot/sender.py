@@ -75,6 +75,7 @@ class SnapshotSender(HostPart):
         self._meta = shared.stores.meta
         self._replicas = shared.replicas
         self._send = shared.outbox.post
+        self._is_sending = shared.outbox.is_sending
         self._random = random
         self._streams: dict[tuple[GroupId, MemberId], _OutgoingStream] = {}
         self.sent_bytes = 0
@@ -166,6 +167,8 @@ class SnapshotSender(HostPart):
             if not stream.in_flight and not stream.is_read:
                 self._fill_window(key[0], stream)
                 continue
+            if self._is_sending(replica_of(key[1]), key[0]):
+                continue  # a thin link is still carrying the chunks
             stream.silent_ticks += 1
             if stream.silent_ticks >= SILENCE_TICKS_MAX:
                 self._give_up(key)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from dataclasses import asdict
 from typing import Final
 
 from kvstore.client.transport.channel import OpenChannel
@@ -11,13 +12,12 @@ from kvstore.cluster.ids import (
     META_GROUP,
     GroupId,
     NodeId,
-    PartitionId,
-    ReplicaId,
     partition_of,
     replica_of,
 )
+from kvstore.cluster.levels import SLOW_LINKS
 from kvstore.cluster.partition.map import ClusterMap
-from kvstore.cluster.partition.meta import SetPreferredLeaders
+from kvstore.cluster.partition.meta import GatherLeaders, SetPreferredLeaders
 from kvstore.cluster.partition.placement import concentrate_leaders, spread_leaders
 from kvstore.cluster.raft.ready import Role
 from kvstore.cluster.scrub import Outcome
@@ -120,6 +120,7 @@ class AdminService:
             round_ms_max=1000 * this_node.round_times.max_s,
             log_write_ms_max=1000 * this_node.slowest_log_write_s(),
             unfit_reason=this_node.unfit_reason(),
+            links=[pb.LinkStatus(**asdict(link)) for link in this_node.links()],
             disk_wait_share=host.disk_waits.share,
             scrubs=scrubber.finished,
             scrub_mismatches=scrubber.mismatches,
@@ -174,21 +175,18 @@ class AdminService:
             ) from None
         return pb.PreferLeadersResponse(map=self._this_node.map_message())
 
-    async def _set_preferred_leaders(self, node_id: str) -> None:
-        """Proposes `node_id` as the preferred leader of its partitions or, if it is empty, an even
+    async def _set_preferred_leaders(self, name: str) -> None:
+        """Proposes that the node or zone `name` leads its partitions or, if it is empty, an even
         spread of leaders. Waits until the cluster map shows the change."""
         host = self._this_node.host
         if not host.replicas[META_GROUP].is_leader:
             raise Unavailable("this node does not lead the meta group")
         if host.meta.map is None:
             raise Unavailable("the cluster is still starting")
-        changes = _preferred_leader_changes(host.meta.map, node_id)
-        if not changes:
-            return
-        await self.meta_calls.propose(
-            SetPreferredLeaders(changes),
-            lambda newest: not _preferred_leader_changes(newest, node_id) or None,
-        )
+        if command := _leaders_command(host.meta.map, name):
+            await self.meta_calls.propose(
+                command, lambda newest: not _leaders_command(newest, name) or None
+            )
 
     def _scrub_progress(self, group: GroupId, begin: bool) -> pb.ScrubProgress:
         """Returns the progress of the scrub (comparison of replicas) of `group`. With `begin`,
@@ -265,15 +263,24 @@ def _scrub_result(result: ScrubResult) -> pb.ScrubResult:
     )
 
 
-def _preferred_leader_changes(
-    cluster_map: ClusterMap, node_id: str
-) -> dict[PartitionId, ReplicaId]:
-    """Returns the changes of preferred leaders that are needed to put all leaders on `node_id` or,
-    if that is empty, to spread them evenly."""
-    if not node_id:
-        return spread_leaders(cluster_map)
-    node = cluster_map.node(NodeId(node_id))
-    if node is None:
-        names = ", ".join(sorted(each.node_id for each in cluster_map.nodes))
-        raise InvalidArgument(f"node is {node_id!r}; the cluster has {names}")
-    return concentrate_leaders(cluster_map, node.replica)
+def _leaders_command(
+    cluster_map: ClusterMap, name: str
+) -> GatherLeaders | SetPreferredLeaders | None:
+    """Returns the command that gathers the leaders on the node or in the zone `name` or, if that is
+    empty, spreads them evenly. Returns None if the map already says so."""
+    named, node = cluster_map.replicas_named(name), cluster_map.node(NodeId(name))
+    if name and not named:
+        nodes = ", ".join(sorted(each.node_id for each in cluster_map.nodes))
+        zones = ", ".join(sorted({each.zone for each in cluster_map.nodes} - {""}))
+        raise InvalidArgument(
+            f"no node or zone is called {name!r}; the cluster has the nodes {nodes}, and "
+            + (f"the zones {zones}" if zones else "no zones (see kvstore serve --zone)")
+        )
+    changes = (
+        concentrate_leaders(cluster_map, node.replica)
+        if node
+        else spread_leaders(cluster_map, named)
+    )
+    if cluster_map.level >= SLOW_LINKS and name != cluster_map.gathered_on:
+        return GatherLeaders(changes, name)
+    return SetPreferredLeaders(changes) if changes else None

@@ -51,7 +51,8 @@ BACKUPS_PER_NODE_MAX: Final = 8
 CONFIRM_TIMEOUT_S: Final = 2.0
 """The timeout for confirming leadership before a backup starts."""
 SILENCE_S_MAX: Final = 30.0
-"""If the caller accepts no chunk for this long, the node aborts the backup."""
+_PROGRESS_BYTES_MIN: Final = 16 << 10
+"""The node aborts a backup whose caller accepts less than this in a period of SILENCE_S_MAX."""
 _WHOLE_PARTITION_SCAN: Final = Scan(b"", None, limit=1, bytes_max=1, count=True)
 """A minimal scan of all keys. As a read, it waits until every prepared transaction of the partition
 is resolved, and then completes in one step."""
@@ -104,13 +105,25 @@ class BackupService:
         try:
             async with aclosing(chunks):
                 async for chunk in chunks:
-                    async with asyncio.timeout(self._silence_s_max):
-                        await context.write(chunk)
+                    await self._send(chunk, context)
         except TimeoutError:
             message = f"the client read no chunk for {self._silence_s_max:g} s"
             raise CallRefused(Code.ABORTED, message) from None
         except SnapshotExpired as problem:
             raise CallRefused(Code.NOT_FOUND, str(problem)) from None
+
+    async def _send(self, chunk: pb.BackupChunk, context: Context) -> None:
+        """Sends `chunk`. Raises TimeoutError if the caller stops accepting its bytes."""
+        sending, before = asyncio.ensure_future(context.write(chunk)), len(chunk.rows)
+        try:
+            while not (await asyncio.wait((sending,), timeout=self._silence_s_max))[0]:
+                unsent = context.unsent_bytes()
+                if before - unsent < _PROGRESS_BYTES_MIN:
+                    raise TimeoutError
+                before = unsent
+            sending.result()
+        finally:
+            sending.cancel()
 
     async def _chunks(self, group: GroupId) -> AsyncGenerator[pb.BackupChunk, None]:
         """Confirms leadership, and then yields the current data of a partition as backup chunks.

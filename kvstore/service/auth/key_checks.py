@@ -177,6 +177,12 @@ def _check_cleanup(key: bytes, argument: bytes, rights: Rights) -> MissingPermis
     return None if key.startswith(ANCHOR_PREFIX) else _check_end(key, argument, rights)
 
 
+def _check_any_write(key: bytes, _argument: bytes, rights: Rights) -> MissingPermission | None:
+    """Checks the permission for a renewal. Only a user who writes may lock keys for long, but the
+    transaction may have only read `key`."""
+    return MissingPermission("keep the lock on key", key) if rights.writes.is_empty else None
+
+
 def _check_prepare(step: Prepare, rights: Rights) -> MissingPermission | None:
     """Checks the permissions for a prepare. Only a user who writes may lock keys for long."""
     missing = _check_transaction(step.transaction, rights)
@@ -209,5 +215,6 @@ _CHECKS: Final[
     RequiredPermission.CHANGE: _check_change,
     RequiredPermission.END: _check_end,
     RequiredPermission.CLEANUP: _check_cleanup,
+    RequiredPermission.ANY_WRITE: _check_any_write,
 }
 """The function that checks an operation, by the kind of permission that it needs for its key."""

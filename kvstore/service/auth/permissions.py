@@ -47,6 +47,7 @@ REQUIRED_CALLERS: Final[Mapping[str, RequiredCaller]] = {
             "/kvstore.v1.Admin/GetMap",
             "/kvstore.v1.Admin/Metrics",
             "/kvstore.v1.Admin/ReadOnly",
+            "/kvstore.v1.Relay/Tunnel",
         ),
         RequiredCaller.USER,
     ),

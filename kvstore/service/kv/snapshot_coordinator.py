@@ -14,7 +14,7 @@ from typing import Final
 
 from kvstore.client import AsyncClient
 from kvstore.client.snapshot.coordinator import NODE_WAIT_S_MAX
-from kvstore.client.snapshot.steps import AttemptFailed, check_leaders, pause_and_open
+from kvstore.client.snapshot.steps import STEP_S_MAX, AttemptFailed, check_leaders, pause_and_open
 from kvstore.client.snapshot.views import SNAPSHOT, SnapshotViews
 from kvstore.client.transport.retry import backoff_s
 from kvstore.errors import ResourceExhausted
@@ -65,7 +65,8 @@ class SnapshotCoordinator:
     async def _take(self, timeout_s: float, has_waited: bool) -> pb.SnapshotResponse:
         core = self._caller_client()._core
         dispatcher, deadline_s = await core.begin(timeout_s)
-        failures = 0
+        # Once a step has timed out, another node is more likely to succeed.
+        failures, retry_until_s = 0, min(deadline_s, dispatcher.loop.time() + STEP_S_MAX)
         while True:
             try:
                 views = SnapshotViews(dispatcher, core.random)
@@ -74,7 +75,7 @@ class SnapshotCoordinator:
                 failure, failures = problem.failure, failures + 1
             dispatcher.refresher.request()
             delay_s = backoff_s(failures, core.random)
-            is_late = dispatcher.loop.time() + delay_s >= deadline_s
+            is_late = dispatcher.loop.time() + delay_s >= retry_until_s
             if failure.is_final or is_late or failures >= ATTEMPTS_MAX:
                 raise type(failure.error())(failure.detail)
             await asyncio.sleep(delay_s)

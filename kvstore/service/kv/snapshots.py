@@ -17,7 +17,7 @@ from kvstore.codec.limits import check_versioned_rules
 from kvstore.control.intent_resolver import APPLYING_PIECES, IntentResolver
 from kvstore.errors import InvalidArgument, PermissionDenied, Unavailable
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
-from kvstore.replica.reads.cluster_snapshots import PAUSE_S_MAX, LocalSnapshot
+from kvstore.replica.reads.cluster_snapshots import LocalSnapshot
 from kvstore.replica.requests import ReadRequest, SectionResult, SectionStatus
 from kvstore.service.auth.caller_context import current_restricted_rights, current_user
 from kvstore.service.kv.batch import BatchReply, validate_partition
@@ -102,27 +102,38 @@ class SnapshotCalls:
 
     async def _pause(self, user: str, request: pb.SnapshotRequest) -> pb.SnapshotResponse:
         """Pauses writes to the requested partitions, and waits until everything proposed so far is
-        applied. The response has a random ticket that identifies this pause in later steps."""
+        applied. The response has a random ticket that identifies this pause in later steps.
+
+        Without prepared transactions, nothing can change here until writes resume. So the views
+        are opened at once, which shortens the pause by a round trip.
+        """
         ticket = self._random.getrandbits(64)
-        snapshot = self._snapshots.pause(user, request.snapshot_id, ticket, self._groups(request))
+        pause = (user, request.snapshot_id, ticket)
+        snapshot = self._snapshots.pause(*pause, self._groups(request))
         await self._wait_until_applied(
             snapshot, [replica.core.last_index for replica in snapshot.replicas]
         )
-        return pb.SnapshotResponse(ticket=ticket)
+        if _has_transactions(snapshot):
+            return pb.SnapshotResponse(ticket=ticket)
+        return self._open_views(self._snapshots.require_paused(*pause))
 
     async def _open(self, user: str, request: pb.SnapshotRequest) -> pb.SnapshotResponse:
         """Applies the multi-partition transactions that have committed, and then opens a
         point-in-time view of each paused partition."""
-        host, pause = self._this_node.host, (user, request.snapshot_id, request.ticket)
+        pause = (user, request.snapshot_id, request.ticket)
         snapshot = self._snapshots.require_paused(*pause)
-        resolved_at = await self._resolver.resolve_committed(snapshot.replicas, PAUSE_S_MAX)
+        resolved_at = await self._resolver.resolve_committed(snapshot.replicas, snapshot.pause_s)
         await self._wait_until_applied(snapshot, resolved_at)
-        self._snapshots.open_views(self._snapshots.require_paused(*pause))
+        return self._open_views(self._snapshots.require_paused(*pause))
+
+    def _open_views(self, snapshot: LocalSnapshot) -> pb.SnapshotResponse:
+        self._snapshots.open_views(snapshot)
         views = [snapshot.views[replica.group] for replica in snapshot.replicas]
         return pb.SnapshotResponse(
+            ticket=snapshot.ticket,
             indexes=[view.applied_index for view in views],
             revisions=[view.revision for view in views],
-            clocks_ms=[host.clock_ms(replica) for replica in snapshot.replicas],
+            clocks_ms=[self._this_node.host.clock_ms(replica) for replica in snapshot.replicas],
         )
 
     async def _resume(self, user: str, request: pb.SnapshotRequest, left_s: float) -> None:
@@ -150,12 +161,19 @@ class SnapshotCalls:
 
         def submit(request: ReadRequest) -> None:
             replica, index = snapshot.replicas[request.slot], indexes[request.slot]
-            self._snapshots.await_applied(replica, index, request, self._ticks(PAUSE_S_MAX))
+            self._snapshots.await_applied(replica, index, request, self._ticks(snapshot.pause_s))
 
         _require_ok(await _run_empty_reads(len(indexes), submit))
 
     def _ticks(self, seconds: float) -> int:
         return math.ceil(seconds * 1000 / self._this_node.tick_ms)
+
+
+def _has_transactions(snapshot: LocalSnapshot) -> bool:
+    """Returns whether a transaction may be prepared in a partition of `snapshot`."""
+    return any(
+        each.state is None or each.state.intents.transactions() for each in snapshot.replicas
+    )
 
 
 def _require_readable_keys() -> None:

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable
 from typing import Final
 
 from kvstore.cluster.ids import PartitionId
-from kvstore.cluster.levels import LARGE_TRANSACTIONS
+from kvstore.cluster.levels import ELASTIC, LARGE_TRANSACTIONS
 from kvstore.codec.byteslist import CodecError, decode_list
 from kvstore.codec.change import (
     ACTIONS,
@@ -23,6 +23,7 @@ from kvstore.codec.change import (
 )
 from kvstore.codec.command import (
     CLIENT_KINDS,
+    OPERATIONS,
     SIMPLE_KINDS,
     STEP_KINDS,
     Command,
@@ -43,6 +44,7 @@ from kvstore.codec.steps import (
     decode_commit,
     decode_forget,
     decode_prepare,
+    decode_renew,
     decode_resolve,
     is_timed_operation,
 )
@@ -58,6 +60,8 @@ _DECODERS: Final[dict[int, Callable[[bytes], object]]] = {
     OperationKind.RESOLVE: decode_resolve,
     OperationKind.ABORT: decode_abort,
     OperationKind.FORGET: decode_forget,
+    OperationKind.RENEW: decode_renew,
+    OperationKind.TIME_OUT: decode_abort,
 }
 
 
@@ -179,6 +183,8 @@ def _check_step(
             limits.check_key(key)
     else:
         _DECODERS[kind](argument)
+        if OPERATIONS[kind].level > max(limits.level, ELASTIC):
+            raise Unavailable("a lease needs release 0.5.0 on all nodes: finish the upgrade first")
         return
     _check_keys(dict.fromkeys(transaction.keys()), partition, partitions, limits)
     _check_transaction(transaction, limits)

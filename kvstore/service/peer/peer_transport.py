@@ -1,12 +1,12 @@
 """The outgoing streams of Raft messages to other nodes.
 
-Each peer has one writer, which sends everything queued since its last write as one batch. All
-queues share one memory limit, beyond which the longest queue is dropped. Dropping messages is safe,
+Each peer has one connection, and a queue that forms batches for it (send_queue.py). All queues
+share one memory limit, beyond which the longest queue is dropped. Dropping messages is safe,
 because Raft recovers from their loss.
 
 A message is offered to the connection before the limit applies, so a message of any size reaches a
 peer that reads. For the same reason, the connection to a peer that has stopped reading may hold one
-message beyond the limit, until its keepalive ping times out.
+batch beyond the limit, until its keepalive ping times out.
 """
 
 from __future__ import annotations
@@ -21,25 +21,17 @@ from typing import Final
 
 import structlog
 
-from kvstore.cluster.ids import ReplicaId
-from kvstore.cluster.raft.messages import AppendRequest
-from kvstore.codec.peer.host_messages import SnapshotChunk
+from kvstore.cluster.ids import GroupId, ReplicaId
 from kvstore.net.http2.calls import ClientLink, MessageStream
 from kvstore.net.http2.dialer import Dialer
 from kvstore.net.status import Code
 from kvstore.net.wire.peer import PeerHandshake, encode_messages, encode_round
 from kvstore.security.tls import TlsCredentials
 from kvstore.service.peer.peer_service import REFUSED_PERMANENTLY, ROUNDS
+from kvstore.service.peer.send_queue import SendQueue
 from kvstore.system.environment import GroupMessage
 
 PEERS_BYTES_DEFAULT: Final = 80 << 20
-_BATCHES_FRACTION: Final = 5
-"""One fifth of the memory is for the batches in the connections' buffers, and the rest for the
-queues."""
-_ROUND_BYTES_MAX: Final = 8 << 20
-"""Messages beyond this size go into another batch, which keeps batches below gRPC's size limit."""
-_MESSAGE_OVERHEAD_BYTES: Final = 256
-_ENTRY_OVERHEAD_BYTES: Final = 128
 _CONNECT_TIMEOUT_S: Final = 2.0
 _IDLE_S: Final = 5.0
 PING_TIMEOUT_S: Final = 3.0
@@ -56,7 +48,7 @@ _log = structlog.get_logger(__name__)
 
 
 class PeerStream:
-    """The outgoing stream of Raft messages to one peer, which reconnects automatically."""
+    """The outgoing streams of Raft messages to one peer, which reconnect automatically."""
 
     def __init__(
         self,
@@ -78,35 +70,24 @@ class PeerStream:
         self._handshake_for = handshake_for
         self._on_refused = on_refused
         self._random = random
-        self._queue: list[GroupMessage] = []
-        self._has_pending_batch = False
+        self.queue: Final = SendQueue()
         self._handshake: PeerHandshake | None = None
         self._header = b""
         """The encoded start of every batch, up to and including `_handshake`."""
-        self.queued_bytes = 0
-        self.batch_bytes_max = _ROUND_BYTES_MAX
-        """The size limit of a batch, unless it has a single message."""
         self._dialer: Dialer | None = None
         self._link: ClientLink | None = None
-        self._stream: MessageStream | None = None
+        self._short: MessageStream
+        self._bulk: MessageStream
+        self._has_written = False
         self._reported: dict[str, str] = {}
         """The last logged reason why the peer is unreachable, by address."""
         self._task = asyncio.get_running_loop().create_task(self._run())
 
     def send(self, messages: Sequence[GroupMessage]) -> None:
-        """Writes `messages` as one batch, or queues them while the link is down or full. An empty
-        sequence sends an empty batch."""
-        self._has_pending_batch = True
-        self._queue.extend(messages)
-        for message in messages:
-            self.queued_bytes += _size(message)
-        if self._link is not None:
-            self._write()
-
-    def clear_queue(self) -> None:
-        """Drops the queued messages. Raft resumes from the peer's next acknowledgement."""
-        self._queue.clear()
-        self.queued_bytes = 0
+        """Writes `messages`, or queues them while the link is down or full. An empty sequence
+        sends an empty batch."""
+        self.queue.add(messages)
+        self._write()
 
     async def close(self) -> None:
         """Ends the stream."""
@@ -147,12 +128,12 @@ class PeerStream:
             if not await self._run_stream(dialer.link):
                 break
             has_lasted = True
-            self.clear_queue()
+            self.queue.clear()
         else:
             self._log_reachability(
                 dialer.problem or f"no connection within {_CONNECT_TIMEOUT_S:g} s"
             )
-        self.clear_queue()
+        self.queue.clear()
         await dialer.close()
         return has_lasted
 
@@ -169,18 +150,21 @@ class PeerStream:
             if not closed.done():
                 closed.set_result((code, reason))
 
-        self._stream = link.open_stream(ROUNDS.path, on_closed)
+        self._short = link.open_stream(ROUNDS.path, on_closed)
+        self._bulk = link.open_stream(ROUNDS.path, on_closed)
+        self._has_written = False
         self._link = link
         link.outflow.on_writable = self._write
         stable_timer = loop.call_later(_BACKOFF_S_MAX, self._log_reachability, None)
         try:
-            if self._has_pending_batch:
-                self._write()
+            self._write()
             code, reason = await closed
         finally:
             stable_timer.cancel()
             self._link = None
-            self._stream.cancel()
+            self._short.cancel()
+            self._bulk.cancel()
+            self.queue.on_bulk_written()
         has_lasted = loop.time() >= stable_timer.when()
         self._log_reachability(reason or code.name)
         if code is REFUSED_PERMANENTLY:
@@ -189,39 +173,29 @@ class PeerStream:
 
     def _write(self) -> None:
         """Writes the queued messages, usually as one batch, as far as the link has capacity."""
-        link, stream = self._link, self._stream
-        while (
-            self._has_pending_batch
-            and link is not None
-            and stream is not None
-            and not link.outflow.is_full
-        ):
-            handshake = self._handshake_for(self._to)
-            if handshake is not self._handshake:
-                self._handshake = handshake
-                header = encode_round(self._me, self._to, handshake, ())
-                self._header = header.SerializeToString()
-            stream.write(self._header + encode_messages(self._pop_batch()).SerializeToString())
+        link, queue = self._link, self.queue
+        if link is None or link.outflow.is_transport_full or self._short.unsent:
+            return
+        if not self._bulk.unsent:
+            queue.on_bulk_written()
+        if not self._has_written and not queue.is_empty:
+            # A peer takes the first batch of a stream for a sign that this node has reconnected.
+            self._has_written = True
+            self._write_batch(self._bulk, ())
+        batch = queue.take_short()
+        if batch is not None:
+            self._write_batch(self._short, batch)
+        while queue.bytes and not link.outflow.is_full:
+            self._write_batch(self._bulk, queue.take_bulk())
+            if not self._bulk.unsent:
+                queue.on_bulk_written()
 
-    def _pop_batch(self) -> list[GroupMessage]:
-        """Takes the messages of the next batch: the whole queue, if it fits."""
-        queue = self._queue
-        if self.queued_bytes <= self.batch_bytes_max:
-            self._queue = []
-            self.queued_bytes = 0
-            self._has_pending_batch = False
-            return queue
-        size = count = 0
-        for message in queue:
-            more = _size(message)
-            if count and size + more > self.batch_bytes_max:
-                break
-            size += more
-            count += 1
-        self._queue = queue[count:]
-        self.queued_bytes -= size
-        self._has_pending_batch = bool(self._queue)
-        return queue[:count]
+    def _write_batch(self, stream: MessageStream, messages: Sequence[GroupMessage]) -> None:
+        handshake = self._handshake_for(self._to)
+        if handshake is not self._handshake:
+            self._handshake = handshake
+            self._header = encode_round(self._me, self._to, handshake, ()).SerializeToString()
+        stream.write(self._header + encode_messages(messages).SerializeToString())
 
     def _log_reachability(self, reason: str | None) -> None:
         """Logs a change in the peer's reachability, rather than every attempt. `reason` says why
@@ -256,8 +230,7 @@ class PeerTransport:
         `peer_routes` maps a peer's address to the address to dial instead. Without `tls`, nothing
         is encrypted. `memory_bytes` limits the unsent messages to all peers together.
         """
-        self._batches_bytes_max = memory_bytes // _BATCHES_FRACTION
-        self._queues_bytes_max = memory_bytes - self._batches_bytes_max
+        self._memory_bytes = memory_bytes
         self._peer_routes = peer_routes
         self._create_stream = partial(
             PeerStream,
@@ -283,7 +256,6 @@ class PeerTransport:
             if stream is None or stream.addresses[0] != addresses[0]:
                 stream = self._create_stream(to=replica, addresses=addresses)
             stream.addresses = addresses
-            stream.batch_bytes_max = min(self._batches_bytes_max // len(peers), _ROUND_BYTES_MAX)
             self._streams[replica] = stream
         kept = set(map(id, self._streams.values()))
         for stream in before.values():
@@ -297,30 +269,24 @@ class PeerTransport:
         stream = self._streams.get(to)
         if stream is not None:
             stream.send(messages)
-            if stream.queued_bytes:
+            if stream.queue.bytes:
                 self._limit_queues()
+
+    def is_sending(self, to: ReplicaId, group: GroupId) -> bool:
+        """Returns whether bulk data of `group` still wait for the link to `to`."""
+        stream = self._streams.get(to)
+        return stream is not None and stream.queue.holds(group)
 
     def _limit_queues(self) -> None:
         """Drops the queues of the peers that are furthest behind, until the others fit."""
-        streams = self._streams.values()
-        while sum([each.queued_bytes for each in streams]) > self._queues_bytes_max:
-            max(streams, key=lambda each: each.queued_bytes).clear_queue()
+        queues = [stream.queue for stream in self._streams.values()]
+        while sum([each.bytes for each in queues]) > self._memory_bytes:
+            max(queues, key=lambda each: each.bytes).clear()
 
     def queued_bytes(self, to: ReplicaId) -> int:
         """Returns roughly how many bytes are queued for a peer."""
-        return self._streams[to].queued_bytes
+        return self._streams[to].queue.bytes
 
     async def close(self) -> None:
         """Ends all streams."""
         await asyncio.gather(*(stream.close() for stream in self._streams.values()), *self._closing)
-
-
-def _size(message: GroupMessage) -> int:
-    """Estimates the memory of `message`, which exceeds its size on the wire."""
-    body = message[1]
-    if isinstance(body, AppendRequest):
-        sizes = [_ENTRY_OVERHEAD_BYTES + len(entry.data) for entry in body.entries]
-        return _MESSAGE_OVERHEAD_BYTES + sum(sizes)
-    if isinstance(body, SnapshotChunk):
-        return _MESSAGE_OVERHEAD_BYTES + len(body.data)
-    return _MESSAGE_OVERHEAD_BYTES

@@ -34,7 +34,7 @@ from kvstore.errors import (
     Unavailable,
 )
 from kvstore.generated.cluster.v1 import peer_pb2
-from kvstore.generated.kvstore.v1 import admin_pb2, kv_pb2, recovery_pb2
+from kvstore.generated.kvstore.v1 import admin_pb2, kv_pb2, recovery_pb2, relay_pb2
 from kvstore.net.http2.handler import Handler
 from kvstore.net.methods import python_name
 from kvstore.net.status import (
@@ -46,6 +46,7 @@ from kvstore.net.status import (
     CallFailed,
     Code,
 )
+from kvstore.operations.arguments import TIMEOUT_S_MAX
 from kvstore.security.caller import Caller
 
 Methods = Mapping[str, Handler]
@@ -55,11 +56,12 @@ Metadata = tuple[tuple[str, str], ...]
 KV: Final = kv_pb2.DESCRIPTOR.services_by_name["KV"]
 ADMIN: Final = admin_pb2.DESCRIPTOR.services_by_name["Admin"]
 RECOVERY: Final = recovery_pb2.DESCRIPTOR.services_by_name["Recovery"]
+RELAY: Final = relay_pb2.DESCRIPTOR.services_by_name["Relay"]
 PEER: Final = peer_pb2.DESCRIPTOR.services_by_name["Peer"]
 
 _TIMEOUT_S_DEFAULT: Final = 10.0
-_TIMEOUT_S_MAX: Final = 60.0
 _MARGIN_S_MIN: Final = 0.05
+_MARGIN_S_MAX: Final = 1.0
 _TIME_LEFT_S_MIN: Final = 0.001
 
 # The first match wins, so subclasses come before their bases.
@@ -117,6 +119,8 @@ class Context(Protocol):
     async def for_each_message(self, take: Callable[[Any], None], /) -> None: ...  # noqa: D102
 
     async def write(self, message: Any, /) -> None: ...  # noqa: D102
+
+    def unsent_bytes(self) -> int: ...  # noqa: D102
 
 
 class CallRefused(KVStoreError):
@@ -227,6 +231,6 @@ def time_left_s(context: Context) -> float:
     left = context.time_remaining()
     if left is None:
         return _TIMEOUT_S_DEFAULT
-    left = min(left, _TIMEOUT_S_MAX)
-    margin = min(max(_MARGIN_S_MIN, left / 10), left / 2)
+    left = min(left, TIMEOUT_S_MAX)
+    margin = min(max(_MARGIN_S_MIN, left / 10), left / 2, _MARGIN_S_MAX)
     return max(_TIME_LEFT_S_MIN, left - margin)

@@ -23,6 +23,7 @@ from kvstore.codec.steps import (
     decode_commit,
     decode_forget,
     decode_prepare,
+    decode_renew,
     decode_resolve,
     encode_txn_status,
     public_txn_name,
@@ -66,7 +67,7 @@ CheckRanges = Callable[[PartitionTransaction], StepResult | None]
 
 
 class TwoPhaseApplier:
-    """Applies two-phase commit steps to one partition: prepare, commit, resolve, abort, forget."""
+    """Applies the steps of two-phase commits to one partition."""
 
     def __init__(
         self,
@@ -98,8 +99,16 @@ class TwoPhaseApplier:
             return self._commit(argument, index, clock_ms)
         if kind == OperationKind.RESOLVE:
             return self._resolve(argument, rules)
+        return self._change_status(kind, argument, index, clock_ms)
+
+    def _change_status(self, kind: int, argument: bytes, index: Index, clock_ms: int) -> StepResult:
+        """Applies a step that changes only the status of a transaction."""
         if kind == OperationKind.ABORT:
             return self._abort(decode_abort(argument), index)
+        if kind == OperationKind.RENEW:
+            return self._renew(argument, index, clock_ms)
+        if kind == OperationKind.TIME_OUT:
+            return self._time_out(decode_abort(argument), index, clock_ms)
         self._txn_statuses.forget(*decode_forget(argument))
         return StepResult(StepStatus.DONE)
 
@@ -163,17 +172,14 @@ class TwoPhaseApplier:
     def _commit(self, argument: bytes, index: Index, clock_ms: int) -> StepResult:
         """Commits the transaction in its primary partition, and applies the local part."""
         step = decode_commit(argument)
-        txn_status = self._txn_statuses.get(step.id)
-        if txn_status is not None:
-            is_aborted = txn_status.kind is TxnStatusKind.ABORTED
-            return StepResult(StepStatus.ABORTED if is_aborted else StepStatus.COMMITTED)
-        if step.ticket < self._txn_statuses.floor:
-            return StepResult(StepStatus.STALE, index)
+        refusal = self._refusal_to_continue(step.id, step.ticket, index)
+        if refusal is not None:
+            return refusal
         conflict = self._conflict(claims_of(step.transaction)) if len(self._intents) else None
         refusal = conflict or self._check_ranges(step.transaction)
         if refusal is not None:
             return refusal
-        if not self._txn_statuses.make_space(TXN_STATUSES_MAX):
+        if not self._has_room_for_status(step.id):
             return StepResult(StepStatus.FULL)
         first = len(self._journal)
         result = self._attempt(step.transaction, RunMode.COMMIT, clock_ms)
@@ -186,6 +192,49 @@ class TwoPhaseApplier:
                 step.id, TxnStatus(TxnStatusKind.COMMITTED, index, writes, step.intents, step.keys)
             )
         return StepResult(StepStatus.DONE, index, writes, step.id, result.rest)
+
+    def _refusal_to_continue(self, txn_id: bytes, ticket: int, index: Index) -> StepResult | None:
+        """Returns None if the transaction is certainly undecided, or else the response that refuses
+        its commit or renewal.
+
+        A stored lease, even an expired one, makes the `ticket` unnecessary: the first renewal has
+        passed this check, and a later abort would have replaced the lease. So a long commit does
+        not become stale when the partition forgets the aborts of other transactions.
+        """
+        txn_status = self._txn_statuses.get(txn_id)
+        if txn_status is None:
+            is_stale = ticket < self._txn_statuses.floor
+            return StepResult(StepStatus.STALE, index) if is_stale else None
+        if not txn_status.is_decided:
+            return None
+        is_aborted = txn_status.kind is TxnStatusKind.ABORTED
+        return StepResult(StepStatus.ABORTED if is_aborted else StepStatus.COMMITTED)
+
+    def _has_room_for_status(self, txn_id: bytes) -> bool:
+        txn_statuses = self._txn_statuses
+        return txn_statuses.get(txn_id) is not None or txn_statuses.make_space(TXN_STATUSES_MAX)
+
+    def _renew(self, argument: bytes, index: Index, clock_ms: int) -> StepResult:
+        """Starts or extends the lease of an undecided transaction."""
+        txn_id, ticket, lease_ms = decode_renew(argument)
+        refusal = self._refusal_to_continue(txn_id, ticket, index)
+        if refusal is not None:
+            return refusal
+        lease = self._txn_statuses.get(txn_id)
+        # Leases cannot be evicted. Without room for an abort, a dead client's keys stay locked.
+        is_over_limit = lease is None and self._txn_statuses.leases >= TXN_STATUSES_MAX // 2
+        if is_over_limit or not self._has_room_for_status(txn_id):
+            return StepResult(StepStatus.FULL)
+        until_ms = max(clock_ms + lease_ms, 0 if lease is None else lease.index)
+        self._txn_statuses.set(txn_id, TxnStatus(TxnStatusKind.LEASED, until_ms))
+        return StepResult(StepStatus.DONE)
+
+    def _time_out(self, txn_id: bytes, index: Index, clock_ms: int) -> StepResult:
+        """Aborts a transaction unless it has committed or has a lease, and returns its status."""
+        txn_status = self._txn_statuses.get(txn_id)
+        if txn_status is not None and txn_status.is_leased_at(clock_ms):
+            return StepResult(StepStatus.HELD, rest=encode_txn_status(txn_status))
+        return self._abort(txn_id, index)
 
     def _resolve(self, argument: bytes, rules: int) -> StepResult:
         """Ends a prepared transaction in this partition, and releases its locks (its intent).
@@ -229,10 +278,10 @@ class TwoPhaseApplier:
 
     def _abort(self, txn_id: bytes, index: Index) -> StepResult:
         """Aborts a transaction unless it has committed, and returns its status."""
-        txn_status = self._txn_statuses.get(txn_id)
-        if txn_status is None and not self._txn_statuses.make_space(TXN_STATUSES_MAX):
+        if not self._has_room_for_status(txn_id):
             return StepResult(StepStatus.FULL)
-        if txn_status is None:
+        txn_status = self._txn_statuses.get(txn_id)
+        if txn_status is None or not txn_status.is_decided:
             txn_status = TxnStatus(TxnStatusKind.ABORTED, index)
             self._txn_statuses.set(txn_id, txn_status)
         is_aborted = txn_status.kind is TxnStatusKind.ABORTED

@@ -3,7 +3,8 @@
 An *intent* holds the locks of a transaction that this partition has prepared: shared locks on
 the keys that the transaction has read, and exclusive locks on the keys that it will write. It
 also locks the key ranges that the transaction has read, including keys that do not exist yet. A
-*transaction status* records the outcome of a transaction that this partition has decided.
+*transaction status* records the outcome of a transaction that this partition has decided, or the
+lease of a transaction that it has yet to decide.
 
 ```
 intents  keyspace prefix | 16 bytes id     u64 index | u64 clock ms | argument of the prepare
@@ -452,12 +453,14 @@ def _drop(owners: dict[bytes, dict[bytes, T]], keys: Iterable[bytes], name: byte
 
 
 class TxnStatuses(StagedTable[TxnStatus]):
-    """The outcomes of the transactions that this partition has decided, by transaction id."""
+    """The outcomes and leases of the transactions that this partition decides, by their ids."""
 
     def __init__(self, engine: Engine, group: GroupId, generation: int) -> None:
         self._aborts: list[tuple[int, bytes]] = []
         """A heap of all aborts by index and id. The heap may still contain aborts that were
         deleted."""
+        self.leases = 0
+        """The number of statuses that are leases, whether running or expired."""
         super().__init__(engine, group, generation, Keyspace.TXN_STATUSES, _TxnStatusCodec())
 
     def transactions(self) -> list[tuple[bytes, TxnStatus]]:
@@ -496,7 +499,7 @@ class TxnStatuses(StagedTable[TxnStatus]):
         before `floor` cannot commit, so the abort stays in effect without its status.
         """
         txn_status = self.get(name)
-        if txn_status is None or txn_status.index != index:
+        if txn_status is None or not txn_status.is_decided or txn_status.index != index:
             return
         self.set(name, None)
         if txn_status.kind is TxnStatusKind.ABORTED and index > self.floor:
@@ -515,6 +518,9 @@ class TxnStatuses(StagedTable[TxnStatus]):
         )
 
     def _put(self, name: bytes, value: TxnStatus | None) -> None:
+        for txn_status, change in ((self.get(name), -1), (value, 1)):
+            if txn_status is not None and txn_status.kind is TxnStatusKind.LEASED:
+                self.leases += change
         super()._put(name, value)
         if value is not None and value.kind is TxnStatusKind.ABORTED and name != _FLOOR:
             heappush(self._aborts, (value.index, name))

@@ -160,14 +160,19 @@ class PartitionState:
             raise CorruptionError(f"a token of the locks {locks!r} is unreadable")
         return [None if token is None else _TOKEN.unpack(token)[0] for token in stored]
 
-    def txn_statuses_of(self, txn_ids: Sequence[bytes]) -> list[bytes | None]:
-        """Returns the encoded status (codec/steps.py) of each transaction; None if unknown."""
+    def txn_statuses_of(self, txn_ids: Sequence[bytes], clock_ms: int) -> list[bytes | None]:
+        """Returns the encoded status (codec/steps.py) of each transaction; None if unknown.
+
+        A lease counts only if it is running at `clock_ms`.
+        """
         txn_statuses: list[TxnStatus | None] = []
         for name in txn_ids:
-            intent, decided = self.intents.first_of(name), self.txn_statuses.get(name)
-            # The primary partition of a large transaction has both pieces and the outcome.
-            if intent is None or (intent.step.piece and decided is not None):
-                txn_statuses.append(decided)
+            intent, stored = self.intents.first_of(name), self.txn_statuses.get(name)
+            if stored is not None and not (stored.is_decided or stored.is_leased_at(clock_ms)):
+                stored = None
+            # The primary partition of a large transaction has both pieces and a status.
+            if intent is None or (intent.step.piece and stored is not None):
+                txn_statuses.append(stored)
             else:
                 txn_statuses.append(TxnStatus(TxnStatusKind.HELD, intent.index))
         return [

@@ -38,6 +38,9 @@ def fast_forward_partition(
     for name, intent in list(state.intents.items()):
         if public_txn_name(intent.step.id) not in committed:
             state.intents.set(name, None)
+    for name, txn_status in state.txn_statuses.transactions():
+        if not txn_status.is_decided:  # a lease would exempt its transaction from the floor
+            state.txn_statuses.set(name, None)
     state.txn_statuses.set_floor(index)
     state.write_tables(batch)
     position = encode_position(index, index, term, state.clock_ms, state.forgotten_through)

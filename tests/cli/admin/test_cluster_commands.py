@@ -255,7 +255,7 @@ def test_leaders_are_gathered_on_a_node_and_spread_again(at_cluster: Command) ->
     assert gathered["nodes"]["n2"] == {"leads": 16, "preferred": 16}
     refused = at_cluster("leaders", "gather", "n9")
     assert refused.code == 5
-    assert "node is 'n9'; the cluster has n1, n2, n3" in error_line(refused)
+    assert "is called 'n9'; the cluster has the nodes n1, n2, n3" in error_line(refused)
     spread = at_cluster("leaders", "spread").out.decode().splitlines()
     assert sorted(line.split()[2] for line in spread) == ["leads=5", "leads=5", "leads=6"]
 

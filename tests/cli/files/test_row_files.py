@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.cli.files.importer import Row
+from kvstore.bulk.rows import Row
 from kvstore.cli.files.input_file import InputFile
 from kvstore.cli.files.row_reader import read_rows
 from kvstore.cli.files.row_writer import row_writer

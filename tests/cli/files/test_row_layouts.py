@@ -11,8 +11,8 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
+from kvstore.bulk.rows import Row
 from kvstore.cli.files import row_reader
-from kvstore.cli.files.importer import Row
 from kvstore.cli.files.input_file import InputFile
 from kvstore.cli.files.row_layout import FileFormat, FileLayout
 from kvstore.cli.files.row_reader import read_rows
@@ -158,7 +158,7 @@ def test_a_chunk_may_end_anywhere_in_a_row(
 ) -> None:
     monkeypatch.setattr(row_reader, "_CHUNK_CHARACTERS", size)
     text = '[{"id": 1, "v": "\\u00fc漢"},\n {"id": 2, "v": -Infinity}, {"id": 3, "v": true}]'
-    rows = {"1": "ü漢", "2": "null", "3": "true"}
+    rows = {"1": "ü漢", "2": "-infinity", "3": "true"}
     assert read(tmp_path / "a.json", text, key="id", value="v") == rows
 
 

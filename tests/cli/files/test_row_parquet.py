@@ -244,7 +244,8 @@ def test_a_column_is_refused_rather_than_stored_in_its_internal_encoding(path, e
 
 
 def test_a_period_of_pandas_is_not_stored_as_a_number(path):
-    month = pyarrow.field("month", "int64", metadata={"ARROW:extension:name": "pandas.period"})
+    note = {"ARROW:extension:name": "pandas.period", "ARROW:extension:metadata": '{"freq": "M"}'}
+    month = pyarrow.field("month", "int64", metadata=note)
     pyarrow.parquet.write_table(pyarrow.table({"month": [600]}, pyarrow.schema([month])), path)
     with pytest.raises(ConfigurationError, match="column month has the type Period"):
         read(path, key="month")

@@ -302,6 +302,7 @@ def test_the_empty_output_of_a_failed_dump_is_refused(
         ("6.0E+04", 60000),
         ("60000 ", 60000),
         ("NaN", 0),
+        ("Infinity", 0),
         ("\\N", 0),
         ("NULL", 0),
     ],

@@ -52,7 +52,7 @@ def _stream(client: Redis, name: bytes) -> Any:
     info = client.xinfo_stream(name)
     groups = [
         (
-            group,
+            group | {"lag": None},  # the gateway counts it even where Redis cannot
             [(c["name"], c["pending"]) for c in client.xinfo_consumers(name, group["name"])],
             [
                 (each["message_id"], each["consumer"], each["times_delivered"])

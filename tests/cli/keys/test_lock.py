@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from kvstore import Client
+from kvstore.cli.keys.lock_supervisor import send_signal
 from tests.client.background import BackgroundCluster
 
 pytestmark = pytest.mark.process
@@ -199,7 +200,122 @@ def test_the_command_and_its_children_die_with_kvstore(start: Start) -> None:
     assert process.communicate(timeout=60) == ("", "")
 
 
+def test_the_children_die_if_kvstore_and_its_supervisor_are_both_killed(start: Start) -> None:
+    process = start("--", "sh", "-c", "sleep 100 & echo $PPID; wait")
+    supervisor = int(process.stdout.readline())
+    process.send_signal(signal.SIGSTOP)  # neither may react to the other's death
+    os.kill(supervisor, signal.SIGKILL)
+    process.kill()
+    assert process.communicate(timeout=60) == ("", "")  # a living `sleep` would keep the pipes open
+
+
+def test_a_script_is_signalled_before_its_children(monkeypatch: pytest.MonkeyPatch) -> None:
+    targets: list[int] = []
+    monkeypatch.setattr(os, "kill", lambda target, _number: targets.append(target))
+    send_signal({103: 50, 104: 104, 105: 104, 106: 50}, signal.SIGTERM)
+    assert targets == [103, -104, 106]
+
+
 def test_a_missing_program_is_a_usage_error(start: Start) -> None:
     process = start("--", "no-such-program")
     assert "no-such-program is not a program" in process.communicate(timeout=60)[1]
+    assert process.returncode == 2
+
+
+ESCAPES = {
+    "timeout": 'timeout 1h sh -c "$0"; true',
+    "session": 'setsid -w sh -c "$0"; true',
+    "daemon": '(env -i setsid sh -c "$0" &); sleep 600',
+}
+"""Scripts that run their first argument outside their process group."""
+needs_linux = pytest.mark.skipif(sys.platform != "linux", reason="needs /proc and a subreaper")
+
+
+@needs_linux
+@pytest.mark.parametrize(
+    ("escape", "event", "in_terminal"),
+    [
+        ("timeout", "lost", False),
+        ("timeout", "SIGTERM", True),
+        ("timeout", "SIGKILL", False),
+        ("session", "SIGHUP", False),
+        ("session", "group killed", True),
+        ("daemon", "SIGTERM", False),
+        ("daemon", "SIGKILL", True),
+        ("daemon", "supervisor killed", False),
+    ],
+)
+def test_a_descendant_in_another_process_group_is_stopped(
+    start: Start, kv: Client, terminal: tuple[int, str], escape: str, event: str, in_terminal: bool
+) -> None:
+    if event == "SIGHUP" and signal.getsignal(signal.SIGHUP) is signal.SIG_IGN:
+        pytest.skip("under nohup, the command rightly ignores SIGHUP")
+    script = f"echo $PPID; {ESCAPES[escape]}"
+    words = "--ttl", "6s", "--", "sh", "-c", script, "echo started; exec sleep 100"
+    process = start(*words, tty=terminal[1] * in_terminal)
+    supervisor = int(process.stdout.readline())
+    assert process.stdout.readline() == "started\n"
+    if event == "lost":
+        kv.delete("job")
+    elif event == "group killed":
+        os.killpg(process.pid, signal.SIGKILL)
+    elif event == "supervisor killed":
+        os.kill(supervisor, signal.SIGKILL)
+    else:
+        process.send_signal(signal.Signals[event])
+    assert process.communicate(timeout=60)[0] == ""  # a living `sleep` would keep the pipes open
+    assert process.returncode != 0
+
+
+@needs_linux
+def test_ctrl_c_reaches_a_descendant_in_another_process_group_once(
+    start: Start, terminal: tuple[int, str]
+) -> None:
+    keyboard, name = terminal
+    process = start("--", "setsid", "-fw", sys.executable, "-uc", SHOW_SIGNALS, tty=name)
+    assert process.stdout.readline() == "started\n"
+    os.write(keyboard, b"\x03")
+    assert process.stdout.readline() == "SIGINT\n"
+    process.terminate()
+    assert process.communicate(timeout=60)[0] == "SIGTERM\n"
+
+
+@needs_linux
+@pytest.mark.slow
+def test_a_background_process_that_ignores_sigint_gets_sigterm(start: Start) -> None:
+    process = start("--", "sh", "-c", "(echo started; exec sleep 100) & wait")
+    assert process.stdout.readline() == "started\n"
+    process.send_signal(signal.SIGINT)
+    assert (process.communicate(timeout=60)[0], process.returncode) == ("", 130)
+
+
+@needs_linux
+@pytest.mark.slow
+def test_the_lock_is_held_until_background_processes_have_exited(start: Start, kv: Client) -> None:
+    process = start("--", "sh", "-c", "exec 3<&0; setsid cat <&3 & echo $!; exit 9")
+    pid = process.stdout.readline()
+    assert process.stderr.readline().endswith(f"waiting for the processes that it started: {pid}")
+    assert kv.exists("job")
+    assert (process.communicate("late", timeout=60)[0], process.returncode) == ("late", 9)
+    assert not kv.exists("job")
+
+
+def test_the_exit_code_survives_a_parent_that_ignores_sigchld(
+    background: BackgroundCluster,
+) -> None:
+    ignoring = "import os, signal, sys; signal.signal(signal.SIGCHLD, signal.SIG_IGN)"
+    python = sys.executable, "-c", f"{ignoring}; os.execv(sys.executable, sys.argv[1:])"
+    options = "--timeout", "60", "--endpoints", background.cluster.endpoints[0]
+    words = sys.executable, "-m", "kvstore", "lock", "job", *options, "--", "sh", "-c", "exit 9"
+    assert subprocess.run([*python, *words], timeout=60, check=False).returncode == 9
+
+
+def test_a_script_whose_interpreter_is_missing_is_a_usage_error(
+    start: Start, tmp_path: Path
+) -> None:
+    script = tmp_path / "report"
+    script.write_text("#!/no/such/interpreter\n")
+    script.chmod(0o755)
+    process = start("--", str(script))
+    assert process.communicate(timeout=60)[1] == f"kvstore: {script}: No such file or directory\n"
     assert process.returncode == 2

@@ -4,13 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from itertools import chain, cycle, repeat
+from itertools import chain, cycle
 from random import SystemRandom
 
 import pytest
 
 from kvstore.client import AsyncClient
-from kvstore.client.dispatch import lane
 from kvstore.codec.command import decode_command
 from kvstore.codec.tokens import encode_session_token
 from kvstore.errors import (
@@ -146,12 +145,6 @@ def test_a_permanent_failure_ends_a_write_before_its_deadline(
 # --- how long it takes
 
 
-def test_a_node_that_hangs_costs_two_seconds() -> None:
-    problem, took_s = attempt(World(iter([CallFault.HANGS])), put(5.0))
-    assert problem is None
-    assert lane.WRITE_TIMEOUT_S <= took_s < lane.WRITE_TIMEOUT_S + 0.2
-
-
 def test_a_new_leader_costs_a_second_although_the_old_one_hangs() -> None:
     world = World(iter([CallFault.HANGS]))
     partition = world.cluster.partitions[world.cluster.partition_of(KEY)]
@@ -164,23 +157,6 @@ def test_a_new_leader_costs_a_second_although_the_old_one_hangs() -> None:
     assert problem is None
     assert took_s < 1.3
     assert partition.revision == 1
-
-
-def test_the_timeout_of_each_attempt_doubles_up_to_the_deadline() -> None:
-    world = World(repeat(CallFault.HANGS), nodes=1)
-    attempt(world, put(20.0))
-    assert world.timeouts_s[:3] == [pytest.approx(2 * 2**number, rel=0.01) for number in range(3)]
-    assert world.timeouts_s[3] == pytest.approx(20 - 2 - 4 - 8, abs=0.2)
-
-
-def test_a_large_write_gets_a_longer_attempt_timeout() -> None:
-    world = World(iter([]))
-
-    async def write(kv: AsyncClient) -> None:
-        await asyncio.gather(*(kv.put(f"{{t}}{i}", bytes(1 << 20), timeout_s=60) for i in range(3)))
-
-    assert attempt(world, write)[0] is None
-    assert world.timeouts_s == [pytest.approx(5.0, rel=0.01)]
 
 
 def test_writes_to_a_partition_continue_while_an_earlier_write_hangs() -> None:

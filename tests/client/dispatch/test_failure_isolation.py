@@ -145,6 +145,7 @@ def test_the_call_size_limit_recovers_some_time_after_a_proxy_refused_a_call() -
         world.bytes_max *= 10
         await asyncio.sleep(lane.SMALL_CALLS_S)
         await kv.put_many(items)
+        await kv.put_many(items)
 
     assert outcomes(world, lambda kv: [twice(kv)]) == [None]
     assert world.sizes[-1] > 400_000

@@ -287,10 +287,10 @@ async def test_a_requeued_in_flight_write_is_in_doubt_until_both_attempts_are_re
     writes: Writes,
 ) -> None:
     section = writes.send(b"1")
-    assert writes.queue.requeue_in_flight(section, "the old leader had it")
-    assert not writes.queue.requeue_in_flight(section, "twice")
+    writes.queue.requeue_in_flight(section, "the old leader had it")
+    writes.queue.requeue_in_flight(section, "twice")
     assert writes.take() is section
-    assert not writes.queue.requeue_in_flight(section, "thrice")
+    assert not writes.queue.has_pending
     # A failure of the first attempt is not final while the second is in flight.
     assert not writes.queue.on_attempt_failed(section, None)
     assert section.doubt == "the old leader had it"

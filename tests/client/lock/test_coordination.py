@@ -231,6 +231,52 @@ async def test_leaving_the_loop_resigns(kv: AsyncClient, cluster: FakeCluster, h
     await until(lambda: cluster.data == {})
 
 
+async def test_a_failed_leader_resigns_although_a_traceback_holds_its_campaign(
+    kv: AsyncClient, cluster: FakeCluster
+) -> None:
+    terms = kv.campaign(NAME, "a", ttl=600)
+    with pytest.raises(ZeroDivisionError):  # noqa: PT012
+        async for _term in terms:
+            raise ZeroDivisionError
+    await until(lambda: cluster.data == {})
+
+
+@pytest.mark.parametrize("is_iterated", [False, True])
+async def test_the_end_of_the_block_ends_the_campaign_without_garbage_collection(
+    kv: AsyncClient, cluster: FakeCluster, is_iterated: bool
+) -> None:
+    async with kv.campaign(NAME, "a", ttl=600) as campaign:
+        terms = aiter(campaign) if is_iterated else campaign
+        term = await anext(terms)
+        assert not term.lost.is_set()
+    assert (term.lost.is_set(), cluster.data) == (True, {})
+    assert [each async for each in terms] == []
+
+
+async def test_a_campaign_that_is_closed_while_it_waits_yields_no_term(
+    kv: AsyncClient, other: AsyncClient, cluster: FakeCluster
+) -> None:
+    async with other.lock(NAME), kv.campaign(NAME, "a", ttl=600) as campaign:
+        waiting = asyncio.ensure_future(anext(aiter(campaign), None))
+        await until(lambda: len(cluster.data) > 1)
+    assert await waiting is None
+    assert cluster.data == {}
+
+
+def test_a_blocking_campaign_ends_with_its_loop_or_its_block(background: BackgroundCluster) -> None:
+    with Client(background.cluster.endpoints, timeout_s=60) as kv:
+        with kv.campaign(NAME, "a", ttl=600) as campaign:
+            with pytest.raises(ZeroDivisionError):  # noqa: PT012
+                for _term in campaign:
+                    raise ZeroDivisionError
+            assert background.cluster.data == {}
+            terms = iter(campaign)
+            term = next(terms)
+            assert not term.lost.is_set()
+        assert (term.lost.is_set(), background.cluster.data) == (True, {})
+        assert [*terms, *campaign] == []
+
+
 async def test_the_holder_of_a_lock_is_its_name_or_a_random_id(kv: AsyncClient) -> None:
     async with kv.lock(NAME, holder="host-a") as lock:
         assert await lock.holder() == b"host-a"

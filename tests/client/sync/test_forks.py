@@ -108,6 +108,20 @@ for _ in range(20): kv.increment("count")
     assert set(background.cluster.data) == {b"count"}
 
 
+def test_the_first_call_may_be_in_an_exit_handler(background: BackgroundCluster) -> None:
+    program = """
+import atexit, sys
+from kvstore import Client
+from kvstore.net import native
+def refuse(*_): raise RuntimeError("can't create new thread at interpreter shutdown")
+native._start_thread = refuse  # as in Python 3.12.1
+atexit.register(lambda: print(Client(sys.argv[1], timeout_s=20).increment("count")))
+"""
+    command = [sys.executable, *WARNINGS, "-c", program, background.cluster.endpoints[0]]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    assert (done.stdout, done.stderr) == ("1\n", "")
+
+
 def test_daemon_threads_end_quietly_at_exit(background: BackgroundCluster) -> None:
     program = """
 import sys, threading

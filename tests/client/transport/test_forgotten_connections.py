@@ -11,7 +11,7 @@ import pytest
 
 from kvstore.client import AsyncClient
 from kvstore.client.transport.channel import DirectChannel
-from kvstore.net.http2 import keep_alive
+from kvstore.net.http2 import dialer, keep_alive
 from tests.client.fake_cluster import FakeCluster
 
 
@@ -67,6 +67,7 @@ async def test_a_call_succeeds_in_time_after_a_firewall_silently_drops_the_conne
 ) -> None:
     monkeypatch.setattr(keep_alive, "CHECK_INTERVAL_S", 0.02)
     monkeypatch.setattr(keep_alive, "PONG_WAIT_S", 0.1)
+    monkeypatch.setattr(dialer, "GRACE_S", 0.1)
     kv = AsyncClient(
         cluster.endpoints,
         random=Random(1),
@@ -77,7 +78,7 @@ async def test_a_call_succeeds_in_time_after_a_firewall_silently_drops_the_conne
             key = cluster.keys_of(partition, 1)[0]
             await kv.put(key, "before")
             firewall.forget()
-            assert await kv.get(key, timeout_s=1.9) == b"before", "a read is sent again after 2 s"
+            assert await kv.get(key, timeout_s=4) == b"before", "before the ping times out"
             firewall.forget()
             await kv.put(key, "after")
             await asyncio.sleep(0.1)

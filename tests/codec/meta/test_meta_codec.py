@@ -19,6 +19,7 @@ from kvstore.cluster.partition.meta import (
     CancelMove,
     DescribeNode,
     EndMove,
+    GatherLeaders,
     MetaCommand,
     Move,
     PauseBalance,
@@ -152,6 +153,7 @@ LATER_COMMANDS: list[tuple[MetaCommand, bytes]] = [
         b'{"format":1,"kind":"set_meta_voters","voters":[1,4]}',
     ),
     (PauseBalance(True), b'{"format":1,"is_paused":true,"kind":"pause_balance"}'),
+    (GatherLeaders({}, "a"), b'{"format":1,"kind":"gather_leaders","leaders":[],"name":"a"}'),
 ]
 """The commands that were added at feature level 1 or later, with their encodings."""
 commands: st.SearchStrategy[MetaCommand] = st.one_of(

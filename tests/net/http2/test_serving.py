@@ -132,6 +132,7 @@ async def test_a_response_stream_is_sent_no_faster_than_the_client_reads(
         assert len(await slow.read()) == 1 << 20
         (call,) = links[0].streams.values()
         await until(lambda: call.unsent)
+        assert 0 < call.unsent_bytes() <= (1 << 20) + 5
         for _ in range(100):
             assert await unary(channel, "Echo", b"others go on") == b"others go on"
         assert service.written < 30

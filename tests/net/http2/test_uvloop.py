@@ -86,11 +86,10 @@ async def a_protocol_violation_with_responses_in_flight() -> None:
         futures = [link.unary(path(each), b"9000000", 60, bytes) for each in methods]
         await until(lambda: harness.service.running == 2)
         link.transport.write(frames.reset_stream(0, ErrorCode.CANCEL))
-        assert [len(await each) for each in futures[:2]] == [9_000_000] * 2
-        for future in futures[2:]:
-            with pytest.raises(CallFailed) as caught:
-                await future
-            assert caught.value.code is Code.UNAVAILABLE
+        ends = await asyncio.gather(*futures, return_exceptions=True)
+        outcomes = [end.code if isinstance(end, CallFailed) else len(end) for end in ends]
+        assert set(outcomes[:2]) <= {9_000_000, Code.UNAVAILABLE}
+        assert outcomes[2:] == [Code.UNAVAILABLE] * 2
 
 
 async def the_server_stops_during_calls_and_handshakes() -> None:

@@ -48,12 +48,12 @@ async def test_a_frame_does_not_exceed_the_peers_max_frame_size() -> None:
     client.unary(path("Echo"), bytes(100_000), None, bytes)
     sizes = [len(payload) for *_, payload in of_kind(pipe.take_frames(), FrameType.DATA)]
     assert sizes == [16_384] * 6 + [100_005 - 6 * 16_384]
-    client.data_received(frames.settings([(Setting.MAX_FRAME_SIZE, 50_000)]))
+    client.data_received(frames.settings([(Setting.MAX_FRAME_SIZE, 20_000)]))
     pipe.take_frames()
-    client.unary(path("Echo"), bytes(99_995), None, bytes)
+    client.unary(path("Echo"), bytes(39_995), None, bytes)
     assert [len(each[3]) for each in of_kind(pipe.take_frames(), FrameType.DATA)] == [
-        50_000,
-        50_000,
+        20_000,
+        20_000,
     ]
     client.disconnect("done")
 
@@ -199,6 +199,10 @@ async def test_reading_pauses_while_the_client_does_not_read_its_responses() -> 
     server, pipe = server_link(Service())
     server.pause_writing()
     assert holds(server.outflow.is_full)
+    server.data_received(SETTINGS)
+    assert holds(pipe.is_read), "a thin link is full all the time, and must still carry requests"
+    pipe.unwritten_bytes = link.WRITE_BUFFER_BYTES_MAX + 1
+    server.data_received(SETTINGS)
     assert not holds(pipe.is_read)
     server.resume_writing()
     assert pipe.is_read

@@ -7,6 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvstore.cluster.ids import META_GROUP, GroupId, Index, ReplicaId, Term, member_of
+from kvstore.cluster.links import LinkProbe
 from kvstore.cluster.raft.configuration import Configuration
 from kvstore.cluster.raft.messages import (
     AppendRequest,
@@ -260,6 +261,23 @@ def test_traced_entries_use_a_field_that_nodes_of_f8b6424_ignore() -> None:
     assert not sent.messages, "older nodes refuse unknown message kinds"
     received = peer_pb2.Round.FromString(sent.SerializeToString())
     assert decode_round(received) == [(GroupId(1), BEAT), (GroupId(1), traced)]
+
+
+def test_probes_use_a_field_that_nodes_of_54ac6a3_ignore() -> None:
+    probe = LinkProbe(ME, PEER, 9, 1.5, 0.25, 10, 20, True, [3, 300, 0, 1], 2000)
+    sent = encode_round(ME, PEER, HANDSHAKE, [(META_GROUP, probe)])
+    assert not sent.messages, "older nodes refuse unknown message kinds"
+    assert sent.ByteSize() > 2000
+    received = peer_pb2.Round.FromString(sent.SerializeToString())
+    assert decode_round(received) == [(META_GROUP, probe)]
+
+
+@pytest.mark.parametrize("fields", [{"figures": [3, 300]}, {"echo_s": float("nan")}])
+def test_a_malformed_probe_is_refused(fields: dict[str, object]) -> None:
+    sent = encode_round(ME, PEER, HANDSHAKE, [])
+    sent.probes.add(**fields)
+    with pytest.raises(CodecError, match="a probe"):
+        decode_round(sent)
 
 
 MOVED = AppendResponse(member_of(ME, 7), PEER, Term(3), True, Index(5))

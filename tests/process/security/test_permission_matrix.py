@@ -33,7 +33,7 @@ from kvstore.security.login import Headers, forwarding_login, new_token, with_to
 from kvstore.security.tls import Tls, TlsCredentials
 from kvstore.service.auth import interceptor as auth_interceptor
 from kvstore.service.auth.permissions import REQUIRED_CALLERS, RequiredCaller
-from kvstore.service.rpc.handlers import ADMIN, KV, PEER, RECOVERY
+from kvstore.service.rpc.handlers import ADMIN, KV, PEER, RECOVERY, RELAY
 from tests.support.guarded import PARTITIONS, AuthCluster, auth_cluster
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
@@ -83,7 +83,7 @@ BY_NEED: Final[dict[RequiredCaller, frozenset[str]]] = {
 STRANGERS: Final = frozenset({"nobody", "revoked", "stranger"})
 METHODS: Final = {
     f"/{service.full_name}/{method.name}": method
-    for service in (KV, ADMIN, RECOVERY, PEER)
+    for service in (KV, ADMIN, RECOVERY, RELAY, PEER)
     for method in service.methods
 }
 ROUNDS: Final = "/cluster.v1.Peer/Rounds"

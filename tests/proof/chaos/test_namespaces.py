@@ -17,9 +17,9 @@ from kvstore.cli.proof.chaos_run import choose_target, reproduce_command
 from kvstore.errors import ConfigurationError, Unavailable
 from kvstore.proof.chaos import NetworkKind, commands
 from kvstore.proof.chaos import namespace_mesh as mesh_module
+from kvstore.proof.chaos.hosts.names import CommandLine
 from kvstore.proof.chaos.local_target import LocalTarget
 from kvstore.proof.chaos.namespace_mesh import NamespaceMesh
-from kvstore.proof.chaos.namespace_plan import CommandLine
 from kvstore.proof.chaos.target import ClusterPart
 from tests.conftest import Command as Typed
 from tests.conftest import error_line
@@ -29,37 +29,32 @@ class FakeMachine:
     """Fake `ip` and `iptables` that record commands. One that contains `fails_at` fails."""
 
     def __init__(self) -> None:
-        self.lines: list[str] = []
+        self.rules: dict[str, list[str]] = {}
         self.namespaces: list[str] = []
         self.links: list[str] = ["lo"]
         self.killed: list[str] = []
         self.alive: set[int] = set()
         self.fails_at = "no such command"
 
-    def run(self, command: CommandLine) -> str:
+    def run(self, command: CommandLine, stdin: str | None = None) -> str:
         line = " ".join(command)
-        if self.fails_at in line:
+        if self.fails_at in f"{line} {stdin}":
             raise Unavailable(f"`{line}` failed: no")
-        self.lines.append(line)
         match command[1:]:
             case ("netns", "add", name):
                 self.namespaces.append(name)
             case ("netns", "delete", name):
                 self.namespaces.remove(name)
-            case ("link", "add", name, "type", *_):
-                self.links.append(name)
+            case ("-batch", "-"):
+                self.links.append(stdin.split()[2])
             case ("link", "delete", name):
                 self.links.remove(name)
+            case ("netns", "exec", name, "iptables-restore", *_):
+                self.rules[name.rpartition("-")[2]] = stdin.splitlines()[1:-1]
         return ""
 
     def active_rules(self) -> list[str]:
-        rules: list[str] = []
-        for line in self.lines:
-            if " -A " in line:
-                rules.append(line)
-            elif " -D " in line:
-                rules.remove(line.replace(" -D ", " -A "))
-        return rules
+        return [f"{host} {rule}" for host, rules in self.rules.items() for rule in rules]
 
 
 @pytest.fixture
@@ -85,21 +80,22 @@ async def test_cuts_are_cleared_selectively_or_all_at_once(machine: FakeMachine)
     assert not machine.active_rules(), "the probe rules are removed again"
     await mesh.cut([("n1", "n2"), ("n3", "n2")])
     await mesh.cut([("n1", "n2")])
-    assert len(machine.active_rules()) == 1
+    assert len(machine.active_rules()) == 2
     await mesh.clear()
     assert not machine.active_rules()
     await mesh.cut([("n1", "n2")])
     await mesh.cut([("n2", "n1")])
     await mesh.clear([("n2", "n1"), ("n2", "n3")])
-    assert [line.split()[3][-2:] for line in machine.active_rules()] == ["n2"]
+    assert [line.split()[0] for line in machine.active_rules()] == ["n2"]
 
 
-async def test_a_rule_that_failed_to_install_is_not_deleted(machine: FakeMachine) -> None:
+async def test_a_cut_that_failed_halfway_is_cleared(machine: FakeMachine) -> None:
     mesh = make_mesh()
     await mesh.open()
     machine.fails_at = "n3 iptables"
-    with pytest.raises(Unavailable, match=r"n3 iptables .* failed"):
+    with pytest.raises(Unavailable, match=r"n3 iptables-restore .* failed"):
         await mesh.cut([("n1", "n2"), ("n1", "n3")])
+    machine.fails_at = "no such command"
     await mesh.clear()
     assert not machine.active_rules()
 
@@ -111,13 +107,13 @@ async def test_a_reset_rule_is_removed_after_its_duration_or_on_cancellation(
     await mesh.open()
     monkeypatch.setattr(mesh_module, "_RESET_S", 0.01)
     await mesh.reset("n1", "n2")
-    assert "tcp-reset" in machine.lines[-1]
     assert not machine.active_rules()
     monkeypatch.setattr(mesh_module, "_RESET_S", 3600)
     reset = asyncio.create_task(mesh.reset("n1", "n2"))
     async with asyncio.timeout(20):
         while not machine.active_rules():
             await asyncio.sleep(0.005)
+    assert "tcp-reset" in machine.active_rules()[0]
     reset.cancel()
     with pytest.raises(asyncio.CancelledError):
         await reset
@@ -142,8 +138,8 @@ async def test_the_mesh_cleans_up_after_itself_and_after_killed_runs(machine: Fa
 
 async def test_a_partially_created_network_is_torn_down(machine: FakeMachine) -> None:
     mesh = make_mesh()
-    machine.fails_at = "-n2 link set lo up"
-    with pytest.raises(Unavailable, match="link set lo up` failed: no"):
+    machine.fails_at = "-n2 -batch"
+    with pytest.raises(Unavailable, match="-n2 -batch -` failed: no"):
         await mesh.open()
     mesh.close_now()
     assert (machine.namespaces, machine.links) == ([], ["lo"])
@@ -162,7 +158,8 @@ def test_faults_that_need_link_delays_or_new_nodes_are_refused(machine: FakeMach
     refused = [
         part
         for part in ClusterPart
-        if part is not ClusterPart.DISKS and target.why_unsupported(part) is not None
+        if part not in (ClusterPart.DISKS, ClusterPart.PACKET_DELAY)
+        and target.why_unsupported(part) is not None
     ]
     assert refused == [ClusterPart.LINK_SPEED, ClusterPart.MEMBERS]
 
@@ -214,6 +211,7 @@ def test_a_zombie_process_does_not_count_as_running() -> None:
 
 def test_the_reproduce_command_keeps_the_options_of_the_run() -> None:
     words = ("--seed", "7", "--duration", "1m", "--network", "namespaces", "--rate", "0.5")
+    words += ("--zones", "3", "--round-trip", "40ms", "--redis", "--fault-duration", "2m")
     args = parser_of("chaos").read(words)
     program, name, *again = reproduce_command(args, ["bank"], [])
     assert (program, name) == ("kvstore", "chaos")

@@ -25,7 +25,10 @@ from kvstore.proof.chaos.watcher import (
     RecoveryTimer,
     count_needless_elections,
 )
+from kvstore.proof.report.run import read_events
+from kvstore.proof.workloads.service import ServiceProber
 from tests.proof.chaos.fakes import FakeTarget
+from tests.support import virtual_time
 
 
 class InstantProber(RecoveryProber):
@@ -90,6 +93,43 @@ def failing(tmp_path: Path) -> Iterator[list[World]]:
     yield worlds
     for world in worlds:
         world.recorder.close()
+
+
+class StuckClient:
+    """Serves every key at once, except that the key "stuck" times out for `stuck_s`."""
+
+    def __init__(self, stuck_s: float) -> None:
+        self._until_s = asyncio.get_running_loop().time() + stuck_s
+
+    async def put(self, key: bytes, _value: bytes = b"", *, timeout_s: float) -> None:
+        if key == b"stuck" and asyncio.get_running_loop().time() < self._until_s:
+            await asyncio.sleep(timeout_s)
+            raise Unavailable("no leader")
+
+    get = put
+
+
+@pytest.mark.parametrize(("stuck_s", "is_violation"), [(20, False), (40, True)])
+def test_a_lasting_fault_is_a_violation_if_a_key_is_not_served_after_the_time_to_settle(
+    tmp_path: Path, stuck_s: float, is_violation: bool
+) -> None:
+    async def run() -> World:
+        world = World(tmp_path, FakeTarget())
+        service = ServiceProber(StuckClient(stuck_s), [b"fine", b"stuck"])
+        rounds = FaultRunner(
+            world.target, world.recorder, InstantProber(), world.watcher, world.summary, service
+        )
+        await rounds.run(ChaosRound(4, Kill, ("n3", "n1", "n2"), 60.0, 0.0, 0.5), asyncio.sleep)
+        world.recorder.close()
+        return world
+
+    summary = virtual_time.run(run()).summary
+    events = read_events(tmp_path)
+    service = events.faults[0].service
+    assert service.requests == summary.service_requests > 100
+    assert service.failed_while_settling > 0
+    assert bool(service.failed) == bool(summary.service_failures) == is_violation
+    assert [each.guarantee for each in events.violations] == ["service"] * is_violation
 
 
 async def test_a_round_is_recorded_from_injection_to_recovery(world: World) -> None:

@@ -67,15 +67,27 @@ def test_endpoints_and_compose_are_mutually_exclusive() -> None:
         choose(*EXTERNAL_CLUSTER, "--compose", "docker-compose.yml")
 
 
-def test_a_local_cluster_allows_every_fault_as_root(monkeypatch: pytest.MonkeyPatch) -> None:
+PROXY_FAULTS = tuple(kind for kind in FAULTS.values() if "PACKET" not in kind.breaks.name)
+
+
+def test_a_proxy_refuses_faults_of_packets_and_round_trips() -> None:
+    with pytest.raises(ConfigurationError, match="use --network namespaces"):
+        select_fault_kinds(LocalTarget(), [FAULTS["loss"]])
+    with pytest.raises(ConfigurationError, match="--round-trip needs --network namespaces"):
+        choose("--zones", "3", "--round-trip", "40ms")
+
+
+def test_a_local_cluster_allows_every_fault_of_a_proxy_as_root(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     monkeypatch.setattr(os, "geteuid", lambda: 0)
-    assert select_fault_kinds(LocalTarget(), None) == tuple(FAULTS.values())
+    assert select_fault_kinds(LocalTarget(), None) == PROXY_FAULTS
 
 
 def test_without_root_a_full_disk_is_refused_and_left_out(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(os, "geteuid", lambda: 1000)
     target = LocalTarget()
-    assert set(FAULTS.values()) - set(select_fault_kinds(target, None)) == {DiskFull}
+    assert set(PROXY_FAULTS) - set(select_fault_kinds(target, None)) == {DiskFull}
     with pytest.raises(ConfigurationError, match="disk-full cannot be injected here: only root"):
         select_fault_kinds(target, [DiskFull])
 

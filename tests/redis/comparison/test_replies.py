@@ -101,12 +101,17 @@ def comparable(words: Words, reply: Any, *, is_expected: bool) -> Any:
 
 
 def without_times(reply: Any) -> Any:
-    """Removes the idle times and the recent Unix times from a reply of XINFO."""
+    """Removes the idle times and the recent Unix times from a reply of XINFO, and the lag, which
+    Redis 7.0 gets wrong after deletions.
+    """
     if not isinstance(reply, list):
         return "a time" if re.fullmatch(r":\d{13}", str(reply)) else reply
     return [
         reply[0],
-        *(None if last == b"idle" else without_times(each) for last, each in pairwise(reply)),
+        *(
+            None if last in (b"idle", b"lag") else without_times(each)
+            for last, each in pairwise(reply)
+        ),
     ]
 
 

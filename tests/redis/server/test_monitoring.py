@@ -80,7 +80,7 @@ async def test_old_ttl_figures_of_a_large_database_are_left_out(
     await info(peer, "keyspace")
     await asyncio.sleep(300)
     assert "expires=500" in (await info(peer))["db0"]
-    await asyncio.sleep(86_400)
+    await asyncio.sleep(1800)
     assert (await info(peer, section))["db0"] == "keys=2000"
 
 

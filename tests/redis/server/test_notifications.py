@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import AsyncIterator, Iterable
+from contextlib import asynccontextmanager
 from typing import Any
 
 import pytest
+from structlog.testing import capture_logs
 
 from kvstore import HistoryGone, PermissionDenied
-from kvstore.redis.notifications import channels
+from kvstore.redis.notifications import channels, setting
 from kvstore.redis.server.gateway import GatewaySettings, RedisGateway
 from tests.redis.memory import MemoryClient
 from tests.redis.server.conftest import Peer
@@ -16,10 +19,54 @@ from tests.redis.server.conftest import Peer
 CONFIGURE = "CONFIG SET notify-keyspace-events"
 
 
+class RestrictedClient:
+    """A user's client of `kv`. Checks gets, puts and deletes, and counts their refusals."""
+
+    def __init__(self, kv: MemoryClient, read: tuple[bytes, ...], write: tuple[bytes, ...]) -> None:
+        self.kv, self.readable, self.writable = kv, read, write
+        self.refusals = 0
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self.kv, name)
+
+    def _check(self, keys: Iterable[bytes], prefixes: tuple[bytes, ...]) -> None:
+        if not all(key.startswith(prefixes) for key in keys):
+            self.refusals += 1
+            raise PermissionDenied("not covered")
+
+    async def get(self, key: bytes, **_options: Any) -> bytes | None:
+        return (await self.get_many([key])).get(key)
+
+    async def get_many(self, keys: list[bytes], **_options: Any) -> dict[bytes, bytes]:
+        self._check(keys, self.readable)
+        return await self.kv.get_many(keys)
+
+    async def put(self, key: bytes, value: bytes, **options: Any) -> int:
+        self._check([key], self.writable)
+        return await self.kv.put(key, value, **options)
+
+    async def delete(self, key: bytes) -> bool:
+        self._check([key], self.writable)
+        return await self.kv.delete(key)
+
+
+@asynccontextmanager
+async def logged_in(client: Any) -> AsyncIterator[Peer]:
+    """Yields a connection to a new gateway, whose token has the rights of `client`."""
+    async with RedisGateway(lambda token: client if token else client.kv, GatewaySettings()) as new:
+        peer = Peer(new)
+        assert await peer("AUTH kvstore_token") == "OK"
+        yield peer
+
+
 async def listening(gateway: RedisGateway, pattern: str = "__keyevent@*") -> Peer:
     listener = Peer(gateway)
     await listener("PSUBSCRIBE", pattern)
     return listener
+
+
+def watches_expiries(kv: MemoryClient) -> bool:
+    return any(watch.covers(b"redis/0/a") for watch in kv.watches)
 
 
 async def events(listener: Peer) -> list[bytes]:
@@ -41,7 +88,7 @@ async def test_notifications_are_off_and_free_by_default(
     kv.advance(1)
     assert await listener.received() == []
     assert list(kv.records) == [b"redis/0/b"]
-    assert len(kv.watches) == 1
+    assert not watches_expiries(kv)
 
 
 async def test_the_setting_holds_for_all_gateways_once_config_set_replies(
@@ -90,7 +137,7 @@ async def test_expiries_are_watched_only_while_somebody_may_listen(
     listener = await listening(gateway, "news*")
     assert len(kv.watches) == 1
     await listener("PSUBSCRIBE _*")
-    assert len(kv.watches) == 2
+    assert watches_expiries(kv)
     await listener("PUNSUBSCRIBE _*")
     await asyncio.sleep(0.1)
     assert len(kv.watches) == 1
@@ -144,9 +191,93 @@ async def test_the_events_of_many_keys_take_few_writes(
 
 @pytest.mark.parametrize("garbage", [b"", b"\0\0\0\0\1", b"\0\0\0\0\0", b"\1\xff\xff\xff\xff"])
 async def test_a_malformed_event_is_ignored(
-    gateway: RedisGateway, peer: Peer, garbage: bytes
+    gateway: RedisGateway, peer: Peer, kv: MemoryClient, garbage: bytes
 ) -> None:
     listener = await listening(gateway, "*")
-    await peer("PUBLISH", channels.EVENTS, garbage)
+    kv.write(b"redis/{channels}/" + channels.EVENTS, garbage)
     await peer("PUBLISH news 1")
     assert await listener.received() == [[b"pmessage", b"*", b"news", b"1"]]
+
+
+async def test_users_get_the_events_of_release_0_4_until_the_setting_changes(kv: Any) -> None:
+    def publish_as_the_release(key: bytes) -> None:
+        event = channels.KeyspaceEvent(b"E$", 0, b"set", [key])
+        kv.write(b"redis/{channels}/" + channels.EVENTS + key, event.encode())
+
+    kv.write(b"redis/{channels}/" + channels.SETTING, b"$E")
+    clients = {None: MemoryClient(), "kvstore_token": kv}
+    async with RedisGateway(clients.__getitem__, GatewaySettings()) as gateway:
+        writer, listener = Peer(gateway), Peer(gateway)
+        await listener.pipeline("AUTH kvstore_token", "PSUBSCRIBE __keyevent@*")
+        await writer.pipeline("AUTH kvstore_token", "SET new 1")
+        publish_as_the_release(b"old")
+        assert await writer(CONFIGURE, "E$") == "OK"
+        publish_as_the_release(b"confirmed")
+        assert await writer(CONFIGURE, "EA") == "OK"
+        publish_as_the_release(b"forged")
+        assert await events(listener) == [b"0 set new", b"0 set old", b"0 set confirmed"]
+
+
+@pytest.mark.parametrize("channel", [b"__keyevent@99__:del", b"__keyspace@01__:k", b"__keyevent@"])
+async def test_users_cannot_forge_events_of_a_database_that_does_not_exist(
+    gateway: RedisGateway, peer: Peer, kv: MemoryClient, channel: bytes
+) -> None:
+    client = RestrictedClient(kv, read=(b"redis/",), write=(b"redis/",))
+    async with logged_in(client) as user, logged_in(client) as listener:
+        await listener("PSUBSCRIBE __key*")
+        anonymous_listener = await listening(gateway, "__key*")
+        assert "must name a database" in await user("PUBLISH", channel, "k")
+        assert await peer("PUBLISH", channel, "k") == 1
+        assert len(await anonymous_listener.received()) == 1
+        assert await listener.received() == []
+
+
+async def test_refused_requests_are_repeated_rarely_but_grants_reach_subscribers(
+    peer: Peer, kv: MemoryClient
+) -> None:
+    await peer.pipeline(f"{CONFIGURE} E$", "SELECT 2")
+    client = RestrictedClient(kv, read=(b"redis/1/", b"redis/{channels}/"), write=())
+    async with logged_in(client) as listener:
+        await listener("PSUBSCRIBE __keyevent@*")
+        refusals = client.refusals
+        await asyncio.sleep(setting.PROBE_S - 10)
+        assert client.refusals == refusals
+
+        client.readable += (b"redis/2/",)
+        await asyncio.sleep(20)
+        await peer("SET a 1")
+        assert await events(listener) == [b"2 set a"]
+
+        client.readable += (b"redis/3/",)
+        await listener("PSUBSCRIBE __keyspace@*")
+        await peer.pipeline("SELECT 3", "SET b 1")
+        assert await events(listener) == [b"3 set b"]
+
+
+@pytest.mark.parametrize("write", ["SET app:a 1", "INCR app:a"])
+@pytest.mark.parametrize("readable", [b"redis/0/app:", b"redis/"])
+async def test_a_writer_of_part_of_a_database_is_logged_once_with_the_missing_grant(
+    peer: Peer, kv: MemoryClient, readable: bytes, write: str
+) -> None:
+    await peer(CONFIGURE, "E$")
+    with capture_logs() as logs:
+        async with logged_in(RestrictedClient(kv, (readable,), (b"redis/0/app:",))) as writer:
+            for _ in range(3):
+                await writer(write)
+                await asyncio.sleep(2)
+    (warning,) = [each for each in logs if "cause no notifications" in each["event"]]
+    assert "--read redis/0/ --write redis/0/ " in warning["advice"]
+
+
+async def test_the_first_write_after_a_grant_turns_the_writers_events_on(
+    gateway: RedisGateway, peer: Peer, kv: MemoryClient
+) -> None:
+    await peer(CONFIGURE, "E$")
+    client = RestrictedClient(kv, read=(), write=())
+    async with logged_in(client) as writer:
+        client.readable = client.writable = (b"redis/",)
+        await writer("SET a 1")
+        await asyncio.sleep(2)
+        listener = await listening(gateway)
+        await writer("SET b 1")
+        assert await events(listener) == [b"0 set b"]

@@ -54,6 +54,9 @@ class Caller:
         await asyncio.sleep(0)  # let other tasks run
         self.chunks.append(pb.BackupChunk.FromString(chunk.SerializeToString()))
 
+    def unsent_bytes(self) -> int:
+        return 0
+
     @property
     def position(self) -> pb.BackupPosition:
         return self.chunks[0].position
@@ -324,6 +327,25 @@ async def test_a_backup_is_aborted_if_its_client_stops_reading(
     with pytest.raises(CallFailed, match=r"ABORTED: the client read no chunk for 0\.01 s"):
         await caller.call
     assert stage.service.views == 0
+
+
+async def test_a_backup_goes_on_while_its_client_accepts_parts_of_a_chunk() -> None:
+    stage = BackupCluster(silence_s_max=0.01)
+    for key in stage.keys[:20]:
+        stage.put(key, bytes(200_000))
+    caller, unsent = Caller(stage.service, 0), [0, 50_000, 100_000, 150_000]
+
+    def unsent_bytes() -> int:
+        if len(unsent) == 1:
+            caller.may_read.set()
+        return unsent.pop()
+
+    caller.unsent_bytes = unsent_bytes  # type: ignore[method-assign]
+    caller.may_read.clear()
+    await stage.until(lambda: stage.service.views == 1)
+    await asyncio.wait_for(caller.may_read.wait(), 10)
+    await stage.run_to_end(caller)
+    assert caller.chunks[-1].HasField("totals")
 
 
 async def test_a_stopping_node_releases_the_views_of_backups(stage: BackupCluster) -> None:

@@ -3,16 +3,27 @@
 from __future__ import annotations
 
 import re
+from dataclasses import replace
 from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
 
 from kvstore.cluster.errors import ProposalRefused
-from kvstore.cluster.ids import META_GROUP, ReplicaId
+from kvstore.cluster.ids import META_GROUP, MemberId, ReplicaId
+from kvstore.cluster.levels import SLOW_LINKS
 from kvstore.cluster.partition.map import ClusterMap
-from kvstore.cluster.partition.meta import MetaCommand, apply
+from kvstore.cluster.partition.meta import (
+    DescribeNode,
+    Effect,
+    EndMove,
+    GatherLeaders,
+    MetaCommand,
+    Move,
+    apply,
+)
 from kvstore.codec.limits import Limits
+from kvstore.codec.meta import decode_map, encode_map
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.net.status import CallFailed
 from kvstore.net.wire.map import map_from_wire, map_to_wire
@@ -20,7 +31,7 @@ from kvstore.service.admin import admin_service
 from kvstore.service.admin.admin_service import AdminService
 from kvstore.service.node_context import NodeContext
 from kvstore.service.rpc.handlers import with_error_status
-from tests.cluster.partition.maps import map_of
+from tests.cluster.partition.maps import applied, map_of
 
 
 class Leader:
@@ -75,8 +86,62 @@ async def test_leaders_are_gathered_and_spread_each_by_one_command() -> None:
 async def test_the_error_for_an_unknown_node_lists_the_existing_nodes() -> None:
     leader = Leader(map_of(3, 6))
     error = await leader.prefer_leaders("n9")
-    assert error == "INVALID_ARGUMENT definite: node is 'n9'; the cluster has n1, n2, n3"
+    assert error == (
+        "INVALID_ARGUMENT definite: no node or zone is called 'n9'; the cluster has the nodes "
+        "n1, n2, n3, and no zones (see kvstore serve --zone)"
+    )
     assert leader.proposed == 0
+
+
+def in_zones(*zones: str, level: int = SLOW_LINKS) -> ClusterMap:
+    """Returns a map of 12 partitions, whose nodes n1, n2, … are in `zones`."""
+    begun = map_of(len(zones), 12)
+    nodes = [replace(node, zone=zone) for node, zone in zip(begun.nodes, zones, strict=True)]
+    return replace(begun, level=level, nodes=tuple(nodes))
+
+
+async def test_the_nodes_of_a_zone_share_its_leaders() -> None:
+    leader = Leader(in_zones("a", "a", "b"))
+    gathered = await leader.prefer_leaders("a")
+    assert sorted(gathered) == [1] * 6 + [2] * 6
+    assert (await leader.prefer_leaders("a"), leader.proposed) == (gathered, 1)
+    assert sorted(await leader.prefer_leaders("")) == [1] * 4 + [2] * 4 + [3] * 4
+
+
+async def test_the_partitions_outside_a_zone_stay_spread() -> None:
+    leader = Leader(in_zones("a", "b", "c", "d"))
+    assert sorted(await leader.prefer_leaders("a")) == [1] * 9 + [2, 3, 4]
+
+
+async def test_a_name_means_a_node_before_a_zone_and_errors_list_both() -> None:
+    leader = Leader(in_zones("n3", "n3", "b"))
+    assert await leader.prefer_leaders("n3") == [3] * 12
+    assert str(await leader.prefer_leaders("c")).endswith("nodes n1, n2, n3, and the zones b, n3")
+
+
+@pytest.mark.parametrize(
+    ("names", "leader_after"), [(["a"], 1), (["n1"], 1), (["a", "n2"], 2), (["a", ""], 4)]
+)
+async def test_a_move_keeps_gathered_leaders(names: list[str], leader_after: int) -> None:
+    leader = Leader(in_zones("a", "b", "c", "d"))
+    for name in names:
+        await leader.prefer_leaders(name)
+    assert leader.map is not None
+    state = decode_map(encode_map(leader.map))
+    state = applied(state, DescribeNode(ReplicaId(4), "d", 64))  # by load, n4 would lead
+    info = next(each for each in state.partitions if 4 not in each.replicas)
+    state = applied(state, Move(info.partition, MemberId(3), ReplicaId(4)))
+    coming = state.partitions[info.partition].coming
+    state = applied(state, EndMove(info.partition, MemberId(3), coming))
+    assert state.partitions[info.partition].preferred_leader == leader_after
+
+
+async def test_below_level_4_the_map_gains_nothing_that_older_nodes_would_refuse() -> None:
+    leader = Leader(in_zones("a", "b", "c", level=SLOW_LINKS - 1))
+    assert await leader.prefer_leaders("n2") == [2] * 12
+    assert leader.map is not None
+    assert b"gathered_on" not in encode_map(leader.map)
+    assert apply(leader.map, GatherLeaders({}, "a")).effect is Effect.REFUSED
 
 
 async def test_a_node_that_cannot_propose_the_change_reports_why() -> None:

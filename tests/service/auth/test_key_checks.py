@@ -87,11 +87,11 @@ def test_a_transaction_may_check_only_ranges_that_its_user_may_read() -> None:
     assert not allows_range(WRITE, WRITE + b"z")
 
 
-def test_an_anchor_key_allows_only_resolve_and_forget() -> None:
+def test_an_anchor_key_allows_only_resolve_forget_and_renew() -> None:
     allowed = {
         kind for kind in (PUT, DELETE, *STEP_KINDS[2:]) if allows(kind, ANCHOR_PREFIX + b"1")
     }
-    assert allowed == {OperationKind.RESOLVE, OperationKind.FORGET}
+    assert allowed == {OperationKind.RESOLVE, OperationKind.FORGET, OperationKind.RENEW}
 
 
 def test_a_condition_on_existence_or_revision_needs_no_read_permission() -> None:

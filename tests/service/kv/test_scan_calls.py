@@ -185,7 +185,7 @@ async def test_a_session_scan_that_no_replica_can_serve_is_unavailable(
     assert (await filled.scan(consistency=2, min_indexes={0: 1})).records, "leaders never lag"
     for partition in filled.cluster.partitions:
         partition.leader = 9
-    monkeypatch.setattr(handlers, "_TIMEOUT_S_MAX", 0.5)  # the caller's deadline is in real time
+    monkeypatch.setattr(handlers, "TIMEOUT_S_MAX", 0.5)  # the caller's deadline is in real time
     request = pb.ScanRequest(consistency=2, min_indexes={0: 1000})  # type: ignore[arg-type]  # its number
     call = filled._channel.unary_unary(
         "/kvstore.v1.KV/Scan",

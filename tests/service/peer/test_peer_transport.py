@@ -15,7 +15,6 @@ from kvstore.cluster.raft.messages import AppendRequest, Entry, EntryKind, Timeo
 from kvstore.codec.limits import VALUE_BYTES_MAX_CEILING, Limits
 from kvstore.generated.cluster.v1 import peer_pb2
 from kvstore.local.plan import free_ports
-from kvstore.net.http2.outflow import FlowControlledWriter
 from kvstore.net.status import CallFailed, Code
 from kvstore.net.wire.peer import PeerHandshake
 from kvstore.service.peer.handshake import HandshakeRejection
@@ -130,16 +129,16 @@ async def test_a_peer_is_reached_by_the_route_that_is_given_for_its_address(
 
 
 async def test_messages_queued_under_backpressure_are_sent_as_one_round(
-    receiver: Receiver, transport: PeerTransport, monkeypatch: pytest.MonkeyPatch
+    receiver: Receiver, transport: PeerTransport
 ) -> None:
     transport.send(PEER, ())
-    await until(lambda: receiver.rounds > 0)
+    await until(lambda: receiver.rounds == 2)  # one on each stream
     before = receiver.rounds
-    with monkeypatch.context() as context:
-        context.setattr(FlowControlledWriter, "is_full", True)
-        for number in range(1, 1001):
-            transport.send(PEER, [numbered(number)])
-    transport.send(PEER, [numbered(1001)])
+    outflow = transport._streams[PEER]._link.outflow
+    outflow.pause()
+    for number in range(1, 1002):
+        transport.send(PEER, [numbered(number)])
+    outflow.resume()
     await until(lambda: len(receiver.messages) == 1001)
     assert receiver.rounds - before == 1
 
@@ -151,8 +150,8 @@ async def test_the_transport_reconnects_to_a_restarted_peer(
     await receiver.stop()
     await receiver.start()
     before = receiver.rounds
-    await until(lambda: receiver.rounds > before, lambda: transport.send(PEER, ()))
-    assert receiver.met == [ME, ME]  # once for each connection
+    await until(lambda: receiver.rounds > before + 1, lambda: transport.send(PEER, ()))
+    assert receiver.met == [ME] * 4  # once for each stream of each connection
 
 
 async def test_a_rejected_handshake_is_retried(
@@ -195,11 +194,11 @@ async def test_links_follow_changes_of_the_peer_set(
     transport.set_peers({PEER: [receiver.address]})
     transport.send(PEER, [numbered(1)])
     await until(lambda: receiver.messages == [numbered(1)])
-    assert receiver.met == [ME], "the link to an unchanged peer is kept"
+    assert receiver.met == [ME, ME], "the link to an unchanged peer is kept"
     transport.set_peers({})
     transport.send(PEER, [numbered(2)])  # dropped: the peer is unknown
     transport.set_peers({PEER: [receiver.address]})
-    await until(lambda: len(receiver.met) == 2, lambda: transport.send(PEER, ()))
+    await until(lambda: len(receiver.met) == 4, lambda: transport.send(PEER, ()))
     assert receiver.messages == [numbered(1)]
 
 

@@ -93,9 +93,9 @@ def test_a_call_past_its_deadline_still_gets_a_brief_attempt() -> None:
     assert 0 < time_for(0.0) < 0.01
 
 
-def test_the_timeout_defaults_to_ten_seconds_and_is_capped_at_a_minute() -> None:
+def test_the_timeout_defaults_to_ten_seconds_and_is_capped_at_an_hour() -> None:
     assert time_for(None) == 10
-    assert time_for(7200.0) < 60
+    assert time_for(7200.0) == 3599
 
 
 class Request:

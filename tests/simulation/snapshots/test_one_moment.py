@@ -126,7 +126,8 @@ def test_an_aborted_reader_keeps_an_expired_key_until_the_pause_ends(
     reader, writer, other = stage.program(), stage.program(), stage.program()
     writer.run(writer.kv.put(FIRST, "1", ttl=0.3))
     writer.start_until(writer.kv.transaction(then=[Get(FIRST), Put(LAST, "1")]), is_commit)
-    other.run(abort(other.kv, LAST.encode(), intents(stage)[0].step.id, 1.0))
+    txn_id = intents(stage)[0].step.id
+    other.run(abort(other.kv, LAST.encode(), txn_id, 1.0, unless_leased=False))
     stage.wait(0.5)
     reading = reader.start_until(read_snapshot(reader.kv), at(OPEN))
     monkeypatch.setattr(intent_resolver, "ABANDONED_AFTER_MS", 0)

@@ -100,7 +100,7 @@ def test_pieces_are_applied_in_order_and_once(partition):
 
 def test_the_primary_reports_the_decision_while_it_still_has_pieces(partition):
     def kind():
-        return decode_txn_status(partition.state.txn_statuses_of([T])[0]).kind
+        return decode_txn_status(partition.state.txn_statuses_of([T], 0)[0]).kind
 
     prepare(partition, 1, put(b"a", b"1"))
     assert kind() is TxnStatusKind.HELD

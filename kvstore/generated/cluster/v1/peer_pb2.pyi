@@ -49,7 +49,7 @@ MESSAGE_KIND_LEADERSHIP_ANSWER: MessageKind
 MESSAGE_KIND_KEEP_ALIVE_REPLY: MessageKind
 
 class Round(_message.Message):
-    __slots__ = ("sender_replica_id", "receiver_replica_id", "cluster_id", "messages", "introduction", "common", "traced")
+    __slots__ = ("sender_replica_id", "receiver_replica_id", "cluster_id", "messages", "introduction", "common", "traced", "probes")
     SENDER_REPLICA_ID_FIELD_NUMBER: _ClassVar[int]
     RECEIVER_REPLICA_ID_FIELD_NUMBER: _ClassVar[int]
     CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
@@ -57,6 +57,7 @@ class Round(_message.Message):
     INTRODUCTION_FIELD_NUMBER: _ClassVar[int]
     COMMON_FIELD_NUMBER: _ClassVar[int]
     TRACED_FIELD_NUMBER: _ClassVar[int]
+    PROBES_FIELD_NUMBER: _ClassVar[int]
     sender_replica_id: int
     receiver_replica_id: int
     cluster_id: str
@@ -64,7 +65,28 @@ class Round(_message.Message):
     introduction: Introduction
     common: CommonMessages
     traced: _containers.RepeatedCompositeFieldContainer[TracedEntry]
-    def __init__(self, sender_replica_id: _Optional[int] = ..., receiver_replica_id: _Optional[int] = ..., cluster_id: _Optional[str] = ..., messages: _Optional[_Iterable[_Union[Message, _Mapping]]] = ..., introduction: _Optional[_Union[Introduction, _Mapping]] = ..., common: _Optional[_Union[CommonMessages, _Mapping]] = ..., traced: _Optional[_Iterable[_Union[TracedEntry, _Mapping]]] = ...) -> None: ...
+    probes: _containers.RepeatedCompositeFieldContainer[LinkProbe]
+    def __init__(self, sender_replica_id: _Optional[int] = ..., receiver_replica_id: _Optional[int] = ..., cluster_id: _Optional[str] = ..., messages: _Optional[_Iterable[_Union[Message, _Mapping]]] = ..., introduction: _Optional[_Union[Introduction, _Mapping]] = ..., common: _Optional[_Union[CommonMessages, _Mapping]] = ..., traced: _Optional[_Iterable[_Union[TracedEntry, _Mapping]]] = ..., probes: _Optional[_Iterable[_Union[LinkProbe, _Mapping]]] = ...) -> None: ...
+
+class LinkProbe(_message.Message):
+    __slots__ = ("number", "sent_s", "echo_s", "sent_bytes_per_s", "received_bytes_per_s", "is_unfit", "figures", "padding")
+    NUMBER_FIELD_NUMBER: _ClassVar[int]
+    SENT_S_FIELD_NUMBER: _ClassVar[int]
+    ECHO_S_FIELD_NUMBER: _ClassVar[int]
+    SENT_BYTES_PER_S_FIELD_NUMBER: _ClassVar[int]
+    RECEIVED_BYTES_PER_S_FIELD_NUMBER: _ClassVar[int]
+    IS_UNFIT_FIELD_NUMBER: _ClassVar[int]
+    FIGURES_FIELD_NUMBER: _ClassVar[int]
+    PADDING_FIELD_NUMBER: _ClassVar[int]
+    number: int
+    sent_s: float
+    echo_s: float
+    sent_bytes_per_s: int
+    received_bytes_per_s: int
+    is_unfit: bool
+    figures: _containers.RepeatedScalarFieldContainer[int]
+    padding: bytes
+    def __init__(self, number: _Optional[int] = ..., sent_s: _Optional[float] = ..., echo_s: _Optional[float] = ..., sent_bytes_per_s: _Optional[int] = ..., received_bytes_per_s: _Optional[int] = ..., is_unfit: bool = ..., figures: _Optional[_Iterable[int]] = ..., padding: _Optional[bytes] = ...) -> None: ...
 
 class TracedEntry(_message.Message):
     __slots__ = ("group_id", "index", "term", "span")

@@ -9,6 +9,7 @@ from collections.abc import Sequence
 
 from kvstore.errors import ConfigurationError
 from kvstore.proof.chaos.faults import (  # noqa: F401 - for FAULTS
+    lasting,
     machines,
     network,
     processes,

@@ -73,6 +73,8 @@ class Fault(ABC):
     """The minimum and maximum duration."""
     ends_within_begin: ClassVar[bool] = False
     """Whether `begin` both injects and undoes the fault, as a rolling restart does."""
+    can_last: ClassVar[bool] = False
+    """Whether the fault can stay for any time, so that `--fault-duration` applies to it."""
 
     def __init_subclass__(cls) -> None:
         if "name" in cls.__dict__:
@@ -87,6 +89,10 @@ class Fault(ABC):
     def draw_duration_s(cls, random: Random, election_timeout_s: float) -> float:
         """Draws the duration of one fault of this kind."""
         return random.uniform(*cls.duration_range_s)
+
+    def spares_majority(self, injected: InjectedFault) -> bool:
+        """Returns whether every partition keeps a well-connected majority, and so must serve."""
+        return self.can_last and len(injected.targets) == 1 and len(self.round.nodes) >= 3
 
     @abstractmethod
     async def begin(self) -> InjectedFault:

@@ -22,6 +22,7 @@ class _LinkFault(Fault):
 
     breaks = ClusterPart.LINKS
     nodes_min = 2
+    can_last = True
 
     async def heal(self) -> None:
         """Restores all links, in both directions."""
@@ -65,6 +66,7 @@ class IsolateNode(Fault):
 
     name = "isolate"
     breaks = ClusterPart.NODE_CONNECTIVITY
+    can_last = True
     nodes_min = 2
     _victim: str | None = None
 

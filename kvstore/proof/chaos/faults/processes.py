@@ -18,6 +18,7 @@ class _SingleNodeFault(Fault):
     """The base class of faults that hit the process of one node."""
 
     breaks = ClusterPart.PROCESSES
+    can_last = True
     _victim: str | None = None
 
     async def choose_victim(self) -> str:

@@ -8,6 +8,7 @@ from functools import lru_cache
 from typing import Final
 
 from kvstore.cluster.ids import GroupId, Index, MemberId, ReplicaId, Term, replica_of
+from kvstore.cluster.links import LinkProbe
 from kvstore.cluster.raft.messages import AppendResponse, VoteRequest, VoteResponse
 from kvstore.cluster.raft.ready import HardState
 from kvstore.codec.peer.host_messages import (
@@ -41,7 +42,7 @@ _decode: Final = lru_cache(1024)(decode_hard_state)
 
 _INVARIANT: Final = "persisted before sent"
 _UNCHECKED: Final = (
-    *(UnfitToLead, KeepAliveReply, ReadIndexRequest, ReadIndexResponse),  # have no term
+    *(UnfitToLead, KeepAliveReply, LinkProbe, ReadIndexRequest, ReadIndexResponse),  # have no term
     *(LeadershipRequest, LeadershipResponse),  # have a term per group
 )
 
@@ -241,7 +242,7 @@ class PersistedBeforeSent(Checker):
     | VoteRequest or granted VoteResponse, pre-vote | nothing: the term has not begun |
     | accepted AppendResponse | the term, and the sender's log entries up to `index` |
     | LeadershipRequest, LeadershipResponse | the term of each group |
-    | UnfitToLead, KeepAliveReply | nothing: they concern the node, not a group |
+    | UnfitToLead, KeepAliveReply, LinkProbe | nothing: they concern the node, not a group |
     | ReadIndexRequest, ReadIndexResponse | nothing: other disks have what is committed |
     | all others | the term |
     """

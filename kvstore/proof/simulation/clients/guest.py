@@ -79,6 +79,8 @@ class GuestClient(SimulatedMachine):
         """The workload of each step in progress, by client."""
         self.is_stopping = False
         """When set, the guest client starts no new work."""
+        self.slowdown = 1
+        """The factor by which the pauses between steps are longer than the settings say."""
 
     def start(self) -> None:
         """Starts a new process, unless the guest is running or stopping."""
@@ -123,11 +125,18 @@ class GuestClient(SimulatedMachine):
             self.kernel.schedule_after(seconds, loop.resume)
             await asyncio.sleep(0)
 
+    async def _think(self, seconds: float) -> None:
+        """Sleeps for `seconds` times the slowdown, which may end meanwhile."""
+        slept = 0
+        while slept < self.slowdown:
+            await asyncio.sleep(seconds)
+            slept += 1
+
     async def _run_session(self, session: WorkloadSession) -> None:
         """Runs a few steps of random workloads, and cancels some of them midway."""
         random, settings = self._random, self._settings
         for _ in range(random.randint(1, _STEPS_MAX)):
-            await asyncio.sleep(random.expovariate(1 / settings.think_s_mean))
+            await self._think(random.expovariate(1 / settings.think_s_mean))
             if self.is_stopping:
                 return
             workload = random.choice(settings.workloads)

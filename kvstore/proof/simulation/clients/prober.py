@@ -62,7 +62,7 @@ class LivenessProber(SimulatedClient):
             if is_served(key)
         }
         for partition in sorted(served):
-            key = _key_in(partition, partitions)
+            key = key_in(partition, partitions)
             steps[key] = [partial(self.run_operation, op, key) for op in (OpKind.PUT, OpKind.GET)]
         needs = {key: frozenset([partition_for(key, partitions)]) for key in steps}
         for workload in self._workloads:
@@ -109,9 +109,9 @@ class LivenessProber(SimulatedClient):
         del self.pending[key.decode()]
 
 
-def _key_in(partition: PartitionId, partitions: int) -> bytes:
-    """Returns a key that hashes to `partition`."""
+def key_in(partition: PartitionId, partitions: int, prefix: bytes = _PREFIX) -> bytes:
+    """Returns a key with `prefix` that hashes to `partition`."""
     number = 0
-    while partition_for(_PREFIX + b"%d" % number, partitions) != partition:
+    while partition_for(prefix + b"%d" % number, partitions) != partition:
         number += 1
-    return _PREFIX + b"%d" % number
+    return prefix + b"%d" % number

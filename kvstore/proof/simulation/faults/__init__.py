@@ -112,6 +112,14 @@ PROFILES: Final = {
             upgrade_share=0.0,
         ),
         FaultProfile(
+            "thin-links",
+            (*_BASIC_KINDS, *_kinds_of("moves")),
+            guests=GuestWorkloads.MIXED,
+            upgrade_share=0.0,
+            cluster_sizes=(3, 3, 3, 3, 3, 3, 4, 5),
+            has_thin_links=True,
+        ),
+        FaultProfile(
             "upgrade",
             _BASIC_KINDS,
             noisy_network=True,

@@ -3,22 +3,30 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from enum import Enum, auto, unique
 from functools import partial
 from random import Random
-from typing import Any, Final
+from typing import Final
 
-from kvstore.client.transport.channel import CONNECT_TIMEOUT_S
+from kvstore.client.transport.channel import CONNECT_TIMEOUT_S, CONNECTING_S_MAX
 from kvstore.net.methods import Method, Q, R
 from kvstore.net.status import CallFailed, Code
+from kvstore.proof.simulation.runtime.connection import SimulatedConnection
 from kvstore.proof.simulation.runtime.kernel import Callback
-from kvstore.proof.simulation.runtime.network import STREAM_TIMEOUT_S, SimulatedNetwork
+from kvstore.proof.simulation.runtime.network import SimulatedNetwork
 from kvstore.proof.simulation.runtime.peers import MachineDirectory
 from kvstore.proof.simulation.runtime.process_loop import ProcessLoop
-from kvstore.proof.simulation.runtime.rpc import CallerCredentials, CallOutcome, SimulatedServer
+from kvstore.proof.simulation.runtime.rpc import CallerCredentials, SimulatedServer
 
 _BACKOFF_S_MIN: Final = 0.1
 _BACKOFF_S_MAX: Final = 1.0
+_GRACE_S: Final = 0.5
+_GRACE_CONNECTS: Final = 4
+_TUNNEL_CONNECTS: Final = 2
+
+_OnAccepted = Callable[[SimulatedServer, SimulatedServer | None], None]
+"""Receives the server that has accepted a connection, and the relay in between, if any."""
 
 
 @unique
@@ -34,20 +42,6 @@ class _ChannelState(Enum):
     CLOSED = auto()
 
 
-class SimulatedConnection:
-    """A connection from a channel to one server process."""
-
-    __slots__ = ("caller_cache", "calls", "is_broken", "server")
-
-    def __init__(self, server: SimulatedServer) -> None:
-        self.server = server
-        self.calls: dict[int, asyncio.Future[CallOutcome]] = {}
-        """The calls in flight, by number."""
-        self.caller_cache: dict[Any, Any] = {}
-        """The server's cache of the caller's identity on this connection."""
-        self.is_broken = False
-
-
 class SimulatedChannel:
     """A client's RPC channel to one address. Implements `Channel` over the simulated network."""
 
@@ -61,21 +55,27 @@ class SimulatedChannel:
         machine: str,
         credentials: CallerCredentials,
         random: Random,
+        open_channel: Callable[[str], SimulatedChannel],
     ) -> None:
+        """The `address` of a tunnel is that of its relay, a slash, and the id of its node."""
+        self.address: Final = address
+        self.on_silence: Callable[[Callable[[], bool]], None] = lambda _is_still_silent: None
+        """Called when the connection falls silent, with a test of whether it still is."""
+        self._open_channel = open_channel
         self._loop = loop
         self._network = network
         self._directory = directory
         self._machine = machine
         self._credentials = credentials
-        self._address = address
-        self._target = directory.machine_at(address)
+        self._address, _, self._node_id = address.partition("/")
+        self._connect_timeout_s = CONNECT_TIMEOUT_S * (_TUNNEL_CONNECTS if self._node_id else 1)
+        self._target = directory.machine_at(self._address)
         self._random = random
         self._state = _ChannelState.IDLE
         self._connection: SimulatedConnection | None = None
         self._changed: asyncio.Future[None] | None = None
         self._attempt = 0
         self._backoff_s = _BACKOFF_S_MIN
-        self._next_call = 0
 
     # Channel
 
@@ -101,6 +101,18 @@ class SimulatedChannel:
             return False
         return True
 
+    async def open_tunnel(self, node_id: str) -> SimulatedChannel:
+        """Returns a connected channel to `node_id` through this node. Raises CallFailed."""
+        tunnel, is_open = self._open_channel(f"{self._address}/{node_id}"), False
+        try:
+            is_open = await tunnel.connected(CONNECTING_S_MAX)
+        finally:
+            if not is_open:
+                tunnel.close_now()
+        if not is_open:
+            raise CallFailed(Code.UNAVAILABLE, f"{self._target} does not relay to {node_id}")
+        return tunnel
+
     async def close(self) -> None:
         """Closes the channel and cancels its calls."""
         self.close_now()
@@ -108,49 +120,109 @@ class SimulatedChannel:
     def close_now(self) -> None:
         """Closes the channel and cancels its calls, synchronously."""
         self._set_state(_ChannelState.CLOSED)
-        connection, self._connection = self._connection, None
-        if connection is not None:
-            for call in list(connection.calls):
-                self._cancel(connection, call)
-            for future in list(connection.calls.values()):
-                if not future.done():
-                    future.set_exception(CallFailed(Code.CANCELLED, "it was closed here"))
+        if self._connection is not None:
+            self._connection.close(CallFailed(Code.CANCELLED, "it was closed here"))
 
     # Connecting
 
     def _connect(self) -> None:
-        """Sends a connection request. The reply says which server is listening, if any."""
         self._attempt += 1
         attempt = self._attempt
         self._target = self._directory.machine_at(self._address)
         self._set_state(_ChannelState.CONNECTING)
-        self._network.send_on_stream(
-            self._machine, self._target, lambda: self._on_connect_request(attempt)
-        )
-        self._loop.call_later(CONNECT_TIMEOUT_S, self._on_connect_failed, attempt)
+        self._dial(partial(self._establish, attempt), partial(self._on_connect_failed, attempt))
+        self._loop.call_later(self._connect_timeout_s, self._on_connect_failed, attempt)
 
-    def _on_connect_request(self, attempt: int) -> None:
-        """Accepts or refuses a connection request that has reached the target machine.
+    def _dial(self, on_accepted: _OnAccepted, on_refused: Callback) -> None:
+        """Connects to the server, through the relay if any. The callbacks run in this process."""
 
-        The connection is accepted even if the server's process is paused, as a real OS does.
-        """
-        if not self._directory.has_power(self._target):
-            return  # A machine without power does not reply.
-        server = self._directory.server_on(self._target)
-        reply: Callback = partial(self._on_connect_failed, attempt)
-        # Two nodes may have swapped addresses while the request was in flight.
-        if server is not None and self._directory.machine_at(self._address) == self._target:
-            reply = partial(self._establish, attempt, server)
-        self._send_back(reply)
+        def accept(server: SimulatedServer, relay: SimulatedServer | None = None) -> None:
+            self._loop.deliver(partial(on_accepted, server, relay))
 
-    def _establish(self, attempt: int, server: SimulatedServer) -> None:
+        def refuse() -> None:
+            self._loop.deliver(on_refused)
+
+        def ask(relay: SimulatedServer) -> None:
+            send = partial(self._network.send_on_stream, relay.machine, self._machine)
+
+            def pass_on(reply: Callback) -> None:
+                relay.loop.deliver(partial(send, reply))
+
+            def dial_node() -> None:
+                address = self._directory.relayed_address(relay.machine, self._node_id)
+                if address is None:
+                    send(refuse)
+                    return
+                self._shake_hands(
+                    relay.machine,
+                    address,
+                    lambda server: pass_on(partial(accept, server, relay)),
+                    partial(pass_on, refuse),
+                )
+
+            arrive = partial(relay.loop.deliver, dial_node)
+            self._network.send_on_stream(self._machine, relay.machine, arrive)
+
+        self._shake_hands(self._machine, self._address, ask if self._node_id else accept, refuse)
+
+    def _shake_hands(
+        self,
+        source: str,
+        address: str,
+        on_accepted: Callable[[SimulatedServer], None],
+        on_refused: Callback,
+    ) -> None:
+        """Sends a connection request. Neither a paused server nor a dead machine replies."""
+        network, directory = self._network, self._directory
+        target = directory.machine_at(address)
+        reply = partial(network.send_packet, target, source)
+
+        def on_request() -> None:
+            server = directory.server_on(target)
+            # Two nodes may have swapped addresses while the request was in flight.
+            if server is not None and directory.machine_at(address) == target:
+                server.loop.deliver(partial(reply, partial(on_accepted, server)))
+            elif directory.has_power(target):
+                reply(on_refused)
+
+        network.send_packet(source, target, on_request)
+
+    def _establish(
+        self, attempt: int, server: SimulatedServer, relay: SimulatedServer | None
+    ) -> None:
         if self._attempt == attempt and self._state is _ChannelState.CONNECTING:
-            connection = self._connection = SimulatedConnection(server)
-            server.attach(
-                lambda: self._send_back(partial(self._break_connection, connection, "reset"))
+            self._connection = SimulatedConnection(
+                loop=self._loop,
+                network=self._network,
+                directory=self._directory,
+                machine=self._machine,
+                relay=relay,
+                server=server,
+                credentials=self._credentials,
+                on_silence=self._probe,
+                on_closed=self._on_closed,
             )
             self._backoff_s = _BACKOFF_S_MIN
             self._set_state(_ChannelState.READY)
+
+    def _probe(self) -> None:
+        """Drops a silent connection if a new one works meanwhile, as `Dialer` does."""
+        connection, begun_s = self._connection, self._loop.time()
+        if connection is None:
+            return
+        self.on_silence(lambda: not connection.has_received)
+        signs_of_life = connection.signs_of_life
+
+        def drop_if_silent() -> None:
+            if connection.signs_of_life == signs_of_life:
+                connection.disconnect("the peer answers on new connections only")
+
+        def on_accepted(_server: SimulatedServer, _relay: SimulatedServer | None) -> None:
+            took_s = self._loop.time() - begun_s
+            if took_s < self._connect_timeout_s:
+                self._loop.call_later(_GRACE_S + _GRACE_CONNECTS * took_s, drop_if_silent)
+
+        self._dial(on_accepted, lambda: None)
 
     def _on_connect_failed(self, attempt: int) -> None:
         if self._attempt == attempt and self._state is _ChannelState.CONNECTING:
@@ -163,17 +235,9 @@ class SimulatedChannel:
         if self._state is _ChannelState.FAILED:
             self._connect()
 
-    def _break_connection(self, connection: SimulatedConnection, reason: str) -> None:
-        """Marks the connection as broken. The calls in flight fail with an unknown outcome."""
-        if connection.is_broken:
-            return
-        connection.is_broken = True
-        for future in list(connection.calls.values()):
-            if not future.done():
-                future.set_exception(CallFailed(Code.UNAVAILABLE, reason))
-        if self._connection is connection:
-            self._connection = None
-            self._set_state(_ChannelState.IDLE)
+    def _on_closed(self) -> None:
+        self._connection = None
+        self._set_state(_ChannelState.IDLE)
 
     def _set_state(self, state: _ChannelState) -> None:
         if self._state is not _ChannelState.CLOSED:
@@ -191,10 +255,24 @@ class SimulatedChannel:
 
     async def call(self, method: Method[Q, R], request: Q, timeout_s: float) -> R:
         """Makes a unary call and returns its response. Raises CallFailed if it fails."""
-        response = await self.call_path(method.path, request.SerializeToString(), timeout_s)
+        response = await self.call_path(
+            method.path,
+            request.SerializeToString(),
+            timeout_s,
+            is_slow=method.is_slow,
+            on_progress=method.on_progress,
+        )
         return method.response.FromString(response)
 
-    async def call_path(self, path: str, data: bytes, timeout_s: float) -> bytes:
+    async def call_path(
+        self,
+        path: str,
+        data: bytes,
+        timeout_s: float,
+        *,
+        is_slow: bool = False,
+        on_progress: Callable[[], None] | None = None,
+    ) -> bytes:
         """Makes a call with an encoded request. A stream of responses comes as one encoded list."""
         begun_s = self._loop.time()
         if not await self.connected(timeout_s):
@@ -204,93 +282,15 @@ class SimulatedChannel:
         connection = self._connection
         if connection is None:
             raise CallFailed(Code.UNAVAILABLE, f"lost the connection to {self._target}")
-        self._next_call += 1
-        call = self._next_call
-        future: asyncio.Future[CallOutcome] = self._loop.create_future()
-        connection.calls[call] = future
         left_s = timeout_s - (self._loop.time() - begun_s)
-        self._send(connection, partial(self._on_call_arrived, connection, call, path, data, left_s))
-        deadline = self._loop.call_later(left_s, _expire, future)
-        try:
-            result = await future
-        except BaseException:
-            self._cancel(connection, call)
-            raise
-        finally:
-            deadline.cancel()
-            connection.calls.pop(call, None)
-        if isinstance(result, CallFailed):
-            raise result
-        return result
-
-    def _send(self, connection: SimulatedConnection, deliver: Callback) -> None:
-        """Sends `deliver` to the connection's server, to run on the server's loop."""
-        lose = partial(self._break_connection, connection, "connection timed out")
-
-        def arrive() -> None:
-            if self._directory.server_on(self._target) is connection.server:
-                connection.server.loop.deliver(deliver)
-            elif self._directory.has_power(self._target):
-                # The node has restarted, and its OS does not know the connection.
-                self._send_back(partial(self._break_connection, connection, "connection reset"))
-            else:
-                self._loop.call_later(STREAM_TIMEOUT_S, lose)
-
-        self._network.send_on_stream(
-            self._machine, self._target, arrive, lambda: self._loop.call_soon(lose)
-        )
-
-    def _send_back(self, deliver: Callback) -> None:
-        """Simulates a reply packet, and runs `deliver` in this process when it arrives."""
-        self._network.send_on_stream(
-            self._target, self._machine, lambda: self._loop.deliver(deliver)
-        )
-
-    def _on_call_arrived(
-        self, connection: SimulatedConnection, call: int, method: str, data: bytes, timeout_s: float
-    ) -> None:
-        self._loop.kernel.record("call", self._machine, self._target, method, call, len(data))
-
-        def respond(result: CallOutcome) -> None:
-            self._send_back(partial(self._complete_call, connection, call, result))
-
-        credentials = self._credentials, connection.caller_cache
-        connection.server.call(
-            (self._machine, self, call), method, data, timeout_s, respond, *credentials
-        )
-
-    def _complete_call(
-        self, connection: SimulatedConnection, call: int, result: CallOutcome
-    ) -> None:
-        future = connection.calls.get(call)
-        if future is not None and not future.done() and not connection.is_broken:
-            future.set_result(result)
-
-    def _cancel(self, connection: SimulatedConnection, call: int) -> None:
-        """Sends the cancellation of a call to the server. The cancellation may be lost."""
-
-        def arrive() -> None:
-            if self._directory.server_on(self._target) is connection.server:
-                connection.server.loop.call_soon(
-                    connection.server.cancel, (self._machine, self, call)
-                )
-
-        self._network.send_on_stream(self._machine, self._target, arrive)
+        return await connection.call(path, data, left_s, is_slow=is_slow, on_progress=on_progress)
 
     def reset(self, reason: str) -> None:
         """Breaks the connection, if any, because of a fault or because this process ended."""
-        connection = self._connection
-        if connection is not None:
-            for call in connection.calls:
-                self._cancel(connection, call)
-            self._loop.call_soon(self._break_connection, connection, reason)
+        if self._connection is not None:
+            self._connection.disconnect(reason)
 
     @property
     def target(self) -> str:
         """The machine that the channel leads to."""
         return self._target
-
-
-def _expire(future: asyncio.Future[CallOutcome]) -> None:
-    if not future.done():
-        future.set_exception(CallFailed(Code.DEADLINE_EXCEEDED, "the call's deadline passed"))

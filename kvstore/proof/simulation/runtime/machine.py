@@ -158,6 +158,7 @@ class SimulatedMachine:
             machine=self.name,
             credentials=CallerCredentials(self.caller(), login),
             random=self.kernel.random(f"channel {self.name} {len(self.channels)} {address}"),
+            open_channel=partial(self.open_channel, cluster, login=login),
         )
         self.channels.append(channel)
         return channel

@@ -3,23 +3,29 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from functools import partial
 from random import Random
 from typing import Final, Protocol
 
 from xxhash import xxh3_64_intdigest
 
-from kvstore.cluster.ids import ReplicaId
+from kvstore.cluster.ids import GroupId, ReplicaId
 from kvstore.net.status import CallFailed
 from kvstore.net.wire.peer import PeerHandshake, encode_round
 from kvstore.proof.simulation.runtime.network import SimulatedNetwork
 from kvstore.proof.simulation.runtime.process_loop import ProcessLoop
 from kvstore.proof.simulation.runtime.rpc import SimulatedServer
+from kvstore.proof.simulation.runtime.sockets import Outgoing, SimulatedSocket
 from kvstore.service.peer.peer_service import REFUSED_PERMANENTLY, ROUNDS
 from kvstore.service.peer.peer_transport import PING_TIMEOUT_S
+from kvstore.service.peer.send_queue import SendQueue
 from kvstore.system.environment import GroupMessage
 
 _BACKOFF_S_MIN: Final = 0.05
 _BACKOFF_S_MAX: Final = 0.25
+_PROBED_AFTER_S: Final = 1.0
+"""A connection that is silent for this long is dropped, if a new one works (`Dialer`)."""
 
 
 class MachineDirectory(Protocol):
@@ -36,6 +42,23 @@ class MachineDirectory(Protocol):
     def server_on(self, machine: str) -> SimulatedServer | None:
         """Returns the server of the process on `machine`, or None if there is none."""
         ...
+
+    def relayed_address(self, relay: str, node_id: str) -> str | None:
+        """Returns where the node on `relay` forwards a tunnel to `node_id`; None if it refuses."""
+        ...
+
+
+@dataclass(slots=True)
+class _Connection:
+    """A connection to a peer, which writes one short and one bulk batch at a time."""
+
+    to: ReplicaId
+    stream: int
+    target: str
+    socket: SimulatedSocket
+    queue: SendQueue = field(default_factory=SendQueue)
+    is_writing_short: bool = False
+    is_writing_bulk: bool = False
 
 
 class SimulatedLinks:
@@ -69,6 +92,8 @@ class SimulatedLinks:
         self._failed_attempts: dict[ReplicaId, int] = {}
         """By peer: the number of failed attempts, which selects the next address to try."""
         self._streams: dict[ReplicaId, int] = {}
+        self._connections: dict[tuple[int, str], _Connection] = {}
+        """By stream and target machine."""
         self._broken_until_s: dict[ReplicaId, float] = {}
         self._cut_since_s: dict[ReplicaId, float] = {}
         """By peer: since when its current address has been unreachable."""
@@ -86,6 +111,7 @@ class SimulatedLinks:
                 self._streams[to] = self._new_stream()
                 self._failed_attempts[to] = 0
                 self._cut_since_s.pop(to, None)
+        self._close_unused_sockets()
 
     def send(self, to: ReplicaId, messages: Sequence[GroupMessage]) -> None:
         """Sends one message batch to a peer. The batch is dropped while the stream backs off."""
@@ -96,19 +122,78 @@ class SimulatedLinks:
         broken_until_s = self._broken_until_s.get(to)
         if broken_until_s is not None and broken_until_s > self._loop.time():
             return
-        data, digest = self._encode(to, messages)
         stream = self._streams[to]
         addresses = self._addresses[to]
         target = self._directory.machine_at(addresses[self._failed_attempts[to] % len(addresses)])
+        connection = self._connections.get((stream, target))
+        if connection is None:
+            socket = SimulatedSocket(self._network, self._loop, (self._machine, target))
+            socket.on_stalled = partial(self._on_stalled, to, stream, target)
+            connection = self._connections[stream, target] = _Connection(to, stream, target, socket)
+        connection.queue.add(messages)
+        self._write(connection)
+
+    def is_sending(self, to: ReplicaId, group: GroupId) -> bool:
+        """Returns whether bulk data of `group` still wait for the link to `to`."""
+        return any(each.to == to and each.queue.holds(group) for each in self._connections.values())
+
+    def _write(self, connection: _Connection) -> None:
+        """Writes the queued messages as far as the socket has capacity, as `PeerStream` does."""
+        if connection.is_writing_short:
+            return
+        batch = connection.queue.take_short()
+        if batch is not None:
+            connection.is_writing_short = True
+            self._write_batch(connection, batch, is_short=True)
+        while connection.queue.bytes and not connection.is_writing_bulk:
+            connection.is_writing_bulk = True
+            self._write_batch(connection, connection.queue.take_bulk(), is_short=False)
+
+    def _write_batch(
+        self, connection: _Connection, messages: Sequence[GroupMessage], *, is_short: bool
+    ) -> None:
+        to = connection.to
+        waiting: Outgoing | None = None
+        data, digest = self._encode(to, messages)
+
+        def on_sent() -> None:
+            if is_short:
+                connection.is_writing_short = False
+            else:
+                connection.is_writing_bulk = False
+                connection.queue.on_bulk_written()
+            self._on_batch_sent(
+                to, connection.stream, connection.target, data, len(messages), digest
+            )
+            if waiting is not None and not connection.queue.is_empty:
+                self._loop.deliver(partial(self._write, connection))
+
+        waiting = connection.socket.write(len(data), on_sent, overtakes=is_short)
+
+    def _close_unused_sockets(self) -> None:
+        for key in [each for each in self._connections if each[0] not in self._streams.values()]:
+            self._connections.pop(key).socket.close()
+
+    def _on_stalled(self, to: ReplicaId, stream: int, target: str, stalled_s: float) -> None:
+        """Drops a connection on which nothing moves, as its keep-alive would."""
+        is_cut = self._network.link(self._machine, target).cuts
+        if stalled_s >= (PING_TIMEOUT_S if is_cut else _PROBED_AFTER_S):
+            self._on_stream_failed(to, stream)
+
+    def _on_batch_sent(
+        self, to: ReplicaId, stream: int, target: str, data: bytes, count: int, digest: int
+    ) -> None:
+        """Hands a batch of `count` messages that has left its socket to the network."""
         delivery = self._network.send_round(
             self._machine, target, lambda: self._on_batch_arrived(to, stream, target, data)
         )
-        self._loop.kernel.record("send", self._machine, target, len(messages), digest, delivery)
+        self._loop.kernel.record("send", self._machine, target, count, digest, delivery)
         now_s = self._loop.time()
         if delivery != "cut":
             self._cut_since_s.pop(to, None)
         elif (
-            now_s - self._cut_since_s.setdefault(to, now_s) >= PING_TIMEOUT_S and len(addresses) > 1
+            now_s - self._cut_since_s.setdefault(to, now_s) >= PING_TIMEOUT_S
+            and len(self._addresses[to]) > 1
         ):
             self._on_stream_failed(to, stream)
 
@@ -159,5 +244,6 @@ class SimulatedLinks:
             if refusal is not None and refusal.code is REFUSED_PERMANENTLY:
                 self._loop.call_soon(self._on_refused, refusal.details)
             self._streams[to] = self._new_stream()
+            self._close_unused_sockets()
             backoff_s = self._random.uniform(_BACKOFF_S_MIN, _BACKOFF_S_MAX)
             self._broken_until_s[to] = self._loop.time() + backoff_s

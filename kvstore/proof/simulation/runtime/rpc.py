@@ -13,12 +13,17 @@ from dataclasses import dataclass
 from types import coroutine
 from typing import Any, Final
 
+from grpc_health.v1.health_pb2 import HealthCheckRequest
+
 from kvstore.codec.byteslist import encode_list
 from kvstore.net.http2.handler import Handler
 from kvstore.net.status import CallFailed, Code
 from kvstore.proof.simulation.runtime.process_loop import ProcessLoop
 from kvstore.security.caller import Caller
 from kvstore.security.login import NO_LOGIN, Login
+
+_HEALTH_CHECK: Final = "/grpc.health.v1.Health/Check"
+"""Clients call it only with a long, unknown name, to see whether large packets pass."""
 
 CallOutcome = bytes | CallFailed
 """The result of a handler: an encoded response or a failure."""
@@ -66,6 +71,10 @@ class SimulatedCallContext:
     async def write(self, response: Any) -> None:
         """Adds a response to the stream."""
         self.written.append(response)
+
+    def unsent_bytes(self) -> int:
+        """Returns 0, because `write` never waits."""
+        return 0
 
     def peer(self) -> str:
         """Returns the name of the calling machine."""
@@ -226,6 +235,9 @@ class SimulatedServer:
         """
         if not self.is_open:
             respond(CallFailed(Code.UNAVAILABLE, "the server is stopping"))
+            return
+        if method == _HEALTH_CHECK:
+            respond(CallFailed(Code.NOT_FOUND, HealthCheckRequest.FromString(request).service))
             return
         context = SimulatedCallContext(self.loop, timeout_s, call[0], credentials, caller_cache)
         task = self.loop.spawn(self._run(method, request, context, respond))

@@ -47,7 +47,7 @@ _IGNORED_SETTINGS: Final = {
 
 @group.command("CONFIG GET", -3, keys=NO_KEYS, difference="Has only what clients commonly ask for.")
 async def _config_get(session: RedisSession, patterns: list[bytes]) -> Reply:
-    user, ignored = session.user, _IGNORED_SETTINGS | session.shared.ignored_settings
+    user, ignored = session.user, _IGNORED_SETTINGS | session.user.ignored_settings
     matchers = [compile_glob(pattern.lower()) for pattern in patterns]
     settings = {
         **_FIXED_SETTINGS,
@@ -55,7 +55,7 @@ async def _config_get(session: RedisSession, patterns: list[bytes]) -> Reply:
         **{name.replace(b"listpack", b"ziplist"): value for name, value in ignored.items()},
         b"maxclients": b"%d" % session.shared.connections_max,
         b"proto-max-bulk-len": b"%d" % user.store.value_bytes_max,
-        _NOTIFY: user.notifications.text,
+        _NOTIFY: user.notifications.text(session.database),
         _SLOW_THRESHOLD: b"%d" % user.slow_log.threshold_us,
         _SLOW_LENGTH: b"%d" % (user.slow_log.entries.maxlen or 0),
     }
@@ -84,11 +84,11 @@ async def _config_set(session: RedisSession, arguments: list[bytes]) -> Reply:
         elif _FIXED_SETTINGS.get(name) != value:
             raise _refusal(given, "kvstore does not support changing this setting")
     if flags is not None:
-        await user.notifications.change(flags)
+        await user.notifications.change(session.database, flags)
     user.slow_log.threshold_us = numbers.pop(_SLOW_THRESHOLD, user.slow_log.threshold_us)
     if _SLOW_LENGTH in numbers:
         user.slow_log.resize(numbers.pop(_SLOW_LENGTH))
-    session.shared.ignored_settings.update({name: b"%d" % n for name, n in numbers.items()})
+    user.ignored_settings.update({name: b"%d" % n for name, n in numbers.items()})
     return OK
 
 
@@ -98,10 +98,9 @@ def _refusal(name: bytes, reason: str) -> RedisError:
 
 
 @group.command(
-    "CONFIG RESETSTAT", 2, keys=NO_KEYS, difference="Resets INFO on this gateway, not its metrics."
+    "CONFIG RESETSTAT", 2, keys=NO_KEYS, difference="Resets INFO for this token on this gateway."
 )
 async def _config_resetstat(session: RedisSession, _arguments: list[bytes]) -> Reply:
-    session.shared.statistics.reset()
-    for user in session.shared.users:
-        user.expired_keys.reset()
+    session.user.totals_at_reset = session.shared.statistics.totals()
+    session.user.expired_keys.reset()
     return OK

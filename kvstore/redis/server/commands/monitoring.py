@@ -74,8 +74,7 @@ def _memory(_context: UserContext) -> _Fields:
 
 def _totals(context: UserContext) -> tuple[GatewayStatistics, GatewayStatistics]:
     """Returns the totals now, and those at the last CONFIG RESETSTAT."""
-    statistics = context.shared.statistics
-    return statistics, statistics.at_reset or GatewayStatistics()
+    return context.shared.statistics, context.user.totals_at_reset
 
 
 def _stats(context: UserContext) -> _Fields:

@@ -6,15 +6,19 @@ import asyncio
 import socket
 import struct
 import threading
-from collections.abc import Iterator
-from contextlib import AsyncExitStack
+import time
+from collections.abc import AsyncIterator, Iterator
+from contextlib import AsyncExitStack, asynccontextmanager
 
 import pytest
 import uvloop
 
+from kvstore.net.closing import close_server
 from kvstore.net.http2 import connecting
 from kvstore.net.http2.calls import ClientLink
 from kvstore.net.http2.connecting import connect
+from kvstore.net.http2.known_addresses import KnownAddresses
+from kvstore.net.http2.serving import ServerLink
 from tests.net.http2.support import Service, direct_server, path, unused_port
 from tests.support.holes import black_hole
 
@@ -91,6 +95,99 @@ async def test_connections_to_one_name_are_spread_over_its_addresses(names: Name
         assert again == "127.0.0.2"
         for each in (link, *links.values()):
             each.disconnect("done")
+
+
+class NameServer:
+    """Answers every lookup with `answer` after `delay_s`. A number is raised as an error code."""
+
+    def __init__(self) -> None:
+        self.answer: str | int = "127.0.0.1"
+        self.delay_s = 0.0
+
+    def look_up(self, *_: object, **__: object) -> list[tuple[object, ...]]:
+        answer = self.answer
+        time.sleep(self.delay_s)
+        if isinstance(answer, int):
+            raise socket.gaierror(answer, "as told")
+        return [(socket.AF_INET, socket.SOCK_STREAM, 6, "", (answer, 0))]
+
+
+@pytest.fixture
+def dns(monkeypatch: pytest.MonkeyPatch) -> NameServer:
+    server = NameServer()
+    monkeypatch.setattr(socket, "getaddrinfo", server.look_up)
+    monkeypatch.setattr(connecting, "_known", KnownAddresses())
+    monkeypatch.setattr(connecting, "_late_answers", {})
+    return server
+
+
+@asynccontextmanager
+async def node(identity: str, port: int, host: str = "127.0.0.1") -> AsyncIterator[None]:
+    links: dict[ServerLink, None] = {}
+    loop = asyncio.get_running_loop()
+    server = await loop.create_server(lambda: ServerLink({}, links, identity=identity), host, port)
+    try:
+        yield
+    finally:
+        await close_server(server)
+        for link in list(links):
+            await link.stop(None)
+
+
+async def ip_reached(port: int) -> str:
+    link = await connect(f"n1.test:{port}", 20)
+    ip: str = link.transport.get_extra_info("peername")[0]
+    link.disconnect("done")
+    return ip
+
+
+async def test_the_last_address_is_used_while_dns_fails_but_not_once_the_name_is_gone(
+    dns: NameServer,
+) -> None:
+    async with node("c/n1", port := unused_port()):
+        await ip_reached(port)
+        dns.answer = socket.EAI_AGAIN
+        assert await ip_reached(port) == "127.0.0.1"
+        for dns.answer in (socket.EAI_NONAME, socket.EAI_AGAIN):
+            with pytest.raises(ConnectionError, match=r"the DNS lookup of n1\.test failed"):
+                await ip_reached(port)
+
+
+@pytest.mark.parametrize("successor", ["c/n2", "other/n1", ""])
+async def test_the_last_address_is_refused_if_another_node_has_it(
+    dns: NameServer, successor: str
+) -> None:
+    async with node("c/n1", port := unused_port()):
+        await ip_reached(port)
+    dns.answer = socket.EAI_AGAIN
+    async with node(successor, port):
+        with pytest.raises(ConnectionError, match=r"DNS lookup.*another node or cluster"):
+            await ip_reached(port)
+
+
+@pytest.mark.parametrize("delay_s", [0, 2 * connecting.STAGGER_S])
+async def test_a_name_that_moves_is_followed_even_if_dns_is_slow(
+    dns: NameServer, delay_s: float
+) -> None:
+    port = unused_port()
+    async with node("c/n1", port), node("c/n1", port, "127.0.0.2"), asyncio.timeout(30):
+        await ip_reached(port)
+        dns.answer, dns.delay_s = "127.0.0.2", delay_s
+        while await ip_reached(port) != "127.0.0.2":
+            await asyncio.sleep(delay_s)  # the answer arrives while nobody waits for it
+
+
+async def test_a_program_that_is_short_of_cpu_still_connects() -> None:
+    async def hog() -> None:
+        while True:
+            time.sleep(0.03)  # noqa: ASYNC251
+            await asyncio.sleep(0)
+
+    async with node("c/n1", port := unused_port()):
+        hogging = asyncio.create_task(hog())
+        link = await connect(f"127.0.0.1:{port}", 0.02)
+        hogging.cancel()
+        link.disconnect("done")
 
 
 def test_the_self_connection_check_survives_an_immediate_reset_on_uvloop() -> None:

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from kvstore.client.transport.channel import KEEP_ALIVE_TIMEOUT_S
 from kvstore.generated.kvstore.v1 import kv_pb2
 from kvstore.net.methods import Method
 from kvstore.net.status import CallFailed, Code
@@ -42,16 +43,21 @@ class World:
         self.handler = handler
         self.server: SimulatedServer | None = None
         self.start_server()
-        self.channel = SimulatedChannel(
-            "server:1",
+        self.relay = SimulatedServer(self._process("relay"), "relay")
+        self.channel = self.open_channel("server:1")
+        self.outcome: kv_pb2.GetResponse | CallFailed | None = None
+
+    def open_channel(self, address: str) -> SimulatedChannel:
+        return SimulatedChannel(
+            address,
             loop=self.client,
             network=self.network,
             directory=self,
             machine="client",
             credentials=CallerCredentials(Caller("client:1")),
             random=self.kernel.random("channel"),
+            open_channel=self.open_channel,
         )
-        self.outcome: kv_pb2.GetResponse | CallFailed | None = None
 
     def _process(self, name: str) -> ProcessLoop:
         loop = ProcessLoop(self.kernel, name)
@@ -68,14 +74,16 @@ class World:
     # Directory
 
     def machine_at(self, address: str) -> str:
-        assert address == "server:1"
-        return self.owner
+        return {"server:1": self.owner, "relay:1": "relay"}[address]
 
     def has_power(self, machine: str) -> bool:
         return self.server_is_on
 
     def server_on(self, machine: str) -> SimulatedServer | None:
-        return self.server
+        return self.relay if machine == "relay" else self.server
+
+    def relayed_address(self, relay: str, node_id: str) -> str | None:
+        return "server:1" if node_id == "server" else None
 
     # Helpers for tests
 
@@ -268,3 +276,73 @@ def test_closing_a_channel_cancels_its_calls_in_flight() -> None:
     world.run_for(0.5)
     assert world.code is Code.CANCELLED
     assert handler.cancelled == 1
+
+
+def test_a_call_to_a_paused_server_fails_when_pings_stay_unanswered() -> None:
+    world = World(echo_key)
+    world.call()
+    world.run_for(0.5)
+    world.server_loop.pause()
+    world.call(timeout_s=100.0)
+    world.run_for(KEEP_ALIVE_TIMEOUT_S + 1)
+    assert world.code is Code.UNAVAILABLE
+
+
+async def large_value(_request: kv_pb2.GetRequest, _context: Any) -> kv_pb2.GetResponse:
+    return kv_pb2.GetResponse(record=kv_pb2.Record(value=bytes(1_000_000)))
+
+
+def test_a_response_that_keeps_arriving_outlasts_the_timeout_and_small_ones_overtake_it() -> None:
+    handlers = [echo_key, large_value]
+
+    async def large_then_small(request: kv_pb2.GetRequest, context: Any) -> kv_pb2.GetResponse:
+        return await handlers.pop()(request, context)
+
+    world = World(large_then_small)
+    world.network.throttle("server", 50_000)
+    large = world.call(timeout_s=2.0)
+    world.run_for(1.0)
+    small = world.call(timeout_s=2.0)
+    world.run_for(2.0)
+    assert (small.done(), large.done()) == (True, False)
+    assert isinstance(world.outcome, kv_pb2.GetResponse)
+    world.run_for(20.0)
+    assert len(world.outcome.record.value) == 1_000_000
+
+
+def test_a_connection_in_a_black_hole_is_dropped_because_a_new_one_works() -> None:
+    world = World(large_value)
+    world.network.impair(("server", "client"), is_black_hole=True)
+    world.call(timeout_s=100.0)
+    world.run_for(2.0)
+    assert world.code is Code.UNAVAILABLE
+    assert "new connections only" in str(world.outcome)
+
+
+def open_tunnel(world: World, node_id: str) -> asyncio.Task[SimulatedChannel]:
+    task = world.client.create_task(world.open_channel("relay:1").open_tunnel(node_id))
+    world.run_for(0.1)
+    return task
+
+
+def test_a_tunnel_goes_around_a_cut_while_its_relay_runs() -> None:
+    world = World(echo_key)
+    world.network.cut("client", "server")
+    world.network.cut("server", "client")
+    world.channel = open_tunnel(world, "server").result()
+    world.relay.loop.pause()
+    call = world.call()
+    world.run_for(0.2)
+    assert not call.done()
+    world.relay.loop.resume()
+    world.run_for(0.1)
+    assert isinstance(world.outcome, kv_pb2.GetResponse)
+    assert world.network.link("relay", "server").sent_bytes > 0
+    world.relay.loop.kill()
+    world.relay.end_connections()
+    world.run_for(0.1)
+    assert not world.channel.is_ready()
+
+
+def test_opening_a_tunnel_fails_if_the_relay_refuses() -> None:
+    assert isinstance(open_tunnel(World(echo_key), "unknown").exception(), CallFailed)

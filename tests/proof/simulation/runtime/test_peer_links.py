@@ -23,9 +23,11 @@ class World:
         self.sent_to: list[str] = []
         kernel = SimpleNamespace(record=lambda *_fields: None)
         loop = SimpleNamespace(time=lambda: self.now_s, kernel=kernel, is_dead=False)
+        route = SimpleNamespace(is_plain=True, count=lambda _size: None)
+        network = SimpleNamespace(send_round=self._send_round, route=lambda _machines: route)
         self.links = SimulatedLinks(
             loop=cast("Any", loop),
-            network=cast("Any", SimpleNamespace(send_round=self._send_round)),
+            network=cast("Any", network),
             directory=cast("Any", SimpleNamespace(machine_at=lambda address: address)),
             machine="a",
             on_send=lambda _to, _messages: None,

@@ -12,25 +12,20 @@ Therefore every replaced value is saved in a file first.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import ExitStack, aclosing, contextmanager
+from contextlib import aclosing
 from dataclasses import dataclass
-from functools import cache
-from tempfile import NamedTemporaryFile
-from typing import IO
 
 from kvstore.archive.table import BackupTable, backup_table
-from kvstore.cli.files.importer import Row
-from kvstore.cli.printing import json_line
+from kvstore.bulk.rows import STATE_KEY_SUFFIX, Row, is_state_key
+from kvstore.bulk.writer import BATCH_KEYS, gather_all, in_batches, in_steps
 from kvstore.client import AsyncClient
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.codec.record import Record
 from kvstore.codec.routing import partition_for
-from kvstore.codec.text import to_json
 from kvstore.errors import ConditionFailed, InvalidArgument
-from kvstore.mirror.sides import STATE_KEY_SUFFIX, Warn, gather_all, is_state_key
+from kvstore.mirror.sides import Warn
 from kvstore.mirror.state import decode_state
-from kvstore.mirror.stored_increment import BATCH_KEYS, in_batches
-from kvstore.redis.tree.layout import GARBAGE, RESERVED, is_sweeper_key
+from kvstore.redis.tree.layout import GARBAGE, RESERVED
 
 Marks = Mapping[bytes, Mapping[int, int]]
 """For each mirrored prefix, the cluster's revisions at which a standby's backup has it."""
@@ -46,7 +41,7 @@ class RepairCounts:
     deleted: int = 0
 
 
-def find_marks(rows: Iterable[Row], cluster: ClusterMap, warn: Warn) -> Marks:
+def find_marks(rows: Iterable[Row[bytes]], cluster: ClusterMap, warn: Warn) -> Marks:
     """Returns the marks of `cluster` that the `rows` of a consistent backup have."""
     marks = {}
     for key, value, *_ in (row for row in rows if row.key.endswith(STATE_KEY_SUFFIX)):
@@ -87,16 +82,16 @@ class Repair:
         self._count = cluster.settings.partitions
         self._counts = RepairCounts()
 
-    async def run(self, rows: Iterator[Row], advance: Callable[[int], None]) -> RepairCounts:
+    async def run(self, rows: Iterator[Row[bytes]], advance: Callable[[int], None]) -> RepairCounts:
         """Repairs the cluster from all `rows` of a backup. Safe to repeat."""
         done = 0
         with backup_table() as keys:
-            for batch in in_batches(rows, lambda row: len(row.key) + len(row.value)):
+            for batch in in_batches(rows):
                 wanted = [row for row in batch if self._is_wanted(row.key)]
                 if self._marks:
                     keys.add_keys(row.key for row in wanted)
-                for is_last in (False, True):
-                    await self._put([row for row in wanted if is_sweeper_key(row.key) == is_last])
+                for step in in_steps(wanted):
+                    await self._put(step)
                 done += len(wanted)
                 advance(done)
             for prefix in self._marks:
@@ -116,11 +111,11 @@ class Repair:
             for prefix, mark in self._marks.items()
         )
 
-    async def _put(self, rows: Sequence[Row]) -> None:
+    async def _put(self, rows: Sequence[Row[bytes]]) -> None:
         found = await self._client.get_many_records(row.key for row in rows)
         await gather_all(self._put_row(row, found.get(row.key)) for row in rows)
 
-    async def _put_row(self, row: Row, record: Record | None) -> None:
+    async def _put_row(self, row: Row[bytes], record: Record | None) -> None:
         if record is not None and not (
             self._predates_mark(row.key, record)
             and (record.value != row.value or record.expiry_ms or row.ttl_ms)
@@ -168,20 +163,3 @@ class Repair:
         except ConditionFailed:
             return
         self._counts.deleted += 1
-
-
-@contextmanager
-def saving_replaced(warn: Warn) -> Iterator[Callable[[bytes, bytes], None]]:
-    """Yields a function that appends a key and a value to a new file for `kvstore import`."""
-    with ExitStack() as files:
-
-        @cache
-        def file() -> IO[bytes]:
-            new = NamedTemporaryFile(prefix="replaced-", suffix=".jsonl", buffering=0, delete=False)  # noqa: SIM115
-            warn(f"saving the values that are overwritten or deleted in {new.name}")
-            return files.enter_context(new)
-
-        def save(key: bytes, value: bytes) -> None:
-            file().write(json_line({"key": to_json(key), "value": to_json(value)}))
-
-        yield save

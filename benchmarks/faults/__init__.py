@@ -1,0 +1,1 @@
+"""The comparison of kvstore and etcd under network faults that last."""

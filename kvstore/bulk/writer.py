@@ -1,0 +1,90 @@
+"""Writes many rows in batches, in the order that protects Redis collections.
+
+`write_in_order` changes keys that exist. A stream that can be read only once, and that adds keys,
+goes through `sweeper_keys_last`, and each of its batches through `in_steps`.
+"""
+
+from __future__ import annotations
+
+import pickle
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
+from tempfile import SpooledTemporaryFile
+from typing import Final, TypeVar, cast
+
+from kvstore.bulk.rows import Row, Update
+from kvstore.client.outcomes import gather_outcomes
+from kvstore.redis.tree.layout import is_sweeper_key
+from kvstore.redis.write_order import Step, step_of
+
+T = TypeVar("T")
+R = TypeVar("R", bound=Update)
+
+BATCH_KEYS: Final = 2048
+BATCH_BYTES: Final = 2 << 20
+
+
+async def write_in_order(
+    batches: Callable[[], AsyncIterator[Sequence[Update]]],
+    write: Callable[[list[Update]], Awaitable[None]],
+) -> None:
+    """Writes the rows that `batches` yields at each call, after it has read them all.
+
+    The sweeper's keys are absent meanwhile. Other rows are ordered only within their batch, whose
+    keys are distinct. If several batches have a key, the last one counts.
+    """
+
+    async def write_all(rows: Iterable[Update]) -> None:
+        for step in in_steps(rows):
+            for batch in in_batches(step):
+                await write(batch)
+
+    last = {row.key: row async for batch in batches() for row in batch if is_sweeper_key(row.key)}
+    await write_all(Row(key, None) for key in last)
+    async for batch in batches():
+        await write_all(row for row in batch if row.key not in last)
+    await write_all(row for row in last.values() if row.value is not None)
+
+
+def sweeper_keys_last(rows: Iterable[R]) -> Iterator[R]:
+    """Yields `rows`, but holds back the sweeper's keys in a temporary file until the end."""
+    held = 0
+    with SpooledTemporaryFile(BATCH_BYTES) as spool:
+        for row in rows:
+            if is_sweeper_key(row.key):
+                pickle.dump(row, spool)
+                held += 1
+            else:
+                yield row
+        spool.seek(0)
+        for _ in range(held):
+            yield pickle.load(spool)  # noqa: S301 - written above
+
+
+def in_steps(rows: Iterable[R], first: Step = Step.PUT_PAGES) -> list[list[R]]:
+    """Splits `rows` into lists to write one after the other. Steps before `first` join it."""
+    steps: dict[Step, list[R]] = {}
+    for row in rows:
+        steps.setdefault(max(first, step_of(row.key, row.value)), []).append(row)
+    return [steps[each] for each in sorted(steps)]
+
+
+def in_batches(rows: Iterable[R]) -> Iterator[list[R]]:
+    """Yields `rows` in lists of at most BATCH_KEYS, and about BATCH_BYTES."""
+    batch, size = [], 0
+    for row in rows:
+        batch.append(row)
+        size += row.size
+        if len(batch) == BATCH_KEYS or size >= BATCH_BYTES:
+            yield batch
+            batch, size = [], 0
+    if batch:
+        yield batch
+
+
+async def gather_all(calls: Iterable[Awaitable[T]]) -> list[T]:
+    """Runs `calls` concurrently. If any fails, raises its error after all have ended."""
+    results = await gather_outcomes(calls)
+    for each in results:
+        if isinstance(each, BaseException):
+            raise each
+    return cast("list[T]", results)

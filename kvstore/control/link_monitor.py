@@ -1,0 +1,96 @@
+"""Reports a node's links for the status and the metrics, and names their faults.
+
+| fault | meaning |
+| --- | --- |
+| cut | nothing arrives (cluster/links.py) |
+| lossy, slow | the link makes this node unfit to lead (cluster/fitness.py) |
+| stuck | a voter sends heartbeats, but stores none of the committed entries that it lacks |
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from kvstore.cluster.fitness import BadLink
+from kvstore.cluster.ids import GroupId, NodeId, ReplicaId, replica_of
+from kvstore.cluster.links import STALL_PERIODS, LinkStatus
+from kvstore.replica.host import Host
+
+_SAMPLE_PERIODS: Final = 4
+
+
+class LinkMonitor:
+    """Tracks the progress of this node's followers, and describes its links."""
+
+    def __init__(self, host: Host) -> None:
+        self._host = host
+        self._behind: dict[tuple[GroupId, ReplicaId], tuple[tuple[int, int], int]] = {}
+        """For each voter that lacks committed entries: its progress, and the tick of that."""
+
+    def tick(self) -> None:
+        """Now and then, records how far the voters of the groups that this node leads have got."""
+        host = self._host
+        if host.ticks % (_SAMPLE_PERIODS * host.config.election_ticks_min):
+            return
+        before, self._behind = self._behind, {}
+        for group, replica in host.replicas.items():
+            for follower in replica.core.status().peers if replica.is_leader else ():
+                peer = replica_of(follower.replica)
+                is_behind = follower.match < replica.core.commit
+                # A dead peer and a full disk are no faults of a link.
+                can_store = host.contacts.is_alive(peer) and host.contacts.accepts_entries(peer)
+                if is_behind and can_store and follower.replica in replica.voters:
+                    progress = (follower.match, host.links.snapshot_acks(peer))
+                    last = before.get((group, peer), (progress, host.ticks))
+                    since = last[1] if last[0] == progress else host.ticks
+                    self._behind[group, peer] = (progress, since)
+
+    def report(self, bad_links: Sequence[BadLink]) -> list[LinkStatus]:
+        """Returns the link from each measured peer, and the faulty links to peers."""
+        meter = self._host.links
+        faults = {(bad.sender, bad.receiver): _describe(bad) for bad in bad_links}
+        faults.update(self._stuck())
+        found: list[LinkStatus] = []
+        for peer in meter.peers:
+            silent_s = self._host.contacts.silent_ticks(peer) * meter.tick_s
+            if meter.figures(meter.me, peer).is_cut:
+                faults[peer, meter.me] = ("cut", f"has delivered nothing for {silent_s:.0f} s")
+            found.append(self._status(peer, meter.me, silent_s, faults.get((peer, meter.me))))
+            if (meter.me, peer) in faults:
+                found.append(self._status(meter.me, peer, 0.0, faults[meter.me, peer]))
+        return found
+
+    def _stuck(self) -> Iterator[tuple[tuple[ReplicaId, ReplicaId], tuple[str, str]]]:
+        meter = self._host.links
+        for (_, peer), (_, since) in sorted(self._behind.items(), key=lambda each: -each[1][1]):
+            stuck_s = (self._host.ticks - since) * meter.tick_s
+            if stuck_s >= STALL_PERIODS * meter.period_s:
+                yield (meter.me, peer), ("stuck", f"has replicated no entries for {stuck_s:.0f} s")
+
+    def _status(
+        self, sender: ReplicaId, receiver: ReplicaId, silent_s: float, fault: tuple[str, str] | None
+    ) -> LinkStatus:
+        meter = self._host.links
+        figures = meter.figures(receiver, sender)
+        return LinkStatus(
+            self._name(sender),
+            self._name(receiver),
+            1000 * figures.round_trip_s,
+            min(1.0, figures.stalled_s / (STALL_PERIODS * meter.period_s)),
+            silent_s,
+            fault[0] if fault else "",
+            f"{self._name(sender)} -> {self._name(receiver)} {fault[1]}" if fault else "",
+        )
+
+    def _name(self, replica: ReplicaId) -> NodeId:
+        cluster_map = self._host.meta.map
+        node = None if cluster_map is None else cluster_map.replica(replica)
+        return NodeId(f"replica {replica}") if node is None else node.node_id
+
+
+def _describe(link: BadLink) -> tuple[str, str]:
+    """Returns the fault of a link that makes this node unfit, and its symptom."""
+    if link.stalled_share:
+        return "lossy", f"stalls {min(1.0, link.stalled_share):.0%} of the time"
+    return "slow", f"has a round trip of {1000 * link.round_trip_s:.0f} ms"

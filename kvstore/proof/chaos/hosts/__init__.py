@@ -1,0 +1,5 @@
+"""Hosts made of network namespaces, each with a real TCP stack, and the faults between them.
+
+`kvstore chaos --network namespaces`, the tests in tests/network and `make bench-faults` use them.
+Begin with `network.py`.
+"""

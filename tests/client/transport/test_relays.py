@@ -1,0 +1,104 @@
+"""Tunnels through real nodes with TLS and users. The client's route to one node leads nowhere."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import AsyncIterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from kvstore import PermissionDenied
+from kvstore.client import AsyncClient
+from kvstore.client.transport.channel import STATUS, DirectChannel
+from kvstore.net.http2.tunnel import TUNNEL
+from kvstore.net.status import CallFailed, Code
+from kvstore.security.access import Role
+from kvstore.security.login import NO_LOGIN, Login, with_token
+from kvstore.security.tls import TlsCredentials
+from kvstore.service import relay
+from tests.client.fake_cluster import FakeCluster, free_port
+from tests.support.guarded import AuthCluster, auth_cluster
+
+pytestmark = pytest.mark.process
+
+KEYS = [f"app/{number}" for number in range(16)]
+
+
+@pytest.fixture
+async def nodes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> AsyncIterator[AuthCluster]:
+    monkeypatch.setattr(relay, "TUNNELS_MAX", 4)
+    async with auth_cluster(tmp_path) as cluster:
+        await cluster.create_user("app", Role("app", read=(b"app/",), write=(b"app/",)))
+        yield cluster
+
+
+def channel_to(nodes: AuthCluster, address: str, login: Login = NO_LOGIN) -> DirectChannel:
+    return DirectChannel(address, TlsCredentials(nodes.tls()), login)
+
+
+async def test_every_feature_works_through_a_relay_with_the_users_own_rights(
+    nodes: AuthCluster, caplog: pytest.LogCaptureFixture
+) -> None:
+    port, reservation = free_port()
+    blocked = nodes.addresses[nodes.leader_of(0)]  # type: ignore[arg-type]
+
+    def open_channel(address: str, login: Login) -> Any:
+        return channel_to(nodes, f"127.0.0.1:{port}" if address == blocked else address, login)
+
+    async def write_all_partitions(transaction: Any) -> None:
+        for key in KEYS:
+            transaction.put(f"{key}/copy", "x")
+
+    with reservation:
+        options: Any = {"open_channel": open_channel, "timeout_s": 30}
+        async with AsyncClient(nodes.endpoints, token=nodes.tokens["app"], **options) as kv:
+            values = {key.encode(): os.urandom(300_000) for key in KEYS}
+            async with kv.watch(prefix="app/") as watch:
+                await asyncio.gather(*(kv.put(key, value) for key, value in values.items()))
+                assert {(await anext(watch)).key for _ in KEYS} == set(values)
+            await kv.run(write_all_partitions)
+            async with kv.snapshot() as snapshot:
+                assert {key: await snapshot.get(key) for key in values} == values
+            assert (await kv.status()).is_healthy
+            for number in range(16):
+                with pytest.raises(PermissionDenied):
+                    await kv.put(f"web/{number}", "x")
+    assert f"{blocked} is reached through node" in caplog.text
+
+
+async def test_a_relay_serves_only_users_and_only_other_nodes_and_only_so_many(
+    nodes: AuthCluster,
+) -> None:
+    anonymous = channel_to(nodes, nodes.addresses["n1"])
+    user = channel_to(nodes, nodes.addresses["n1"], with_token(nodes.tokens["app"]))
+
+    async def refusal(channel: DirectChannel, node_id: str) -> Code:
+        with pytest.raises(CallFailed) as raised:
+            await channel.call(TUNNEL, TUNNEL.request(node_id=node_id), 30)
+        return raised.value.code
+
+    assert await refusal(anonymous, "n2") is Code.UNAUTHENTICATED
+    for node_id in ("n1", "n9", "", nodes.addresses["n2"]):
+        assert await refusal(user, node_id) is Code.NOT_FOUND
+    tunnels = [await user.open_tunnel("n2") for _ in range(2)]
+    assert (await tunnels[0].call(STATUS, STATUS.request(), 30)).node_id == "n2"
+    assert await refusal(user, "n2") is Code.RESOURCE_EXHAUSTED
+    await nodes.stop("n2")
+    while await refusal(user, "n2") is Code.RESOURCE_EXHAUSTED:  # until the tunnels have ended
+        await asyncio.sleep(0.01)
+    assert await refusal(user, "n2") is Code.UNAVAILABLE
+    for channel in (anonymous, user, *tunnels):
+        await channel.close()
+
+
+async def test_a_node_of_an_earlier_release_refuses_to_relay_and_keeps_serving(
+    cluster: FakeCluster,
+) -> None:
+    channel = DirectChannel(cluster.endpoints[0])
+    with pytest.raises(CallFailed, match="UNIMPLEMENTED"):
+        await channel.open_tunnel("n2")
+    assert (await channel.call(STATUS, STATUS.request(), 30)).node_id == "n1"
+    await channel.close()
