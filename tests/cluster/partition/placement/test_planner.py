@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-import time
+import cProfile
+import pstats
 from collections.abc import Callable
 
 import pytest
@@ -225,40 +226,40 @@ def test_a_move_whose_target_is_already_a_voter_is_not_cancelled() -> None:
     assert cluster.plan().commands == ()
 
 
-# Time
+# Cost
 
 
-def quickest_s(work: Callable[[], object]) -> float:
-    """The processor time of the quickest of a few attempts."""
-    took_s = []
-    for _ in range(5):
-        started_s = time.process_time()
-        work()
-        took_s.append(time.process_time() - started_s)
-    return min(took_s)
+def function_calls(work: Callable[[], object]) -> int:
+    """Counts the calls that `work` makes. Unlike CPU time, the count is equal on every machine.
+
+    A million calls take about 0.2 s.
+    """
+    profile = cProfile.Profile()
+    profile.runcall(work)
+    return pstats.Stats(profile).total_calls
 
 
-def test_a_map_of_64_nodes_and_1024_partitions_is_planned_in_less_than_100_ms() -> None:
+def test_a_map_of_64_nodes_and_1024_partitions_is_cheap_to_plan() -> None:
     cluster = elastic(64, 1024)
     for number in range(10):
         cluster.join(f"x{number}")
     for number in range(1, 11):
         cluster.drain(ReplicaId(number))
     nodes, groups = cluster.node_reports(), cluster.group_reports()
-    assert quickest_s(lambda: plan(cluster.map, nodes, groups, SETTINGS, hash64)) < 0.1
+    assert function_calls(lambda: plan(cluster.map, nodes, groups, SETTINGS, hash64)) < 500_000
     assert cluster.plan().commands
 
 
-def test_a_map_of_64_nodes_and_1024_partitions_is_decoded_in_less_than_50_ms() -> None:
+def test_a_map_of_64_nodes_and_1024_partitions_is_cheap_to_decode() -> None:
     data = encode_map(elastic(64, 1024).map)
-    assert quickest_s(lambda: decode_map(data)) < 0.05  # it is about 0.012
+    assert function_calls(lambda: decode_map(data)) < 150_000
 
 
 @pytest.mark.slow
 def test_64_nodes_with_1024_partitions_balance_after_a_join() -> None:
     cluster = settled(elastic(64, 1024))
     newcomer = cluster.join("newcomer")
-    assert quickest_s(cluster.plan) < 0.1
+    assert function_calls(cluster.plan) < 150_000
     cluster.converge()
     assert loads(cluster)[newcomer] == 3 * 1024 // 65
     assert cluster.received == {newcomer: 3 * 1024 // 65}
