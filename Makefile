@@ -33,7 +33,7 @@ RELEASE := 54ac6a30
 RELEASED := build/released-$(RELEASE)
 RELEASED_PYTHON := $(CURDIR)/$(RELEASED)/venv/bin/python
 
-# To run only some mutants: make mutants MUTANTS='commit-moves-back retry-applied-again'
+# Names of mutants, or options: make mutants MUTANTS='--since main'
 MUTANTS ?=
 
 .DEFAULT_GOAL := help

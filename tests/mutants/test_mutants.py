@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 from tools.mutants.__main__ import find_all
+from tools.mutants.finders import read_finders
 from tools.mutants.planting import ROOT, Mutant, PlantingError, mutate, read_catalogue, read_sources
 
 CATALOGUE = read_catalogue()
@@ -71,12 +72,14 @@ def test_the_tool_names_the_test_that_kills_a_mutant_or_fails(
     one_file = ("tests/security/test_access.py",)  # a quick one
     names = ("token-by-its-id", "epoch-stays")
     tried = [replace(CATALOGUE[name], tests=one_file) for name in names]
-    cache = tmp_path / "finders.json"
-    cache.write_text(json.dumps({"token-by-its-id": f"{one_file[0]}::test_renamed_since"}))
-    assert asyncio.run(find_all(tried, jobs=2, cache=cache)) == 1
+    finders = tmp_path / "finders.json"
+    finders.write_text(json.dumps({"token-by-its-id": f"{one_file[0]}::test_renamed_since"}))
+    assert asyncio.run(find_all(tried, jobs=2, finders=finders, record=True)) == 1
     output = capsys.readouterr().out
-    assert f": {json.loads(cache.read_text())['token-by-its-id']}\n" in output
+    (finder,) = read_finders(finders).values()
+    assert f": {finder}\n" in output
     assert ": tests/security/test_access.py::" in output
+    assert "renamed" not in finder
     assert "NOT FOUND: A new map has the epoch of the old one" in output
     assert output.endswith("1 of 2 found\n  not: epoch-stays\n")
 
@@ -96,7 +99,18 @@ print((tree / sys.argv[1]).read_text())
     assert imported.strip() == text.strip()
 
 
-@pytest.mark.parametrize("arguments", [["nobody"], ["--", "true"]])
+@pytest.mark.parametrize(
+    "arguments",
+    [
+        ["nobody"],
+        ["--", "true"],
+        ["--shard", "0/7"],
+        ["--shard", "8/7"],
+        ["--shard", "3"],
+        ["--since", "no-such-commit"],
+        ["--jobs", "0"],
+    ],
+)
 def test_wrong_usage_is_a_one_line_error(arguments: list[str]) -> None:
     refused = run(*arguments)
     assert refused.returncode == 2

@@ -3,6 +3,7 @@
     python -m tools.mutants                     plant each mutant, and report which test finds it
     python -m tools.mutants NAME …              plant only these mutants
     python -m tools.mutants NAME -- COMMAND …   run any command with one mutant planted
+    python -m tools.mutants --record --missing  fill the gaps in `catalogue/finders.json`
 
 To add a mutant, add a table to a file in `catalogue/`: its name, the bug in one sentence
 (`mistake`), a piece of code (`old`) and its faulty replacement (`new`). `old` must occur exactly

@@ -4,56 +4,90 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-import json
-import os
 import re
 import signal
 import subprocess
 import sys
 import time
-from collections.abc import Sequence
-from contextlib import suppress
+import tomllib
+from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import Final
+from typing import Any
 
+from tools.changes import GitError, changed_since, fork_point, git
+from tools.mutants.finders import FINDERS, read_finders, record_finder
 from tools.mutants.planting import (
     ROOT,
     Mutant,
     PlantingError,
     environment,
+    mutate,
     planted,
     read_catalogue,
-    tests_for,
+    read_sources,
 )
-
-TEST_S_MAX: Final = 60
-FINDERS: Final = ROOT / "build" / "mutants.json"
-"""The test that found each mutant last time. The next run tries that test first."""
-_TEST: Final = re.compile(r"^(tests/.*?::.*?)(?: (?:FAILED|ERROR|\++ Timeout)\b.*)?$", re.MULTILINE)
+from tools.mutants.search import Outcome, search
 
 
 def main(arguments: Sequence[str]) -> int:
-    """Returns the exit code: 1 if a mutant survives, 2 for a usage error."""
+    """Returns the exit code: 1 if a mutant is not found, 2 for a usage error."""
     names, command = list(arguments), []
     if "--" in names:
         place = names.index("--")
         names, command = names[:place], names[place + 1 :]
     options = _parser().parse_args(names)
+    # The tests run in sessions of their own, and would outlive this process.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
-        catalogue = read_catalogue()
-        unknown = [name for name in options.names if name not in catalogue]
-        if unknown:
-            raise PlantingError(f"no mutant is called {unknown[0]}; see tools/mutants/catalogue")
-        mutants = [catalogue[name] for name in options.names or catalogue]
+        mutants = select(options, read_finders(FINDERS))
         if command:
             return run_with(mutants, command)
-        return asyncio.run(find_all(mutants, options.jobs, FINDERS))
-    except PlantingError as problem:
+        if options.jobs < 1:
+            raise PlantingError("--jobs must be at least 1")
+        return asyncio.run(find_all(mutants, options.jobs, FINDERS, record=options.record))
+    except (PlantingError, GitError) as problem:
         print(f"mutants: {problem}", file=sys.stderr)
         return 2
     except KeyboardInterrupt:
         print("\nmutants: interrupted", file=sys.stderr)
         return 130
+
+
+def select(options: argparse.Namespace, finders: Mapping[str, str]) -> list[Mutant]:
+    """Returns the mutants that the options ask for."""
+    catalogue = read_catalogue()
+    unknown = [name for name in options.names if name not in catalogue]
+    if unknown:
+        raise PlantingError(f"no mutant is called {unknown[0]}; see tools/mutants/catalogue")
+    shard = re.fullmatch(r"(\d+)/(\d+)", options.shard)
+    if shard is None or not 1 <= int(shard[1]) <= int(shard[2]):
+        raise PlantingError(f"--shard takes I/N, with I from 1 to N, not {options.shard}")
+    # Before the filters, so that a mutant stays in its shard while others are being recorded.
+    names = list(options.names or catalogue)[int(shard[1]) - 1 :: int(shard[2])]
+    mutants = [catalogue[name] for name in names if not (options.missing and name in finders)]
+    return touched_since(options.since, mutants, finders) if options.since else mutants
+
+
+def touched_since(
+    revision: str, mutants: Sequence[Mutant], finders: Mapping[str, str], tree: Path = ROOT
+) -> list[Mutant]:
+    """Returns the mutants whose module, recorded test file or replacement has changed."""
+    changed, sources = changed_since(tree, revision), read_sources(tree)
+    base = fork_point(tree, revision)
+    before: dict[str, Any] = {}
+    for path in git(tree, "ls-tree", "--name-only", base, "tools/mutants/catalogue/").split():
+        if path.endswith(".toml"):
+            before |= tomllib.loads(git(tree, "show", f"{base}:{path}"))
+
+    def is_touched(mutant: Mutant) -> bool:
+        entry = before.get(mutant.name, {})
+        return (
+            (entry.get("old"), entry.get("new")) != (mutant.old, mutant.new)
+            or finders.get(mutant.name, "").partition("::")[0] in changed
+            or mutate(mutant, sources)[0].relative_to(tree).as_posix() in changed
+        )
+
+    return [mutant for mutant in mutants if is_touched(mutant)]
 
 
 def run_with(mutants: Sequence[Mutant], command: Sequence[str]) -> int:
@@ -66,107 +100,58 @@ def run_with(mutants: Sequence[Mutant], command: Sequence[str]) -> int:
         return subprocess.run(command, env=environment(tree), check=False).returncode
 
 
-async def find_all(mutants: Sequence[Mutant], jobs: int, cache: Path) -> int:
-    """Prints which test finds each mutant as soon as it is known, and stores that in `cache`."""
+async def find_all(mutants: Sequence[Mutant], jobs: int, finders: Path, *, record: bool) -> int:
+    """Prints which test finds each mutant as soon as it is known, and records it if asked."""
     free = asyncio.Semaphore(jobs)
-    cached = _load_finders(cache)
-    missed = []
-    finders: dict[str, str] = {}
+    recorded = read_finders(finders)
+    sound: set[str] = set()
+    missed: list[str] = []
 
     async def find(mutant: Mutant) -> str:
         async with free:
             started_s = time.monotonic()
             try:
-                outcome = finders[mutant.name] = await finder_of(mutant, cached.get(mutant.name))
-                _store_finders(cache, cached | finders)
+                outcome = await search(mutant, recorded.get(mutant.name), sound)
             except PlantingError as problem:
-                missed.append(mutant.name)
-                outcome = f"NOT FOUND: {problem}"
-            return f"{mutant.name} ({time.monotonic() - started_s:.0f} s): {outcome}"
+                missed.append(f"error: {mutant.name}")
+                report = f"ERROR: {problem}"
+            else:
+                if record:
+                    record_finder(finders, mutant.name, outcome.finder)
+                if outcome.finder is None:
+                    missed.append(f"{'timeout' if outcome.timed_out else 'not'}: {mutant.name}")
+                report = _describe(mutant, outcome)
+            return f"{mutant.name} ({time.monotonic() - started_s:.0f} s): {report}"
 
-    for count, line in enumerate(asyncio.as_completed([find(each) for each in mutants]), 1):
+    tasks = [asyncio.create_task(find(each)) for each in mutants]
+    for count, line in enumerate(asyncio.as_completed(tasks), 1):
         print(f"[{count}/{len(mutants)}] {await line}", flush=True)
-    for test in await failing_without_mutant(sorted(set(finders.values()))):
-        print(f"NOT FOUND: {test} fails without any mutant")
-        missed += [name for name, finder in finders.items() if finder == test]
-    print(f"{len(mutants) - len(missed)} of {len(mutants)} found", *missed, sep="\n  not: ")
+    print(f"{len(mutants) - len(missed)} of {len(mutants)} found", *sorted(missed), sep="\n  ")
     return 1 if missed else 0
 
 
-def _load_finders(cache: Path) -> dict[str, str]:
-    return dict(json.loads(cache.read_text())) if cache.exists() else {}
-
-
-def _store_finders(cache: Path, finders: dict[str, str]) -> None:
-    cache.parent.mkdir(exist_ok=True)
-    cache.write_text(json.dumps(finders, indent=1))
-
-
-async def finder_of(mutant: Mutant, likely: str | None) -> str:
-    """Returns the first test that fails with the mutant planted, trying `likely` first.
-
-    Raises PlantingError if no test fails.
-    """
-    with planted(mutant) as tree:
-        with suppress(PlantingError):  # the test may have been renamed
-            if likely is not None and (test := await first_failure(tree, [likely])):
-                return test
-        near, others = tests_for(mutant)
-        test = await first_failure(tree, near) or await first_failure(tree, others)
-    if test is None:
-        raise PlantingError(mutant.mistake)
-    return test
-
-
-async def failing_without_mutant(tests: list[str]) -> list[str]:
-    """Runs `tests` on the unchanged sources, in as few processes as possible. Returns failures."""
-    failing = []
-    while (test := await first_failure(ROOT, tests)) is not None:
-        if test not in tests:
-            raise PlantingError(f"{test} fails without any mutant")
-        failing.append(test)
-        tests = [each for each in tests if each != test]
-    return failing
-
-
-async def first_failure(tree: Path, tests: Sequence[str]) -> str | None:
-    """Runs `tests` on the sources in `tree`, and returns the first that fails or hangs, if any."""
-    if not tests:
-        return None
-    process = await asyncio.create_subprocess_exec(
-        *(sys.executable, "-m", "pytest", "-x", "-vv", "-p", "no:cacheprovider"),
-        # Exit on a timeout: Hypothesis would treat an exception as just another failing example.
-        *(f"--timeout={TEST_S_MAX}", "--timeout-method=thread", *tests),
-        cwd=tree,
-        # With CI set, Hypothesis tries the same examples each time.
-        env={**environment(tree), "CI": "1"},
-        stdout=asyncio.subprocess.PIPE,
-        stderr=asyncio.subprocess.STDOUT,
-        start_new_session=True,
-    )
-    try:
-        output = (await process.communicate())[0].decode()
-    finally:
-        with suppress(ProcessLookupError):
-            os.killpg(process.pid, signal.SIGKILL)  # includes hung tests and their children
-    if process.returncode == 0:
-        return None
-    begun = _TEST.findall(output)
-    # The kernel kills a test if the mutant makes it run out of memory.
-    if process.returncode not in (1, -signal.SIGKILL) or not begun:
-        raise PlantingError(f"pytest ended with {process.returncode}:\n{output[-3000:]}")
-    return str(begun[-1])
+def _describe(mutant: Mutant, outcome: Outcome) -> str:
+    verdict = "TIMEOUT" if outcome.timed_out else "NOT FOUND"
+    lines = [outcome.finder or f"{verdict}: {mutant.mistake}"]
+    lines += [f"did not end: {test}" for test in outcome.timed_out]
+    lines += [f"fails without any mutant: {test}" for test in outcome.broken]
+    return "\n    ".join(lines)
 
 
 def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(
         prog="python -m tools.mutants",
-        usage="%(prog)s [--jobs N] [NAME …] [-- COMMAND …]",
+        usage="%(prog)s [OPTION …] [NAME …] [-- COMMAND …]",
         description="Plant known bugs, one at a time, and report which test finds each.",
         epilog="Example: %(prog)s retry-applied-again -- kvstore chaos --duration 45",
     )
-    parser.add_argument("names", nargs="*", metavar="NAME", help="mutants to plant (default: all)")
-    parser.add_argument("--jobs", type=int, default=2, help="mutants to test in parallel")
+    add = parser.add_argument
+    add("names", nargs="*", metavar="NAME", help="mutants to plant (default: all)")
+    add("--jobs", type=int, default=2, help="mutants to test in parallel")
+    add("--since", metavar="REV", help="only mutants whose module, entry or recorded test changed")
+    add("--shard", metavar="I/N", default="1/1", help="only every Nth mutant, from the Ith on")
+    add("--missing", action="store_true", help="only mutants without a recorded test")
+    add("--record", action="store_true", help="write each result to the catalogue's finders.json")
     return parser
 
 

@@ -13,7 +13,7 @@ from tempfile import TemporaryDirectory
 from typing import Final
 
 ROOT: Final = Path(__file__).resolve().parents[2]
-_CATALOGUE: Final = Path(__file__).parent / "catalogue"
+CATALOGUE: Final = Path(__file__).parent / "catalogue"
 
 
 class PlantingError(Exception):
@@ -35,7 +35,7 @@ class Mutant:
 def read_catalogue() -> dict[str, Mutant]:
     """Returns all mutants by name. Each catalogue file begins with the tests for its mutants."""
     mutants = {}
-    for path in sorted(_CATALOGUE.glob("*.toml")):
+    for path in sorted(CATALOGUE.glob("*.toml")):
         tables = tomllib.loads(path.read_text())
         tests = tuple(tables.pop("tests"))
         for name, fields in tables.items():
@@ -86,7 +86,8 @@ def planted(mutant: Mutant) -> Iterator[Path]:
     """Yields a temporary copy of the checkout with the mutant planted."""
     with TemporaryDirectory(prefix=f"{mutant.name}-") as folder:
         tree = Path(folder) / "kvstore"
-        skipped = shutil.ignore_patterns(".*", "build", "dist")
+        # *.pyc.* is bytecode that another process is writing, and is about to rename.
+        skipped = shutil.ignore_patterns(".*", "build", "dist", "*.pyc.*")
         shutil.copytree(ROOT, tree, symlinks=True, ignore=skipped)
         path, text = mutate(mutant, read_sources(tree))
         path.write_text(text)
