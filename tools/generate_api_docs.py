@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import ast
 import inspect
+import re
 import sys
 import textwrap
 from collections.abc import Iterator
@@ -25,15 +26,15 @@ from kvstore.local.cluster import NodeReport
 from kvstore.local.processes import ProcessState
 from tools import generate_sync_client
 
-TARGET: Final = Path(__file__).resolve().parent.parent / "docs" / "reference" / "api.md"
+DOCS: Final = Path(__file__).resolve().parent.parent / "docs"
+TARGET: Final = DOCS / "reference" / "api.md"
 WIDTH: Final = 92
 
 SECTIONS: Final[tuple[tuple[str, str, tuple[str, ...]], ...]] = (
     (
         "Clients",
-        "`AsyncClient` is for asyncio programs, `Client` for all others. Both have the same "
-        "methods. A `Ttl` is seconds (`int` or `float`) or a `timedelta`; an `Operation` is one of "
-        "Put, Delete, Get, Increment, Append and Touch.",
+        "A `Ttl` is seconds (`int` or `float`) or a `timedelta`; an `Operation` is one of Put, "
+        "Delete, Get, Increment, Append and Touch.",
         ("AsyncClient", "Client", "Tls"),
     ),
     (
@@ -79,8 +80,7 @@ SECTIONS: Final[tuple[tuple[str, str, tuple[str, ...]], ...]] = (
     ),
     (
         "Errors",
-        "All derive from KVStoreError, whose `outcome` shows whether a write may have been "
-        "applied.",
+        "All derive from KVStoreError.",
         (
             *("KVStoreError", "Outcome", "InvalidArgument", "Unavailable", "DeadlineExceeded"),
             *("OutcomeUnknown", "SessionExpired", "ScanExpired", "HistoryGone", "ClusterReplaced"),
@@ -116,6 +116,9 @@ CONSTRUCTED: Final = ("AsyncClient", "Client", "LocalCluster")
 """The classes whose constructors are documented: users create them, and they are not plain values.
 """
 
+REPORTS: Final = ("ClusterStatus", "NodeStatus", "GroupStatus")
+"""Classes that only kvstore creates, so the page leaves out the defaults of their fields."""
+
 ASYNC_TWINS: Final[dict[str, type]] = {
     "Client": kvstore.AsyncClient,
     "SyncScan": kvstore.AsyncScan,
@@ -128,6 +131,7 @@ ASYNC_TWINS: Final[dict[str, type]] = {
 
 COMMON_PARAMETERS: Final = {
     "key": "bytes | str",
+    "keys": "Iterable[bytes | str]",
     "prefix": "bytes | str | None",
     "start": "bytes | str | None",
     "end": "bytes | str | None",
@@ -212,11 +216,12 @@ def render() -> str:
         raise Undocumented(f"sections and kvstore.__all__ differ: {sorted(differing)}")
     parts = [
         "# The Python library",
-        "Written from the docstrings by `tools/generate_api_docs.py`; do not edit. Examples that "
-        "can be run are in [examples](../start/examples.md).",
+        "<!-- written by tools/generate_api_docs.py -->",
+        "Use [`AsyncClient`](#asyncclient) in asyncio programs, and [`Client`](#client) in all "
+        "others. [Examples](../start/examples.md) shows them at work.",
         "```python\nfrom kvstore import AsyncClient, Client\n```",
         "`V` is the type of values: `bytes`, unless the client has a codec. Where a signature "
-        "gives no type, a parameter has its usual one:",
+        "gives no type, a parameter has the one below, or else that of its default:",
         "\n".join(f"- `{name}: {usual}`" for name, usual in COMMON_PARAMETERS.items()),
     ]
     for title, introduction, names in SECTIONS:
@@ -224,7 +229,17 @@ def render() -> str:
         for name in names:
             parts += _class(getattr(kvstore, name))
     parts += _other_types()
-    return "\n\n".join(parts) + "\n"
+    return _with_links("\n\n".join(parts)) + "\n"
+
+
+def _with_links(text: str) -> str:
+    """Turns the paths by which docstrings name pages, such as docs/use/hosts.md, into links."""
+
+    def link(path: re.Match[str]) -> str:
+        title = (DOCS / path[1]).read_text(encoding="utf-8").partition("\n")[0]
+        return f"[{title.removeprefix('# ')}](../{path[1]})"
+
+    return re.sub(r"\bdocs/([\w/-]+\.md)", link, text)
 
 
 def _other_types() -> Iterator[str]:
@@ -255,17 +270,22 @@ def _class(cls: type) -> Iterator[str]:
         tree = _tree(home)
         (init,) = (n for n in tree.body if isinstance(n, ast.FunctionDef) and n.name == "__init__")
         yield f"```python\n{_signature(home, cls.__name__, init)}\n```"
-    members = [each for each in _members(cls) if f"{cls.__name__}.{each.name}" not in INTERNAL]
+    members = _public_members(cls)
     if twin := ASYNC_TWINS.get(cls.__name__):
-        of_twin = {each.name for each in _members(twin)}
-        shared = ", ".join(f"`{each.name}`" for each in members if each.name in of_twin)
-        yield f"As in {twin.__name__}, without `await`: {shared}."
+        of_twin = {each.name for each in _public_members(twin)}
+        missing = sorted(of_twin - {each.name for each in members})
+        but = ", except " + ", ".join(f"`{name}`" for name in missing) if missing else ""
+        yield f"Members: as in {twin.__name__}, without `await`{but}."
         members = [each for each in members if each.name not in of_twin]
     yield from _fields(members)
     for each in members:
         if each.is_method:
             yield f"#### {cls.__name__}.{each.name}\n\n```python\n{each.signature}\n```"
             yield each.text
+
+
+def _public_members(cls: type) -> list[Member]:
+    return [each for each in _members(cls) if f"{cls.__name__}.{each.name}" not in INTERNAL]
 
 
 def _documented(name: str, text: str | None) -> str:
@@ -307,6 +327,8 @@ def _of_tree(cls: type, tree: ast.ClassDef) -> Iterator[Member]:
                 if "overload" not in decorators and "abstractmethod" not in decorators:
                     yield _function(cls, node, decorators)
             case ast.AnnAssign(target=ast.Name(id=name)) if not name.startswith("_"):
+                if cls.__name__ in REPORTS:
+                    node.value = None
                 yield Member(name, ast.unparse(_plain_default(node)), _text_of(after), False)
             case ast.Assign(targets=[ast.Name(id=name)]) if not name.startswith("_"):
                 yield Member(name, ast.unparse(node), _text_of(after), False)
@@ -376,9 +398,10 @@ def _parameters(cls: type, arguments: ast.arguments) -> Iterator[str]:
 
 
 def _parameter(cls: type, parameter: ast.arg, default: ast.expr | None) -> str:
-    """Formats a parameter, without its type if COMMON_PARAMETERS gives that."""
+    """Formats a parameter, without its type if its default or COMMON_PARAMETERS gives that."""
     typed = ast.unparse(parameter)
-    if typed == f"{parameter.arg}: {COMMON_PARAMETERS.get(parameter.arg)}":
+    of_default = type(default.value).__name__ if isinstance(default, ast.Constant) else None
+    if typed == f"{parameter.arg}: {COMMON_PARAMETERS.get(parameter.arg, of_default)}":
         return parameter.arg + (f"={_default(cls, default)}" if default else "")
     return typed + (f" = {_default(cls, default)}" if default else "")
 

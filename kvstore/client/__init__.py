@@ -1,4 +1,4 @@
-"""The client library: `AsyncClient` for asyncio and `Client` for threads, with the same methods.
+"""The client library: `AsyncClient` for asyncio and `Client` for threads.
 
 Start with `async_reader`, `async_client` and `async_admin`, which define the public API. `dispatch`
 batches operations by partition and routes them to nodes, over the connections in `transport`.

@@ -443,9 +443,8 @@ class AsyncClient(AsyncAdmin[V], AsyncReader[V]):
         """Deletes all `keys`, and returns how many of them existed.
 
         The call is not atomic: use a `transaction` of Delete operations for all or nothing. If any
-        delete fails, the call raises BatchFailed, which has the outcome of each key. If you pass a
-        list as `receipts`, the call appends at least one Receipt per partition: which node served
-        the deletes, and at which log index.
+        delete fails, the call raises BatchFailed, which has the outcome of each key. `receipts`
+        works as in `put_many`.
         """
         return await delete_each(self._core, self._prefix, keys, receipts, timeout_s)
 
@@ -471,8 +470,7 @@ class AsyncClient(AsyncAdmin[V], AsyncReader[V]):
         key waits for that revision, and reports 0 if the client could not learn it.
 
         The call raises TransactionConflict if conflicts persist until the timeout. If you pass a
-        list as `receipts`, it appends one Receipt per partition: which node served that part of the
-        transaction, and at which log index.
+        list as `receipts`, it appends one Receipt per partition.
         """
         fence = checked_fence(fence)
         receipts = checked_receipts(receipts)

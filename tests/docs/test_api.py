@@ -24,7 +24,7 @@ def test_every_public_name_has_a_heading() -> None:
 def test_methods_are_listed_with_signature_and_docstring() -> None:
     page = render()
     assert "#### AsyncClient.put\n\n```python\nawait put(\n    key,\n    value: V | str," in page
-    assert "return_previous: bool = False,\n" in page
+    assert "return_previous=False,\n" in page
     assert "#### AsyncClient.scan\n" in page
     assert "async for … in backup(" in page
     assert "- `token`: The fencing token of the later lock holder." in page
@@ -43,8 +43,19 @@ def test_transactions_list_their_reads_and_writes() -> None:
     page = render()
     methods = {"get", "get_many", "put", "delete", "increment", "append", "touch", "do"}
     assert set(re.findall(r"^#### AsyncTransaction\.(\w+)", page, re.MULTILINE)) >= methods
-    (shared,) = re.findall(r"^As in AsyncTransaction, without `await`: (.*)", page, re.MULTILINE)
-    assert set(re.findall(r"\w+", shared)) >= methods
+
+
+def test_a_blocking_class_names_the_members_that_it_lacks() -> None:
+    page = render()
+    assert "as in AsyncClient, without `await`, except `aclose`, `backup`.\n" in page
+    assert "as in AsyncTransaction, without `await`, except `commit`.\n" in page
+    assert "as in Lock, without `await`.\n" in page
+
+
+def test_a_page_that_a_docstring_names_is_linked() -> None:
+    page = render()
+    assert "([Exactly-once writes](../use/exactly-once.md))" in page
+    assert "docs/" not in page
 
 
 def test_a_blocking_class_describes_only_the_members_that_its_twin_lacks() -> None:

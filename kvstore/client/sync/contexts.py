@@ -54,11 +54,7 @@ class ThreadedSnapshot(Generic[V]):
 
 
 class ThreadedTransaction(TransactionWrites[V]):
-    """Reads and writes that take effect atomically. Made by `Client.run` and `Client.begin`.
-
-    A read sees the earlier writes of the same transaction. Writes are buffered until the commit, so
-    they return nothing. Keys may be in any partitions.
-    """
+    """The blocking form of AsyncTransaction. Made by `Client.run` and `Client.begin`."""
 
     def __init__(
         self, source: AsyncTransaction[V], background: BackgroundLoop, owner: object = None

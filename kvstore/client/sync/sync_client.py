@@ -57,13 +57,14 @@ class Client(ThreadedClient[V]):
         value = kv.get("greeting")  # b"hello"
     ```
 
-    Has the methods and exceptions of AsyncClient. An event loop runs in a background thread, which
-    also calls `progress` callbacks. That thread ends on `close`, after the program's exit handlers,
-    or when the client and its scans, watches, locks and transactions are garbage collected. While
-    only one thread makes calls, it talks to the nodes directly, which is faster. After a fork the
-    client works in both processes: the child gets its own thread and connections. Scans, watches
-    and locks stay with the parent. Under gevent and eventlet, a call blocks only its own greenlet
-    (docs/use/hosts.md).
+    Has the exceptions of AsyncClient, and its methods except `backup`.
+
+    An event loop runs in a background thread, which also calls `progress` callbacks. That thread
+    ends on `close`, after the program's exit handlers, or when the client and its scans, watches,
+    locks and transactions are garbage collected. While only one thread makes calls, it talks to the
+    nodes directly, which is faster. After a fork the client works in both processes: the child gets
+    its own thread and connections. Scans, watches and locks stay with the parent. Under gevent and
+    eventlet, a call blocks only its own greenlet (docs/use/hosts.md).
 
     The client stays usable after Ctrl-C, or any other exception from a signal handler. An
     interrupted write may have been applied, an interrupted `acquire` leaves the lock free, and an
@@ -795,9 +796,8 @@ class Client(ThreadedClient[V]):
         """Deletes all `keys`, and returns how many of them existed.
 
         The call is not atomic: use a `transaction` of Delete operations for all or nothing. If any
-        delete fails, the call raises BatchFailed, which has the outcome of each key. If you pass a
-        list as `receipts`, the call appends at least one Receipt per partition: which node served
-        the deletes, and at which log index.
+        delete fails, the call raises BatchFailed, which has the outcome of each key. `receipts`
+        works as in `put_many`.
         """
         return self._background.run(
             self._client.delete_many(collected(keys), receipts=receipts, timeout_s=timeout_s),
@@ -826,8 +826,7 @@ class Client(ThreadedClient[V]):
         key waits for that revision, and reports 0 if the client could not learn it.
 
         The call raises TransactionConflict if conflicts persist until the timeout. If you pass a
-        list as `receipts`, it appends one Receipt per partition: which node served that part of the
-        transaction, and at which log index.
+        list as `receipts`, it appends one Receipt per partition.
         """
         return self._background.run(
             self._client.transaction(

@@ -45,13 +45,14 @@ class ThreadedClient(Generic[V]):
         value = kv.get("greeting")  # b"hello"
     ```
 
-    Has the methods and exceptions of AsyncClient. An event loop runs in a background thread, which
-    also calls `progress` callbacks. That thread ends on `close`, after the program's exit handlers,
-    or when the client and its scans, watches, locks and transactions are garbage collected. While
-    only one thread makes calls, it talks to the nodes directly, which is faster. After a fork the
-    client works in both processes: the child gets its own thread and connections. Scans, watches
-    and locks stay with the parent. Under gevent and eventlet, a call blocks only its own greenlet
-    (docs/use/hosts.md).
+    Has the exceptions of AsyncClient, and its methods except `backup`.
+
+    An event loop runs in a background thread, which also calls `progress` callbacks. That thread
+    ends on `close`, after the program's exit handlers, or when the client and its scans, watches,
+    locks and transactions are garbage collected. While only one thread makes calls, it talks to the
+    nodes directly, which is faster. After a fork the client works in both processes: the child gets
+    its own thread and connections. Scans, watches and locks stay with the parent. Under gevent and
+    eventlet, a call blocks only its own greenlet (docs/use/hosts.md).
 
     The client stays usable after Ctrl-C, or any other exception from a signal handler. An
     interrupted write may have been applied, an interrupted `acquire` leaves the lock free, and an

@@ -14,11 +14,7 @@ from kvstore.operations.operation import Write
 
 
 class Transaction(ThreadedTransaction[V]):
-    """Reads and writes that take effect atomically. Made by `Client.run` and `Client.begin`.
-
-    A read sees the earlier writes of the same transaction. Writes are buffered until the commit, so
-    they return nothing. Keys may be in any partitions.
-    """
+    """The blocking form of AsyncTransaction. Made by `Client.run` and `Client.begin`."""
 
     def get(self, key: bytes | str) -> V | None:
         """Returns the value of `key`, or None."""
