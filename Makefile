@@ -33,11 +33,14 @@ RELEASE := 54ac6a30
 RELEASED := build/released-$(RELEASE)
 RELEASED_PYTHON := $(CURDIR)/$(RELEASED)/venv/bin/python
 
+# make test-changed compares the checkout with this commit.
+BASE ?= main
+
 # Names of mutants, or options: make mutants MUTANTS='--since main'
 MUTANTS ?=
 
 .DEFAULT_GOAL := help
-.PHONY: help environment demo test test-slow test-tools chaos chaos-redis chaos-docker chaos-zones chaos-storage simulate mutants soak wheel test-compiled test-wheel test-wheel-built test-upgrade test-installation test-kubernetes check format proto docs site release clean
+.PHONY: help environment demo test test-changed test-slow test-tools chaos chaos-redis chaos-docker chaos-zones chaos-network chaos-storage simulate mutants soak wheel test-compiled test-wheel test-wheel-built test-upgrade test-installation test-kubernetes check format proto docs site release clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z%-]+:.*## / {printf "make %-14s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -65,10 +68,16 @@ WITHOUT_TOOLS := --ignore tests/proof --ignore tests/mutants
 test: $(READY_DEV) ## Run the fast tests of the product (minutes)
 	$(PYTEST) --numprocesses 4 $(WITHOUT_TOOLS) -m 'not slow and not chaos'
 
+# pytest exits with 5 if all of the selected tests are slow.
+test-changed: check ## Run make check, and the fast tests of the packages changed since BASE (BASE=main)
+	@tests=$$($(BIN)/python -m tools.changed_tests $(BASE)) || exit; \
+		echo "tests for the changes since $(BASE): $${tests:-none}"; \
+		test -z "$$tests" || $(PYTEST) --numprocesses 4 $$tests -m 'not slow and not chaos' || test $$? = 5
+
 test-slow: $(READY_DEV) ## Run the slow tests of the product (minutes)
 	$(PYTEST) --numprocesses 4 $(WITHOUT_TOOLS) -m 'slow and not chaos'
 
-test-tools: $(READY_DEV) ## Test the simulator, chaos, the judge and the mutants (2 minutes)
+test-tools: $(READY_DEV) ## Test the simulator, chaos, the judge and the mutants (3 minutes)
 	$(PYTEST) --numprocesses 2 tests/proof tests/mutants
 
 # Run as root, so that the tests can fill disks. These variables set the length:
@@ -79,8 +88,8 @@ chaos: $(READY_DEV) ## Inject all kinds of faults into real clusters while they 
 	$(BIN)/python -m pytest tests/chaos/test_kill_rounds.py tests/chaos/test_exactly_once_rounds.py \
 		tests/chaos/test_outages.py tests/chaos/test_elastic_rounds.py tests/chaos/test_chaos_runs.py \
 		tests/chaos/test_near_cache_rounds.py tests/chaos/test_backup_rounds.py \
-		tests/chaos/test_hundred_nodes.py tests/archive/test_random_times.py \
-		tests/mirror -m chaos -s
+		tests/chaos/test_hundred_nodes.py tests/simulation/test_snapshot_cuts.py \
+		tests/archive tests/mirror -m chaos -s
 
 chaos-redis: $(READY_DEV) ## Kill nodes and Redis gateways under MULTI, scripts, queues and Celery (5 minutes)
 	$(BIN)/python -m pytest tests/chaos/test_redis_rounds.py tests/chaos/test_redis_groups.py \
@@ -91,6 +100,9 @@ chaos-docker: $(READY) ## Inject faults into a cluster of containers and check t
 
 chaos-zones: $(COMPILED_READY) ## Inject lasting faults into nine hosts in three zones, with TLS and a Redis gateway (20 minutes; needs root)
 	$(RUN_COMPILED) kvstore chaos --network namespaces --nodes 9 --zones 3 --round-trip 40ms --secure --redis --duration 20m
+
+chaos-network: $(READY_DEV) ## Run backups, restores, mirrors and scans over thin links between hosts (needs root)
+	$(BIN)/python -m pytest tests/network -m chaos -s
 
 chaos-storage: $(READY_DEV) ## Kill nodes during log rotation and compaction, damage files, and check for data loss (an hour)
 	$(BIN)/python -m pytest tests/chaos/test_storage_rounds.py tests/chaos/test_damage_rounds.py \

@@ -1,0 +1,38 @@
+name: nightly
+
+on:
+  schedule:
+    - cron: "17 2 * * *"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+jobs:
+  stage:
+    strategy:
+      fail-fast: false
+      matrix:
+        stage:
+          - simulate
+          - compiled
+          - mutants
+          - chaos
+          - chaos-redis
+          - chaos-docker
+          - chaos-zones
+          - chaos-network
+          - chaos-storage
+    runs-on: ubuntu-24.04
+    timeout-minutes: 180
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0 # the tests of compatibility run earlier releases
+          persist-credentials: false
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.11"
+      - uses: mamba-org/setup-micromamba@v2
+      # As root, to install programs and to create network namespaces and small disks.
+      - run: sudo --preserve-env env "PATH=$PATH" .ci/run --strict ${{ matrix.stage }}

@@ -1,0 +1,1 @@
+"""Tests of the Makefile, `.ci/run` and the workflows."""

@@ -1,0 +1,96 @@
+"""The logic of `.ci/run`, in a checkout where `make` and the scripts are fakes."""
+
+from __future__ import annotations
+
+import os
+import re
+import shutil
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from tests.support.checkouts import commit, write
+from tools.changes import git
+
+ROOT = Path(__file__).parents[2]
+MAKEFILE = (ROOT / "Makefile").read_text()
+INSTALL = "tests/install_programs.sh"
+
+
+def fake(tree: Path, program: str, script: str) -> None:
+    write(tree, {program: f"#!/bin/sh\n{script}\n"})
+    (tree / program).chmod(0o755)
+
+
+@pytest.fixture(name="tree")
+def _tree(tmp_path: Path) -> Path:
+    shutil.copytree(ROOT / ".ci", tmp_path / ".ci")
+    fake(tmp_path, "bin/make", 'echo "made $1"')
+    fake(tmp_path, INSTALL, "")
+    fake(tmp_path, "tests/docker/compose_check.sh", "")
+    commit(tmp_path)
+    release = git(tmp_path, "rev-parse", "--short", "HEAD").strip()
+    write(tmp_path, {"Makefile": re.sub(r"(?m)^(RELEASE := ).*", rf"\g<1>{release}", MAKEFILE)})
+    return tmp_path
+
+
+def run(tree: Path, *arguments: str) -> tuple[int, str, dict[str, tuple[str, int]]]:
+    """Returns the exit code, the output, and each stage's result and number of skipped tests."""
+    done = subprocess.run(
+        [tree / ".ci/run", *arguments],
+        env={**os.environ, "PATH": f"{tree / 'bin'}:{os.environ['PATH']}"},
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+    rows = re.findall(r"(?m)^(\S+) +(\w+) +\d+ s +(\d+) tests skipped$", done.stdout)
+    summary = {stage: (result, int(skipped)) for stage, result, skipped in rows}
+    return done.returncode, done.stdout + done.stderr, summary
+
+
+def stages_of(workflow: str) -> list[str]:
+    text = (ROOT / ".github/workflows" / workflow).read_text()
+    (stages,) = re.findall(r"(?m)^        stage:( \[.*\]|(?:\n +- .*)+)", text)
+    return re.findall(r"\w[\w-]*", stages)
+
+
+def test_the_workflows_run_every_stage_and_each_target_exists(tree: Path) -> None:
+    code, usual, summary = run(tree, "--strict")
+    assert code == 0
+    assert list(summary) == ["programs", *stages_of("ci.yml")]
+    assert "made test-upgrade\n" in usual
+
+    code, usage, summary = run(tree, "quick", "unknown")
+    assert (code, summary) == (2, {})
+    assert sorted(usage.partition("when named:")[2].split()) == sorted(stages_of("nightly.yml"))
+    code, nightly, _ = run(tree, *stages_of("nightly.yml"))
+    assert code == 0
+    for target in re.findall(r"made (\S+)", usual + nightly):
+        assert f"\n{target}:" in MAKEFILE
+
+
+def test_a_failure_does_not_stop_later_stages_and_skipped_tests_are_counted(tree: Path) -> None:
+    script = """case $1 in
+    test) echo '1 failed, 80 passed, 2 skipped in 70.10s (0:01:10)'; exit 2;;
+    test-slow) echo '7 skipped keys'; echo '1 skipped in 0.1s'; echo '10 skipped in 1.00s';;
+    esac"""
+    fake(tree, "bin/make", script)
+    code, _, summary = run(tree, "quick", "slow", "demo")
+    assert code == 1
+    assert list(summary.values())[1:] == [("FAILED", 2), ("passed", 11), ("passed", 0)]
+
+
+@pytest.mark.parametrize(
+    ("options", "code", "result"), [([], 0, "SKIPPED"), (["--strict"], 1, "FAILED")]
+)
+def test_a_missing_release_or_program_fails_only_a_strict_run(
+    tree: Path, options: list[str], code: int, result: str
+) -> None:
+    write(tree, {"Makefile": "RELEASE := 54ac6a30\n"})
+    fake(tree, INSTALL, "echo 'SKIPPED: tests that need helm'")
+    exit_code, output, summary = run(tree, *options, "upgrade", "demo")
+    assert exit_code == code
+    assert summary == {"programs": (result, 0), "upgrade": (result, 0), "demo": ("passed", 0)}
+    assert "made test-upgrade" not in output
+    assert "SKIPPED: the rolling upgrade: this clone lacks commit 54ac6a30" in output
