@@ -8,7 +8,9 @@ users and roles and a few frames of the file in memory.
 from __future__ import annotations
 
 import os
+from collections import deque
 from collections.abc import Iterator
+from itertools import islice
 from pathlib import Path
 from typing import BinaryIO, Self
 
@@ -22,6 +24,7 @@ from kvstore.errors import ConfigurationError, CorruptionError
 from kvstore.security.access import Access
 from kvstore.security.access_format import decode_access
 
+_SECTIONS_AT_ONCE = 16
 _DAMAGED = "it is damaged: use another copy or another backup"
 _TRUNCATED = "it is cut short: copy it again, or use another backup"
 
@@ -97,7 +100,7 @@ class FrameReader:
 
 
 class BackupReader(FrameReader):
-    """Reads a backup file once, sequentially. Use it as a context manager."""
+    """Reads a backup file once. Use it as a context manager."""
 
     def __init__(self, file: BinaryIO, name: str) -> None:
         """Reads the header and the users. `file` may be a stream; the reader closes it."""
@@ -156,6 +159,31 @@ class BackupReader(FrameReader):
             tally = SectionVerifier(start.partition, self.header.partitions)
             yield from self._read_rows(tally)
             sections.append(SectionSummary(at, start, tally.end()))
+
+    def interleaved_chunks(self, footer: BackupFooter) -> Iterator[Chunk]:
+        """Yields the same chunks as `chunks`, but from several partitions in turn, so that their
+        writes keep several leaders busy. `footer` is from an earlier, complete read of the file."""
+        waiting = ((each.offset, self._read_section(each)) for each in footer.sections)
+        sections, read_bytes = deque(islice(waiting, _SECTIONS_AT_ONCE)), self.position_bytes
+        while sections:
+            at, chunks = sections.popleft()
+            self.position_bytes = self._file.seek(at)
+            chunk = next(chunks, None)
+            read_bytes += self.position_bytes - at
+            if chunk is None:
+                sections.extend(islice(waiting, 1))
+            else:
+                sections.append((self.position_bytes, chunks))
+                self.position_bytes = read_bytes
+                yield chunk
+
+    def _read_section(self, summary: SectionSummary) -> Iterator[Chunk]:
+        if self._read_frame()[0] is not FrameKind.SECTION_START:
+            raise self._damaged(summary.offset, "no section starts here")
+        tally = SectionVerifier(summary.start.partition, self.header.partitions)
+        yield from self._read_rows(tally)
+        if tally.end() != summary.end:
+            raise self._damaged(summary.offset, "the section is not the one that the footer names")
 
     def _read_users(self) -> Access:
         """Reads the users frames, the last of which is empty."""

@@ -20,7 +20,8 @@ T = TypeVar("T")
 R = TypeVar("R", bound=Update)
 
 BATCH_KEYS: Final = 2048
-BATCH_BYTES: Final = 2 << 20
+BATCH_BYTES: Final = 8 << 20
+"""Enough for a batch of large values to keep several leaders busy."""
 
 
 async def write_in_order(

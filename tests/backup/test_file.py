@@ -74,6 +74,27 @@ def test_a_backup_file_round_trips(
     assert [section.start.partition for section in footer.sections] == list(range(partitions))
 
 
+@pytest.mark.parametrize("partitions", [1, 3, 40])
+def test_partitions_can_be_read_in_turn(tmp_path: Path, partitions: int) -> None:
+    data = {b"key-%d" % number: b"value" for number in range(300)}
+    footer = write_file(tmp_path / "a", data, partitions)
+    with BackupReader.open(tmp_path / "a") as reader:
+        in_order = list(reader.chunks())
+    with BackupReader.open(tmp_path / "a") as reader:
+        read = [(reader.position_bytes, chunk) for chunk in reader.interleaved_chunks(footer)]
+    assert read == sorted(read), "the progress never goes back"
+    in_turn = [chunk for _, chunk in read]
+    assert sorted(in_turn) == sorted(in_order)
+    assert (in_turn == in_order) == (partitions == 1)
+
+
+def test_a_file_that_was_replaced_after_its_check_is_not_read_in_turn(tmp_path: Path) -> None:
+    footer = write_file(tmp_path / "a", {b"key": b"old"}, 1)
+    write_file(tmp_path / "b", {b"key": b"new"}, 1)
+    with BackupReader.open(tmp_path / "b") as reader, pytest.raises(CorruptionError):
+        list(reader.interleaved_chunks(footer))
+
+
 def test_records_keep_version_and_revisions(tmp_path: Path) -> None:
     write_file(tmp_path / "a", {b"k": b"v"}, partitions=1)
     with BackupReader.open(tmp_path / "a") as reader:

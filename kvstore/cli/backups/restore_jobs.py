@@ -15,7 +15,7 @@ from typing import IO
 from kvstore.archive.locations import open_store
 from kvstore.archive.repair import Repair, find_marks
 from kvstore.backup.contents import ContentsChecksum
-from kvstore.backup.file_format import BackupHeader
+from kvstore.backup.file_format import BackupFooter, BackupHeader
 from kvstore.backup.reader import BackupReader, Chunk
 from kvstore.bulk.rows import Row
 from kvstore.bulk.writer import sweeper_keys_last
@@ -192,7 +192,7 @@ async def _load_rows(
 ) -> tuple[int, ContentsChecksum | None]:
     """Puts the rows that the cluster lacks. Returns their number and, with --verify, a summary of
     the cluster's contents afterwards."""
-    file, present = source.file, frozenset[int]()
+    file, present = source.file, frozenset[bytes]()
     if args.resume:
         present = await chunks_present(client, file)
     else:
@@ -205,7 +205,7 @@ async def _load_rows(
         BackupReader.open(file) as reader,
         progress(reader.size_bytes, label="restoring") as advance,
     ):
-        rows = backup_rows(reader, present)
+        rows = backup_rows(reader, present, checked.footer)
         importer = Importer(rows, lambda done: advance(reader.position_bytes, done))
         try:
             with abort_on_sigterm():
@@ -283,11 +283,15 @@ def _rows(chunk: Chunk) -> list[Row[bytes]]:
 
 
 def backup_rows(
-    reader: BackupReader, present: frozenset[int] = frozenset()
+    reader: BackupReader,
+    present: frozenset[bytes] = frozenset(),
+    footer: BackupFooter | None = None,
 ) -> Iterator[Row[bytes]]:
-    """Yields the rows in the order for a restore, without the chunks numbered in `present`."""
-    chunks = (chunk for number, chunk in enumerate(reader.chunks()) if number not in present)
-    return sweeper_keys_last(row for chunk in chunks for row in _rows(chunk))
+    """Yields the rows in the order for a restore, without the chunks whose first key is in
+    `present`. With the file's `footer`, partitions take turns."""
+    chunks = reader.chunks() if footer is None else reader.interleaved_chunks(footer)
+    wanted = (chunk for chunk in chunks if chunk and chunk[0][0] not in present)
+    return sweeper_keys_last(row for chunk in wanted for row in _rows(chunk))
 
 
 async def require_empty_cluster(client: AsyncClient) -> None:
@@ -300,16 +304,16 @@ async def require_empty_cluster(client: AsyncClient) -> None:
         )
 
 
-async def chunks_present(client: AsyncClient, path: Path) -> frozenset[int]:
-    """Returns the numbers of the file's chunks that the cluster already has. Raises InvalidArgument
-    if the cluster has a key or a value that is not in the file."""
-    complete: list[int] = []
+async def chunks_present(client: AsyncClient, path: Path) -> frozenset[bytes]:
+    """Returns the first key of each chunk that the cluster already has. Raises InvalidArgument if
+    the cluster has a key or a value that is not in the file."""
+    complete: list[bytes] = []
     found = seen = 0
     with (
         BackupReader.open(path) as reader,
         progress(reader.size_bytes, label="comparing") as advance,
     ):
-        for number, chunk in enumerate(reader.chunks()):
+        for chunk in reader.chunks():
             rows = _rows(chunk)
             present = await client.get_many([row.key for row in rows])
             for row in rows:
@@ -318,7 +322,7 @@ async def chunks_present(client: AsyncClient, path: Path) -> frozenset[int]:
                         f"key {shortened(row.key)} has another value in the cluster than in {path}"
                     )
             if len(present) == len(rows):
-                complete.append(number)
+                complete.extend(row.key for row in rows[:1])
             found += len(present)
             seen += len(rows)
             advance(reader.position_bytes, seen)

@@ -18,8 +18,10 @@ if TYPE_CHECKING:
     from kvstore.client import AsyncClient
 
 _ATTEMPTS_MAX: Final = 5
-_READ_AHEAD_BYTES: Final = 1 << 20
-_ROW_OVERHEAD_BYTES: Final = 256
+_READ_AHEAD_BYTES: Final = 8 << 20
+"""Enough for a batch of large values to keep several leaders busy."""
+_ROW_OVERHEAD_BYTES: Final = _READ_AHEAD_BYTES // 4096
+"""Limits the number of small rows in a batch."""
 
 
 def safe_to_import(rows: Iterator[Row[bytes]]) -> Iterator[Row[bytes]]:

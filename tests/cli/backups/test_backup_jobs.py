@@ -45,15 +45,16 @@ async def back_up(cluster: FakeCluster, path: Path) -> None:
             await write_backup(kv, writer)
 
 
-async def restore(cluster: FakeCluster, path: Path, present: frozenset[int] = frozenset()) -> int:
+async def restore(cluster: FakeCluster, path: Path, present: frozenset[bytes] = frozenset()) -> int:
     async with client_of(cluster) as kv:
+        footer = check_backup(path)[0].footer
         with BackupReader.open(path) as reader:
-            importer = Importer(backup_rows(reader, present), lambda _done: None)
+            importer = Importer(backup_rows(reader, present, footer), lambda _done: None)
             await importer.run(kv)
         return importer.done
 
 
-async def present(cluster: FakeCluster, path: Path) -> frozenset[int]:
+async def present(cluster: FakeCluster, path: Path) -> frozenset[bytes]:
     async with client_of(cluster) as kv:
         return await chunks_present(kv, path)
 
@@ -154,8 +155,8 @@ async def test_a_resumed_restore_skips_chunks_that_are_present(tmp_path: Path) -
         await back_up(cluster, path)
         async with client_of(cluster) as kv:
             await kv.delete(b"key-0002")
-        assert await present(cluster, path) == {0, 2}
-        assert await restore(cluster, path, frozenset({0, 2})) == 2
+        assert await present(cluster, path) == {b"key-0000", b"key-0004"}
+        assert await restore(cluster, path, await present(cluster, path)) == 2
         assert cluster.data == some(6)
 
 
