@@ -15,6 +15,7 @@ from kvstore.cluster.raft.configuration import Configuration, MembershipChange
 from kvstore.control.membership import MembershipReconciler
 from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
+from kvstore.replica.context import has_payload
 from tests.replica.world import LONG_TICKS, RAFT, Member, World
 
 GROUP = GroupId(1)
@@ -176,6 +177,22 @@ def test_a_learner_that_has_not_caught_up_is_not_promoted(world: ReconcilingWorl
     assert world.has(everybody - {lost}, {lost})
     assert len(world.requested) == 1, "no promotion was even requested"
     world.heal()
+    world.until(lambda: world.has(everybody))
+
+
+def test_a_learner_that_lacks_one_large_entry_is_not_promoted(world: ReconcilingWorld) -> None:
+    def deliver_all_but_entries(sender, to, messages) -> None:
+        deliver(sender, to, tuple(m for m in messages if to != lost or not has_payload(m[1])))
+
+    lost, everybody, deliver = a_follower(world), wanted(world), world.deliver
+    world.set_members(everybody - {lost}, {lost})
+    world.tick(4 * PERIOD_TICKS)
+    world.deliver = deliver_all_but_entries
+    world.put(b"key", bytes(200_000))
+    world.run()
+    world.reconcile_for(LONG_TICKS)
+    assert world.requested == []
+    world.deliver, world.is_reconciling = deliver, True
     world.until(lambda: world.has(everybody))
 
 
