@@ -23,8 +23,6 @@ STAGGER_S: Final = 0.1
 """The next node is asked after this long without a response. The first usable response wins."""
 INTERVAL_S_MIN: Final = 0.1
 """The minimum interval between two map refreshes of one client."""
-_SPLIT_TIMEOUT_S: Final = 0.25
-"""How long a new client of a recovered cluster waits for endpoints that the map does not list."""
 
 AdoptMap = Callable[[map_pb2.ClusterMap], str | None]
 """Adopts a received map. Returns why the map is unusable, or None."""
@@ -154,6 +152,7 @@ class MapRefresher:
     async def _try_fetch(self, address: str) -> map_pb2.ClusterMap | None:
         connection = self._connections.to(address)
         try:
-            return (await connection.call(GET_MAP, admin_pb2.GetMapRequest(), _SPLIT_TIMEOUT_S)).map
+            request = admin_pb2.GetMapRequest()
+            return (await connection.call(GET_MAP, request, GET_MAP_TIMEOUT_S)).map
         except CallFailed:
             return None
