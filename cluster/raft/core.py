@@ -227,7 +227,8 @@ class Raft(RaftAccessors):
         """Wakes a replica that has stopped ticking because its group was idle.
 
         `silent_ticks` is the time since this node last heard from the leader's node. A follower
-        advances its election timer to at least that value.
+        advances its election timer to at least that value. For a leader, any value but 0 means
+        that a follower's node is silent.
         """
         state = self._state
         timer = state.timer
@@ -235,9 +236,23 @@ class Raft(RaftAccessors):
         if leader is None:
             state.quiet = False
             timer.elapsed = max(timer.elapsed, silent_ticks)
-        elif state.quiet:
+            return
+        if state.quiet:
             state.quiet = False
             leader.wake()
+        if silent_ticks:
+            leader.shorten_grace()
+
+    def excuse_silence(self, peer: MemberId, ticks: int) -> None:
+        """Takes `ticks` off the silence of `peer`, whose messages are known to be on their way.
+
+        That delays an election or a step-down, and extends no lease.
+        """
+        state, leader = self._state, self._roles.leader
+        if leader is not None:
+            leader.excuse_silence(peer, ticks)
+        elif state.leader == peer:
+            state.timer.elapsed = max(0, state.timer.elapsed - ticks)
 
     # Messages
 

@@ -97,11 +97,12 @@ class Peers:
         self,
         on_handshake: Callable[[ReplicaId], None],
         receive: Callable[[ReplicaId, list[GroupMessage]], None],
+        on_arriving: Callable[[ReplicaId], None],
     ) -> PeerService:
         """Returns the gRPC service for incoming peer streams.
 
         The service calls `on_handshake` for each stream that it accepts, and passes the stream's
-        messages to `receive`.
+        messages to `receive`. It calls `on_arriving` while messages arrive in parts.
         """
 
         def meet(peer: ReplicaId, handshake: PeerHandshake) -> None:
@@ -109,7 +110,7 @@ class Peers:
             self.refresh_addresses()
             on_handshake(peer)
 
-        return PeerService(self._introductions, meet, receive)
+        return PeerService(self._introductions, meet, receive, on_arriving)
 
     def record_forwarded_call(self, address: str) -> ReplicaId | None:
         """Records that this node forwards an RPC to `address`, and returns the peer there.

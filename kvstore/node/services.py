@@ -96,7 +96,7 @@ class Services:
             self.kv_service.handler(snapshots),
             self._build_admin_service(),
             backups.handler(),
-            peers.service(host.on_peer_connected, host.receive).handler(),
+            peers.service(host.on_peer_connected, host.receive, host.on_arriving).handler(),
         ]
         if dependencies.has_real_peers:
             relay = RelayService(

@@ -262,7 +262,8 @@ class Scheduler:
         for replica in self._replicas.values():
             if replica.member_of(peer) is not None:
                 # A follower campaigns early only if the silent peer is its leader.
-                replica.core.wake(silent_ticks if replica.leader == peer else 0)
+                is_affected = replica.is_leader or replica.leader == peer
+                replica.core.wake(silent_ticks if is_affected else 0)
                 self.awake[replica.group] = replica
 
     def tick(self, now_us: int | None) -> None:

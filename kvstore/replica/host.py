@@ -261,6 +261,20 @@ class Host:
                 for_ticks=self.config.election_ticks_max,
             )
 
+    def on_arriving(self, sender: ReplicaId) -> None:
+        """Records that a part of a message from `sender` has arrived.
+
+        On a thin link, heartbeats wait behind that message, so the time since the last whole
+        message does not count towards an election. One tick of it does, so that a group whose
+        leader has stepped down elects another even then.
+        """
+        silent_ticks = self.contacts.silent_ticks(sender)
+        if not self.is_stopped and silent_ticks > self.config.heartbeat_ticks:
+            self.contacts.record_contact(sender)
+            for replica in self._scheduler.awake.values():
+                if (member := replica.member_of(sender)) is not None:
+                    replica.core.excuse_silence(member, silent_ticks - 1)
+
     def on_peer_connected(self, peer: ReplicaId) -> None:
         """Reacts to a new connection from `peer`, which has restarted or was unreachable.
 

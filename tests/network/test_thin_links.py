@@ -15,11 +15,12 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from itertools import count
 from pathlib import Path
-from subprocess import PIPE
+from subprocess import DEVNULL, PIPE
 
 import pytest
 
 from kvstore import Client, KVStoreError
+from kvstore.proof.chaos.hosts.filters import loss
 from kvstore.proof.chaos.hosts.host import Host
 from tests.network.hosts import KVSTORE, Hosts, until
 
@@ -58,9 +59,10 @@ class Job:
         assert "again" not in process.communicate()[1]
 
     @contextmanager
-    def measured(self, receivers: Sequence[Host]) -> Iterator[None]:
+    def measured(self, receivers: Sequence[Host], *, is_join: bool = False) -> Iterator[None]:
         """Limits the links of `receivers`, which each need all items once, and judges the block.
 
+        A fourth node needs three quarters of the items, and some leaders move for its sake.
         Only the transfer must be fast: on a busy machine, the CPU delays what precedes and follows.
         """
 
@@ -72,7 +74,8 @@ class Job:
                 pass
             return time.monotonic()
 
-        needed, is_over = self.size * len(receivers), threading.Event()
+        size = self.size * (0.75 if is_join else 1)
+        needed, is_over = size * len(receivers), threading.Event()
         terms = self._settled_terms()
         for host in receivers:
             host.limit(self._mbit_per_s)
@@ -86,14 +89,18 @@ class Job:
                 ended_s = time.monotonic()
             finally:
                 is_over.set()
-        ideal_s = 8 * self.size / (self._mbit_per_s * 1e6)
+        ideal_s = 8 * size / (self._mbit_per_s * 1e6)
         share, to_the_end = (
             ideal_s / (end - began.result()) for end in (arrived.result(), ended_s)
         )
         overhead, (slowest_s, failures) = (received() - before) / needed, puts.result()
         for host in receivers:
             host.limit(None)
-        elections = sum(self._terms()) - sum(terms)
+        elections = sum(
+            term - terms[group][0]
+            for group, (term, leader) in enumerate(self._terms())
+            if leader == terms[group][1] or not is_join
+        )
         print(  # noqa: T201 - the figures are for people
             f"{share:.0%} of the link ({to_the_end:.0%} to the job's end), {overhead:.2f} times the"
             f" bytes, {elections} elections, {len(failures)} failed puts, slowest {slowest_s:.1f} s"
@@ -103,10 +110,10 @@ class Job:
         assert overhead <= 1.5
         assert share >= 0.5
 
-    def _terms(self) -> list[int]:
-        return [each.term or 0 for each in self.kv.status().partitions]
+    def _terms(self) -> list[tuple[int, str | None]]:
+        return [(each.term or 0, each.leader) for each in self.kv.status().partitions]
 
-    def _settled_terms(self) -> list[int]:
+    def _settled_terms(self) -> list[tuple[int, str | None]]:
         """Waits until leaders no longer move, as they do in a new cluster."""
         seen = [self._terms()]
 
@@ -211,14 +218,34 @@ def first_copy(job: Job) -> None:
     mirror(job, is_first_copy=True)
 
 
-USUAL = (read, continuous_backup, mirror)
+def join(job: Job) -> None:
+    def has_joined() -> bool:
+        shape = job.kv.status().shape
+        return shape.is_settled and "n4" in shape.nodes and shape.nodes["n4"].partitions > 0
+
+    # The link idles for most of a second between two moves, so partitions must not be tiny.
+    for copy in range(3):
+        job.kv.put_many({b"%b/%d" % (key, copy): value for key, value in job.items.items()})
+    job.size *= 3
+    newcomer = job.hosts.add_host("n4")
+    with job.measured([newcomer], is_join=True):
+        job.hosts.start(
+            "n4",
+            *(*KVSTORE, "serve", "--node-id", "n4", "--listen", f"{newcomer.address}:7000"),
+            *("--data-dir", job.folder / "n4", "--join", job.cluster.endpoints),
+            stderr=DEVNULL,
+        )
+        until(has_joined, "the new node has its partitions", ENOUGH_S)
+
+
+USUAL = (read, write, continuous_backup, mirror)
 MATRIX = [
     pytest.param(
         work,
         *shape,
         marks=pytest.mark.slow if work in USUAL and shape == (10, 10_000) else pytest.mark.chaos,
     )
-    for work in (*USUAL, write, restore, replace_prefix, first_copy, scan, backup, export)
+    for work in (*USUAL, join, restore, replace_prefix, first_copy, scan, backup, export)
     for shape in ((10, 10_000), (10, MIB), (50, 10_000), (50, MIB))
 ]
 
@@ -230,3 +257,22 @@ def test_a_job_uses_a_thin_link_well_and_disturbs_nobody(
     job = Job(hosts, tmp_path, mbit_per_s, value_bytes)
     with job.kv:
         work(job)
+
+
+@pytest.mark.chaos
+def test_a_replica_catches_up_over_a_distant_link_that_loses_packets(hosts: Hosts) -> None:
+    def lag() -> int:
+        return sum((each.lag or {}).get("n3", 1) for each in kv.status().partitions)
+
+    cluster = hosts.cluster()
+    with Client(cluster.endpoints, timeout_s=ENOUGH_S) as kv:
+        cluster.stop("n3")
+        kv.put_many({b"%d" % each: os.urandom(10_000) for each in range(600)})
+        hosts["n3"].delay(0.08)
+        hosts.add_filter(loss(0.02), hosts.links_of("n3"))
+        before, began_s = hosts["n3"].traffic().received, time.monotonic()
+        cluster.start("n3", wait=False)
+        until(lambda: not lag(), "n3 has caught up", ENOUGH_S)
+        overhead = (hosts["n3"].traffic().received - before) / 6e6
+        print(f"{time.monotonic() - began_s:.0f} s, {overhead:.2f} times the bytes")  # noqa: T201
+        assert 1 <= overhead <= 1.5

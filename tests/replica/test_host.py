@@ -405,3 +405,38 @@ def test_a_failing_disk_stops_the_node_and_not_the_cluster(world: World, operati
 
 def test_the_meta_group_is_led_by_one_of_the_nodes(world: World) -> None:
     assert world.leader_of(META_GROUP) in world.members_ids
+
+
+def busy_group(world: World) -> tuple[GroupId, ReplicaId, int]:
+    """Wakes the group of KEY, and cuts its leader off. Returns the group, its leader and term."""
+    world.tick(LONG_TICKS)
+    group, first = group_of_key(world), leader(world)
+    world.put(KEY, b"value")
+    world.run()
+    world.isolate(first)
+    world.put(KEY, b"pending")
+    return group, first, world.members[first].host.replicas[group].core.term
+
+
+def trickle(world: World, ticks: int) -> None:
+    """Lets a part of a message arrive on every link in every fourth tick."""
+    for _ in range(ticks // 4):
+        world.tick(4)
+        for me, member in world.members.items():
+            for peer in world.members.keys() - {me}:
+                member.host.on_arriving(peer)
+
+
+def test_a_leader_stays_while_the_messages_that_precede_its_heartbeats_arrive(world: World) -> None:
+    group, first, term = busy_group(world)
+    trickle(world, RAFT.election_ticks_max + 4)
+    world.heal()
+    world.tick(RAFT.election_ticks_max)
+    assert world.leader_of(group) == first
+    assert world.members[first].host.replicas[group].core.term == term
+
+
+def test_bytes_without_heartbeats_do_not_prevent_an_election_forever(world: World) -> None:
+    group, first, _ = busy_group(world)
+    trickle(world, 12 * RAFT.election_ticks_max)
+    assert world.leader_of(group) not in (first, None)

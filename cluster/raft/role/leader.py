@@ -191,6 +191,12 @@ class Leader:
             return replica == self._state.replica
         return self._now - progress.last_contact_at < self._state.config.election_ticks_min
 
+    def excuse_silence(self, peer: MemberId, ticks: int) -> None:
+        """Moves the last contact with `peer` forward by `ticks`, but not into the future."""
+        progress = self.progress.get(peer)
+        if progress is not None:
+            progress.last_contact_at = min(self._now, progress.last_contact_at + ticks)
+
     def _can_quiesce(self) -> bool:
         """Returns whether the group may stop ticking: every peer is active and caught up, and no
         work is pending."""
@@ -209,10 +215,19 @@ class Leader:
 
     def wake(self) -> None:
         """Leaves quiescence: treats earlier peer activity as stale, and suspends check-quorum for a
-        grace period."""
+        grace period.
+
+        The first responses take a whole round trip, which is long on a link that is full in both
+        directions. Later responses only have to keep coming.
+        """
         self._now += self._state.config.election_ticks_min
-        self._grace_until = self._now + self._state.config.election_ticks_min
+        self._grace_until = self._now + 2 * self._state.config.election_ticks_max
         self._heartbeat_elapsed = self._state.config.heartbeat_ticks
+
+    def shorten_grace(self) -> None:
+        """Resumes check-quorum within the minimum election timeout, because a peer is silent."""
+        soon = self._now + self._state.config.election_ticks_min
+        self._grace_until = min(self._grace_until, soon)
 
     # Responses
 

@@ -51,7 +51,7 @@ class CallStream(Stream):
         self.on_progress: Callable[[], None] | None = None
         """Called while a large response arrives, or waits behind another one that arrives."""
 
-    def on_partial(self) -> None:
+    def on_bytes(self) -> None:
         """Reports a part of a large response, as progress of all responses that have begun."""
         for stream in self._link.streams.values():
             call = cast("CallStream", stream)

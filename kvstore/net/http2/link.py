@@ -162,6 +162,9 @@ class Link(asyncio.Protocol):
                 return
             stop = start + _HEADER_BYTES + length
             if stop > end:
+                stream = self.streams.get(number) if kind == _DATA else None
+                if stream is not None:
+                    stream.on_bytes()
                 break
             payload = data[start + _HEADER_BYTES : stop]
             start = stop
@@ -228,6 +231,7 @@ class Link(asyncio.Protocol):
             stream.feed_data(data, MESSAGE_BYTES_MAX)
             if stream.partial:
                 stream.on_partial()
+                stream.on_bytes()
         except CallFailed as problem:
             self.waiting_bytes += len(stream.partial) - before
             stream.on_message_error(problem)

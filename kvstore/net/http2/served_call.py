@@ -60,6 +60,7 @@ class ServedCall(Stream):
         "_link",
         "_message",
         "_message_callback",
+        "_on_bytes",
         "_on_done",
         "_pending",
         "_reader",
@@ -97,6 +98,7 @@ class ServedCall(Stream):
         self._reader: asyncio.Future[None] | None = None
         self._message_callback: Callable[[Any], None] | None = None
         """The callback of `for_each_message`, while that is running."""
+        self._on_bytes: Callable[[], None] | None = None
         self._is_started = False
         self.task: asyncio.Future[Any] | None = None
         """The handler's task, or the future of `_pending`."""
@@ -148,9 +150,11 @@ class ServedCall(Stream):
         self._link.apply_backpressure(self, self._inbox_bytes)
         return self._decoded(message)
 
-    async def for_each_message(self, callback: Callable[[Any], None]) -> None:
-        """Calls `callback` with each request message until the client ends its stream. Exceptions
-        from `callback` propagate.
+    async def for_each_message(
+        self, callback: Callable[[Any], None], on_bytes: Callable[[], None] | None = None
+    ) -> None:
+        """Calls `callback` with each request message until the client ends its stream, and
+        `on_bytes` while a message arrives in parts. Exceptions from `callback` propagate.
 
         Messages are processed as soon as they arrive, whereas `read` must first wake the handler.
         """
@@ -158,12 +162,12 @@ class ServedCall(Stream):
             callback(await self.read())
         if self._has_request_ended:
             return
-        self._message_callback = callback
+        self._message_callback, self._on_bytes = callback, on_bytes
         self._reader = self._link.loop.create_future()
         try:
             await self._reader
         finally:
-            self._message_callback = None
+            self._message_callback = self._on_bytes = None
 
     async def write(self, message: Any) -> None:
         """Sends one message of a response stream, and waits until there is space for the next."""
@@ -243,6 +247,11 @@ class ServedCall(Stream):
         self._check_size(self.wanted_bytes - PREFIX_BYTES)
         if not self._handler.is_client_streaming:
             self._reserve(self.wanted_bytes)
+
+    def on_bytes(self) -> None:
+        """Tells the caller of `for_each_message` that a message is arriving."""
+        if self._on_bytes is not None:
+            self._on_bytes()
 
     def _reserve(self, size: int) -> None:
         """Reserves `size` bytes of the server's budget for large requests until the call ends.

@@ -52,6 +52,9 @@ class Stream:
         """Called while a message of `wanted_bytes` is incomplete. Raises CallFailed if there is no
         capacity for it."""
 
+    def on_bytes(self) -> None:
+        """Called when bytes of a message have arrived, but not its end."""
+
     def on_message_error(self, problem: CallFailed) -> None:
         """Called when an incoming message is malformed or exceeds a limit. Ends the call with
         `problem`."""

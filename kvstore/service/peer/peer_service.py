@@ -24,17 +24,20 @@ _REFUSED: Final = Code.FAILED_PRECONDITION
 
 class PeerService:
     """Receives streams of Raft message batches (rounds) from other nodes. Calls `on_accepted` for
-    each peer whose handshake is accepted, and `receive` for each batch."""
+    each peer whose handshake is accepted, `receive` for each batch, and `on_arriving` while a batch
+    arrives in parts."""
 
     def __init__(
         self,
         handshakes: PeerHandshakes,
         on_accepted: Callable[[ReplicaId, PeerHandshake], None],
         receive: Callable[[ReplicaId, list[GroupMessage]], None],
+        on_arriving: Callable[[ReplicaId], None],
     ) -> None:
         self._handshakes = handshakes
         self._on_accepted = on_accepted
         self._receive = receive
+        self._on_arriving = on_arriving
 
     def handler(self) -> Methods:
         """Returns the service's methods for a server."""
@@ -62,7 +65,11 @@ class PeerService:
                 raise InvalidArgument(str(problem)) from None
             self._receive(sender, messages)
 
-        await context.for_each_message(on_batch)
+        def on_bytes() -> None:
+            if accepted is not None:
+                self._on_arriving(accepted[0])
+
+        await context.for_each_message(on_batch, on_bytes)
         return pb.RoundsSummary()
 
     def _check_handshake(

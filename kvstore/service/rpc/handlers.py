@@ -116,7 +116,9 @@ class Context(Protocol):
 
     async def read(self) -> Any: ...  # noqa: D102
 
-    async def for_each_message(self, take: Callable[[Any], None], /) -> None: ...  # noqa: D102
+    async def for_each_message(  # noqa: D102
+        self, take: Callable[[Any], None], on_bytes: Callable[[], None] | None = None, /
+    ) -> None: ...
 
     async def write(self, message: Any, /) -> None: ...  # noqa: D102
 

@@ -139,9 +139,21 @@ def test_a_woken_leader_sends_heartbeats_soon_and_does_not_step_down_at_once(
     assert solo.raft.role is Role.LEADER
 
 
-def test_a_woken_leader_that_hears_nobody_steps_down_in_time() -> None:
+def test_a_woken_leader_waits_for_a_long_round_trip_but_not_forever() -> None:
     solo = quiet_leader()
     solo.raft.wake()
+    solo.tick(3 * solo.config.election_ticks_min)
+    assert solo.raft.role is Role.LEADER
+    solo.tick(solo.config.election_ticks_max)
+    assert solo.raft.role is not Role.LEADER
+
+
+@pytest.mark.parametrize("was_awake", [False, True])
+def test_a_woken_leader_whose_peers_are_silent_steps_down_in_time(was_awake: bool) -> None:
+    solo = quiet_leader()
+    if was_awake:
+        solo.raft.wake()
+    solo.raft.wake(silent_ticks=6)
     solo.tick(solo.config.election_ticks_min + solo.config.heartbeat_ticks)
     assert solo.raft.role is not Role.LEADER
 
@@ -167,7 +179,7 @@ def test_a_heartbeat_response_does_not_wake_a_quiet_leader(read_round: int) -> N
 
 def test_waking_an_awake_leader_does_not_reset_check_quorum() -> None:
     solo = idle_leader()
-    for _ in range(40):
+    for _ in range(3 * solo.config.election_ticks_max):
         solo.raft.wake()
         solo.tick()
     assert solo.raft.role is not Role.LEADER, "check-quorum still works"

@@ -38,15 +38,17 @@ class Receiver:
         self.rounds = 0
         self.refusals = 0
         self.met: list[ReplicaId] = []
+        self.arriving: list[ReplicaId] = []
         self.rejection: HandshakeRejection | None = None
         self.version = 0
         self._server: NodeServer | None = None
 
     async def start(self) -> None:
         self._server = NodeServer(self.address)
-        await self._server.start(
-            [PeerService(self, lambda peer, _said: self.met.append(peer), self._receive).handler()]
+        service = PeerService(
+            self, lambda peer, _said: self.met.append(peer), self._receive, self.arriving.append
         )
+        await self._server.start([service.handler()])
 
     async def stop(self) -> None:
         if self._server is not None:
@@ -286,3 +288,13 @@ async def test_a_port_that_was_bound_but_never_served_is_released() -> None:
     address = f"127.0.0.1:{free_ports('127.0.0.1', 1)[0]}"
     for _ in range(3):
         await NodeServer(address).stop(None)
+
+
+async def test_a_large_message_is_reported_while_it_arrives(
+    receiver: Receiver, transport: PeerTransport
+) -> None:
+    await until(lambda: receiver.rounds == 2, lambda: receiver.rounds or transport.send(PEER, ()))
+    assert not receiver.arriving
+    transport.send(PEER, [append_of(1 << 20)])
+    await until(lambda: receiver.messages)
+    assert set(receiver.arriving) == {ME}

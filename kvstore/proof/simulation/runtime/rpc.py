@@ -148,7 +148,9 @@ class PeerStreamContext(SimulatedCallContext):
             except StopIteration:
                 self._handler = None
 
-    async def for_each_message(self, take: Callable[[Any], None]) -> None:
+    async def for_each_message(
+        self, take: Callable[[Any], None], _on_bytes: Callable[[], None] | None = None
+    ) -> None:
         """Calls `take` with each message batch until the stream ends. Propagates its errors."""
         self._on_batch = take
         await _suspend()
