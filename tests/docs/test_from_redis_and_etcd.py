@@ -65,15 +65,3 @@ def test_the_commands_import_a_server_and_an_rdb_file(
         with redis_server(tmp_path, *shlex.split(options)) as server:
             run(from_file, server.url)
         assert kv.get("redis/0/greeting") == b"saved"
-
-
-def test_the_page_warns_that_an_import_after_the_cutover_follows_a_flush(
-    node: LocalCluster, command: Command, tmp_path: Path
-) -> None:
-    assert "Do not import again" in PAGE
-    with Client(node.endpoints, timeout_s=30) as kv, redis_server(tmp_path) as server:
-        words = ("--endpoints", node.endpoints, "--timeout", "30", "import", f"{server.url}/1")
-        server.db(1).set("live", "copy")
-        assert (command(*words).code, kv.get("redis/1/live")) == (0, b"copy")
-        server.db().flushall()
-        assert (command(*words).code, kv.get("redis/1/live")) == (0, None)

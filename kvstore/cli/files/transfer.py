@@ -72,7 +72,7 @@ def add_import(parser: Parser) -> None:
     text = "For Redis: the prefix of the gateway that will serve the keys. [default: redis/]"
     parser.option("--prefix PREFIX", text, argument_bytes)
     parser.switch("--verify", "For Redis: write nothing, and list the keys that differ.")
-    parser.switch("--overwrite", "For Redis: also copy keys that others have written or deleted.")
+    parser.switch("--overwrite", "For Redis: also undo others' writes, and follow a flush.")
     parser.extra_argument_hint = "--key {}"
     parser.set_defaults(run=_import)
 

@@ -38,7 +38,7 @@ class Mode(Enum):
     VERIFY = auto()
     COPY = auto()
     OVERWRITE = auto()
-    """Also writes the keys that others have written or deleted."""
+    """Also writes the keys that others have written or deleted, and follows a flush."""
 
 
 class _Write(Enum):
@@ -127,8 +127,7 @@ class DatabaseCopier:
                 fitting.append((each, stored))
             except RedisError as problem:
                 self._leave_out(each.name, str(problem))
-        states = await self._journal.read([each.name for each, _ in fitting])
-        states = [each._replace(entry_record=entry_records.get(each.entry_key)) for each in states]
+        states = await self._journal.read([each.name for each, _ in fitting], entry_records)
         return [_Copy(key, at, value) for (key, value), at in zip(fitting, states, strict=True)]
 
     def _leave_out(self, name: bytes, reason: str) -> None:

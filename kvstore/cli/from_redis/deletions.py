@@ -2,12 +2,14 @@
 
 That Redis lacks a key proves nothing by itself: a gateway may have written the key, or Redis or
 its primary may have restarted without its data. So a key is deleted only if the journal shows that
-its present value came from the very process that now lacks it.
+its present value came from the very process that now lacks it. After a flush the copies are
+kept too: the server may have been retired, and they may be the only ones.
 """
 
 from __future__ import annotations
 
 from contextlib import aclosing
+from functools import partial
 from typing import Final
 
 from kvstore import AsyncTransaction
@@ -20,6 +22,10 @@ from kvstore.cli.from_redis.tasks import for_each, run_all
 
 _BATCHES_AT_ONCE: Final = 4
 _VALUES_AT_ONCE: Final = 64
+_FLUSHED: Final = (
+    "only in kvstore, and not deleted: Redis has been flushed; --overwrite deletes the keys"
+    " that only imports have written"
+)
 
 
 class Deletions:
@@ -35,21 +41,29 @@ class Deletions:
         self._tally = tally
         self._journal = Journal(source, target, database)
 
-    async def follow(self) -> None:
-        """Deletes the imported keys that Redis has deleted. Lists those that lack the proof."""
-        await for_each(self._journal.entries(), self._follow_batch, _BATCHES_AT_ONCE)
+    async def follow(self, *, follows_flush: bool) -> None:
+        """Deletes the imported keys that Redis has deleted. Lists those that lack the proof.
 
-    async def _follow_batch(self, entries: list[Entry]) -> None:
+        Without `follows_flush`, deletes nothing if a flush has left the server empty.
+        """
+        follow_batch = partial(self._follow_batch, follows_flush=follows_flush)
+        await for_each(self._journal.entries(), follow_batch, _BATCHES_AT_ONCE)
+
+    async def _follow_batch(self, entries: list[Entry], *, follows_flush: bool) -> None:
         self._tally.advance()
         chosen = {each.name: each for each in entries if self._is_about_this_server(each)}
         absent = await self._source.find_absent(self._database, list(chosen)) if chosen else ()
+        may_delete = follows_flush or not (absent and await self._source.is_flushed())
         for start in range(0, len(absent), _VALUES_AT_ONCE):
             states = await self._journal.read(absent[start : start + _VALUES_AT_ONCE])
             by_proof: dict[bool, list[KeyState]] = {True: [], False: []}
             for each in states:
                 if each.entry == chosen[each.name]:  # otherwise another import has seen to it
                     by_proof[self._is_same_process(chosen[each.name])].append(each)
-            await self._delete(by_proof[True])
+            if may_delete:
+                await self._delete(by_proof[True])
+            else:
+                await self._list_existing([each.name for each in by_proof[True]], _FLUSHED)
             await self._list_unproven(by_proof[False])
 
     def _is_same_process(self, entry: Entry) -> bool:

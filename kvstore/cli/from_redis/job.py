@@ -115,7 +115,10 @@ class _Job:
             await DatabaseCopier(source, target, database, tally, self._mode).run()
         for database in chosen:  # only now is it known which servers had this one's keys
             deletions = Deletions(source, target, database, tally)
-            await (deletions.list_extra_keys() if verify else deletions.follow())
+            if verify:
+                await deletions.list_extra_keys()
+            else:
+                await deletions.follow(follows_flush=self._mode is Mode.OVERWRITE)
 
     async def _warn_of_omissions(self) -> None:
         for address in sorted(self.tally.unrelated):

@@ -78,11 +78,18 @@ class Journal:
         self._prefix = b"%bimports/%d/" % (target.layout.prefix, database)
         self._entries = self._prefix + b"keys/"
 
-    async def read(self, names: Sequence[bytes]) -> list[KeyState]:
-        """Returns the state of each key. `commit` finds out if a write came in between."""
+    async def read(
+        self, names: Sequence[bytes], entry_records: dict[bytes, Record] | None = None
+    ) -> list[KeyState]:
+        """Returns the state of each key, with the given `entry_records` or else the current ones.
+
+        `commit` finds out if a write came in between.
+        """
         keys = [(name, self._key(name), self._entry_key(name)) for name in names]
-        found = await self._client.get_many_records([key for each in keys for key in each[1:]])
-        return [KeyState(name, key, found.get(key), at, found.get(at)) for name, key, at in keys]
+        unread = [at for _, _, at in keys] if entry_records is None else []
+        found = await self._client.get_many_records([key for _, key, _ in keys] + unread)
+        entries = found if entry_records is None else entry_records
+        return [KeyState(name, key, found.get(key), at, entries.get(at)) for name, key, at in keys]
 
     async def entry_records(self, names: Sequence[bytes]) -> dict[bytes, Record]:
         """Returns the stored entries of `names` by their keys, without reading any value."""

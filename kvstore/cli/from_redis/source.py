@@ -147,6 +147,12 @@ class RedisSource:
             if re.fullmatch(r"db\d+", name)
         }
 
+    async def is_flushed(self) -> bool:
+        """Returns whether the databases to import are empty, and the server has run a flush."""
+        if any(self.address.database in (None, each) for each in await self.keyspace()):
+            return False
+        return b"cmdstat_flush" in await self._call(0, "INFO", "commandstats")
+
     async def notification_flags(self) -> str | None:
         """Returns the setting notify-keyspace-events, or None if the server does not tell."""
         with suppress(KVStoreError):

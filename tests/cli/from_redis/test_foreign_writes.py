@@ -152,7 +152,7 @@ RACES: dict[str, tuple[Callable[[Redis], Any], Callable[[Redis], Any]]] = {
 def test_a_write_between_the_read_and_the_commit_of_an_import_is_kept(
     run: Import, source: Server, gateway: Server, kv: Client, monkeypatch: Any, race: str
 ) -> None:
-    def write_once(names: list[bytes]) -> None:
+    def write_once(names: list[bytes], *_entries: object) -> None:
         if not expected and (race != "delete" or names == [b"key"]):
             in_kvstore(gateway.db())
             expected.update(gateway.contents())
@@ -229,7 +229,26 @@ def test_two_imports_at_once_write_each_key_once(
     assert first.copied + second.copied == source.db().dbsize()
     assert gateway.contents() == source.contents()
     source.db().flushall()
-    assert (run(), gateway.db().dbsize()) == (0, 0)
+    assert (run("--overwrite"), gateway.db().dbsize()) == (0, 0)
+
+
+@pytest.mark.parametrize("path", ["", "/0"])
+def test_a_flush_after_the_cutover_deletes_nothing_without_overwrite(
+    run: Import, source: Server, gateway: Server, path: str
+) -> None:
+    source.db().mset({"only copy": 1, "changed": 1})
+    run.url += path
+    run()
+    gateway.db().set("changed", 2)
+    source.db().flushall()
+    if path:
+        source.db(1).set("of another program", 1)
+    for _ in range(2):
+        assert (run(), run.counts) == (1, {"listed": 2})
+        assert "has been flushed" in run.listed["only copy"]
+    assert gateway.db().mget("only copy", "changed") == [b"1", b"2"]
+    assert (run("--overwrite"), run.counts) == (1, {"deleted": 1, "listed": 1})
+    assert gateway.db().keys() == [b"changed"]
 
 
 def test_a_journal_of_release_0_4_0_guards_writes_and_deletes(

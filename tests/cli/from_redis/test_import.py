@@ -94,16 +94,16 @@ def test_verify_lists_each_change_and_a_second_run_copies_only_those(
 def test_a_key_is_deleted_only_while_it_has_a_value_that_an_import_wrote(
     run: Import, source: Server, gateway: Server, kv: Client
 ) -> None:
-    source.db().mset({"changed": 1, "twice": 1})
+    source.db().mset({"changed": 1, "twice": 1, "stays": 1})
     run()
     source.db().set("twice", 2)
     run()
     gateway.db().mset({"changed": "by a program", "own": "key"})
-    source.db().flushall()
-    assert (run(), run.counts) == (1, {"deleted": 1, "listed": 1})
+    source.db().delete("changed", "twice")
+    assert (run(), run.counts) == (1, {"deleted": 1, "listed": 1, "unchanged": 1})
     assert "has changed in kvstore" in run.listed["changed"]
-    assert sorted(gateway.db().keys()) == [b"changed", b"own"]
-    assert kv.count(prefix="redis/imports/") == 0
+    assert sorted(gateway.db().keys()) == [b"changed", b"own", b"stays"]
+    assert kv.count(prefix="redis/imports/") == 1
 
 
 def test_a_restarted_or_different_server_deletes_nothing(
@@ -237,7 +237,8 @@ def test_a_prefix_and_a_database_can_be_chosen(run: Import, source: Server, kv: 
     assert "database 0 is left out" in run.plain("--prefix", "{app}/").err
     assert kv.count(prefix="{app}/3/") == 2500 == kv.count() - kv.count(prefix="{app}/imports/")
     source.db(3).flushdb()
-    assert (run("--prefix", "{app}/"), run.counts, kv.count()) == (0, {"deleted": 2500}, 0)
+    assert run("--prefix", "{app}/", "--overwrite") == 0
+    assert (run.counts, kv.count()) == ({"deleted": 2500}, 0)
 
 
 def test_an_interrupted_copy_leaves_the_old_collection_and_no_lasting_garbage(
