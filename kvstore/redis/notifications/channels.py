@@ -25,6 +25,11 @@ RESERVED: Final = (SHARD, EVENTS, SETTING)
 NOTIFICATION_START: Final = b"__key"
 """How the names of the channels begin on which subscribers get notifications."""
 _NUMBERS: Final = {b"%d" % each: each for each in range(DATABASES)}
+_HEADS: Final = {
+    b"__key%b@%d__:" % (kind, each): each
+    for kind in (b"space", b"event")
+    for each in range(DATABASES)
+}
 _NOTIFICATION: Final = re.compile(rb"__key(space|event)@(%b)__:(.*)" % b"|".join(_NUMBERS), re.S)
 
 
@@ -65,6 +70,13 @@ def names_no_database(channel: bytes) -> bool:
     No right guards such a channel, yet patterns such as `__keyevent@*__:*` match it.
     """
     return channel.startswith((b"__keyspace@", b"__keyevent@")) and not _NOTIFICATION.match(channel)
+
+
+def databases_notifying(start: bytes, *, is_whole: bool) -> list[int]:
+    """Returns the databases that notify on the channel `start`, or on one that begins so."""
+    if is_whole:
+        return [int(match[2])] if (match := _NOTIFICATION.match(start)) else []
+    return [n for head, n in _HEADS.items() if head.startswith(start) or start.startswith(head)]
 
 
 def event_of_message(channel: bytes, message: bytes) -> KeyspaceEvent | None:

@@ -10,6 +10,7 @@ user's own refusals in the audit log.
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Callable, Coroutine, Iterable
 from contextlib import suppress
 from typing import Any, Final
@@ -25,6 +26,8 @@ POLL_S: Final = 1.0
 SPREAD_S: Final = 1.5
 """How long a change takes to reach every gateway that is in contact with the cluster."""
 PROBE_S: Final = 300.0
+"""How long a grant may go unnoticed if no subscription or write asks for its database."""
+GRANT_S: Final = 5.0
 """How long a grant may take to reach an open subscription."""
 _RIGHTS_S: Final = 30.0
 """How long the gateway relies on a right to publish events, or on a token being revoked."""
@@ -57,6 +60,8 @@ class NotificationSetting:
     def __init__(self, store: UserStore, *, is_anonymous: bool) -> None:
         self.flags: dict[int, bytes] = {}
         """The setting of each database that the user may read."""
+        self.subscribed: Counter[int] = Counter()
+        """The number of channels and patterns that may match each database's notifications."""
         self.on_refreshed: Callable[[], object] = lambda: None
         self._store = store
         self.is_anonymous = is_anonymous
@@ -178,9 +183,25 @@ class NotificationSetting:
 
     async def poll_forever(self) -> None:
         """Refreshes the setting until it is cancelled."""
+        async with asyncio.TaskGroup() as group:
+            group.create_task(self._await_grants())
+            while True:
+                await asyncio.sleep(self._pause_s)
+                await self.load()
+
+    async def _await_grants(self) -> None:
         while True:
-            await asyncio.sleep(self._pause_s)
-            await self.load()
+            await asyncio.sleep(GRANT_S)
+            refused = self.subscribed.keys() - self.flags.keys()
+            if any(await asyncio.gather(*map(self._may_read, refused))):
+                self._probe_at_s = self._clock()
+
+    async def _may_read(self, database: int) -> bool:
+        """Asks with a watch, whose refusal hides none of the user's commands in the audit log."""
+        with suppress(KVStoreError):
+            async with self._store.client.watch(self._keys[database]):
+                return True
+        return False
 
     async def _read(self, skipped: set[bytes]) -> dict[bytes, bytes | None]:
         """Returns the values of the settings that the user may read, with None for absent ones."""

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+from collections import Counter
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from typing import Protocol
@@ -24,6 +25,7 @@ from kvstore.redis.notifications.channels import (
     RESERVED,
     SHARD,
     KeyspaceEvent,
+    databases_notifying,
     decode_event,
     event_of_message,
     names_no_database,
@@ -97,8 +99,9 @@ class Subscriptions:
         if is_pattern and name not in self._matchers:
             self._matchers[name] = compile_glob(name)
         table = self.patterns if is_pattern else self.channels
-        if name not in table:
-            self._listening_count += _may_match_notifications(name, is_pattern=is_pattern)
+        if name not in table and _may_match_notifications(name, is_pattern=is_pattern):
+            self._listening_count += 1
+            self._setting.subscribed += _databases_of(name, is_pattern=is_pattern)
         table.setdefault(name, {}).setdefault(subscriber, revision)
 
     def remove(self, subscriber: ChannelSubscriber, name: bytes, *, is_pattern: bool) -> None:
@@ -107,7 +110,9 @@ class Subscriptions:
         del table[name][subscriber]
         if not table[name]:
             del table[name]
-            self._listening_count -= _may_match_notifications(name, is_pattern=is_pattern)
+            if _may_match_notifications(name, is_pattern=is_pattern):
+                self._listening_count -= 1
+                self._setting.subscribed -= _databases_of(name, is_pattern=is_pattern)
             if is_pattern:
                 del self._matchers[name]
             if not self._listening_count:
@@ -202,6 +207,11 @@ class Subscriptions:
             for subscriber, subscribed_at in subscribers.items():
                 if revision > subscribed_at:
                     subscriber.push(PushMessage([*head, channel.removeprefix(SHARD), message]))
+
+
+def _databases_of(name: bytes, *, is_pattern: bool) -> Counter[int]:
+    start = literal_prefix(name) if is_pattern else name
+    return Counter(databases_notifying(start, is_whole=not is_pattern))
 
 
 def _may_match_notifications(name: bytes, *, is_pattern: bool) -> bool:

@@ -20,11 +20,11 @@ CONFIGURE = "CONFIG SET notify-keyspace-events"
 
 
 class RestrictedClient:
-    """A user's client of `kv`. Checks gets, puts and deletes, and counts their refusals."""
+    """A user's client of `kv`. Checks gets, puts, deletes and watches of one key."""
 
     def __init__(self, kv: MemoryClient, read: tuple[bytes, ...], write: tuple[bytes, ...]) -> None:
         self.kv, self.readable, self.writable = kv, read, write
-        self.refusals = 0
+        self.refusals = self.refused_watches = 0
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self.kv, name)
@@ -48,6 +48,12 @@ class RestrictedClient:
     async def delete(self, key: bytes) -> bool:
         self._check([key], self.writable)
         return await self.kv.delete(key)
+
+    def watch(self, key: bytes | None = None, **options: Any) -> Any:
+        if key is not None and not key.startswith(self.readable):
+            self.refused_watches += 1
+            raise PermissionDenied("not covered")
+        return self.kv.watch(key, **options)
 
 
 @asynccontextmanager
@@ -240,11 +246,11 @@ async def test_refused_requests_are_repeated_rarely_but_grants_reach_subscribers
     async with logged_in(client) as listener:
         await listener("PSUBSCRIBE __keyevent@*")
         refusals = client.refusals
-        await asyncio.sleep(setting.PROBE_S - 10)
+        await asyncio.sleep(setting.PROBE_S / 2)
         assert client.refusals == refusals
 
         client.readable += (b"redis/2/",)
-        await asyncio.sleep(20)
+        await asyncio.sleep(setting.GRANT_S + 2 * setting.POLL_S)
         await peer("SET a 1")
         assert await events(listener) == [b"2 set a"]
 
@@ -252,6 +258,30 @@ async def test_refused_requests_are_repeated_rarely_but_grants_reach_subscribers
         await listener("PSUBSCRIBE __keyspace@*")
         await peer.pipeline("SELECT 3", "SET b 1")
         assert await events(listener) == [b"3 set b"]
+
+
+@pytest.mark.parametrize(
+    ("name", "awaits_grant"),
+    [
+        ("PSUBSCRIBE *", True),
+        ("PSUBSCRIBE __keyspace@1*", True),
+        ("SUBSCRIBE __keyevent@10__:del", True),
+        ("PSUBSCRIBE __keyspace@1__:*", False),
+        ("SUBSCRIBE __keyevent@1__:del", False),
+        ("PSUBSCRIBE news*", False),
+    ],
+)
+async def test_only_a_subscription_to_a_refused_database_asks_for_grants(
+    kv: MemoryClient, name: str, awaits_grant: bool
+) -> None:
+    client = RestrictedClient(kv, read=(b"redis/1/", b"redis/{channels}/"), write=())
+    async with logged_in(client) as listener:
+        await listener(name)
+        await asyncio.sleep(2 * setting.GRANT_S)
+        await listener(name.replace("SUB", "UNSUB"))
+        refused = client.refused_watches
+        await asyncio.sleep(2 * setting.GRANT_S)
+    assert (refused > 0, client.refused_watches) == (awaits_grant, refused)
 
 
 @pytest.mark.parametrize("write", ["SET app:a 1", "INCR app:a"])
