@@ -165,7 +165,7 @@ def _pandas_index(
         warn(f"the index {abbreviated(name)} is not in the file; save it with index=True")
     has_gaps = numbers is None or (numbers.start, numbers.step) != (0, 1)
     if has_gaps and not is_wanted and (mapper.is_native or mapper.value_field is None):
-        warn(f"pandas' index {name} is left out as row numbers; if it holds data, give it a name")
+        warn(f"pandas' index {name} is left out as row numbers; if it holds data, name it uniquely")
     return {}, name
 
 
