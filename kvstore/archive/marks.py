@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from contextlib import aclosing
 from itertools import starmap
+from operator import sub
 from typing import BinaryIO
 
 from kvstore.backup.increment_file import IncrementWriter, KeyChange, StoredMark, Witnesses
@@ -35,6 +36,13 @@ def position_of(mark: StoredMark, witnesses: Witnesses) -> Position:
     """Returns the position from which the increment after `mark` starts."""
     revisions = dict(enumerate(mark.revisions))
     return Position(mark.cluster_id, mark.recovery, revisions, tuple(starmap(Witness, witnesses)))
+
+
+def time_between(start: StoredMark, end: StoredMark) -> int:
+    """Returns the milliseconds that have at least passed, according to the partitions' clocks."""
+    return (
+        max(0, *map(sub, end.clocks_ms, start.clocks_ms)) if start.recovery == end.recovery else 0
+    )
 
 
 def _change_of(entry: Entry, mark: StoredMark) -> KeyChange:

@@ -16,12 +16,13 @@ from enum import Enum, auto
 from typing import BinaryIO, Final, Generic, NoReturn, TypeVar
 
 from kvstore.archive.claim import BEAT_S, ArchiveRefused, Claim
-from kvstore.archive.marks import write_increment
+from kvstore.archive.marks import time_between, write_increment
 from kvstore.archive.names import Base, Cause, format_time
 from kvstore.archive.retention import Ages, delete_before, oldest_needed_base
 from kvstore.archive.store import Store
 from kvstore.archive.tail import BASE_AGE_MS_MAX, Tail, reaches_newest_mark
 from kvstore.archive.timeline import Timeline
+from kvstore.backup.increment_file import StoredMark
 from kvstore.backup.writer import BackupEncoder
 from kvstore.client import AsyncClient
 from kvstore.client.admin.increments import Increments
@@ -288,11 +289,24 @@ class Recorder:
             async with self._increments.mark() as mark:
                 time_ms = tail.next_time_ms(self._now_ms())
                 stored = await write_increment(draft, mark, time_ms, follows)
+            if idle_ms:
+                idle_ms = min(idle_ms, self._time_reached_ms(stored))
             increment = tail.next_increment(time_ms, draft.tell(), self._schedule.stall_ms, idle_ms)
             await self._publish(draft, increment.name, increment.size)
         self._increments.advance(mark)
         tail.add_increment(increment, stored, mark.position)
         self._has_news.set()
+
+    def _time_reached_ms(self, mark: StoredMark) -> int:
+        """Returns how far monotonic clocks have carried the archive's time at the next `mark`.
+
+        A wall clock that is further ahead has jumped. The times that it has skipped must be a gap,
+        or they would hide the states that another chain has for them.
+        """
+        tail, since_s = self._tail, self._current_s
+        own_ms = 0 if since_s is None else round(1000 * (time.monotonic() - since_s))
+        cluster_ms = tail.mark.time_ms + time_between(tail.mark, mark) if tail.mark else 0
+        return max(tail.confirmed_ms + own_ms, cluster_ms)
 
     async def _add_base(self) -> None:
         """Writes a base between two marks of one chain, while the increments go on."""

@@ -11,10 +11,10 @@ from bisect import bisect_left
 from collections.abc import Callable, Iterator, Sequence
 from functools import cache
 from itertools import chain, islice, takewhile
-from operator import sub
 from typing import Final
 
 from kvstore.archive import names
+from kvstore.archive.marks import time_between
 from kvstore.archive.names import Base
 from kvstore.archive.reading import check_files, read_mark
 from kvstore.archive.timeline import Period, Timeline
@@ -66,9 +66,7 @@ def _cluster_time_since(timeline: Timeline, base: Base) -> int:
         start, end = mark_from(first), mark_from(last)
         if start is None or end is None:
             return 0
-        clocks_ms = map(sub, end.clocks_ms, start.clocks_ms)
-        elapsed_ms = max(0, *clocks_ms) if start.recovery == end.recovery else 0
-        wall_ms = end.time_ms - start.time_ms
+        elapsed_ms, wall_ms = time_between(start, end), end.time_ms - start.time_ms
         slack_ms = abs(wall_ms) // _SLACK_DIVISOR if slack_ms is None else slack_ms
         if last - first <= 1 or elapsed_ms >= wall_ms - slack_ms:
             return elapsed_ms

@@ -12,6 +12,7 @@ import subprocess
 import sys
 import time
 from contextlib import asynccontextmanager
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from unittest.mock import AsyncMock
@@ -20,6 +21,7 @@ from urllib.request import ProxyHandler, build_opener
 import pytest
 
 from kvstore import AsyncClient, Client, Fenced, LocalCluster
+from kvstore.archive import recorder as recorder_module
 from kvstore.archive.names import Cause, format_time
 from kvstore.archive.recorder import Recorder, Schedule
 from kvstore.archive.store import DirectoryStore
@@ -352,3 +354,40 @@ async def test_an_idle_cluster_gets_a_mark_when_the_clock_jumps(clusters, source
     async with recording(clusters[0], folder, lambda: now_ms() + offset_ms):
         offset_ms = 60_000
         await eventually(lambda: time_of(increments_in(folder)[-1]) > now_ms())
+
+
+@pytest.mark.parametrize("is_restarted", [False, True])
+async def test_a_clock_that_was_behind_while_the_cluster_was_idle_hides_no_earlier_state(
+    clusters, source, folder, tmp_path, is_restarted
+):
+    source.put("key", "old")
+    async with recording(clusters[0], folder):
+        at_ms = end_ms(folder)
+    source.put("key", "new")
+    behind_ms = 3_600_000
+    async with recording(clusters[0], folder, lambda: now_ms() - behind_ms):
+        await eventually(lambda: len(list(folder.glob("bases/*"))) == 2)
+        if not is_restarted:
+            behind_ms, since_ms = 0, now_ms()
+            await eventually(lambda: end_ms(folder) > since_ms)
+    async with recording(clusters[0], folder):
+        since_ms = now_ms()
+        await eventually(lambda: end_ms(folder) > since_ms)
+    assert state_at(folder, at_ms, tmp_path / "state") == {b"key": b"old"}
+
+
+async def test_a_pause_is_no_gap_if_the_cluster_was_idle(clusters, source, folder, monkeypatch):
+    monkeypatch.setattr(Schedule, "stall_ms", 1_800_000)
+    async with recording(clusters[0], folder):
+        pass
+    # The wall clock and the partitions' clocks agree that an hour has passed.
+    write_increment = recorder_module.write_increment
+
+    async def an_hour_later(*arguments):
+        mark = await write_increment(*arguments)
+        return replace(mark, clocks_ms=tuple(each + 3_600_000 for each in mark.clocks_ms))
+
+    monkeypatch.setattr(recorder_module, "write_increment", an_hour_later)
+    async with recording(clusters[0], folder, lambda: now_ms() + 3_600_000):
+        await eventually(lambda: end_ms(folder) > now_ms())
+    assert Cause.STALL not in next(e for e in increments_in(folder) if time_of(e) > now_ms()).name
