@@ -165,7 +165,8 @@ class Replacement:
         is_untouched, self.has_begun = not (self.has_begun or ownership.replaced), True
         if is_untouched:
             with suppress(KVStoreError):
-                await ownership.release()
+                with suppress(Overruled):  # another command has won the race for the prefix
+                    await ownership.release()
                 self.has_begun = False
 
     async def _write_differences(

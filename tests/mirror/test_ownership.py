@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
 from contextlib import closing
 from itertools import count
@@ -176,6 +177,23 @@ def test_a_restore_refuses_a_source_that_a_switchover_has_paused(
         sites.restore(GOOD, prefix).result()
     switchover.loop.resume()
     switchover.result()
+
+
+def test_a_restore_that_loses_the_race_for_a_prefix_does_not_advise_force(
+    sites: Sites, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def stall_after_the_check(ownership: Ownership, _entries: object) -> None:
+        if Role.RESTORE.is_in(ownership.entry):
+            await asyncio.sleep(5)
+
+    monkeypatch.setattr(Ownership, "_fence_out", stall_after_the_check)
+    restore = sites.restore(GOOD)
+    sites.wait(1)
+    sites.switchover().result()
+    with pytest.raises(ReadOnly, match="moved the keys to b1"):
+        restore.result()
+    assert not restore.replacement.has_begun
+    assert not is_writable(sites, sites.kv.a)
 
 
 def test_half_a_restore_in_a_standby_is_promoted_only_with_force(sites: Sites) -> None:
