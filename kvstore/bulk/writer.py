@@ -8,16 +8,20 @@ from __future__ import annotations
 
 import pickle
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
+from itertools import starmap
 from tempfile import SpooledTemporaryFile
 from typing import Final, TypeVar, cast
 
 from kvstore.bulk.rows import Row, Update
+from kvstore.bulk.scratch import scratch_database
 from kvstore.client.outcomes import gather_outcomes
 from kvstore.redis.tree.layout import is_sweeper_key
 from kvstore.redis.write_order import Step, step_of
 
 T = TypeVar("T")
 R = TypeVar("R", bound=Update)
+
+_SCHEMA: Final = "CREATE TABLE held (key BLOB PRIMARY KEY, value BLOB, ttl_ms INT, line INT)"
 
 BATCH_KEYS: Final = 2048
 BATCH_BYTES: Final = 8 << 20
@@ -35,15 +39,20 @@ async def write_in_order(
     """
 
     async def write_all(rows: Iterable[Update]) -> None:
-        for step in in_steps(rows):
-            for batch in in_batches(step):
-                await write(batch)
+        for batch in in_batches(rows):
+            await write(batch)
 
-    last = {row.key: row async for batch in batches() for row in batch if is_sweeper_key(row.key)}
-    await write_all(Row(key, None) for key in last)
-    async for batch in batches():
-        await write_all(row for row in batch if row.key not in last)
-    await write_all(row for row in last.values() if row.value is not None)
+    with scratch_database(_SCHEMA) as held:
+        async for batch in batches():
+            found = (row for row in batch if is_sweeper_key(row.key))
+            held.executemany("REPLACE INTO held VALUES (?, ?, ?, ?)", found)
+        keys = held.execute("SELECT key FROM held ORDER BY rowid")
+        await write_all(Row(key, None) for (key,) in keys)
+        async for batch in batches():
+            for step in in_steps(row for row in batch if not is_sweeper_key(row.key)):
+                await write_all(step)
+        puts = held.execute("SELECT * FROM held WHERE value IS NOT NULL ORDER BY rowid")
+        await write_all(starmap(Row, puts))
 
 
 def sweeper_keys_last(rows: Iterable[R]) -> Iterator[R]:

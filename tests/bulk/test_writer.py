@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import tracemalloc
+
 import pytest
 
+from kvstore.bulk import writer
 from kvstore.bulk.rows import Row
 from kvstore.bulk.writer import sweeper_keys_last, write_in_order
 from kvstore.errors import CorruptionError
@@ -43,6 +46,26 @@ async def test_nothing_is_written_if_a_batch_cannot_be_read():
     with pytest.raises(CorruptionError):
         await write_to(written, [Row(b"key", b"1")], CorruptionError("a chunk is missing"))
     assert written == []
+
+
+async def test_sweeper_keys_do_not_pile_up_in_memory(monkeypatch):
+    monkeypatch.setattr(writer, "BATCH_BYTES", 1 << 20)
+
+    async def read():
+        for number in range(200):
+            yield [Row(b"%b%d" % (LIST, number), bytes(100_000))]
+
+    async def write(rows):
+        sizes.extend(len(row.value) for row in rows if row.value)
+
+    sizes = []
+    tracemalloc.start()
+    try:
+        await write_in_order(read, write)
+        _current, peak = tracemalloc.get_traced_memory()
+    finally:
+        tracemalloc.stop()
+    assert peak < sum(sizes) / 2 == 10_000_000
 
 
 def test_a_stream_keeps_its_order_but_for_the_sweeper_keys():
