@@ -60,7 +60,8 @@ class StoredIncrement:
     async def finish(self) -> None:
         """Applies the increment if it is whole, and then deletes it. Safe to repeat.
 
-        Raises CorruptionError, before it changes any key, if a chunk is missing.
+        Raises CorruptionError, before it changes any key, if a chunk is missing both from the
+        target and from memory.
         """
         state = self._target.state
         if state.has_whole_increment:

@@ -6,14 +6,17 @@ import asyncio
 import json
 import time
 from collections.abc import Callable
+from contextlib import aclosing
 from itertools import pairwise
 
 import pytest
 
 from kvstore import Delete, Fenced, InvalidArgument, OutcomeUnknown, Put
+from kvstore.bulk.pairs import merge_by_key
 from kvstore.bulk.rows import STATE_KEY_SUFFIX
 from kvstore.client.admin import changed_keys
 from kvstore.client.admin.revisions import raise_revisions
+from kvstore.client.watch.initial_scan import SLOW_LEG_S_MAX
 from kvstore.mirror import updates
 from kvstore.mirror.compare import compare
 from kvstore.mirror.mirror import SAVE_INTERVAL_S, Mirror, MirrorPhase
@@ -217,6 +220,39 @@ def test_an_interrupted_full_copy_resumes_and_misses_no_change(
     sites.run(sites.kv.a.transaction(then=[Delete("0001"), Put("0002", "new"), Delete("0011")]))
     assert sites.mirror_once().mirror._changes < 12
     assert not sites.differences()
+
+
+def test_a_full_copy_takes_a_new_mark_in_time_after_a_slow_first_page(
+    sites: Sites, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def slow_merge(*streams):
+        async with aclosing(merge_by_key(*streams)) as pairs:
+            async for pair in pairs:
+                await asyncio.sleep(10)
+                yield pair
+
+    monkeypatch.setattr(updates, "merge_by_key", slow_merge)
+    sites.run(sites.kv.a.put_many(numbered(12)))
+    sites.mirror()
+    sites.wait(10 + SLOW_LEG_S_MAX + 15)
+    assert sites.state(sites.kv.b).copy_from
+
+
+@pytest.mark.usefixtures("small_batches")
+def test_a_running_mirror_applies_a_whole_increment_although_a_chunk_is_deleted(
+    sites: Sites, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    apply = MirrorTarget.apply
+
+    async def lose_a_chunk(target: MirrorTarget, batches) -> None:
+        assert await target.client.delete(target.key + b"/9000000000001")
+        await apply(target, batches)
+
+    sites.mirror_once()
+    monkeypatch.setattr(MirrorTarget, "apply", lose_a_chunk)
+    sites.run(sites.kv.a.put_many(numbered(20)))
+    sites.mirror_once()
+    assert sites.contents(sites.kv.b) == numbered(20)
 
 
 @pytest.mark.parametrize("gap", ["trimmed history", "too many changes"])
