@@ -12,6 +12,7 @@ import re
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from enum import StrEnum, unique
+from operator import itemgetter
 from typing import Final, NamedTuple
 
 BASES: Final = "bases"
@@ -24,10 +25,11 @@ _BASE: Final = re.compile(rf"{BASES}/(\d{{12}})-(\d+)-(\d+)-{_TIME}-(\d+)\.backu
 _INCREMENT: Final = re.compile(
     rf"{INCREMENTS}/\d{{9}}/(\d{{12}})-(\d+)-{_TIME}-(\d+)(?:-([a-z]+)-{_TIME})?\.increment"
 )
-_SKIMMED: Final = re.compile(
-    rf"^{INCREMENTS}/\d{{9}}/(\d{{12}})-(\d+)-[\dT.]{{19}}Z-(\d+)\.increment$",
-    re.MULTILINE | re.ASCII,
-)
+_STEM: Final = rf"{INCREMENTS}/[0-9]{{9}}/[0-9]{{12}}"
+_PLAIN_END: Final = r"[0-9T.]{19}Z-[0-9]+\.increment"
+_PLAIN_LINES: Final = re.compile(rf"{_STEM}(-[0-9]+-){_PLAIN_END}(?:\n{_STEM}\1{_PLAIN_END})*")
+_DIGITS_OF_NUMBER: Final = itemgetter(slice(len(INCREMENTS) + 11, len(INCREMENTS) + 23))
+_SIZE: Final = re.compile(r"Z-([0-9]+)")
 
 
 @unique
@@ -151,13 +153,11 @@ def plain_run(names: list[str], sizes: list[int] | None) -> range:
 
     This is many times faster than `parse_increment` for each name.
     """
-    rows = _SKIMMED.findall("\n".join(names))
-    if not rows or len(rows) != len(names):
+    if not _PLAIN_LINES.fullmatch(lines := "\n".join(names)):
         return range(0)
-    numbers, writers, named_sizes = zip(*rows, strict=True)
-    run = range(int(numbers[0]), int(numbers[-1]) + 1)
-    is_plain = len(run) == len(rows) == len(set(numbers)) and len(set(writers)) == 1
-    has_sizes = sizes is None or sizes == list(map(int, named_sizes))
+    run = range(int(_DIGITS_OF_NUMBER(names[0])), int(_DIGITS_OF_NUMBER(names[-1])) + 1)
+    is_plain = len(run) == len(names) == len(set(map(_DIGITS_OF_NUMBER, names)))
+    has_sizes = sizes is None or sizes == list(map(int, _SIZE.findall(lines)))
     return run if is_plain and has_sizes else range(0)
 
 

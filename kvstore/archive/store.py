@@ -11,7 +11,6 @@ from bisect import bisect_right
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
 from itertools import groupby
-from operator import attrgetter
 from pathlib import Path
 from typing import BinaryIO, Final, NamedTuple, Self
 
@@ -168,12 +167,13 @@ class DirectoryStore(Store):
     def pages(self, folder: str, after: str = "", sized_after: str = "") -> Iterator[Page]:
         """Walks `folder`, and holds the names of only one directory of each level in memory."""
         try:
-            with os.scandir(self._path / folder) as found:
-                entries = sorted(found, key=attrgetter("name"))
+            found = sorted(os.listdir(path := self._path / folder))
         except FileNotFoundError:
             return
-        for is_folder, run in groupby(entries, os.DirEntry.is_dir):
-            names = [f"{folder}/{entry.name}" for entry in run]
+        # An archive's folders have no dot. Asking for the type of every entry is much slower.
+        folders = {name for name in found if "." not in name and (path / name).is_dir()}
+        for is_folder, run in groupby(found, folders.__contains__) if folders else [(False, found)]:
+            names = [f"{folder}/{name}" for name in run]
             if is_folder:
                 for name in names:
                     if name > after or after.startswith(name):
