@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import io
 import os
+import subprocess
+import sys
 from dataclasses import replace
 from pathlib import Path
 from random import Random
@@ -230,6 +232,14 @@ def test_a_list_parses_only_the_ends_of_a_run_of_plain_increments(archive, monke
     monkeypatch.setattr(names, "parse_increment", parse := Mock(wraps=names.parse_increment))
     assert list(Timeline(DirectoryStore(archive.folder)).spans()) == [Period(2000, 102_000)]
     assert parse.call_count < 10
+
+
+def test_a_list_does_not_import_the_client(archive):
+    archive.add_base({})
+    words = ["-X", "importtime", "-m", "kvstore", "restore", str(archive.folder), "--list"]
+    done = subprocess.run([sys.executable, *words], capture_output=True, text=True, check=True)
+    assert "restorable" in done.stdout
+    assert "kvstore.client.base" not in done.stderr
 
 
 def test_only_the_owner_reads_new_files_and_existing_ones_keep_their_modes(tmp_path):

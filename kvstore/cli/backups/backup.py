@@ -85,7 +85,7 @@ def _backup(options: Options, args: Namespace) -> None:
         back_up(options, args)
         return
     from kvstore.archive.recorder import Schedule  # noqa: PLC0415 - not for --help
-    from kvstore.cli.backups.continuous import back_up_continuously  # noqa: PLC0415
+    from kvstore.cli.backups.backup_jobs import back_up_continuously  # noqa: PLC0415
 
     if args.force or args.per_partition or args.file == STDIO:
         raise ConfigurationError(
@@ -179,7 +179,9 @@ def _parse_partitions(text: str) -> frozenset[int]:
 
 
 def _restore(options: Options, args: Namespace) -> int:
-    from kvstore.cli.backups.restore_jobs import restore  # noqa: PLC0415 - not for --help
+    from kvstore.archive.locations import open_store  # noqa: PLC0415 - not for --help
+    from kvstore.cli.backups.continuous import list_times  # noqa: PLC0415
+    from kvstore.cli.backups.restore_source import is_directory  # noqa: PLC0415
 
     is_for_keys = args.resume or args.verify or args.accept_old_fences
     if args.check and (is_for_keys or args.users_only):
@@ -196,4 +198,9 @@ def _restore(options: Options, args: Namespace) -> int:
         raise ConfigurationError("--prefix and --replace exclude all options but --at and --yes")
     if args.file == STDIO:
         require_standard_input(options)
+    if args.list and is_directory(args.file):
+        with open_store(args.file) as store:
+            return list_times(options, store, check_all=args.check)
+    from kvstore.cli.backups.restore_jobs import restore  # noqa: PLC0415 - slow to import
+
     return restore(options, args)

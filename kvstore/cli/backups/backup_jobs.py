@@ -7,11 +7,13 @@ import time
 from argparse import Namespace
 from collections.abc import AsyncGenerator, AsyncIterator, Iterator
 from contextlib import aclosing, asynccontextmanager, contextmanager
+from functools import partial
 from importlib.metadata import version
 from pathlib import Path
 from typing import Final
 
 from kvstore.archive.locations import Location, open_store, split_url
+from kvstore.archive.recorder import Recorder, Schedule
 from kvstore.archive.store import Store
 from kvstore.backup.file_format import BackupFooter, BackupHeader
 from kvstore.backup.file_io import errors_with_path, is_standard_output, is_stream
@@ -20,7 +22,7 @@ from kvstore.cli.backups.backup_summary import backup_record, describe_scope, fo
 from kvstore.cli.options import Options
 from kvstore.cli.printing import print_message, reporting_applied_write
 from kvstore.cli.progress import progress
-from kvstore.cli.service import abort_on_sigterm
+from kvstore.cli.service import abort_on_sigterm, as_service
 from kvstore.client import AsyncClient
 from kvstore.client.admin.access import UserManager
 from kvstore.client.admin.backup import (
@@ -62,6 +64,19 @@ def back_up(options: Options, args: Namespace) -> None:
     result = {"records": footer.records, "bytes": size, "seconds": round(elapsed_s, 3)}
     with reporting_applied_write():
         options.show(result, line, backup_record(file, header, footer))
+
+
+def back_up_continuously(options: Options, args: Namespace, schedule: Schedule) -> None:
+    """Backs up until SIGTERM or Ctrl-C."""
+
+    async def serve(client: AsyncClient) -> None:
+        with open_store(args.file) as store:
+            write_base = partial(write_backup, with_clocks=True)
+            recorder = Recorder(client, store, schedule, write_base, print_message)
+            async with as_service(args.metrics_listen, recorder.metrics):
+                await recorder.run()
+
+    options.run_bulk(serve)
 
 
 def _write_file(options: Options, args: Namespace) -> _Written:

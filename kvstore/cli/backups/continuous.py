@@ -1,42 +1,23 @@
-"""Implements `kvstore backup --continuous`, and lists and checks its directory."""
+"""Lists and checks the directory of a continuous backup. Needs, and imports, no client."""
 
 from __future__ import annotations
 
-from argparse import Namespace
 from functools import partial
 from itertools import chain
 from typing import Final
 
-from kvstore.archive.locations import open_store
 from kvstore.archive.names import format_time
 from kvstore.archive.reading import check_files, check_newest_files
-from kvstore.archive.recorder import Recorder, Schedule
 from kvstore.archive.store import Store
 from kvstore.archive.timeline import Gap, Period, Timeline
-from kvstore.cli.backups.backup_jobs import write_backup
 from kvstore.cli.exits import ExitCode
 from kvstore.cli.options import Options, Output
 from kvstore.cli.printing import print_message, write_json, write_line, write_table
 from kvstore.cli.progress import progress
-from kvstore.cli.service import as_service
-from kvstore.client import AsyncClient
 from kvstore.errors import ConfigurationError
 
 _SIZED_FILES_MAX: Final = 10_000
 """In a local directory, each size costs a system call, so a list compares only the newest."""
-
-
-def back_up_continuously(options: Options, args: Namespace, schedule: Schedule) -> None:
-    """Backs up until SIGTERM or Ctrl-C."""
-
-    async def serve(client: AsyncClient) -> None:
-        with open_store(args.file) as store:
-            write_base = partial(write_backup, with_clocks=True)
-            recorder = Recorder(client, store, schedule, write_base, print_message)
-            async with as_service(args.metrics_listen, recorder.metrics):
-                await recorder.run()
-
-    options.run_bulk(serve)
 
 
 def list_times(options: Options, store: Store, *, check_all: bool) -> int:
