@@ -74,3 +74,14 @@ def test_light_loss_never_makes_a_live_node_look_down(hosts: Hosts) -> None:
     for _ in range(40):
         with Client(cluster.endpoints.split(",")[1]) as client:  # Each must connect anew.
             assert all(node.is_reachable or node.is_heard for node in client.status().nodes)
+
+
+@pytest.mark.chaos
+def test_ten_minutes_of_full_load_move_no_leader_off_a_healthy_node(hosts: Hosts) -> None:
+    cluster = hosts.cluster()
+    hosts.add_host("app")
+    load = "bench", "mixed", "--processes", "2", "--seconds", "600"
+    done = hosts.run("app", *KVSTORE, *load, "--endpoints", cluster.endpoints, timeout_s=900)
+    assert done.returncode == 0, done.stderr
+    for node in cluster.node_ids:
+        assert "hands its leaderships over" not in cluster.logs(node)
