@@ -46,6 +46,11 @@ class RaftAccessors:
         return self._state.configuration
 
     @property
+    def configuration_index(self) -> Index:
+        """The index of the entry with `configuration`, or a later index after a restart."""
+        return self._log.configurations.current_index
+
+    @property
     def is_changing_members(self) -> bool:
         """Whether `configuration` may still change: it is joint, or it is not known to be committed
         and could be rolled back (4.1)."""

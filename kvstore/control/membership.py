@@ -19,12 +19,8 @@ from kvstore.cluster.partition.membership_changes import (
     next_meta_membership,
 )
 from kvstore.cluster.raft.configuration import MembershipChange
-from kvstore.cluster.raft.progress import ProgressState
-from kvstore.cluster.raft.status import PeerStatus
 from kvstore.replica.host import Host
 from kvstore.replica.replica import Replica
-
-_PROMOTION_LAG_BYTES: Final = 64 << 10
 
 _log: Final = structlog.get_logger(__name__)
 
@@ -94,23 +90,17 @@ def reachable_lags(host: Host, replica: Replica) -> dict[MemberId, int]:
     """Returns by how many entries each reachable member lags behind the leader `replica`.
 
     The leader itself is included, with 0. Omits peers that need a snapshot: they may lack all the
-    data, however small their lag. The same goes for a learner that is still receiving much more
-    than the voters, since a few entries may hold megabytes.
+    data, however small their lag. So may a learner that has not yet received the entry that added
+    it, since a few entries may hold megabytes.
     """
-    status, learners = replica.core.status(), replica.core.configuration.learners
-    usual = max([e.inflight_bytes for e in status.peers if e.replica not in learners], default=0)
-
-    def is_receiving(peer: PeerStatus) -> bool:
-        if peer.state is not ProgressState.REPLICATE:
-            return peer.lag > 0
-        return peer.inflight_bytes > 2 * usual + _PROMOTION_LAG_BYTES
-
+    status = replica.core.status()
+    learners, added_at = status.configuration.learners, replica.core.configuration_index
     return {replica.me: 0} | {
         peer.replica: peer.lag
         for peer in status.peers
         if peer.match + 1 >= status.first_index
+        and (peer.replica not in learners or peer.match >= added_at)
         and not host.admission.is_silent(replica_of(peer.replica))
-        and not (peer.replica in learners and is_receiving(peer))
     }
 
 

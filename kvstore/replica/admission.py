@@ -19,7 +19,7 @@ from kvstore.cluster.ids import META_GROUP, ReplicaId, replica_of
 from kvstore.cluster.membership import PeerContacts
 from kvstore.cluster.raft.config import RaftConfig
 from kvstore.cluster.raft.quorum import is_majority
-from kvstore.replica.replica import NO_REPLICA, OUTCOME_UNKNOWN, Replica
+from kvstore.replica.replica import NO_REPLICA, Replica
 from kvstore.replica.requests import Request, SectionResult, SectionStatus, WriteRequest
 
 DRAIN_TICKS_MAX: Final = 20
@@ -44,6 +44,10 @@ class AdmissionLimits:
     bytes_max: int = 64 << 20
 
 
+_UNCOMMITTED: Final = SectionResult(
+    SectionStatus.UNKNOWN,
+    detail="the write timed out while it was being replicated: it may be applied",
+)
 _UNKNOWN_AT_DISK: Final = SectionResult(
     SectionStatus.UNKNOWN,
     detail="the write timed out while the node waited for its disk: it may be applied",
@@ -181,7 +185,7 @@ class Admission:
             if request.expiry_tick > self._ticks:
                 self.expire_in(request, request.expiry_tick - self._ticks)
             elif isinstance(request, WriteRequest) and request.is_proposed:
-                request.settle(_UNKNOWN_AT_DISK if is_disk_busy or is_stalled else OUTCOME_UNKNOWN)
+                request.settle(_UNKNOWN_AT_DISK if is_disk_busy or is_stalled else _UNCOMMITTED)
             elif is_stalled:
                 request.settle(_STALLED)
             elif request.waits_for_disk or is_disk_busy:

@@ -185,15 +185,34 @@ def test_a_learner_that_lacks_one_large_entry_is_not_promoted(world: Reconciling
         deliver(sender, to, tuple(m for m in messages if to != lost or not has_payload(m[1])))
 
     lost, everybody, deliver = a_follower(world), wanted(world), world.deliver
-    world.set_members(everybody - {lost}, {lost})
-    world.tick(4 * PERIOD_TICKS)
+    world.set_members(everybody - {lost})
     world.deliver = deliver_all_but_entries
     world.put(b"key", bytes(200_000))
     world.run()
     world.reconcile_for(LONG_TICKS)
-    assert world.requested == []
+    assert world.has(everybody - {lost}, {lost})
     world.deliver, world.is_reconciling = deliver, True
     world.until(lambda: world.has(everybody))
+
+
+def test_a_distant_learner_is_promoted_under_steady_load(world: ReconcilingWorld) -> None:
+    def deliver_late(sender, to, messages) -> None:
+        if to == lost:
+            under_way[-1].append((sender, to, messages))
+        else:
+            deliver(sender, to, messages)
+
+    lost, everybody, deliver = a_follower(world), wanted(world), world.deliver
+    world.set_members(everybody - {lost})
+    under_way = [[], [], [], []]
+    world.deliver, world.is_reconciling = deliver_late, True
+    for _ in range(20 * PERIOD_TICKS):
+        world.put(b"key", bytes(30_000))
+        under_way.append([])
+        for each in under_way.pop(0):
+            deliver(*each)
+        world.tick()
+    assert world.has(everybody)
 
 
 def test_a_member_that_is_not_in_the_map_is_removed() -> None:
