@@ -17,8 +17,9 @@ from dataclasses import dataclass
 
 from kvstore.archive.table import BackupTable, backup_table
 from kvstore.bulk.rows import STATE_KEY_SUFFIX, Row, is_state_key
-from kvstore.bulk.writer import BATCH_KEYS, gather_all, in_batches, in_steps
+from kvstore.bulk.writer import BATCH_KEYS, in_batches, in_steps
 from kvstore.client import AsyncClient
+from kvstore.client.outcomes import gather_all
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.codec.record import Record
 from kvstore.codec.routing import partition_for

@@ -32,8 +32,9 @@ from kvstore.backup.reader import BackupReader
 from kvstore.bulk.pairs import difference
 from kvstore.bulk.rows import STATE_KEY_SUFFIX, Row, Update, is_state_key
 from kvstore.bulk.scratch import scratch_database
-from kvstore.bulk.writer import gather_all, in_batches, write_in_order
+from kvstore.bulk.writer import in_batches, write_in_order
 from kvstore.client.admin.read_only import ReadOnlyPrefix, read_only_prefixes
+from kvstore.client.outcomes import gather_all
 from kvstore.cluster.levels import READ_ONLY_PREFIXES
 from kvstore.codec.record import record_value
 from kvstore.codec.text import prefix_option, to_cell

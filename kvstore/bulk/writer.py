@@ -10,15 +10,13 @@ import pickle
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
 from itertools import starmap
 from tempfile import SpooledTemporaryFile
-from typing import Final, TypeVar, cast
+from typing import Final, TypeVar
 
 from kvstore.bulk.rows import Row, Update
 from kvstore.bulk.scratch import scratch_database
-from kvstore.client.outcomes import gather_outcomes
 from kvstore.redis.tree.layout import is_sweeper_key
 from kvstore.redis.write_order import Step, step_of
 
-T = TypeVar("T")
 R = TypeVar("R", bound=Update)
 
 _SCHEMA: Final = "CREATE TABLE held (key BLOB PRIMARY KEY, value BLOB, ttl_ms INT, line INT)"
@@ -89,12 +87,3 @@ def in_batches(rows: Iterable[R]) -> Iterator[list[R]]:
             batch, size = [], 0
     if batch:
         yield batch
-
-
-async def gather_all(calls: Iterable[Awaitable[T]]) -> list[T]:
-    """Runs `calls` concurrently. If any fails, raises its error after all have ended."""
-    results = await gather_outcomes(calls)
-    for each in results:
-        if isinstance(each, BaseException):
-            raise each
-    return cast("list[T]", results)

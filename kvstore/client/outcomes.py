@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Iterable
-from typing import TypeVar
+from typing import TypeVar, cast
 
 T = TypeVar("T")
 
@@ -23,3 +23,12 @@ async def gather_outcomes(operations: Iterable[Awaitable[T]]) -> list[T | BaseEx
         for future in futures:
             future.cancel()
         raise
+
+
+async def gather_all(calls: Iterable[Awaitable[T]]) -> list[T]:
+    """Runs `calls` concurrently. If any fails, raises its error after all have ended."""
+    results = await gather_outcomes(calls)
+    for each in results:
+        if isinstance(each, BaseException):
+            raise each
+    return cast("list[T]", results)

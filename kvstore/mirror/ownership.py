@@ -20,7 +20,6 @@ from typing import Final
 
 from kvstore import AsyncClient, Fence, InvalidArgument, ReadOnly
 from kvstore.bulk.rows import STATE_KEY_SUFFIX
-from kvstore.bulk.writer import gather_all
 from kvstore.client.admin.read_only import (
     Check,
     ReadOnlyPrefix,
@@ -28,6 +27,7 @@ from kvstore.client.admin.read_only import (
     read_only_prefixes,
     survey_read_only,
 )
+from kvstore.client.outcomes import gather_all
 from kvstore.codec.change import INTEGER_MAX
 from kvstore.mirror.sides import absent_keys, current_revisions
 

@@ -25,7 +25,8 @@ from kvstore import (
     Record,
 )
 from kvstore.bulk.rows import STATE_KEY_SUFFIX, Update
-from kvstore.bulk.writer import gather_all, write_in_order
+from kvstore.bulk.writer import write_in_order
+from kvstore.client.outcomes import gather_all
 from kvstore.mirror.sides import absent_keys, label_errors
 from kvstore.mirror.state import MirrorState
 

@@ -9,8 +9,9 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from kvstore.bulk.rows import Row, is_state_key
-from kvstore.bulk.writer import gather_all, in_steps, sweeper_keys_last
+from kvstore.bulk.writer import in_steps, sweeper_keys_last
 from kvstore.cli.printing import print_message, shortened
+from kvstore.client.outcomes import gather_all
 from kvstore.errors import BatchFailed, InvalidArgument, KVStoreError, OutcomeUnknown
 from kvstore.redis.write_order import Step
 

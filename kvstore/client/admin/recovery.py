@@ -28,7 +28,7 @@ from kvstore.client.admin.survivors import (
     newest_map,
 )
 from kvstore.client.dispatch.core import ClientCore
-from kvstore.client.outcomes import gather_outcomes
+from kvstore.client.outcomes import gather_all
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.cluster.recovery import RecoveryPlan, plan_recovery
 from kvstore.cluster.revisions import revision_floor
@@ -206,9 +206,7 @@ class ClusterRecovery:
 
         async def waiting() -> list[str]:
             left = [address for address in reports if address not in done]
-            for outcome in await gather_outcomes(map(advance, left)):
-                if isinstance(outcome, BaseException):
-                    raise outcome
+            await gather_all(map(advance, left))
             return [self._describe_node(reports[at].node_id, at) for at in left if at not in done]
 
         await wait.until(waiting)

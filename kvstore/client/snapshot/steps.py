@@ -11,7 +11,7 @@ import asyncio
 from collections.abc import Mapping
 from typing import Final
 
-from kvstore.client.outcomes import gather_outcomes
+from kvstore.client.outcomes import gather_all
 from kvstore.client.scan.range_ops import all_or_first_error
 from kvstore.client.snapshot.views import SnapshotViews
 from kvstore.client.transport.retry import AttemptFailure, RetryVerdict, classify_error
@@ -39,12 +39,7 @@ async def check_leaders(views: SnapshotViews, deadline_s: float) -> float:
     all the others, because any of them may report a leader change.
     """
     checks = [_check_node(views, node, deadline_s) for node in views.partitions]
-    waits_s: list[float] = []
-    for outcome in await gather_outcomes(checks):
-        if isinstance(outcome, BaseException):
-            raise outcome
-        waits_s.append(outcome)
-    return max(waits_s)
+    return max(await gather_all(checks))
 
 
 async def _check_node(views: SnapshotViews, node: NodeInfo, deadline_s: float) -> float:

@@ -12,7 +12,7 @@ from itertools import starmap
 from typing import Final
 
 from kvstore.client.dispatch.core import ClientCore
-from kvstore.client.outcomes import gather_outcomes
+from kvstore.client.outcomes import gather_all
 from kvstore.client.snapshot.coordinator import take_snapshot
 from kvstore.client.snapshot.views import KEYS_AT_ONCE, SnapshotViews
 from kvstore.client.txn.pacing import RequestWindow, TxnDeadline, slices_of
@@ -77,9 +77,7 @@ async def _check_parts(
                 if not await _is_unchanged(views, partition, check, deadline.of_request(loop)):
                     raise changed_range_error(check.start[prefix_bytes:])
 
-    for outcome in await gather_outcomes(starmap(check_part, parts.items())):
-        if outcome is not None:
-            raise outcome
+    await gather_all(starmap(check_part, parts.items()))
 
 
 async def _changed_key(
