@@ -14,7 +14,6 @@ from kvstore.bulk.writer import BATCH_BYTES, BATCH_KEYS
 from kvstore.client.admin.increments import Entry, Mark
 from kvstore.client.admin.positions import SourceWentBack
 from kvstore.client.scan.scan_part import stage_s
-from kvstore.client.watch.initial_scan import SLOW_LEG_S_MAX
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.mirror.claims import require_no_loop
 from kvstore.mirror.sides import label_errors, labelled
@@ -61,9 +60,7 @@ class MarkUpdates:
         batch, size, began_s, until_s = [], 0, now_s(), 0.0
         async with aclosing(merge_by_key(originals, copies)) as pairs:
             async for key, original, copy in pairs:
-                until_s = until_s or now_s() + min(
-                    SLOW_LEG_S_MAX, stage_s(COPY_S_PER_MARK, now_s() - began_s)
-                )
+                until_s = until_s or now_s() + stage_s(COPY_S_PER_MARK, now_s() - began_s)
                 entry = original or Entry(key, 0, None)
                 if self._is_mirrored(entry) and self._differs(entry, copy and copy[1]):
                     batch.append(self._update(entry))

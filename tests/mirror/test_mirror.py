@@ -16,7 +16,7 @@ from kvstore.bulk.pairs import merge_by_key
 from kvstore.bulk.rows import STATE_KEY_SUFFIX
 from kvstore.client.admin import changed_keys
 from kvstore.client.admin.revisions import raise_revisions
-from kvstore.client.watch.initial_scan import SLOW_LEG_S_MAX
+from kvstore.client.scan.scan_part import STAGE_S_MAX
 from kvstore.mirror import updates
 from kvstore.mirror.compare import compare
 from kvstore.mirror.mirror import SAVE_INTERVAL_S, Mirror, MirrorPhase
@@ -234,7 +234,7 @@ def test_a_full_copy_takes_a_new_mark_in_time_after_a_slow_first_page(
     monkeypatch.setattr(updates, "merge_by_key", slow_merge)
     sites.run(sites.kv.a.put_many(numbered(12)))
     sites.mirror()
-    sites.wait(10 + SLOW_LEG_S_MAX + 15)
+    sites.wait(10 + STAGE_S_MAX + 15)
     assert sites.state(sites.kv.b).copy_from
 
 

@@ -24,6 +24,8 @@ Otherwise little of the timeout remains.
 """
 VIEW_ACTION_TIMEOUT_S: Final = 1.0
 """The timeout for closing or renewing a snapshot. A node that misses the request lets it expire."""
+STAGE_S_MAX: Final = 40.0
+"""The longest that a job reads from one scan. The cluster's history must reach back that far."""
 _QUICK_START_S: Final = 0.5
 
 Row = tuple[bytes, bytes]
@@ -172,7 +174,7 @@ def stage_s(usual_s: float, first_row_s: float) -> float:
     Closing a scan discards its prefetched pages. So the slower the first pages were, the longer
     the job keeps the scan.
     """
-    return usual_s * max(1.0, first_row_s / _QUICK_START_S)
+    return min(STAGE_S_MAX, usual_s * max(1.0, first_row_s / _QUICK_START_S))
 
 
 def send_view_action(

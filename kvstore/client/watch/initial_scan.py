@@ -34,8 +34,6 @@ from kvstore.errors import ResourceExhausted, ScanExpired, Unavailable
 
 LEG_S: Final = 10.0
 """How long the scan reads from one set of revisions before it moves on to newer ones."""
-SLOW_LEG_S_MAX: Final = 40.0
-"""The same on a thin link. The cluster's history must reach back that far."""
 PAUSE_S: Final = 0.2
 """The delay before an interrupted initial scan continues."""
 SMALL_BYTES: Final = 1 << 20
@@ -158,7 +156,7 @@ class InitialScan:
         async with aclosing(scan):
             began_s = loop.time()
             row = await anext(scan, None)
-            leg_s = min(SLOW_LEG_S_MAX, stage_s(LEG_S, loop.time() - began_s))
+            leg_s = stage_s(LEG_S, loop.time() - began_s)
             revisions = {each: scan.revisions[each] for each in self._partitions}
             await self._catch_up_to(revisions, timeout_s, on_begin)
             until_s = loop.time() + leg_s
