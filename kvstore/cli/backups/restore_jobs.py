@@ -51,9 +51,9 @@ def restore(options: Options, args: Namespace) -> int:
         raise ConfigurationError(
             f"{args.file} is not a directory: --list and --at need a continuous backup"
         )
-    if args.list or (has_times and args.check and args.at is None):
+    if has_times and args.check and args.at is None:
         with open_store(args.file) as store:
-            return list_times(options, store, check_all=args.check)
+            return list_times(options, store, check_all=True)
     opening = state_at(args.file, args.at) if has_times else backup_file(args.file)
     try:
         with exit_on_sigterm(), opening as source:

@@ -40,7 +40,7 @@ COMMITS_MAX: Final = 2
 _RETRY_DELAYS_S: Final = (0.01, 0.03, 0.1, 0.2, 0.3)
 """The delays before a piece that has met another transaction is sent again. Most transactions end
 within milliseconds, and giving up would waste all earlier pieces."""
-_PATIENCE_S_MAX: Final = 5.0
+_RETRY_S_MAX: Final = 5.0
 """After those delays, a piece is retried for as long as the commit had taken before, up to this
 limit. Of two large transactions that wait for each other, the younger one thus gives up."""
 _RETRIED: Final = (bytes((StepStatus.HELD,)), bytes((StepStatus.FULL,)))
@@ -168,7 +168,7 @@ class LargeCommit(TwoPhaseCommit):
     ) -> StepResult:
         loop, delays_s = self._dispatcher.loop, iter(_RETRY_DELAYS_S)
         primary, first_s = self._parts[self._primary].key, loop.time()
-        patient_until_s = first_s + min(first_s - self._began_s, _PATIENCE_S_MAX)
+        retry_until_s = first_s + min(first_s - self._began_s, _RETRY_S_MAX)
         while True:
             left_s = self._deadline.of_piece(loop, 0) - loop.time()
             if left_s < 0:
@@ -182,8 +182,8 @@ class LargeCommit(TwoPhaseCommit):
                 problem = f"partition {partition} did not prepare in time"
                 raise not_applied_error(self._dispatcher, problem) from None
             self._unanswered -= 1
-            is_patient = loop.time() < patient_until_s
-            delay_s = next(delays_s, _RETRY_DELAYS_S[-1] if is_patient else left_s)
+            may_retry = loop.time() < retry_until_s
+            delay_s = next(delays_s, _RETRY_DELAYS_S[-1] if may_retry else left_s)
             if response[1][:1] not in _RETRIED or 2 * delay_s >= left_s or self._has_failed:
                 return self._decode_result(piece, response)
             await asyncio.sleep(delay_s * self._core.random.uniform(0.5, 1.5))
