@@ -92,6 +92,8 @@ class RelayService:
 async def _copy_both_ways(
     context: Context, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
 ) -> None:
+    has_client_begun = asyncio.Event()
+
     async def to_node() -> None:
         with suppress(OSError):
             # Keep the socket's queue short, because the client's pings wait behind it.
@@ -100,12 +102,15 @@ async def _copy_both_ways(
                 tcp_socket.setsockopt(socket.IPPROTO_TCP, option, 4 * PIECE_BYTES_MAX)
         with suppress(OSError):
             while (request := await context.read()) is not None and not writer.is_closing():
+                has_client_begun.set()
                 writer.write(request.data)
                 async with asyncio.timeout(SILENCE_S_MAX):
                     await writer.drain()
 
     async def to_client() -> None:
         await context.write(TunnelResponse())
+        # A client that only asks whether the node can be reached accepts no second response.
+        await has_client_begun.wait()
         with suppress(OSError):
             while data := await reader.read(PIECE_BYTES_MAX):
                 await context.write(TunnelResponse(data=data))

@@ -7,6 +7,7 @@ import os
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
@@ -102,3 +103,16 @@ async def test_a_node_of_an_earlier_release_refuses_to_relay_and_keeps_serving(
         await channel.open_tunnel("n2")
     assert (await channel.call(STATUS, STATUS.request(), 30)).node_id == "n1"
     await channel.close()
+
+
+async def test_a_relay_responds_once_to_a_client_that_only_asks_for_a_node() -> None:
+    """The question is a unary call, so the node's greeting must not follow the response."""
+
+    async def read_the_end_late() -> None:
+        for _ in range(20):
+            await asyncio.sleep(0)
+
+    reader, context = asyncio.StreamReader(), AsyncMock(read=read_the_end_late)
+    reader.feed_data(b"the node's settings")
+    await relay._copy_both_ways(context, reader, Mock())
+    assert [call.args[0].data for call in context.write.await_args_list] == [b""]
