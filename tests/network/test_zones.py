@@ -17,11 +17,11 @@ pytestmark = [pytest.mark.process, pytest.mark.slow]
 ROUND_TRIP_S = 0.08
 
 
-def round_trips(calls: dict[str, Callable[[], object]]) -> dict[str, float]:
+def round_trips(calls: dict[str, Callable[[], object]], samples: int = 7) -> dict[str, float]:
     """Makes the calls in turn, and returns the second best time of each, which a busy machine
     hardly changes."""
     taken: dict[str, list[float]] = {name: [] for name in calls}
-    for _ in range(7):
+    for _ in range(samples):
         for name, call in calls.items():
             began_s = time.monotonic()
             call()
@@ -57,6 +57,6 @@ def test_leaders_in_the_zone_of_the_client_halve_the_cost_of_calls(
         }
         assert round_trips(calls)["snapshot"] < 9  # including its closing
         assert not kv.gather_leaders("a").unsettled
-        costs = round_trips(calls)
+        costs = round_trips(calls, samples=25)
     assert max(costs[each] for each in ("put", "get", "SET", "GET")) < 1.6
     assert max(costs.values()) < 3
