@@ -77,6 +77,7 @@ def test_light_loss_never_makes_a_live_node_look_down(hosts: Hosts) -> None:
 
 
 @pytest.mark.chaos
+@pytest.mark.timeout(1000)
 def test_ten_minutes_of_full_load_move_no_leader_off_a_healthy_node(hosts: Hosts) -> None:
     cluster = hosts.cluster()
     hosts.add_host("app")
