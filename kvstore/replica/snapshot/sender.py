@@ -164,18 +164,19 @@ class SnapshotSender(HostPart):
                 self._give_up(key)
                 continue
             stream.window.tick()
-            if not stream.in_flight and not stream.is_read:
-                self._fill_window(key[0], stream)
-                continue
-            if self._is_sending(replica_of(key[1]), key[0]):
-                continue  # a thin link is still carrying the chunks
-            stream.silent_ticks += 1
-            if stream.silent_ticks >= SILENCE_TICKS_MAX:
-                self._give_up(key)
-            elif stream.silent_ticks % RESEND_TICKS == 0:
-                for chunk, _ in stream.in_flight:
-                    self.sent_bytes += len(chunk.data)
-                    self._send(key[0], chunk)
+            # The receiver is not silent while a thin link is still carrying the chunks.
+            if (stream.in_flight or stream.is_read) and not self._is_sending(
+                replica_of(key[1]), key[0]
+            ):
+                stream.silent_ticks += 1
+                if stream.silent_ticks >= SILENCE_TICKS_MAX:
+                    self._give_up(key)
+                    continue
+                if stream.silent_ticks % RESEND_TICKS == 0:
+                    for chunk, _ in stream.in_flight:
+                        self.sent_bytes += len(chunk.data)
+                        self._send(key[0], chunk)
+            self._fill_window(key[0], stream)
 
     def forget_peer(self, peer: ReplicaId) -> None:
         """Fails the streams to `peer`, which has reconnected and may have lost their chunks."""
@@ -195,13 +196,12 @@ class SnapshotSender(HostPart):
 
     def _fill_window(self, group: GroupId, stream: _OutgoingStream) -> None:
         request, reader = stream.request, stream.reader
-        free = stream.window.chunks - len(stream.in_flight)
         self._allowance.resume()
         while (
             self._allowance.has_time()
             and not stream.is_read
             and not reader.needs_inventory
-            and free > 0
+            and stream.window.may_send(len(stream.in_flight))
             and self._credit_bytes > 0
         ):
             reused_before = reader.reused_bytes
@@ -222,7 +222,7 @@ class SnapshotSender(HostPart):
                 state_hash,
                 stream.is_resumable,
             )
-            free -= 1
+            stream.window.on_sent()
             stream.sequence += 1
             stream.in_flight.append((chunk, self._monotonic_s()))
             self._send(group, chunk)
