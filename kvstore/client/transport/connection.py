@@ -33,6 +33,8 @@ RETRY_DIRECT_S: Final = 5.0
 """While a fallback route is in use, the node's own address is retried at this interval."""
 RELAY_AFTER_S: Final = 0.25
 """A relay is tried after a node has not accepted a connection, or stayed silent, for this long."""
+_SEARCHES_PER_SILENCE: Final = 8
+"""Calls are waiting on a silent connection, so a failed search for a relay is repeated."""
 _GRACE_S: Final = 0.5
 _GRACE_TUNNELS: Final = 2
 """A silent connection may only be waiting for TCP to resend a packet. Once a tunnel is open, the
@@ -324,12 +326,15 @@ class NodeConnection:
 
     async def _relay_if_silent(self, channel: Channel, is_still_silent: Callable[[], bool]) -> None:
         """Replaces the silent `channel` by a tunnel, if the node answers only there."""
-        await wait_unless_busy(asyncio.get_running_loop().create_future(), RELAY_AFTER_S)
-        loop, before = asyncio.get_running_loop(), self._fallback_route
-        began_s = loop.time()
-        if not is_still_silent() or channel is not (before.channel if before else self._direct):
-            return
-        route = await self._find_relay(before.relay_id if isinstance(before, RelayedRoute) else "")
+        loop = asyncio.get_running_loop()
+        for _ in range(_SEARCHES_PER_SILENCE):
+            await wait_unless_busy(loop.create_future(), RELAY_AFTER_S)
+            used, began_s = self._fallback_route, loop.time()
+            if not is_still_silent() or channel is not (used.channel if used else self._direct):
+                return
+            route = await self._find_relay(used.relay_id if isinstance(used, RelayedRoute) else "")
+            if route is not None or not channel.is_ready():
+                break
         if route is None:
             return
         # The channel may have a new connection by now, which works unless it meets a black hole.

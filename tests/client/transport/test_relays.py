@@ -14,6 +14,8 @@ import pytest
 from kvstore import PermissionDenied
 from kvstore.client import AsyncClient
 from kvstore.client.transport.channel import STATUS, DirectChannel
+from kvstore.client.transport.connection import ConnectionPool
+from kvstore.client.transport.relays import RelayedRoute, RelaySearch
 from kvstore.net.http2.tunnel import TUNNEL
 from kvstore.net.status import CallFailed, Code
 from kvstore.security.access import Role
@@ -116,3 +118,21 @@ async def test_a_relay_responds_once_to_a_client_that_only_asks_for_a_node() -> 
     reader.feed_data(b"the node's settings")
     await relay._copy_both_ways(context, reader, Mock())
     assert [call.args[0].data for call in context.write.await_args_list] == [b""]
+
+
+async def test_a_silent_connection_is_replaced_although_the_first_search_for_a_relay_fails(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    def channel() -> Mock:
+        return Mock(call=AsyncMock(side_effect=CallFailed(Code.UNAVAILABLE, "")), close=AsyncMock())
+
+    route = RelayedRoute("n2", "n1:7000", channel(), "n1")
+    monkeypatch.setattr(RelaySearch, "find", AsyncMock(side_effect=[None, route]))
+    silent, is_closed = channel(), asyncio.Event()
+    silent.close.side_effect = is_closed.set
+    pool = ConnectionPool(open_channel=Mock(side_effect=[silent, channel()]))
+    connection = pool.to("n1:7000")
+    silent.on_silence(lambda: True)
+    await asyncio.wait_for(is_closed.wait(), 30)
+    assert connection.endpoint == route.endpoint
+    await pool.close()
