@@ -96,6 +96,8 @@ class AsyncTransaction(TransactionWrites[V]):
         """
         self._client = client
         self._core: ClientCore = client._core
+        self._prefix = client._prefix
+        self._full_key, self._decode_value = client._full_key, client._decode_value
         self._fence = fence
         self._timeout_s = timeout_s
         self._deadline = deadline or TxnDeadline(timeout_s, self._core.timeout_s)
@@ -109,7 +111,7 @@ class AsyncTransaction(TransactionWrites[V]):
         self._ranges = RangeReads()
         self._range_starts: list[bytes] = []
         """The start keys of the ranges that were read. The transaction uses them as queue keys."""
-        self._writes = WriteBuffer(fence, len(client._prefix))
+        self._writes = WriteBuffer(fence, len(self._prefix))
         self._is_over = False
         self._may_commit = turn is None
         """False while the function passed to `run` is running."""
@@ -157,7 +159,7 @@ class AsyncTransaction(TransactionWrites[V]):
 
         def decode(name: bytes) -> None:
             stored = self._writes.value_of(named[name], self._read_set[named[name]])
-            if (value := self._client._decode_value(name, stored)) is not None:
+            if (value := self._decode_value(name, stored)) is not None:
                 values[name] = value
 
         await in_turns(named, decode)
@@ -196,7 +198,7 @@ class AsyncTransaction(TransactionWrites[V]):
         absent; later reads in the transaction return it. `seen` may also be the stored bytes of
         the value, and then any revision with that value will do.
         """
-        limits, full = self._require_open()[0].routing.limits, self._client._full_key(key)
+        limits, full = self._require_open()[0].routing.limits, self._full_key(key)
         limits.check_key(full)
         if isinstance(seen, bytes):
             limits.check_value(seen)
@@ -223,13 +225,13 @@ class AsyncTransaction(TransactionWrites[V]):
         The transaction commits only if no other write has changed, added or removed a key in the
         range. With `limit`, this applies only to the range up to the last key returned.
         """
-        key_range = parse_range(self._client._prefix, prefix, start, end, limit)
+        key_range = parse_range(self._prefix, prefix, start, end, limit)
         values = await self._scan(replace(key_range, reverse=checked_flag("reverse", reverse)))
         rows: list[tuple[bytes, V]] = []
 
         def decode(row: tuple[bytes, bytes]) -> None:
             key = self._strip_prefix(row[0])
-            rows.append((key, cast("V", self._client._decode_value(key, row[1]))))
+            rows.append((key, cast("V", self._decode_value(key, row[1]))))
 
         await in_turns(values, decode)
         return rows
@@ -242,7 +244,7 @@ class AsyncTransaction(TransactionWrites[V]):
         end: bytes | str | None = None,
     ) -> int:
         """Returns the number of keys that `scan` would return, and protects the range likewise."""
-        return len(await self._scan(parse_range(self._client._prefix, prefix, start, end)))
+        return len(await self._scan(parse_range(self._prefix, prefix, start, end)))
 
     async def _scan(self, key_range: ScanRange) -> list[tuple[bytes, bytes]]:
         """Returns the keys and values in `key_range`, with the buffered writes applied.
@@ -290,7 +292,7 @@ class AsyncTransaction(TransactionWrites[V]):
         limits, named = self._require_open()[0].routing.limits, dict[bytes, bytes]()
 
         def add(key: bytes | str) -> None:
-            full = named[as_bytes("key", key)] = self._client._full_key(key)
+            full = named[as_bytes("key", key)] = self._full_key(key)
             limits.check_key(full)
 
         await in_turns(list(keys), add)
@@ -325,21 +327,20 @@ class AsyncTransaction(TransactionWrites[V]):
 
     def _strip_prefix(self, key: bytes) -> bytes:
         """Returns `key` without the client's prefix."""
-        return key[len(self._client._prefix) :]
+        return key[len(self._prefix) :]
 
     # --- writes
 
     def do(self, operation: Write[Any]) -> None:
         """Adds a Put, Delete, Increment, Append or Touch to the transaction."""
         dispatcher, _ = self._require_open()
-        prefix = self._client._prefix
         if not isinstance(operation, Put | Delete | Increment | Append | Touch):
             raise InvalidArgument(
                 "operation must be a Put, Delete, Increment, Append or Touch, "
                 f"not {type(operation).__name__}"
             )
         limits = dispatcher.routing.limits
-        self._writes.add(*encode_operation(prefix, operation, self._fence, limits), limits)
+        self._writes.add(*encode_operation(self._prefix, operation, self._fence, limits), limits)
 
     def delete_range(
         self,
@@ -358,7 +359,7 @@ class AsyncTransaction(TransactionWrites[V]):
             raise InvalidArgument(
                 "delete_range needs prefix, start or end; to delete all keys, pass start=b''"
             )
-        first, last = bounds_of(parse_range(self._client._prefix, prefix, start, end))
+        first, last = bounds_of(parse_range(self._prefix, prefix, start, end))
         if first < last:
             self._writes.delete_range(first, last, dispatcher.routing.limits)
 
@@ -438,7 +439,7 @@ class AsyncTransaction(TransactionWrites[V]):
             self._has_sent_writes = True
             await self._commit_parts(parts, in_order=in_order)
             return
-        run = LargeCommit(self._core, dispatcher, parts, self._deadline, len(self._client._prefix))
+        run = LargeCommit(self._core, dispatcher, parts, self._deadline, len(self._prefix))
         await run.split()
         self._has_sent_writes, self._two_phase = True, run
         await run.run(large_size, in_order=in_order)
@@ -468,7 +469,7 @@ class AsyncTransaction(TransactionWrites[V]):
         size = size_of(parts.values())
         self._allow_for(more_bytes=size.bytes)
         dispatcher, deadline_s = self._context
-        prefix_bytes = len(self._client._prefix)
+        prefix_bytes = len(self._prefix)
         return size if await is_large(dispatcher, parts, size, prefix_bytes, deadline_s) else None
 
     async def _commit_parts(self, parts: TxnParts, *, in_order: bool) -> None:
@@ -479,7 +480,7 @@ class AsyncTransaction(TransactionWrites[V]):
             await self._commit_single_partition(part, dispatcher, deadline_s)
             return
         require_two_phase_commit(dispatcher)
-        core, prefix_bytes = self._core, len(self._client._prefix)
+        core, prefix_bytes = self._core, len(self._prefix)
         run = TwoPhaseCommit(
             dispatcher, core.random, parts, deadline_s, core.cleanups, prefix_bytes
         )
@@ -506,7 +507,7 @@ class AsyncTransaction(TransactionWrites[V]):
         # A key that is absent, or not in a range, may have been created and deleted between two
         # reads. Only a commit through the partitions, or a snapshot, can confirm the reads.
         parts = await self._parts(dispatcher, ())
-        large_size, prefix_bytes = await self._size_if_large(parts), len(self._client._prefix)
+        large_size, prefix_bytes = await self._size_if_large(parts), len(self._prefix)
         if large_size is not None and await confirm_in_snapshot(
             self._core, parts, self._deadline, prefix_bytes
         ):
