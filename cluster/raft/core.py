@@ -11,9 +11,10 @@ Roles and their transitions are in role/transitions.py.
 A group whose replicas all hold the same committed log becomes *quiet* (quiescent): `tick()` does
 nothing until the group wakes. The leader announces this in a final heartbeat, which gets no
 response. If that heartbeat is lost, the follower eventually starts a pre-vote, which wakes the
-leader without disrupting the group. The host must detect the failure of a quiet leader's node and
-call `wake`. A non-voter has nothing to do when its leader is silent, so it becomes quiet
-automatically.
+leader without disrupting the group. A follower that another follower wakes also wakes the leader;
+without heartbeats, the two would soon elect a new one. The host must detect the failure of a quiet
+leader's node and call `wake`. A non-voter has nothing to do when its leader is silent, so it
+becomes quiet automatically.
 """
 
 from __future__ import annotations
@@ -264,6 +265,9 @@ class Raft(RaftAccessors):
         term = message.term
         if state.quiet and not (term == state.term and isinstance(message, HeartbeatResponse)):
             self.wake()
+            if state.leader is not None and state.leader not in (state.replica, message.sender):
+                # A refused pre-vote changes nothing, except that it wakes the leader.
+                state.send(VoteResponse(state.replica, state.leader, state.term, False, True))
         if isinstance(message, VoteRequest):
             self._roles.on_vote_request(message)
         elif isinstance(message, VoteResponse):

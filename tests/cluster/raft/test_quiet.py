@@ -253,8 +253,8 @@ def test_a_repeated_last_heartbeat_leaves_a_follower_quiet() -> None:
 def test_a_quiet_follower_rejects_pre_votes_however_long_it_was_quiet() -> None:
     solo = quiet_follower()
     solo.tick(1000)
-    (response,) = only(VoteResponse, solo.step(solo.vote_request(THREE, term=2, pre_vote=True)))
-    assert not response.granted
+    responses = only(VoteResponse, solo.step(solo.vote_request(THREE, term=2, pre_vote=True)))
+    assert [each.granted for each in responses if each.to == THREE] == [False]
 
 
 def test_a_follower_woken_by_leader_silence_grants_pre_votes_and_campaigns() -> None:
@@ -315,6 +315,22 @@ def test_a_follower_that_missed_the_last_heartbeat_wakes_the_leader_and_disturbs
     cluster.run_until(lambda: not leader.is_quiet)
     cluster.run_until(cluster.all_quiet, ticks_max=60)
     assert (leader.role, leader.term) == (Role.LEADER, 1)
+
+
+def test_a_follower_that_cannot_reach_a_quiet_leader_does_not_unseat_it() -> None:
+    cluster = Cluster(3)
+    leader = cluster.elect(1)
+    cluster.run_until(cluster.all_quiet)
+    cluster.drop = lambda m: {m.sender, m.to} == {ME, THREE}
+    cluster.wake(3)
+    cluster.run(500)
+    assert (leader.role, leader.term, cluster.raft(2).term) == (Role.LEADER, 1, 1)
+
+
+def test_a_follower_that_a_pre_vote_wakes_also_wakes_its_leader() -> None:
+    solo = quiet_follower()
+    sent = solo.step(solo.vote_request(THREE, term=2, pre_vote=True))
+    assert VoteResponse(ME, TWO, solo.raft.term, granted=False, pre_vote=True) in sent
 
 
 def test_a_quiet_group_whose_leaders_node_is_gone_elects_another() -> None:
