@@ -62,3 +62,8 @@ class RaftConfig:
                 f"inflight_bytes_max ({self.inflight_bytes_max}) has to hold one AppendRequest "
                 f"(append_bytes_max is {self.append_bytes_max})"
             )
+
+    @property
+    def round_trip_ticks_max(self) -> int:
+        """The longest round trip to its followers that a leader waits for."""
+        return 2 * self.election_ticks_max

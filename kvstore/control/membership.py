@@ -38,8 +38,6 @@ class MembershipReconciler:
         """
         self._host = host
         self._is_map_fresh = is_map_fresh
-        # The previous change has usually taken effect by then.
-        self._period_ticks = 2 * host.config.heartbeat_ticks
 
     def tick(self) -> None:
         """Proposes the next membership change for each group that differs from the cluster map.
@@ -47,7 +45,7 @@ class MembershipReconciler:
         Call this after the host's tick.
         """
         cluster_map = self._host.meta.map
-        if cluster_map is None or self._host.ticks % self._period_ticks:
+        if cluster_map is None or self._host.ticks % self._host.config.heartbeat_ticks:
             return
         for group, replica in self._host.replicas.items():
             if not replica.is_leader:

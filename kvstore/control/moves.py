@@ -43,7 +43,6 @@ class MoveTracker:
         """
         self._host = host
         self._report_end = report_end
-        self._period_ticks = 2 * host.config.heartbeat_ticks
         self._led_since: dict[GroupId, tuple[Term, float]] = {}
         """By group: the term in which this node leads, and a time after that term's
         first commit."""
@@ -73,8 +72,8 @@ class MoveTracker:
 
         `on_confirmed` then reports the move. Call this after the host's tick.
         """
-        cluster_map = self._host.meta.map
-        if cluster_map is None or self._host.ticks % self._period_ticks:
+        cluster_map, config = self._host.meta.map, self._host.config
+        if cluster_map is None or self._host.ticks % config.heartbeat_ticks:
             return
         for group, replica in self._host.replicas.items():
             if group == META_GROUP or not replica.is_leader:
@@ -82,7 +81,8 @@ class MoveTracker:
             info = cluster_map.partitions[partition_of(group)]
             if info.is_moving and _group_matches_map(replica, info):
                 confirmation = _LeadershipCheck(self, replica, replica.core.term, info)
-                self._host.read(group, ReadRequest(confirmation, 0, []), self._period_ticks)
+                read = ReadRequest(confirmation, 0, [])
+                self._host.read(group, read, config.round_trip_ticks_max)
 
     def on_confirmed(self, replica: Replica, term: Term, info: PartitionInfo) -> None:
         """Reports the end of the move in `info`, now that leadership in `term` is confirmed."""

@@ -19,7 +19,7 @@ from kvstore.replica.context import has_payload
 from tests.replica.world import LONG_TICKS, RAFT, Member, World
 
 GROUP = GroupId(1)
-PERIOD_TICKS = 2 * RAFT.heartbeat_ticks
+PERIOD_TICKS = RAFT.heartbeat_ticks
 RequestedChange = tuple[int, GroupId, frozenset[ReplicaId], frozenset[ReplicaId]]
 """A requested membership change: its tick, group, voters and learners."""
 
@@ -292,7 +292,7 @@ def test_no_membership_change_is_requested_while_one_is_in_progress(
     assert world.requested == []
 
 
-def test_the_reconciler_checks_once_every_two_heartbeats(world: ReconcilingWorld) -> None:
+def test_the_reconciler_checks_once_per_heartbeat(world: ReconcilingWorld) -> None:
     """By then, the previous request has been processed."""
     lost, everybody = a_follower(world), wanted(world)
     world.set_members(everybody - {lost})

@@ -4,6 +4,7 @@ starts empty, whatever crashes in between."""
 from __future__ import annotations
 
 import contextlib
+from collections import deque
 from collections.abc import Callable
 from random import Random
 
@@ -312,10 +313,12 @@ def test_an_isolated_leader_ends_no_move(world: MovingWorld) -> None:
     leader = world.leader_of(GROUP)
     assert leader is not None
     world.isolate(leader)
-    world.ended.clear()
-    while world.members[leader].host.replicas[GROUP].is_leader:
+    host, ended_there = world.members[leader].host, []
+    world.moves[leader] = MoveTracker(host, ended_there.append)
+    while host.replicas[GROUP].is_leader:
         world.tick()
-    assert world.ended == []
+    assert ended_there == []
+    world.moves[leader] = MoveTracker(host, world.end)
     world.heal()
     world.propose_ends = True
     world.until_moved()
@@ -449,3 +452,21 @@ def test_the_partial_snapshot_of_a_cancelled_move_is_resumed_or_expires(
         assert not world.is_tidy()
         world.until(world.is_tidy, 2 * LONG_TICKS)
     world.check_all(bytes(200))
+
+
+def test_a_move_ends_between_distant_nodes(world: MovingWorld) -> None:
+    """Each round trip takes eight ticks, which is 400 ms at the default settings."""
+    deliver, tick = world.deliver, world.tick_without_running
+    on_the_way: deque[list[tuple[ReplicaId, ReplicaId, tuple[GroupMessage, ...]]]]
+    on_the_way = deque([] for _ in range(4))
+
+    def tick_and_deliver() -> None:
+        tick()
+        on_the_way.append([])
+        for batch in on_the_way.popleft():
+            deliver(*batch)
+
+    world.deliver = lambda *batch: on_the_way[-1].append(batch)
+    world.tick_without_running = tick_and_deliver
+    world.move(world.info.replicas[1], world.spare())
+    assert world.ended

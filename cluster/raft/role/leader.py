@@ -221,7 +221,7 @@ class Leader:
         directions. Later responses only have to keep coming.
         """
         self._now += self._state.config.election_ticks_min
-        self._grace_until = self._now + 2 * self._state.config.election_ticks_max
+        self._grace_until = self._now + self._state.config.round_trip_ticks_max
         self._heartbeat_elapsed = self._state.config.heartbeat_ticks
 
     def shorten_grace(self) -> None:

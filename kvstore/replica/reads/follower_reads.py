@@ -198,9 +198,7 @@ class FollowerReads(HostPart):
         self._reaches_majority = shared.admission.reaches_majority
         self._wait_ticks = shared.config.heartbeat_ticks + EXTRA_WAIT_TICKS
         self._monotonic_s = shared.monotonic_s
-        self._exchange = ReadIndexExchange(
-            shared, random, read, self._wait_ticks, self._on_response
-        )
+        self._exchange = ReadIndexExchange(shared, random, read, self._on_response)
         self._readers: dict[GroupId, _ReplicaReader] = {}
         self._map_freshness = FreshnessTracker()
         self._ticks = 0

@@ -31,8 +31,10 @@ from kvstore.replica.requests import ReadRequest, SectionResult, SectionStatus
 RESEND_TICKS: Final = 2
 """After this many ticks without a response, the replica repeats its request."""
 REQUESTS_MAX: Final = 8
-"""The limit on a replica's pending read index requests. At the limit, the replica keeps its newest
-requests, and the leader keeps the oldest."""
+"""A leader ignores a replica's read index requests while it is answering this many."""
+PENDING_MAX: Final = 48
+"""A replica waits for the responses to its newest requests. This many cover the two round trips
+that a response takes, even between the most distant nodes."""
 
 SubmitRead = Callable[[GroupId, ReadRequest, int], None]
 """Submits a linearizable read on the leader, which answers within the given number of ticks."""
@@ -64,7 +66,7 @@ class FreshnessTracker:
         """
         self._pending[number] = now_s
         self._requested_tick = tick
-        if len(self._pending) > REQUESTS_MAX:
+        if len(self._pending) > PENDING_MAX:
             del self._pending[next(iter(self._pending))]
 
     def record_response(self, number: int, index: Index | None) -> bool:
@@ -117,19 +119,13 @@ class ReadIndexExchange:
         shared: HostContext,
         random: Random,
         read: SubmitRead,
-        response_ticks: int,
         on_response: Callable[[GroupId, ReadIndexResponse], None],
     ) -> None:
-        """Creates the exchange for one node.
-
-        When this node gets a request as a leader, it tries for up to `response_ticks` to
-        confirm its leadership.
-        """
         self._admission = shared.admission
         self._replicas = shared.replicas
         self._random = random
         self._read = read
-        self._response_ticks = response_ticks
+        self._response_ticks = shared.config.round_trip_ticks_max
         self._post = shared.outbox.post
         self._on_response = on_response
         self._number: int | None = None
