@@ -53,7 +53,8 @@ from kvstore.storage.state.partition_view import (
 )
 
 EXTRA_WAIT_TICKS: Final = 1
-"""A read waits at most one heartbeat interval plus this many ticks."""
+"""A read waits at most one heartbeat interval plus this many ticks. A leader is the client's last
+resort, so there it also waits for the round trips that confirm the leadership."""
 _SCAN_WAIT_TICKS: Final = 100
 """How long a scan that has waited for its replica may then wait for its turn to read."""
 
@@ -197,6 +198,7 @@ class FollowerReads(HostPart):
         self._replicas = shared.replicas
         self._reaches_majority = shared.admission.reaches_majority
         self._wait_ticks = shared.config.heartbeat_ticks + EXTRA_WAIT_TICKS
+        self._links = shared.links
         self._monotonic_s = shared.monotonic_s
         self._exchange = ReadIndexExchange(shared, random, read, self._on_response)
         self._readers: dict[GroupId, _ReplicaReader] = {}
@@ -232,7 +234,7 @@ class FollowerReads(HostPart):
             if replica.is_leader and reader.is_blocked_by_intent(request):
                 self._read(group, _AsLinearizable(request).read(), expires_in_ticks)
             elif self._request_read_index(reader):
-                within = max(1, min(self._wait_ticks, expires_in_ticks))
+                within = max(1, min(self._wait_ticks_at(replica), expires_in_ticks))
                 replica.follower_reads.append((self._ticks + within, request))
             else:
                 advice = "" if self._reaches_majority(replica) else f": {NO_MAJORITY_ADVICE}"
@@ -241,6 +243,11 @@ class FollowerReads(HostPart):
             as_of_s = reader.freshness.requested_s
             if as_of_s is not None and request.arrived_s - as_of_s > request.max_staleness_s / 2:
                 self._request_read_index(reader)  # refresh early, before later reads have to wait
+
+    def _wait_ticks_at(self, replica: Replica) -> int:
+        if not replica.is_leader:
+            return self._wait_ticks
+        return self._wait_ticks + int(2 * self._links.longest_round_trip_s / self._links.tick_s)
 
     def _continue_scan(self, request: FollowerRead, expired: ExpiredRunTooLong) -> None:
         self._gate.continue_after(expired, request, partial(self._scan_view, request))
