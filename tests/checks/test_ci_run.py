@@ -81,6 +81,13 @@ def test_a_failure_does_not_stop_later_stages_and_skipped_tests_are_counted(tree
     assert list(summary.values())[1:] == [("FAILED", 2), ("passed", 11), ("passed", 0)]
 
 
+def test_the_summary_names_the_tests_that_failed(tree: Path) -> None:
+    failure = "FAILED tests/test_a.py::test_b - assert 1 == 2"
+    fake(tree, "bin/make", f'test "$1" != test || {{ echo "{failure}"; exit 2; }}')
+    _, output, _ = run(tree, "quick", "demo")
+    assert failure in output.partition("== summary")[2]
+
+
 @pytest.mark.parametrize(
     ("options", "code", "result"), [([], 0, "SKIPPED"), (["--strict"], 1, "FAILED")]
 )
