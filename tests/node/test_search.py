@@ -30,7 +30,7 @@ class SearchingNode:
         self._ticks = 0
         addresses = {ONE: "a:1", TWO: "b:1", THREE: "c:1"} | ({FOUR: "d:1"} if leads else {})
         self.book = AddressBook(ONE, addresses, {})
-        self.own_address = "a:1"
+        self.me, self.own_address = ONE, "a:1"
         nodes = [SimpleNamespace(replica=each, address=at) for each, at in addresses.items()]
         cluster_map = SimpleNamespace(
             cluster_id="c", level=1, voters=(ONE, TWO, THREE), nodes=nodes

@@ -191,7 +191,6 @@ def test_a_near_cache_that_misses_its_own_transaction_is_found(
     assert "which the session had seen" in found
 
 
-@pytest.mark.skip(reason="seed 718 no longer shows the planted bug: search for a new first_seed")
 def test_a_scan_that_shows_an_effect_before_its_cause_is_found(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -199,7 +198,7 @@ def test_a_scan_that_shows_an_effect_before_its_cause_is_found(
     monkeypatch.setattr(ReadRequest, "is_atomic", key_by_key)
     features = (Feature.CROSS_PARTITION, Feature.PUT, Feature.CONSISTENT_SCAN)
     # Fewer than one seed in a hundred shows this. Search again if the simulation's draws change.
-    found = first_failure(monkeypatch, *features, fits=is_lopsided, first_seed=718)
+    found = first_failure(monkeypatch, *features, fits=is_lopsided, first_seed=240)
     assert "consistent-scan" in found
 
 
