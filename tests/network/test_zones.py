@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
+from pathlib import Path
 
 import pytest
 import redis
 
-from kvstore import Client
-from tests.network.hosts import Hosts
+from kvstore import Client, Stale
+from kvstore.proof.chaos.mesh import CLIENTS
+from kvstore.security.certificates import create_certificates
+from tests.network.hosts import KVSTORE, Hosts, until
 from tests.redis.test_process import gateway
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
@@ -60,3 +63,40 @@ def test_leaders_in_the_zone_of_the_client_halve_the_cost_of_calls(
         costs = round_trips(calls, samples=25)
     assert max(costs[each] for each in ("put", "get", "SET", "GET")) < 1.6
     assert max(costs.values()) < 3
+
+
+@pytest.mark.chaos
+@pytest.mark.timeout(600)
+def test_a_secure_cluster_with_round_trips_of_300_ms_serves_stale_reads_and_replaces_a_node(
+    zoned_hosts: Callable[[float], Hosts], tmp_path: Path
+) -> None:
+    """A first call over TLS takes four round trips, which is more than a second."""
+    hosts = zoned_hosts(0.3)
+    cluster = hosts.cluster(partitions=4, secure=True, ready_timeout_s=60)
+    certificates = cluster.data_dir / "certs"
+    create_certificates(certificates, ["n4"], ())
+    with Client(cluster.endpoints, tls=cluster.tls, timeout_s=30) as kv:
+        keys = {f"key{number}": b"value" for number in range(12)}
+        kv.put_many(keys)
+        assert all(kv.get(key, consistency=Stale(0)) == b"value" for key in keys)
+
+        address = hosts.add_host("n4", "b").address
+        hosts.start(
+            "n4",
+            *(*KVSTORE, "serve", "--node-id=n4", "--zone=b", f"--listen={address}:24000"),
+            *(f"--data-dir={tmp_path}/n4", f"--join={cluster.endpoints}"),
+            f"--tls-ca={certificates}/ca.pem",
+            *(f"--tls-cert={certificates}/n4.pem", f"--tls-key={certificates}/n4.key"),
+        )
+
+        def has_joined() -> bool:
+            shape = kv.status().shape
+            return shape.is_settled and "n4" in shape.nodes and shape.nodes["n4"].partitions > 0
+
+        until(has_joined, "n4 has joined", 120)
+        tls = [f"--tls-{name}={getattr(cluster.tls, name)}" for name in ("ca", "cert", "key")]
+        command = [*KVSTORE, f"--endpoints={cluster.endpoints}", *tls]
+        drain = hosts.run(CLIENTS, *command, "node", "drain", "n2", "--wait")
+        assert drain.returncode == 0, drain.stderr
+        cluster.stop("n2")
+        assert all(kv.get(key) == b"value" for key in keys)

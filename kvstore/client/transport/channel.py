@@ -157,9 +157,13 @@ class DirectChannel:
         loop = asyncio.get_running_loop()
         end_s = loop.time() + timeout_s
         if not await self._dialer.connected(timeout_s):
-            problem = self.problem or f"no connection within {timeout_s:g} s"
-            raise CallFailed(Code.UNAVAILABLE, problem, NOT_READ_TRAILERS)
+            raise self.not_connected(timeout_s)
         return await self._call(method, request, max(0.001, end_s - loop.time()))
+
+    def not_connected(self, waited_s: float) -> CallFailed:
+        """Returns the error of a call that was not sent, because there is no connection."""
+        problem = self.problem or f"no connection within {waited_s:g} s"
+        return CallFailed(Code.UNAVAILABLE, problem, NOT_READ_TRAILERS)
 
     def peer_address(self) -> tuple[str, int] | None:
         """Returns the peer's IP address and port, or None if there is no connection."""
@@ -194,8 +198,14 @@ def report_silence(channel: Any, callback: Callable[[Callable[[], bool]], None])
 
 
 async def call_once(channel: Channel, method: Method[Q, R], request: Q, timeout_s: float) -> R:
-    """Makes one call on `channel`, closes the channel, and returns the response."""
+    """Makes one call on `channel`, closes the channel, and returns the response.
+
+    `timeout_s` begins once the channel has connected, because the handshakes with a distant node
+    take three round trips with TLS.
+    """
     try:
+        if isinstance(channel, DirectChannel) and not await channel.connected(CONNECTING_S_MAX):
+            raise channel.not_connected(CONNECTING_S_MAX)
         return await channel.call(method, request, timeout_s)
     finally:
         await channel.close()
@@ -204,14 +214,9 @@ async def call_once(channel: Channel, method: Method[Q, R], request: Q, timeout_
 async def try_call_node(channel: Channel, method: Method[Q, R], request: Q) -> R | None:
     """Makes one call with a short timeout and closes `channel`. Returns None if the call fails."""
     try:
-        # The handshakes with a distant node may outlast the timeout, so they come first.
-        if isinstance(channel, DirectChannel) and not await channel.connected(CONNECTING_S_MAX):
-            return None
-        return await channel.call(method, request, _SHORT_TIMEOUT_S)
+        return await call_once(channel, method, request, _SHORT_TIMEOUT_S)
     except CallFailed:
         return None
-    finally:
-        await channel.close()
 
 
 OpenChannel = Callable[[str], Channel]

@@ -75,16 +75,15 @@ class MetaCalls:
         and OutcomeUnknown if the decision may still take effect.
         """
         host = self._this_node.host
+        if not host.replicas[META_GROUP].is_leader:
+            return await self._forward_to_leader(method, request)
         try:
-            async with asyncio.timeout(DECISION_TIMEOUT_S):
-                if not host.replicas[META_GROUP].is_leader:
-                    return await self._forward_to_leader(method, request)
-                async with self._lock:
-                    await confirm_leadership(self._this_node, META_GROUP, _CONFIRM_TIMEOUT_S)
-                    cluster_map = applied_map(host)
-                    if cluster_map is None:
-                        raise Unavailable("the cluster is still starting")
-                    return await decide(cluster_map, request)
+            async with asyncio.timeout(DECISION_TIMEOUT_S), self._lock:
+                await confirm_leadership(self._this_node, META_GROUP, _CONFIRM_TIMEOUT_S)
+                cluster_map = applied_map(host)
+                if cluster_map is None:
+                    raise Unavailable("the cluster is still starting")
+                return await decide(cluster_map, request)
         except TimeoutError:
             raise OutcomeUnknown("no majority answered in time") from None
 
