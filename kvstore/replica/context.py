@@ -258,12 +258,16 @@ class Scheduler:
                 self.awake[replica.group] = replica
 
     def on_peer_silent(self, peer: ReplicaId, silent_ticks: int) -> None:
-        """Wakes all groups shared with `peer`, which has fallen silent and may be down."""
+        """Wakes the groups in which `peer`, which has fallen silent and may be down, is this node's
+        leader or follower.
+
+        A follower ignores the silence of another follower. If it woke, it would miss the heartbeats
+        of its quiescent leader, and help to unseat that leader.
+        """
         for replica in self._replicas.values():
-            if replica.member_of(peer) is not None:
-                # A follower campaigns early only if the silent peer is its leader.
-                is_affected = replica.is_leader or replica.leader == peer
-                replica.core.wake(silent_ticks if is_affected else 0)
+            is_affected = replica.is_leader or replica.leader == peer
+            if is_affected and replica.member_of(peer) is not None:
+                replica.core.wake(silent_ticks)
                 self.awake[replica.group] = replica
 
     def tick(self, now_us: int | None) -> None:

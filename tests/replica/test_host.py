@@ -321,6 +321,18 @@ def test_a_quiet_group_gets_a_new_leader_when_its_leader_dies(world: World) -> N
     assert written.status is SectionStatus.OK
 
 
+def test_a_follower_of_a_quiet_group_ignores_the_silence_of_another_follower(world: World) -> None:
+    """If it woke, it would miss its leader's heartbeats, and grant the other's pre-vote."""
+    world.tick(LONG_TICKS)
+    one, other = (me for me in world.members_ids if me != leader(world))
+    core = world.members[one].host.replicas[group_of_key(world)].core
+    world.until(lambda: core.is_quiet)
+    world.cut |= {(one, other), (other, one)}
+    for _ in range(2 * RAFT.election_ticks_max):
+        world.tick()
+        assert core.is_quiet
+
+
 def test_a_restarted_node_learns_the_leader_of_a_quiet_group_at_once(world: World) -> None:
     world.tick(LONG_TICKS)
     me = follower(world)
