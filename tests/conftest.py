@@ -19,6 +19,7 @@ from hypothesis import HealthCheck, settings
 from kvstore.cli.fast import short_call
 from kvstore.cli.main import main
 from kvstore.local import LocalCluster, plan
+from kvstore.service.auth.caller_context import CALLER_CONTEXT
 from kvstore.system import machine
 from tests.compat import released
 from tests.support import warm_nodes
@@ -114,6 +115,12 @@ def nodes_that_start_warm(request: pytest.FixtureRequest) -> Iterator[None]:
     is_short = any(each.get_closest_marker("chaos") is None for each in request.session.items)
     with warm_nodes.warm_nodes() if is_short else nullcontext():
         yield
+
+
+@pytest.fixture(autouse=True)
+def no_caller() -> None:
+    """Forgets the last caller of an earlier simulation, whose event loops have no contexts."""
+    CALLER_CONTEXT.set(None)
 
 
 @pytest.fixture
