@@ -203,7 +203,7 @@ def test_calls_end_at_their_timeout_while_the_event_loop_is_blocked(
 
     def decode(data: bytes) -> bytes:
         is_blocked.set()
-        may_continue.wait(60)
+        may_continue.wait(40)
         return data
 
     with Client(background.cluster.endpoints, timeout_s=30) as kv:

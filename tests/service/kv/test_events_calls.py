@@ -145,7 +145,7 @@ async def test_one_user_cannot_use_up_the_limit_of_waiting_calls_with_many_conne
     calls = [asyncio.create_task(ask("ada", port)) for port in (1, 2)]
     await until(lambda: node.parked == 2)
     with pytest.raises(CallFailed, match="no user may have more than it leaves to others"):
-        await asyncio.create_task(ask("ada", 3))
+        await asyncio.wait_for(asyncio.create_task(ask("ada", 3)), 5)
     calls.append(asyncio.create_task(ask("bob", 4)))
     await until(lambda: node.parked == 3)
     node.put(KEY)

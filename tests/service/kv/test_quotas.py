@@ -127,7 +127,7 @@ async def test_small_reads_pass_while_others_have_left_the_whole_quota_unread() 
     await reads.quota.run_repeatable(reads.read, 10 * MIB, Call("stalled").context)
     held = reads.quota.bytes
     small = [reads.quota.run_repeatable(reads.read, 1, Call().context) for _ in range(8)]
-    assert len(await asyncio.gather(*small)) == 8
+    assert len(await asyncio.wait_for(asyncio.gather(*small), 5)) == 8
     with pytest.raises(ResourceExhausted):
         await reads.quota.run_repeatable(reads.read, MIB, Call(timeout_s=0.1).context)
     assert reads.quota.bytes == held
