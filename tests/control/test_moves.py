@@ -178,6 +178,25 @@ def test_the_leader_can_be_the_one_that_leaves(world: MovingWorld) -> None:
     world.check_all(b"first ")
 
 
+def test_a_leader_that_is_removing_itself_refuses_writes_as_not_applied(world: MovingWorld) -> None:
+    old = world.leader_of(GROUP)
+    assert old is not None
+    world.balancers_paused = True
+    replica = world.members[old].host.replicas[GROUP]
+    world.command(Move(PARTITION, world.member(old), world.spare()))
+    for _ in range(LONG_TICKS):
+        world.tick_without_running()
+        while world.soon and replica.core.configuration.is_voter(replica.me):
+            world.soon.popleft()()
+        if not replica.core.configuration.is_voter(replica.me):
+            break
+    assert world.leader_of(GROUP) == old
+    written = world.put(KEYS[0], b"too late", at=old)
+    world.until_moved()
+    assert written.status is SectionStatus.NOT_LEADER
+    world.check_all(b"first ")
+
+
 def test_a_returning_node_is_a_new_member_and_starts_empty(world: MovingWorld) -> None:
     old, new = world.info.replicas[2], world.spare()
     first = world.member(old)

@@ -370,6 +370,28 @@ def test_no_mirror_starts_within_the_prefix_of_another(sites: Sites, overwrite: 
     wide.catch_up()
 
 
+def test_a_lost_write_reveals_a_rollback_although_no_later_write_does(sites: Sites) -> None:
+    (node,) = sites.a.machines.values()
+    sites.run(sites.kv.a.put_many(hot := numbered(20, prefix=b"hot")))
+    mirror = sites.mirror()
+    mirror.catch_up()
+    volume = node.files.copy(), node.engine.after_crash()  # with the history that the mirror needs
+    sites.run(sites.kv.a.put("order", "lost"))
+    mirror.catch_up()
+    mirror.loop.pause()
+    crash(sites.a)
+    node.files, node.engine = volume
+    start(sites.a)
+    sites.wait(3)
+    writer = sites.process()
+    for _ in range(3):
+        sites.result(writer.start(writer.a.put_many(hot)))
+    mirror.loop.resume()
+    with pytest.raises(InvalidArgument, match=r"has lost revision \d+ of key b'order'"):
+        mirror.catch_up()
+    assert sites.contents(sites.kv.b) == hot | {b"order": b"lost"}
+
+
 def test_a_key_with_a_ttl_reveals_a_rollback_after_a_gap(sites: Sites) -> None:
     (node,) = sites.a.machines.values()
     sites.run(sites.kv.a.put("session", "old", ttl=1000))

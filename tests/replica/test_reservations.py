@@ -89,12 +89,15 @@ def test_a_write_that_is_not_retried_loses_its_reservation(world):
     assert world.step(prepare(b"later", get(K))).status is DONE
 
 
-def test_a_key_expires_although_readers_overlap(world):
+@pytest.mark.parametrize("share_a_command", [False, True])
+def test_a_key_expires_although_readers_overlap(world, share_a_command):
     world.do(change(K, Action.PUT, b"v", ttl_ms=4 * TICK_MS))
     world.step(prepare(b"0", get(K)))
     for number in range(1, 8):
         world.tick()
-        world.do(prepare(b"%d" % number, get(K)), resolve(b"%d" % (number - 1)))
+        steps = prepare(b"%d" % number, get(K)), resolve(b"%d" % (number - 1))
+        for command in [steps] if share_a_command else [steps[:1], steps[1:]]:
+            world.do(*command)
     assert world.replica.state.get_many([K]) == [None]
     assert world.step(prepare(b"later", get(K))).status is DONE
 

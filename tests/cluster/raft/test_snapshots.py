@@ -82,6 +82,18 @@ def test_a_follower_that_needs_compacted_entries_is_sent_a_snapshot() -> None:
     assert state_of_three(solo) == (SNAPSHOT, 5)
 
 
+def test_a_snapshot_ends_at_the_applied_index_although_more_is_committed() -> None:
+    solo = compacted_leader()
+    solo.raft.propose(b"committed, but not applied")
+    solo.settle()
+    solo.raft.step(solo.accepts(6))
+    solo.raft.step(solo.rejects(4, (0, 0), THREE))
+    bundle = solo.take()
+    assert [each.index for each in bundle.committed] == [6]
+    (request,) = only(SnapshotRequest, bundle.messages)
+    assert request.snapshot == meta(5, 2)
+
+
 def test_a_snapshot_carries_the_configuration_of_the_applied_state_and_no_later_one() -> None:
     log = [*log_of([1, 1]), membership_entry(3, 1, members((1, 2, 3), (), (4,))), entry(4, 1)]
     solo = Solo(log=log, commit=3, applied=3, compacted=3, group=members((1, 2, 3), (), (4,)))

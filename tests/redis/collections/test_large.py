@@ -19,6 +19,7 @@ from kvstore.redis.collections import sweeper
 from kvstore.redis.core.buffer import TransactionBuffer
 from kvstore.redis.core.layout import MARKER
 from kvstore.redis.core.transaction import RedisTransaction
+from kvstore.redis.server.gateway import GatewaySettings, RedisGateway
 from kvstore.redis.structures import maps
 from kvstore.redis.tree import budget, layout, pages
 from kvstore.redis.tree.ahead import LEASE_S
@@ -26,7 +27,8 @@ from kvstore.redis.tree.cache import PageCache
 from kvstore.redis.tree.errors import BudgetExceeded
 from tests.backup.files import write_file
 from tests.redis.conftest import TIMEOUT_S, Commands, words_of
-from tests.redis.memory import VALUE_BYTES_MAX, MemoryClient
+from tests.redis.memory import VALUE_BYTES_MAX, MemoryClient, MemoryTransaction
+from tests.redis.server.conftest import Peer
 from tests.support import virtual_time
 
 ELEMENTS = [b"element-%012d" % number for number in range(3000)]
@@ -331,6 +333,25 @@ async def test_pages_written_ahead_are_swept_if_the_commit_is_too_late(redis: Co
         await pushing.commit()
     assert stored(redis) == before
     assert await redis("LRANGE l 0 -1") == ELEMENTS
+
+
+@pytest.mark.usefixtures("written_ahead")
+async def test_a_sweep_keeps_the_pages_that_a_retry_has_reused(
+    redis: Commands, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await redis("RPUSH l", *ELEMENTS)
+    other, commit = Commands(client=redis.client), MemoryTransaction.commit
+
+    async def commit_after_another_write(txn: MemoryTransaction, **options: Any) -> None:
+        monkeypatch.setattr(MemoryTransaction, "commit", commit)
+        await other("LSET l 0", ELEMENTS[1])
+        await commit(txn, **options)
+
+    monkeypatch.setattr(MemoryTransaction, "commit", commit_after_another_write)
+    async with RedisGateway(lambda _token: redis.client, GatewaySettings(timeout_s=600)) as gateway:
+        assert await Peer(gateway)("LPUSH l", *ELEMENTS) == 2 * len(ELEMENTS)
+    await sweep(redis)
+    assert await redis("LRANGE l 0 -1") == [*ELEMENTS[::-1], ELEMENTS[1], *ELEMENTS[1:]]
 
 
 def test_the_sweeper_survives_errors_and_deletes_pages_that_other_gateways_left() -> None:

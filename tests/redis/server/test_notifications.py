@@ -11,6 +11,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from kvstore import HistoryGone, PermissionDenied
+from kvstore.redis.core.layout import KeyLayout
 from kvstore.redis.notifications import channels, setting
 from kvstore.redis.server.gateway import GatewaySettings, RedisGateway
 from tests.redis.memory import MemoryClient
@@ -236,6 +237,29 @@ async def test_users_cannot_forge_events_of_a_database_that_does_not_exist(
         assert await peer("PUBLISH", channel, "k") == 1
         assert len(await anonymous_listener.received()) == 1
         assert await listener.received() == []
+
+
+async def test_an_event_that_is_stored_in_one_database_cannot_name_another(
+    kv: MemoryClient,
+) -> None:
+    async with logged_in(RestrictedClient(kv, read=(b"redis/",), write=(b"redis/",))) as listener:
+        await listener.pipeline(f"{CONFIGURE} E$", "PSUBSCRIBE __keyevent@*")
+        for database, key in ((1, b"forged"), (0, b"genuine")):
+            event = channels.KeyspaceEvent(b"E$", 0, b"set", [key])
+            kv.write(KeyLayout().private_channel(database, channels.EVENTS), event.encode())
+        assert await events(listener) == [b"0 set genuine"]
+
+
+async def test_events_and_messages_arrive_in_the_order_of_their_commits(kv: MemoryClient) -> None:
+    async with logged_in(RestrictedClient(kv, read=(b"redis/",), write=(b"redis/",))) as listener:
+        await listener.pipeline(f"{CONFIGURE} E$", "PSUBSCRIBE *")
+        layout = KeyLayout()
+        for name in (b"a", b"b"):
+            event = channels.KeyspaceEvent(b"E$", 0, b"set", [name])
+            kv.write(layout.private_channel(0, channels.EVENTS), event.encode())
+            kv.write(layout.channel(b"news"), b"after " + name)
+        heard = [message for *_, message in await listener.received()]
+        assert heard == [b"a", b"after a", b"b", b"after b"]
 
 
 async def test_refused_requests_are_repeated_rarely_but_grants_reach_subscribers(

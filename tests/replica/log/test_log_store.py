@@ -95,6 +95,17 @@ def test_the_overwritten_tail_of_a_recovered_record_is_not_read() -> None:
     assert contents(log) == list(entries(1, [1, 1, 2]))
 
 
+def test_recovery_forgets_the_terms_and_memberships_of_replaced_entries() -> None:
+    disk = Disk()
+    *older, last = entries(1, [1, 1, 2])
+    disk.write((*older, replace(last, kind=EntryKind.MEMBERSHIP)))
+    disk.write(entries(2, [3, 3]))
+    log = recovered(disk)
+    assert [log.term(Index(index)) for index in (1, 2, 3)] == [1, 3, 3]
+    assert not log.membership_entries(Index(1), Index(4))
+    assert contents(log) == list(entries(1, [1, 3, 3]))
+
+
 def test_a_record_persisted_after_its_entries_were_overwritten_is_ignored() -> None:
     # Entry 1 of term 1, then of term 2, then of term 1 again, all on their way to the disk.
     disk = Disk()

@@ -149,6 +149,17 @@ def test_a_call_that_times_out_reports_its_progress_revision(world: WatchWorld) 
     assert call.result.index == world.members[world.leader].host.replicas[world.group].core.applied
 
 
+def test_a_call_that_times_out_gets_the_events_that_await_delivery(world: WatchWorld) -> None:
+    before = world.revision()
+    call = world.poll(wait_ticks=1)
+    world.write(world.group, encode_command(bytes((PUT,)), [KEY], [b""]), world.leader)
+    while world.revision() == before:
+        world.soon.popleft()()
+    assert not call.has_response
+    call.feeds.tick()
+    assert (call.keys, call.result.through) == ([KEY], before + 1)
+
+
 @pytest.mark.parametrize("ranges", [(), ((b"a", b"z"),)])
 def test_a_caller_ahead_of_a_replica_gets_no_event_twice(world: WatchWorld, ranges: Ranges) -> None:
     world.isolate(behind := world.follower)

@@ -379,6 +379,18 @@ def test_an_expire_entry_removes_a_key_only_once_its_ttl_has_passed() -> None:
 
 
 @pytest.mark.parametrize(
+    "step", [put(K, b"new"), change(K, Action.PUT, b"new", ttl_ms=500)], ids=["no TTL", "new TTL"]
+)
+def test_an_expire_entry_spares_a_key_that_was_written_again_meanwhile(step: Step) -> None:
+    partition = Partition()
+    partition.do(change(K, Action.PUT, b"old", ttl_ms=50), clock_ms=1000)
+    partition.do(step, clock_ms=1040)
+    partition.do(expire(K, 1050), clock_ms=1050)
+    partition.do(expire(K, 1050), increment(b"other", 1), clock_ms=1050)  # not the fast path
+    assert partition.value() == b"new"
+
+
+@pytest.mark.parametrize(
     ("step", "expiry_ms"),
     [
         pytest.param(put(K, b"w"), 0, id="a plain put ends the lifetime"),

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kvstore.cluster.ids import ReplicaId
+from kvstore.cluster.ids import ReplicaId, replica_of
 from kvstore.cluster.partition.meta import Move
 from kvstore.cluster.partition.planner import plan
 from kvstore.cluster.partition.planner_state import NodeObservation
@@ -122,3 +122,14 @@ def test_repair_comes_before_balance() -> None:
     commands = [command for _ in range(3) for command in cluster.step().commands]
     sources = {command.old & 0xFFFFFFFF for command in commands if isinstance(command, Move)}
     assert sources == {TWO}
+
+
+def test_no_partition_moves_for_balance_while_a_dead_node_has_replicas() -> None:
+    cluster = settled(elastic(12, 48))
+    for number in range(6):
+        cluster.join(f"newcomer-{number}")
+    cluster.fail(TWO, silent_s=DEAD_S)
+    for _ in range(3):
+        cluster.step()
+    assert any(TWO in info.replicas for info in cluster.map.partitions)
+    assert {replica_of(move.old) for move in cluster.moves} == {TWO}
