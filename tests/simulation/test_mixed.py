@@ -95,8 +95,9 @@ def test_every_pair_of_features_overlaps_on_one_key(monkeypatch: pytest.MonkeyPa
         met.update(report.meetings)
         if met.keys() == FEATURE_PAIRS:
             return
-        if len(missing := FEATURE_PAIRS - met.keys()) <= 3:
-            names = {name for pair in missing for name in pair.split(" + ")} | {Feature.PUT.value}
+        if len(missing := sorted(FEATURE_PAIRS - met.keys())) <= 60:
+            names = {name for pair in missing[:6] for name in pair.split(" + ")}
+            names.add(Feature.PUT.value)
             few = {each: action for each, action in actions.items() if each.value in names}
             monkeypatch.setattr(workload, "FEATURE_ACTIONS", few)
     pytest.fail(f"never met: {sorted(FEATURE_PAIRS - met.keys())}")

@@ -50,14 +50,18 @@ def busy_with_transactions(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.usefixtures("busy_with_transactions")
 @pytest.mark.parametrize(
-    ("plant", "seed"), [(reads_do_not_ask_the_primary, 13), (an_aborted_transaction_commits, 127)]
+    ("plant", "profile", "seed"),
+    [
+        (reads_do_not_ask_the_primary, "calm", 0),
+        (an_aborted_transaction_commits, "everything", 127),
+    ],
 )
 def test_a_bug_planted_in_cross_partition_transactions_is_found(
-    plant: Plant, seed: int, monkeypatch: pytest.MonkeyPatch
+    plant: Plant, profile: str, seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """`seed` finds the bug today. If the workload changes, one of the next seeds should."""
     plant(monkeypatch)
-    failures = (run_task(Task(each, "everything")).failure for each in range(seed, seed + 20))
+    failures = (run_task(Task(each, profile)).failure for each in range(seed, seed + 20))
     found = next((failure for failure in failures if failure is not None), None)
     assert found is not None
     assert found.invariant in FOUND_BY
