@@ -130,7 +130,7 @@ $(COMPILED_READY): pyproject.toml $(SOURCES) | $(READY_DEV)
 	rm -rf $(COMPILED)
 	tools/build_wheel.sh $(COMPILED)/dist $(BIN)/python
 	$(BIN)/python -m venv $(COMPILED)/venv
-	$(COMPILED_PYTHON) -m pip install --quiet "$$(ls $(COMPILED)/dist/*.whl)[dev]"
+	$(COMPILED_PYTHON) -m pip install --quiet --no-compile "$$(ls $(COMPILED)/dist/*.whl)[dev]"
 	ln -s ../../benchmarks ../../docs ../../examples ../../monitoring $(COMPILED)
 	@touch $@
 
