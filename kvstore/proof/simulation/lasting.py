@@ -36,8 +36,8 @@ _GUEST_SLOWDOWN: Final = 16
 _OUTLASTS_SHARE: Final = 0.5
 """Share of seeds whose lasting fault stays while random faults follow."""
 _SENT_FACTOR_MAX: Final = 1.5
-_OTHER_BYTES_PER_S: Final = 20_000
-"""An allowance for all that one node sends to another, besides the large values."""
+_OTHER_BYTES_PER_S: Final = 40_000
+"""An allowance, for each copy, for heartbeats, probes and the writes of the other clients."""
 
 
 class LastingPhase:
