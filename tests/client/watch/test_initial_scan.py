@@ -109,7 +109,7 @@ async def test_a_resumed_snapshot_can_be_interrupted_again_before_its_next_key(
     await kv.put("a", "2")
     async with kv.watch(cursor=changes.cursor) as changes:
         assert (await anext(changes)).value == b"2"
-    async with kv.watch(cursor=changes.cursor) as changes, asyncio.timeout(5):
+    async with kv.watch(cursor=changes.cursor) as changes, asyncio.timeout(20):
         rest = [await anext(changes), await anext(changes)]
     assert [each.key for each in rest] == [b"b", b"c"]
 

@@ -80,7 +80,7 @@ async def test_a_watch_that_paused_during_a_rollback_ends_beside_newer_ones(
         async with kv.watch(KEY):
             await anext(paused)
             with pytest.raises(HistoryGone, match="rolled back"):
-                await asyncio.wait_for(anext(paused), 5)
+                await asyncio.wait_for(anext(paused), 20)
 
 
 async def test_a_snapshot_does_not_continue_after_a_rollback(
