@@ -36,8 +36,10 @@ _GUEST_SLOWDOWN: Final = 16
 _OUTLASTS_SHARE: Final = 0.5
 """Share of seeds whose lasting fault stays while random faults follow."""
 _SENT_FACTOR_MAX: Final = 1.5
-_OTHER_BYTES_PER_S: Final = 40_000
-"""An allowance, for each copy, for heartbeats, probes and the writes of the other clients."""
+_OTHER_BYTES_PER_S: Final = 20_000
+"""An allowance for each copy of the other clients' writes."""
+_IDLE_BYTES_PER_S: Final = 5_000
+"""An allowance for the heartbeats and probes on each link."""
 
 
 class LastingPhase:
@@ -146,7 +148,7 @@ class LastingPhase:
             ("the nodes", list(permutations(nodes, 2)), cluster.config.any_settings.replicas - 1),
         ):
             sent = sum(cluster.network.link(*link).sent_bytes for link in links)
-            allowance = _OTHER_BYTES_PER_S * cluster.now_s * copies
-            if sent > _SENT_FACTOR_MAX * copies * written + allowance:
+            other_bytes_per_s = _OTHER_BYTES_PER_S * copies + _IDLE_BYTES_PER_S * len(links)
+            if sent > _SENT_FACTOR_MAX * copies * written + other_bytes_per_s * cluster.now_s:
                 detail = f"{who} sent {sent} bytes for {copies} copies of {written} bytes"
                 raise Violation("nothing is sent twice", detail)
