@@ -59,6 +59,8 @@ class TunnelTransport(asyncio.Transport):
     def write(self, data: Any) -> None:
         """Sends `data`, and pauses the protocol if the connection to the relay is full."""
         for start in range(0, len(data), PIECE_BYTES_MAX):
+            if self._relay.transport.is_closing():
+                return  # `connection_lost` follows
             piece = bytes(data[start : start + PIECE_BYTES_MAX])
             self._call.write(TunnelRequest(data=piece).SerializeToString())
         if self._relay.outflow.is_full and not self._is_full:

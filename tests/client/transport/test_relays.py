@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import socket
 from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
@@ -16,7 +17,9 @@ from kvstore.client import AsyncClient
 from kvstore.client.transport.channel import STATUS, DirectChannel
 from kvstore.client.transport.connection import ConnectionPool
 from kvstore.client.transport.relays import RelayedRoute, RelaySearch
-from kvstore.net.http2.tunnel import TUNNEL
+from kvstore.net.http2 import frames
+from kvstore.net.http2.calls import ClientLink
+from kvstore.net.http2.tunnel import TUNNEL, TunnelTransport
 from kvstore.net.status import CallFailed, Code
 from kvstore.security.access import Role
 from kvstore.security.login import NO_LOGIN, Login, with_token
@@ -136,3 +139,25 @@ async def test_a_silent_connection_is_replaced_although_the_first_search_for_a_r
     await asyncio.wait_for(is_closed.wait(), 30)
     assert connection.endpoint == route.endpoint
     await pool.close()
+
+
+async def test_a_large_write_to_a_relay_that_has_just_died_ends_the_tunnel_without_warnings(
+    caplog: pytest.LogCaptureFixture,
+) -> None:
+    ours, theirs = socket.socketpair()
+    _, link = await asyncio.get_running_loop().create_connection(
+        lambda: ClientLink("relay"), sock=ours
+    )
+    window = frames.window_update(0, 1 << 20)
+    sizes = [
+        (frames.Setting.INITIAL_WINDOW_SIZE, 1 << 20),
+        (frames.Setting.MAX_FRAME_SIZE, 1 << 20),
+    ]
+    theirs.send(frames.settings(sizes) + window)
+    await link.opened
+    is_lost = asyncio.Event()
+    tunnel = TunnelTransport(link, "n2", (), Mock(connection_lost=lambda _: is_lost.set()))
+    theirs.close()
+    tunnel.write(bytes(512 << 10))
+    await asyncio.wait_for(is_lost.wait(), 30)
+    assert not caplog.text
