@@ -53,18 +53,21 @@ class MembershipReconciler:
             if group == META_GROUP:
                 voters = _meta_member_ids(cluster_map.voters)
                 learners = _meta_member_ids(cluster_map.members) - voters
-                self._reconcile(replica, Members(voters, learners))
+                self._reconcile(replica, voters, learners)
             else:
                 members = cluster_map.partitions[partition_of(group)].members
-                self._reconcile(replica, Members(frozenset(members)))
+                self._reconcile(replica, frozenset(members), frozenset())
 
-    def _reconcile(self, replica: Replica, wanted: Members) -> None:
+    def _reconcile(
+        self, replica: Replica, voters: frozenset[MemberId], learners: frozenset[MemberId]
+    ) -> None:
         configuration = replica.core.configuration
+        if configuration.voters == voters and configuration.learners == learners:
+            return
+        if configuration.is_joint or not self._is_map_fresh(replica):
+            return
         present = Members(configuration.voters, configuration.learners)
-        if configuration.is_joint or present == wanted:
-            return
-        if not self._is_map_fresh(replica):
-            return
+        wanted = Members(voters, learners)
         lags = reachable_lags(self._host, replica)
         if replica.group == META_GROUP:
             step = next_meta_membership(present, wanted, lags)

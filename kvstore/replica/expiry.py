@@ -273,12 +273,12 @@ class KeyExpirer(HostPart):
         self._late_ms = 0
         self._allowance.renew()
         for position, replica in enumerate(replicas[first:] + replicas[:first], first):
-            if not self._allowance.has_time():
-                self._turn = position
-                break
             state = replica.state
             if state is None or state.expiries.is_empty or not replica.is_leader:
                 continue
+            if not self._allowance.has_time():
+                self._turn = position
+                break
             leader_term = self._leader_term(replica)
             clock_ms = leader_term.clock_ms
             is_expiring = leader_term.last_of_tick > replica.core.applied

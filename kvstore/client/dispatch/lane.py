@@ -439,13 +439,6 @@ class Lane(ABC):
         self._small_until_s = self._loop.time() + SMALL_CALLS_S
         return True
 
-    def _adapt_call_size(self, call: BatchRpc, response_bytes: int) -> None:
-        """Shrinks the next calls if `call` was slow, and lets them grow if it was fast."""
-        now_s, size = self._loop.time(), max(call.cost_bytes, response_bytes)
-        self.size.record_call(size, now_s - call.started_s, now_s >= self._small_until_s)
-        if not self.kind.is_write:
-            self.size.record_reads(sum([len(each) for _, each in call.parts]), response_bytes)
-
     def _halve_read_batch(self, operations: int) -> bool:
         """Halves the number of reads per RPC after an RPC with `operations` reads has failed.
 

@@ -223,9 +223,13 @@ class RetryingLane(Lane):
 
     def _on_served(self, call: BatchRpc, response_bytes: int) -> None:
         """Sizes the next calls by `call`, and counts it as progress if it was large."""
-        self._adapt_call_size(call, response_bytes)
-        if max(call.cost_bytes, response_bytes) > SMALL_BYTES:
+        size = max(call.cost_bytes, response_bytes)
+        if size > SMALL_BYTES:
+            now_s = self._loop.time()
+            self.size.record_call(size, now_s - call.started_s, now_s >= self._small_until_s)
             self._dispatcher.extend_deadlines(self.node.replica)
+        if not self.kind.is_write:
+            self.size.record_reads(sum([len(each) for _, each in call.parts]), response_bytes)
 
     def _give_up_if_too_late(
         self, call: BatchRpc, section: Section, response: kv_pb2.BatchResponse, number: int
