@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
+import sys
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Final
@@ -34,6 +35,9 @@ _SLICE_BYTES_MAX: Final = 1 << 20
 _SLICE_S: Final = 0.05
 """Slices grow or shrink until the link carries one in about this time."""
 _NOTSENT_LOWAT: Final[int] = getattr(socket, "TCP_NOTSENT_LOWAT", 0)
+_THIN_LINEAR_TIMEOUTS: Final[int] = 16 if sys.platform == "linux" else 0
+"""With few packets in flight, as with heartbeats, TCP then resends a lost one six times before it
+backs off. Python names this option only from 3.12 on."""
 
 
 class FlowControlledWriter:
@@ -68,6 +72,7 @@ class FlowControlledWriter:
         """Starts writing to `transport`, and limits its buffer and the queue of its socket."""
         self.transport = transport
         transport.set_write_buffer_limits(high=_SLICE_BYTES_MIN, low=0)
+        self._set_tcp_option(_THIN_LINEAR_TIMEOUTS, 1)
         self._resize_slices(_SLICE_BYTES_FIRST)
 
     def pause(self) -> None:
@@ -95,10 +100,14 @@ class FlowControlledWriter:
             return
         self._slice_bytes = size
         # Without this option, small messages wait behind whatever fits into the socket's buffer.
+        self._set_tcp_option(_NOTSENT_LOWAT, size)
+
+    def _set_tcp_option(self, option: int, value: int) -> None:
+        """Sets an option of the socket, unless `option` is 0 because the system lacks it."""
         with suppress(OSError):
             tcp_socket = self.transport.get_extra_info("socket")
-            if tcp_socket is not None and _NOTSENT_LOWAT:
-                tcp_socket.setsockopt(socket.IPPROTO_TCP, _NOTSENT_LOWAT, size)
+            if tcp_socket is not None and option:
+                tcp_socket.setsockopt(socket.IPPROTO_TCP, option, value)
 
     @property
     def is_blocked(self) -> bool:

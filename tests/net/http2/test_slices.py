@@ -4,11 +4,14 @@ while its bytes move."""
 from __future__ import annotations
 
 import asyncio
+import socket
+import sys
 
 import pytest
 
 from kvstore.net.http2 import frames, link
 from kvstore.net.http2.frames import FrameType, Setting
+from kvstore.net.http2.outflow import FlowControlledWriter
 from tests.net.http2.support import (
     FakeTransport,
     Service,
@@ -123,3 +126,16 @@ async def test_a_closed_connection_is_aborted_only_when_it_stops_draining(monkey
     await until(lambda: pipe.is_aborted)
     await asyncio.sleep(0)
     assert not sizes
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux has TCP_THIN_LINEAR_TIMEOUTS")
+async def test_a_socket_has_a_short_queue_and_resends_lost_heartbeats_without_backoff() -> None:
+    loop = asyncio.get_running_loop()
+    with socket.create_server(("127.0.0.1", 0)) as listening:
+        transport, _ = await loop.create_connection(asyncio.Protocol, *listening.getsockname())
+        FlowControlledWriter(loop).attach(transport)
+        ours = transport.get_extra_info("socket")
+        assert ours.getsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT) == 32 << 10
+        assert ours.getsockopt(socket.IPPROTO_TCP, getattr(socket, "TCP_THIN_LINEAR_TIMEOUTS", 16))
+        transport.abort()
+        await asyncio.sleep(0)
