@@ -90,6 +90,8 @@ class NodeConnection:
     @property
     def advice(self) -> str:
         """A hint to append to the error message if the node cannot be reached."""
+        if self._relays.refusal:
+            return f"{self._failed_lookup}; {self._relays.refusal}"
         if self.address in self._fallback_routes:
             return f"{self._failed_lookup}; no endpoint leads there either: give one that does"
         return self._failed_lookup

@@ -78,6 +78,8 @@ class RelaySearch:
         self._attempts = 0
         self._pause_s = PAUSE_S_MIN
         self._not_before_s = 0.0
+        self.refusal = ""
+        """Why a relay had no room for the tunnel in the last search; empty if none was full."""
 
     async def find(self, avoid: str = "") -> RelayedRoute | None:
         """Returns a connected route through a node other than `avoid`, or None. Returns None at
@@ -91,15 +93,19 @@ class RelaySearch:
             if (relay_id := self._known.node_at(address)) not in (None, node_id, avoid)
             and (open_tunnel := getattr(channel, "open_tunnel", None)) is not None
         ]
+        refusal = ""
         for _ in relays[:RELAYS_PER_SEARCH]:
             relay_id, open_tunnel = relays[self._attempts % len(relays)]
             self._attempts += 1
             try:
                 tunnel = await open_tunnel(node_id)
-            except CallFailed:
+            except CallFailed as error:
+                if error.code is Code.RESOURCE_EXHAUSTED:
+                    refusal = error.details
                 continue
-            self._pause_s = PAUSE_S_MIN
+            self._pause_s, self.refusal = PAUSE_S_MIN, ""
             return RelayedRoute(str(relay_id), self._address, tunnel, node_id)
+        self.refusal = refusal
         if relays:
             self._not_before_s = loop.time() + self._pause_s
             self._pause_s = min(PAUSE_S_MAX, 2 * self._pause_s)

@@ -100,6 +100,21 @@ async def test_a_relay_serves_only_users_and_only_other_nodes_and_only_so_many(
         await channel.close()
 
 
+async def test_a_client_says_when_the_relays_are_full() -> None:
+    full = CallFailed(Code.RESOURCE_EXHAUSTED, "n2 relays as many connections as it may")
+    refused = AsyncMock(side_effect=CallFailed(Code.UNAVAILABLE, ""))
+    blocked = Mock(is_ready=lambda: False, connected=AsyncMock(return_value=False), call=refused)
+    blocked.configure_mock(problem="", is_handshaking=False, close=AsyncMock())
+    other = Mock(open_tunnel=AsyncMock(side_effect=full), close=AsyncMock())
+    pool = ConnectionPool(open_channel=Mock(side_effect=[blocked, other]))
+    pool.fallback_routes.node_at = lambda address: address.partition(":")[0]
+    connection, _ = pool.to("n1:7000"), pool.to("n2:7000")
+    with pytest.raises(CallFailed):
+        await connection.call(STATUS, STATUS.request(), 30)
+    assert connection.advice == f"; {full.details}"
+    await pool.close()
+
+
 async def test_a_node_of_an_earlier_release_refuses_to_relay_and_keeps_serving(
     cluster: FakeCluster,
 ) -> None:
