@@ -228,11 +228,14 @@ class ClusterStatus:
 
     @property
     def badly_linked_nodes(self) -> tuple[NodeId, ...]:
-        """The nodes that have the most faulty links, and so are the likely cause."""
+        """The nodes that have the most faulty links, and so are the likely cause. Among equals, a
+        node that does not respond is more likely."""
         ends = Counter(
             end for link in self.links if link.fault for end in (link.sender, link.receiver)
         )
-        return tuple(sorted(name for name in ends if ends[name] == max(ends.values())))
+        most = {name for name in ends if ends[name] == max(ends.values())}
+        silent = {node.node_id for node in self.nodes if not node.is_reachable}
+        return tuple(sorted(most & silent or most))
 
     @property
     def is_degraded(self) -> bool:

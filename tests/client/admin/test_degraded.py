@@ -123,6 +123,11 @@ def test_a_cut_link_counts_only_between_running_nodes(nodes: Nodes, blamed: tupl
     assert nodes.status()[0].badly_linked_nodes == blamed
 
 
+def test_of_the_two_ends_of_a_faulty_link_the_one_that_does_not_respond_is_blamed() -> None:
+    status, _ = Nodes({1: inf}).status()
+    assert replace(status, links=(LinkStatus(N2, N1, fault="stuck"),)).badly_linked_nodes == (N1,)
+
+
 PROBLEMS = "n2 -> n1 stalls 40% of the time; n3 -> n1 stalls 40% of the time"
 LOSSY = replace(
     cluster_of(),
