@@ -167,7 +167,7 @@ class EncryptedTransport(asyncio.Protocol, asyncio.Transport):
 
     def is_closing(self) -> bool:
         """Returns whether the connection is closing or closed."""
-        return self._is_closing
+        return self._is_closing or self._socket_transport.is_closing()
 
     def pause_reading(self) -> None:
         """Pauses reading from the socket."""

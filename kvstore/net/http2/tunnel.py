@@ -59,7 +59,7 @@ class TunnelTransport(asyncio.Transport):
     def write(self, data: Any) -> None:
         """Sends `data`, and pauses the protocol if the connection to the relay is full."""
         for start in range(0, len(data), PIECE_BYTES_MAX):
-            if self._relay.transport.is_closing():
+            if self.is_closing():
                 return  # `connection_lost` follows
             piece = bytes(data[start : start + PIECE_BYTES_MAX])
             self._call.write(TunnelRequest(data=piece).SerializeToString())
@@ -76,8 +76,8 @@ class TunnelTransport(asyncio.Transport):
         self._end(None, abort=True)
 
     def is_closing(self) -> bool:
-        """Returns whether the tunnel is closed."""
-        return self._is_closing
+        """Returns whether the tunnel is closing or closed."""
+        return self._is_closing or self._relay.transport.is_closing()
 
     def pause_reading(self) -> None:
         """Stops reading from the relay."""

@@ -103,6 +103,23 @@ async def test_a_changed_byte_ends_the_connection(certs: Certs) -> None:
     assert caught.value.code is Code.UNAVAILABLE
 
 
+async def test_no_slice_is_written_to_a_socket_that_has_failed(certs: Certs) -> None:
+    wire = Wire(certs, lambda: 1 << 20)
+    wire.relay()
+    socket = wire.pipes[0]
+
+    def write_and_fail(data: bytes) -> None:
+        FakeTransport.write(socket, data)
+        socket.is_shut = len(data) > 16 << 10  # asyncio calls connection_lost only later
+
+    socket.write = write_and_fail
+    call = wire.client.unary(path("Echo"), bytes(1 << 20), 30, bytes)
+    assert len(socket.written) < 64 << 10
+    wire.ends[0].connection_lost(ConnectionResetError())
+    with pytest.raises(CallFailed, match="lost"):
+        await call
+
+
 async def test_each_end_notices_that_the_other_has_closed(certs: Certs) -> None:
     for closing in (0, 1):
         wire = Wire(certs, lambda: 1 << 20)
