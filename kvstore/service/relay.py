@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import socket
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import replace
@@ -14,6 +13,7 @@ from kvstore.cluster.partition.map import ClusterMap
 from kvstore.errors import ResourceExhausted, Unavailable
 from kvstore.generated.kvstore.v1.relay_pb2 import TunnelResponse
 from kvstore.net.http2.connecting import CONNECT_ERRORS, resolve_host
+from kvstore.net.http2.outflow import limit_socket_queue
 from kvstore.net.http2.tunnel import PIECE_BYTES_MAX
 from kvstore.net.status import Code
 from kvstore.service.kv.quotas import FairShareBudget, quota_owner
@@ -95,11 +95,8 @@ async def _copy_both_ways(
     has_client_begun = asyncio.Event()
 
     async def to_node() -> None:
-        with suppress(OSError):
-            # Keep the socket's queue short, because the client's pings wait behind it.
-            if (option := getattr(socket, "TCP_NOTSENT_LOWAT", None)) is not None:
-                tcp_socket = writer.get_extra_info("socket")
-                tcp_socket.setsockopt(socket.IPPROTO_TCP, option, 4 * PIECE_BYTES_MAX)
+        # Keep the socket's queue short, because the client's pings wait behind it.
+        limit_socket_queue(writer.transport, 4 * PIECE_BYTES_MAX)
         with suppress(OSError):
             while (request := await context.read()) is not None and not writer.is_closing():
                 has_client_begun.set()

@@ -72,7 +72,7 @@ class FlowControlledWriter:
         """Starts writing to `transport`, and limits its buffer and the queue of its socket."""
         self.transport = transport
         transport.set_write_buffer_limits(high=_SLICE_BYTES_MIN, low=0)
-        self._set_tcp_option(_THIN_LINEAR_TIMEOUTS, 1)
+        _set_tcp_option(transport, _THIN_LINEAR_TIMEOUTS, 1)
         self._resize_slices(_SLICE_BYTES_FIRST)
 
     def pause(self) -> None:
@@ -99,15 +99,8 @@ class FlowControlledWriter:
         if size == self._slice_bytes:
             return
         self._slice_bytes = size
-        # Without this option, small messages wait behind whatever fits into the socket's buffer.
-        self._set_tcp_option(_NOTSENT_LOWAT, size)
-
-    def _set_tcp_option(self, option: int, value: int) -> None:
-        """Sets an option of the socket, unless `option` is 0 because the system lacks it."""
-        with suppress(OSError):
-            tcp_socket = self.transport.get_extra_info("socket")
-            if tcp_socket is not None and option:
-                tcp_socket.setsockopt(socket.IPPROTO_TCP, option, value)
+        # Without this limit, small messages wait behind whatever fits into the socket's buffer.
+        limit_socket_queue(self.transport, size)
 
     @property
     def is_blocked(self) -> bool:
@@ -271,6 +264,19 @@ class FlowControlledWriter:
     def _notify_writable(self) -> None:
         if not self._blocked:
             self.on_writable()
+
+
+def limit_socket_queue(transport: asyncio.BaseTransport, size: int) -> None:
+    """Limits the unsent bytes in the socket of `transport` to about `size`, if the system can."""
+    _set_tcp_option(transport, _NOTSENT_LOWAT, size)
+
+
+def _set_tcp_option(transport: asyncio.BaseTransport, option: int, value: int) -> None:
+    """Sets an option of the socket, unless `option` is 0 because the system lacks it."""
+    with suppress(OSError):
+        tcp_socket = transport.get_extra_info("socket")
+        if tcp_socket is not None and option:
+            tcp_socket.setsockopt(socket.IPPROTO_TCP, option, value)
 
 
 def _check_window(size: int) -> None:
