@@ -71,11 +71,17 @@ V0_1: Final = Release("0.1.0", "f8b6424", level=0)
 V0_2: Final = Release("0.2.0", "6831d8e8", level=1)
 V0_3: Final = Release("0.3.0", "c03620b7", level=2)
 V0_4: Final = Release("0.4.0", "54ac6a30", level=3)
-RELEASES: Final = (V0_1, V0_2, V0_3, V0_4)
+V0_5: Final = Release("0.5.0", "f60bfaa5", level=4)
+RELEASES: Final = (V0_1, V0_2, V0_3, V0_4, V0_5)
 
-for_each_release: Final = pytest.mark.parametrize(
-    "release", RELEASES, ids=lambda release: release.version
-)
+
+def for_releases_since(first: Release) -> pytest.MarkDecorator:
+    """Runs a test with `first` and with each later release."""
+    releases = RELEASES[RELEASES.index(first) :]
+    return pytest.mark.parametrize("release", releases, ids=lambda release: release.version)
+
+
+for_each_release: Final = for_releases_since(V0_1)
 
 
 @contextmanager

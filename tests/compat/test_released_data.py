@@ -16,7 +16,7 @@ from redis import Redis
 from kvstore import Client, LocalCluster, ScrubVerdict
 from kvstore.cluster.levels import LEVEL
 from tests.compat import released
-from tests.compat.released import V0_2, V0_3, V0_4, Release, for_each_release
+from tests.compat.released import V0_2, V0_3, V0_4, Release, for_each_release, for_releases_since
 from tests.conftest import Command
 from tests.redis.test_process import gateway
 
@@ -55,7 +55,7 @@ def test_a_cluster_stored_by_a_release_serves_all_its_data(
         assert kv.get("after-n3") == b"n3 has this"
 
 
-@pytest.mark.parametrize("release", [V0_2, V0_3, V0_4], ids=lambda release: release.version)
+@for_releases_since(V0_2)
 def test_cursors_users_and_roles_of_a_release_still_work(
     release: Release, tmp_path: Path, command: Command
 ) -> None:
@@ -112,7 +112,7 @@ def _redis_of(release: Release, folder: Path) -> Iterator[Redis]:
         yield redis
 
 
-@pytest.mark.parametrize("release", [V0_3, V0_4], ids=lambda release: release.version)
+@for_releases_since(V0_3)
 def test_redis_data_of_a_release_can_be_read_and_changed(release: Release, tmp_path: Path) -> None:
     stored = release.read("redis")
     with _redis_of(release, tmp_path) as redis:
@@ -124,9 +124,12 @@ def test_redis_data_of_a_release_can_be_read_and_changed(release: Release, tmp_p
         assert redis.xadd("stream:large", {"n": 1}, id="9000-0") == b"9000-0"
 
 
-def test_consumer_groups_hyperloglogs_and_places_of_a_release_still_work(tmp_path: Path) -> None:
+@for_releases_since(V0_4)
+def test_consumer_groups_hyperloglogs_and_places_of_a_release_still_work(
+    release: Release, tmp_path: Path
+) -> None:
     """A consumer has read 2,000 of the 2,003 entries, and has acknowledged the first one."""
-    with _redis_of(V0_4, tmp_path) as redis:
+    with _redis_of(release, tmp_path) as redis:
         [(_, unread)] = redis.xreadgroup("workers", "b", {"group:large": ">"})
         assert [name for name, _ in unread] == [b"2001-0", b"2002-0", b"2003-0"]
         assert redis.xclaim("group:large", "workers", "b", 0, ["2-0"], justid=True) == [b"2-0"]
@@ -170,19 +173,20 @@ def test_a_backup_of_a_release_is_restored_completely(
             _assert_has_all_values(kv, release)
 
 
+@for_releases_since(V0_4)
 @pytest.mark.parametrize(("is_at_time", "archived"), [(True, b"step 2"), (False, b"step 3")])
 def test_a_continuous_backup_of_a_release_is_restored_to_a_time_and_to_its_end(
-    is_at_time: bool, archived: bytes, tmp_path: Path, command: Command
+    release: Release, is_at_time: bool, archived: bytes, tmp_path: Path, command: Command
 ) -> None:
-    V0_4.unpack("archive", tmp_path)
-    when = ("--at", (V0_4.folder / "archive.time").read_text().strip()) if is_at_time else ()
+    release.unpack("archive", tmp_path)
+    when = ("--at", (release.folder / "archive.time").read_text().strip()) if is_at_time else ()
     with LocalCluster(nodes=1, partitions=8) as cluster:
         at = ("--endpoints", cluster.endpoints, "--timeout", "30")
         finished = command("restore", str(tmp_path / "archive"), *when, "--verify", *at)
         assert finished.code == 0, finished.err
         with Client(cluster.endpoints, timeout_s=30) as kv:
             assert kv.get("archived") == archived
-            _assert_has_all_values(kv, V0_4)
+            _assert_has_all_values(kv, release)
 
 
 def _assert_has_all_values(kv: Client, release: Release) -> None:

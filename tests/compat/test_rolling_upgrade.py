@@ -187,13 +187,15 @@ async def _only_features_of_the_release_work(kv: AsyncClient, endpoints: str) ->
         await kv.run(_put_5000)
 
 
-def _the_release_refuses(data: Path) -> None:
-    """Asserts that the release refuses the data: once the level has risen, there is no
-    downgrade."""
+def _the_release_opens_only_its_own_level(data: Path) -> None:
+    """Asserts that the release refuses the data if the level has risen, and otherwise opens it."""
     command = (RELEASED, "-P", "-m", "kvstore", "inspect", str(data))
-    refused = subprocess.run(command, capture_output=True, text=True, check=False, cwd=data)
-    assert refused.returncode == 2
-    assert re.search(r"has format \d+, and this release knows only .*: start", refused.stderr)
+    done = subprocess.run(command, capture_output=True, text=True, check=False, cwd=data)
+    if RELEASE.level == LEVEL:
+        assert done.returncode == 0, done.stderr
+    else:
+        assert done.returncode == 2
+        assert re.search(r"has format \d+, and this release knows only .*: start", done.stderr)
 
 
 @pytest.mark.parametrize("how", ["stop", "kill"])
@@ -244,7 +246,7 @@ async def test_a_rolling_upgrade_under_load_loses_nothing(
         }
     assert load.tally.refused == 0
     await asyncio.to_thread(cluster.stop, "n1")
-    _the_release_refuses(cluster.data_dir / "n1" / "data")
+    _the_release_opens_only_its_own_level(cluster.data_dir / "n1" / "data")
 
 
 async def test_nodes_of_the_release_ignore_trace_context(

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, fields, replace
@@ -275,13 +276,12 @@ class ClusterStatus:
     @property
     def older_nodes(self) -> tuple[NodeId, ...]:
         """The responding nodes that still run an older release during an upgrade."""
-        if all((node.level or 0) <= self.level for node in self.nodes):
-            return ()
-        return tuple(
-            node.node_id
+        releases = {
+            node.node_id: (node.level, [*map(int, re.findall(r"\d+", node.version or "")[:3])])
             for node in self.nodes
-            if node.level is not None and node.level <= self.level
-        )
+            if node.level is not None
+        }
+        return tuple(name for name, each in releases.items() if each < max(releases.values()))
 
     @property
     def lacks_majority(self) -> bool:
