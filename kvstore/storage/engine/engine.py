@@ -74,8 +74,12 @@ class WriteBatch(Protocol):
     def delete(self, key: bytes, /) -> None:
         """Removes `key` if it is there."""
 
-    def delete_range(self, start: bytes, end: bytes, /) -> None:
-        """Removes every key in start ≤ key < end; raises ValueError when start > end."""
+    def delete_range(self, start: bytes, end: bytes, size: int | None = None, /) -> None:
+        """Removes every key in start ≤ key < end; raises ValueError when start > end.
+
+        `size` is the approximate number of bytes in the range, if the caller knows it. The engine
+        uses it to decide whether reclaiming the space is worth a compaction.
+        """
 
     def __len__(self) -> int:
         """Returns the number of changes."""

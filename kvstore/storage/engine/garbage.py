@@ -10,20 +10,22 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
-from math import ceil
+from math import ceil, inf
+from operator import itemgetter
 from typing import Final
-
-from kvstore.storage.engine.keys import is_data_key
 
 REWRITE_RATIO_MAX: Final = 8
 """A compaction is profitable if it rewrites at most this many bytes per byte that it frees."""
 OVERHEAD_BYTES: Final = 16 << 20
 """The fixed cost of a compaction, as bytes to rewrite. It keeps small compactions rare."""
+SPARE_TIME_OVERHEAD_BYTES: Final = 2 << 20
+"""The fixed cost of a compaction that runs in spare time."""
 TOMBSTONE_BYTES: Final = 64
-"""The assumed minimum size of a deleted record together with its tombstone."""
-TOMBSTONES_MIN: Final = 4096
-"""The fewest tombstones of internal records that justify a compaction. Each write leaves one such
-tombstone."""
+"""The assumed size of a deleted key together with its tombstone."""
+NEEDED_BYTES_MIN: Final = 4096
+"""Deleted values of less than a disk block do not justify a compaction, even on a full disk."""
+_UNKNOWN_RANGE_SHARE: Final = 4
+"""A deleted range of unknown size is assumed to fill 1/4 of each file that it covers in part."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,6 +40,8 @@ class TableFile:
     """The number of values and tombstones; 0 if unknown. RocksDB reads this count from only a few
     files at a time, so after a restart most files of a large engine lack it."""
     tombstones: int
+    written_s: float
+    """When the file was written, in seconds since the epoch."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,8 +51,13 @@ class PendingDeletes:
     start: bytes
     end: bytes
     tombstones: int
-    values: int
-    """How many of the tombstones may hide a user's value, which can be of any size."""
+    value_bytes: int
+    """The estimated size of the deleted values."""
+
+    @property
+    def freed_bytes(self) -> int:
+        """The estimated space that a compaction of the range would free."""
+        return self.tombstones * TOMBSTONE_BYTES + self.value_bytes
 
     def merged(self, other: PendingDeletes) -> PendingDeletes:
         """Returns the deletes of this range and of `other` combined, in one range that
@@ -57,11 +66,11 @@ class PendingDeletes:
             min(self.start, other.start),
             max(self.end, other.end),
             self.tombstones + other.tombstones,
-            self.values + other.values,
+            self.value_bytes + other.value_bytes,
         )
 
 
-_NO_FILE: Final = TableFile(level=0, first=b"", last=b"", size=0, entries=0, tombstones=0)
+_NO_FILE: Final = TableFile(0, b"", b"", size=0, entries=0, tombstones=0, written_s=inf)
 
 
 class GarbageTracker:
@@ -78,14 +87,16 @@ class GarbageTracker:
         """The pending deletes, by the position of their file in `_files`."""
         self._all_bytes = self._all_values = 0
         """Totals over the files of all levels."""
+        self._top_bytes = 0
+        """The size of the first level below level 0. A compaction of any range merges the latest
+        flushes into that level, and they may overlap all of it."""
         self.set_files(files)
         for file in files:
-            end = file.last + b"\0"
-            if file.tombstones >= len(self._split_by_file(file.first, end)):
-                self.add(PendingDeletes(file.first, end, file.tombstones, file.tombstones))
-
-    def __len__(self) -> int:
-        return len(self._deletes)
+            if file.tombstones:
+                value_bytes = file.tombstones * self._average_bytes
+                self.add(
+                    PendingDeletes(file.first, file.last + b"\0", file.tombstones, value_bytes)
+                )
 
     def set_files(self, files: Sequence[TableFile]) -> None:
         """Updates the list of the engine's files, as after a flush or a compaction.
@@ -95,6 +106,8 @@ class GarbageTracker:
         files = _with_entries(files)
         self._all_bytes = sum([file.size for file in files])
         self._all_values = sum([file.entries - file.tombstones for file in files])
+        top = min([file.level for file in files if file.level], default=0)
+        self._top_bytes = sum([file.size for file in files if file.level == top])
         level = max([file.level for file in files], default=0)
         deepest = [file for file in files if file.level == level]
         self._files = sorted(deepest, key=lambda file: file.first) or [_NO_FILE]
@@ -106,57 +119,61 @@ class GarbageTracker:
     def add(self, deletes: PendingDeletes) -> None:
         """Records `deletes`, divided equally among the table files that their range overlaps."""
         parts = self._split_by_file(deletes.start, deletes.end)
-        tombstones, values = (
-            ceil(deletes.tombstones / len(parts)),
-            ceil(deletes.values / len(parts)),
-        )
+        tombstones = ceil(deletes.tombstones / len(parts))
+        value_bytes = ceil(deletes.value_bytes / len(parts))
         for start, end in parts:
-            position, share = (
-                self._file_position(start),
-                PendingDeletes(start, end, tombstones, values),
-            )
+            position = self._file_position(start)
+            share = PendingDeletes(start, end, tombstones, value_bytes)
             known = self._deletes.get(position)
             self._deletes[position] = share if known is None else known.merged(share)
 
-    def add_keys(self, deleted: Sequence[bytes]) -> None:
-        """Attributes each of the `deleted` keys to the table file whose range contains it.
+    def add_keys(self, deleted: Sequence[tuple[bytes, int | None]]) -> int:
+        """Attributes each deleted key to the table file whose range contains it.
 
-        An item of `deleted` may be just a prefix of the deleted key.
+        An item of `deleted` is a key or a prefix of it, and the size of its value. A size of None
+        counts as the file's average. Returns the total size of the values.
         """
-        keys = sorted(deleted)
-        at = 0
+        items = sorted(deleted, key=itemgetter(0))
+        keys = [key for key, _ in items]
+        at = total = 0
         while at < len(keys):
-            following = self._file_position(keys[at]) + 1
-            is_last = following == len(self._firsts)
-            until = len(keys) if is_last else bisect_left(keys, self._firsts[following])
-            values = sum(map(is_data_key, keys[at:until]))
-            self.add(PendingDeletes(keys[at], keys[until - 1] + b"\xff", until - at, values))
-            at = until
+            position = self._file_position(keys[at])
+            is_last = position + 1 == len(self._firsts)
+            until = len(keys) if is_last else bisect_left(keys, self._firsts[position + 1])
+            file = self._files[position]
+            average = file.size // max(1, file.entries)
+            value_bytes = sum([average if size is None else size for _, size in items[at:until]])
+            self.add(PendingDeletes(keys[at], keys[until - 1] + b"\xff", until - at, value_bytes))
+            at, total = until, total + value_bytes
+        return total
 
-    def add_range(self, start: bytes, end: bytes) -> None:
-        """Counts a deleted range. A file that the range covers only partly counts as one deleted
-        value."""
+    def add_range(self, start: bytes, end: bytes, size: int | None) -> None:
+        """Counts a deleted range that held `size` bytes. None means much, but an unknown amount."""
+        if size is not None:
+            self.add(PendingDeletes(start, end, 1, size))
+            return
         for low, high in self._split_by_file(start, end):
             file = self._files[self._file_position(low)]
-            count = file.entries if low <= file.first and file.last < high else 1
-            self.add(PendingDeletes(low, high, count, count))
+            is_whole = low <= file.first and file.last < high
+            share = file.size if is_whole else (file.size + OVERHEAD_BYTES) // _UNKNOWN_RANGE_SHARE
+            self.add(PendingDeletes(low, high, 1, share))
 
     def take_profitable(self, bytes_max: int, *, needs_space: bool) -> PendingDeletes | None:
         """Removes and returns the next key range that is worth compacting, or None.
 
         The range covers adjacent table files that together hold at most about `bytes_max` of
-        live data. If `needs_space` is true, or much of the engine's data is garbage, then even
-        a single deleted value makes a file worth compacting.
+        live data. If `needs_space` is true, or much of the engine's data is garbage, then
+        NEEDED_BYTES_MIN of deleted values make a file worth compacting.
         """
         takes_all = needs_space or self._is_full_compaction_profitable()
         taken: PendingDeletes | None = None
         kept_bytes = following = 0
         for position in sorted(self._deletes):
-            size, freed = self._files[position].size, self._freed_bytes(position)
-            is_needed = takes_all and self._deletes[position].values > 0
+            size, freed = self._files[position].size, self._deletes[position].freed_bytes
+            is_needed = takes_all and self._deletes[position].value_bytes >= NEEDED_BYTES_MIN
             kept = max(size - freed, size // REWRITE_RATIO_MAX)  # the estimate may be wrong
             fits = kept_bytes + kept <= bytes_max and (taken is None or position == following)
-            if fits and (is_needed or _is_profitable(freed, size)):
+            if fits and (is_needed or _is_profitable(freed, size + OVERHEAD_BYTES)):
                 deletes = self._deletes.pop(position)
                 taken = deletes if taken is None else taken.merged(deletes)
                 kept_bytes, following = kept_bytes + kept, position + 1
@@ -164,33 +181,37 @@ class GarbageTracker:
                 break
         return taken
 
-    def take_largest(self) -> PendingDeletes | None:
-        """Removes and returns the range with the most garbage; None if no range is worth
-        compacting."""
-        positions = [
-            position
-            for position, deletes in self._deletes.items()
-            if deletes.values or deletes.tombstones >= TOMBSTONES_MIN
-        ]
-        return self._deletes.pop(max(positions, key=self._freed_bytes)) if positions else None
+    def take_for_spare_time(self, written_before_s: float) -> PendingDeletes | None:
+        """Removes and returns the range of one file that is worth compacting in spare time.
 
-    def estimated_bytes(self, values: int) -> int:
-        """Estimates the space of `values` values of the engine's average size."""
-        return self._all_bytes * min(values, self._all_values) // max(1, self._all_values)
+        That is the file with the most garbage, if the garbage pays for the rewrite. Otherwise it
+        is the oldest file, if that was written before `written_before_s`. A file's garbage is
+        younger than the file, so this rule bounds the age of all garbage without keeping a record.
+        """
+        freed: dict[int, int] = {}
+        for position, deletes in self._deletes.items():
+            rewritten = max(self._files[position].size, self._top_bytes)
+            if _is_profitable(deletes.freed_bytes, rewritten + SPARE_TIME_OVERHEAD_BYTES):
+                freed[position] = deletes.freed_bytes
+        if freed:
+            return self._deletes.pop(max(freed, key=freed.__getitem__))
+        position, file = min(enumerate(self._files), key=lambda each: each[1].written_s)
+        if file.written_s >= written_before_s:
+            return None
+        whole = PendingDeletes(file.first, file.last + b"\0", 0, 0)
+        return whole.merged(self._deletes.pop(position, whole))
+
+    @property
+    def _average_bytes(self) -> int:
+        return self._all_bytes // max(1, self._all_values)
 
     def _is_full_compaction_profitable(self) -> bool:
         """Whether so much of the engine is garbage that compacting all of it would pay off.
 
         Deleted values count even if they have not reached the deepest level yet.
         """
-        values = sum([deletes.values for deletes in self._deletes.values()])
-        return _is_profitable(self.estimated_bytes(values), self._all_bytes)
-
-    def _freed_bytes(self, position: int) -> int:
-        """Estimates the space freed, assuming deleted values have their file's average size."""
-        deletes, file = self._deletes[position], self._files[position]
-        value_bytes = file.size // max(1, file.entries)
-        return deletes.tombstones * TOMBSTONE_BYTES + deletes.values * value_bytes
+        value_bytes = sum([deletes.value_bytes for deletes in self._deletes.values()])
+        return _is_profitable(value_bytes, self._all_bytes + OVERHEAD_BYTES)
 
     def _file_position(self, key: bytes) -> int:
         """Returns the position of the file with `key`, or else of the nearest file below it."""
@@ -214,4 +235,4 @@ def _with_entries(files: Sequence[TableFile]) -> list[TableFile]:
 
 
 def _is_profitable(freed_bytes: int, rewritten_bytes: int) -> bool:
-    return freed_bytes * REWRITE_RATIO_MAX >= rewritten_bytes + OVERHEAD_BYTES
+    return freed_bytes * REWRITE_RATIO_MAX >= rewritten_bytes

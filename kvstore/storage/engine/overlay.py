@@ -28,7 +28,7 @@ class _Batch:
         self.changes.append((key, None, None))
         self._bytes += len(key)
 
-    def delete_range(self, start: bytes, end: bytes, /) -> None:
+    def delete_range(self, start: bytes, end: bytes, size: int | None = None, /) -> None:
         if start > end:
             raise ValueError("the range ends before its start")
         self.changes.append((start, None, end))

@@ -4,7 +4,8 @@ Compaction changes no key or value, so each node decides alone. The work is boun
 
 - A step compacts a few neighboring files, and is followed by a pause of the same length.
 - Profitable steps, as garbage.py defines them, run within seconds.
-- Other steps take at most 1% of the time, so the space of every delete is reclaimed eventually.
+- Other steps run in spare time, which is at most 1% of all time. They reclaim smaller amounts that
+  still pay for the rewrite, and rewrite each file that has reached FILE_AGE_S_MAX.
 """
 
 from __future__ import annotations
@@ -28,20 +29,27 @@ PAUSE_S_MAX: Final = 30.0
 """The maximum time between checks for work."""
 STEP_BYTES: Final = 64 << 20
 """The approximate limit on live data that one step rewrites."""
-UNPROFITABLE_PAUSE_S: Final = 10.0
-"""The minimum time before a compaction step that frees little space, counted from the last step."""
+SPARE_TIME_PAUSE_S: Final = 10.0
+"""The minimum time before a step in spare time, counted from the last step."""
+FILE_AGE_S_MAX: Final = 29 * 86_400.0
+"""Older files are rewritten, so that even the smallest garbage is gone within 30 days."""
 
 _COUNT_S: Final = 1.0
 """The interval at which deletes are counted, even during pauses."""
 _COUNTED_AT_ONCE: Final = 2048
 """Counting holds the GIL, so the event loop gets a turn after this many keys."""
 _PAUSE_RATIO: Final = 10
-_UNPROFITABLE_PAUSE_RATIO: Final = 100
+_SPARE_TIME_PAUSE_RATIO: Final = 100
+_FILES_STALE_S: Final = 3600.0
+"""Without deletes, the list of files is read again after this time."""
 _WAITING_MAX: Final = 1 << 19
 """The limit on deleted keys that wait to be counted. Beyond the limit, the oldest keys are left to
 RocksDB's own compactions."""
 _KEY_BYTES_MAX: Final = 256
 """A waiting key is truncated to this length, which is enough to find its file."""
+
+DeletedRange = tuple[bytes, bytes, int | None]
+"""The start, the end and the size in bytes of a deleted range; None for a large, unknown size."""
 
 _log = structlog.get_logger("kvstore.node")
 
@@ -68,6 +76,7 @@ class Reclaimer:
         free_bytes: Callable[[], int],
         reserve_bytes: int,
         monotonic_s: Callable[[], float] = time.monotonic,
+        wall_s: Callable[[], float] = time.time,
     ) -> None:
         """Creates a reclaimer for `engine`.
 
@@ -78,23 +87,31 @@ class Reclaimer:
         self._free_bytes = free_bytes
         self._reserve_bytes = reserve_bytes
         self._monotonic_s = monotonic_s
+        self._wall_s = wall_s
         self._garbage = GarbageTracker(engine.table_files())
         # The writer's thread appends to these two, and the reclaimer's thread empties them.
-        self._keys: deque[bytes] = deque(maxlen=_WAITING_MAX)
-        self._ranges: deque[tuple[bytes, bytes]] = deque(maxlen=_WAITING_MAX)
+        self._keys: deque[tuple[bytes, int | None]] = deque(maxlen=_WAITING_MAX)
+        self._ranges: deque[DeletedRange] = deque(maxlen=_WAITING_MAX)
         self._worked_s = 0.0
         """The duration of the steps since the last long pause."""
-        self._values_deleted = 0
-        """The number of values deleted since the last successful step."""
-        self._files_due_s = 0.0
+        self._deleted_bytes = 0
+        """The size of the values deleted since the last successful step."""
+        self._files_read_s = monotonic_s() - CHECK_INTERVAL_S
         self._step_due_s = monotonic_s() + CHECK_INTERVAL_S
-        self._unprofitable_from_s = monotonic_s() + UNPROFITABLE_PAUSE_S
+        self._spare_time_from_s = monotonic_s() + SPARE_TIME_PAUSE_S
         self._stopping = Event()
         self._thread = Thread(target=self._run, name="kvstore-reclaim", daemon=True)
 
-    def record_deletes(self, keys: Iterable[bytes], ranges: Iterable[tuple[bytes, bytes]]) -> None:
-        """Queues the keys and ranges that a write has deleted, to estimate the space to reclaim."""
-        self._keys.extend([key[:_KEY_BYTES_MAX] for key in keys])
+    def record_deletes(
+        self, keys: Iterable[bytes], value_bytes: int | None, ranges: Iterable[DeletedRange]
+    ) -> None:
+        """Queues the keys and ranges that a write has deleted, to estimate the space to reclaim.
+
+        `value_bytes` is the average size of the users' values among `keys`; None if unknown.
+        """
+        self._keys.extend(
+            [(key[:_KEY_BYTES_MAX], value_bytes if is_data_key(key) else 0) for key in keys]
+        )
         self._ranges.extend(ranges)
 
     def start(self) -> None:
@@ -126,23 +143,22 @@ class Reclaimer:
 
     def _count(self) -> None:
         waiting, now_s = len(self._keys), self._monotonic_s()
-        if (waiting or self._ranges) and now_s >= self._files_due_s:
-            self._files_due_s = now_s + CHECK_INTERVAL_S
+        stale_s = CHECK_INTERVAL_S if waiting or self._ranges else _FILES_STALE_S
+        if now_s - self._files_read_s >= stale_s:
+            self._files_read_s = now_s
             self._garbage.set_files(self._engine.table_files())
         for first in range(0, waiting, _COUNTED_AT_ONCE):
             count = min(_COUNTED_AT_ONCE, waiting - first)
             keys = [self._keys.popleft() for _ in range(count)]
-            self._garbage.add_keys(keys)
-            self._values_deleted += sum(map(is_data_key, keys))
+            self._deleted_bytes += self._garbage.add_keys(keys)
             time.sleep(0)
         for _ in range(len(self._ranges)):
-            start, end = self._ranges.popleft()
-            self._garbage.add_range(start, end)
+            self._garbage.add_range(*self._ranges.popleft())
 
     def _step(self) -> float:
         """Compacts one range if any is due, and returns the seconds to pause afterwards."""
         began_s = self._monotonic_s()
-        deletes = self._take_due(began_s) if len(self._garbage) else None
+        deletes = self._take_due(began_s)
         if deletes is None:
             worked_s, self._worked_s = self._worked_s, 0.0
             return min(PAUSE_S_MAX, max(CHECK_INTERVAL_S, worked_s * _PAUSE_RATIO))
@@ -153,14 +169,12 @@ class Reclaimer:
             if self._is_worth_reopening():
                 self._engine.request_reopen()
             raise
-        self._values_deleted = 0
+        self._deleted_bytes = 0
         self._garbage.set_files(self._engine.table_files())
         now_s = self._monotonic_s()
         took_s = now_s - began_s
         self._worked_s += took_s
-        self._unprofitable_from_s = now_s + max(
-            UNPROFITABLE_PAUSE_S, took_s * _UNPROFITABLE_PAUSE_RATIO
-        )
+        self._spare_time_from_s = now_s + max(SPARE_TIME_PAUSE_S, took_s * _SPARE_TIME_PAUSE_RATIO)
         return took_s
 
     def _is_worth_reopening(self) -> bool:
@@ -170,9 +184,8 @@ class Reclaimer:
         space, however small the output, until it is reopened. The engine is reopened only after
         many new deletes, so that a node does not keep restarting in vain.
         """
-        deleted_bytes = self._garbage.estimated_bytes(self._values_deleted)
         reserve = self._reserve_bytes
-        return deleted_bytes >= reserve // 2 and self._free_bytes() < reserve + reserve // 4
+        return self._deleted_bytes >= reserve // 2 and self._free_bytes() < reserve + reserve // 4
 
     def _take_due(self, now_s: float) -> PendingDeletes | None:
         free = self._free_bytes()
@@ -180,8 +193,8 @@ class Reclaimer:
             return None  # a compaction writes new files before it removes the old ones
         needs_space = free < 2 * self._reserve_bytes
         deletes = self._garbage.take_profitable(min(STEP_BYTES, free // 2), needs_space=needs_space)
-        if deletes is None and not needs_space and now_s >= self._unprofitable_from_s:
-            return self._garbage.take_largest()
+        if deletes is None and not needs_space and now_s >= self._spare_time_from_s:
+            return self._garbage.take_for_spare_time(self._wall_s() - FILE_AGE_S_MAX)
         return deletes
 
 

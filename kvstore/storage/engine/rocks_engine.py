@@ -71,7 +71,7 @@ from kvstore.storage.engine.empty_ranges import RANGES_MAX, EmptyRanges
 from kvstore.storage.engine.engine import EnginePage, EngineStopped, WriteBatch
 from kvstore.storage.engine.garbage import TableFile
 from kvstore.storage.engine.keys import is_data_key, keyspace_prefix_of
-from kvstore.storage.engine.reclaimer import Reclaimer, free_bytes_at
+from kvstore.storage.engine.reclaimer import DeletedRange, Reclaimer, free_bytes_at
 from kvstore.storage.engine.rocks_errors import EngineRecovery, opening_error, operating_error
 from kvstore.storage.engine.rocks_pages import PageReader
 
@@ -89,6 +89,7 @@ _VIEW_PARTS_MAX: Final = 16
 _READAHEAD_BYTES: Final = 128 << 10
 """The size of a long scan's reads. A network volume needs as long for this as for one block."""
 _LONG_SCAN_KEYS: Final = 256
+_SMALL_RANGE_BYTES: Final = 1 << 20
 _REVERSE_TIME_FACTOR: Final = 3
 """A reverse page gets more time, because it cannot read ahead. Otherwise a transaction of release
 0.3.0 could reach its limit of 256 pages before its default timeout."""
@@ -120,7 +121,7 @@ class RocksBatch:
     def __init__(self, *, lists_puts: bool) -> None:
         self.native = native = NativeBatch(raw_mode=True)
         self.deleted_keys: list[bytes] = []
-        self.deleted_ranges: list[tuple[bytes, bytes]] = []
+        self.deleted_ranges: list[DeletedRange] = []
         self.put_keys: list[bytes] | None = None
         """The keys that were put, if the batch `lists_puts`."""
         self.put: Callable[[bytes, bytes], None] = native.put
@@ -133,12 +134,12 @@ class RocksBatch:
         self.native.delete(key)
         self.deleted_keys.append(key)
 
-    def delete_range(self, start: bytes, end: bytes, /) -> None:
-        """Removes every key in start ≤ key < end; raises ValueError if start > end."""
+    def delete_range(self, start: bytes, end: bytes, size: int | None = None, /) -> None:
+        """Implements `WriteBatch.delete_range`."""
         if start > end:
             raise ValueError(f"range {start!r} to {end!r} ends before it starts")
         self.native.delete_range(start, end)
-        self.deleted_ranges.append((start, end))
+        self.deleted_ranges.append((start, end, size))
 
     def __len__(self) -> int:
         return len(self.native)
@@ -380,6 +381,12 @@ class RocksEngine:
         """Writes `batch` atomically, and updates the tracking of tombstones and garbage."""
         if not isinstance(batch, RocksBatch):
             raise TypeError("a batch is written by the engine that made it")
+        value_bytes: int | None = None
+        ranges: list[DeletedRange] = []
+        if self._reclaimer is not None:  # sizes can be read only before the write
+            if values := [key for key in batch.deleted_keys if is_data_key(key)]:
+                value_bytes = self._probe.average_value_bytes(values)
+            ranges = [self._with_size(*each) for each in batch.deleted_ranges]
         if batch.put_keys is not None:
             self._empty.record_puts(batch.put_keys)
         elif len(self._empty):  # a scan has found the first range since the batch was made
@@ -389,10 +396,19 @@ class RocksEngine:
         except Exception as problem:
             raise self._write_error(problem) from problem
         if self._reclaimer is not None:
-            self._reclaimer.record_deletes(batch.deleted_keys, batch.deleted_ranges)
+            self._reclaimer.record_deletes(batch.deleted_keys, value_bytes, ranges)
         self._deleted += batch.deleted_keys
         if len(self._deleted) >= _DELETED_MAX:
             self._find_tombstones()
+
+    def _with_size(self, start: bytes, end: bytes, size: int | None) -> DeletedRange:
+        """Returns a range with its size. An unknown `size` is measured if the range is small."""
+        if size is None:
+            with contextlib.suppress(KVStoreError, OSError):  # an estimate must not fail a write
+                page = self.scan(start, end, limit=_LONG_SCAN_KEYS, bytes_max=_SMALL_RANGE_BYTES)
+                if not page.more:
+                    size = sum(map(len, page.keys)) + sum(map(len, page.values))
+        return start, end, size
 
     def _find_tombstones(self) -> None:
         """Scans the key ranges in which many keys were just deleted, to find runs of tombstones.
@@ -436,6 +452,7 @@ class RocksEngine:
                 size=file["size"],
                 entries=file["num_entries"],
                 tombstones=file["num_deletions"],
+                written_s=_modified_s(f"{self._path}/{file['name']}"),
             )
             for file in self._database.live_files()
         ]
@@ -514,6 +531,13 @@ class RocksEngine:
         if "already consumed" in message:
             return InvariantViolation("a batch is written once")
         return operating_error(self._path, message)
+
+
+def _modified_s(path: str) -> float:
+    try:
+        return os.stat(path).st_mtime
+    except FileNotFoundError:  # a compaction has just replaced the file
+        return math.inf
 
 
 def _write_table(path: str) -> None:

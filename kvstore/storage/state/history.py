@@ -164,7 +164,8 @@ class HistoryChanges:
     def apply_retention(self, order: RetentionCommand, revision: int, clock_ms: int) -> None:
         """Applies a leader's retention command, with the partition at `revision` and `clock_ms`."""
         if not order.is_enabled:
-            self._batch.delete_range(self._prefix, self._end)
+            trimmed_bytes = 0 if self.head is None else self.head.points[0].bytes
+            self._batch.delete_range(self._prefix, self._end, self.bytes - trimmed_bytes)
             self.head, self.bytes = None, 0
             return
         here = HistoryPoint(clock_ms, revision, self.bytes)
@@ -185,8 +186,11 @@ class HistoryChanges:
         """
         for position, point in enumerate(points):
             if position and point.revision == through:
-                first = self._prefix + _REVISION.pack(0)
-                self._batch.delete_range(first, self._prefix + _REVISION.pack(through + 1))
+                # Start where the last trim ended: RocksDB's cost of reading is quadratic in the
+                # number of deleted ranges that overlap.
+                start = self._prefix + _REVISION.pack(points[0].revision + 1)
+                end = self._prefix + _REVISION.pack(through + 1)
+                self._batch.delete_range(start, end, point.bytes - points[0].bytes)
                 return points[position:]
         return points
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import time
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
@@ -11,13 +12,20 @@ import pytest
 
 from kvstore.cluster.ids import GroupId
 from kvstore.errors import ResourceExhausted
-from kvstore.storage.engine.garbage import TOMBSTONES_MIN, GarbageTracker, TableFile
+from kvstore.storage.engine.garbage import GarbageTracker, TableFile
 from kvstore.storage.engine.keys import Keyspace, keyspace_prefix
-from kvstore.storage.engine.reclaimer import PAUSE_S_MAX, STEP_BYTES, Compactable, Reclaimer
+from kvstore.storage.engine.reclaimer import (
+    FILE_AGE_S_MAX,
+    PAUSE_S_MAX,
+    STEP_BYTES,
+    Compactable,
+    Reclaimer,
+)
 from kvstore.storage.engine.rocks_engine import RocksEngine
 
 MIB = 1 << 20
 RESERVE_BYTES = 128 * MIB
+DAY_S = 86_400
 ENTRIES = 1000
 """The number of entries in each fake file."""
 
@@ -29,17 +37,21 @@ def key(number: int, section: Keyspace = Keyspace.DATA) -> bytes:
 class ReclaimerDriver:
     """Drives a reclaimer as its thread would."""
 
-    def __init__(self, engine: Compactable) -> None:
+    def __init__(self, engine: Compactable, wall_s: float = 0.0) -> None:
         self.now_s = 0.0
         self.free_bytes = 1 << 40
         self.reclaimer = Reclaimer(
-            engine, lambda: self.free_bytes, RESERVE_BYTES, lambda: self.now_s
+            engine,
+            lambda: self.free_bytes,
+            RESERVE_BYTES,
+            lambda: self.now_s,
+            lambda: wall_s + self.now_s,
         )
 
-    def run(self, seconds: float) -> None:
+    def run(self, seconds: float, step_s: float = 1) -> None:
         until_s = self.now_s + seconds
         while self.now_s < until_s:
-            self.now_s += 1
+            self.now_s += step_s
             self.reclaimer.work()
 
 
@@ -50,6 +62,7 @@ class FakeEngine:
         self.compacted: list[tuple[bytes, bytes]] = []
         self.counted = range(100)
         """The files whose number of entries the engine knows."""
+        self.written_s = [0.0] * 100
         self.is_full = False
         self.is_asked_to_reopen = False
         self.clock = ReclaimerDriver(self)
@@ -63,6 +76,7 @@ class FakeEngine:
                 32 * MIB,
                 ENTRIES if file in self.counted else 0,
                 0,
+                self.written_s[file],
             )
             for file in range(100)
         ]
@@ -72,18 +86,20 @@ class FakeEngine:
         self.compacted.append((start, end))
         if self.is_full:
             raise ResourceExhausted("the disk is full")
+        for file in self.files_between(start, end):
+            self.written_s[file] = self.clock.now_s
 
     def request_reopen(self) -> None:
         self.is_asked_to_reopen = True
 
     def delete(self, numbers: range | list[int], section: Keyspace = Keyspace.DATA) -> None:
-        self.clock.reclaimer.record_deletes([key(number, section) for number in numbers], [])
+        self.clock.reclaimer.record_deletes([key(number, section) for number in numbers], None, [])
+
+    def files_between(self, start: bytes, end: bytes) -> list[int]:
+        return [at for at, f in enumerate(self.table_files()) if f.first < end and start <= f.last]
 
     def files_of_steps(self) -> list[list[int]]:
-        return [
-            [at for at, f in enumerate(self.table_files()) if f.first < end and start <= f.last]
-            for start, end in self.compacted
-        ]
+        return [self.files_between(start, end) for start, end in self.compacted]
 
 
 @pytest.fixture(params=[100, 3], ids=["running", "restarted"])
@@ -101,25 +117,36 @@ def test_only_files_with_many_deletes_are_compacted_at_once(fake: FakeEngine) ->
 
 
 def test_a_deleted_range_is_compacted_in_bounded_steps(fake: FakeEngine) -> None:
-    fake.clock.reclaimer.record_deletes([], [(key(0), key(100 * ENTRIES))])
+    fake.clock.reclaimer.record_deletes([], None, [(key(0), key(100 * ENTRIES), None)])
     fake.clock.run(60)
     steps = fake.files_of_steps()
     assert [file for step in steps for file in step] == list(range(100))
     assert max(map(len, steps)) <= 16
 
 
-def test_compacting_scattered_deletes_takes_one_percent_of_the_time_until_done(
-    fake: FakeEngine,
-) -> None:
+def test_scattered_deletes_wait_until_their_files_are_a_month_old(fake: FakeEngine) -> None:
     fake.delete(range(0, 10 * ENTRIES, ENTRIES))
-    fake.clock.run(500)
-    assert 1 <= len(fake.compacted) <= 5
-    fake.clock.run(1000)
-    assert sorted(fake.files_of_steps()) == [[file] for file in range(10)]
+    fake.clock.run(FILE_AGE_S_MAX - DAY_S, step_s=DAY_S)
+    assert fake.compacted == []
+    fake.clock.now_s = FILE_AGE_S_MAX
+    fake.clock.run(500, step_s=5)
+    assert 1 <= len(fake.compacted) <= 5, "old files take 1% of the time"
+    fake.clock.run(30 * DAY_S - fake.clock.now_s, step_s=600)
+    assert fake.files_of_steps() == [[file] for file in range(100)]
+
+
+@pytest.mark.parametrize(("free_bytes", "steps_max"), [(1 << 40, 0), (RESERVE_BYTES, 10)])
+def test_an_hour_of_locks_rewrites_files_only_on_a_full_disk(free_bytes, steps_max) -> None:
+    fake = FakeEngine()
+    fake.clock.free_bytes = free_bytes
+    for _ in range(720):
+        fake.clock.reclaimer.record_deletes([key(7), key(7, Keyspace.SESSIONS)], 50, [])
+        fake.clock.run(5, step_s=5)
+    assert steps_max // 2 <= len(fake.compacted) <= steps_max
 
 
 def test_the_tombstones_of_a_few_puts_cause_no_compaction(fake: FakeEngine) -> None:
-    fake.delete(range(TOMBSTONES_MIN - 1), Keyspace.SESSIONS)
+    fake.delete(range(10_000), Keyspace.SESSIONS)
     fake.clock.run(500)
     assert fake.compacted == []
 
@@ -210,6 +237,72 @@ def test_ninety_percent_of_the_space_is_reclaimed_a_minute_after_deleting_all_ke
     assert engine.get_many([key(0), key(0, Keyspace.FENCES)]) == [None, b"stays"]
 
 
+def compactions_after(engine: RocksEngine, changes) -> int:
+    """Writes one batch for each of the functions `changes`, a minute apart."""
+    clock, files = ReclaimerDriver(engine), engine.table_files()
+    count = 0
+    for change in changes:
+        engine._reclaimer = clock.reclaimer
+        batch = engine.new_batch()
+        change(batch)
+        engine.write(batch)
+        engine._reclaimer = None
+        clock.run(60, step_s=20)
+        count += engine.table_files() != files
+        files = engine.table_files()
+    return count
+
+
+@pytest.mark.parametrize(
+    "delete",
+    [
+        lambda batch: batch.delete(key(1) + b"lock"),
+        lambda batch: batch.delete_range(key(1) + b"a", key(1) + b"z"),
+        lambda batch: batch.delete_range(key(1) + b"a", key(1) + b"z", 20),
+    ],
+    ids=["key", "range", "range of known size"],
+)
+def test_deleting_small_values_among_large_ones_rewrites_nothing(engine, delete) -> None:
+    fill(engine, 4)
+    changes = [lambda batch: batch.put(key(1) + b"lock", b"holder"), delete]
+    assert compactions_after(engine, changes * 100) == 0
+
+
+def test_one_large_value_among_many_small_ones_is_reclaimed(engine: RocksEngine) -> None:
+    batch = engine.new_batch()
+    batch.put(key(1) + b"large", os.urandom(MIB))
+    engine.write(batch)
+    before = fill(engine, 10_000)
+    assert compactions_after(engine, [lambda batch: batch.delete(key(1) + b"large")]) == 1
+    assert engine.int_property("total-sst-files-size") < before - MIB * 0.9
+
+
+def test_the_smallest_garbage_is_gone_after_a_month_of_restarts(tmp_path: Path) -> None:
+    def files_with_secret() -> list[Path]:
+        return [file for file in tmp_path.glob("*.sst") if secret in file.read_bytes()]
+
+    secret = os.urandom(32)
+    with closing(RocksEngine(str(tmp_path))) as engine:
+        batch = engine.new_batch()
+        batch.put(key(1) + b"secret", os.urandom(64) + secret + os.urandom(64))
+        engine.write(batch)
+        fill(engine, 1000)
+        batch = engine.new_batch()
+        batch.delete(key(1) + b"secret")
+        engine.write(batch)
+        engine.flush()
+    for days, is_gone in ((28, False), (30, True)):
+        for file in tmp_path.glob("*.sst"):
+            os.utime(file, (0, time.time() - days * DAY_S))
+        with closing(RocksEngine(str(tmp_path))) as engine:
+            clock = ReclaimerDriver(engine, time.time())
+            clock.run(60)
+            assert (not files_with_secret()) is is_gone
+            files = engine.table_files()
+            clock.run(DAY_S / 2, step_s=3600)
+            assert engine.table_files() == files, "each file is rewritten once"
+
+
 def test_a_few_deletes_after_a_restart_do_not_rewrite_many_files(tmp_path: Path) -> None:
     files, keys = 40, 100
     with closing(RocksEngine(str(tmp_path))) as engine:
@@ -223,7 +316,7 @@ def test_a_few_deletes_after_a_restart_do_not_rewrite_many_files(tmp_path: Path)
         found = engine.table_files()
     assert any(file.entries == 0 for file in found), "RocksDB has counted the entries of all files"
     garbage = GarbageTracker(found)
-    garbage.add_keys([key(file * keys + at) for file in range(files) for at in range(30)])
+    garbage.add_keys([(key(file * keys + at), None) for file in range(files) for at in range(30)])
     assert garbage.take_profitable(STEP_BYTES, needs_space=False) is None
 
 

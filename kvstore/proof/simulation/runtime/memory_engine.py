@@ -30,7 +30,7 @@ class MemoryBatch:
         """Adds a delete to the batch."""
         self.changes.append((key, None))
 
-    def delete_range(self, start: bytes, end: bytes, /) -> None:
+    def delete_range(self, start: bytes, end: bytes, size: int | None = None, /) -> None:
         """Adds the deletion of the keys from `start` up to, but excluding, `end`."""
         if start > end:
             raise ValueError(f"range {start!r} to {end!r} ends before it starts")
