@@ -4,9 +4,10 @@ A partition starts recording changes when a client asks for them. It stops when 
 asked for a whole retention period, because a client that returned later would not find its
 changes anyway. Writes therefore pay for the history only while someone watches it.
 
-The leader proposes each decision as a log entry, which is called an *order*. Orders are rare,
-and a partition without writes gets none. Each order also marks the current end of the history,
-so that a later order can trim the history up to that mark.
+The leader proposes each decision as a log entry, which is called an *order*. Orders are rare.
+Each order also marks the current end of the history, so that a later order can trim the history
+up to that mark. A partition without writes gets orders only until its history is empty. It keeps
+recording, so a cursor that has missed nothing stays valid.
 """
 
 from __future__ import annotations
@@ -72,7 +73,10 @@ def next_retention_command(
     last = head.points[-1]
     lacks_previous = previous and not head.previous
     if current.revision == last.revision and not lacks_previous:
-        return None
+        oldest = _oldest_to_keep(head, current, limits)
+        if oldest == head.points[0]:
+            return None
+        return RetentionCommand(True, oldest.revision, head.previous)
     if not is_wanted:
         return RetentionCommand(is_enabled=False)
     is_due = (

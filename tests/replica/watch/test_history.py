@@ -62,6 +62,13 @@ def test_a_partition_without_writes_needs_no_retention_command() -> None:
     assert next_command(HEAD, 1_000_000) is None
 
 
+@pytest.mark.parametrize("is_wanted", [True, False])
+def test_a_partition_without_writes_trims_old_events_and_keeps_recording(is_wanted: bool) -> None:
+    head = HistoryHead((START, HistoryPoint(100, 6, 30)), previous=True)
+    assert next_command(head, 1699, 6, 30, is_wanted=is_wanted) is None
+    assert next_command(head, 1700, 6, 30, is_wanted=is_wanted) == RetentionCommand(True, 6, True)
+
+
 def test_previous_values_are_enabled_at_once_and_disabled_after_the_next_write() -> None:
     with_previous = replace(HEAD, previous=True)
     assert next_command(HEAD, previous=True) == RetentionCommand(True, 5, previous=True)
@@ -176,10 +183,33 @@ def test_history_is_kept_as_long_as_a_watcher_may_resume() -> None:
         world.put(b"a")
     assert len(world.poll(left_at).keys) == AGE_TICKS // 10 - 1
     world.tick(AGE_TICKS)
-    assert world.since is not None, "an idle partition is left alone"
+    assert world.since is not None, "an idle partition keeps recording"
     world.put(b"a")
     world.tick(10)
     assert world.since is None
+
+
+@pytest.mark.parametrize("is_watched", [True, False])
+def test_old_changes_leave_all_replicas_without_another_write(is_watched: bool) -> None:
+    world = AutoRetentionWorld()
+    before = world.poll(wait_ticks=1).call.after[world.group]
+    world.run()
+    world.put(b"a")
+    after = world.revision()
+    for _ in range(10):
+        if is_watched:
+            world.poll(wait_ticks=1)
+        world.tick(AGE_TICKS // 8)
+    world.until(world.replicas_agree)
+    history = world.state().history
+    assert world.state().engine.scan(history.prefix, history.end, limit=9, bytes_max=999).keys == [
+        history.prefix
+    ]
+    assert world.poll(before).result.status is EventsStatus.GONE
+    resumed = world.poll(after)
+    world.put(b"b")
+    world.run()
+    assert resumed.keys == [b"b"], "this watcher has missed nothing"
 
 
 def test_a_new_leader_keeps_the_history_that_watchers_of_the_old_one_may_need() -> None:
@@ -240,7 +270,9 @@ def test_retention_commands_are_rare_and_stop_when_nothing_is_written() -> None:
         world.tick()
         world.put(b"a")
     assert world.state().applied_index - before <= AGE_TICKS + 2 * TRIM_STEPS
-    world.tick(AGE_TICKS // 8)
+    for _ in range(10):  # until the last events have been trimmed
+        world.poll(wait_ticks=1)
+        world.tick(AGE_TICKS // 8)
     before = world.state().applied_index
     for _ in range(20):
         world.poll(wait_ticks=1)
