@@ -22,19 +22,20 @@ def _limit_files(root: Path) -> Iterator[Path]:
     """Yields the cgroup files that may hold a memory limit for this process.
 
     Includes the files of all ancestor cgroups, because a container often sees its own
-    cgroup at the root of the hierarchy.
+    cgroup at the root of the hierarchy. `memory.high` counts as a limit, because the kernel
+    throttles a process above it until the process all but stops.
     """
     for line in _read(root / "proc/self/cgroup").splitlines():
         controllers, _, path = line.partition(":")[2].partition(":")
         if not controllers:
-            top, name = root / "sys/fs/cgroup", "memory.max"
+            top, names = root / "sys/fs/cgroup", ["memory.max", "memory.high"]
         elif "memory" in controllers.split(","):
-            top, name = root / "sys/fs/cgroup/memory", "memory.limit_in_bytes"
+            top, names = root / "sys/fs/cgroup/memory", ["memory.limit_in_bytes"]
         else:
             continue
         own = PurePosixPath(path.lstrip("/"))
         for group in (own, *own.parents):
-            yield top / group / name
+            yield from (top / group / name for name in names)
 
 
 def _read(file: Path) -> str:

@@ -3,8 +3,9 @@
 All shares together fit in the setting, with any number of peers and partitions, unless a raised
 `--value-bytes-max` or `--pending-bytes-max` needs more. The caches, memtables and pending writes
 get less than two thirds. The other shares are for data in transit, and fill only while callers or
-peers are slow. What they leave unused is for the interpreter, connections, the memtables that open
-engine snapshots pin, and the allocator's fragmentation.
+peers are slow. What they leave unused is for the interpreter, connections, client sessions (about
+100 KiB per partition, storage/state/packed_sessions.py), the memtables that open engine snapshots
+pin, and the allocator's fragmentation.
 """
 
 from __future__ import annotations
@@ -95,8 +96,8 @@ def fit_memory(settings: NodeSettings, limit_bytes: int | None) -> NodeSettings:
             total = max(MEMORY_BYTES_MIN, min(total, limit_bytes * 3 // 4))
     if limit_bytes is not None and total > limit_bytes:
         _log.warning(
-            "memory-bytes exceeds the cgroup's memory limit, so the kernel may kill this node:"
-            " raise the limit, or lower --memory-bytes",
+            "memory-bytes exceeds the cgroup's memory limit, so the kernel may throttle or kill"
+            " this node: raise the limit, or lower --memory-bytes",
             memory_bytes=total,
             limit_bytes=limit_bytes,
         )

@@ -23,7 +23,6 @@ not applied twice.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass, field
 from struct import Struct
 from typing import Final
 
@@ -33,6 +32,7 @@ from kvstore.codec.results import CommandOutcome, encode_refusal, is_large
 from kvstore.errors import CorruptionError
 from kvstore.storage.engine.engine import Engine, WriteBatch
 from kvstore.storage.engine.keys import Keyspace, keyspace_end, keyspace_prefix
+from kvstore.storage.state.packed_sessions import PackedSessions, Session
 
 SESSIONS_MAX: Final = 2048
 """The limit on sessions per partition. It must be the same on all nodes and never change: a replica
@@ -41,24 +41,13 @@ with another limit would reach a different state.
 WINDOW: Final = 256
 """The limit on results kept per session."""
 
+_RECENT_MAX: Final = 32
+"""Between rounds, all but this many sessions are packed to save memory."""
 _SEQUENCE: Final = Struct(">Q")
 _VALUE: Final = Struct("<QQ")
 _KEY_BYTES: Final = CLIENT_ID_BYTES + _SEQUENCE.size
 _PAGE_KEYS: Final = 4096
 _PAGE_BYTES: Final = 4 << 20
-
-
-@dataclass(slots=True)
-class _Session:
-    lowest: int = 1
-    last_index: int = 0
-    kept: list[int] = field(default_factory=list)
-    """The sequence numbers with a stored result, in the order in which they were applied."""
-    large: tuple[int, ...] = ()
-    """The sequence numbers in `kept` whose results are large."""
-
-    def copy(self) -> _Session:
-        return _Session(self.lowest, self.last_index, list(self.kept), self.large)
 
 
 class SessionTable:
@@ -80,23 +69,26 @@ class SessionTable:
         self._engine = engine
         self._sessions_max = sessions_max
         self._prefix = keyspace_prefix(group, generation, Keyspace.SESSIONS)
-        self._sessions: dict[bytes, _Session] = {}
-        """By client id, least recently written first."""
+        self._recent: dict[bytes, Session] = {}
+        """The sessions that wrote last, by client id, least recently written first."""
+        self._recent_max = min(_RECENT_MAX, sessions_max // 2)
+        self._packed = PackedSessions()
+        """The other sessions. All of them were written before those in `_recent`."""
         self._pending_puts: dict[tuple[bytes, int], bytes] = {}
         """This round's records that are not in the engine yet, by client and sequence number."""
         self._pending_deletes: list[tuple[bytes, int]] = []
         """The stored records that this round deletes."""
-        self._undo: dict[bytes, _Session | None] = {}
+        self._undo: dict[bytes, Session | None] = {}
         self._undo_forgotten = self.forgotten_through = forgotten_through
         self._load(keyspace_end(group, generation, Keyspace.SESSIONS))
 
     def __len__(self) -> int:
-        return len(self._sessions)
+        return len(self._recent) + len(self._packed)
 
     @property
     def results_max(self) -> int:
         """The largest number of results in any session. Scans all sessions, so only for checks."""
-        return max((len(session.kept) for session in self._sessions.values()), default=0)
+        return max([self._packed.results_max, *[len(each.kept) for each in self._recent.values()]])
 
     # --- a round
 
@@ -106,16 +98,17 @@ class SessionTable:
         self._undo_forgotten = self.forgotten_through
         self._pending_puts = {}
         self._pending_deletes = []
+        self._pack(self._recent_max)
 
     def rollback(self) -> None:
         """Undoes all changes since the last `commit`."""
         if not self._undo:
             return
+        self._pack(0)
         for client, session in self._undo.items():
-            self._sessions.pop(client, None)
+            self._packed.pop(client)
             if session is not None:
-                self._sessions[client] = session
-        self._sort_by_last_write()
+                self._packed.add(client, session)
         self.forgotten_through = self._undo_forgotten
         self.commit()
 
@@ -128,7 +121,7 @@ class SessionTable:
         The lookup must not change any state. Nothing is written to disk for a command that is
         not applied, so a replica that restarts would lose such a change.
         """
-        session = self._sessions.get(request_id.client)
+        session = self._recent.get(request_id.client) or self._packed.get(request_id.client)
         if session is None:
             if request_id.opened_after < self.forgotten_through:
                 return encode_refusal(CommandOutcome.SESSION_UNKNOWN, applied)
@@ -147,11 +140,10 @@ class SessionTable:
         Call this only if `lookup` returned None for `request_id`.
         """
         client = request_id.client
-        session = self._sessions.pop(client, None)
-        self._save_undo(client, session)
+        session = self._take(client)
         if session is None:
-            session = _Session()
-            if len(self._sessions) >= self._sessions_max:
+            session = Session()
+            if len(self) >= self._sessions_max:
                 self._evict_oldest()
         session.lowest = max(session.lowest, request_id.lowest)
         session.last_index = index
@@ -162,20 +154,22 @@ class SessionTable:
             session.large = tuple([each for each in session.large if each >= session.lowest])
         if is_large(result):
             session.large += (request_id.sequence,)
-        self._sessions[client] = session  # now the most recently written
+        self._recent[client] = session  # now the most recently written
         self._pending_puts[client, request_id.sequence] = (
             _VALUE.pack(index, session.lowest) + result
         )
 
     def has_large_results(self, through: Index) -> bool:
         """Whether any session that has not written after entry `through` stores a large result."""
-        return any(each.large and each.last_index <= through for each in self._sessions.values())
+        return bool(self._packed.with_large_results(through)) or any(
+            each.large and each.last_index <= through for each in self._recent.values()
+        )
 
     def drop_large_results(self, through: Index) -> None:
         """Drops the large results of the sessions that have not written after entry `through`."""
-        for client, session in self._sessions.items():
-            if session.large and session.last_index <= through:
-                self._save_undo(client, session)
+        self._pack(0)
+        for client in self._packed.with_large_results(through):
+            if (session := self._take(client)) is not None:
                 head = _VALUE.pack(session.last_index, session.lowest)
                 record = head + encode_refusal(CommandOutcome.FORGOTTEN, through)
                 for sequence in session.large:
@@ -183,6 +177,7 @@ class SessionTable:
                     self._pending_deletes.append((client, sequence))
                     self._pending_puts[client, sequence] = record
                 session.large = ()
+                self._packed.add(client, session)
 
     def write(self, batch: WriteBatch) -> None:
         """Adds the net changes since the last `commit` to `batch`."""
@@ -203,15 +198,23 @@ class SessionTable:
         return left
 
     def _evict_oldest(self) -> None:
-        client = next(iter(self._sessions))
-        session = self._sessions.pop(client)
-        self._save_undo(client, session)
-        self._drop(client, session.kept, max(session.kept, default=0) + 1)
-        self.forgotten_through = Index(max(self.forgotten_through, session.last_index))
+        client = self._packed.oldest if len(self._packed) else next(iter(self._recent))
+        if (session := self._take(client)) is not None:
+            self._drop(client, session.kept, max(session.kept, default=0) + 1)
+            self.forgotten_through = Index(max(self.forgotten_through, session.last_index))
 
-    def _save_undo(self, client: bytes, session: _Session | None) -> None:
+    def _take(self, client: bytes) -> Session | None:
+        """Removes and returns the session of `client`, and saves a copy for `rollback`."""
+        session = self._recent.pop(client, None) or self._packed.pop(client)
         if client not in self._undo:
             self._undo[client] = None if session is None else session.copy()
+        return session
+
+    def _pack(self, recent_max: int) -> None:
+        """Packs all but the `recent_max` most recently written sessions."""
+        if len(self._recent) > recent_max:
+            for client in list(self._recent)[: len(self._recent) - recent_max]:
+                self._packed.add(client, self._recent.pop(client))
 
     def _key(self, client: bytes, sequence: int) -> bytes:
         return self._prefix + client + _SEQUENCE.pack(sequence)
@@ -228,6 +231,7 @@ class SessionTable:
 
     def _load(self, end: bytes) -> None:
         prefix_length = len(self._prefix)
+        sessions: dict[bytes, Session] = {}
         start, more = self._prefix, True
         while more:
             page = self._engine.scan(start, end, limit=_PAGE_KEYS, bytes_max=_PAGE_BYTES)
@@ -236,7 +240,7 @@ class SessionTable:
                     raise CorruptionError(f"the session record under {key!r} is unreadable")
                 index, lowest = _VALUE.unpack_from(value)
                 client = key[prefix_length : prefix_length + CLIENT_ID_BYTES]
-                session = self._sessions.setdefault(client, _Session())
+                session = sessions.setdefault(client, Session())
                 session.lowest = max(session.lowest, lowest)
                 session.last_index = max(session.last_index, index)
                 (sequence,) = _SEQUENCE.unpack_from(key, prefix_length + CLIENT_ID_BYTES)
@@ -245,12 +249,9 @@ class SessionTable:
                     session.large += (sequence,)
             more = page.more
             start = page.keys[-1] + b"\0" if page.keys else end
-        self._sort_by_last_write()
-
-    def _sort_by_last_write(self) -> None:
-        by_use = sorted(self._sessions.items(), key=lambda each: each[1].last_index)
-        self._sessions = dict(by_use)
+        for client, session in sorted(sessions.items(), key=lambda each: each[1].last_index):
+            self._packed.add(client, session)
 
 
-_EMPTY_SESSION: Final = _Session()
+_EMPTY_SESSION: Final = Session()
 """An empty session for clients that have not written yet. Never modified."""

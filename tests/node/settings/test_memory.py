@@ -116,6 +116,8 @@ def test_the_default_fits_the_limit_and_an_excess_is_logged(
         ("0::/", {"memory.max": "max\n"}, None),
         ("0::/a/b", {"a/b/memory.max": "max", "a/memory.max": "700"}, 700),
         ("0::/a/b", {"a/b/memory.max": "600", "a/memory.max": "700"}, 600),
+        ("0::/a/b", {"a/b/memory.max": "600", "a/memory.high": "500"}, 500),
+        ("0::/", {"memory.max": "600", "memory.high": "max"}, 600),
         ("5:cpu:/x\n4:memory:/docker/1", {"memory/memory.limit_in_bytes": "500"}, 500),
         ("4:memory:/", {"memory/memory.limit_in_bytes": "9223372036854771712"}, None),
         ("nonsense", {}, None),

@@ -1,0 +1,120 @@
+"""Holds a partition's idle client sessions in a sixth of the memory that objects would take.
+
+A partition remembers thousands of clients that have left, and a node may have a thousand
+partitions. This format exists only in memory; sessions.py describes the stored one.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+from collections import Counter
+from dataclasses import dataclass, field
+from struct import Struct
+from typing import Final
+
+from kvstore.codec.command import CLIENT_ID_BYTES
+
+_ROW: Final = Struct(f"<{CLIENT_ID_BYTES}sQQQ?")
+"""One stored result: client id, last index, lowest, sequence number, and whether it is large."""
+_ROW_BYTES: Final = _ROW.size
+
+
+@dataclass(slots=True)
+class Session:
+    """What a partition remembers of one client, apart from the results themselves."""
+
+    lowest: int = 1
+    last_index: int = 0
+    kept: list[int] = field(default_factory=list)
+    """The sequence numbers with a stored result, in the order in which they were applied."""
+    large: tuple[int, ...] = ()
+    """The sequence numbers in `kept` whose results are large."""
+
+    def copy(self) -> Session:
+        """Returns a copy that later changes do not affect."""
+        return Session(self.lowest, self.last_index, list(self.kept), self.large)
+
+
+class PackedSessions:
+    """Sessions as rows of one byte array, least recently written first.
+
+    A session has a row for each of its results, and these rows are adjacent. There is no index:
+    searching all rows takes some microseconds.
+    """
+
+    def __init__(self) -> None:
+        self._rows = bytearray()
+        self._count = 0
+
+    def __len__(self) -> int:
+        return self._count
+
+    @property
+    def oldest(self) -> bytes:
+        """The client whose session was written least recently. There must be a session."""
+        return bytes(self._rows[:CLIENT_ID_BYTES])
+
+    @property
+    def results_max(self) -> int:
+        """The largest number of results in any session."""
+        return max(Counter([row[0] for row in _ROW.iter_unpack(self._rows)]).values(), default=0)
+
+    def add(self, client: bytes, session: Session) -> None:
+        """Adds a session that has at least one result, in the order of `last_index`."""
+        at = len(self._rows)
+        if at and self._last_index(at - _ROW_BYTES) > session.last_index:
+            offsets = range(0, at, _ROW_BYTES)
+            at = bisect_right(offsets, session.last_index, key=self._last_index) * _ROW_BYTES
+        self._rows[at:at] = b"".join(
+            [
+                _ROW.pack(client, session.last_index, session.lowest, each, each in session.large)
+                for each in session.kept
+            ]
+        )
+        self._count += 1
+
+    def get(self, client: bytes) -> Session | None:
+        """Returns a copy of the session of `client`; None if there is none."""
+        return self._unpack(*self._find(client))
+
+    def pop(self, client: bytes) -> Session | None:
+        """Removes and returns the session of `client`; None if there is none."""
+        start, end = self._find(client)
+        session = self._unpack(start, end)
+        if session is not None:
+            del self._rows[start:end]
+            self._count -= 1
+        return session
+
+    def with_large_results(self, through: int) -> list[bytes]:
+        """Returns the clients that have a large result, and no write after the index `through`."""
+        if not any(self._rows[_ROW_BYTES - 1 :: _ROW_BYTES]):
+            return []
+        rows = _ROW.iter_unpack(self._rows)
+        return list(dict.fromkeys([row[0] for row in rows if row[4] and row[1] <= through]))
+
+    def _find(self, client: bytes) -> tuple[int, int]:
+        """Returns the offsets of the start and the end of a client's rows; equal if it has none."""
+        rows = self._rows
+        start = 0 if rows.startswith(client) else rows.rfind(client)
+        while start > 0 and start % _ROW_BYTES:  # these bytes only look like the client's id
+            start = rows.rfind(client, 0, start - start % _ROW_BYTES + CLIENT_ID_BYTES)
+        if start < 0:
+            return 0, 0
+        end = start
+        while rows.startswith(client, end):
+            end += _ROW_BYTES
+        while start and rows.startswith(client, start - _ROW_BYTES):
+            start -= _ROW_BYTES
+        return start, end
+
+    def _unpack(self, start: int, end: int) -> Session | None:
+        if start == end:
+            return None
+        rows = list(_ROW.iter_unpack(self._rows[start:end]))
+        large = tuple([row[3] for row in rows if row[4]])
+        return Session(rows[0][2], rows[0][1], [row[3] for row in rows], large)
+
+    def _last_index(self, offset: int) -> int:
+        last_index: int = _ROW.unpack_from(self._rows, offset)[1]
+        return last_index
