@@ -24,6 +24,7 @@ BENCHMARKS: Final = {
     "overload": ("overload", "ten times more load than the cluster can handle"),
     "path": ("path", "the path of one put and one get, step by step"),
     "placement": ("placement.run", "our placement beside ring, jump, rendezvous and Maglev"),
+    "quiet": ("quiet.run", "bytes written, CPU time and memory of nearly idle nodes, beside etcd"),
     "redis": ("redis.run", "job queues and single commands on the Redis gateway"),
     "redis-collections": ("redis_collections", "Redis collections with a million members"),
     "redis-import": ("redis.importing", "an import from Redis, compared with one from a file"),

@@ -59,13 +59,15 @@ class Trend:
     is_flat: bool
 
 
-def trends(samples: Sequence[Mapping[str, float]]) -> list[Trend]:
-    """Returns the trend of each figure in LIMITS. Raises ValueError for too few samples."""
+def trends(
+    samples: Sequence[Mapping[str, float]], limits: Mapping[str, float] = LIMITS
+) -> list[Trend]:
+    """Returns the trend of each figure in `limits`. Raises ValueError for too few samples."""
     if len(samples) < SAMPLES_MIN:
         raise ValueError(f"there are {len(samples)} samples; a trend needs {SAMPLES_MIN}")
     third = len(samples) // 3
     found = []
-    for field, limit in LIMITS.items():
+    for field, limit in limits.items():
         then = median(sample[field] for sample in samples[-2 * third : -third])
         last = median(sample[field] for sample in samples[-third:])
         is_flat = last <= then * (1.0 + limit) + _SLACK.get(field, 0.0)

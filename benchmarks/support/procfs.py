@@ -46,6 +46,12 @@ def _memory(pid: int, field: str) -> int:
     raise LookupError(f"process {pid} has exited, so its memory cannot be read")
 
 
+def written_bytes(pid: int) -> int:
+    """Returns the bytes that a process has caused to be written to disks."""
+    lines = Path(f"/proc/{pid}/io").read_text(encoding="ascii").splitlines()
+    return int(dict(line.split(": ") for line in lines)["write_bytes"])
+
+
 def open_files(pid: int) -> int:
     """Returns the number of open file descriptors of a process."""
     return len(os.listdir(f"/proc/{pid}/fd"))
