@@ -12,7 +12,7 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections import deque
 from collections.abc import Sequence
-from typing import Protocol
+from typing import Final, Protocol
 
 from kvstore.cluster.ids import Index, Term
 from kvstore.cluster.raft.messages import Entry, EntryKind
@@ -20,6 +20,9 @@ from kvstore.commitlog.commit_log import LogPosition
 from kvstore.errors import CorruptionError, InvariantViolation
 from kvstore.replica.log.log_records import Bounds, decode_entries, decode_entry_heads
 from kvstore.replica.log.run_index import RunIndex
+
+_ENTRY_BYTES: Final = 160
+"""The memory of a cached entry besides its payload. That is most of a small entry's memory."""
 
 
 class RecordReader(Protocol):
@@ -162,11 +165,12 @@ class LogStore:
     def trim(self, applied: Index) -> None:
         """Evicts the oldest applied and persisted entries while the cache is over its limit."""
         cache = self._cache
-        if self.cached_bytes <= self.cached_bytes_max:
-            return
         # Only the entries below the last known record's start are certainly on disk.
         keep_from = min(applied + 1, self._runs.last_run_start)
-        while cache and self.cached_bytes > self.cached_bytes_max and cache[0].index < keep_from:
+        while (
+            self.cached_bytes + len(cache) * _ENTRY_BYTES > self.cached_bytes_max
+            and cache[0].index < keep_from
+        ):
             self.cached_bytes -= len(cache.popleft().data)
 
     def compact(self, through: Index) -> None:

@@ -13,14 +13,14 @@ class RunIndex:
     """Maps Raft log indexes to positions in the commit log.
 
     One record of the commit log holds several consecutive Raft entries, called a *run*. The index
-    uses 32 bytes of memory per run.
+    uses 20 bytes of memory per run.
     """
 
     def __init__(self) -> None:
         self._firsts = array("Q")
-        self._segments = array("Q")
-        self._offsets = array("Q")
-        self._lengths = array("Q")
+        self._segments = array("I")
+        self._offsets = array("I")
+        self._lengths = array("I")
         self.last_run_start = 0
         """The first index of the last run; 0 when there is none."""
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from dataclasses import replace
 
 import pytest
@@ -78,6 +79,18 @@ def test_entries_evicted_from_the_cache_are_read_from_disk() -> None:
         log.on_persisted(written, disk.write(written))
     log.trim(Index(6))
     assert contents(log) == list(entries(1, [1] * 6))
+
+
+def test_tiny_entries_take_no_more_memory_than_the_cache_allows() -> None:
+    disk = Disk()
+    log = store(disk, cache_bytes_max=32 << 10)
+    for index in range(1, 2000):
+        written = entries(index, [1], size=16)
+        log.append(written)
+        log.on_persisted(written, disk.write(written))
+        log.trim(log.last_index())
+    objects = [each for entry in log._cache for each in (entry, entry.index, entry.data)]
+    assert 16 << 10 < sum(map(sys.getsizeof, objects)) <= 32 << 10
 
 
 def test_unpersisted_entries_stay_in_the_cache() -> None:
