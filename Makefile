@@ -142,14 +142,14 @@ test-compiled: $(COMPILED_READY) ## Compare compiled and interpreted simulations
 		-m 'process and not chaos' --numprocesses 2 --dist worksteal
 
 # Without C optimization, which would take most of the time, and in a folder of its own.
-test-wheel: ## Build the wheel quickly, and test it in real hosts and under interrupts (7 minutes)
+test-wheel: ## Build the wheel quickly, and test it in real hosts, over IPv6 and under interrupts (7 minutes)
 	$(MAKE) --no-print-directory test-wheel-built COMPILED=build/unoptimized OPTIMIZE=no
 
 test-wheel-built: $(COMPILED_READY)
 	$(BIN)/python -m tools.same_traces --against $(COMPILED_PYTHON) --seeds 3
 	rm -rf $(COMPILED)/tests $(COMPILED)/pyproject.toml
 	cp -r tests pyproject.toml $(COMPILED)
-	$(RUN_COMPILED) pytest tests/hosts tests/client/sync/test_interrupts.py \
+	$(RUN_COMPILED) pytest tests/hosts tests/client/sync/test_interrupts.py tests/process/test_ipv6.py \
 		--numprocesses 2 --dist worksteal
 
 $(RELEASED)/.ready:

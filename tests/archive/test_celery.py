@@ -11,7 +11,7 @@ from redis import Redis
 from kvstore.local.plan import HOST
 from kvstore.redis.tree.layout import PAGES
 from tests.archive.conftest import TIMEOUT_S, await_mark, backing_up, until
-from tests.redis.test_process import gateway
+from tests.redis.processes import gateway
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
 

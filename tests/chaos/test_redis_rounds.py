@@ -21,7 +21,7 @@ from kvstore import LocalCluster
 from kvstore.local.plan import HOST, free_ports
 from kvstore.proof.judge.operation import SEPARATOR, Operation, OpKind, OpOutcome, TxnStep
 from kvstore.proof.judge.serializability.transactions import judge_transactions
-from tests.redis.test_process import gateway
+from tests.redis.processes import gateway
 
 pytestmark = [pytest.mark.chaos, pytest.mark.process, pytest.mark.timeout(1800)]
 

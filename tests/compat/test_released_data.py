@@ -18,7 +18,7 @@ from kvstore.cluster.levels import LEVEL
 from tests.compat import released
 from tests.compat.released import V0_2, V0_3, V0_4, Release, for_each_release, for_releases_since
 from tests.conftest import Command
-from tests.redis.test_process import gateway
+from tests.redis.processes import gateway
 
 pytestmark = [pytest.mark.process, pytest.mark.usefixtures("cold_nodes")]
 

@@ -13,7 +13,7 @@ from kvstore import Client, Stale
 from kvstore.proof.chaos.mesh import CLIENTS
 from kvstore.security.certificates import create_certificates
 from tests.network.hosts import KVSTORE, Hosts, until
-from tests.redis.test_process import gateway
+from tests.redis.processes import gateway
 
 pytestmark = [pytest.mark.process, pytest.mark.slow]
 

@@ -5,14 +5,10 @@ from __future__ import annotations
 import json
 import signal
 import socket
-import ssl
 import subprocess
 import sys
-from collections.abc import Iterator
-from contextlib import contextmanager
 from itertools import count, takewhile
 from pathlib import Path
-from typing import Any
 from urllib.request import ProxyHandler, build_opener
 
 import pytest
@@ -21,52 +17,10 @@ from kvstore import Client, LocalCluster
 from kvstore.local.plan import HOST, free_ports
 from kvstore.local.redis_gateway import stop_gateway
 from tests.conftest import Command, error_line
+from tests.redis.processes import connected, gateway, readiness, started
 from tests.support.certs import Certs
 
 pytestmark = pytest.mark.process
-
-
-class InlineConnection:
-    """A connection that sends inline commands, and reads the first line of each reply."""
-
-    def __init__(self, file: Any) -> None:
-        self.file = file
-
-    def __call__(self, request: str) -> str:
-        self.file.write(f"{request}\r\n".encode())
-        self.file.flush()
-        return self.next()
-
-    def next(self) -> str:
-        return self.file.readline().decode().strip()
-
-
-@contextmanager
-def connected(port: int, ca: Path | None = None) -> Iterator[InlineConnection]:
-    connection = socket.create_connection((HOST, port), timeout=120)
-    if ca is not None:
-        context = ssl.create_default_context(cafile=ca)
-        context.check_hostname = False
-        connection = context.wrap_socket(connection)
-    with connection, connection.makefile("rwb") as file:
-        yield InlineConnection(file)
-
-
-@contextmanager
-def started(*flags: str) -> Iterator[subprocess.Popen[str]]:
-    command = [sys.executable, "-m", "kvstore", "redis", "--log-json", "--timeout=60", *flags]
-    with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as process:
-        try:
-            yield process
-        finally:
-            process.kill()
-
-
-@contextmanager
-def gateway(*flags: str) -> Iterator[tuple[subprocess.Popen[str], int]]:
-    with started(*flags) as process:
-        events = map(json.loads, process.stderr)
-        yield process, next(e["port"] for e in events if e["event"] == "the gateway serves")
 
 
 @pytest.mark.slow
@@ -103,11 +57,12 @@ def test_a_gateway_with_tls_enforces_permissions_and_serves_metrics(
                 assert redis(refused).startswith("-NOPERM"), refused
             assert [redis(each) for each in ("SELECT 3", "INCR a")] == ["+OK", ":1"]
 
+            assert readiness(metrics_port) == "ready"
             pages = build_opener(ProxyHandler({}))
-            with pages.open(f"http://{HOST}:{metrics_port}/readyz", timeout=120) as page:
-                assert page.read() == b"ready\n"
             with pages.open(f"http://{HOST}:{metrics_port}/metrics", timeout=120) as page:
-                assert b'kvstore_redis_errors_total{code="NOPERM"} 5\n' in page.read()
+                metrics = page.read()
+            assert b'kvstore_redis_errors_total{code="NOPERM"} 5\n' in metrics
+            assert b'kvstore_redis_errors_total{code="NOAUTH"} 1\n' in metrics, "none by the probe"
 
         with started(*reach, *admin, f"--listen={HOST}:0") as process:
             start = takewhile(lambda line: "the gateway serves" not in line, process.stderr)
@@ -133,9 +88,18 @@ def test_a_gateway_starts_and_serves_while_the_partition_of_its_prefix_has_no_ma
             connected(port) as redis,
         ):
             assert redis("SET city Bremen") == "+OK"
-            pages = build_opener(ProxyHandler({}))
-            with pages.open(f"http://{HOST}:{metrics_port}/readyz", timeout=120) as page:
-                assert page.read() == b"ready\n"
+            assert readiness(metrics_port) == "ready"
+
+
+def test_a_gateway_that_cannot_answer_ping_is_not_ready(cluster: LocalCluster) -> None:
+    (metrics_port,) = free_ports(HOST, 1)
+    flags = (f"--endpoints={cluster.endpoints}", f"--listen={HOST}:0", "--connections-max=1")
+    with gateway(*flags, f"--metrics-listen={HOST}:{metrics_port}") as (_, port):
+        with connected(port) as redis:
+            assert redis("PING") == "+PONG"
+            assert "does not answer PING" in readiness(metrics_port)
+        while readiness(metrics_port) != "ready":
+            pass
 
 
 def test_sigterm_ends_blocked_commands_and_exits_with_0(cluster: LocalCluster) -> None:

@@ -23,6 +23,7 @@ from kvstore.net.status import CallFailed
 from kvstore.service import server
 from tests.net.http2.support import SETTINGS, frames_of, path, until
 from tests.service.local_server import LocalServer, link_of, open_raw_connection, read_until_closed
+from tests.support.ipv6 import needs_ipv6
 
 SERVING = health_pb2.HealthCheckResponse.SERVING
 NOT_SERVING = health_pb2.HealthCheckResponse.NOT_SERVING
@@ -318,15 +319,7 @@ def test_all_addresses_are_those_of_ipv4_on_a_machine_without_ipv6(
         assert listening.getsockname()[0] == "0.0.0.0"
 
 
-def has_ipv6() -> bool:
-    try:
-        with socket.create_server(("::1", 0), family=socket.AF_INET6):
-            return True
-    except OSError:
-        return False
-
-
-@pytest.mark.skipif(not has_ipv6(), reason="no IPv6 here")
+@needs_ipv6
 @pytest.mark.parametrize("host", ["[::1]", "[::]"])
 async def test_addresses_of_ipv6_are_served(host: str) -> None:
     async with LocalServer(host) as door:

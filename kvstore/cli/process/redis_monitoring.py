@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
+import ssl
 from collections.abc import Iterator, Mapping
+from contextlib import closing
 from typing import Final
 
 from kvstore.errors import KVStoreError
@@ -23,13 +26,20 @@ METRICS: Final = {
     "command_seconds": "The duration of commands, except for blocking ones.",
 }
 """The gateway's metrics. Each name begins with `kvstore_redis_`."""
+_PING_S: Final = 5.0
+_ANY_ADDRESS: Final = ("0.0.0.0", "::")  # noqa: S104 - `bind` makes both accept IPv4
 
 
 class GatewayMonitor:
     """Reads a Redis gateway's metrics and readiness."""
 
-    def __init__(self, gateway: RedisGateway) -> None:
+    def __init__(self, gateway: RedisGateway, host: str, port: int, *, has_tls: bool) -> None:
+        """`host` and `port` are where the gateway listens for Redis clients."""
         self._gateway = gateway
+        self._address = "127.0.0.1" if host in _ANY_ADDRESS else host, port
+        self._tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT) if has_tls else None
+        if self._tls:  # the certificate need not name this address, and the probe sends no secret
+            self._tls.check_hostname, self._tls.verify_mode = False, ssl.CERT_NONE
         self._durations = Histogram()
         gateway.shared.statistics.observe = self._durations.observe
 
@@ -41,7 +51,23 @@ class GatewayMonitor:
             await self._gateway.shared.users.check_cluster_responds()
         except KVStoreError as problem:
             return f"the cluster does not answer: {problem}"
-        return ""
+        try:
+            reply = await asyncio.wait_for(self._ping(), _PING_S)
+        except OSError as problem:
+            return f"the gateway does not answer PING: {problem!r}"
+        if reply.startswith(("+", "-NOAUTH")):
+            return ""
+        return f"the gateway does not answer PING: {reply or 'it closes the connection'}"
+
+    async def _ping(self) -> str:
+        """Connects as a Redis client does, and returns the reply to PING.
+
+        Where PING needs a login, sends QUIT, so that probes do not count as errors.
+        """
+        reader, writer = await asyncio.open_connection(*self._address, ssl=self._tls)
+        with closing(writer):
+            writer.write(b"QUIT\r\n" if self._gateway.shared.users.needs_login else b"PING\r\n")
+            return (await reader.readline()).decode(errors="replace").strip()
 
     def lines(self) -> Iterator[str]:
         """Yields the metrics in the Prometheus text format."""

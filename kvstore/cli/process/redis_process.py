@@ -65,7 +65,7 @@ async def _serve(
         stack.enter_context(stop_on_sigterm())
         gateway = await stack.enter_async_context(RedisGateway(connect, settings))
         if args.metrics_listen:
-            monitor = GatewayMonitor(gateway)
+            monitor = GatewayMonitor(gateway, host, port, has_tls=bool(tls))
             await stack.enter_async_context(
                 ServicePort(args.metrics_listen, monitor.lines, monitor.outage_reason)
             )

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import re
 import time
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -63,8 +64,8 @@ class RedisSession:
         self.id = shared.statistics.connections
         self.shared = shared
         self.transport = transport
-        self.address = _format_address(transport.get_extra_info("peername"))
-        self.local_address = _format_address(transport.get_extra_info("sockname"))
+        self.address = _address_of(transport, "peername")
+        self.local_address = _address_of(transport, "sockname")
         self.opened_s = self.active_s = time.monotonic()
         self.last_command = "NULL"
         self.login: GatewayUser | None = None
@@ -178,6 +179,10 @@ class RedisSession:
         self.transport.abort()
 
 
-def _format_address(name: tuple[str, int] | None) -> str:
-    host, port = name[:2] if name else ("", 0)
+def _address_of(transport: asyncio.Transport, end: str) -> str:
+    """Returns one end of the socket as "host:port". An IPv6 address has two more parts."""
+    host, port = "", 0
+    with suppress(AttributeError):  # from uvloop, if the peer has hung up
+        if name := transport.get_extra_info(end):
+            host, port = name[0].removeprefix("::ffff:"), name[1]  # IPv4, on a socket for both
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"

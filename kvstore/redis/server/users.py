@@ -119,6 +119,11 @@ class GatewayUsers:
     def __iter__(self) -> Iterator[GatewayUser]:
         return iter(self._users.values())
 
+    @property
+    def needs_login(self) -> bool:
+        """Whether the cluster has refused callers without a token, and none has been served."""
+        return self._refuses_anonymous_until_s > 0 and None not in self._users
+
     async def cluster_allows_anonymous(self) -> bool:
         """Returns whether the cluster accepts callers without a token.
 

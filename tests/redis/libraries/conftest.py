@@ -8,7 +8,7 @@ import pytest
 
 from kvstore import LocalCluster
 from kvstore.local.plan import HOST
-from tests.redis.test_process import gateway
+from tests.redis.processes import gateway
 
 
 @pytest.fixture(scope="package")

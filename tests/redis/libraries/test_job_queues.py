@@ -15,7 +15,7 @@ import rq
 from benchmarks.redis.applications.workloads import NODE_MODULES, bullmq_jobs, rq_jobs
 from kvstore import LocalCluster
 from kvstore.local.plan import HOST
-from tests.redis.test_process import gateway
+from tests.redis.processes import gateway
 
 pytestmark = pytest.mark.process
 

@@ -18,8 +18,8 @@ from kvstore.local.plan import HOST
 from kvstore.redis.server.gateway import GatewaySettings, RedisGateway
 from kvstore.redis.tree.layout import RESERVED
 from tests.compat.released import V0_3
+from tests.redis.processes import connected
 from tests.redis.server.conftest import Peer
-from tests.redis.test_process import connected
 
 pytestmark = pytest.mark.process
 

@@ -1,0 +1,70 @@
+"""Starts `kvstore redis` as a process, and talks to it."""
+
+from __future__ import annotations
+
+import json
+import socket
+import ssl
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+from urllib.error import HTTPError
+from urllib.request import ProxyHandler, build_opener
+
+from kvstore.local.plan import HOST
+
+
+class InlineConnection:
+    """A connection that sends inline commands, and reads the first line of each reply."""
+
+    def __init__(self, file: Any) -> None:
+        self.file = file
+
+    def __call__(self, request: str) -> str:
+        self.file.write(f"{request}\r\n".encode())
+        self.file.flush()
+        return self.next()
+
+    def next(self) -> str:
+        return self.file.readline().decode().strip()
+
+
+@contextmanager
+def connected(port: int, ca: Path | None = None, host: str = HOST) -> Iterator[InlineConnection]:
+    connection = socket.create_connection((host, port), timeout=120)
+    if ca is not None:
+        context = ssl.create_default_context(cafile=ca)
+        context.check_hostname = False
+        connection = context.wrap_socket(connection)
+    with connection, connection.makefile("rwb") as file:
+        yield InlineConnection(file)
+
+
+@contextmanager
+def started(*flags: str) -> Iterator[subprocess.Popen[str]]:
+    command = [sys.executable, "-m", "kvstore", "redis", "--log-json", "--timeout=60", *flags]
+    with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as process:
+        try:
+            yield process
+        finally:
+            process.kill()
+
+
+@contextmanager
+def gateway(*flags: str) -> Iterator[tuple[subprocess.Popen[str], int]]:
+    with started(*flags) as process:
+        events = map(json.loads, process.stderr)
+        yield process, next(e["port"] for e in events if e["event"] == "the gateway serves")
+
+
+def readiness(port: int, host: str = HOST) -> str:
+    """Returns the text of /readyz."""
+    try:
+        page = build_opener(ProxyHandler({})).open(f"http://{host}:{port}/readyz", timeout=120)
+    except HTTPError as refusal:
+        page = refusal
+    with page:
+        return page.read().decode().strip()
