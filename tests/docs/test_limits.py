@@ -1,13 +1,19 @@
-"""The table in docs/reference/limits.md has the limits that the code has."""
+"""The tables in docs/reference/limits.md have the limits that the code has."""
 
 from __future__ import annotations
 
 import re
 from pathlib import Path
 
+import pytest
+
+from kvstore.archive.tail import BASE_AGE_MS_MAX
 from kvstore.backup import file_format
+from kvstore.cli.backups import backup
+from kvstore.cli.from_redis.target import STAGING_TTL_MS
 from kvstore.client.consistency import STALENESS_S_MAX
 from kvstore.client.dispatch.traced import TRACED_MAX
+from kvstore.client.scan import scan
 from kvstore.client.txn.parts import TRANSACTION_BYTES_MAX
 from kvstore.cluster.partition.map import NAME_LENGTH_MAX, NODES_MAX, WEIGHT_MAX
 from kvstore.codec import change, limits, read_only, steps, tokens, transaction, weight
@@ -15,10 +21,14 @@ from kvstore.net.http2 import headers, serving
 from kvstore.node.settings.memory import memory_plan
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.operations.arguments import TIMEOUT_S_MAX
+from kvstore.redis.core.cursors import CURSOR_TTL_S
+from kvstore.redis.monitoring import expired_keys
+from kvstore.redis.scripting.library import EVAL_TTL_S
+from kvstore.redis.tree.ahead import LEASE_S
 from kvstore.replica.admission import AdmissionLimits
 from kvstore.replica.reads import cluster_snapshots, read_server, scan_views
 from kvstore.replica.watch import feeds
-from kvstore.security import access
+from kvstore.security import access, certificates
 from kvstore.service import request_limits
 from kvstore.service.admin import read_only_service, revision_service
 from kvstore.service.admin.backup_service import BACKUPS_PER_NODE_MAX, BACKUPS_PER_USER_MAX
@@ -118,15 +128,32 @@ LIMITS = {
     "backups": BACKUPS_PER_NODE_MAX,
 }
 """The limits in the code, keyed by the beginning of their table row."""
+SECONDS = {"minutes": 60, "hour": 3600, "hours": 3600, "days": 86_400}
+EXPIRIES_S = {
+    "a consistent scan": scan.PAUSE_S_MAX,
+    "a collection on which an import": STAGING_TTL_MS / 1000,
+    "a base of a continuous backup": BASE_AGE_MS_MAX / 1000,
+    "the files of a continuous backup": backup._KEEP_S_DEFAULT,
+    "a certificate of `kvstore certs`": certificates.DAYS_DEFAULT * 86_400,
+    "the certificate of its CA": certificates._CA_DAYS * 86_400,
+    "a [script]": EVAL_TTL_S,
+    "a cursor of SCAN": CURSOR_TTL_S,
+    "the pages of a large write": LEASE_S,
+    "the count of expired keys": expired_keys.IDLE_S,
+}
 
 
-def test_each_row_has_the_number_of_its_constant() -> None:
-    rows = re.findall(r"^\| (.+?) \| (\d[\d,]*) ?(\w*)", PAGE.read_text(), re.MULTILINE)
+@pytest.mark.parametrize(
+    ("part", "constants", "units"), [(0, LIMITS, UNITS), (1, EXPIRIES_S, SECONDS)]
+)
+def test_each_row_has_the_number_of_its_constant(part: int, constants: dict, units: dict) -> None:
+    text = PAGE.read_text().split("## What expires")[part]
+    rows = re.findall(r"^\| (.+?) \| (\d[\d,]*) ?(\w*)", text, re.MULTILINE)
     documented = {
-        max(filter(what.startswith, LIMITS), key=len, default=what): (
-            int(number.replace(",", "")) * UNITS.get(unit, 1)
+        max(filter(what.startswith, constants), key=len, default=what): (
+            int(number.replace(",", "")) * units.get(unit, 1)
         )
         for what, number, unit in rows
     }
-    assert documented == LIMITS
-    assert len(rows) == len(LIMITS)
+    assert documented == constants
+    assert len(rows) == len(constants)
