@@ -3,6 +3,8 @@
 A command is a generator that yields its steps (model_commands.py). Each step is one atomic call to
 one partition. A command that stalls takes its next step later, and one that dies never does. A
 program writes once to each cluster, at any moment at which the cluster is no standby and lets it.
+With `has_stray_writers`, it also writes to a standby, and may delete all keys. A source that is
+down and returns is a mirror that stalls, or that starts late.
 """
 
 from __future__ import annotations
@@ -16,6 +18,7 @@ from typing import Any, NamedTuple
 
 PARTITIONS = (0, 1)
 LOST_WRITE = "the primary lacks an acknowledged write"
+ERASED = "neither cluster has an acknowledged write"
 HALF_RESTORE = "half a restore was handed over"
 STUCK = "no command ends the state"
 LEFT_READ_ONLY = "a command that changed nothing has left the keys read-only"
@@ -49,6 +52,7 @@ class State(NamedTuple):
     is_former_source: bool = False
     is_promoting: bool = False
     may_be_half_restored: bool = False
+    is_read_only: bool = False
 
 
 @dataclass(unsafe_hash=True)
@@ -63,6 +67,15 @@ class Cluster:
     """The runs that know a partition's current version, each with that partition."""
     is_full: bool = False
     has_dead_transaction: bool = False
+    is_drained: bool = False
+    """Whether the program's write here has deleted all keys."""
+    has_stray_write: bool = False
+    """Whether a key's revision is later than those that a mirror has recorded."""
+    was_promoted: bool = False
+
+    @property
+    def has_keys(self) -> bool:
+        return bool(self.writes) and not self.is_drained
 
     def lets_pass(self, partition: int, fence: object) -> bool:
         entry = self.entries[partition]
@@ -86,6 +99,7 @@ class World:
     """The writes that no restore has been asked to undo."""
     may_diverge: bool = False
     """Whether a command has said that each cluster may take writes that the other lacks."""
+    has_stray_writers: bool = False
     fault: str = ""
 
     def __getitem__(self, name: str) -> Cluster:
@@ -96,12 +110,17 @@ class World:
         world.A, world.B = copy(self.A), copy(self.B)
         result = step[0](world, *step[1:])
         for name in world.acknowledged - world[world.primary].writes:
-            if name == world.primary or not world.may_diverge:
+            if world.has_stray_writers:
+                if name not in world.A.writes | world.B.writes:
+                    world.fault = ERASED
+            elif name == world.primary or not world.may_diverge:
                 world.fault = LOST_WRITE
         return world, result
 
-    def write(self, at: str) -> None:
+    def write(self, at: str, drains: bool = False) -> None:
         self[at].writes |= {at}
+        self[at].is_drained = drains
+        self[at].has_stray_write = self.has_stray_writers
         self.written |= {at}
         self.acknowledged |= {at}
 
@@ -135,11 +154,22 @@ class World:
     def take_mark(self, at: str) -> tuple[frozenset[str], bool]:
         return self[at].writes, self[at].is_half_restored
 
-    def apply_mark(self, at: str, mark: Any, old: State, new: State) -> bool:
-        if not self.swap_state(at, old, new, "mirror"):
+    def apply_mark(self, at: str, mark: Any, old: State, new: State, looks: bool = False) -> bool:
+        """With `looks`, the look for stray writes is part of the step. That leaves out the one
+        write that a writable standby may lose: to a key of the increment, after the look."""
+        if (looks and self[at].has_stray_write) or not self.swap_state(at, old, new, "mirror"):
             return False
         self[at].writes, self[at].is_half_restored = mark
+        self[at].is_drained = False
         return True
+
+    def record_promotion(self, at: str) -> None:
+        self[at].was_promoted = self.has_stray_writers  # or else only the search would grow
+
+    def take_baseline(self, at: str, overwrites: bool = False) -> None:
+        self[at].has_stray_write = False
+        if overwrites:
+            self.acknowledged -= {at}
 
     def plan_restore(self, at: str) -> frozenset[str]:
         return self[at].writes
@@ -161,7 +191,7 @@ class World:
     def hand_over(self, to: str, source: str = "") -> None:
         """A command reports success. After a switchover, no write of its `source` may be absent."""
         self.primary = to
-        if source in self.acknowledged - self[to].writes:
+        if source in self.acknowledged - self[to].writes and not self.has_stray_writers:
             self.fault = LOST_WRITE
 
     def check_whole(self, at: str) -> None:
@@ -235,8 +265,13 @@ def _successors(node: _Node) -> Iterator[tuple[Step, _Node]]:
     for name in "AB":
         cluster = world[name]
         is_in_use = name == world.primary or world.may_diverge
-        if is_in_use and name not in world.written and not (cluster.state or all(cluster.entries)):
-            yield (World.write, name), (world.after((World.write, name))[0], runs)
+        if name in world.written or all(cluster.entries):
+            continue
+        steps: list[Step] = [(World.write, name)] * (is_in_use and not cluster.state)
+        if world.has_stray_writers:
+            steps = [(World.write, name), (World.write, name, True)][: 1 + (not cluster.state)]
+        for step in steps:
+            yield step, (world.after(step)[0], runs)
     for number, run in enumerate(runs):
         if run:
             after, rest = run.advance(world)

@@ -1,4 +1,4 @@
-"""The commands of the model (model.py): as release 0.4.0 runs them, and as this release does.
+"""The commands of the model (model.py): as releases 0.4.0 and 0.5.0 run them, and as this one does.
 
 The search tells runs apart by their variables, so no expression keeps a result across a yield.
 """
@@ -29,15 +29,17 @@ def entries_of(at: str) -> Steps:
 
 def claim_for_mirror(run: str, target: str) -> Steps:
     found = yield from state_of(target)
-    require(not found.is_promoting if found else not (yield World.read, target, "writes"))
+    require(not found.is_promoting if found else not (yield World.read, target, "has_keys"))
     state = (found or State(run))._replace(run=run)
     require((yield World.swap_state, target, found, state, "mirror"))
     return state
 
 
-def apply_mark(target: str, state: State, mark: object, *, is_suspect: bool = False) -> Steps:
-    new = State(state.run, has_mark=True, may_be_half_restored=is_suspect)
-    require((yield World.apply_mark, target, mark, state, new))
+def apply_mark(
+    target: str, state: State, mark: object, *, is_suspect: bool = False, looks: bool = False
+) -> Steps:
+    new = State(state.run, True, may_be_half_restored=is_suspect, is_read_only=state.is_read_only)
+    require((yield World.apply_mark, target, mark, state, new, looks))
     return new
 
 
@@ -165,17 +167,29 @@ def release(run: str, at: str, mine: Entry) -> Steps:
 class Current:
     """This release: kvstore/mirror/ownership.py, and the commands that use it."""
 
+    keeps_both_copies = True
+    """Whether a mirror stops at a stray write, and a promotion leaves a record."""
+
     @classmethod
-    def start_mirror(cls, run: str, source: str) -> Steps:
+    def start_mirror(cls, run: str, source: str, *, overwrite: bool = False) -> Steps:
         def require_no_loop() -> Steps:
             require(not (yield from state_of(source)))
             require(all(e is None or e.role != "decided" for e in (yield from entries_of(source))))
 
         yield from require_no_loop()
-        state = yield from claim_for_mirror(run, OTHER[source])
+        target = OTHER[source]
+        if overwrite:
+            found = yield from state_of(target)
+            state = State(run)
+            require((yield World.swap_state, target, found, state, "mirror"))
+            yield World.take_baseline, target, True
+        else:
+            state = yield from claim_for_mirror(run, target)
         try:
             yield from require_no_loop()
-            require(state.has_mark or not (yield World.read, OTHER[source], "writes"))
+            if not (state.has_mark or overwrite):
+                require(not (yield World.read, target, "has_keys"))
+                require(not (yield World.read, target, "was_promoted"))
         except Failed:
             if not state.has_mark:
                 yield World.swap_state, OTHER[source], state, None, "mirror"
@@ -188,8 +202,29 @@ class Current:
         first, _other = yield World.read_versions, source, run, (0,)
         mark = yield World.take_mark, source
         require((run, 0) in (yield World.read, source, "versions"))  # or else it takes another
-        is_suspect = bool(first and first.role == "restore")
-        yield from apply_mark(OTHER[source], state, mark, is_suspect=is_suspect)
+        is_suspect, looks = bool(first and first.role == "restore"), cls.keeps_both_copies
+        yield from apply_mark(OTHER[source], state, mark, is_suspect=is_suspect, looks=looks)
+
+    @classmethod
+    def read_only_mirror(cls, run: str, source: str, *, overwrite: bool = False) -> Steps:
+        def check(entries: Sequence[Entry | None]) -> Steps:
+            require(all(each is None or each.role == "standby" for each in entries))
+            require((yield from state_of(target)) == state)
+
+        target = OTHER[source]
+        found = yield from cls.start_mirror(run, source, overwrite=overwrite)
+        state = found._replace(is_read_only=True)
+        require((yield World.swap_state, target, found, state, "mirror"))
+        for partition in PARTITIONS:
+            yield from change(run, target, partition, Entry("standby", "read-only"), check)
+        mark = yield World.take_mark, source
+        require(not (yield World.read, target, "has_stray_write"))
+        yield from apply_mark(target, state, mark)
+
+    @classmethod
+    def failback(cls, run: str, source: str) -> Steps:
+        yield from cls.read_only_mirror(run, source, overwrite=True)
+        yield from cls.switchover(run, source)
 
     @classmethod
     def end_mirroring(cls, run: str, at: str, found: State | None, *, force: bool = False) -> Steps:
@@ -198,9 +233,13 @@ class Current:
 
         state = yield from claim_for_promotion(run, at, found, force=force)
         yield (World.accept_half_restore if force else World.check_whole), at
-        if any(each and each.role == "standby" for each in (yield from entries_of(at))):
+        if state.is_read_only or any(
+            e and e.role == "standby" for e in (yield from entries_of(at))
+        ):
             for partition in PARTITIONS:
                 yield from change(run, at, partition, None, check)
+        if cls.keeps_both_copies:
+            yield World.record_promotion, at
         require((yield World.swap_state, at, state, None, "mirror"))
 
     @classmethod
@@ -286,7 +325,9 @@ class Current:
         try:
             yield from take(run, source, paused, may_pause)
             require(not (yield from state_of(source)))
-            state = yield from apply_mark(target, state, (yield World.take_mark, source))
+            mark = yield World.take_mark, source
+            state = yield from apply_mark(target, state, mark, looks=cls.keeps_both_copies)
+            yield World.take_baseline, source
             yield from change(run, source, 0, decided, may_decide)
         except Failed:
             if (found := (yield from state_of(target))) and not found.is_promoting:
@@ -321,3 +362,9 @@ class Current:
             yield from change(run, source, 1, Entry("standby", "moved"), require_decision)
         yield from require_decision()
         yield World.hand_over, target, source
+
+
+class Undoing(Current):
+    """Release 0.5.0, whose mirror undoes the writes of other clients."""
+
+    keeps_both_copies = False

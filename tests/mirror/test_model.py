@@ -8,22 +8,28 @@ import pytest
 
 from tests.mirror import model
 from tests.mirror.model import Cluster, Command, World, alone, search
-from tests.mirror.model_commands import Current, Released
+from tests.mirror.model_commands import Current, Released, Undoing
 
 COMMANDS = ("switchover A", "switchover B", "force A", "promote B", "restore A", "mirror A")
+EARLIER = {
+    "standby": ("mirror A",),
+    "read-only standby": ("read_only_mirror A",),
+    "promoted": ("mirror A", "promote B"),
+    "switched": ("switchover A",),
+}
 
 
-def faults(release: type, start: str, *names: str) -> dict[str, list[model.Step]]:
+def faults(
+    release: type, start: str, *names: str, has_stray_writers: bool = False
+) -> dict[str, list[model.Step]]:
     def command(name: str) -> Command:
         method, at = name.split()
         return Command(getattr(release, method), (at,))
 
     source = Cluster(is_full=start == "full", has_dead_transaction=start == "dead transaction")
-    world = World(source, Cluster())
-    if start == "standby":
-        world = alone(world, command("mirror A"), "earlier")
-    elif start == "switched":
-        world = alone(world, command("switchover A"), "earlier")
+    world = World(source, Cluster(), has_stray_writers=has_stray_writers)
+    for name in EARLIER.get(start, ()):
+        world = alone(world, command(name), "earlier")
     # A lone command must end what it has begun. After several, an operator may have to overrule.
     remedies = names if len(names) == 1 else (*names, "force A", "force B")
     return search(world, [*map(command, names)], [*map(command, remedies)])
@@ -47,6 +53,25 @@ def test_the_search_finds_the_faults_of_release_0_4_0(
 ) -> None:
     assert fault in faults(Released, start, *names)
     assert not faults(Current, start, *names)
+
+
+@pytest.mark.parametrize("start", ["standby", "promoted"])
+def test_the_search_finds_the_writes_that_a_mirror_of_release_0_5_0_erases(start: str) -> None:
+    assert model.ERASED in faults(Undoing, start, "mirror A", has_stray_writers=True)
+    assert not faults(Current, start, "mirror A", has_stray_writers=True)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("start", ["empty", "standby", "read-only standby", "promoted"])
+def test_no_two_commands_erase_a_stray_write(start: str) -> None:
+    commands = ("mirror A", "read_only_mirror A", "promote B", "switchover A")
+    for names in combinations_with_replacement(commands, 2):
+        assert not faults(Current, start, *names, has_stray_writers=True), names
+
+
+@pytest.mark.parametrize("other", ["mirror A", "read_only_mirror A"])
+def test_a_failback_erases_only_what_it_was_told_to_overwrite(other: str) -> None:
+    assert not faults(Current, "promoted", "failback B", other, has_stray_writers=True)
 
 
 @pytest.mark.slow
