@@ -36,6 +36,7 @@ from kvstore.errors import (
     Unavailable,
 )
 from kvstore.metrics.services import BackupMetrics
+from kvstore.mirror.lineage import MoveWatch
 
 T = TypeVar("T")
 
@@ -143,6 +144,7 @@ class Recorder:
         self._now_ms = now_ms
         self._claim = Claim(store, report)
         self._increments = Increments(client)
+        self._moves = MoveWatch(client, b"", report)
         self._tail = Tail()
         self._ages = Ages()
         self._phase = _State(_Phase.CLAIMING)
@@ -261,8 +263,12 @@ class Recorder:
         wanted = self._next_base.value is _NextBase.AWAITS_MARK
         began_ms, began_s = self._now_ms(), time.monotonic()
         try:
+            await self._moves.check()
             if wanted or tail.broken_by or await increments.has_changes():
                 await self._add_increment()
+            elif self._moves.has_moved:  # the archive does not have the writes of this time
+                self._phase.set(_Phase.WATCHING)
+                return
             elif began_ms - tail.confirmed_ms > self._schedule.late_ms:
                 await self._add_increment(idle_ms=began_ms - 1)
             else:
@@ -275,8 +281,12 @@ class Recorder:
         if wanted:
             self._next_base.set(_NextBase.DUE)
         self._current_s = began_s
-        if tail.is_restorable:
-            self._restorable_s = began_s
+        self._note_restorable()
+
+    def _note_restorable(self) -> None:
+        """Resets the backup's age. After a switchover the age grows, so that its alert fires."""
+        if self._tail.is_restorable and not self._moves.has_moved:
+            self._restorable_s = self._current_s
 
     def _detach(self) -> None:
         if self._phase.value is _Phase.WATCHING:
@@ -323,8 +333,7 @@ class Recorder:
             base = Base(mark, first, chain, time_ms, encoder.bytes)
             await self._publish(draft, base.name, base.size)
         tail.add_base(base)
-        if tail.is_restorable:
-            self._restorable_s = self._current_s
+        self._note_restorable()
         self._has_news.set()
         self._report(
             f"wrote a base of {base.size / (1 << 20):.1f} MiB, for {format_time(time_ms)} and later"

@@ -29,7 +29,8 @@ from kvstore.mirror.state import decode_state
 from kvstore.redis.tree.layout import GARBAGE, RESERVED
 
 Marks = Mapping[bytes, Mapping[int, int]]
-"""For each mirrored prefix, the cluster's revisions at which a standby's backup has it."""
+"""For each mirrored prefix, the cluster's revisions at which a standby's backup has it. They
+are empty if the backup can only add keys."""
 
 
 @dataclass(slots=True)
@@ -44,11 +45,14 @@ class RepairCounts:
 
 def find_marks(rows: Iterable[Row[bytes]], cluster: ClusterMap, warn: Warn) -> Marks:
     """Returns the marks of `cluster` that the `rows` of a consistent backup have."""
-    marks = {}
+    marks: dict[bytes, Mapping[int, int]] = {}
     for key, value, *_ in (row for row in rows if row.key.endswith(STATE_KEY_SUFFIX)):
         state = decode_state(value)
         if state is None or state.source != cluster.cluster_id:
             continue
+        marks[prefix := key.removesuffix(STATE_KEY_SUFFIX)] = {}
+        if state.strays:
+            warn("other clients may have written to the standby, and the repair copies that too")
         if state.has_whole_increment:
             raise InvalidArgument(
                 "the standby was in the middle of an increment: start its mirror, which finishes"
@@ -62,7 +66,7 @@ def find_marks(rows: Iterable[Row[bytes]], cluster: ClusterMap, warn: Warn) -> M
                 " keys are added. After a rollback, run `kvstore recover --rolled-back` first"
             )
         else:
-            marks[key.removesuffix(STATE_KEY_SUFFIX)] = state.mark
+            marks[prefix] = state.mark
     return marks
 
 
@@ -89,19 +93,22 @@ class Repair:
         with backup_table() as keys:
             for batch in in_batches(rows):
                 wanted = [row for row in batch if self._is_wanted(row.key)]
-                if self._marks:
+                if any(self._marks.values()):
                     keys.add_keys(row.key for row in wanted)
                 for step in in_steps(wanted):
                     await self._put(step)
                 done += len(wanted)
                 advance(done)
-            for prefix in self._marks:
+            for prefix in filter(self._marks.get, self._marks):
                 await self._delete_absent(prefix, keys)
         return self._counts
 
     def _is_wanted(self, key: bytes) -> bool:
-        """Ignores a standby's garbage lists: a newer Redis collection may use their pages."""
-        is_garbage_list = self._marks and b"/" + GARBAGE + b"{" in key
+        """Ignores a standby's own keys, outside the mirrored prefixes, and its garbage lists: a
+        newer Redis collection may use their pages."""
+        if self._marks and not key.startswith(tuple(self._marks)):
+            return False
+        is_garbage_list = any(self._marks.values()) and b"/" + GARBAGE + b"{" in key
         in_partitions = partition_for(key, self._count) in self._partitions
         return in_partitions and not (is_state_key(key) or is_garbage_list)
 
@@ -139,8 +146,9 @@ class Repair:
     async def _delete_absent(self, prefix: bytes, keys: BackupTable) -> None:
         """Deletes the keys that predate the mark, and that the standby no longer has.
 
-        A key with a TTL may have expired only in the standby. The pages of Redis collections stay
-        too, because a collection that was written after the recovery may use them.
+        A key with a TTL goes too: if it was not deleted, its TTL has run out in the standby. The
+        pages of Redis collections stay, because a collection that was written after the recovery
+        may use them.
         """
         stale: list[tuple[bytes, Record]] = []
         async with aclosing(self._client.scan_records(prefix=prefix)) as records:
@@ -148,7 +156,7 @@ class Repair:
                 if (
                     self._predates_mark(key, record)
                     and self._is_wanted(key)
-                    and not (record.expiry_ms or b"/" + RESERVED in key)
+                    and b"/" + RESERVED not in key
                     and keys.get(key) is None
                 ):
                     stale.append((key, record))

@@ -2,19 +2,35 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from contextlib import aclosing, suppress
 
 from kvstore import AsyncClient, InvalidArgument, PermissionDenied, Record
 from kvstore.bulk.rows import STATE_KEY_SUFFIX
 from kvstore.client.admin.read_only import read_only_prefixes
+from kvstore.mirror.lineage import promotion_ms
 from kvstore.mirror.ownership import Role, overlapping
-from kvstore.mirror.sides import label_errors
+from kvstore.mirror.sides import label_errors, require_distinct, utc_time
 from kvstore.mirror.state import OVERWRITE_HINT, MirrorState, decode_state
 from kvstore.mirror.target import MirrorTarget
 
 
+class Diverged(InvalidArgument):
+    """Each cluster may have writes that the other lacks, so only an operator can choose."""
+
+    def __init__(self, reason: str, keys: Iterable[bytes]) -> None:
+        super().__init__(
+            f"{reason}. The target may have the last copy of some writes, so the mirror has"
+            " stopped; --verify lists the differences. To continue with the target's keys, run"
+            " `kvstore promote` there, and mirror in the other direction. To continue with the"
+            " source's keys, back up the target, and give --overwrite (docs/operate/standby.md)"
+        )
+        self.reason = reason
+        self.keys = tuple(key[:100] for key in keys)
+
+
 async def state_to_resume(
-    target: MirrorTarget, record: Record | None, fresh: MirrorState
+    source: AsyncClient, target: MirrorTarget, record: Record | None, fresh: MirrorState
 ) -> MirrorState:
     """Returns the state in the state key's `record`, for the owner of `fresh`.
 
@@ -22,7 +38,7 @@ async def state_to_resume(
     only it has.
     """
     if record is None:
-        await require_empty(target)
+        await require_unused(source, target)
         return fresh
     found = decode_state(record.value)
     if found is None:
@@ -33,6 +49,8 @@ async def state_to_resume(
         problem = f"it is no standby, but has a copy of the keys of standby {found.target}"
     elif found.is_promoting:
         problem = "its promotion has begun, which `kvstore promote` finishes"
+    elif found.strays:
+        raise Diverged(found.refusal, found.strays)
     elif found.refusal:
         raise refusal(found.refusal)
     else:
@@ -42,14 +60,41 @@ async def state_to_resume(
     raise InvalidArgument(f"{problem}; {OVERWRITE_HINT}")
 
 
-async def require_empty(target: MirrorTarget) -> None:
-    """Raises InvalidArgument if the target has any key with the prefix but the state key."""
+async def require_unused(source: AsyncClient, target: MirrorTarget) -> None:
+    """Raises InvalidArgument if the target has data with the prefix, or was promoted."""
+    if problem := await wrong_direction(source, target):
+        raise InvalidArgument(f"{problem}. In this direction, {OVERWRITE_HINT}")
     for key in [each async for each in target.client.scan_keys(prefix=target.prefix, limit=2)]:
         if key != target.key:
-            raise InvalidArgument(
-                f"it has key {key[:100]!r}, and is not a mirror of this prefix. If it was promoted,"
-                f" or the direction is wrong, it may have the newest data; {OVERWRITE_HINT}"
+            problem = f"it has key {key[:100]!r}, and is not a mirror of this prefix"
+            target_id = (await target.client.cluster_map()).cluster_id
+            with label_errors("source"):
+                is_failback = await promotion_ms(source, target.prefix, target_id)
+            advice = (
+                "The source was promoted from it, so this direction is the failback: back up the"
+                " target, which may have writes that the mirror never copied. Then"
+                if is_failback
+                else "Unless this is a failback, it may have the newest data: check the direction."
             )
+            raise InvalidArgument(f"{problem}. {advice} {OVERWRITE_HINT}")
+
+
+async def wrong_direction(source: AsyncClient, target: MirrorTarget) -> str:
+    """Says so if a target without a state was promoted from the source. Returns "" otherwise."""
+    source_id, target_id = await require_distinct(source, target.client)
+    with label_errors("target"):
+        promoted_ms = await promotion_ms(target.client, target.prefix, source_id)
+    if not promoted_ms:
+        return ""
+    with label_errors("source"):
+        reversed_ms = await promotion_ms(source, target.prefix, target_id)
+    if reversed_ms is not None and reversed_ms > promoted_ms:
+        return ""
+    unless = "Unless the source was promoted later, the" if reversed_ms is None else "The"
+    return (
+        f"it was promoted from this source at {utc_time(promoted_ms)}, and may have the newest"
+        f" data. {unless} failback is the other direction: swap --endpoints and --to"
+    )
 
 
 def refusal(reason: str) -> InvalidArgument:

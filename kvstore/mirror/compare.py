@@ -18,6 +18,7 @@ from kvstore.mirror.sides import label_errors, labelled, require_distinct
 
 DIFFERENCES_MAX: Final = 10_000
 """The most differing keys that are remembered and read again."""
+_EXAMPLES_MAX: Final = 5
 _REREAD_BATCH_KEYS: Final = 100
 _REREAD_INTERVAL_S: Final = 0.1
 
@@ -68,6 +69,35 @@ async def compare(
         await asyncio.sleep(_REREAD_INTERVAL_S)
         result.differences = await _still_different(source, target, list(result.differences))
     return result
+
+
+@dataclass(slots=True)
+class KeySample:
+    """A number of keys, and the first few of them."""
+
+    count: int = 0
+    examples: list[bytes] = field(default_factory=list)
+
+
+async def plan_overwrite(
+    source: AsyncClient, target: AsyncClient, prefix: bytes, progress: Callable[[], None]
+) -> tuple[KeySample, KeySample]:
+    """Returns the target's keys that a full copy would now delete, and those it would replace."""
+    deleted, replaced = KeySample(), KeySample()
+    with label_errors("target"):
+        if not [key async for key in target.scan_keys(prefix=prefix, limit=1)]:
+            return deleted, replaced
+    originals = labelled("source", source.scan_records(prefix=prefix))
+    copies = labelled("target", target.scan_records(prefix=prefix))
+    async with aclosing(merge_by_key(originals, copies)) as pairs:
+        async for key, original, copy in pairs:
+            progress()
+            if copy and not is_state_key(key) and difference(original and original[1], copy[1]):
+                sample = replaced if original else deleted
+                sample.count += 1
+                if sample.count <= _EXAMPLES_MAX:
+                    sample.examples.append(key)
+    return deleted, replaced
 
 
 async def _still_different(

@@ -9,8 +9,8 @@ into the target, which has no mark to lose. A later one, after a gap in the chan
 stored increment.
 
 Every failure has the same remedy: claim the target again (target.py), and continue from the stored
-state. But a source that may have lost writes stops the mirror for good, because their only copy may
-be in the target.
+state. But the mirror stops for good if the target may have the only copy of a write: because the
+source has lost it, or because another client has written to the target (strays.py).
 """
 
 from __future__ import annotations
@@ -19,10 +19,11 @@ import asyncio
 import math
 import secrets
 import time
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack, aclosing, suppress
 from dataclasses import dataclass
 from enum import Enum, StrEnum, auto, unique
+from functools import partial
 from typing import Final, NoReturn
 
 from kvstore import (
@@ -41,24 +42,27 @@ from kvstore import (
     TransactionConflict,
     Unavailable,
 )
+from kvstore.bulk.pairs import difference
 from kvstore.bulk.rows import Update
 from kvstore.client.admin.increments import Increments, Mark
 from kvstore.client.admin.positions import Position, SourceWentBack
+from kvstore.client.admin.read_only import change_read_only
 from kvstore.client.admin.revisions import raise_revisions
-from kvstore.cluster.levels import VERSIONED_RULES
+from kvstore.cluster.levels import READ_ONLY_PREFIXES, VERSIONED_RULES
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.cluster.revisions import revision_floor
-from kvstore.mirror.claims import find_upstream, refusal, require_empty, state_to_resume
+from kvstore.mirror.claims import Diverged, find_upstream, refusal, require_unused, state_to_resume
+from kvstore.mirror.lineage import MoveWatch
 from kvstore.mirror.overlaps import (
     end_narrower_mirrors,
     require_no_other_owner,
     require_no_wider_mirror,
 )
-from kvstore.mirror.ownership import RestoreWatch
+from kvstore.mirror.ownership import RestoreWatch, Role
 from kvstore.mirror.sides import Warn, label_errors, require_distinct
-from kvstore.mirror.state import MirrorState, decode_state
+from kvstore.mirror.state import STRAYS_NAMED, MirrorState, decode_state
 from kvstore.mirror.stored_increment import StoredIncrement
-from kvstore.mirror.strays import StrayChanges
+from kvstore.mirror.strays import DIGEST_BYTES, StrayChanges, digests
 from kvstore.mirror.target import MirrorTarget, Superseded
 from kvstore.mirror.updates import MarkUpdates
 
@@ -69,6 +73,9 @@ RETRY_S: Final = 0.5
 TRANSACTION_KEYS: Final = 1000
 TRANSACTION_BYTES: Final = 1 << 20
 """An increment up to these limits is applied by one transaction, whose timeout is fixed."""
+
+Confirm = Callable[[], Awaitable[object]]
+"""Raises an error if the target's keys must not be overwritten."""
 
 _TEMPORARY: Final = (Unavailable, OutcomeUnknown, ResourceExhausted, ScanExpired)
 _CLAIM_IN_DOUBT: Final = (Fenced, ConditionFailed, TransactionConflict)
@@ -114,7 +121,8 @@ class Mirror:
     """Keeps the keys with `prefix` in `target` at a recent state of those in `source`.
 
     Call `start`, then `run` or `catch_up`, and finally `close`. `warn` receives a message for each
-    failure from which the mirror recovers.
+    failure from which the mirror recovers. With `read_only`, the target refuses the writes of other
+    clients to these keys until it is promoted.
     """
 
     def __init__(
@@ -123,16 +131,20 @@ class Mirror:
         target: AsyncClient,
         prefix: bytes = b"",
         warn: Warn = lambda _message: None,
+        *,
+        read_only: bool = False,
     ) -> None:
         self.target: Final = MirrorTarget(target, prefix)
         self._source = source
         self._warn = warn
         self._increments = Increments(source, prefix)
-        self._strays = StrayChanges(self.target, warn)
+        self._stored = StoredIncrement(self.target)
+        self._strays = StrayChanges(self.target, self._stored, warn)
+        self._moves = MoveWatch(source, prefix, warn)
+        self._must_protect = read_only
         self._restores = RestoreWatch(source, prefix)
         self._raise_above = -1
         """The source's revision beyond which the target's revisions have to be raised again."""
-        self._stored: StoredIncrement
         self._cluster: ClusterMap
         """The target's map at the latest claim."""
         self._owner = secrets.token_hex(16)
@@ -157,25 +169,31 @@ class Mirror:
             has_mark=state.mark is not None,
         )
 
-    async def start(self, *, overwrite: bool = False, is_switching: bool = False) -> None:
+    async def start(
+        self, *, overwrite: bool = False, is_switching: bool = False, confirm: Confirm | None = None
+    ) -> None:
         """Claims the target, which stops any other mirror that writes the same prefix there.
 
         Raises InvalidArgument if the target may have keys that the source lacks, unless `overwrite`
         is set, which also stops the mirrors of longer prefixes. Always raises it if the source is a
-        standby of the target, or if the target is a standby for a shorter prefix.
+        standby of the target, or if the target is a standby for a shorter prefix. An overwrite
+        calls `confirm` before it changes anything.
         """
         source, target, prefix = self._source, self.target, self.target.prefix
         source_id, target_id = await require_distinct(source, target.client)
         with label_errors("target"):
             # Below that level, deleting an absent key does not fence out an earlier mirror.
-            if (await target.client.cluster_map()).level < VERSIONED_RULES:
+            level = (await target.client.cluster_map()).level
+            if level < VERSIONED_RULES:
                 raise InvalidArgument("finish the upgrade of all its nodes to 0.3.0")
+            if level < READ_ONLY_PREFIXES and self._must_protect:
+                raise InvalidArgument("--read-only needs release 0.4.0 on all its nodes")
         with label_errors("source"):  # change nothing in the target if the keys cannot be read
             async with source.watch(prefix=prefix, keys_only=True):
                 pass
             await self._restores.check()
         upstream = await find_upstream(source, prefix, target_id, scan=overwrite)
-        await self._clear_the_way(overwrite=overwrite)
+        await self._clear_the_way(overwrite=overwrite, confirm=confirm)
         earlier: MirrorState | None = None
 
         async def choose(record: Record | None) -> MirrorState:
@@ -186,31 +204,36 @@ class Mirror:
                 owner=self._owner, source=source_id, upstream=upstream, is_switching=is_switching
             )
             fresh = fresh.changed(may_have_had_ttls=False).for_target(self._cluster)
-            state = fresh if overwrite else await state_to_resume(target, record, fresh)
+            fresh = fresh.changed(may_be_read_only=bool(earlier and earlier.may_be_read_only))
+            state = fresh if overwrite else await state_to_resume(source, target, record, fresh)
             return state.for_target(self._cluster)
 
         await target.claim(choose)
+        if target.state.checked is None:  # the baseline, now that no earlier mirror can write
+            await target.save(target.state.changed(checked=await self._strays.revisions()))
         try:
             # Another mirror, a switchover or a program may have come between the checks and now.
             await find_upstream(source, prefix, target_id)
             if not (overwrite or target.state.position or target.state.is_former_source):
                 with label_errors("target"):
-                    await require_empty(target)
+                    await require_unused(source, target)
         except InvalidArgument:
             await (target.release() if earlier is None else target.save(earlier))
             raise
-        self._stored = StoredIncrement(target, self._cluster.settings.value_bytes_max)
         self._stage = _Stage.RESUMING
         await self._stored.delete_leftovers()
 
-    async def _clear_the_way(self, *, overwrite: bool) -> None:
+    async def _clear_the_way(self, *, overwrite: bool, confirm: Confirm | None) -> None:
         """Makes sure that no other prefix's mirror shares keys with a new mirror."""
         client, prefix = self.target.client, self.target.prefix
         with label_errors("target"):
             if overwrite or await client.get(self.target.key) is None:
                 await require_no_wider_mirror(client, prefix)
                 await require_no_other_owner(client, prefix)
-            if overwrite:
+        if overwrite:
+            if confirm is not None:
+                await confirm()
+            with label_errors("target"):
                 await end_narrower_mirrors(client, prefix)
 
     def close(self) -> None:
@@ -222,15 +245,14 @@ class Mirror:
         """Applies the stored increment that a cancelled `run` has left half applied, if it can."""
         if self._stage is not _Stage.NEW:
             with suppress(KVStoreError):
-                await self._confirm_claim()
-                await self._stored.finish()
+                await self._settle_target()
 
     async def run(self) -> NoReturn:
         """Follows the source until cancelled, and waits out any outage of either cluster.
 
         Raises Fenced if another process takes over, and InvalidArgument if the source may have lost
-        writes. Also raises ClusterReplaced, and the errors for a missing permission or an exceeded
-        limit.
+        writes or another client has written to the target. Also raises ClusterReplaced, and the
+        errors for a missing permission or an exceeded limit.
         """
         while True:
             due_s = await self.catch_up() + MARK_INTERVAL_S
@@ -251,7 +273,12 @@ class Mirror:
             try:
                 await self._step(always_mark=always_mark)
             except SourceWentBack as problem:
-                await self._stop_for_good(str(problem).removeprefix("source: "))
+                reason = str(problem).removeprefix("source: ")
+                await self._record_refusal(reason)
+                raise refusal(reason) from None
+            except Diverged as problem:
+                await self._record_refusal(problem.reason, problem.keys)
+                raise
             except (ClusterReplaced, Superseded):
                 raise
             except HistoryGone as problem:
@@ -269,31 +296,38 @@ class Mirror:
             else:
                 self._failures_in_a_row = 0
                 if self.target.state.copy_from is None:
-                    self._complete_s = began_s
+                    if not self._moves.has_moved:  # or else the lag grows, and its alert fires
+                        self._complete_s = began_s
                     return began_s
 
-    async def _stop_for_good(self, reason: str) -> NoReturn:
-        """Records `reason` in the target, because new writes in the source could soon hide it."""
+    async def _record_refusal(self, reason: str, strays: tuple[bytes, ...] = ()) -> None:
+        """Stops all later mirrors too, because new writes or time could hide the evidence."""
         with suppress(KVStoreError):
             await self._confirm_claim()
-            await self.target.save(self.target.state.changed(refusal=reason))
-        raise refusal(reason)
+            await self.target.save(self.target.state.changed(refusal=reason, strays=strays))
 
     async def _step(self, *, always_mark: bool) -> None:
         """Takes the target to the next mark, or continues a full copy."""
         complete_ms = time.time_ns() // 1_000_000
-        await self._confirm_claim()
-        await self._stored.finish()
-        await self._watch()
+        await self._settle_target()
+        await self._watch_source()
         strays, expiries_since = await self._strays.collect()
-        state = self.target.state.changed(expiries_since=expiries_since)
+        state = self.target.state
+        if not state.is_switching:
+            with label_errors("source"):
+                await self._moves.check()
+        if self._moves.has_moved:
+            complete_ms = state.complete_ms or complete_ms
+        state = state.changed(expiries_since=expiries_since, has_source_moved=self._moves.has_moved)
         is_idle = not (always_mark or strays or state.copy_from is not None or state.mark is None)
         is_idle = is_idle and not state.may_be_half_restored
         with label_errors("source"):
             is_idle = is_idle and not await self._increments.has_changes()
         if is_idle:
             await self._keep_tokens_ahead(self._increments.position)
-            if self._now_s() - self._saved_s >= SAVE_INTERVAL_S:
+            is_news = state.has_source_moved != self.target.state.has_source_moved
+            if is_news or self._now_s() - self._saved_s >= SAVE_INTERVAL_S:
+                state = await self._checked(state)
                 await self.target.save(_at_mark(state, self._increments.position, complete_ms))
                 self._saved_s = self._now_s()
             return
@@ -310,15 +344,70 @@ class Mirror:
         self._strays.forget(expiries_since)
         self._saved_s = self._now_s()
         is_large = self.target.state.has_whole_increment or state.copy_from is not None
-        await self._stored.finish()
+        await self._finish_stored()
         if is_large:
             await self._skip_own_writes()
 
+    async def _settle_target(self) -> None:
+        """Makes sure that the target is claimed, watched, protected, and at its mark."""
+        await self._confirm_claim()
+        if self._stage is _Stage.RESUMING:
+            state = self.target.state
+            await self._strays.start(state.expiries_since or state.checked)
+        if self._must_protect:
+            await self._protect()
+        await self._finish_stored()
+
+    async def _protect(self) -> None:
+        """Makes the target's prefix read-only, unless programs have already moved there."""
+        target, prefix = self.target, self.target.prefix
+
+        async def check() -> None:
+            await target.require_claim()
+            await require_no_other_owner(target.client, prefix)
+
+        await self._require_no_stray_write()
+        await target.save(target.state.changed(may_be_read_only=True))
+        with label_errors("source"):
+            endpoints = ",".join(each.address for each in (await self._source.cluster_map()).nodes)
+        reason = f"until `kvstore promote`, this cluster is a standby of {endpoints}"
+        with label_errors("target"):
+            await change_read_only(target.client, Role.STANDBY.entry(prefix, reason), check)
+        await target.save((await self._checked(target.state)).changed(is_protected=True))
+        self._must_protect = False
+
+    async def _finish_stored(self) -> None:
+        if self.target.state.has_whole_increment:
+            await self._require_no_stray_write()
+            await self._stored.finish(lambda: self._checked(self.target.state))
+
+    async def _checked(self, state: MirrorState, updates: Sequence[Update] = ()) -> MirrorState:
+        """Returns the `state` to save before `updates` are sent, or with them. Raises Diverged."""
+        revisions = await self._require_no_stray_write()
+        return state.changed(checked=revisions, unfinished=digests(updates))
+
+    async def _require_no_stray_write(self) -> dict[int, int]:
+        """Returns the target's revisions. Raises Diverged if only the target has a write."""
+        revisions, keys = await self._strays.revisions(), []
+        async with aclosing(self._strays.find()) as found:
+            async for key, copy in found:
+                with label_errors("source"):
+                    original = await self._source.get_record(key)
+                if difference(original, copy) or (copy and copy.expiry_ms):  # it may be renewed
+                    keys.append(key)
+                if len(keys) == STRAYS_NAMED:
+                    break
+        if keys:
+            named = ", ".join(repr(key[:100]) for key in keys)
+            raise Diverged(f"another client has written to the target, such as to {named}", keys)
+        return revisions
+
     async def _skip_own_writes(self) -> None:
-        """Saves that the target's changes so far are no strays, or a restart would copy them."""
+        """Saves that the target's changes so far are the mirror's, or a restart would copy them."""
         strays, since = await self._strays.collect()
         if since is not None and not strays:
-            await self.target.save(self.target.state.changed(expiries_since=since))
+            state = self.target.state.changed(expiries_since=since)
+            await self.target.save(await self._checked(state))
 
     async def _keep_tokens_ahead(self, position: Position) -> None:
         """Keeps the target's revisions above the source's, which jump when it is restored.
@@ -347,14 +436,15 @@ class Mirror:
 
         try:
             if await target.confirm(choose):
+                self._strays.expect_nothing()
                 await self._stored.delete_leftovers()
         finally:
             # The last write was applied after all, or the target has lost writes.
             if self._stage is _Stage.WATCHING and target.state != before:
                 self._stage = _Stage.RESUMING
 
-    async def _watch(self) -> None:
-        """Makes sure that the changes of both clusters after the stored state are being noted."""
+    async def _watch_source(self) -> None:
+        """Makes sure that the source's changes after the stored state are being noted."""
         state = self.target.state
         # A switchover promises equal clusters, so it must know what others wrote to the target.
         if self._stage is _Stage.RESUMING and state.is_switching and state.expiries_since is None:
@@ -364,7 +454,6 @@ class Mirror:
         elif self._stage is _Stage.RESUMING:
             with label_errors("source"):
                 await self._increments.start(state.position)
-            await self._strays.start(state.expiries_since)
         self._stage = _Stage.WATCHING
 
     async def _begin_full_copy(self, state: MirrorState) -> None:
@@ -374,10 +463,10 @@ class Mirror:
                 await self._increments.start()
             else:
                 await self._increments.restart(state.position)
-        since = await self._strays.start(None)
+        since = await self._strays.skip()
         with label_errors("target"):
             state = state.for_target(await self.target.client.cluster_map())
-        position = self._increments.position
+        state, position = await self._checked(state), self._increments.position
         await self.target.save(
             state.changed(position=position, copy_from=b"", stored_chunks=0, expiries_since=since)
         )
@@ -406,7 +495,7 @@ class Mirror:
                 held += batch
                 if any(each.ttl_ms for each in batch):
                     state = state.changed(may_have_had_ttls=True)
-                may_commit = may_commit and _fits_into_transaction(held)
+                may_commit = may_commit and self._fits_into_transaction(held)
                 if not may_commit:
                     chunks, held = await self._send(held, chunks), []
         state = state.changed(
@@ -415,6 +504,7 @@ class Mirror:
         if updates.copy_from is None:
             state = _at_mark(state, mark.position, complete_ms)
             state = state.changed(may_be_half_restored=is_suspect)
+        state = await self._checked(state, held)
         if held:
             await self.target.commit([each.as_write() for each in held], state)
             self._changes += len(held)
@@ -426,19 +516,27 @@ class Mirror:
         self._changes += len(updates)
         if self.target.state.mark is not None:
             return await self._stored.append(chunks, updates)
-
-        async def one_batch() -> AsyncIterator[Sequence[Update]]:
-            yield updates
-
-        await self.target.apply(one_batch)
+        for start in range(0, len(updates), self._digests_max):
+            some = updates[start : start + self._digests_max]
+            await self.target.save(await self._checked(self.target.state, some))
+            await self.target.apply(partial(_one_batch, some))
         return chunks
+
+    @property
+    def _digests_max(self) -> int:
+        """How many digests, in hex, fill an eighth of the largest value that the state can be."""
+        return max(1, self._cluster.settings.value_bytes_max // (16 * DIGEST_BYTES))
+
+    def _fits_into_transaction(self, updates: Sequence[Update]) -> bool:
+        keys_max = min(TRANSACTION_KEYS, self._digests_max)
+        return len(updates) <= keys_max and sum(e.size for e in updates) <= TRANSACTION_BYTES
+
+
+async def _one_batch(updates: Sequence[Update]) -> AsyncIterator[Sequence[Update]]:
+    yield updates
 
 
 def _at_mark(state: MirrorState, position: Position, complete_ms: int) -> MirrorState:
     return state.changed(
         position=position, mark=position.revisions, complete_ms=complete_ms, is_former_source=False
     )
-
-
-def _fits_into_transaction(updates: Sequence[Update]) -> bool:
-    return len(updates) <= TRANSACTION_KEYS and sum(e.size for e in updates) <= TRANSACTION_BYTES

@@ -52,6 +52,5 @@ async def _end_mirror(target: MirrorTarget) -> None:
         return MirrorState(owner=secrets.token_hex(16), source="")
 
     await target.claim(choose)
-    settings = (await target.client.cluster_map()).settings
-    await StoredIncrement(target, settings.value_bytes_max).delete_leftovers()
+    await StoredIncrement(target).delete_leftovers()
     await target.release()

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import secrets
-from contextlib import aclosing, suppress
+from collections.abc import Container
+from contextlib import aclosing, closing, suppress
 from typing import Final
 
-from kvstore import AsyncClient, InvalidArgument, PermissionDenied, Record
+from kvstore import AsyncClient, InvalidArgument, Record
 from kvstore.bulk.rows import STATE_KEY_SUFFIX
 from kvstore.client.admin.read_only import (
     Check,
@@ -17,10 +18,12 @@ from kvstore.client.admin.read_only import (
 from kvstore.client.admin.revisions import jump_revisions
 from kvstore.codec.text import prefix_option
 from kvstore.errors import CorruptionError
+from kvstore.mirror.lineage import has_other_keys, record_promotion
 from kvstore.mirror.ownership import Ownership, Role
 from kvstore.mirror.sides import Warn
-from kvstore.mirror.state import MirrorState, decode_state
+from kvstore.mirror.state import STRAYS_NAMED, MirrorState, decode_state
 from kvstore.mirror.stored_increment import StoredIncrement
+from kvstore.mirror.strays import StrayChanges
 from kvstore.mirror.target import MirrorTarget
 
 _FORCE_HINT: Final = "--force promotes it anyway, perhaps with missing keys and half a transaction"
@@ -29,6 +32,8 @@ _MAY_BE_LIVE: Final = (
     " programs away from one of them"
 )
 _MAY_BE_HALF_RESTORED: Final = "the keys may be half restored"
+_SPARED_MAX: Final = 100_000
+"""How many keys with stray writes a promotion keeps out of the last increment."""
 
 
 async def overrule(client: AsyncClient, prefix: bytes, warn: Warn) -> bool:
@@ -67,9 +72,11 @@ async def promote(
 ) -> MirrorState:
     """Ends the mirroring of `prefix` into the cluster, which then has the last complete mark.
 
-    Returns the mirror's last state. Raises InvalidArgument, and changes nothing, if the cluster is
-    no standby. Without `force`, it also does so if the standby has no mark, may have half a
-    restore, or if a switchover has moved the keys to a cluster that may still serve them.
+    Returns the mirror's last state, whose `strays` name keys that other clients have changed.
+
+    Raises InvalidArgument, and changes nothing, if the cluster is no standby. Without `force`, it
+    also does so if the standby has no mark, may have half a restore, or if a switchover has moved
+    the keys to a cluster that may still serve them.
 
     A switchover gives `require_decision`. It runs before the claim, which then succeeds only if the
     standby's state has not changed.
@@ -79,7 +86,10 @@ async def promote(
         warn(_MAY_BE_LIVE)
     if force and target.state.may_be_half_restored:
         warn(_MAY_BE_HALF_RESTORED)
-    await _finish_increment(target, force=force)
+    if target.state.has_source_moved:
+        warn("a switchover had moved the source's keys, and this cluster lacks the writes since")
+    strays = set() if require_decision else await _find_strays(target, warn)
+    await _finish_increment(target, force=force, spared=strays)
     await _end_mirroring(target, warn, refuse_older_tokens=refuse_older_tokens)
     return target.state
 
@@ -88,27 +98,44 @@ async def _end_mirroring(target: MirrorTarget, warn: Warn, *, refuse_older_token
     """Raises the revisions of a claimed standby, lets programs write, and deletes its state."""
     client, position = target.client, target.state.position
     highest = 0 if position is None else max(position.revisions.values(), default=0)
-    if refuse_older_tokens and await _has_other_keys(client, target.prefix):
+    if refuse_older_tokens and await has_other_keys(client, target.prefix):
         refuse_older_tokens = False
         warn(
             "a partition accepts old fences until a new holder writes to it, because the cluster"
             " also has other keys, whose locks must stay valid"
         )
     await jump_revisions(client, highest, warn, refuse_older_tokens=refuse_older_tokens)
-    if any(each.owner == target.key for each in await read_only_prefixes(client)):
+    # The lift also voids the request of a stalled mirror that has yet to set the entry.
+    owners = [each.owner for each in await read_only_prefixes(client)]
+    if target.state.may_be_read_only or target.key in owners:
         await change_read_only(
             client, ReadOnlyPrefix(target.prefix), target.require_claim, lift=True
         )
+    await record_promotion(client, target.prefix, target.state.source)
     await target.release()
 
 
-async def _has_other_keys(client: AsyncClient, prefix: bytes) -> bool:
-    with suppress(PermissionDenied):
-        for reverse in (False, True):
-            ends = [key async for key in client.scan_keys(limit=1, reverse=reverse)]
-            if not all(key.startswith(prefix) for key in ends):
-                return True
-    return False
+async def _find_strays(target: MirrorTarget, warn: Warn) -> set[bytes]:
+    """Saves a few keys that other clients have written, and returns those to spare."""
+    state, keys = target.state, set[bytes]()
+    if state.checked is None:
+        return keys
+    keys_max = _SPARED_MAX if state.has_whole_increment else STRAYS_NAMED
+    with closing(StrayChanges(target, StoredIncrement(target), lambda _message: None)) as changes:
+        await changes.start(state.checked)
+        await changes.revisions()
+        with suppress(CorruptionError):  # the attempt to finish the increment reports that
+            async with aclosing(changes.find()) as found:
+                async for key, _record in found:
+                    keys.add(key)
+                    if len(keys) == keys_max:
+                        break
+        if changes.has_gap and not (keys or state.strays or state.is_protected):
+            warn("the history no longer shows whether other clients have deleted keys here")
+    if keys:
+        named = tuple(key[:100] for key in sorted(keys)[:STRAYS_NAMED])
+        await target.save(state.changed(strays=named))
+    return keys
 
 
 async def finish_restored_standby(client: AsyncClient, warn: Warn) -> None:
@@ -123,6 +150,7 @@ async def finish_restored_standby(client: AsyncClient, warn: Warn) -> None:
         await _finish_increment(target, force=True)
         if target.state.mark is None:
             warn("the backup is of a standby that had no complete copy of its source")
+        await record_promotion(client, prefix, target.state.source)
         await target.release()
 
 
@@ -180,12 +208,17 @@ def _require_promotable(state: MirrorState) -> None:
         )
 
 
-async def _finish_increment(target: MirrorTarget, *, force: bool) -> None:
+async def _finish_increment(
+    target: MirrorTarget, *, force: bool, spared: Container[bytes] = ()
+) -> None:
     """Applies a whole stored increment, and deletes an incomplete one."""
-    settings = (await target.client.cluster_map()).settings
-    stored = StoredIncrement(target, settings.value_bytes_max)
+
+    async def unchecked() -> MirrorState:
+        return target.state.changed(checked=None)  # nothing will explain these writes any more
+
+    stored = StoredIncrement(target)
     try:
-        await stored.finish()
+        await stored.finish(unchecked, spared)
     except CorruptionError as problem:
         if not force:
             raise InvalidArgument(f"{problem}; {_FORCE_HINT}") from None

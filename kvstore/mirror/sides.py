@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import AsyncGenerator, Callable, Iterator
 from contextlib import aclosing, contextmanager
+from datetime import UTC, datetime
 from itertools import count
 from typing import Literal, TypeVar, get_args
 
@@ -76,3 +77,8 @@ async def require_distinct(source: AsyncClient, target: AsyncClient) -> tuple[st
             f"source and target are the same cluster, {source_id}: name another one with --to"
         )
     return source_id, target_id
+
+
+def utc_time(unix_ms: int) -> str:
+    """Returns a time in ISO 8601, rounded down to seconds."""
+    return f"{datetime.fromtimestamp(unix_ms // 1000, UTC):%Y-%m-%dT%H:%M:%SZ}"

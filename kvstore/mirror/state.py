@@ -11,6 +11,7 @@ from kvstore.cluster.partition.map import ClusterMap
 from kvstore.codec.byteslist import CodecError
 from kvstore.codec.tokens import decode_watch_cursor
 
+STRAYS_NAMED: Final = 5
 OVERWRITE_HINT: Final = (
     "--overwrite replaces its keys by those of the source, and deletes all others"
 )
@@ -44,6 +45,17 @@ class MirrorState(BaseModel):
     """The length of the stored increment. The increment is whole unless a full copy goes on."""
     expiries_since: dict[int, int] | None = None
     """The target's own revisions, after which a key may have changed only in the target."""
+    checked: dict[int, int] | None = None
+    """The target's own revisions, up to which it has no stray write (strays.py). None if that is
+    unknown, as in a state of release 0.5.0."""
+    unfinished: bytes = b""
+    """The digests of the mirror's writes after `checked`, apart from the stored increment's."""
+    strays: tuple[bytes, ...] = ()
+    """The beginnings of a few keys in which the target was found to differ from its mark."""
+    may_be_read_only: bool = False
+    """Whether a mirror has begun to make the prefix read-only."""
+    is_protected: bool = False
+    """Whether the prefix has been read-only since `checked`."""
     may_have_had_ttls: bool = True
     """False only if the target has never got a key with a TTL, so that none can have expired."""
     refusal: str = ""
@@ -56,6 +68,8 @@ class MirrorState(BaseModel):
     """Whether a switchover has made this cluster the standby, and no mirror has run since."""
     may_be_half_restored: bool = False
     """Whether `restore --replace` may have been at work in the source at `mark`."""
+    has_source_moved: bool = False
+    """Whether a switchover has moved the source's keys to a third cluster."""
 
     @property
     def has_whole_increment(self) -> bool:
@@ -71,7 +85,10 @@ class MirrorState(BaseModel):
         state = self.changed(
             target=cluster.cluster_id, target_recovery_index=cluster.recovery_index
         )
-        if self.target != cluster.cluster_id or state == self:
+        if state == self:
+            return state
+        state = state.changed(checked=None, is_protected=False)
+        if self.target != cluster.cluster_id:
             return state
         return state.changed(mark=None, copy_from=b"", stored_chunks=0, expiries_since=None)
 

@@ -13,7 +13,7 @@ A key may appear in several batches, and the last one counts.
 from __future__ import annotations
 
 import struct
-from collections.abc import AsyncIterator, Callable, Iterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Container, Iterator, Sequence
 from itertools import islice
 from typing import Final
 
@@ -28,6 +28,7 @@ from kvstore.codec.byteslist import (
 )
 from kvstore.errors import CorruptionError
 from kvstore.mirror.sides import label_errors
+from kvstore.mirror.state import MirrorState
 from kvstore.mirror.target import MirrorTarget
 
 CHUNK_BYTES: Final = 256 << 10
@@ -39,15 +40,19 @@ _LENGTH: Final = struct.Struct("<I")
 class StoredIncrement:
     """Appends to the increment in a standby, applies it, and deletes it."""
 
-    def __init__(self, target: MirrorTarget, value_bytes_max: int) -> None:
+    def __init__(self, target: MirrorTarget) -> None:
         self._target = target
         self._prefix = target.key + b"/9"
-        self._chunk_bytes = min(CHUNK_BYTES, value_bytes_max)
+        self._chunk_bytes = 0
         self._kept: dict[bytes, bytes] = {}
         """The first chunks that this claim has stored, so that they need not be read back."""
 
     async def append(self, chunks: int, updates: Sequence[Update]) -> int:
         """Stores `updates` after the first `chunks` chunks, and returns their new number."""
+        if not self._chunk_bytes:
+            with label_errors("target"):
+                settings = (await self._target.client.cluster_map()).settings
+            self._chunk_bytes = min(CHUNK_BYTES, settings.value_bytes_max)
         for batch in in_batches(updates):
             data, size = _encode(batch), self._chunk_bytes
             pieces = [data[at : at + size] for at in range(0, len(data), size)]
@@ -57,15 +62,23 @@ class StoredIncrement:
             chunks += len(pieces)
         return chunks
 
-    async def finish(self) -> None:
+    async def finish(
+        self, next_state: Callable[[], Awaitable[MirrorState]], spared: Container[bytes] = ()
+    ) -> None:
         """Applies the increment if it is whole, and then deletes it. Safe to repeat.
 
+        Leaves the `spared` keys as they are. Calls `next_state` in between, and saves the result.
         Raises CorruptionError, before it changes any key, if a chunk is missing both from the
         target and from memory.
         """
-        state = self._target.state
-        if state.has_whole_increment:
-            await self._target.apply(lambda: self._batches(state.stored_chunks))
+
+        async def wanted() -> AsyncIterator[Sequence[Update]]:
+            async for batch in self.batches():
+                yield [each for each in batch if each.key not in spared]
+
+        if self._target.state.has_whole_increment:
+            await self._target.apply(wanted)
+            state = await next_state()
             self._kept.clear()
             await self._target.save(state.changed(stored_chunks=0))
             await self._delete(map(self._key, range(state.stored_chunks)))
@@ -86,8 +99,9 @@ class StoredIncrement:
         while some := list(islice(keys, BATCH_KEYS)):
             await self._target.write(map(Delete, some))
 
-    async def _batches(self, chunks: int) -> AsyncIterator[Sequence[Update]]:
-        data = bytearray()
+    async def batches(self) -> AsyncIterator[Sequence[Update]]:
+        """Yields the stored batches. Raises CorruptionError if a chunk is missing."""
+        data, chunks = bytearray(), self._target.state.stored_chunks
         for first in range(0, chunks, _CHUNKS_AT_ONCE):
             keys = [self._key(each) for each in range(first, min(chunks, first + _CHUNKS_AT_ONCE))]
             with label_errors("target"):

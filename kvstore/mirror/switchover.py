@@ -16,15 +16,17 @@ from __future__ import annotations
 import asyncio
 import secrets
 import time
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Mapping
 from contextlib import closing, suppress
 from dataclasses import dataclass, replace
+from enum import Enum, auto
 from functools import partial
 from typing import Final
 
 from kvstore import (
     AsyncClient,
     ConditionFailed,
+    Fence,
     Fenced,
     InvalidArgument,
     KVStoreError,
@@ -39,7 +41,7 @@ from kvstore.client.admin.positions import Position
 from kvstore.client.admin.read_only import ReadOnlyPrefix, change_read_only, read_only_prefixes
 from kvstore.cluster.levels import READ_ONLY_PREFIXES
 from kvstore.codec.text import prefix_option
-from kvstore.mirror.mirror import Mirror
+from kvstore.mirror.mirror import Confirm, Mirror
 from kvstore.mirror.overlaps import require_no_wider_mirror
 from kvstore.mirror.ownership import Overruled, Ownership, Role, is_deciding, overlapping
 from kvstore.mirror.promotion import load_state, promote
@@ -70,20 +72,193 @@ class SwitchoverResult:
     roles: int = 0
 
 
+class _Reached(Enum):
+    """How far a run has come, which says what it must undo and advise after a failure."""
+
+    NOTHING = auto()
+    COPY = auto()
+    """It has taken the target from any mirror, and may have paused the source."""
+    DECISION = auto()
+    """The switchover may be decided, so the source has to stay read-only."""
+
+
+@dataclass(frozen=True, slots=True)
+class _StandbyState:
+    """The value of the source's state key, and the fence that may write it."""
+
+    value: bytes
+    fence: Fence
+
+
 class Switchover:
     """One run of a switchover. `mirror` shows the progress of the copy."""
 
-    def __init__(self, source: AsyncClient, target: AsyncClient, prefix: bytes, warn: Warn) -> None:
+    def __init__(
+        self,
+        source: AsyncClient,
+        target: AsyncClient,
+        prefix: bytes,
+        warn: Warn,
+        *,
+        refuse_older_tokens: bool = True,
+    ) -> None:
         self.mirror: Final = Mirror(source, target, prefix, warn)
         self._source, self._target, self._prefix, self._warn = source, target, prefix, warn
+        self._refuse_older_tokens = refuse_older_tokens
         self._source_id = self._target_id = self._endpoints = ""
-        self._force = f"`kvstore promote --force{prefix_option(prefix)}` on the source"
+        self._reached = _Reached.NOTHING
+        self._ownership: Ownership | None = None
         self._now_s = asyncio.get_running_loop().time
 
     async def run(
-        self, *, overwrite: bool = False, refuse_older_tokens: bool = True
+        self, *, overwrite: bool = False, confirm: Confirm | None = None
     ) -> SwitchoverResult:
         """Switches over, or finishes a switchover that was interrupted. Raises as Mirror does."""
+        await self._check_clusters()
+        try:
+            try:
+                return await self._run_steps(overwrite=overwrite, confirm=confirm)
+            except KVStoreError:  # perhaps this run has stalled, and a repetition has overtaken it
+                if (decision := await self._finished_decision()) is None:
+                    raise
+            self._warn("the keys have already moved to the target; repeating the last steps")
+            await self._finish(decision)
+        except Overruled:
+            is_decided = self._reached is _Reached.DECISION
+            both = ". Both clusters may take writes: check them" * is_decided
+            raise Overruled(_OVERRULED + both) from None
+        except BaseException:
+            await self._give_up()
+            raise
+        return SwitchoverResult(None)
+
+    async def _run_steps(self, *, overwrite: bool, confirm: Confirm | None) -> SwitchoverResult:
+        with label_errors("source"):
+            decision = await self._find_decision()
+        if decision is not None:
+            await self._finish(decision)
+            return SwitchoverResult(None)
+        with closing(self.mirror):
+            users, roles = await self._copy(overwrite=overwrite, confirm=confirm)
+            began_s = self._now_s()
+            decision = await self._decide(await self._pause())
+        return SwitchoverResult(await self._finish(decision) - began_s, users, roles)
+
+    async def _finish(self, decision: ReadOnlyPrefix) -> float:
+        """Takes the steps after `decision`. Returns the time from which the target takes writes."""
+        self._reached = _Reached.DECISION
+        postponed = await self._demote_source(decision)
+        return await self._hand_over(decision, postponed)
+
+    # --- the five steps
+
+    async def _copy(self, *, overwrite: bool, confirm: Confirm | None) -> tuple[int, int]:
+        """Step 1: brings the target close. Returns how many users and roles it has added."""
+        with label_errors("source"):
+            await self._require_free(
+                overlapping(await read_only_prefixes(self._source), self._prefix)
+            )
+            await require_no_wider_mirror(self._source, self._prefix)
+        await self.mirror.start(overwrite=overwrite, is_switching=True, confirm=confirm)
+        self._reached = _Reached.COPY
+        await self._come_close()
+        return await self._copy_users()
+
+    async def _pause(self) -> Ownership:
+        """Step 2: makes the source read-only, and the target equal."""
+
+        async def may_pause(entries: list[ReadOnlyPrefix]) -> None:
+            await self._require_free(entries)
+            await self.mirror.target.require_claim()
+
+        reason = f"a switchover to {self._endpoints} is in progress"
+        self._ownership = Ownership(self._source, Role.PAUSE.entry(self._prefix, reason))
+        with label_errors("source"):
+            await self._ownership.take(may_pause)
+            await self._require_free([])  # a mirror may have claimed the source meanwhile
+            await self.mirror.catch_up(always_mark=True, retry_s=LAST_MARK_RETRY_S)
+        return self._ownership
+
+    async def _decide(self, ownership: Ownership) -> ReadOnlyPrefix:
+        """Step 3: replaces the pause by the decision, and returns that entry."""
+
+        async def may_decide() -> None:
+            await self.mirror.target.require_claim()
+            self._reached = _Reached.DECISION
+
+        reason = (
+            f"a switchover to {self._endpoints} is decided. If that command was interrupted, run it"
+            " again"
+        )
+        decision = Role.DECISION.entry(self._prefix, reason, self._target_id)
+        with label_errors("source"):
+            await ownership.become(decision, may_decide)
+        return decision
+
+    async def _demote_source(self, decision: ReadOnlyPrefix) -> _StandbyState | None:
+        """Step 4: makes the source a standby. Returns its state if storing that has to wait."""
+        if not Role.DECISION.is_in(decision):
+            return None
+        state = await self._prepare_standby(decision)
+        try:
+            await self._store(state, _STANDBY_S)
+        except (ResourceExhausted, Unavailable, OutcomeUnknown):
+            return state
+        return None
+
+    async def _hand_over(self, decision: ReadOnlyPrefix, postponed: _StandbyState | None) -> float:
+        """Step 5: promotes the target, and names it in the source. Returns the promotion's time."""
+        await self._promote_target()
+        promoted_s = self._now_s()
+        if postponed is not None:
+            try:
+                await self._store(postponed, None)
+            except ResourceExhausted as problem:
+                self._warn(f"{_NO_STANDBY}: {problem}")
+        await self._name_target(decision)
+        await self._require_decision()
+        return promoted_s
+
+    # --- after a failure
+
+    async def _finished_decision(self) -> ReadOnlyPrefix | None:
+        """Returns the decision if it stands, and a run has promoted the target or is doing so."""
+        with suppress(KVStoreError):
+            decision = await self._find_decision()
+            if decision is not None:
+                self._reached = _Reached.DECISION
+                return decision if await self._is_target_promoted() else None
+        return None
+
+    async def _give_up(self) -> None:
+        """Makes the source writable again, unless the target may take writes, and says which."""
+        ownership = self._ownership
+        is_paused = ownership is not None and ownership.replaced is not None
+        try:
+            with suppress(KVStoreError):
+                is_undecided = self._reached is _Reached.COPY
+                if (
+                    ownership
+                    and is_paused
+                    and is_undecided
+                    and not await self._is_target_promoted()
+                ):
+                    with suppress(Overruled):
+                        await ownership.release()
+                    is_paused = False
+        finally:
+            if self._reached is _Reached.COPY:
+                self._warn(_NO_SWITCHOVER)
+            if is_paused or self._reached is _Reached.DECISION:
+                self._warn(
+                    "the source may still be read-only: repeat the command to finish the switchover"
+                    " or, unless the target has taken over, give up with `kvstore promote"
+                    f" --force{prefix_option(self._prefix)}` on the source"
+                )
+
+    # --- the parts of the steps
+
+    async def _check_clusters(self) -> None:
         self._source_id, self._target_id = await require_distinct(self._source, self._target)
         with label_errors("target"):
             self._endpoints = ",".join(e.address for e in (await self._target.cluster_map()).nodes)
@@ -91,25 +266,6 @@ class Switchover:
             if (await self._source.cluster_map()).level < READ_ONLY_PREFIXES:
                 raise InvalidArgument("finish the upgrade of all its nodes to 0.4.0")
             await self._require_write_permission()
-            if (decision := await self._find_decision()) is not None:
-                await self._finish(decision, refuse_older_tokens=refuse_older_tokens)
-                return SwitchoverResult(None)
-            await self._require_free(
-                overlapping(await read_only_prefixes(self._source), self._prefix)
-            )
-            await require_no_wider_mirror(self._source, self._prefix)
-        with closing(self.mirror):
-            await self.mirror.start(overwrite=overwrite, is_switching=True)
-            try:
-                await self._come_close()
-                users, roles = await self._copy_users()
-            except BaseException:
-                self._warn(_NO_SWITCHOVER)
-                raise
-            began_s = self._now_s()
-            decision = await self._decide()
-        ended_s = await self._finish(decision, refuse_older_tokens=refuse_older_tokens)
-        return SwitchoverResult(ended_s - began_s, users, roles)
 
     async def _require_free(self, entries: list[ReadOnlyPrefix]) -> None:
         """Refuses a standby, and all `entries` but those of a switchover that is not decided."""
@@ -170,67 +326,12 @@ class Switchover:
                 f" {', '.join(names)}"
             )
 
-    async def _decide(self) -> ReadOnlyPrefix:
-        """Pauses the source, makes the target equal, and returns the entry with the decision."""
-        name = f"a switchover to {self._endpoints}"
-        ownership = Ownership(
-            self._source, Role.PAUSE.entry(self._prefix, f"{name} is in progress")
-        )
-        reason = f"{name} is decided. If that command was interrupted, run it again"
-        decision = Role.DECISION.entry(self._prefix, reason, self._target_id)
-        may_be_decided = False
-
-        async def may_pause(entries: list[ReadOnlyPrefix]) -> None:
-            await self._require_free(entries)
-            await self.mirror.target.require_claim()
-
-        async def may_decide() -> None:
-            nonlocal may_be_decided
-            await self.mirror.target.require_claim()
-            may_be_decided = True
-
-        try:
-            with label_errors("source"):
-                await ownership.take(may_pause)
-                await self._require_free([])  # a mirror may have claimed the source meanwhile
-                await self.mirror.catch_up(always_mark=True, retry_s=LAST_MARK_RETRY_S)
-                await ownership.become(decision, may_decide)
-        except Overruled:
-            raise Overruled(_OVERRULED) from None
-        except BaseException:
-            if may_be_decided:
-                self._warn_of_read_only_source()
-            else:
-                await self._cancel(ownership)
-            raise
-        return decision
-
-    async def _cancel(self, ownership: Ownership) -> None:
-        """Makes the source writable again, unless the target may take writes."""
-        is_released = ownership.replaced is None
-        try:
-            with suppress(KVStoreError):
-                if not (is_released or await self._is_target_promoted()):
-                    with suppress(Overruled):
-                        await ownership.release()
-                    is_released = True
-        finally:
-            self._warn(_NO_SWITCHOVER)
-            if not is_released:
-                self._warn_of_read_only_source()
-
     async def _is_target_promoted(self) -> bool:
         try:
             found = await load_state(self._target, self._prefix)
         except Unavailable:
             return False
         return found is None or found.is_promoting
-
-    def _warn_of_read_only_source(self) -> None:
-        self._warn(
-            "the source may still be read-only: repeat the command to finish the switchover or,"
-            f" unless the target has taken over, give up with {self._force}"
-        )
 
     async def _find_decision(self) -> ReadOnlyPrefix | None:
         """Returns the source's entry if the decision of any run for this target stands."""
@@ -251,34 +352,8 @@ class Switchover:
         if found is None or (owners and found.owner not in owners):
             raise Overruled
 
-    async def _finish(self, decision: ReadOnlyPrefix, *, refuse_older_tokens: bool) -> float:
-        """Promotes the target if necessary, and returns the time from which it takes writes."""
-        try:
-            store = await self._prepare_standby(decision) if Role.DECISION.is_in(decision) else None
-            if store is not None:
-                with suppress(ResourceExhausted, Unavailable, OutcomeUnknown):
-                    await store(_STANDBY_S)
-                    store = None
-            await self._promote_target(refuse_older_tokens=refuse_older_tokens)
-            promoted_s = self._now_s()
-            if store is not None:
-                try:
-                    await store(None)
-                except ResourceExhausted as problem:
-                    self._warn(f"{_NO_STANDBY}: {problem}")
-            await self._name_target(decision)
-            await self._require_decision()
-        except Overruled:
-            raise Overruled(f"{_OVERRULED}. Both clusters may take writes: check them") from None
-        except BaseException:
-            self._warn_of_read_only_source()
-            raise
-        return promoted_s
-
-    async def _prepare_standby(
-        self, decision: ReadOnlyPrefix
-    ) -> Callable[[float | None], Awaitable[None]]:
-        """Returns a function that makes the source a standby of the target, within a timeout."""
+    async def _prepare_standby(self, decision: ReadOnlyPrefix) -> _StandbyState:
+        """Gives `decision` to all partitions, and returns the source's state as a standby."""
         ownership = Ownership(self._source, decision)
         with label_errors("target"):
             cluster = await self._target.cluster_map()
@@ -288,7 +363,7 @@ class Switchover:
             owner=secrets.token_hex(16), source=cluster.cluster_id, is_former_source=True
         )
         if copy is not None and not copy.is_promoting:  # or else programs may have written there
-            # Nothing has undone what others wrote to the target after the last mark.
+            # Nothing has looked for what others wrote to the target after the last mark.
             revisions = copy.expiries_since or revisions
             state = state.changed(
                 position=Position(cluster.cluster_id, cluster.recovery_index, revisions),
@@ -299,17 +374,19 @@ class Switchover:
             )
         with label_errors("source"):
             value = state.for_target(await self._source.cluster_map()).encode()
-            key, fence = self.mirror.target.key, await ownership.fence()
+            fence = await ownership.fence()
             await ownership.spread()
+        return _StandbyState(value, fence)
 
-        async def store(timeout_s: float | None) -> None:
-            # After a refusal, another run has stored the state, or the decision no longer stands.
-            with label_errors("source"), suppress(ConditionFailed, Fenced, ReadOnly):
-                await self._source.put(key, value, if_revision=0, fence=fence, timeout_s=timeout_s)
+    async def _store(self, state: _StandbyState, timeout_s: float | None) -> None:
+        # After a refusal, another run has stored the state, or the decision no longer stands.
+        with label_errors("source"), suppress(ConditionFailed, Fenced, ReadOnly):
+            key, fence = self.mirror.target.key, state.fence
+            await self._source.put(
+                key, state.value, if_revision=0, fence=fence, timeout_s=timeout_s
+            )
 
-        return store
-
-    async def _promote_target(self, *, refuse_older_tokens: bool) -> None:
+    async def _promote_target(self) -> None:
         with label_errors("target"):
             if (state := await load_state(self._target, self._prefix)) is None:
                 return
@@ -319,7 +396,7 @@ class Switchover:
                 self._target,
                 self._prefix,
                 self._warn,
-                refuse_older_tokens=refuse_older_tokens,
+                refuse_older_tokens=self._refuse_older_tokens,
                 require_decision=self._require_decision,
             )
 

@@ -9,6 +9,7 @@ a switchover leaves.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import Any, Final
@@ -31,6 +32,8 @@ from kvstore.mirror.sides import absent_keys, label_errors
 from kvstore.mirror.state import MirrorState
 
 Write = Put | Delete
+_SLOW_COMMIT_S: Final = 2.0
+"""After this long, a commit may have given up waiting for a partition to apply its writes."""
 
 
 class Superseded(Fenced):
@@ -90,16 +93,22 @@ class MirrorTarget:
             await self._put_state(state, self._revision, self._fence)
 
     async def commit(self, writes: Sequence[Write], state: MirrorState) -> None:
-        """Applies `writes` and stores `state` in one transaction."""
+        """Applies `writes` and stores `state` in one transaction.
+
+        The writes have their revisions when this returns, or else after the next `confirm`.
+        """
+        now_s = asyncio.get_running_loop().time
+        began_s = now_s()
         with self._writing():
             put = Put(self.key, state.encode(), if_revision=self._revision)
             for each in writes:
                 self.on_write(each)
-            await self.client.transaction(then=[*writes, put], fence=self._fence)
+            await self.client.transaction(then=[*writes, put], fence=self._fence, receipts=[])
             record = await self.client.get_record(self.key)
             if record is None or record.value != put.value:
                 raise Fenced("the state has changed")
             self.state, self._revision = state, record.mod_revision
+        self._is_in_doubt = now_s() - began_s > _SLOW_COMMIT_S
 
     async def write(self, writes: Iterable[Write]) -> None:
         """Applies writes to distinct keys, in any order."""

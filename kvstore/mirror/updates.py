@@ -12,12 +12,12 @@ from kvstore.bulk.pairs import difference, merge_by_key
 from kvstore.bulk.rows import STATE_KEY_SUFFIX, Row, Update, is_state_key
 from kvstore.bulk.writer import BATCH_BYTES, BATCH_KEYS
 from kvstore.client.admin.increments import Entry, Mark
-from kvstore.client.admin.positions import SourceWentBack
 from kvstore.client.scan.scan_part import stage_s
 from kvstore.cluster.partition.map import ClusterMap
-from kvstore.mirror.claims import require_no_loop
+from kvstore.mirror.claims import Diverged, require_no_loop
 from kvstore.mirror.sides import label_errors, labelled
 from kvstore.mirror.state import decode_state
+from kvstore.mirror.strays import is_gateway_key
 from kvstore.mirror.target import MirrorTarget
 
 COPY_S_PER_MARK: Final = 5.0
@@ -79,6 +79,8 @@ class MarkUpdates:
         original = entry.record
         if original is None:
             return True
+        if is_gateway_key(entry.key, copy):
+            return bool(difference(original, copy) or original.expiry_ms)
         state = self._target.state
         if copy is None:
             if not state.may_have_had_ttls:
@@ -132,9 +134,10 @@ def _require_no_half_increment(key: bytes, value: bytes | None) -> None:
 
 
 def _require_after_mark(mark: Mapping[int, int] | None, entry: Entry, revision: int) -> None:
-    """Raises SourceWentBack if the standby lacks a write whose `revision` predates `mark`."""
+    """Raises Diverged if the standby lacks a write whose `revision` predates `mark`."""
     if mark is not None and revision <= mark[entry.partition]:
-        raise SourceWentBack(
+        raise Diverged(
             f"key {entry.key[:100]!r} differs by a write that the target should have got: the"
-            " source was rolled back, or somebody has written to the target"
+            " source was rolled back, or somebody has written to the target",
+            [entry.key],
         )

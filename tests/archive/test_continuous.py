@@ -391,3 +391,19 @@ async def test_a_pause_is_no_gap_if_the_cluster_was_idle(clusters, source, folde
     async with recording(clusters[0], folder, lambda: now_ms() + 3_600_000):
         await eventually(lambda: end_ms(folder) > now_ms())
     assert Cause.STALL not in next(e for e in increments_in(folder) if time_of(e) > now_ms()).name
+
+
+@pytest.mark.slow
+def test_the_backup_of_a_cluster_that_has_moved_warns_and_ages(command, folder, tmp_path):
+    (port,), log = free_ports(HOST, 1), tmp_path / "backup.log"
+    with (
+        LocalCluster(nodes=1, partitions=1) as old,
+        LocalCluster(nodes=1, partitions=2) as new,
+        log.open("w") as stderr,
+        backing_up(folder, *at(old), f"--metrics-listen={HOST}:{port}", stderr=stderr),
+    ):
+        assert command("switchover", *at(old), "--to", new.endpoints).code == 0
+        until(lambda: "no longer protects any key" in log.read_text())
+        warned_ms = now_ms()
+        until(lambda: metric(port, "age_seconds") > 3)
+        assert end_ms(folder) < warned_ms + 2000

@@ -291,6 +291,12 @@ def test_a_restart_does_not_revive_a_mirror_that_was_superseded(
         assert container.returncode == code
 
 
+@pytest.mark.parametrize("read_only", [False, True])
+def test_the_mirror_can_make_its_standby_read_only(read_only: bool) -> None:
+    manifests = render({"mirror": {**MIRROR, "readOnly": read_only}})
+    assert ("--read-only" in container_of(manifests, "kvstore-mirror")["args"]) == read_only
+
+
 def test_sigterm_reaches_the_mirror(everything: Manifests, tmp_path: Path) -> None:
     script = "trap 'echo stopped; exit 0' TERM; echo running; while sleep 0.05; do :; done"
     with start_mirror(everything, tmp_path, script) as container:

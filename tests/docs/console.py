@@ -17,6 +17,7 @@ import sys
 import time
 from collections.abc import Iterator
 from pathlib import Path
+from textwrap import dedent
 from typing import Final
 
 from kvstore.local import launch
@@ -125,6 +126,25 @@ class Operator:
             assert wait_until(process, ProcessState.DOWN, _TIMEOUT_S)
         return ""
 
+    def serve_securely(self, node: str, address: str, certs: str, partitions: int = 2) -> None:
+        """Starts a cluster of one node that requires users, with the certificates in `certs`."""
+        files = self.folder / certs
+        if not files.exists():
+            self.type(f"kvstore certs create {certs} --nodes {node}")
+        self.type(
+            f"kvstore serve --node-id {node} --listen {address} --data-dir /var/lib/kvstore"
+            f" --initial-nodes {node}={address} --partitions {partitions} --auth on"
+            f" --tls-ca {files}/ca.pem --tls-cert {files}/{node}.pem --tls-key {files}/{node}.key"
+        )
+
+    def add_admin(self, node: str, address: str, certs: str) -> None:
+        """Gives such a cluster the admin `ada`, whose login token goes into `ada.token`."""
+        at = f"--endpoints {address} --tls-ca {certs}/ca.pem"
+        at += f" --tls-cert {certs}/{node}.pem --tls-key {certs}/{node}.key"
+        script = r"role set root --read '' --write '' --admin\nuser add ada\nuser grant ada root"
+        self.type(f'printf "{script}\\n" | kvstore shell {at}')
+        self.type(f"kvstore user token ada {at} > ada.token")
+
     def wait_until_healthy(self) -> None:
         self.type("until kvstore status | grep ': healthy'; do sleep 0.2; done")
 
@@ -147,10 +167,10 @@ class Operator:
 def _blocks_of(page: str) -> dict[str, list[str]]:
     blocks: dict[str, list[str]] = {}
     heading = ""
-    for title, block in re.findall(r"^#+ (.*?)$|^```console\n(.*?)^```", page, re.M | re.S):
+    for title, block in re.findall(r"^#+ (.*?)$|^ *```console\n(.*?)^ *```", page, re.M | re.S):
         heading = title or heading
         if block:
-            blocks.setdefault(heading, []).append(block)
+            blocks.setdefault(heading, []).append(dedent(block))
     return blocks
 
 

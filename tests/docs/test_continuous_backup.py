@@ -10,7 +10,6 @@ from pathlib import Path
 import pytest
 
 from tests.docs.console import Operator
-from tests.docs.test_backup_page import bootstrap
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
 
@@ -18,7 +17,8 @@ pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
 @pytest.mark.slow
 def test_a_mistake_is_undone_as_documented(tmp_path: Path) -> None:
     with closing(Operator("operate/backup-and-recovery.md", tmp_path)) as operator:
-        bootstrap(operator, "n1", "10.0.0.1:7001", "certs", "ada.token")
+        operator.serve_securely("n1", "10.0.0.1:7001", "certs", 4)
+        operator.add_admin("n1", "10.0.0.1:7001", "certs")
         operator.type(
             "export KVSTORE_ENDPOINTS=10.0.0.1:7001 KVSTORE_TLS_CA=certs/ca.pem"
             " KVSTORE_TOKEN_FILE=ada.token && kvstore put greeting hello"

@@ -134,13 +134,17 @@ class Sites:
     def run(self, job: Coroutine[Any, Any, Any]) -> Any:
         return self.result(self.kv.start(job))
 
-    def mirror(self, prefix: bytes = b"", *, back: bool = False, **options: bool) -> Process:
+    def mirror(
+        self, prefix: bytes = b"", *, back: bool = False, read_only: bool = False, **options: bool
+    ) -> Process:
         """Starts a mirror from A to B, or `back`."""
         process = self.process()
         source, target = (process.b, process.a) if back else (process.a, process.b)
 
         async def run() -> None:
-            process.mirror = Mirror(source, target, prefix, process.warnings.append)
+            process.mirror = Mirror(
+                source, target, prefix, process.warnings.append, read_only=read_only
+            )
             with closing(process.mirror):
                 await process.mirror.start(**options)
                 await process.mirror.run()
@@ -232,3 +236,11 @@ def two_sites(
 
 def numbered(keys: int, value: bytes = b"v", prefix: bytes = b"") -> dict[bytes, bytes]:
     return {b"%b%04d" % (prefix, number): value for number in range(keys)}
+
+
+def lose_history(sites: Sites) -> None:
+    """Makes A forget the changes so far."""
+    for _ in range(4):
+        sites.run(sites.kv.a.put_many({f"filler/{each}": bytes(50_000) for each in range(16)}))
+        sites.wait(5)
+    sites.run(sites.kv.a.delete_range(prefix="filler/"))

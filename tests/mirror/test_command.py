@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import json
+import os
+import pty
 import signal
 import subprocess
 import sys
@@ -11,11 +13,13 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from random import Random
+from urllib.parse import urlsplit
 
 import pytest
 
 from kvstore import AsyncClient, Client, KVStoreError, LocalCluster
 from kvstore.client.admin.read_only import set_read_only
+from tests.cli.from_redis.servers import Server
 from tests.conftest import Command, error_line
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
@@ -112,6 +116,7 @@ def test_each_side_has_its_own_credentials(command: Command, tmp_path: Path) -> 
     [
         ((), "--to is missing"),
         (("--to", "127.0.0.1:1", "--verify", "--overwrite"), "--verify changes nothing"),
+        (("--to", "127.0.0.1:1", "--verify", "--read-only"), "--verify changes nothing"),
         (("--to", "127.0.0.1:1", "--to-tls-cert", "a.pem"), "--to-tls-ca is missing"),
     ],
 )
@@ -136,6 +141,7 @@ def test_a_switchover_and_a_promotion_say_what_they_did_or_what_to_do(command: C
         switched = command("switchover", *at_old, "--to", new.endpoints, "--prefix", "app/")
 
         assert switched.out.startswith(f"switched over to {new.endpoints}".encode())
+        assert "each mirror and continuous backup" in switched.err.splitlines()[-1]
         refused = command("put", "app/key", "later", *at_old)
         assert refused.code == 5
         assert f"moved the keys to {new.endpoints}" in refused.err
@@ -164,3 +170,37 @@ def test_promote_lifts_the_read_only_state_of_an_interrupted_command_only_with_f
         assert "a restore is in progress" in error_line(command("promote", *at))
         assert command("promote", "--force", *at).out == b"the keys are writable again\n"
         assert command("put", "key", "v", *at).code == 0
+
+
+@pytest.mark.slow
+def test_a_script_does_not_stop_a_mirror_but_a_write_does_and_an_overwrite_asks(
+    command: Command,
+) -> None:
+    with (
+        LocalCluster(nodes=1, partitions=1) as source,
+        LocalCluster(nodes=1, partitions=2) as standby,
+        Client(source.endpoints, timeout_s=30) as original,
+        Client(standby.endpoints, timeout_s=30) as copy,
+        Server(urlsplit(standby.start_redis(timeout_s=60)).port) as gateway,
+    ):
+        both = ("--endpoints", source.endpoints, "--to", standby.endpoints, "--timeout", "30")
+        with mirroring(*both) as process:
+            assert gateway.db().eval("return 1", 0) == 1
+            original.put("balance", "100")
+            assert command("mirror", "--verify", "--wait", "60", *both).code == 0
+            copy.put_many({"balance": "70", "order": "paid"})
+            assert process.wait() == 5
+
+        terminal, its_end = pty.openpty()
+        os.write(terminal, b"no\n")
+        line = (sys.executable, "-m", "kvstore", "mirror", "--overwrite", *both)
+        asked = subprocess.run(line, stdin=its_end, capture_output=True, text=True, check=False)
+        os.close(terminal)
+        os.close(its_end)
+        assert "will delete 1 key in the target: order" in asked.stderr
+        assert "will replace 1 key in the target: balance" in asked.stderr
+        assert "nothing was changed" in asked.stderr
+
+        promoted = command("promote", "--endpoints", standby.endpoints)
+        assert b"differs from it in keys such as balance, order" in promoted.out
+        assert dict(copy.scan()) == {b"balance": b"70", b"order": b"paid"}

@@ -23,15 +23,7 @@ from kvstore.mirror.mirror import SAVE_INTERVAL_S, Mirror, MirrorPhase
 from kvstore.mirror.sides import current_revisions
 from kvstore.mirror.state import MirrorState
 from kvstore.mirror.target import MirrorTarget
-from tests.mirror.sites import Sites, crash, numbered, start, two_sites
-
-
-def lose_history(sites: Sites) -> None:
-    """Makes A forget the changes so far."""
-    for _ in range(4):
-        sites.run(sites.kv.a.put_many({f"filler/{each}": bytes(50_000) for each in range(16)}))
-        sites.wait(5)
-    sites.run(sites.kv.a.delete_range(prefix="filler/"))
+from tests.mirror.sites import Sites, crash, lose_history, numbered, start, two_sites
 
 
 async def claim(target: MirrorTarget, source: str) -> None:
@@ -108,25 +100,6 @@ async def lag_s(mirror: Mirror) -> float | None:
     return mirror.status.lag_s
 
 
-@pytest.mark.parametrize("follower", ["mirror", "restarted mirror", "switchover"])
-def test_the_writes_of_other_clients_to_a_standby_are_undone(sites: Sites, follower: str) -> None:
-    sites.run(sites.kv.a.put_many(keys := numbered(10)))
-    mirror = sites.mirror()
-    mirror.catch_up()
-    if follower != "mirror":
-        mirror.end_process()
-    sites.run(sites.kv.b.delete("0001"))
-    sites.run(sites.kv.b.put_many({"0002": "stray", "new": "stray"}))
-    sites.run(sites.kv.b.touch("0003", 1000))
-    if follower == "switchover":
-        sites.switchover().result()
-    else:
-        (mirror if follower == "mirror" else sites.mirror()).catch_up()
-    assert sites.contents(sites.kv.b) == keys
-    assert not sites.differences()
-    assert any("another client" in each for each in mirror.warnings) == (follower == "mirror")
-
-
 def test_a_mirror_does_not_take_its_own_writes_for_those_of_others(sites: Sites) -> None:
     mirror = sites.mirror()
     sites.run(sites.kv.a.put_many(numbered(10), ttl=1000))
@@ -141,7 +114,7 @@ def test_a_switchover_compares_all_keys_if_the_target_keeps_no_history() -> None
         sites.run(sites.kv.a.put_many(numbered(10)))
         sites.mirror_once()
         sites.run(sites.kv.b.delete("0001"))
-        with pytest.raises(InvalidArgument, match="somebody has written to the target"):
+        with pytest.raises(InvalidArgument, match="has written to the target"):
             sites.switchover().result()
 
 
@@ -356,7 +329,7 @@ def test_overwrite_ends_the_mirror_of_a_longer_prefix(sites: Sites) -> None:
     sites.run(a.put("app/key", "stale"))
     with pytest.raises(Fenced):
         narrow.result()
-    with pytest.raises(InvalidArgument, match="If it was promoted"):
+    with pytest.raises(InvalidArgument, match="it was promoted"):
         sites.mirror(b"app/").result()
     assert sites.contents(b, reserved=True) == {b"app/key": b"new", b"other": b"v"}
 

@@ -94,7 +94,7 @@ def test_the_restore_of_a_standby_finishes_the_increment_and_ends_the_claim(site
     sites.run(finish_restored_standby(sites.kv.b, sites.kv.warnings.append))
     assert sites.contents(sites.kv.b, reserved=True) == NEW
     start(sites.a)
-    with pytest.raises(InvalidArgument, match="is not a mirror"):
+    with pytest.raises(InvalidArgument, match="it was promoted"):
         sites.mirror().result()
 
 

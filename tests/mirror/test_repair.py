@@ -27,14 +27,14 @@ def test_a_standby_repairs_its_source_after_a_rollback(
         volume, copy = source.data_dir / "n1", tmp_path / "copy"
         with Client(source.endpoints, timeout_s=30) as kv:
             kv.put_many(dict.fromkeys(("same", "changed", "deleted", "newer", "newer2"), "old"))
-            kv.put("expired in the standby", "old", ttl=1000)
+            kv.put_many(dict.fromkeys(("session", "ended session"), "old"), ttl=1000)
             source.stop("n1")
             shutil.copytree(volume, copy)
             source.start("n1")
             kv.put_many(dict.fromkeys(("added", "changed", "newer"), "lost"))
-            kv.delete_many(("deleted", "newer2"))
-        with mirroring(*mirror), Client(standby.endpoints, timeout_s=30) as other:
-            other.delete("expired in the standby")
+            kv.delete_many(("deleted", "newer2", "ended session"))
+        with mirroring(*mirror):
+            pass
         source.kill("n1")
         shutil.rmtree(volume)
         copy.rename(volume)
@@ -53,9 +53,29 @@ def test_a_standby_repairs_its_source_after_a_rollback(
                 b"changed": b"lost",
                 b"newer": b"after the recovery",
                 b"newer2": b"after the recovery",
-                b"expired in the standby": b"old",
+                b"session": b"old",
             }
-            assert b"overwrote 1 and deleted 1" in repaired.out
+            assert b"overwrote 2 and deleted 2" in repaired.out
             replaced = re.search(r"\S+\.jsonl", repaired.err)[0]
             assert command("import", replaced, *at).code == 0
             assert kv.get_many(("changed", "deleted")) == {b"changed": b"old", b"deleted": b"old"}
+
+
+@pytest.mark.slow
+def test_a_repair_leaves_out_the_keys_that_the_standby_has_outside_the_prefix(
+    command: Command, tmp_path: Path
+) -> None:
+    with (
+        LocalCluster(nodes=1, partitions=1) as source,
+        LocalCluster(nodes=1, partitions=1) as standby,
+        Client(source.endpoints, timeout_s=30) as kv,
+        Client(standby.endpoints, timeout_s=30) as other,
+    ):
+        at, backup = ("--endpoints", source.endpoints), str(tmp_path / "standby.backup")
+        kv.put("app/key", "v")
+        other.put("own/key", "v")
+        with mirroring(*at, "--to", standby.endpoints, "--prefix", "app/"):
+            assert command("backup", backup, "--endpoints", standby.endpoints).code == 0
+        kv.delete("app/key")
+        assert command("restore", backup, "--missing-in", "0", *at).code == 0
+        assert dict(kv.scan()) == {b"app/key": b"v"}

@@ -12,6 +12,7 @@ from kvstore import AsyncClient, Fence, Fenced, InvalidArgument, Put, ReadOnly, 
 from kvstore.bulk.rows import STATE_KEY_SUFFIX
 from kvstore.client.admin.access import UserManager
 from kvstore.client.admin.read_only import lift_read_only, set_read_only
+from kvstore.mirror.lineage import MOVE_CHECK_S
 from kvstore.mirror.promotion import load_state
 from kvstore.mirror.switchover import LAST_MARK_RETRY_S, Switchover
 from kvstore.security.access import Role
@@ -303,3 +304,47 @@ def test_a_switchover_adds_users_and_roles_and_reports_those_that_differ(sites: 
     assert switchover.warnings == [
         "the target keeps users that differ or are absent in the source: former, job"
     ]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("after_s", [step / 100 for step in range(0, 16, 2)])
+def test_a_run_that_wakes_up_after_its_repetition_has_finished_reports_the_move(
+    sites: Sites, after_s: float
+) -> None:
+    first = sites.switchover()
+    until_last_mark(sites, first)
+    sites.wait(after_s)
+    first.loop.pause()
+    sites.switchover().result()
+    sites.run(sites.kv.b.put("order", "paid"))
+    first.loop.resume()
+    first.result()
+    assert not [each for each in first.warnings if "no switchover" in each or "--force" in each]
+    assert sites.contents(sites.kv.b, reserved=True) == {b"order": b"paid"}
+    assert (is_writable(sites, sites.kv.a), is_writable(sites, sites.kv.b)) == (False, True)
+
+
+@pytest.mark.parametrize(
+    ("moved", "has_other_key"), [(b"", False), (b"app/", False), (b"app/", True)]
+)
+def test_the_mirror_of_a_source_that_has_moved_warns_and_lags_unless_keys_are_left(
+    sites: Sites, moved: bytes, has_other_key: bool
+) -> None:
+    c, kv = sites.kv.client(a_site(sites.kernel, "c", 1, partitions=2)), sites.kv
+    sites.run(kv.a.put_many(dict.fromkeys(["app/key", "other"][: 1 + has_other_key], "v")))
+    mirror = sites.mirror()
+    sites.wait(4)
+
+    async def move() -> None:
+        await Switchover(kv.a, c, moved, kv.warnings.append).run()
+
+    async def lag_s() -> float:
+        return mirror.mirror.status.lag_s
+
+    sites.run(move())
+    sites.wait(MOVE_CHECK_S + 20)
+    (warning,) = mirror.warnings
+    assert "no longer protects" in warning
+    assert "c1:" in warning
+    assert (sites.result(mirror.start(lag_s())) > 15) != has_other_key
+    assert sites.promote(kv.b).has_source_moved != has_other_key

@@ -166,6 +166,8 @@ mirror:
   # ca.crt, and tokenSecretName one with the key `token`.
   source: {endpoints: "", tlsSecretName: "", tokenSecretName: ""}
   target: {endpoints: "", tlsSecretName: "", tokenSecretName: ""}
+  # Recommended: the standby refuses other clients' writes until `kvstore promote`.
+  readOnly: false
   # Such as --prefix=app/.
   extraArgs: []
   podLabels: {}

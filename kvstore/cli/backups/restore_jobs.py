@@ -134,7 +134,7 @@ def _restore_missing(options: Options, file: Path, args: Namespace) -> int:
             )
         )
     line = f"restored {counts.put} missing records, and kept {counts.kept} that the cluster has"
-    if marks:
+    if any(marks.values()):
         line += f"; overwrote {counts.overwritten} and deleted {counts.deleted}, as in the standby"
     with reporting_applied_write():
         options.show(asdict(counts), line)

@@ -17,14 +17,16 @@ def add_mirror(parser: Parser) -> None:
 
     The command copies all keys with their TTLs. Until it is stopped, it then moves the target from
     one state of the source to the next, about once a second. The target may have any number of
-    nodes and partitions. The mirror undoes what other clients write there.
+    nodes and partitions. Give --read-only, so that it refuses other clients' writes until
+    `kvstore promote`.
 
     The mirror saves its position in the target, and continues from there after a restart. If the
     source no longer has the changes since then, it compares all keys. A second mirror of the same
     prefix takes over, and the first exits with code 6.
 
-    If the source was recovered or rolled back, the target may have the last copy of some writes.
-    The mirror then exits with code 5, and starts again only with --overwrite.
+    If another client has written to the target, or the source was recovered or rolled back, the
+    target may have the last copy of some writes. The mirror then exits with code 5, and starts
+    again only with --overwrite, which first shows what it will delete, and asks on a terminal.
 
     The lag is an upper bound: the target has every write that is older.
 
@@ -34,11 +36,12 @@ def add_mirror(parser: Parser) -> None:
     --verify only compares, and exits with code 1 if a key still differs after --wait.
 
     examples:
-      kvstore mirror --to 10.0.1.1:7001,10.0.1.2:7001
+      kvstore mirror --to 10.0.1.1:7001,10.0.1.2:7001 --read-only
       kvstore mirror --to standby:7001 --prefix app/ --to-tls-ca ca.pem --to-token-file b.token
       kvstore mirror --to standby:7001 --verify
     """
     _add_target(parser)
+    parser.switch("--read-only", "Make the target refuse the writes of other clients.")
     parser.switch("--verify", "Compare both clusters, and change nothing.")
     parser.option("--wait TIME", "How long --verify waits for a key.", duration(or_zero=True))
     parser.option("--interval TIME", "How often to print the lag.", duration())
@@ -52,6 +55,7 @@ def add_promote(parser: Parser) -> None:
     Run it on the standby. It stops the mirror, and finishes the last increment, so that the standby
     has a state that the source had. Revisions and fencing tokens then continue above those of the
     source, and writes with an older fence are refused. If it is interrupted, run it again.
+    What other clients have written to the standby stays, and the command names some of these keys.
 
     It refuses a standby whose first copy is incomplete or that may have half of a restore, and the
     former source of a switchover unless a mirror has brought back the writes since.
@@ -130,6 +134,8 @@ def _mirror(options: Options, args: Namespace) -> int:
     target = _target_options(options, args)
     if args.verify and args.overwrite:
         raise ConfigurationError("--verify changes nothing, so it excludes --overwrite")
+    if args.verify and args.read_only:
+        raise ConfigurationError("--verify changes nothing, so it excludes --read-only")
     job = mirror_jobs.verify_mirror if args.verify else mirror_jobs.run_mirror
     return options.run_bulk(lambda source: job(source, target, options, args))
 

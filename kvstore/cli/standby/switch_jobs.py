@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 from argparse import Namespace
 from contextlib import suppress
-from datetime import UTC, datetime
-from functools import cache
+from functools import cache, partial
 from typing import Final
 
 from kvstore.cli.exits import ExitCode
 from kvstore.cli.options import Options
-from kvstore.cli.printing import print_message, reporting_applied_write
+from kvstore.cli.printing import print_message, reporting_applied_write, shortened
 from kvstore.cli.progress import progress
 from kvstore.cli.service import abort_on_sigterm
+from kvstore.cli.standby.overwrite import confirm_overwrite
 from kvstore.client import AsyncClient
 from kvstore.client.admin.read_only import ReadOnlyPrefix, read_only_prefixes
 from kvstore.codec.text import to_shell_word
@@ -21,6 +22,7 @@ from kvstore.errors import InvalidArgument, PermissionDenied
 from kvstore.mirror.mirror import Mirror
 from kvstore.mirror.ownership import Role
 from kvstore.mirror.promotion import load_state, mirrored_prefixes, overrule, promote
+from kvstore.mirror.sides import utc_time
 from kvstore.mirror.state import MirrorState
 from kvstore.mirror.switchover import Switchover
 
@@ -71,8 +73,14 @@ async def _describe_other_prefixes(
 def _show_promotion(state: MirrorState, options: Options) -> None:
     until = None
     line = f"promoted: the cluster has an incomplete copy of cluster {state.source}"
-    if state.mark is not None:
-        until = f"{datetime.fromtimestamp(state.complete_ms // 1000, UTC):%Y-%m-%dT%H:%M:%SZ}"
+    if state.mark is not None and state.strays:
+        line = (
+            f"promoted: the cluster had the state of cluster {state.source} at"
+            f" {utc_time(state.complete_ms)}, but differs from it in keys such as"
+            f" {', '.join(map(shortened, state.strays))}"
+        )
+    elif state.mark is not None:
+        until = utc_time(state.complete_ms)
         line = f"promoted: the cluster has every write of cluster {state.source} before {until}"
     with reporting_applied_write():
         options.show({"source": state.source, "complete_until": until}, line)
@@ -83,13 +91,15 @@ async def run_switchover(
 ) -> int:
     """Switches over to the cluster that `target_options` name, and prints the result."""
     async with target_options.client() as target:
-        switchover = Switchover(source, target, args.prefix, print_message)
+        refuse = not args.accept_old_fences
+        switchover = Switchover(
+            source, target, args.prefix, print_message, refuse_older_tokens=refuse
+        )
+        confirm = partial(confirm_overwrite, source, switchover.mirror.target)
         showing = asyncio.create_task(_show_progress(switchover.mirror))
         try:
             with abort_on_sigterm():
-                done = await switchover.run(
-                    overwrite=args.overwrite, refuse_older_tokens=not args.accept_old_fences
-                )
+                done = await switchover.run(overwrite=args.overwrite, confirm=confirm)
         finally:
             showing.cancel()
             await asyncio.wait((showing,))
@@ -101,10 +111,18 @@ async def run_switchover(
     paused_s = done.read_only_s and round(done.read_only_s, 3)
     with reporting_applied_write():
         options.show({"paused_s": paused_s, "users": done.users, "roles": done.roles}, line)
+        sys.stdout.flush()
+        print_message(
+            f"next: repoint your programs to {args.to}, and also each mirror and continuous backup"
+            " of the source, which no longer gets new writes. The backup needs a new directory,"
+            " and the mirror --overwrite once"
+        )
     return ExitCode.DONE
 
 
 async def _show_progress(mirror: Mirror) -> None:
+    while not mirror.status.changes:  # noqa: ASYNC110 - --overwrite may be asking a question
+        await asyncio.sleep(_PROGRESS_EVERY_S)
     with progress(None, label="copying", unit="keys") as advance:
         while True:
             advance(0, mirror.status.changes)

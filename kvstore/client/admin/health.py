@@ -150,9 +150,10 @@ def disk_bound_nodes(status: ClusterStatus) -> dict[NodeId, str]:
 
 def describe_read_only(entry: ReadOnlyPrefix) -> str:
     """Says which keys are read-only and why, and names the command that lifts the prefix."""
+    force = "" if entry.owner == entry.prefix + b".kvstore-mirror" else " --force"  # a standby
     return (
         f"{_keys_of(entry)} are read-only: {entry.reason.removesuffix('.')}. To allow writes again:"
-        f" kvstore promote --force{prefix_option(entry.prefix)}"
+        f" kvstore promote{force}{prefix_option(entry.prefix)}"
     )
 
 

@@ -22,6 +22,9 @@ args:
   - --metrics-listen=[::]:7010
   {{- include "kvstore.clusterArgs" .source | nindent 2 }}
   {{- include "kvstore.clusterArgs" .target | nindent 2 }}
+  {{- if .values.readOnly }}
+  - --read-only
+  {{- end }}
   {{- with .values.extraArgs }}{{ toYaml . | nindent 2 }}{{ end }}
 volumeMounts:
   - {name: tmp, mountPath: /tmp}

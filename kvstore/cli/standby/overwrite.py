@@ -1,0 +1,63 @@
+"""Shows what `--overwrite` will destroy in the target of a mirror or a switchover, and asks."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import select
+import sys
+from itertools import count
+from typing import Final
+
+from kvstore.cli.printing import print_message, shortened
+from kvstore.cli.progress import progress
+from kvstore.client import AsyncClient
+from kvstore.errors import InvalidArgument
+from kvstore.mirror.claims import wrong_direction
+from kvstore.mirror.compare import plan_overwrite
+from kvstore.mirror.promotion import load_state
+from kvstore.mirror.target import MirrorTarget
+
+_POLL_S: Final = 0.1
+
+
+async def confirm_overwrite(source: AsyncClient, target: MirrorTarget) -> None:
+    """Prints the plan. On a terminal, raises InvalidArgument unless the operator agrees."""
+    is_standby = await load_state(target.client, target.prefix) is not None
+    warning = "" if is_standby else await wrong_direction(source, target)
+    if warning:
+        print_message(f"target: {warning}")
+    with progress(None, label="comparing", unit="keys") as advance:
+        done = count(1)
+        plan = await plan_overwrite(
+            source, target.client, target.prefix, lambda: advance(0, next(done))
+        )
+    for verb, keys in zip(("delete", "replace"), plan, strict=True):
+        listed = ", ".join(
+            [*map(shortened, keys.examples), *"…" * (keys.count > len(keys.examples))]
+        )
+        print_message(
+            f"will {verb} {keys.count} key{'s' * (keys.count != 1)} in the target"
+            f"{listed and ': '}{listed}"
+        )
+    if (warning or any(keys.count for keys in plan)) and _can_ask():
+        print_message("Type yes to overwrite the target, and lose the writes that only it has:")
+        if (await _read_line()).strip().lower() != "yes":
+            raise InvalidArgument("nothing was changed")
+
+
+def _can_ask() -> bool:
+    """Returns whether the input is a terminal. Reading it would stop a job in the background."""
+    if sys.stdin is None or not sys.stdin.isatty():
+        return False
+    try:
+        return os.name != "posix" or os.tcgetpgrp(sys.stdin.fileno()) == os.getpgrp()
+    except OSError:  # the terminal does not control this process, and so cannot stop it
+        return True
+
+
+async def _read_line() -> str:
+    """Reads the answer, while the event loop serves connections and signals."""
+    while os.name == "posix" and not select.select([sys.stdin], [], [], 0)[0]:  # noqa: ASYNC110
+        await asyncio.sleep(_POLL_S)
+    return sys.stdin.readline()
