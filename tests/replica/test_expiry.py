@@ -70,6 +70,20 @@ def test_a_key_expires_within_two_ticks_of_its_ttl(world: World) -> None:
     world.until(lambda: agree(world))
 
 
+@pytest.mark.parametrize("is_renewed", [False, True])
+def test_a_key_with_a_ttl_of_two_months_lasts_that_long(world: World, is_renewed: bool) -> None:
+    """Two months are more milliseconds than 32 bits can count."""
+    day_s = 86_400
+    put(world, [KEY], 60 * day_s * 1000)
+    for day in range(1, 63):
+        world.true_s += day_s - 1
+        world.tick(2)
+        if is_renewed:
+            put(world, [KEY], 60 * day_s * 1000)
+        assert (read(world) == b"value") is (is_renewed or day <= 60)
+    world.until(lambda: agree(world))
+
+
 def test_a_key_whose_ttl_is_renewed_or_removed_does_not_expire(world: World) -> None:
     for _ in range(5):
         put(world, [KEY], 20 * TICK_MS)

@@ -75,6 +75,16 @@ def test_the_large_result_of_an_idle_client_is_dropped_if_the_feature_level_allo
     }
 
 
+def test_a_client_that_keeps_writing_keeps_its_large_result() -> None:
+    world = Cluster(partitions=1)
+    world.until(world.serves)
+    world.result_of(swap(1, 1, LARGE))
+    for sequence in range(2, 6):
+        result = world.result_of(swap(1, sequence, LARGE))
+        world.idle()
+        assert world.result_of(swap(1, sequence, LARGE)) == result
+
+
 def test_dropping_results_gives_the_same_state_however_the_log_is_split_into_rounds() -> None:
     kinds = bytes([OperationKind.DROP_RESULTS])
     drop = with_rules(encode_command(kinds, [b""], [(3).to_bytes(8, "little")]))

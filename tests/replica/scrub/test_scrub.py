@@ -25,7 +25,7 @@ from kvstore.storage.engine.keys import Keyspace, keyspace_prefix
 from kvstore.storage.state.position import encode_position
 from kvstore.system.environment import GroupMessage
 from tests.replica.snapshot.test_transfers import SnapshotScenario
-from tests.replica.world import LONG_TICKS, Member, World, value_of
+from tests.replica.world import LONG_TICKS, TICK_MS, Member, World, value_of
 
 GROUP = GroupId(1)
 MANUAL_ONLY = ScrubPolicy(bytes_per_tick=0)
@@ -444,6 +444,21 @@ def test_background_scrubs_cover_every_group_one_at_a_time() -> None:
     ended = leader(world).host.scrubber.finished
     assert 5 <= ended <= 15
     assert open_views(world) == 0
+
+
+@pytest.mark.parametrize("is_written", [False, True])
+def test_a_group_is_scrubbed_again_after_six_hours(is_written: bool) -> None:
+    world = a_world(policy=ScrubPolicy())
+    first = scrub(world)
+    for minutes, is_scrubbed in ((6 * 60 - 1, False), (2, True)):
+        for member in world.nodes:
+            member.host.scrubber.rounds._ticks += minutes * 60_000 // TICK_MS
+        for number in range(50):
+            if is_written:
+                world.put(b"key", b"%d" % number)
+            world.tick()
+        assert (result_at(leader(world)).index > first.index) is is_scrubbed
+    assert records(world) == [Outcome.AGREED] * 3
 
 
 def test_quiet_groups_are_left_alone_until_they_are_due() -> None:

@@ -17,13 +17,13 @@ from kvstore.control.compactor import CompactionPolicy
 from kvstore.errors import CorruptionError
 from kvstore.proof.simulation.checkers import all_checkers
 from kvstore.replica.requests import SectionStatus
-from kvstore.replica.snapshot import partials, receiver, sender
+from kvstore.replica.snapshot import receiver, sender
 from kvstore.replica.snapshot.writer import SnapshotChunkWriter
 from kvstore.storage.engine.keys import Keyspace, keyspace_prefix
 from kvstore.storage.state.position import load_generation
 from tests.control.test_compactor import fingerprints
 from tests.replica.snapshot.test_transfers import leftovers
-from tests.replica.world import Member, NetworkTap, World
+from tests.replica.world import TICK_MS, Member, NetworkTap, World
 
 GROUP = GroupId(1)
 THREE = ReplicaId(3)
@@ -207,13 +207,25 @@ def test_a_receiver_that_has_caught_up_from_the_log_deletes_its_partial_data() -
     transfer.finish()
 
 
-def test_partial_data_that_nobody_resumes_is_deleted(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(partials, "KEPT_TICKS", 50)
+@pytest.mark.parametrize("is_resumed", [False, True])
+def test_partial_data_is_kept_for_an_hour_after_its_stream_has_stopped(is_resumed: bool) -> None:
     transfer = Transfer()
     transfer.run_to(0.3)
     transfer.stall()
-    transfer.world.tick(50)
-    assert leftovers(transfer.follower) == []
+
+    def pass_minutes(minutes: int) -> None:
+        for _ in range(minutes * 60_000 // TICK_MS):
+            transfer.follower.host.receiver.partials.tick()
+
+    pass_minutes(59)
+    assert leftovers(transfer.follower)
+    if is_resumed:
+        transfer.tap.should_drop = lambda _message: False
+        transfer.run_to(transfer.sent + 0.2)
+    pass_minutes(2)
+    assert bool(leftovers(transfer.follower)) is is_resumed
+    if is_resumed:
+        transfer.finish()
 
 
 @pytest.mark.parametrize("is_stalled", [False, True])

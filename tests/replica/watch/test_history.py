@@ -212,6 +212,22 @@ def test_old_changes_leave_all_replicas_without_another_write(is_watched: bool) 
     assert resumed.keys == [b"b"], "this watcher has missed nothing"
 
 
+@pytest.mark.parametrize("is_in_use", [True, False])
+def test_by_default_a_watch_can_resume_for_fifteen_minutes(is_in_use: bool) -> None:
+    world = AutoRetentionWorld(HistoryLimits())
+    left_at = world.poll(wait_ticks=1).call.after[world.group]
+    world.run()
+    world.put(b"missed")
+    for minutes, status in ((14, EventsStatus.OK), (4, EventsStatus.GONE)):
+        for _ in range(minutes):
+            if is_in_use:
+                world.poll(wait_ticks=1)
+                world.put(b"other")
+            world.true_s += 60
+            world.tick(10)
+        assert world.poll(left_at).result.status is status
+
+
 def test_a_new_leader_keeps_the_history_that_watchers_of_the_old_one_may_need() -> None:
     world = AutoRetentionWorld()
     left_at = world.poll(wait_ticks=1).call.after[world.group]

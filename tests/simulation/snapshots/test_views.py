@@ -218,11 +218,16 @@ def test_views_stay_open_only_while_their_client_is_alive(stage: Stage) -> None:
     assert not open_snapshots(stage)
 
 
-def test_views_close_at_their_maximum_age(stage: Stage) -> None:
+@pytest.mark.parametrize("is_read", [False, True])
+def test_views_close_at_their_maximum_age(stage: Stage, is_read: bool) -> None:
     program, node = stage.program(), stage.leader(0)
     snap = open_outdated_snapshot(program)
     (snapshot,) = node.host.cluster_snapshots._snapshots.values()
-    snapshot.began_s -= AGE_S_MAX
+    snapshot.began_s -= AGE_S_MAX - 60
+    stage.wait(0.1)
+    if is_read:
+        assert program.run(snap.get(KEYS[0])) == b"old"
+    snapshot.began_s -= 60
     stage.wait(0.1)
     with pytest.raises(SnapshotExpired, match="older than 6 hours"):
         program.run(snap.get(KEYS[0]))

@@ -124,9 +124,14 @@ def test_a_deleted_range_is_compacted_in_bounded_steps(fake: FakeEngine) -> None
     assert max(map(len, steps)) <= 16
 
 
-def test_scattered_deletes_wait_until_their_files_are_a_month_old(fake: FakeEngine) -> None:
-    fake.delete(range(0, 10 * ENTRIES, ENTRIES))
-    fake.clock.run(FILE_AGE_S_MAX - DAY_S, step_s=DAY_S)
+@pytest.mark.parametrize("is_in_use", [False, True])
+def test_scattered_deletes_wait_until_their_files_are_a_month_old(
+    fake: FakeEngine, is_in_use: bool
+) -> None:
+    for day in range(28):
+        if is_in_use or not day:
+            fake.delete(range(day, 10 * ENTRIES, ENTRIES))
+        fake.clock.run(DAY_S, step_s=DAY_S)
     assert fake.compacted == []
     fake.clock.now_s = FILE_AGE_S_MAX
     fake.clock.run(500, step_s=5)
