@@ -126,3 +126,5 @@ class NodeDependencies:
     """Returns the expiry of the certificates in use, as Unix times, under "node" and "ca"."""
     traffic: Callable[[], tuple[int, int]] = lambda: (0, 0)
     """Returns how many bytes the machine has sent and received over the network."""
+    machine: str = ""
+    """An id that all nodes of this machine share; empty if unknown."""

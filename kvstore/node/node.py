@@ -294,6 +294,7 @@ class Node:
                 *self._dependencies.warnings(),
                 *self._legacy_auth_probe.warnings(),
             ],
+            machine=self._dependencies.machine,
             zone=explicit.get("zone"),
             weight=explicit.get("weight"),
             requirements=self._requirements,

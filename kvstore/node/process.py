@@ -42,7 +42,7 @@ from kvstore.storage.engine.rocks_engine import RocksEngine
 from kvstore.system.cgroup import memory_limit_bytes
 from kvstore.system.collector import limit_gc_pauses, tune_for_serving
 from kvstore.system.environment import Clock
-from kvstore.system.machine import network_traffic, new_event_loop
+from kvstore.system.machine import machine_id, network_traffic, new_event_loop
 from kvstore.system.real import SystemClock, SystemFileSystem, ThreadWorker
 
 if TYPE_CHECKING:
@@ -104,6 +104,7 @@ def real_dependencies(
         spans=spans,
         has_real_peers=True,
         traffic=network_traffic,
+        machine=machine_id(),
         certificate_expiries=certificate_expiries,
     )
 

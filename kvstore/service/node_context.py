@@ -44,6 +44,8 @@ class NodeContext:
     """Returns the warnings about this machine that the node's status shows."""
     links: Callable[[], Sequence[LinkStatus]] = tuple
     """Returns the links from this node's peers, and its faulty links to them."""
+    machine: str = ""
+    """An id that all nodes of this machine share; empty if unknown."""
     zone: str | None = None
     weight: int | None = None
     """`zone` and `weight` are None unless the settings give them explicitly."""

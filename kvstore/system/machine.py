@@ -54,6 +54,19 @@ def network_traffic(table: str = "/proc/net/dev") -> tuple[int, int]:
         return 0, 0
 
 
+def machine_id(boot_id: Path = Path("/proc/sys/kernel/random/boot_id")) -> str:
+    """Returns an id that all processes and containers of a machine share until it reboots.
+
+    The id is empty if the kernel has no boot id.
+    """
+    import hashlib  # noqa: PLC0415 - slow to import, and only nodes need it
+
+    try:
+        return hashlib.sha256(boot_id.read_bytes()).hexdigest()[:16]
+    except OSError:
+        return ""
+
+
 _HOME: Final = ("~", "$HOME", "${HOME}")
 
 

@@ -19,7 +19,7 @@ from kvstore.local.plan import HOST, free_ports
 from kvstore.node.settings.settings_sources import load_settings
 
 FOLDER = Path(__file__).parents[2] / "deploy" / "systemd"
-UNITS = ["kvstore.service", "kvstore-mirror.service", "kvstore-backup.service"]
+UNITS = ["kvstore.service", "kvstore@.service", "kvstore-mirror.service", "kvstore-backup.service"]
 
 needs_systemd = pytest.mark.skipif(not shutil.which("systemd-analyze"), reason="needs systemd")
 
@@ -84,6 +84,18 @@ def test_a_service_whose_address_is_not_up_yet_is_restarted(name: str, tmp_path:
     assert f"cannot listen on {late}" in ended.stderr
     final = assignments(f"kvstore{name}.service")["RestartPreventExitStatus"].split()
     assert str(ended.returncode) not in ["0", *final]
+
+
+def test_the_template_differs_from_the_unit_of_one_node_only_in_names_and_paths() -> None:
+    single, template = assignments("kvstore.service"), assignments("kvstore@.service")
+    assert single.keys() == template.keys()
+    assert {name: value for name, value in template.items() if value != single[name]} == {
+        "Description": "kvstore node %i",
+        "Environment": "KVSTORE_DATA_DIR=/var/lib/kvstore-%i",
+        "ExecStart": "/usr/bin/env kvstore serve --config /etc/kvstore/%i.toml",
+        "StateDirectory": "kvstore-%i",
+        "SyslogIdentifier": "kvstore-%i",
+    }
 
 
 def test_a_mirror_is_restarted_unless_it_was_refused_or_superseded() -> None:

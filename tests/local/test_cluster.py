@@ -46,6 +46,8 @@ def test_local_up_assigns_zones_to_nodes_in_turn(command: Command, folder: Path)
         deadline_s = time.monotonic() + 30
         while zones() != ["a", "b", "a"]:
             assert time.monotonic() < deadline_s, zones()
+        (machine,) = {node.machine for node in client.status().nodes if node.is_reachable}
+        assert machine, "the status knows that these zones share a machine"
 
 
 @pytest.mark.slow

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from enum import StrEnum, unique
@@ -20,6 +21,8 @@ if TYPE_CHECKING:
 _NAMED_MAX: Final = 3
 _BEHIND_FROM_ENTRIES: Final = 2_000
 """A follower that lags by this many log entries is reported as catching up."""
+_MACHINES_MIN: Final = 3
+"""With fewer machines, one of them must hold a majority of each partition."""
 _DISK_BOUND_SHARE: Final = 0.5
 """A node whose work waits for its disk this much of the time is reported as limited by it."""
 
@@ -146,6 +149,25 @@ def disk_bound_nodes(status: ClusterStatus) -> dict[NodeId, str]:
         for node in status.nodes
         if (share := node.disk_wait_share or 0.0) >= _DISK_BOUND_SHARE
     }
+
+
+def describe_shared_machines(status: ClusterStatus) -> Iterator[str]:
+    """Yields a sentence for each machine that holds a majority of some partition's replicas,
+    although the cluster has enough machines to avoid that."""
+    machines = {node.node_id: node.machine for node in status.nodes if node.machine}
+    if len(set(machines.values())) < _MACHINES_MIN:
+        return
+    majorities: Counter[str] = Counter()
+    for group in status.partitions:
+        held = Counter(machines[name] for name in group.replicas if name in machines)
+        majorities.update(each for each in held if held[each] > max(1, len(group.replicas) // 2))
+    for machine, count in majorities.items():
+        names = [name for name in machines if machines[name] == machine]
+        yield (
+            f"{_format_names(names)} share a machine, whose failure would stop {count} of"
+            f" {len(status.partitions)} partitions: give all nodes of a machine the same --zone,"
+            " and run equally many nodes on each machine"
+        )
 
 
 def describe_read_only(entry: ReadOnlyPrefix) -> str:

@@ -114,6 +114,8 @@ class NodeStatus:
     """The share of the last five seconds in which work waited for reads from a slow disk."""
     is_heard: bool = False
     """Whether other nodes hear from this node, although it did not respond in time."""
+    machine: str | None = None
+    """An id that all nodes of one machine share until it reboots. Empty before release 0.6.0."""
 
     @property
     def is_reachable(self) -> bool:

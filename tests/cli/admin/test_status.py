@@ -62,6 +62,28 @@ def test_a_terminal_gets_a_health_summary_and_a_line_for_each_node(status: Statu
     assert not any(line.startswith("partition") for line in lines)
 
 
+@pytest.mark.parametrize(
+    ("machines", "replicas", "is_noted"),
+    [
+        ("a a b c", 3, True),
+        ("a b c a b c", 3, False),
+        ("a a b b", 3, False),  # two machines allow nothing better
+        ("a a b c", 1, False),
+        ("a a b c d", 5, False),
+        ("- - a b c", 3, False),  # nodes of an older release do not name their machine
+    ],
+)
+def test_a_machine_with_a_majority_of_a_partition_gets_a_note_that_passes_the_check(
+    status: Status, machines: str, replicas: int, is_noted: bool
+) -> None:
+    about = {f"n{n}": {"machine": each.strip("-")} for n, each in enumerate(machines.split(), 1)}
+    finished = status(cluster_of(len(about), replicas=replicas, about=about), "--check")
+    text = finished.out.decode()
+    assert finished.code == 0
+    assert ("share a machine" in text) is is_noted
+    assert ("note: n1 and n2 share a machine, whose failure would stop 8 of 16" in text) is is_noted
+
+
 @pytest.mark.parametrize("terminal", [False, True])
 def test_read_only_prefixes_are_listed_with_the_command_that_lifts_them(
     status: Status, terminal: bool
