@@ -56,6 +56,10 @@ _LATE_MAX: Final = 15
 CLOCK_BEHIND_MS_MAX: Final = 5000
 """How far the time in the Raft log may lag behind the leader's clock while any key has a TTL."""
 
+_EARLY_CLOCKS_MAX: Final = 16
+"""When a partition logs its time, up to this many others log theirs early. They then share a sync
+of the commit log, now and in the future. Each sync writes at least a disk block."""
+
 _KEYS_PER_READ: Final = 64
 """Records per engine read; kept small because records may be large."""
 
@@ -272,6 +276,8 @@ class KeyExpirer(HostPart):
         budget = EXPIRED_PER_TICK_MAX * (1 + min(self._late_ms // LATE_MS, _LATE_MAX))
         self._late_ms = 0
         self._allowance.renew()
+        early: list[Replica] = []
+        logs_clock = False
         for position, replica in enumerate(replicas[first:] + replicas[:first], first):
             state = replica.state
             if state is None or state.expiries.is_empty or not replica.is_leader:
@@ -293,11 +299,22 @@ class KeyExpirer(HostPart):
             if due or is_behind or (not budget and state.expiries.may_be_due(clock_ms)):
                 with contextlib.suppress(ProposalRefused):
                     leader_term.last_of_tick = self._propose_expiry(replica, due, clock_ms)
+                logs_clock = logs_clock or is_behind
+            elif clock_ms - state.clock_ms >= CLOCK_BEHIND_MS_MAX // 2:
+                early.append(replica)
             if due:
                 self._late_ms = max(self._late_ms, clock_ms - due[0][1])
             if due and len(due) == budget:
                 self._turn = position + 1
             budget -= len(due)
+        if logs_clock:
+            self._log_clocks(early[:_EARLY_CLOCKS_MAX])
+
+    def _log_clocks(self, replicas: list[Replica]) -> None:
+        for replica in replicas:
+            leader_term = self._leader_term(replica)
+            with contextlib.suppress(ProposalRefused):
+                leader_term.last_of_tick = self._propose_expiry(replica, [], leader_term.clock_ms)
 
 
 def _expired_keys(

@@ -119,6 +119,20 @@ def test_the_leader_logs_its_clock_only_while_keys_have_a_ttl(world: World) -> N
     assert entries() == before + 2
 
 
+def test_idle_partitions_with_ttls_log_their_clocks_in_one_sync() -> None:
+    world, period = World(size=1, partitions=8), CLOCK_BEHIND_MS_MAX // TICK_MS
+    world.until(world.serves)
+    keys = {world.partition_of(b"%d" % number): b"%d" % number for number in range(100)}
+    for key in keys.values():
+        put(world, [key], 3_600_000)
+        world.tick(period // 8)
+    world.tick(3 * period)
+    pipeline = world.nodes[0].host.pipeline
+    before = pipeline.syncs
+    world.tick(4 * period)
+    assert 3 <= pipeline.syncs - before <= 5
+
+
 def test_a_restart_of_all_nodes_pauses_the_clock_and_loses_no_ttl(world: World) -> None:
     put(world, [KEY], 100 * TICK_MS)
     world.tick(50)
