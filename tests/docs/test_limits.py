@@ -18,6 +18,7 @@ from kvstore.client.txn.parts import TRANSACTION_BYTES_MAX
 from kvstore.cluster.partition.map import NAME_LENGTH_MAX, NODES_MAX, WEIGHT_MAX
 from kvstore.codec import change, limits, read_only, steps, tokens, transaction, weight
 from kvstore.net.http2 import headers, serving
+from kvstore.node.datadir.rebuilds import REBUILDS_RESET_S
 from kvstore.node.settings.memory import memory_plan
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.operations.arguments import TIMEOUT_S_MAX
@@ -25,8 +26,10 @@ from kvstore.redis.core.cursors import CURSOR_TTL_S
 from kvstore.redis.monitoring import expired_keys
 from kvstore.redis.scripting.library import EVAL_TTL_S
 from kvstore.redis.tree.ahead import LEASE_S
+from kvstore.replica import old_results
 from kvstore.replica.admission import AdmissionLimits
 from kvstore.replica.reads import cluster_snapshots, read_server, scan_views
+from kvstore.replica.snapshot import partials
 from kvstore.replica.watch import feeds
 from kvstore.security import access, certificates
 from kvstore.service import request_limits
@@ -35,6 +38,7 @@ from kvstore.service.admin.backup_service import BACKUPS_PER_NODE_MAX, BACKUPS_P
 from kvstore.service.kv import batch, events, plain_calls, plain_watch
 from kvstore.service.kv.watch_quotas import UnreadMessages
 from kvstore.storage.apply.changes import WORK_BYTES_MAX
+from kvstore.storage.engine.reclaimer import FILE_AGE_S_MAX
 from kvstore.storage.state import intents, partition_view
 
 PAGE = Path(__file__).parents[2] / "docs" / "reference" / "limits.md"
@@ -130,6 +134,14 @@ LIMITS = {
 """The limits in the code, keyed by the beginning of their table row."""
 SECONDS = {"minutes": 60, "hour": 3600, "hours": 3600, "days": 86_400}
 EXPIRIES_S = {
+    "a large stored result": 2 * old_results.IDLE_S,
+    "a change in the history": NodeSettings.model_fields["history_s"].default,
+    "the replicas of an unreachable node": NodeSettings.model_fields["replace_after"].default,
+    "an interrupted copy": partials.KEPT_TICKS * TICK_S,
+    "a [snapshot]": cluster_snapshots.AGE_S_MAX,
+    "the result of a scrub": NodeSettings.model_fields["scrub_interval_s"].default,
+    "the count of [rebuilds]": REBUILDS_RESET_S,
+    "a table file": FILE_AGE_S_MAX,
     "a consistent scan": scan.PAUSE_S_MAX,
     "a collection on which an import": STAGING_TTL_MS / 1000,
     "a base of a continuous backup": BASE_AGE_MS_MAX / 1000,
