@@ -9,9 +9,10 @@ from __future__ import annotations
 
 import asyncio
 import itertools
+import math
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import aclosing, suppress
-from typing import Final, NamedTuple
+from typing import Final
 
 import structlog
 
@@ -23,16 +24,20 @@ from kvstore import (
     ReadOnly,
     Record,
     TransactionConflict,
+    Unauthenticated,
 )
 from kvstore.redis.core.layout import DATABASES, ValueType, unpack_value
 from kvstore.redis.core.store import UserStore
+from kvstore.redis.core.sweep_plan import CHECKS_PER_HINT, DatabasePlan
 from kvstore.redis.tree import layout
 from kvstore.redis.tree.errors import UnreadableCollection
 from kvstore.redis.tree.root import decode_root
 
 PAUSE_S: Final = 5.0
-ROUNDS_PER_FULL_SWEEP: Final = 12
-"""Every this many rounds, all databases are swept, not only those known to have pages."""
+ROUNDS_PER_VISIT: Final = 12
+"""Every this many rounds, all databases are visited, not only those with known work."""
+CHECKS_PER_VISIT: Final = 256
+"""How many live collections such a visit checks. That is all the work of an idle gateway."""
 MIRROR_STATE_NAME: Final = b".kvstore-mirror"
 """Appended to a mirror's prefix, this is the key of the mirror's state in the target cluster."""
 _PAUSE_FACTOR: Final = 4
@@ -49,44 +54,39 @@ _Check = Callable[[AsyncTransaction], Awaitable[bool]]
 _log: Final = structlog.get_logger("kvstore.redis")
 
 
-class SweepResult(NamedTuple):
-    """What a sweep of one database has found."""
-
-    has_pages: bool
-    checking_s: float
-    """The time spent on finding that collections are in use."""
-
-
 async def sweep_forever(store: UserStore) -> None:
     """Keeps deleting unused pages of collections, in all databases that the user may write.
 
     Runs until it is cancelled.
     """
+    plans, refused = store.sweep_plan.databases, set[bytes]()
     for number in itertools.count():
-        pause_s = 0.0
-        if number % ROUNDS_PER_FULL_SWEEP == 0:
-            store.databases_to_sweep.update(store.key(each, b"") for each in range(DATABASES))
-        databases, store.databases_to_sweep = store.databases_to_sweep, set()
-        for database in sorted(databases):
+        pause_s, visits_all = 0.0, number % ROUNDS_PER_VISIT == 0
+        store.sweep_plan.spend_blind_writes()
+        for database in (store.key(each, b"") for each in range(DATABASES)):
+            plan = plans[database]
+            if plan.is_being_swept or not (
+                visits_all or (plan.is_due() and database not in refused)
+            ):
+                continue
+            if visits_all:
+                plan.budget = max(plan.budget, CHECKS_PER_VISIT)
+            visit = _DatabaseSweep(store.client, database, plan)
+            refused.add(database)
             try:
-                with suppress(PermissionDenied, ReadOnly):
-                    result = await sweep(store.client, database)
-                    pause_s += _PAUSE_FACTOR * result.checking_s
-                    if result.has_pages:
-                        store.databases_to_sweep.add(database)
+                with suppress(PermissionDenied, Unauthenticated, ReadOnly):
+                    if await visit.run():
+                        refused.discard(database)
             except KVStoreError as error:
                 _log.warning("sweep failed", database=database, error=str(error))
-                store.databases_to_sweep.add(database)
+                refused.discard(database)
+            pause_s += _PAUSE_FACTOR * visit.checking_s
         await asyncio.sleep(max(PAUSE_S, pause_s))
 
 
-async def sweep(kv: AsyncClient, database: bytes) -> SweepResult:
-    """Deletes the unused pages in one database."""
-    try:
-        return await _DatabaseSweep(kv, database, (await kv.cluster_map()).recovery_index).run()
-    except _MirrorTarget as found:
-        _log.info("a mirror's target is not swept", database=database, state_key=found.args[0])
-        return SweepResult(has_pages=False, checking_s=0.0)
+async def sweep(kv: AsyncClient, database: bytes) -> None:
+    """Deletes all unused pages in one database."""
+    await _DatabaseSweep(kv, database, DatabasePlan()).run()
 
 
 class _MirrorTarget(Exception):
@@ -98,50 +98,120 @@ class _MirrorTarget(Exception):
 
 
 class _DatabaseSweep:
-    """One pass over the garbage lists and the registry of a database."""
+    """One visit to a database: its suspects, a stretch of its registry, and its garbage lists."""
 
-    def __init__(self, kv: AsyncClient, database: bytes, recovery: int) -> None:
+    def __init__(self, kv: AsyncClient, database: bytes, plan: DatabasePlan) -> None:
+        self.checking_s = 0.0
+        """The time that the walk has spent on finding that collections are in use."""
         self._kv = kv
         self._database = database
-        self._recovery = recovery
+        self._plan = plan
+        self._recovery = 0
         """The revision at which the cluster continued after its last recovery, or 0."""
         self._state_keys: list[bytes] | None = None
         """The keys that would hold a mirror's state, as far as the user may read them."""
 
-    async def run(self) -> SweepResult:
-        """Deletes the unused pages."""
-        kv, database, clock = self._kv, self._database, asyncio.get_running_loop().time
-        has_pages, checking_s, began_s = False, 0.0, clock()
-        records = kv.scan_records(start=database + layout.GARBAGE, end=database + layout.PAGES)
+    async def run(self) -> bool:
+        """Deletes unused pages. Returns False if it may not, because a mirror writes them."""
+        plan = self._plan
+        plan.is_being_swept = True
+        try:
+            self._recovery = (await self._kv.cluster_map()).recovery_index
+            if plan.needs_full_walk or plan.recovery != self._recovery:
+                plan.position, plan.budget = b"", math.inf
+                plan.needs_full_walk, plan.recovery = False, self._recovery
+            await self._check_suspects()
+            if plan.has_pages or await self._has_entries():
+                plan.has_pages = True
+                await self._walk()
+                await self._sweep_garbage_lists()
+            else:
+                plan.budget = 0
+        except _MirrorTarget as found:
+            state_key = found.args[0]
+            _log.info(
+                "a mirror's target is not swept", database=self._database, state_key=state_key
+            )
+            return False
+        except KVStoreError:
+            plan.due_s = 0.0
+            raise
+        finally:
+            plan.is_being_swept = False
+        return True
+
+    async def _has_entries(self) -> bool:
+        """Returns whether there is any garbage list or registry entry. One scan tells."""
+        start, end = self._database + layout.GARBAGE, self._database + layout.PAGES
+        return bool([key async for key in self._kv.scan_keys(start=start, end=end, limit=1)])
+
+    async def _check_suspects(self) -> None:
+        """Sweeps the suspects that are due. After an error, the rest remain suspects."""
+        due = self._plan.take_due()
+        try:
+            while due:
+                keys = [
+                    self._database + layout.REGISTRY + each for each in due[-_ENTRIES_PER_BATCH:]
+                ]
+                entries = await self._kv.get_many_records(keys)
+                await self._sweep_collections(await self._find_abandoned(entries))
+                del due[-_ENTRIES_PER_BATCH:]
+        finally:
+            for each in due:
+                self._plan.suspect(each)
+
+    async def _walk(self) -> None:
+        """Goes round the registry from where it last stopped, until the budget is spent.
+
+        A collection that is gone adds to the budget, because its neighbors may be gone too.
+        """
+        plan, clock = self._plan, asyncio.get_running_loop().time
+        first, end = self._database + layout.REGISTRY, self._database + layout.PAGES
+        wraps = bool(plan.position)
+        while plan.budget > 0:
+            limit, count = None if plan.budget == math.inf else int(plan.budget), 0
+            start, began_s = plan.position + b"\0" if plan.position else first, clock()
+            async with aclosing(
+                self._kv.scan_records(start=start, end=end, limit=limit)
+            ) as records:
+                while batch := await _take(records, _ENTRIES_PER_BATCH):
+                    abandoned = await self._find_abandoned(dict(batch))
+                    live = len(batch) - len(abandoned)
+                    self.checking_s += (clock() - began_s) * live / len(batch)
+                    skipped = await self._sweep_collections(abandoned)
+                    plan.budget += CHECKS_PER_HINT * (len(abandoned) - len(skipped)) - len(batch)
+                    plan.position = batch[-1][0]
+                    count, began_s = count + len(batch), clock()
+            if count != limit:
+                plan.position = b""
+                plan.budget, wraps = plan.budget if wraps and limit else 0, False
+
+    async def _sweep_garbage_lists(self) -> None:
+        records = self._kv.scan_records(prefix=self._database + layout.GARBAGE)
         async with aclosing(records):
-            while batch := await _take(records, _ENTRIES_PER_BATCH):
-                has_pages = True
-                entries = {k: v for k, v in batch if k.startswith(database + layout.REGISTRY)}
-                abandoned = await self._find_abandoned(entries)
-                checking_s += (clock() - began_s) * (len(entries) - len(abandoned)) / len(batch)
-                await self._sweep_collections(abandoned)
-                for key, record in batch:
-                    if key.startswith(database + layout.GARBAGE):
-                        with suppress(TransactionConflict):
-                            await self._sweep_garbage_list(key, record)
-                began_s = clock()
-        return SweepResult(has_pages, checking_s)
+            async for key, record in records:
+                with suppress(TransactionConflict):
+                    await self._sweep_garbage_list(key, record)
 
     def _id_in(self, key: bytes) -> bytes:
         """Returns the id of the collection whose registry entry is stored under `key`."""
         return key.removeprefix(self._database + layout.REGISTRY)
 
     async def _find_abandoned(self, entries: Mapping[bytes, Record]) -> dict[bytes, Record]:
-        """Returns the registry `entries` whose collections seem to be deleted or overwritten."""
+        """Returns the registry `entries` whose collections seem to be deleted or overwritten, in
+        order. The collections with a TTL become suspects from its end on."""
         abandoned = {}
-        keys = list(entries)
+        keys = sorted(entries)
         for start in range(0, len(keys), _ROOTS_PER_READ):
             some = keys[start : start + _ROOTS_PER_READ]
-            roots = await self._kv.get_many({self._database + entries[key].value for key in some})
-            for key in some:
-                entry = entries[key]
-                root_key = self._database + entry.value
-                is_live = _holds_collection(roots.get(root_key), self._id_in(key))
+            root_keys = {key: self._database + entries[key].value for key in some}
+            roots = await self._kv.get_many_records(set(root_keys.values()))
+            expiring = {}
+            for key, root_key in root_keys.items():
+                entry, root = entries[key], roots.get(root_key)
+                is_live = root is not None and _holds_collection(root.value, self._id_in(key))
+                if is_live and roots[root_key].expiry_ms:
+                    expiring[self._id_in(key)] = root_key
                 # A recovery may have lost the root's partition, or half of a RENAME. Only within
                 # one partition does an entry that survived prove that its root would have, too.
                 if entry.mod_revision <= self._recovery and not await self._share_partition(
@@ -152,10 +222,21 @@ class _DatabaseSweep:
                             await self._renew_entry(key, entry, root_key)
                 elif not is_live:
                     abandoned[key] = entry
+            await self._suspect_after_ttl(expiring)
         return abandoned
 
-    async def _sweep_collections(self, entries: Mapping[bytes, Record]) -> None:
+    async def _suspect_after_ttl(self, root_keys: Mapping[bytes, bytes]) -> None:
+        """Makes the collections with these ids and root keys suspects, as far as there is room."""
+        plan = self._plan
+        ids = [each for each in root_keys if each not in plan.suspects and plan.has_room_for_ttls]
+        ttls = await asyncio.gather(*(self._kv.ttl(root_keys[each]) for each in ids))
+        for each, left_s in zip(ids, ttls, strict=True):
+            if left_s is not None and each not in plan.suspects and plan.has_room_for_ttls:
+                plan.suspect(each, left_s)
+
+    async def _sweep_collections(self, entries: Mapping[bytes, Record]) -> set[bytes]:
         """Deletes the pages of the collections with these registry `entries`, and the entries.
+        Returns the keys of the entries that remain, which become suspects.
 
         Small collections share a step, and several steps run at once. A collection's entry is
         deleted only when all its earlier steps have succeeded.
@@ -175,7 +256,10 @@ class _DatabaseSweep:
                 elif size >= _DELETES_PER_STEP * (1 if key == owner else 2):
                     skipped |= await self._run_steps(steps, entries)
                     steps, size = [{}], 0
-        await self._run_steps(steps, entries)
+        skipped |= await self._run_steps(steps, entries)
+        for owner in skipped:
+            self._plan.suspect(self._id_in(owner))
+        return skipped
 
     async def _keys_of(self, owners: list[bytes]) -> AsyncGenerator[tuple[bytes, bytes], None]:
         """Yields the keys of the pages, and then of the registry entry, of each collection.

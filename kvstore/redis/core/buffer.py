@@ -13,7 +13,7 @@ from enum import Enum
 from typing import Final, NamedTuple
 
 from kvstore import AsyncSnapshot, AsyncTransaction, ConditionFailed
-from kvstore.redis.core.layout import pack_value, unpack_value
+from kvstore.redis.core.layout import MARKER, ValueType, pack_value, unpack_value
 from kvstore.redis.core.reads import (
     KEYS_PER_TURN,
     LARGE_BYTES_MIN,
@@ -25,6 +25,7 @@ from kvstore.redis.core.store import UserStore, ttl_s
 from kvstore.redis.tree.ahead import PagesAhead
 from kvstore.redis.tree.errors import BudgetExceeded
 from kvstore.redis.tree.pages import PageBuffer
+from kvstore.redis.tree.root import id_in_root
 
 WRITTEN_KEYS_MAX: Final = 131_072
 """The cluster's limit for one transaction. The buffer checks it to stop a script early."""
@@ -272,6 +273,7 @@ class TransactionBuffer:
             if self.messages:  # otherwise the connection's next message could overtake them
                 await kv_txn.wait_until_applied()
         self._remember_writes()
+        self._tell_sweeper()
 
     def _is_single_put(self) -> bool:
         """Whether the transaction only gives a new value to the one key that it has read."""
@@ -321,13 +323,38 @@ class TransactionBuffer:
         return kv_txn
 
     async def _flush_pages(self, kv_txn: AsyncTransaction[bytes]) -> None:
-        self.store.databases_to_sweep.update(edit.location.database for edit in self.pages.edits)
+        for database in {edit.location.database for edit in self.pages.edits}:
+            self.store.sweep_plan.databases[database].note_pages()
         for place, old, new in await self.pages.flush(kv_txn):
             key = place.database + place.key
             write = self.writes[key]
             kind, payload = unpack_value(write.value or b"")
             if payload == old:
                 self.writes[key] = write._replace(value=pack_value(kind, new))
+
+    def _tell_sweeper(self) -> None:
+        """Names the large collections that the commit has removed, or whose TTL may remove them."""
+        plan, layout, values = self.store.sweep_plan, self.store.layout, self.reads.values
+        used = {edit.id: edit.location.database for edit in self.pages.edits}
+        for database in set(used.values()):
+            plan.databases[database].note_pages()
+        kept: set[bytes] = set()
+        blind_writes = 0
+        for key, (value, ttl_ms) in self.writes.items():
+            blind_writes += key not in values
+            old, new = _collection_id(values.get(key)), _collection_id(value)
+            if old or new:
+                database = layout.key(layout.database_of(key), b"")
+                used[old] = database
+                kept.add(new)
+                if new and isinstance(ttl_ms, int):
+                    plan.databases[database].suspect(new, ttl_ms / 1000)
+                elif new and new != old and ttl_ms is KEEP_TTL:  # the sweeper asks for the TTL
+                    plan.databases[database].suspect(new)
+        plan.blind_writes += blind_writes
+        for each, database in used.items():
+            if each and each not in kept:
+                plan.databases[database].suspect(each)
 
     def _remember_writes(self) -> None:
         recent = self.store.recent
@@ -341,3 +368,11 @@ class TransactionBuffer:
                 recent.put_keeping_ttl(key, value)
             else:
                 recent.put(key, value, ttl_ms)
+
+
+def _collection_id(stored: bytes | None) -> bytes:
+    """Returns the id of the collection in the value `stored`; empty unless it has pages."""
+    if stored is None or not stored.startswith(MARKER):
+        return b""
+    kind, payload = unpack_value(stored)
+    return b"" if kind is ValueType.STRING else id_in_root(payload)

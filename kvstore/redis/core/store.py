@@ -12,6 +12,7 @@ from kvstore.redis.core.layout import DATABASES, KeyLayout
 from kvstore.redis.core.optional_writes import OptionalWrites
 from kvstore.redis.core.recent import RecentValues
 from kvstore.redis.core.replies import RedisError
+from kvstore.redis.core.sweep_plan import SweepPlan
 from kvstore.redis.tree.cache import PageCache
 
 KEY_BYTES_MAX: Final = 4096
@@ -31,6 +32,7 @@ class UserStore:
         layout: KeyLayout,
         value_bytes_max: int,
         count_subscribers: Callable[[bytes], int],
+        sweep_plan: SweepPlan | None = None,
     ) -> None:
         self.client = client
         self.layout = layout
@@ -43,8 +45,7 @@ class UserStore:
         self.cursors = CursorStore(client, layout, self.optional_writes)
         self.recent = RecentValues()
         self.page_cache = PageCache()
-        self.databases_to_sweep: set[bytes] = set()
-        """The prefixes of the databases that are known to have large collections."""
+        self.sweep_plan = sweep_plan or SweepPlan()
         self.notified = [b""] * DATABASES
         """By database, the flags of `notify-keyspace-events`; empty if commands publish nothing."""
         self.has_login = False

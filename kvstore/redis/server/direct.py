@@ -49,4 +49,5 @@ async def run_direct(store: UserStore, key: bytes, call: CommandCall) -> Reply:
     await store.client.put(key, stored, ttl=ttl_s(ttl_ms))
     store.recent.put(key, stored, ttl_ms)
     store.note_writes((key,))
+    store.sweep_plan.blind_writes += 1
     return OK

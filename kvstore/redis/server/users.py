@@ -16,6 +16,7 @@ from kvstore.redis.collections.sweeper import sweep_forever
 from kvstore.redis.core.layout import KeyLayout
 from kvstore.redis.core.replies import RedisError
 from kvstore.redis.core.store import UserStore
+from kvstore.redis.core.sweep_plan import SweepPlan
 from kvstore.redis.monitoring.expired_keys import ExpiredKeys
 from kvstore.redis.monitoring.key_counts import KeyCounts
 from kvstore.redis.monitoring.slow_log import SlowLog
@@ -115,6 +116,7 @@ class GatewayUsers:
         self._anonymous_client = connect(None)
         self._users: dict[str | None, GatewayUser] = {}
         self._refuses_anonymous_until_s = 0.0
+        self._sweep_plan = SweepPlan()
 
     def __iter__(self) -> Iterator[GatewayUser]:
         return iter(self._users.values())
@@ -226,7 +228,9 @@ class GatewayUsers:
 
     async def _new_user(self, client: AsyncClient) -> GatewayUser:
         value_bytes_max = (await client.cluster_map()).settings.value_bytes_max
-        store = UserStore(client, self._layout, value_bytes_max, self.count_subscribers)
+        store = UserStore(
+            client, self._layout, value_bytes_max, self.count_subscribers, self._sweep_plan
+        )
         notifications = NotificationSetting(store, is_anonymous=client is self._anonymous_client)
         await notifications.load()
         user = GatewayUser(store, self._timeout_s, self._statistics, notifications)

@@ -53,3 +53,8 @@ def decode_root(payload: bytes) -> CollectionRoot:
     except struct.error:
         raise UnreadableCollection("the collection is damaged: its root is truncated") from None
     return root
+
+
+def id_in_root(payload: bytes) -> bytes:
+    """Returns the id in an encoded root, without decoding or checking the rest."""
+    return payload[_HEADER.size : _HEADER.size + payload[1]] if len(payload) > 1 else b""

@@ -362,7 +362,7 @@ def test_the_sweeper_survives_errors_and_deletes_pages_that_other_gateways_left(
         await writer("RPUSH l", *ELEMENTS)
         await writer("DEL l")
         writer.client.failures += [PermissionDenied("no"), ReadOnly("no"), Unavailable("no leader")]
-        await asyncio.sleep(sweeper.PAUSE_S * (3 * sweeper.ROUNDS_PER_FULL_SWEEP + 2))
+        await asyncio.sleep(sweeper.PAUSE_S * (3 * sweeper.ROUNDS_PER_VISIT + 2))
         assert not writer.client.records
         assert task.cancel()
 

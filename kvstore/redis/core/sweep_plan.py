@@ -1,0 +1,88 @@
+"""What a gateway knows about where unused pages may be, so that its sweeper need not search."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections import defaultdict
+from typing import Final
+
+SUSPECTS_MAX: Final = 32_768
+"""The most collections of one database that await a check. At most half of them await a TTL."""
+CHECKS_PER_HINT: Final = 4
+"""How many collections the sweeper checks for each sign that some collection may be gone."""
+
+
+class DatabasePlan:
+    """The sweeper's work in one database.
+
+    *Suspects* are collections that may be gone, now or when their TTL ends. The *walk* goes round
+    the registry for all others, as far as its budget allows.
+    """
+
+    def __init__(self) -> None:
+        self.suspects: dict[bytes, float] = {}
+        """When to check each collection, by its id."""
+        self.due_s = math.inf
+        """No suspect or garbage list needs a visit before this time."""
+        self.position = b""
+        """The last registry key that the walk has passed; empty at the start."""
+        self.budget = 0.0
+        """How many live collections the walk may still check."""
+        self.needs_full_walk = True
+        self.has_pages = False
+        """Whether the database is known to have had large collections."""
+        self.recovery = 0
+        """The cluster's recovery index at the last visit."""
+        self.is_being_swept = False
+
+    @property
+    def has_room_for_ttls(self) -> bool:
+        """Whether a collection can be suspected from a later time on."""
+        return len(self.suspects) < SUSPECTS_MAX // 2
+
+    def is_due(self) -> bool:
+        """Returns whether a visit would have anything to do."""
+        now_s = asyncio.get_running_loop().time()
+        return self.needs_full_walk or self.budget > 0 or self.due_s <= now_s
+
+    def note_pages(self) -> None:
+        """Records that a command has changed pages, and so may have left a garbage list."""
+        self.has_pages, self.due_s = True, 0.0
+
+    def suspect(self, collection_id: bytes, after_s: float = 0.0) -> None:
+        """Has the collection checked after `after_s`. With too many suspects, the walk finds it."""
+        has_room = self.has_room_for_ttls if after_s else len(self.suspects) < SUSPECTS_MAX
+        if has_room or collection_id in self.suspects:
+            due_s = self.suspects[collection_id] = asyncio.get_running_loop().time() + after_s
+            self.due_s = min(self.due_s, due_s)
+        else:
+            self.budget += CHECKS_PER_HINT
+
+    def take_due(self) -> list[bytes]:
+        """Removes and returns the suspects whose time has come."""
+        now_s = asyncio.get_running_loop().time()
+        if now_s < self.due_s:
+            return []
+        due = [each for each, due_s in self.suspects.items() if due_s <= now_s]
+        for each in due:
+            del self.suspects[each]
+        self.due_s = min(self.suspects.values(), default=math.inf)
+        return due
+
+
+class SweepPlan:
+    """The work of the sweeper, which all users of a gateway share."""
+
+    def __init__(self) -> None:
+        self.databases: defaultdict[bytes, DatabasePlan] = defaultdict(DatabasePlan)
+        """By the prefix of the database."""
+        self.blind_writes = 0
+        """The recent writes of keys that were not read, and so may have held a collection."""
+
+    def spend_blind_writes(self) -> None:
+        """Turns the blind writes into budget for the walks."""
+        for plan in self.databases.values():
+            if plan.has_pages:
+                plan.budget += CHECKS_PER_HINT * self.blind_writes
+        self.blind_writes = 0
