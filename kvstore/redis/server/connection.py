@@ -7,6 +7,8 @@ import time
 from contextlib import suppress
 from typing import Final, cast
 
+import structlog
+
 from kvstore import KVStoreError
 from kvstore.redis.core.command import CommandCall, CommandFlag
 from kvstore.redis.core.replies import PushMessage, RedisError, Reply
@@ -21,6 +23,10 @@ _HTTP_WORDS: Final = (b"POST", b"HOST:")
 A web page can make a browser send commands to a local port in the body of such a request.
 """
 _REQUESTS_PER_TURN: Final = 256
+_SENDING_BYTES_MIN: Final = 64 << 10
+"""A client that sends this much in a second has not stalled, although it reads no reply."""
+
+_log: Final = structlog.get_logger("kvstore.redis")
 
 
 class RedisConnection(asyncio.Protocol):
@@ -43,6 +49,9 @@ class RedisConnection(asyncio.Protocol):
         self._may_write = asyncio.Event()
         self._may_write.set()
         self._is_reading = True
+        self._is_unread = False
+        """Whether the client has stopped reading replies, perhaps until it has sent everything."""
+        self._ignores_input = False
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Starts serving, unless the gateway has too many connections."""
@@ -61,7 +70,7 @@ class RedisConnection(asyncio.Protocol):
         """Buffers requests. Pauses reading if this connection has buffered too much, and closes it
         if all connections together have."""
         session = self._session
-        if session.is_closing:
+        if session.is_closing or self._ignores_input:
             return
         self._shared.statistics.input_bytes += len(data)
         self._parser.feed(data)
@@ -72,7 +81,7 @@ class RedisConnection(asyncio.Protocol):
             if self._shared.input_bytes > limits.INPUT_BYTES_MAX:
                 reason = f"the gateway holds {limits.INPUT_BYTES_MAX >> 20} MiB of requests"
                 session.drop(reason)
-            elif self._is_reading and (not session.login or buffered > limits.PIPELINE_BYTES_MAX):
+            elif self._is_reading and not self._has_room():
                 self._is_reading = False
                 session.transport.pause_reading()
 
@@ -119,6 +128,23 @@ class RedisConnection(asyncio.Protocol):
     def _count_input(self, buffered: int) -> None:
         self._shared.input_bytes += buffered - self._counted_bytes
         self._counted_bytes = buffered
+
+    def _has_room(self) -> bool:
+        """Returns whether the connection may buffer more requests.
+
+        Many libraries send a whole pipeline before they read a reply. Such a client may take half
+        of the memory that other connections do not use, or both ends would wait for each other.
+        """
+        buffered = len(self._parser)
+        return self._session.login is not None and (
+            buffered <= limits.PIPELINE_BYTES_MAX
+            or (self._is_unread and buffered + self._shared.input_bytes < limits.INPUT_BYTES_MAX)
+        )
+
+    def _resume_reading(self) -> None:
+        if not self._is_reading and not self._session.transport.is_closing():
+            self._is_reading = True
+            self._session.transport.resume_reading()
 
     async def _serve(self) -> None:
         session = self._session
@@ -169,9 +195,7 @@ class RedisConnection(asyncio.Protocol):
             if self._counted_bytes:
                 self._count_input(len(parser))
             if words is None:
-                if not self._is_reading and not session.transport.is_closing():
-                    self._is_reading = True
-                    session.transport.resume_reading()
+                self._resume_reading()
                 return None
             return self._parse(words)
         except RedisError as error:
@@ -247,14 +271,33 @@ class RedisConnection(asyncio.Protocol):
                 await self._drain()
 
     async def _drain(self) -> None:
-        """Waits until the client has read its replies. Drops a client that reads nothing."""
-        session = self._session
+        """Waits until the client has read its replies. Drops a client that makes no progress."""
+        session, stalled_s = self._session, 0
         while not self._may_write.is_set():
-            unread = session.transport.get_write_buffer_size()
-            try:
-                async with asyncio.timeout(limits.STALL_S_MAX):
-                    await self._may_write.wait()
-            except TimeoutError:
-                if session.transport.get_write_buffer_size() >= unread:
-                    session.drop(f"the client has read no reply for {limits.STALL_S_MAX:g} s")
-                    return
+            unread, buffered = session.transport.get_write_buffer_size(), len(self._parser)
+            with suppress(TimeoutError):
+                await asyncio.wait_for(self._may_write.wait(), 1)
+            self._is_unread = (
+                not self._may_write.is_set() and session.transport.get_write_buffer_size() >= unread
+            )
+            is_sending = len(self._parser) - buffered >= _SENDING_BYTES_MIN
+            stalled_s = stalled_s + 1 if self._is_unread and not is_sending else 0
+            if stalled_s >= limits.STALL_S_MAX:
+                session.drop(f"the client has read no reply for {limits.STALL_S_MAX:g} s")
+                return
+            if self._is_unread and self._has_room():
+                self._resume_reading()
+            elif stalled_s >= limits.DEADLOCK_S_MAX and session.login and not self._is_reading:
+                self._refuse_pipeline()
+
+    def _refuse_pipeline(self) -> None:
+        """Lets the client finish sending, so that it reads its replies and then an error."""
+        reason = (
+            f"{len(self._parser) >> 20} MiB of requests were sent ahead of unread replies, which is"
+            " the limit; this request and all later ones have not run. Send shorter pipelines"
+        )
+        _log.warning("a connection was closed", client=self._session.address, reason=reason)
+        self._parser, self._deferred_request = RequestParser(), ProtocolError(reason)
+        self._ignores_input = True
+        self._count_input(0)
+        self._resume_reading()

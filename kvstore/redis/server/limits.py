@@ -12,11 +12,13 @@ LINE_BYTES_MAX: Final = 64 << 10
 ANONYMOUS_BYTES_MAX: Final = 64 << 10
 """The size limit of a request on a connection that has not logged in yet."""
 PIPELINE_BYTES_MAX: Final = 64 << 20
-"""The limit on one connection's buffered requests. Beyond it, the gateway stops reading."""
+"""The limit on one connection's buffered requests, while its client reads replies."""
 INPUT_BYTES_MAX: Final = 1 << 30
 """The limit on the buffered requests of all connections together."""
 STALL_S_MAX: Final = 60.0
 """How long a client may leave its replies unread."""
+DEADLOCK_S_MAX: Final = 10.0
+"""How long it may do so while the gateway has no room for more of its requests."""
 SUBSCRIBER_BYTES_MAX: Final = 32 << 20
 """The limit on the messages that a subscriber has not read yet."""
 SUBSCRIPTIONS_MAX: Final = 100_000

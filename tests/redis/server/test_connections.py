@@ -133,11 +133,58 @@ async def test_a_client_that_reads_nothing_is_slowed_and_then_dropped(
     peer.protocol.pause_writing()
     await peer("PING")
     peer.protocol.data_received(encoded("INCR a") * 10_000)
-    assert await peer.received() == []
     assert (peer.is_paused, peer.is_closed) == (True, False)
-    await asyncio.sleep(limits.STALL_S_MAX)
+    assert await peer.received() == []
+    await asyncio.sleep(limits.STALL_S_MAX + 1)
     assert peer.is_closed
     assert gateway.shared.input_bytes == 0
+
+
+async def send_before_reading(peer: Peer, requests: int, pause_s: float = 0) -> list[Any]:
+    """Sends requests of 100 kB as redis-py does: all of them, and then it reads the replies."""
+    await peer("PING")
+    peer.protocol.pause_writing()
+    for number in range(requests):
+        while peer.is_paused and not peer.is_closed:
+            await asyncio.sleep(0.1)
+        peer.send("SET", number, bytes(100_000))
+        await asyncio.sleep(pause_s)
+    peer.protocol.resume_writing()
+    return await peer.received()
+
+
+@pytest.mark.parametrize("pause_s", [0, 1])
+async def test_a_client_may_send_a_long_pipeline_before_it_reads(
+    peer: Peer, monkeypatch: pytest.MonkeyPatch, pause_s: float
+) -> None:
+    monkeypatch.setattr(limits, "PIPELINE_BYTES_MAX", 100_000)
+    assert await send_before_reading(peer, 80, pause_s) == ["OK"] * 80
+
+
+async def test_the_rest_of_a_pipeline_beyond_the_limit_gets_an_error_and_does_not_run(
+    peer: Peer, gateway: RedisGateway, kv: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "PIPELINE_BYTES_MAX", 100_000)
+    monkeypatch.setattr(limits, "INPUT_BYTES_MAX", 4 << 20)
+    *answered, error = await send_before_reading(peer, 80)
+    assert answered == ["OK"] * len(kv.records)
+    assert error.startswith("-ERR Protocol error: 2 MiB of requests were sent ahead")
+    assert (peer.is_closed, gateway.shared.input_bytes) == (True, 0)
+
+
+async def test_a_client_that_reads_slowly_is_only_slowed(
+    peer: Peer, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "PIPELINE_BYTES_MAX", 100_000)
+    peer.unread_bytes = 1000
+    peer.protocol.pause_writing()
+    await peer("PING")
+    peer.protocol.data_received(encoded("INCR a") * 10_000)
+    for _ in range(200):
+        peer.unread_bytes -= 1
+        await asyncio.sleep(0.5)
+        assert (peer.is_paused, peer.is_closed) == (True, False)
+    peer.close()
 
 
 async def test_connections_together_buffer_a_limited_amount(
