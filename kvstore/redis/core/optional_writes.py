@@ -8,11 +8,11 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
-from typing import Final
+from typing import Any, Final
 
 from kvstore import AsyncClient, KVStoreError
 
-_WAIT_S: Final = 0.5
+WAIT_S: Final = 0.5
 _PENDING_MAX: Final = 256
 
 
@@ -25,19 +25,19 @@ class OptionalWrites:
         self._overdue: set[asyncio.Task[bool]] = set()
 
     async def put(
-        self, key: bytes, value: bytes, ttl_s: float | None = None, *, if_absent: bool = False
+        self, key: bytes, value: bytes, ttl_s: float | None = None, **conditions: Any
     ) -> bool:
         """Starts a put, and returns whether it has succeeded within a short time.
 
-        Does not wait while an earlier put is overdue.
+        Does not wait while an earlier put is overdue. `conditions` are those of the client's `put`.
         """
         if len(self._pending) >= _PENDING_MAX and self._overdue:
             return False
-        task = asyncio.create_task(self._put(key, value, ttl_s, if_absent=if_absent))
+        task = asyncio.create_task(self._put(key, value, ttl_s, conditions))
         self._pending.add(task)
         task.add_done_callback(self._forget)
         if not self._overdue:
-            await asyncio.wait([task], timeout=_WAIT_S)
+            await asyncio.wait([task], timeout=WAIT_S)
         if not task.done():
             self._overdue.add(task)
         return task.done() and not task.cancelled() and task.result()
@@ -48,9 +48,11 @@ class OptionalWrites:
             task.cancel()
         await asyncio.gather(*self._pending, return_exceptions=True)
 
-    async def _put(self, key: bytes, value: bytes, ttl_s: float | None, *, if_absent: bool) -> bool:
+    async def _put(
+        self, key: bytes, value: bytes, ttl_s: float | None, conditions: dict[str, Any]
+    ) -> bool:
         with suppress(KVStoreError):
-            await self._client.put(key, value, ttl=ttl_s, if_absent=if_absent)
+            await self._client.put(key, value, ttl=ttl_s, **conditions)
             return True
         return False
 

@@ -46,6 +46,8 @@ class UserStore:
         self.recent = RecentValues()
         self.page_cache = PageCache()
         self.sweep_plan = sweep_plan or SweepPlan()
+        self.held_scripts: dict[bytes, int] = {}
+        """By SHA-1, how many open connections have sent or used each script."""
         self.notified = [b""] * DATABASES
         """By database, the flags of `notify-keyspace-events`; empty if commands publish nothing."""
         self.has_login = False
@@ -61,6 +63,12 @@ class UserStore:
     def key(self, database: int, name: bytes) -> bytes:
         """Returns the cluster key for the Redis key `name`. Raises RedisError if it is too long."""
         return check_key_length(self.layout.key(database, name))
+
+    def count_holders(self, scripts: Iterable[bytes], change: int) -> None:
+        """Adds `change` to the number of connections that hold each of `scripts`."""
+        for sha1 in scripts:
+            if holders := self.held_scripts.pop(sha1, 0) + change:
+                self.held_scripts[sha1] = holders
 
     def check_size(self, size: int) -> None:
         """Raises RedisError if the cluster would refuse a value of `size` bytes."""

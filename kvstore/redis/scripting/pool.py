@@ -165,7 +165,12 @@ class ScriptWorkerPool:
         """Stops the workers that have been idle for `idle_s`."""
         before_s = asyncio.get_running_loop().time() - idle_s
         while self._idle and self._idle[0].since_s <= before_s:
-            await self._idle.pop(0).aclose()
+            worker = self._idle.pop(0)
+            try:
+                await worker.aclose()
+            except asyncio.CancelledError:
+                self._idle.insert(0, worker)  # the call at shutdown waits for its exit
+                raise
 
     @asynccontextmanager
     async def _slot(self, user: UserStore) -> AsyncIterator[None]:

@@ -22,6 +22,7 @@ _HTTP_WORDS: Final = (b"POST", b"HOST:")
 
 A web page can make a browser send commands to a local port in the body of such a request.
 """
+_SCRIPT_CALLS: Final = frozenset({"EVAL", "EVAL_RO", "EVALSHA", "EVALSHA_RO"})
 _REQUESTS_PER_TURN: Final = 256
 _SENDING_BYTES_MIN: Final = 64 << 10
 """A client that sends this much in a second has not stalled, although it reads no reply."""
@@ -225,6 +226,8 @@ class RedisConnection(asyncio.Protocol):
         calls = self._batch_pipelined(request) if self._parser else [request]
         for call in calls:
             statistics.calls[call.command.name] += 1
+            if call.command.name in _SCRIPT_CALLS:
+                session.hold_script(call)
         session.last_command = calls[-1].command.name
         session.active_s = time.monotonic()
         if len(calls) == 1:

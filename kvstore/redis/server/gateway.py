@@ -13,6 +13,7 @@ from kvstore.redis.commands.missing import UNSUPPORTED
 from kvstore.redis.core.command import CommandGroup
 from kvstore.redis.core.layout import PREFIX_DEFAULT, KeyLayout
 from kvstore.redis.scripting.commands import ScriptCommands
+from kvstore.redis.scripting.library import RENEW_S
 from kvstore.redis.server.commands import clients, config, information, monitoring, multi, pubsub
 from kvstore.redis.server.commands.context import ScriptContext
 from kvstore.redis.server.connection import RedisConnection
@@ -74,10 +75,11 @@ class RedisGateway:
         self._timeout_s = settings.timeout_s
         self._connections: set[RedisConnection] = set()
         self._servers: list[asyncio.Server] = []
-        self._housekeeping: asyncio.Task[None]
+        self._housekeeping: list[asyncio.Task[None]] = []
 
     async def __aenter__(self) -> Self:
-        self._housekeeping = asyncio.create_task(self._close_idle_users())
+        jobs = self._close_idle_users(), self._renew_scripts()
+        self._housekeeping = [asyncio.create_task(job) for job in jobs]
         return self
 
     async def __aexit__(self, *_error: object) -> None:
@@ -89,8 +91,9 @@ class RedisGateway:
             connection.stop()
         if tasks := [connection.task for connection in self._connections]:
             await asyncio.wait(tasks, timeout=2 * self._timeout_s)
-        tasks = [self._housekeeping, *(connection.task for connection in self._connections)]
-        self._housekeeping.cancel()
+        tasks = [*self._housekeeping, *(connection.task for connection in self._connections)]
+        for task in self._housekeeping:
+            task.cancel()
         for connection in self._connections:
             connection.abort()
         await asyncio.gather(*tasks, return_exceptions=True)
@@ -122,3 +125,9 @@ class RedisGateway:
             await asyncio.sleep(IDLE_S / 2)
             await self.shared.users.close_idle()
             await self._scripting.pool.close_idle(IDLE_S)
+
+    async def _renew_scripts(self) -> None:
+        library = self._scripting.library
+        while True:
+            await asyncio.sleep(RENEW_S)
+            await asyncio.gather(*(library.renew_held(user.store) for user in self.shared.users))

@@ -23,6 +23,8 @@ SUBSCRIBER_BYTES_MAX: Final = 32 << 20
 """The limit on the messages that a subscriber has not read yet."""
 SUBSCRIPTIONS_MAX: Final = 100_000
 """The most channels and patterns that one connection may subscribe to."""
+HELD_SCRIPTS_MAX: Final = 1000
+"""The most scripts that one connection keeps from expiring: those that it has used last."""
 QUEUED_MAX: Final = 100_000
 """The most commands between MULTI and EXEC, and the most keys that a connection may WATCH."""
 CONNECTIONS_MAX_DEFAULT: Final = 10_000

@@ -13,8 +13,9 @@ import structlog
 
 from kvstore.redis.core.command import CommandCall, CommandTable
 from kvstore.redis.core.replies import PushMessage, RedisError, Reply, encode
+from kvstore.redis.scripting.script import sha1_of
 from kvstore.redis.server.blocking import BlockedCommand
-from kvstore.redis.server.limits import SUBSCRIBER_BYTES_MAX
+from kvstore.redis.server.limits import HELD_SCRIPTS_MAX, SUBSCRIBER_BYTES_MAX
 from kvstore.redis.server.statistics import GatewayStatistics
 from kvstore.redis.server.stream_ends import StreamEnds
 from kvstore.redis.server.users import GatewayUser, GatewayUsers, login_required
@@ -80,6 +81,8 @@ class RedisSession:
         self.patterns: dict[bytes, None] = {}
         self.shard_channels: dict[bytes, None] = {}
         """By stored name, as in `Subscriptions.channels`."""
+        self._scripts: dict[bytes, None] = {}
+        """The SHA-1 of each script that the connection holds, least recently used first."""
         self.blocked_s = 0.0
         """How long the current command has been blocked."""
         self.waiter: BlockedCommand | None = None
@@ -117,8 +120,29 @@ class RedisSession:
         if self.login is not None:
             if user is not self.login:
                 self.unsubscribe_all()
+            self.login.store.count_holders(self._scripts, -1)
             self.login.release()
         self.login = user
+        if user is not None:
+            user.store.count_holders(self._scripts, 1)
+
+    def hold_script(self, call: CommandCall) -> None:
+        """Keeps the script of an EVAL or EVALSHA from expiring while the connection is open.
+
+        ioredis sends a script once per connection, and not again after NOSCRIPT within MULTI.
+        """
+        name, scripts = call.arguments[0], self._scripts
+        sha1 = name[:40].lower() if "SHA" in call.command.name else sha1_of(name)
+        if sha1 in scripts:
+            del scripts[sha1]
+            scripts[sha1] = None
+        elif self.login is not None:
+            scripts[sha1] = None
+            self.login.store.count_holders([sha1], 1)
+            if len(scripts) > HELD_SCRIPTS_MAX:
+                oldest = next(iter(scripts))
+                del scripts[oldest]
+                self.login.store.count_holders([oldest], -1)
 
     def unsubscribe_all(self) -> None:
         """Ends all subscriptions, without telling the client."""

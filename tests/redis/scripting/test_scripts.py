@@ -88,8 +88,7 @@ async def test_scripts_are_loaded_and_flushed_for_all_gateways(
     await peer("EVAL", "return 1", 0)
     await peer("EVAL", "return 2", 0)
     assert [await other("EVALSHA", each.upper(), 0) for each in (loaded, evaluated)] == [1, 2]
-    kv.advance(library.EVAL_TTL_S)
-    assert await other("SCRIPT EXISTS", loaded, evaluated, "short") == [1, 0, 0]
+    assert await other("SCRIPT EXISTS", loaded, evaluated, "short") == [1, 1, 0]
     assert await peer("SCRIPT FLUSH") == "OK"
     assert await other("EVALSHA", loaded, 0) == NO_SCRIPT
 
@@ -117,7 +116,7 @@ async def test_scripts_run_without_permission_on_the_stored_scripts(
         return call
 
     await peer("PING")
-    monkeypatch.setattr(kv, "get", restricted(kv.get))
+    monkeypatch.setattr(kv, "get_record", restricted(kv.get_record))
     monkeypatch.setattr(kv, "put", restricted(kv.put))
     assert await peer("EVAL", COUNT, 0) == 1
     assert await peer("EVALSHA", await peer("SCRIPT LOAD", "return 5"), 0) == 5
@@ -134,7 +133,7 @@ async def test_a_user_cannot_run_a_script_that_they_have_neither_sent_nor_read(
     kv: MemoryClient,
 ) -> None:
     class Restricted(MemoryClient):
-        async def get(self, key: bytes, **options: Any) -> bytes | None:
+        async def get_record(self, key: bytes, **options: Any) -> None:
             raise PermissionDenied("not covered")
 
     clients = {None: kv, "kvstore_restricted": Restricted()}

@@ -159,6 +159,7 @@ async def test_a_command_that_the_cluster_refuses_fails_alone(
         return txn
 
     kv.begin = begin
+    await Peer(gateway)("PING")  # so that no connection waits for the first login
     requests = ["INCR a", "INCR a", "MSET a 0 bad 1", "INCR a"]
     responses = await asyncio.gather(*(Peer(gateway)(each) for each in requests))
     assert responses == [1, 2, "-ERR refused", 3]
