@@ -23,7 +23,7 @@ from kvstore.node.settings.memory import memory_plan
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.operations.arguments import TIMEOUT_S_MAX
 from kvstore.redis.core.cursors import CURSOR_TTL_S
-from kvstore.redis.monitoring import expired_keys
+from kvstore.redis.monitoring import expired_keys, key_counts
 from kvstore.redis.scripting.library import EVAL_TTL_S
 from kvstore.redis.tree.ahead import LEASE_S
 from kvstore.replica import old_results
@@ -152,6 +152,7 @@ EXPIRIES_S = {
     "a cursor of SCAN": CURSOR_TTL_S,
     "the pages of a large write": LEASE_S,
     "the count of expired keys": expired_keys.IDLE_S,
+    "the TTL figures": key_counts._TTLS_OVERDUE_S_MAX,
 }
 
 

@@ -45,6 +45,18 @@ async def test_a_scan_continues_on_any_gateway(filled: Commands) -> None:
     assert (await filled("SCAN 12345")).startswith("-ERR invalid cursor")
 
 
+@pytest.mark.parametrize(("minutes_per_page", "is_valid"), [(59, True), (60, False)])
+async def test_each_cursor_lasts_for_an_hour_on_any_gateway(
+    filled: Commands, minutes_per_page: int, is_valid: bool
+) -> None:
+    reply = await filled("SCAN 0")
+    for _ in range(2 if is_valid else 1):
+        filled.client.advance(60 * minutes_per_page)
+        reply = await Commands(client=filled.client)("SCAN", reply[0])
+    expired = "-ERR invalid cursor: it is unknown, or more than an hour old"
+    assert reply == ([b"0", NAMES[200:]] if is_valid else expired)
+
+
 async def test_a_user_who_may_not_write_can_scan_on_one_gateway(filled: Commands) -> None:
     filled.client.failures = [PermissionDenied("read only")] * 2
     cursor, _ = await filled("SCAN 0")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import signal
 import socket
+import ssl
 import subprocess
 import sys
 from itertools import count, takewhile
@@ -28,7 +29,8 @@ def test_a_gateway_with_tls_enforces_permissions_and_serves_metrics(
     command: Command, tmp_path: Path
 ) -> None:
     (tmp_path / "own").mkdir()
-    own, (metrics_port,) = Certs(tmp_path / "own").files("n1"), free_ports(HOST, 1)
+    certs = Certs(tmp_path / "own")
+    own, (metrics_port,) = certs.files("n1"), free_ports(HOST, 1)
     with LocalCluster(nodes=1, partitions=2, secure=True) as cluster:
         reach = (f"--endpoints={cluster.endpoints}", f"--tls-ca={cluster.tls.ca}")
         admin = (f"--tls-cert={cluster.tls.cert}", f"--tls-key={cluster.tls.key}", "--timeout=60")
@@ -63,6 +65,14 @@ def test_a_gateway_with_tls_enforces_permissions_and_serves_metrics(
                 metrics = page.read()
             assert b'kvstore_redis_errors_total{code="NOPERM"} 5\n' in metrics
             assert b'kvstore_redis_errors_total{code="NOAUTH"} 1\n' in metrics, "none by the probe"
+
+            certs.make_expired(nodes=["n1"])
+            with pytest.raises(ssl.SSLError, match="expired"), connected(port, own.ca):
+                pass
+            assert redis("INCR a") == ":2"
+            certs.make(nodes=["n1"])
+            with connected(port, own.ca) as renewed:
+                assert renewed("QUIT") == "+OK"
 
         with started(*reach, *admin, f"--listen={HOST}:0") as process:
             start = takewhile(lambda line: "the gateway serves" not in line, process.stderr)

@@ -99,6 +99,17 @@ async def test_expired_keys_are_reported_only_while_they_are_counted(
     assert not kv.watches
 
 
+async def test_expired_keys_are_counted_for_as_long_as_a_tool_polls(
+    peer: Peer, kv: MemoryClient
+) -> None:
+    for count in range(3):
+        assert (await info(peer, "stats"))["expired_keys"] == str(count)
+        await peer("SET a 1 EX 1")
+        await asyncio.sleep(expired_keys.IDLE_S / 2 + 1)
+        kv.advance(1)
+        await asyncio.sleep(1)
+
+
 async def test_info_counts_commands_lookups_and_bytes_since_resetstat(
     gateway: RedisGateway, peer: Peer
 ) -> None:
