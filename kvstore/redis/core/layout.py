@@ -9,7 +9,7 @@ redis/0/ FF FF ...        the pages of large collections, and their registry (tr
 redis/{channels}/NAME     the last message to a channel
 redis/{channels}/ FF ...  shard channels; events and their setting where no login is required
 redis/imports/0/keys/HASH the keys that an import has written (cli/from_redis/journal.py)
-redis/scripts/SHA1        the text of a script; under 40 zeros, the generation of all scripts
+redis/scripts/SHA1        the text of a script
 ```
 
 A string is stored as it is. Any other value is `MARKER`, a byte for its type, and a payload. A

@@ -7,14 +7,13 @@ entries, so nobody can run a script that they have neither sent nor read.
 
 A script of EVAL has a TTL, which is renewed while the script is used, or *held* by an open
 connection. A renewal can fail, for example on read-only keys. A held script then lives on in the
-cache, provided that no flush has removed it. The *generation* proves that: a random value that is
-stored among the scripts, so that SCRIPT FLUSH deletes it, also on gateways of earlier releases.
+cache, provided that no flush has removed it. The *generation* proves that: the revision of a
+marker script without a TTL, which SCRIPT FLUSH deletes, also on gateways of earlier releases.
 """
 
 from __future__ import annotations
 
 import asyncio
-import secrets
 from collections.abc import Container
 from contextlib import suppress
 from typing import Final, NamedTuple
@@ -32,7 +31,8 @@ EVAL_TTL_S: Final = 86_400
 RENEW_S: Final = EVAL_TTL_S / 4
 """How often a gateway looks at the TTL of a script, and how much of it must have passed."""
 _SHA1_DIGITS: Final = 40
-_GENERATION: Final = b"0" * _SHA1_DIGITS
+_MARKER: Final = LuaScript.parse(b"-- kvstore: no SCRIPT FLUSH has run since this was stored")
+"""A real script, because a mirror tolerates no other keys among a standby's scripts."""
 _ENTRY_BYTES: Final = 400
 _SPARED_MAX: Final = 256
 """The most held scripts that the cache passes over in search of one to evict."""
@@ -44,7 +44,7 @@ class _CachedScript(NamedTuple):
     """The SHA-1 of each script that its user's connections hold."""
     is_stored: bool
     """Whether the cluster is known to have had the script, so that a flush removes it."""
-    generation: bytes | None = None
+    generation: int | None = None
     """The generation in which the cluster had the script with a TTL, if that is known."""
     has_expired: bool = False
     renewal_s: float = 0.0
@@ -133,7 +133,8 @@ class ScriptLibrary:
             cached is not None
             and cached.generation is not None
             and sha1 in store.held_scripts
-            and await store.client.get(store.layout.script(_GENERATION)) == cached.generation
+            and (marker := await store.client.get_record(store.layout.script(_MARKER.sha1)))
+            and marker.mod_revision == cached.generation
         ):
             return self._add_to_cache(store, cached._replace(has_expired=True))
         self._evict((store.number, sha1))
@@ -157,7 +158,7 @@ class ScriptLibrary:
             self._cached_bytes -= _ENTRY_BYTES + len(entry.script.source)
 
 
-async def _renew(store: UserStore, sha1: bytes, record: Record) -> bytes | None:
+async def _renew(store: UserStore, sha1: bytes, record: Record) -> int | None:
     """Renews the TTL of a stored script if that is due. Returns a generation that had the script.
 
     The condition keeps a renewal from undoing a SCRIPT FLUSH or a SCRIPT LOAD.
@@ -175,15 +176,14 @@ async def _renew(store: UserStore, sha1: bytes, record: Record) -> bytes | None:
     return None
 
 
-async def _generation(store: UserStore) -> bytes | None:
+async def _generation(store: UserStore) -> int | None:
     """Returns the current generation, which it begins if necessary; None if that fails."""
-    key = store.layout.script(_GENERATION)
+    key, marker = store.layout.script(_MARKER.sha1), None
     with suppress(KVStoreError):
-        if (generation := await store.client.get(key, timeout_s=WAIT_S)) is not None:
-            return generation
-        await store.optional_writes.put(key, secrets.token_hex(16).encode(), if_absent=True)
-        return await store.client.get(key, timeout_s=WAIT_S)
-    return None
+        if (marker := await store.client.get_record(key, timeout_s=WAIT_S)) is None:
+            await store.optional_writes.put(key, _MARKER.source, if_absent=True)
+            marker = await store.client.get_record(key, timeout_s=WAIT_S)
+    return None if marker is None else marker.mod_revision
 
 
 def _now_s() -> float:
