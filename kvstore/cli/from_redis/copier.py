@@ -151,6 +151,7 @@ class DatabaseCopier:
                 raise KeyChanged
             self._list_difference(source, f"not copied: {reason}; --overwrite copies it")
         else:
+            self._tally.added[self._database] += not state.entry_record
             return _Write.TTL if has_same_value else _Write.VALUE
         return None
 

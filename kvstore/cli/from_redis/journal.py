@@ -19,7 +19,7 @@ from typing import Any, Final, NamedTuple
 import msgpack
 from xxhash import xxh3_64_intdigest, xxh3_128_hexdigest
 
-from kvstore import AsyncTransaction, Compare, Put, Record
+from kvstore import AsyncTransaction, Compare, Put, Record, TransactionConflict
 from kvstore.cli.from_redis.elements import without_cached_count
 from kvstore.cli.from_redis.source import KEYS_PER_BATCH, RedisSource
 from kvstore.cli.from_redis.target import GatewayTarget
@@ -29,6 +29,10 @@ from kvstore.redis.core.store import TTL_MS_MAX, ttl_s
 _VERSION: Final = 2
 _GRACE_MS: Final = 30_000
 """How long an entry outlives its key. The two may expire by the clocks of different partitions."""
+_SKEW_MS: Final = 2000
+"""How much later than its key's TTL an entry's TTL may begin, since partitions apply in turn."""
+_PARTS: Final = 4
+_PART_KEYS_MIN: Final = 16
 
 
 class Entry(NamedTuple):
@@ -45,7 +49,8 @@ class Entry(NamedTuple):
     replication_id: str | None
     """None if the entry was converted: it then has several writes, and does not show their TTL."""
     listed_for: str | None = None
-    """The run id of a server that lacks the key, once an import has said so."""
+    """The run id of a server that lacks the key, once an import has said so. If that is `run_id`,
+    the server has deleted the key with most others, and only --overwrite follows that."""
 
     def encode(self) -> bytes:
         """Returns the stored form."""
@@ -65,6 +70,16 @@ class KeyState(NamedTuple):
     def entry(self) -> Entry | None:
         """The decoded entry."""
         return _decode(self.entry_record.value) if self.entry_record else None
+
+    @property
+    def expiry_ms(self) -> float:
+        """When the key expires or else its entry, by the clock of its partition."""
+        record = self.record or self.entry_record
+        return record.expiry_ms if record and record.expiry_ms else math.inf
+
+
+class _Outdated(Exception):
+    """Some keys of a transaction have changed. The argument has the states of the others."""
 
 
 class Journal:
@@ -118,7 +133,8 @@ class Journal:
         if record is None:
             if is_converted:
                 return "it was deleted in kvstore, or an import of 0.4.0 did not get to write it"
-            has_expired = await self._left_ms(state.entry_key, state.entry_record) <= _GRACE_MS
+            left_ms = await self._left_ms(state.entry_key, state.entry_record)
+            has_expired = left_ms <= _GRACE_MS + _SKEW_MS
             return None if has_expired else "it was deleted in kvstore since it was imported"
         # A restore resets the version, and so does a delete. The value and the TTL then decide.
         sums = map(xxh3_64_intdigest, (without_cached_count(record.value), record.value))
@@ -164,23 +180,44 @@ class Journal:
     async def commit(
         self, states: list[KeyState], write: Callable[[AsyncTransaction[bytes], KeyState], None]
     ) -> set[bytes]:
-        """Calls `write` for the `states` that are still current, and returns their names."""
-        is_repeated = False
+        """Calls `write` for the `states` that are still current, and returns their names.
+
+        One expiry aborts a whole transaction. The other keys then commit in parts, ordered by their
+        expiry, so that only the first part is likely to be aborted again.
+        """
 
         async def attempt(txn: AsyncTransaction[bytes]) -> None:
-            nonlocal states, is_repeated
-            if is_repeated:
-                current = await self.read([each.name for each in states])
-                states = [old for old, new in zip(states, current, strict=True) if old == new]
+            nonlocal is_repeated
+            if is_repeated and len(left := await self._unchanged(states)) < len(states):
+                raise _Outdated(left)
             is_repeated = True
             for each in states:
                 txn.expect(each.key, each.record)
                 txn.expect(each.entry_key, each.entry_record)
                 write(txn, each)
 
-        if states:
-            await self._client.run(attempt)
-        return {each.name for each in states}
+        is_repeated = False
+        try:
+            if states:
+                await self._client.run(attempt)
+            return {each.name for each in states}
+        except _Outdated as outdated:
+            left = outdated.args[0]
+        except TransactionConflict:  # the attempt was too slow for a second one
+            if len(left := await self._unchanged(states)) == len(states):
+                raise
+        left.sort(key=lambda each: each.expiry_ms)
+        size = (
+            max(_PART_KEYS_MIN, len(left) // _PARTS)
+            if left and left[0].expiry_ms < math.inf
+            else len(states)
+        )
+        parts = [left[at : at + size] for at in range(0, len(left), size)]
+        return set[bytes]().union(*await run_all(self.commit(each, write) for each in parts))
+
+    async def _unchanged(self, states: list[KeyState]) -> list[KeyState]:
+        current = await self.read([each.name for each in states])
+        return [old for old, new in zip(states, current, strict=True) if old == new]
 
     async def convert(self) -> None:
         """Replaces the records of version 1 by entries."""

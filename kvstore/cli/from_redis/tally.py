@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
@@ -19,6 +20,8 @@ class Tally:
     unchanged: int = 0
     deleted: int = 0
     listed: int = 0
+    added: Counter[int] = field(default_factory=Counter)
+    """How many keys of each database no earlier import had copied."""
     unfinished: dict[bytes, float] = field(default_factory=dict)
     """The share that is done of each large collection in progress."""
     overlapping: set[str] = field(default_factory=set)

@@ -14,6 +14,7 @@ from redis import Redis
 from xxhash import xxh3_64_intdigest
 
 from kvstore import AsyncClient, Client, LocalCluster, Unavailable
+from kvstore.cli.from_redis import journal
 from kvstore.cli.from_redis.address import parse_url
 from kvstore.cli.from_redis.copier import DatabaseCopier, Mode
 from kvstore.cli.from_redis.journal import Journal
@@ -269,3 +270,42 @@ def test_a_journal_of_release_0_4_0_guards_writes_and_deletes(
     assert (run(), run.counts) == (1, {"copied": 1, "deleted": 1, "listed": 3})
     assert gateway.db().mget(names) == [b"3", None, b"9", b"1", None]
     assert kv.count(prefix="redis/imports/") == kv.count(prefix="redis/imports/0/keys/") == 4
+
+
+@pytest.mark.parametrize("new_keys", [0, 1, 300])
+def test_an_import_keeps_the_copies_of_a_database_that_redis_has_mostly_lost(
+    run: Import, source: Server, gateway: Server, new_keys: int
+) -> None:
+    source.db().mset({f"user:{number}": 1 for number in range(100)})
+    source.db(1).mset({f"job:{number}": 1 for number in range(5)})
+    source.db(2).set("other", 1)
+    run()
+    source.db().flushdb()
+    source.db(1).delete(*source.db(1).keys())
+    for number in range(new_keys):
+        source.db().set(f"new:{number}", 1)
+    for _ in range(2):
+        assert (run(), run.counts["listed"]) == (1, 100)
+    assert (gateway.db().dbsize(), gateway.db(1).dbsize()) == (100 + new_keys, 0)
+    assert (run("--overwrite"), run.counts["deleted"]) == (0, 100)
+
+
+def test_copies_that_keep_expiring_during_an_import_do_not_hold_up_the_others(
+    run: Import, source: Server, kv: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def expire_one(names: list[bytes], *_entries: object) -> None:
+        """Aborts each transaction of many keys, as frequent expiries do."""
+        if len(names) > 20 and (name := next((n for n in names if n in copied), None)):
+            copied.remove(name)
+            kv.delete(b"redis/0/" + name)
+
+    copied = {b"session:%d" % number for number in range(100)}
+    for name in copied:
+        source.db().set(name, "old", ex=3600)
+    run()
+    for name in copied:
+        source.db().set(name, "new", ex=7200)
+    monkeypatch.setattr(journal, "_GRACE_MS", 4_000_000)  # so a deleted key looks expired
+    after(monkeypatch, journal.Journal, "read", expire_one)
+    assert (run(), run.counts) == (0, {"copied": 100})
+    assert len(copied) > 90
