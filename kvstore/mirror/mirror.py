@@ -10,7 +10,7 @@ stored increment.
 
 Every failure has the same remedy: claim the target again (target.py), and continue from the stored
 state. But the mirror stops for good if the target may have the only copy of a write: because the
-source has lost it, or because another client has written to the target (strays.py).
+source has lost it, or because another client has written to the target (guard.py).
 """
 
 from __future__ import annotations
@@ -42,27 +42,26 @@ from kvstore import (
     TransactionConflict,
     Unavailable,
 )
-from kvstore.bulk.pairs import difference
 from kvstore.bulk.rows import Update
 from kvstore.client.admin.increments import Increments, Mark
 from kvstore.client.admin.positions import Position, SourceWentBack
-from kvstore.client.admin.read_only import change_read_only
 from kvstore.client.admin.revisions import raise_revisions
 from kvstore.cluster.levels import READ_ONLY_PREFIXES, VERSIONED_RULES
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.cluster.revisions import revision_floor
 from kvstore.mirror.claims import Diverged, find_upstream, refusal, require_unused, state_to_resume
+from kvstore.mirror.guard import Guard
 from kvstore.mirror.lineage import MoveWatch
 from kvstore.mirror.overlaps import (
     end_narrower_mirrors,
     require_no_other_owner,
     require_no_wider_mirror,
 )
-from kvstore.mirror.ownership import RestoreWatch, Role
+from kvstore.mirror.ownership import RestoreWatch
 from kvstore.mirror.sides import Warn, label_errors, require_distinct
-from kvstore.mirror.state import STRAYS_NAMED, MirrorState, decode_state
+from kvstore.mirror.state import MirrorState, decode_state
 from kvstore.mirror.stored_increment import StoredIncrement
-from kvstore.mirror.strays import DIGEST_BYTES, StrayChanges, digests
+from kvstore.mirror.strays import DIGEST_BYTES, StrayChanges
 from kvstore.mirror.target import MirrorTarget, Superseded
 from kvstore.mirror.updates import MarkUpdates
 
@@ -140,6 +139,7 @@ class Mirror:
         self._increments = Increments(source, prefix)
         self._stored = StoredIncrement(self.target)
         self._strays = StrayChanges(self.target, self._stored, warn)
+        self._guard = Guard(source, self.target, self._strays)
         self._moves = MoveWatch(source, prefix, warn)
         self._must_protect = read_only
         self._restores = RestoreWatch(source, prefix)
@@ -327,7 +327,7 @@ class Mirror:
             await self._keep_tokens_ahead(self._increments.position)
             is_news = state.has_source_moved != self.target.state.has_source_moved
             if is_news or self._now_s() - self._saved_s >= SAVE_INTERVAL_S:
-                state = await self._checked(state)
+                state = await self._guard.checked(state)
                 await self.target.save(_at_mark(state, self._increments.position, complete_ms))
                 self._saved_s = self._now_s()
             return
@@ -355,59 +355,21 @@ class Mirror:
             state = self.target.state
             await self._strays.start(state.expiries_since or state.checked)
         if self._must_protect:
-            await self._protect()
+            await self._guard.protect()
+            self._must_protect = False
         await self._finish_stored()
-
-    async def _protect(self) -> None:
-        """Makes the target's prefix read-only, unless programs have already moved there."""
-        target, prefix = self.target, self.target.prefix
-
-        async def check() -> None:
-            await target.require_claim()
-            await require_no_other_owner(target.client, prefix)
-
-        await self._require_no_stray_write()
-        await target.save(target.state.changed(may_be_read_only=True))
-        with label_errors("source"):
-            endpoints = ",".join(each.address for each in (await self._source.cluster_map()).nodes)
-        reason = f"until `kvstore promote`, this cluster is a standby of {endpoints}"
-        with label_errors("target"):
-            await change_read_only(target.client, Role.STANDBY.entry(prefix, reason), check)
-        await target.save((await self._checked(target.state)).changed(is_protected=True))
-        self._must_protect = False
 
     async def _finish_stored(self) -> None:
         if self.target.state.has_whole_increment:
-            await self._require_no_stray_write()
-            await self._stored.finish(lambda: self._checked(self.target.state))
-
-    async def _checked(self, state: MirrorState, updates: Sequence[Update] = ()) -> MirrorState:
-        """Returns the `state` to save before `updates` are sent, or with them. Raises Diverged."""
-        revisions = await self._require_no_stray_write()
-        return state.changed(checked=revisions, unfinished=digests(updates))
-
-    async def _require_no_stray_write(self) -> dict[int, int]:
-        """Returns the target's revisions. Raises Diverged if only the target has a write."""
-        revisions, keys = await self._strays.revisions(), []
-        async with aclosing(self._strays.find()) as found:
-            async for key, copy in found:
-                with label_errors("source"):
-                    original = await self._source.get_record(key)
-                if difference(original, copy) or (copy and copy.expiry_ms):  # it may be renewed
-                    keys.append(key)
-                if len(keys) == STRAYS_NAMED:
-                    break
-        if keys:
-            named = ", ".join(repr(key[:100]) for key in keys)
-            raise Diverged(f"another client has written to the target, such as to {named}", keys)
-        return revisions
+            await self._guard.require_no_stray_write()
+            await self._stored.finish(lambda: self._guard.checked(self.target.state))
 
     async def _skip_own_writes(self) -> None:
         """Saves that the target's changes so far are the mirror's, or a restart would copy them."""
         strays, since = await self._strays.collect()
         if since is not None and not strays:
             state = self.target.state.changed(expiries_since=since)
-            await self.target.save(await self._checked(state))
+            await self.target.save(await self._guard.checked(state))
 
     async def _keep_tokens_ahead(self, position: Position) -> None:
         """Keeps the target's revisions above the source's, which jump when it is restored.
@@ -466,7 +428,7 @@ class Mirror:
         since = await self._strays.skip()
         with label_errors("target"):
             state = state.for_target(await self.target.client.cluster_map())
-        state, position = await self._checked(state), self._increments.position
+        state, position = await self._guard.checked(state), self._increments.position
         await self.target.save(
             state.changed(position=position, copy_from=b"", stored_chunks=0, expiries_since=since)
         )
@@ -504,7 +466,7 @@ class Mirror:
         if updates.copy_from is None:
             state = _at_mark(state, mark.position, complete_ms)
             state = state.changed(may_be_half_restored=is_suspect)
-        state = await self._checked(state, held)
+        state = await self._guard.checked(state, held)
         if held:
             await self.target.commit([each.as_write() for each in held], state)
             self._changes += len(held)
@@ -518,7 +480,7 @@ class Mirror:
             return await self._stored.append(chunks, updates)
         for start in range(0, len(updates), self._digests_max):
             some = updates[start : start + self._digests_max]
-            await self.target.save(await self._checked(self.target.state, some))
+            await self.target.save(await self._guard.checked(self.target.state, some))
             await self.target.apply(partial(_one_batch, some))
         return chunks
 
