@@ -185,6 +185,7 @@ class Journal:
         One expiry aborts a whole transaction. The other keys then commit in parts, ordered by their
         expiry, so that only the first part is likely to be aborted again.
         """
+        is_repeated = False
 
         async def attempt(txn: AsyncTransaction[bytes]) -> None:
             nonlocal is_repeated
@@ -196,7 +197,6 @@ class Journal:
                 txn.expect(each.entry_key, each.entry_record)
                 write(txn, each)
 
-        is_repeated = False
         try:
             if states:
                 await self._client.run(attempt)
