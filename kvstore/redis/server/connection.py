@@ -279,7 +279,8 @@ class RedisConnection(asyncio.Protocol):
         while not self._may_write.is_set():
             unread, buffered = session.transport.get_write_buffer_size(), len(self._parser)
             with suppress(TimeoutError):
-                await asyncio.wait_for(self._may_write.wait(), 1)
+                async with asyncio.timeout(1):
+                    await self._may_write.wait()
             self._is_unread = (
                 not self._may_write.is_set() and session.transport.get_write_buffer_size() >= unread
             )
