@@ -68,8 +68,8 @@ class RedisConnection(asyncio.Protocol):
         self.task = asyncio.create_task(self._serve())
 
     def data_received(self, data: bytes) -> None:
-        """Buffers requests. Pauses reading if this connection has buffered too much, and closes it
-        if all connections together have."""
+        """Buffers requests. Pauses reading if this connection has buffered too much, and closes a
+        connection if all together have."""
         session = self._session
         if session.is_closing or self._ignores_input:
             return
@@ -80,8 +80,7 @@ class RedisConnection(asyncio.Protocol):
         if buffered > limits.ANONYMOUS_BYTES_MAX:
             self._count_input(buffered)
             if self._shared.input_bytes > limits.INPUT_BYTES_MAX:
-                reason = f"the gateway holds {limits.INPUT_BYTES_MAX >> 20} MiB of requests"
-                session.drop(reason)
+                self._free_input()
             elif self._is_reading and not self._has_room():
                 self._is_reading = False
                 session.transport.pause_reading()
@@ -141,6 +140,14 @@ class RedisConnection(asyncio.Protocol):
             buffered <= limits.PIPELINE_BYTES_MAX
             or (self._is_unread and buffered + self._shared.input_bytes < limits.INPUT_BYTES_MAX)
         )
+
+    def _free_input(self) -> None:
+        """Refuses the longest pipeline that has taken spare memory, or drops this connection."""
+        longest = max(self._connections, key=lambda each: each._is_unread * each._counted_bytes)
+        if longest._is_unread and longest._counted_bytes > limits.PIPELINE_BYTES_MAX:
+            longest._refuse_pipeline()
+        else:
+            self._session.drop(f"the gateway holds {limits.INPUT_BYTES_MAX >> 20} MiB of requests")
 
     def _resume_reading(self) -> None:
         if not self._is_reading and not self._session.transport.is_closing():

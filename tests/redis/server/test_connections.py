@@ -172,6 +172,24 @@ async def test_the_rest_of_a_pipeline_beyond_the_limit_gets_an_error_and_does_no
     assert (peer.is_closed, gateway.shared.input_bytes) == (True, 0)
 
 
+async def test_a_long_pipeline_gives_way_when_others_need_the_memory(
+    peer: Peer, gateway: RedisGateway, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(limits, "PIPELINE_BYTES_MAX", 700_000)
+    monkeypatch.setattr(limits, "INPUT_BYTES_MAX", 2_000_000)
+    peer.protocol.pause_writing()
+    await peer("PING")
+    await asyncio.sleep(2)
+    peer.protocol.data_received(encoded("ECHO", bytes(100_000)) * 9)
+    others = [Peer(gateway), Peer(gateway)]
+    await asyncio.sleep(1)
+    for each in others:
+        each.send("ECHO", bytes(600_000))
+    assert [len(await each.reply()) for each in others] == [600_000] * 2
+    peer.protocol.resume_writing()
+    assert "requests were sent ahead" in await peer.reply()
+
+
 async def test_a_client_that_reads_slowly_is_only_slowed(
     peer: Peer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
