@@ -133,6 +133,7 @@ async def _sort(txn: RedisTransaction, arguments: list[bytes], *, may_store: boo
     values = [value for row in zip(*columns, strict=True) for value in row]
     if options.destination is None:
         return values
+    await txn.prefetch([options.destination])  # so that the sweeper learns what it replaces
     if values:
         await notify_if_new(txn, options.destination)
     stored = create(txn, options.destination, RedisList)

@@ -71,6 +71,7 @@ async def sweep_forever(store: UserStore) -> None:
                 continue
             if visits_all:
                 plan.budget = max(plan.budget, CHECKS_PER_VISIT)
+                plan.due_s = 0.0  # another gateway may have left a garbage list
             visit = _DatabaseSweep(store.client, database, plan)
             refused.add(database)
             try:
@@ -118,13 +119,15 @@ class _DatabaseSweep:
         try:
             self._recovery = (await self._kv.cluster_map()).recovery_index
             if plan.needs_full_walk or plan.recovery != self._recovery:
-                plan.position, plan.budget = b"", math.inf
+                plan.position, plan.budget, plan.due_s = b"", math.inf, 0.0
                 plan.needs_full_walk, plan.recovery = False, self._recovery
+            expects_garbage = plan.expects_garbage()
             await self._check_suspects()
             if plan.has_pages or await self._has_entries():
                 plan.has_pages = True
                 await self._walk()
-                await self._sweep_garbage_lists()
+                if expects_garbage:
+                    await self._sweep_garbage_lists()
             else:
                 plan.budget = 0
         except _MirrorTarget as found:
@@ -183,6 +186,7 @@ class _DatabaseSweep:
                     plan.position = batch[-1][0]
                     count, began_s = count + len(batch), clock()
             if count != limit:
+                plan.has_pages = bool(plan.position)
                 plan.position = b""
                 plan.budget, wraps = plan.budget if wraps and limit else 0, False
 

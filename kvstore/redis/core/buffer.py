@@ -12,7 +12,7 @@ from collections.abc import Iterable
 from enum import Enum
 from typing import Final, NamedTuple
 
-from kvstore import AsyncSnapshot, AsyncTransaction, ConditionFailed
+from kvstore import AsyncSnapshot, AsyncTransaction, ConditionFailed, KVStoreError, Outcome
 from kvstore.redis.core.layout import MARKER, ValueType, pack_value, unpack_value
 from kvstore.redis.core.reads import (
     KEYS_PER_TURN,
@@ -264,14 +264,19 @@ class TransactionBuffer:
         if not self.has_effects:
             await self.reads.confirm(is_atomic=True, in_order=in_order)
             return
-        if self._is_single_put():
-            await self._commit_single_put()
-        else:
-            kv_txn = await self.flush()
-            await kv_txn.commit(in_order=in_order)
-            self.pages.ahead.note_commit(kv_txn)
-            if self.messages:  # otherwise the connection's next message could overtake them
-                await kv_txn.wait_until_applied()
+        try:
+            if self._is_single_put():
+                await self._commit_single_put()
+            else:
+                kv_txn = await self.flush()
+                await kv_txn.commit(in_order=in_order)
+                self.pages.ahead.note_commit(kv_txn)
+                if self.messages:  # otherwise the connection's next message could overtake them
+                    await kv_txn.wait_until_applied()
+        except KVStoreError as problem:
+            if problem.outcome is Outcome.UNKNOWN:
+                self._tell_sweeper()
+            raise
         self._remember_writes()
         self._tell_sweeper()
 

@@ -5,10 +5,11 @@ from __future__ import annotations
 import asyncio
 import math
 from collections import defaultdict
+from operator import itemgetter
 from typing import Final
 
 SUSPECTS_MAX: Final = 32_768
-"""The most collections of one database that await a check. At most half of them await a TTL."""
+"""The most collections of one database that await a check."""
 CHECKS_PER_HINT: Final = 4
 """How many collections the sweeper checks for each sign that some collection may be gone."""
 
@@ -31,33 +32,39 @@ class DatabasePlan:
         """How many live collections the walk may still check."""
         self.needs_full_walk = True
         self.has_pages = False
-        """Whether the database is known to have had large collections."""
+        """Whether the database is known to have large collections."""
         self.recovery = 0
         """The cluster's recovery index at the last visit."""
         self.is_being_swept = False
 
     @property
     def has_room_for_ttls(self) -> bool:
-        """Whether a collection can be suspected from a later time on."""
+        """Whether the walk should ask for TTLs, to add suspects."""
         return len(self.suspects) < SUSPECTS_MAX // 2
 
     def is_due(self) -> bool:
         """Returns whether a visit would have anything to do."""
-        now_s = asyncio.get_running_loop().time()
-        return self.needs_full_walk or self.budget > 0 or self.due_s <= now_s
+        return self.needs_full_walk or self.budget > 0 or self.expects_garbage()
+
+    def expects_garbage(self) -> bool:
+        """Returns whether a suspect or a garbage list may need a visit now."""
+        return self.due_s <= asyncio.get_running_loop().time()
 
     def note_pages(self) -> None:
         """Records that a command has changed pages, and so may have left a garbage list."""
         self.has_pages, self.due_s = True, 0.0
 
     def suspect(self, collection_id: bytes, after_s: float = 0.0) -> None:
-        """Has the collection checked after `after_s`. With too many suspects, the walk finds it."""
-        has_room = self.has_room_for_ttls if after_s else len(self.suspects) < SUSPECTS_MAX
-        if has_room or collection_id in self.suspects:
-            due_s = self.suspects[collection_id] = asyncio.get_running_loop().time() + after_s
-            self.due_s = min(self.due_s, due_s)
-        else:
-            self.budget += CHECKS_PER_HINT
+        """Has the collection checked after `after_s`.
+
+        With too many suspects, the half that is due last is left to the walk.
+        """
+        due_s = self.suspects[collection_id] = asyncio.get_running_loop().time() + after_s
+        self.due_s = min(self.due_s, due_s)
+        if len(self.suspects) > SUSPECTS_MAX:
+            kept = sorted(self.suspects.items(), key=itemgetter(1))[: SUSPECTS_MAX // 2]
+            self.budget += CHECKS_PER_HINT * (len(self.suspects) - len(kept))
+            self.suspects = dict(kept)
 
     def take_due(self) -> list[bytes]:
         """Removes and returns the suspects whose time has come."""

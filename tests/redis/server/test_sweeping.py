@@ -5,17 +5,18 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable
 from typing import Any
+from unittest import mock
 
 import pytest
 
-from kvstore import Unavailable
+from kvstore import OutcomeUnknown, Unavailable
 from kvstore.redis.collections import sweeper
 from kvstore.redis.core import sweep_plan
 from kvstore.redis.server.gateway import GatewaySettings, RedisGateway
 from kvstore.redis.tree import layout, pages
 from kvstore.redis.tree.ahead import LEASE_S
 from tests.redis.conftest import Commands
-from tests.redis.memory import MemoryClient
+from tests.redis.memory import MemoryClient, MemoryTransaction
 from tests.redis.server.conftest import Peer
 
 LARGE = " ".join(["x" * 3000] * 4)
@@ -77,6 +78,7 @@ async def test_an_idle_gateway_reads_a_fixed_number_of_collections_and_gets_roun
         ["DEL l40"],
         ["RENAME l41 l40"],
         ["SADD s 1", "SUNIONSTORE l40 s"],
+        ["SADD s 1", "SORT s STORE l40"],
         ["FLUSHDB"],
         ["MULTI", "FLUSHDB", "EXEC"],
         ["MULTI", f"RPUSH new {LARGE}", "DEL new", "EXEC"],
@@ -158,9 +160,48 @@ async def test_suspects_are_bounded_and_the_walk_finds_the_others(
     monkeypatch.setattr(sweep_plan, "SUSPECTS_MAX", 4)
     await filled("DEL", *(f"l{number:02}" for number in range(30, COLLECTIONS)))
     (user,) = gateway.shared.users
-    assert len(user.store.sweep_plan.databases[b"redis/0/"].suspects) == 4
+    assert len(user.store.sweep_plan.databases[b"redis/0/"].suspects) <= 4
     await asyncio.sleep(ROUND_S)
     assert not unused(kv)
+
+
+async def test_long_ttls_do_not_crowd_out_a_short_one(
+    filled: Peer, kv: MemoryClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(sweep_plan, "SUSPECTS_MAX", 8)
+    await filled.pipeline(*(f"EXPIRE l{number:02} 86400" for number in range(30)))
+    await filled("EXPIRE l40 20")
+    await asyncio.sleep(19)
+    kv.advance(20)
+    await asyncio.sleep(ROUND_S)
+    assert not unused(kv)
+
+
+async def test_a_delete_whose_reply_is_lost_is_swept_within_seconds(
+    filled: Peer, kv: MemoryClient, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def lose_reply(txn: MemoryTransaction, **options: Any) -> None:
+        monkeypatch.setattr(MemoryTransaction, "commit", commit)
+        await commit(txn, **options)
+        raise OutcomeUnknown("the leader has failed")
+
+    commit = MemoryTransaction.commit
+    monkeypatch.setattr(MemoryTransaction, "commit", lose_reply)
+    assert (await filled("DEL l40")).startswith("-UNKNOWN")
+    await asyncio.sleep(ROUND_S)
+    assert not unused(kv)
+
+
+@pytest.mark.parametrize(("request_text", "scans"), [("PING", 1), ("FLUSHDB", 0)])
+async def test_a_set_causes_one_scan_at_most_and_none_without_collections(
+    filled: Peer, kv: MemoryClient, request_text: str, scans: int
+) -> None:
+    await filled(request_text)
+    await asyncio.sleep(VISIT_S)
+    await filled("SET a 1")
+    with mock.patch.object(kv, "_keys", wraps=kv._keys) as scan:
+        await asyncio.sleep(ROUND_S)
+    assert scan.call_count == scans
 
 
 async def test_a_suspect_outlasts_an_outage(filled: Peer, kv: MemoryClient) -> None:
