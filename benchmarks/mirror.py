@@ -85,7 +85,7 @@ async def _measure(source: str, target: str, args: Any) -> list[tuple[str, str, 
     ):
         shares = [await _shares_of_writers(source, far) for _ in range(args.pairs)]
         beside_marks, beside_reader = map(median, zip(*shares, strict=True))
-        await near.delete_range(prefix="")
+        await near.delete_range(start=b"")
         await near.put_many({f"old/{number}": bytes(100) for number in range(args.keys)})
         with closing(Mirror(far, copy)) as mirror:
             await mirror.start()

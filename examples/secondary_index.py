@@ -59,7 +59,8 @@ async def follow(kv: AsyncClient, cursor: str) -> None:
     """Applies all changes after `cursor` to the index."""
     async with kv.watch(cursor=cursor, keys_only=True) as changes:
         while True:
-            numbers = {change.key.decode().removeprefix("user/") for change in await changes.take()}
+            some = await changes.take(wait_s=60)  # save the cursor even if nothing changes
+            numbers = {change.key.decode().removeprefix("user/") for change in some}
             await asyncio.gather(*(update(kv, number) for number in numbers))
             await kv.put(CURSOR, changes.cursor)
 

@@ -29,6 +29,7 @@ if TYPE_CHECKING:
     from kvstore.client.scan.scan import AsyncScan
     from kvstore.client.snapshot.snapshot import AsyncSnapshot
     from kvstore.client.sync.coordination import SyncCampaign, SyncRegistration, SyncTerm
+    from kvstore.client.sync.live import SyncLive
     from kvstore.client.sync.scan import SyncScan
     from kvstore.client.sync.snapshot import SyncSnapshot
     from kvstore.client.sync.sync_client import Client, SyncLock
@@ -38,6 +39,7 @@ if TYPE_CHECKING:
     from kvstore.client.txn.transaction import AsyncTransaction
     from kvstore.client.values import Codec, Undecodable
     from kvstore.client.watch.change import Change, ChangeKind
+    from kvstore.client.watch.live import AsyncLive
     from kvstore.client.watch.watch import AsyncWatch
     from kvstore.codec.change import Fence
     from kvstore.codec.record import Record
@@ -66,6 +68,7 @@ if TYPE_CHECKING:
         TransactionConflict,
         Unauthenticated,
         Unavailable,
+        UsageWarning,
     )
     from kvstore.local import LocalCluster
     from kvstore.operations import (
@@ -80,12 +83,15 @@ if TYPE_CHECKING:
         Touch,
         TransactionResult,
     )
+    from kvstore.operations.arguments import UNSET, Unset
     from kvstore.security.tls import Tls
 
 __all__ = [
+    "UNSET",
     "Answer",
     "Append",
     "AsyncClient",
+    "AsyncLive",
     "AsyncScan",
     "AsyncSnapshot",
     "AsyncTransaction",
@@ -148,6 +154,7 @@ __all__ = [
     "SnapshotExpired",
     "Stale",
     "SyncCampaign",
+    "SyncLive",
     "SyncLock",
     "SyncRegistration",
     "SyncScan",
@@ -163,6 +170,8 @@ __all__ = [
     "Unauthenticated",
     "Unavailable",
     "Undecodable",
+    "Unset",
+    "UsageWarning",
 ]
 
 _EXPORTS_BY_MODULE: Final = {
@@ -190,12 +199,15 @@ _EXPORTS_BY_MODULE: Final = {
     "kvstore.client.traces": "ClientTraces",
     "kvstore.client.txn.transaction": "AsyncTransaction",
     "kvstore.client.values": "Codec Undecodable",
+    "kvstore.client.watch.live": "AsyncLive",
+    "kvstore.client.sync.live": "SyncLive",
     "kvstore.client.watch.watch": "AsyncWatch",
     "kvstore.codec.change": "Fence",
     "kvstore.codec.record": "Record",
     "kvstore.local": "LocalCluster",
     "kvstore.operations": "Append Compare Delete DeleteResult Get Increment Put PutResult Touch"
     " TransactionResult",
+    "kvstore.operations.arguments": "UNSET Unset",
     "kvstore.security.tls": "Tls",
 }
 """The public names that each module defines. The rest of __all__ is in kvstore.errors."""

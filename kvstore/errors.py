@@ -28,6 +28,8 @@ KVStoreError
 └── CorruptionError        bytes on disk are not what was written       exit 2
 ```
 
+`UsageWarning` is no error: the call goes on, although it is probably a mistake.
+
 A broken invariant is a bug, not an operational error: `InvariantViolation` stops the node.
 """
 
@@ -67,6 +69,7 @@ __all__ = [
     "TransactionConflict",
     "Unauthenticated",
     "Unavailable",
+    "UsageWarning",
 ]
 
 
@@ -84,6 +87,14 @@ class KVStoreError(Exception):
     """The base class of all operational errors. `outcome` says if a write may have been applied."""
 
     outcome: Outcome = Outcome.DEFINITE
+
+
+class UsageWarning(UserWarning):
+    """A call is probably a mistake. The message says what to use instead.
+
+    The call goes on as in earlier releases. To stop such calls before they have any effect, use
+    `warnings.simplefilter("error", UsageWarning)`.
+    """
 
 
 class InvalidArgument(KVStoreError, ValueError):

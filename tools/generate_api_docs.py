@@ -35,7 +35,7 @@ SECTIONS: Final[tuple[tuple[str, str, tuple[str, ...]], ...]] = (
         "Clients",
         "A `Ttl` is seconds (`int` or `float`) or a `timedelta`; an `Operation` is one of Put, "
         "Delete, Get, Increment, Append and Touch.",
-        ("AsyncClient", "Client", "Tls"),
+        ("AsyncClient", "Client", "Tls", "Unset"),
     ),
     (
         "Results",
@@ -57,8 +57,8 @@ SECTIONS: Final[tuple[tuple[str, str, tuple[str, ...]], ...]] = (
     ),
     (
         "Changes",
-        "The results of `watch` and `snapshot_and_watch`.",
-        ("AsyncWatch", "SyncWatch", "Change", "ChangeKind"),
+        "The results of `watch`, `snapshot_and_watch` and `live`.",
+        ("AsyncWatch", "SyncWatch", "Change", "ChangeKind", "AsyncLive", "SyncLive"),
     ),
     (
         "Transactions",
@@ -80,13 +80,14 @@ SECTIONS: Final[tuple[tuple[str, str, tuple[str, ...]], ...]] = (
     ),
     (
         "Errors",
-        "All derive from KVStoreError.",
+        "All but UsageWarning derive from KVStoreError.",
         (
             *("KVStoreError", "Outcome", "InvalidArgument", "Unavailable", "DeadlineExceeded"),
             *("OutcomeUnknown", "SessionExpired", "ScanExpired", "HistoryGone", "ClusterReplaced"),
             *("Unauthenticated", "PermissionDenied", "TransactionConflict", "SnapshotExpired"),
             *("ResourceExhausted", "ConditionFailed", "Fenced", "NotANumber", "ReadOnly"),
             *("CounterOverflow", "BatchFailed", "LockTimeout", "LockLost", "ClientClosed"),
+            "UsageWarning",
         ),
     ),
     (
@@ -121,6 +122,7 @@ REPORTS: Final = ("ClusterStatus", "NodeStatus", "GroupStatus")
 
 ASYNC_TWINS: Final[dict[str, type]] = {
     "Client": kvstore.AsyncClient,
+    "SyncLive": kvstore.AsyncLive,
     "SyncScan": kvstore.AsyncScan,
     "SyncSnapshot": kvstore.AsyncSnapshot,
     "SyncWatch": kvstore.AsyncWatch,
@@ -139,8 +141,8 @@ COMMON_PARAMETERS: Final = {
     "cursor": "str | None",
     "consistency": "Level",
     "ttl": "Ttl | None",
-    "if_revision": "int | None",
-    "if_value": "V | str | None",
+    "if_revision": "int | Unset",
+    "if_value": "V | str | Unset",
     "fence": "Fence | None",
     "receipts": "list[Receipt] | None",
     "timeout_s": "float | None",
@@ -211,8 +213,7 @@ class Undocumented(Exception):
 def render() -> str:
     """Returns the text of the page."""
     named = [name for _, _, names in SECTIONS for name in names]
-    if sorted(named) != sorted(kvstore.__all__):
-        differing = set(named) ^ set(kvstore.__all__)
+    if differing := {*named, "UNSET"} ^ set(kvstore.__all__):
         raise Undocumented(f"sections and kvstore.__all__ differ: {sorted(differing)}")
     parts = [
         "# The Python library",

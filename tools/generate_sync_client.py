@@ -11,6 +11,7 @@ import subprocess
 import sys
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from itertools import takewhile
 from pathlib import Path
 from typing import Final
 
@@ -39,7 +40,13 @@ MODULES: Final[dict[str, tuple[str, *tuple[BlockingClass, ...]]]] = {
             "ThreadedClient[V]",
             "sync/threads.py",
             "self._client",
-            ("async_reader.py", "async_client.py", "async_admin.py"),
+            (
+                "async_reader.py",
+                "async_watches.py",
+                "async_client.py",
+                "async_locks.py",
+                "async_admin.py",
+            ),
         ),
         BlockingClass("SyncLock", "ThreadedLock", "sync/lock.py", "self._lock", ("lock/lock.py",)),
     ),
@@ -70,6 +77,7 @@ _BLOCKING_IMPORTS: Final = {
     "background": "collected",
     "contexts": "ThreadedSnapshot, ThreadedTransaction",
     "coordination": "SyncCampaign, SyncRegistration",
+    "live": "SyncLive",
     "lock": "ThreadedLock",
     "scan": "SyncScan",
     "snapshot": "SyncSnapshot",
@@ -79,10 +87,23 @@ _BLOCKING_IMPORTS: Final = {
 }
 """The names that generated code may use, by module in sync/."""
 _NOT_GENERATED: Final = frozenset(
-    {"aclose", "backup", "run", "acquire", "release", "from_url", "from_env", "commit", "changed"}
+    {
+        "aclose",
+        "backup",
+        "run",
+        "acquire",
+        "release",
+        "from_url",
+        "from_env",
+        "commit",
+        "changed",
+        "update",
+        "watch_holder",
+    }
 )
 """Methods that the blocking classes lack, or that their base classes implement differently."""
 _FOR_THREADS: Final = {
+    "AsyncLive": ("SyncLive", "SyncLive({}, self._background, self)"),
     "AsyncScan": ("SyncScan", "SyncScan({}, self._background.iterate, self)"),
     "AsyncSnapshot": ("SyncSnapshot", "SyncSnapshot({}, self._background, self)"),
     "AsyncTransaction": ("Transaction", "Transaction({}, self._background, self)"),
@@ -221,8 +242,15 @@ def _method(method: Function, blocking: BlockingClass) -> str:
             method.returns, body = ast.parse(_CAMPAIGN[0], mode="eval").body, _CAMPAIGN[1]
         if is_client:
             body = _FIRST.get(method.name, "") + body
-        method.body = [ast.Expr(ast.Constant(text)), *ast.parse(body).body]
+        checks = takewhile(_is_usage_check, method.body[1:])
+        method.body = [ast.Expr(ast.Constant(text)), *checks, *ast.parse(body).body]
     return ast.unparse(method).replace("async def ", "def ", 1)
+
+
+def _is_usage_check(statement: ast.stmt) -> bool:
+    """Returns whether the blocking method must repeat `statement`, in the calling thread."""
+    check = statement.body[0] if isinstance(statement, ast.If) else statement
+    return re.match(r"(\w+ = )?self\._usage\.", ast.unparse(check)) is not None
 
 
 def _passed_on(arguments: ast.arguments) -> Iterator[str]:

@@ -78,7 +78,8 @@ def _fixtures() -> Iterator[tuple[str, str]]:
 
 def _classes() -> Iterator[tuple[str, Surface]]:
     for name in sorted(kvstore.__all__):
-        yield name, _of_class(getattr(kvstore, name))
+        value = getattr(kvstore, name)
+        yield name, _of_class(value) if isinstance(value, type) else {}
     for name in sorted({*kvstore.local.__all__} - {*kvstore.__all__}):
         yield f"local.{name}", _of_class(getattr(kvstore.local, name))
 
@@ -132,6 +133,8 @@ def _default(parameter: inspect.Parameter) -> str:
         return _SOME
     if parameter.default is inspect.Parameter.empty:
         return _REQUIRED
+    if parameter.default is kvstore.UNSET:
+        return repr(parameter.default)
     plain = isinstance(parameter.default, _PLAIN) and not isinstance(parameter.default, Enum)
     return repr(parameter.default) if plain else _SOME
 
@@ -280,7 +283,8 @@ def _broken_calls(place: str, before: Surface, now: Surface) -> Iterator[str]:
         position_now, default_now = now[name]
         if position is not None and position_now != position:
             yield f"{place}: parameter {name} has another position"
-        if default not in (_REQUIRED, default_now):
+        # A parameter that now defaults to UNSET still accepts None, with the same meaning.
+        if default not in (_REQUIRED, default_now) and (default, default_now) != ("None", "UNSET"):
             yield f"{place}: parameter {name} defaulted to {default}, and now to {default_now}"
     for name, (_, default) in now.items():
         if name not in before and default == _REQUIRED:

@@ -151,6 +151,7 @@ class Options:
     def client(self) -> AsyncClient:
         """Returns a client that is not yet connected. Raises ConfigurationError."""
         from kvstore.client import AsyncClient  # noqa: PLC0415 - not for --help
+        from kvstore.client.base import switch_off_usage_checks  # noqa: PLC0415
 
         timeout_s = DEFAULT_TIMEOUT_S if self.timeout_s is None else self.timeout_s
         try:
@@ -164,6 +165,7 @@ class Options:
         except InvalidArgument as problem:
             raise ConfigurationError(str(problem)) from problem
         client._core.has_idle_timeout = self.is_bulk
+        switch_off_usage_checks(client)  # their advice names Python calls
         return client
 
     def run_bulk(self, work: Callable[[AsyncClient], Awaitable[T]]) -> T:

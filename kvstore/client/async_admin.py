@@ -57,6 +57,7 @@ class AsyncAdmin(ClientBase[V]):
         `by` is "reads", "writes" or "bytes", and `limit` is at most 64. The rates are estimates
         over the last minute or two. Reads served by a near cache do not count.
         """
+        self._usage.whole_cluster("hot_keys")
         from kvstore.client.admin.hot_keys import fetch_hot_keys  # noqa: PLC0415 - loaded when it is called
 
         dispatcher, deadline_s = await self._core.begin_with_fresh_map(timeout_s)
@@ -85,6 +86,7 @@ class AsyncAdmin(ClientBase[V]):
         The snapshot includes every write that was acknowledged before the call. `timeout_s` applies
         to the start, and to each chunk.
         """
+        self._usage.whole_cluster("backup")
         from kvstore.client.admin.backup import partition_events  # noqa: PLC0415 - loaded when it is called
 
         partition_id = PartitionId(partition)

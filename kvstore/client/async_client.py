@@ -3,25 +3,23 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
-from copy import copy
-from functools import partial
-from typing import TYPE_CHECKING, Any, Final, Literal, TypeVar, overload
+from inspect import isawaitable
+from typing import Final, Literal, TypeVar, overload
 
 from kvstore.client.async_admin import AsyncAdmin
-from kvstore.client.async_reader import AsyncReader
+from kvstore.client.async_locks import AsyncLocks
+from kvstore.client.async_watches import AsyncWatches
+from kvstore.client.base import unset_if_none
 from kvstore.client.consistency import Receipt, checked_receipts
 from kvstore.client.dispatch.levels import require_versioned_rules
 from kvstore.client.dispatch.many import delete_each, put_each
-from kvstore.client.lock.campaign import Campaign, Candidate
-from kvstore.client.lock.holder import checked_holder
-from kvstore.client.lock.lock import LOCK_TTL_S, Lock
-from kvstore.client.lock.registration import Registration
 from kvstore.client.scan.range_ops import DeleteProgress, delete_keys
-from kvstore.client.scan.ranges import parse_range
+from kvstore.client.scan.ranges import parse_deleted_range
 from kvstore.client.txn.attempts import run_until_committed
 from kvstore.client.txn.compare import transact_across_partitions
+from kvstore.client.txn.single_key import check_update, put_if_exists, store_update
 from kvstore.client.txn.transaction import AsyncTransaction
-from kvstore.client.values import ByKey, Codec, V, value_of
+from kvstore.client.values import ByKey, Codec, V
 from kvstore.codec.change import Fence
 from kvstore.codec.command import OperationKind
 from kvstore.codec.transaction import encode_transaction
@@ -38,7 +36,7 @@ from kvstore.operations import (
     Touch,
     TransactionResult,
 )
-from kvstore.operations.arguments import TIMEOUT_S_MAX, Ttl, checked_fence
+from kvstore.operations.arguments import UNSET, Ttl, Unset, checked_fence, checked_flag
 from kvstore.operations.operation import (
     Write,
     check_operation_bytes,
@@ -47,9 +45,6 @@ from kvstore.operations.operation import (
     to_mutation,
 )
 from kvstore.operations.transaction import checked_transaction, transaction_result
-
-if TYPE_CHECKING:
-    pass
 
 R = TypeVar("R")
 T = TypeVar("T")
@@ -60,7 +55,7 @@ _DELETE: Final = int(OperationKind.DELETE)
 _TRANSACTION: Final = int(OperationKind.TRANSACTION)
 
 
-class AsyncClient(AsyncAdmin[V], AsyncReader[V]):
+class AsyncClient(AsyncAdmin[V], AsyncLocks[V], AsyncWatches[V]):
     """An asyncio client for a kvstore cluster. Use it from one event loop.
 
     ```python
@@ -105,22 +100,12 @@ class AsyncClient(AsyncAdmin[V], AsyncReader[V]):
     def with_codec(self, codec: Codec[T]) -> AsyncClient[T]:
         """Returns a client that converts values with `Codec.JSON`, `Codec.TEXT` or your own codec.
 
-        The codec applies to all values that calls take and return. Records and the operations of
-        `transaction` still use the stored bytes, which `encode` and `decode` convert, and `append`
-        adds bytes. The new client shares this client's connections, and closing it does not close
-        them.
+        The codec applies to all values that calls take and return. Records and operations such as
+        Put hold the stored bytes, which `encode` and `decode` convert; an operation whose result
+        the codec could not read warns. Scans and watches of values skip locks. The new client
+        shares this client's connections, and closing it does not close them.
         """
-        if not isinstance(codec, Codec):
-            raise InvalidArgument(f"codec must be a Codec, not {type(codec).__name__}")
-        return self._derive(codec, codec.value_of)
-
-    def _derive(self, codec: Codec[T] | None, value_of: Callable[..., T]) -> AsyncClient[T]:
-        """Returns a client with another codec that shares this one's connections.
-
-        `value_of` extracts and decodes the value of a stored record.
-        """
-        view: AsyncClient[Any] = copy(self)
-        view._codec, view._value_of = codec, value_of
+        view: AsyncClient[T] = self._with_codec(codec)
         return view
 
     @overload
@@ -132,8 +117,9 @@ class AsyncClient(AsyncAdmin[V], AsyncReader[V]):
         ttl: Ttl | None = None,
         keep_ttl: bool = False,
         if_absent: bool = False,
-        if_revision: int | None = None,
-        if_value: V | str | None = None,
+        if_exists: bool = False,
+        if_revision: int | Unset = UNSET,
+        if_value: V | str | Unset = UNSET,
         return_previous: Literal[False] = False,
         fence: Fence | None = None,
         receipts: list[Receipt] | None = None,
@@ -149,8 +135,9 @@ class AsyncClient(AsyncAdmin[V], AsyncReader[V]):
         ttl: Ttl | None = None,
         keep_ttl: bool = False,
         if_absent: bool = False,
-        if_revision: int | None = None,
-        if_value: V | str | None = None,
+        if_exists: bool = False,
+        if_revision: int | Unset = UNSET,
+        if_value: V | str | Unset = UNSET,
         return_previous: Literal[True],
         fence: Fence | None = None,
         receipts: list[Receipt] | None = None,
@@ -166,8 +153,9 @@ class AsyncClient(AsyncAdmin[V], AsyncReader[V]):
         ttl: Ttl | None = None,
         keep_ttl: bool = False,
         if_absent: bool = False,
-        if_revision: int | None = None,
-        if_value: V | str | None = None,
+        if_exists: bool = False,
+        if_revision: int | Unset = UNSET,
+        if_value: V | str | Unset = UNSET,
         return_previous: bool,
         fence: Fence | None = None,
         receipts: list[Receipt] | None = None,
@@ -182,8 +170,9 @@ class AsyncClient(AsyncAdmin[V], AsyncReader[V]):
         ttl: Ttl | None = None,
         keep_ttl: bool = False,
         if_absent: bool = False,
-        if_revision: int | None = None,
-        if_value: V | str | None = None,
+        if_exists: bool = False,
+        if_revision: int | Unset = UNSET,
+        if_value: V | str | Unset = UNSET,
         return_previous: bool = False,
         fence: Fence | None = None,
         receipts: list[Receipt] | None = None,
@@ -197,20 +186,24 @@ class AsyncClient(AsyncAdmin[V], AsyncReader[V]):
         not expire, even if it had a TTL before. With `keep_ttl`, an existing key keeps its expiry,
         and `ttl` applies only to a new key.
 
-        The call raises ConditionFailed if the key exists (`if_absent`), has a different revision
-        (`if_revision`; 0 means absent) or has a different value (`if_value`). With `fence`, it
-        raises Fenced if the partition has seen a later holder of the lock.
+        The call raises ConditionFailed if the key exists (`if_absent`), does not exist
+        (`if_exists`), has a different revision (`if_revision`; 0 means absent) or has a different
+        value (`if_value`). None is no condition, and warns. With `fence`, the call raises Fenced if
+        the partition has seen a later holder of the lock.
 
         With `return_previous`, it returns a PutResult with the replaced record. If you pass a list
         as `receipts`, it appends a Receipt (which node served the write, and at which log index),
         even if the partition rejects the write.
         """
+        if if_revision is None or if_value is None or self._usage.held or self._usage.attempts:
+            self._usage.write("put", key, if_revision, if_value)
         if (
             ttl is None
             and keep_ttl is False
             and if_absent is False
-            and if_revision is None
-            and if_value is None
+            and if_exists is False
+            and if_revision is UNSET
+            and if_value is UNSET
             and return_previous is False
             and fence is None
         ):
@@ -235,19 +228,50 @@ class AsyncClient(AsyncAdmin[V], AsyncReader[V]):
             ttl,
             keep_ttl=keep_ttl,
             if_absent=if_absent,
-            if_revision=if_revision,
+            if_revision=unset_if_none(if_revision),
             if_value=self._encode_if_value(if_value),
             return_previous=return_previous,
         )
-        return await self.apply(operation, fence=fence, receipts=receipts, timeout_s=timeout_s)
+        if checked_flag("if_exists", if_exists):
+            return await put_if_exists(self, operation, fence, receipts, timeout_s)
+        return await self._apply(operation, fence, receipts, timeout_s)
+
+    async def update(
+        self,
+        key: bytes | str,
+        function: Callable[[V | None], V | str | Awaitable[V | str]],
+        *,
+        ttl: Ttl | None = None,
+        fence: Fence | None = None,
+        timeout_s: float | None = None,
+    ) -> V:
+        """Atomically replaces the value of `key` with `function(value)`, and returns the new value.
+
+        ```python
+        cart = await carts.update("cart/7", lambda items: [*(items or []), "tea"])
+        ```
+
+        `function` gets None if the key does not exist, and must not return None. If another client
+        writes the key meanwhile, `function` runs again, so it should have no side effects. If it
+        raises an error, nothing is written. An existing key keeps its expiry, and a new key gets
+        `ttl`. `fence`, `timeout_s` and conflicts work as in `run`.
+        """
+        self._usage.write("update", key)
+        check_update(key, function, ttl)
+
+        async def attempt(txn: AsyncTransaction[V]) -> V:
+            value = function(await txn._get(key))
+            return store_update(txn, key, await value if isawaitable(value) else value, ttl)
+
+        return await run_until_committed(self, attempt, checked_fence(fence), timeout_s)
 
     @overload
     async def delete(
         self,
         key: bytes | str,
         *,
-        if_revision: int | None = None,
-        if_value: V | str | None = None,
+        if_revision: int | Unset = UNSET,
+        if_value: V | str | Unset = UNSET,
         return_previous: Literal[False] = False,
         fence: Fence | None = None,
         receipts: list[Receipt] | None = None,
@@ -259,8 +283,8 @@ class AsyncClient(AsyncAdmin[V], AsyncReader[V]):
         self,
         key: bytes | str,
         *,
-        if_revision: int | None = None,
-        if_value: V | str | None = None,
+        if_revision: int | Unset = UNSET,
+        if_value: V | str | Unset = UNSET,
         return_previous: Literal[True],
         fence: Fence | None = None,
         receipts: list[Receipt] | None = None,
@@ -272,8 +296,8 @@ class AsyncClient(AsyncAdmin[V], AsyncReader[V]):
         self,
         key: bytes | str,
         *,
-        if_revision: int | None = None,
-        if_value: V | str | None = None,
+        if_revision: int | Unset = UNSET,
+        if_value: V | str | Unset = UNSET,
         return_previous: bool,
         fence: Fence | None = None,
         receipts: list[Receipt] | None = None,
@@ -284,8 +308,8 @@ class AsyncClient(AsyncAdmin[V], AsyncReader[V]):
         self,
         key: bytes | str,
         *,
-        if_revision: int | None = None,
-        if_value: V | str | None = None,
+        if_revision: int | Unset = UNSET,
+        if_value: V | str | Unset = UNSET,
         return_previous: bool = False,
         fence: Fence | None = None,
         receipts: list[Receipt] | None = None,
@@ -297,13 +321,14 @@ class AsyncClient(AsyncAdmin[V], AsyncReader[V]):
         revision or value, or does not exist. With `return_previous`, it returns a DeleteResult with
         the deleted record. `fence` and `receipts` work as in `put`.
         """
+        self._usage.write("delete", key, if_revision, if_value)
         operation = Delete(
             key,
-            if_revision=if_revision,
+            if_revision=unset_if_none(if_revision),
             if_value=self._encode_if_value(if_value),
             return_previous=return_previous,
         )
-        return await self.apply(operation, fence=fence, receipts=receipts, timeout_s=timeout_s)
+        return await self._apply(operation, fence, receipts, timeout_s)
 
     async def increment(
         self,
@@ -322,11 +347,12 @@ class AsyncClient(AsyncAdmin[V], AsyncReader[V]):
         An absent key counts as `initial`. Numbers are signed 64-bit integers, stored as decimal
         digits. The call raises NotANumber if the key holds something else, and CounterOverflow if
         the sum does not fit. `ttl` resets the key's TTL on every call; without it the expiry is
-        unchanged. With `keep_ttl`, only a new key gets `ttl`, which suits a rate limiter. `fence`
-        and `receipts` work as in `put`.
+        unchanged. With `keep_ttl`, only a new key gets `ttl`: a key without a TTL stays without
+        one. `fence` and `receipts` work as in `put`.
         """
+        self._usage.operations("increment", (Increment(key),))
         operation = Increment(key, by, initial, ttl, keep_ttl=keep_ttl)
-        return await self.apply(operation, fence=fence, receipts=receipts, timeout_s=timeout_s)
+        return await self._apply(operation, fence, receipts, timeout_s)
 
     async def append(
         self,
@@ -344,16 +370,17 @@ class AsyncClient(AsyncAdmin[V], AsyncReader[V]):
         cluster's size limit. `ttl` resets the key's TTL; without it the expiry is unchanged.
         `fence` and `receipts` work as in `put`.
         """
+        self._usage.operations("append", (Append(key, suffix),))
         operation = Append(key, suffix, ttl)
-        return await self.apply(operation, fence=fence, receipts=receipts, timeout_s=timeout_s)
+        return await self._apply(operation, fence, receipts, timeout_s)
 
     async def touch(
         self,
         key: bytes | str,
         ttl: Ttl | None,
         *,
-        if_revision: int | None = None,
-        if_value: V | str | None = None,
+        if_revision: int | Unset = UNSET,
+        if_value: V | str | Unset = UNSET,
         fence: Fence | None = None,
         receipts: list[Receipt] | None = None,
         timeout_s: float | None = None,
@@ -363,10 +390,14 @@ class AsyncClient(AsyncAdmin[V], AsyncReader[V]):
         The value is unchanged. The call raises ConditionFailed if the key has a different revision
         (`if_revision`) or value (`if_value`). `fence` and `receipts` work as in `put`.
         """
+        self._usage.write("touch", key, if_revision, if_value)
         operation = Touch(
-            key, ttl, if_revision=if_revision, if_value=self._encode_if_value(if_value)
+            key,
+            ttl,
+            if_revision=unset_if_none(if_revision),
+            if_value=self._encode_if_value(if_value),
         )
-        return await self.apply(operation, fence=fence, receipts=receipts, timeout_s=timeout_s)
+        return await self._apply(operation, fence, receipts, timeout_s)
 
     async def _renew(self, key: bytes, ttl: float, *, if_value: bytes, timeout_s: float) -> bool:
         """Works like `touch`, but does not wait behind this client's other writes."""
@@ -391,11 +422,21 @@ class AsyncClient(AsyncAdmin[V], AsyncReader[V]):
         This is equivalent to calling the method of the same name. `fence` and `receipts` work as in
         `put`.
         """
+        self._usage.operations("apply", (operation,))
         if not isinstance(operation, Write):
             raise InvalidArgument(
                 "operation must be a Put, Delete, Increment, Append or Touch, "
                 f"not {type(operation).__name__}"
             )
+        return await self._apply(operation, fence, receipts, timeout_s)
+
+    async def _apply(
+        self,
+        operation: Write[R],
+        fence: Fence | None,
+        receipts: list[Receipt] | None,
+        timeout_s: float | None,
+    ) -> R:
         key = self._full_key(operation.key)
         change = to_mutation(operation, fence)
         receipts = checked_receipts(receipts)
@@ -417,6 +458,7 @@ class AsyncClient(AsyncAdmin[V], AsyncReader[V]):
         *,
         ttl: Ttl | None = None,
         keep_ttl: bool = False,
+        fence: Fence | None = None,
         receipts: list[Receipt] | None = None,
         timeout_s: float | None = None,
     ) -> ByKey[int]:
@@ -424,29 +466,35 @@ class AsyncClient(AsyncAdmin[V], AsyncReader[V]):
 
         The call is not atomic, so readers may see some keys before others. Use a `transaction` of
         Put operations for all or nothing. If any write fails, the call raises BatchFailed, which
-        has the outcome of each key. `ttl` and `keep_ttl` work as in `put`. If you pass a list as
-        `receipts`, the call appends at least one Receipt per partition: which node served the
-        writes, and at which log index.
+        has the outcome of each key. `ttl`, `keep_ttl` and `fence` work as in `put`. If you pass a
+        list as `receipts`, the call appends at least one Receipt per partition: which node served
+        the writes, and at which log index.
         """
+        self._usage.writes("put_many", items)
         if self._codec is not None and isinstance(items, Mapping):
             items = {key: self._encode_value("value", value) for key, value in items.items()}  # type: ignore[assignment]
-        puts = put_each(self._core, self._prefix, items, ttl, keep_ttl, receipts, timeout_s)
+        fence = checked_fence(fence)
+        puts = put_each(self._core, self._prefix, items, ttl, keep_ttl, fence, receipts, timeout_s)
         return ByKey(await puts)
 
     async def delete_many(
         self,
         keys: Iterable[bytes | str],
         *,
+        fence: Fence | None = None,
         receipts: list[Receipt] | None = None,
         timeout_s: float | None = None,
     ) -> int:
         """Deletes all `keys`, and returns how many of them existed.
 
         The call is not atomic: use a `transaction` of Delete operations for all or nothing. If any
-        delete fails, the call raises BatchFailed, which has the outcome of each key. `receipts`
-        works as in `put_many`.
+        delete fails, the call raises BatchFailed, which has the outcome of each key. `fence` and
+        `receipts` work as in `put_many`.
         """
-        return await delete_each(self._core, self._prefix, keys, receipts, timeout_s)
+        keys = self._usage.listed_writes("delete_many", keys)
+        return await delete_each(
+            self._core, self._prefix, keys, checked_fence(fence), receipts, timeout_s
+        )
 
     async def transaction(
         self,
@@ -462,7 +510,8 @@ class AsyncClient(AsyncAdmin[V], AsyncReader[V]):
 
         The operations are Put, Delete, Get, Increment, Append and Touch. Each sees the effects of
         earlier ones, and readers never see a partial result. If an operation is rejected, the call
-        raises its error and changes nothing. `fence` applies to every write.
+        raises its error and changes nothing. `fence` applies to every write. The result is true if
+        `then` was executed.
 
         A transaction is cheapest if all keys are in one partition. Keys with the same hash tag
         always are, such as `{user:7}/name` and `{user:7}/mail`. Across partitions, the result of a
@@ -472,6 +521,7 @@ class AsyncClient(AsyncAdmin[V], AsyncReader[V]):
         The call raises TransactionConflict if conflicts persist until the timeout. If you pass a
         list as `receipts`, it appends one Receipt per partition.
         """
+        self._usage.operations("transaction", compare, then, otherwise)
         fence = checked_fence(fence)
         receipts = checked_receipts(receipts)
         dispatcher, deadline_s = await self._core.begin(timeout_s)
@@ -532,108 +582,31 @@ class AsyncClient(AsyncAdmin[V], AsyncReader[V]):
         """
         return AsyncTransaction(self, checked_fence(fence), timeout_s)
 
-    def lock(
-        self,
-        name: bytes | str,
-        *,
-        ttl: Ttl = LOCK_TTL_S,
-        holder: bytes | str | None = None,
-        timeout_s: float | None = None,
-    ) -> Lock:
-        """Returns a distributed mutex: `async with kv.lock("nightly") as lock: …`.
-
-        The lock is stored under the key `name`. The client renews it in the background, and it
-        expires within `ttl` if its holder dies. Acquiring it raises LockTimeout after `timeout_s`,
-        which defaults to the client's timeout. Pass `Lock.fence` to writes to stay safe if a holder
-        stalls. `holder` is the name that `Lock.holder` reports while this caller holds the lock.
-        """
-        core = self._core
-        return Lock(
-            self._derive(None, value_of),
-            name,
-            ttl,
-            core.checked_timeout_s(timeout_s),
-            core.random,
-            core.boot_time,
-            self._prefix,
-            holder,
-        )
-
-    def campaign(
-        self, name: bytes | str, holder: bytes | str, *, ttl: Ttl = LOCK_TTL_S
-    ) -> Campaign:
-        """Stands for election as the leader, and yields a term each time this caller is elected.
-
-        ```python
-        async with kv.campaign("{jobs}leader", "host-a") as terms:
-            async for term in terms:
-                await work(term.fence, until=term.lost)
-        ```
-
-        The leader is whoever holds the lock `name`, so `kv.lock(name).holder()` returns the
-        leader's `holder`. A term ends when the lock is lost, or with the body of the loop. The
-        caller then queues behind the other candidates. Leaving the block ends the campaign at once.
-
-        An outage ends a term, but not the loop; the body must catch the errors of its own calls.
-        The loop raises only InvalidArgument, Unauthenticated, PermissionDenied, ClusterReplaced and
-        ClientClosed.
-        """
-        return Campaign(self._candidate(name, holder, ttl))
-
-    def _candidate(self, name: bytes | str, holder: bytes | str, ttl: Ttl) -> Candidate:
-        # With the longest timeout, so that a candidate keeps its place in the lock's queue.
-        new_lock = partial(
-            self.lock, name, ttl=ttl, holder=checked_holder(holder), timeout_s=TIMEOUT_S_MAX
-        )
-        return Candidate(self._core, new_lock)
-
-    def register(
-        self,
-        key: bytes | str,
-        value: V | str,
-        *,
-        ttl: Ttl = LOCK_TTL_S,
-        timeout_s: float | None = None,
-    ) -> Registration:
-        """Keeps `value` under `key` while a block runs, for example to announce a service.
-
-        ```python
-        async with kv.register("service/web/1", "10.0.0.7:80", ttl=10):
-            await serve()
-        ```
-
-        The client renews the key, writes it again after an outage, and deletes it at the end of
-        the block. If the process dies, the key expires within `ttl`. `timeout_s` applies to the
-        first write.
-        """
-        data = self._encode_value("value", value)
-        timeout_s = self._core.checked_timeout_s(timeout_s)
-        return Registration(self._derive(None, value_of), key, data, ttl, timeout_s)
-
     async def delete_range(
         self,
         *,
-        prefix: bytes | str | None = None,
-        start: bytes | str | None = None,
-        end: bytes | str | None = None,
+        prefix: bytes | str | Unset = UNSET,
+        start: bytes | str | Unset = UNSET,
+        end: bytes | str | Unset = UNSET,
+        fence: Fence | None = None,
         receipts: list[Receipt] | None = None,
         timeout_s: float | None = None,
         progress: DeleteProgress = lambda _deleted: None,
     ) -> int:
         """Deletes the keys with start ≤ key < end that begin with `prefix`; returns the count.
 
-        At least one of `prefix`, `start` and `end` is required. The deletion is not atomic: it
-        proceeds page by page in key order, and calls `progress` with the running count after each
-        page. After a failure, the keys deleted so far stay deleted, and you can repeat the call. A
-        key that is written concurrently may or may not be deleted. `timeout_s` applies to each
-        page. If you pass a list as `receipts`, the call appends Receipts that say which nodes
-        served the deletes, and at which log indexes.
+        At least one of `prefix`, `start` and `end` is required; `start=b""` deletes all keys. The
+        locks that this client holds stay. The deletion is not atomic: it proceeds page by page in
+        key order, and calls `progress` with the running count after each page. After a failure, the
+        keys deleted so far stay deleted, and you can repeat the call. A key that is written
+        concurrently may or may not be deleted. `timeout_s` applies to each page. `fence` and
+        `receipts` work as in `put_many`.
         """
-        if prefix is None and start is None and end is None:
-            raise InvalidArgument(
-                "delete_range needs prefix, start or end; to delete all keys, pass start=b''"
-            )
-        key_range = parse_range(self._prefix, prefix, start, end)
+        self._usage.deleted_range(prefix, start, end)
+        key_range, fence = (
+            parse_deleted_range(self._prefix, prefix, start, end),
+            checked_fence(fence),
+        )
         return await delete_keys(
-            self._core, key_range, progress, checked_receipts(receipts), timeout_s
+            self._core, key_range, fence, progress, checked_receipts(receipts), timeout_s
         )

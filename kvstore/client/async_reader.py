@@ -1,13 +1,12 @@
-"""The read-only part of AsyncClient: gets, scans, snapshots and watches."""
+"""The read-only part of AsyncClient: gets, scans and snapshots."""
 
 from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterable, Sequence
-from copy import copy
 from pathlib import Path
 from random import Random
-from typing import TYPE_CHECKING, Any, Final, NoReturn, Self
+from typing import TYPE_CHECKING, Any, Final, NoReturn, Self, overload
 
 from kvstore.client.base import ClientBase
 from kvstore.client.configuration import parse_environment, parse_url
@@ -25,13 +24,12 @@ from kvstore.client.dispatch.tokens import merge_token, token_of
 from kvstore.client.outcomes import gather_outcomes
 from kvstore.client.scan.range_ops import CountProgress, count_keys
 from kvstore.client.scan.ranges import decoded_cursor, parse_range, parse_scan_arguments
-from kvstore.client.scan.scan import AsyncScan, begin_scan, close_views, only_key
+from kvstore.client.scan.scan import AsyncScan, begin_scan, close_views, key_and_value, only_key
 from kvstore.client.transport.channel import DirectChannel, OpenChannel
 from kvstore.client.transport.connection import IsSuspected, never_suspected
 from kvstore.client.values import ByKey, V, record_of
 from kvstore.codec.record import Record
 from kvstore.errors import InvalidArgument, Unavailable
-from kvstore.operations.arguments import as_bytes
 from kvstore.security.tls import Tls
 from kvstore.system.boot_time import boot_time
 
@@ -40,8 +38,6 @@ if TYPE_CHECKING:
     from kvstore.client.metrics import ClientMetrics
     from kvstore.client.snapshot.snapshot import AsyncSnapshot
     from kvstore.client.traces import ClientTraces
-    from kvstore.client.watch.wait_for import Until
-    from kvstore.client.watch.watch import AsyncWatch
 
 _LINEARIZABLE: Final = Consistency.LINEARIZABLE
 
@@ -129,11 +125,9 @@ class AsyncReader(ClientBase[V]):
         `kv.prefixed("app/").get("name")` reads "app/name". Scans, locks and errors omit the prefix
         too. The new client shares this client's connections, and does not close them. Its cursors
         work in clients with the same prefix or with none. With a hash tag such as "{app}/", all
-        keys are in one partition.
+        keys are in one partition. End the prefix with a separator: "user/1" also covers "user/10".
         """
-        view = copy(self)
-        view._add_prefix(as_bytes("prefix", prefix))
-        return view
+        return self._prefixed(prefix)
 
     def __copy__(self) -> Self:
         view = object.__new__(type(self))
@@ -176,6 +170,8 @@ class AsyncReader(ClientBase[V]):
         By default the read is linearizable: it sees every write that was acknowledged before it
         began. `consistency` selects a weaker level.
         """
+        if self._usage.held:
+            self._usage.read("get", (key,))
         if consistency is _LINEARIZABLE:
             # Inlines `_read` to save a coroutine, because this is the most frequent call.
             full: bytes = key if type(key) is self._raw_key_type else self._full_key(key)  # type: ignore[assignment]
@@ -303,13 +299,14 @@ class AsyncReader(ClientBase[V]):
         receipts: list[Receipt] | None = None,
         timeout_s: float | None = None,
     ) -> ByKey[V]:
-        """Returns a dict of the values of `keys`, in the given order. Absent keys are omitted.
+        """Returns a dict from those of `keys` that exist to their values, in the given order.
 
         Each read is linearizable, unless `consistency` selects a weaker level. Different keys may
         be read at different times; use a `transaction` of Get operations for an atomic read. If any
         key cannot be read, the call raises that error. The call appends a receipt (which node
         answered, from which state) to `receipts` for each request to a partition.
         """
+        self._usage.read("get_many", keys)
         found = await get_each(
             self._core, self._near_cache, self._prefix, keys, consistency, receipts, timeout_s
         )
@@ -336,11 +333,17 @@ class AsyncReader(ClientBase[V]):
         """
         return self._encode_value("value", value)
 
+    @overload
+    def decode(self, stored: Record | bytes) -> V: ...
+
+    @overload
+    def decode(self, stored: Record | bytes | None) -> V | None: ...
+
     def decode(self, stored: Record | bytes | None) -> V | None:
         """Decodes a record's value or stored bytes, as `get` would. Returns None for None.
 
-        Use it with a codec, for the results of `wait_for`, `get_record` and `transaction`:
-        `orders.decode(await orders.wait_for("order/7"))`.
+        Use it with a codec, for the records of `wait_for`, `get_record`, `transaction` and
+        `previous`: `orders.decode(await orders.wait_for("order/7"))`.
         """
         data = stored.value if isinstance(stored, Record) else stored
         if not isinstance(data, bytes | None):
@@ -403,20 +406,16 @@ class AsyncReader(ClientBase[V]):
         blocks the event loop for 30 s.
 
         The scan's `cursor` is its current position. Pass it as `cursor` to resume from there, with
-        any client of the cluster. If you leave the loop early, close the scan
-        (`contextlib.aclosing`) to release prefetched pages. The call appends a receipt (which node
-        answered, from which state) to `receipts` for each page; you may clear the list at any time.
+        any client of the cluster. Also pass the same range, so that a cursor of another range is
+        refused. If you leave the loop early, close the scan (`contextlib.aclosing`) to release
+        prefetched pages. The call appends a receipt (which node answered, from which state) to
+        `receipts` for each page; you may clear the list at any time.
         """
+        self._usage.range("scan", prefix, start, end)
         request = parse_scan_arguments(self._prefix, prefix, start, end, limit, reverse, cursor)
         options = (consistent, consistency, receipts, timeout_s)
-        value_of = self._value_of
-        return begin_scan(
-            self._core,
-            self._prefix,
-            lambda key, record: (key, value_of(key, record)),
-            request,
-            *options,
-        )
+        convert = key_and_value(self._value_of)
+        return begin_scan(self._core, self._prefix, convert, request, *options)
 
     def scan_keys(
         self,
@@ -429,12 +428,27 @@ class AsyncReader(ClientBase[V]):
         consistent: bool = False,
         consistency: Level = Consistency.LINEARIZABLE,
         cursor: str | None = None,
+        separator: bytes | str | None = None,
         receipts: list[Receipt] | None = None,
         timeout_s: float | None = None,
     ) -> AsyncScan[bytes]:
-        """Iterates over keys without fetching their values; otherwise like `scan`."""
+        """Iterates over keys without fetching their values; otherwise like `scan`.
+
+        With `separator`, the call lists one level, like a directory. Keys that have the separator
+        after `prefix` are cut off behind it, and each such name comes once: "a/b/1" and "a/b/2"
+        give "a/b/" for the prefix "a/". The keys below a name cost little, however many they are.
+        """
+        self._usage.range("scan_keys", prefix, start, end)
         request = parse_scan_arguments(
-            self._prefix, prefix, start, end, limit, reverse, cursor, keys_only=True
+            self._prefix,
+            prefix,
+            start,
+            end,
+            limit,
+            reverse,
+            cursor,
+            keys_only=True,
+            separator=separator,
         )
         options = (consistent, consistency, receipts, timeout_s)
         return begin_scan(self._core, self._prefix, only_key, request, *options)
@@ -454,6 +468,7 @@ class AsyncReader(ClientBase[V]):
         timeout_s: float | None = None,
     ) -> AsyncScan[tuple[bytes, Record]]:
         """Iterates over keys and records (value, version and revisions); otherwise like `scan`."""
+        self._usage.range("scan_records", prefix, start, end)
         request = parse_scan_arguments(self._prefix, prefix, start, end, limit, reverse, cursor)
         options = (consistent, consistency, receipts, timeout_s)
         return begin_scan(
@@ -492,6 +507,7 @@ class AsyncReader(ClientBase[V]):
         receipt (which node answered, from which state) to `receipts`. `timeout_s` applies to each
         page.
         """
+        self._usage.range("count", prefix, start, end)
         key_range = parse_range(self._prefix, prefix, start, end)
         return await count_keys(
             self._core, key_range, progress, checked_receipts(receipts), timeout_s
@@ -509,81 +525,4 @@ class AsyncReader(ClientBase[V]):
         """
         from kvstore.client.snapshot.snapshot import AsyncSnapshot  # noqa: PLC0415 - when called
 
-        return AsyncSnapshot(self._core, self._prefix, self._value_of, timeout_s)
-
-    # --- changes
-
-    def watch(
-        self,
-        key: bytes | str | None = None,
-        *,
-        prefix: bytes | str | None = None,
-        start: bytes | str | None = None,
-        end: bytes | str | None = None,
-        cursor: str | None = None,
-        previous: bool = False,
-        keys_only: bool = False,
-        timeout_s: float | None = None,
-    ) -> AsyncWatch[V]:
-        """Streams the changes of `key`, or of a range of keys given as in `scan`.
-
-        Entering `async with kv.watch(prefix="user/") as changes` sets the starting point: the watch
-        delivers every change made after that. Within a partition, changes arrive in order and
-        without duplicates. There is no order across partitions.
-
-        The watch's `cursor` is its current position. Pass it as `cursor` to resume from there. The
-        watch raises HistoryGone if the cluster no longer has the changes that come next.
-
-        With `previous`, each change includes the record that it replaced; changes from before the
-        first such watch may lack it. With `keys_only`, changes have no values. `timeout_s` applies
-        only to starting the watch: after that, the watch waits out any outage of the cluster.
-        """
-        from kvstore.client.watch.watch import make_watch, parse_watch_arguments  # noqa: PLC0415 - when called
-
-        since = parse_watch_arguments(self._prefix, key, prefix, start, end, cursor)
-        options = (previous, keys_only, timeout_s)
-        return make_watch(self._core, self._prefix, self._codec, since, *options)
-
-    def snapshot_and_watch(
-        self,
-        key: bytes | str | None = None,
-        *,
-        prefix: bytes | str | None = None,
-        start: bytes | str | None = None,
-        end: bytes | str | None = None,
-        previous: bool = False,
-        keys_only: bool = False,
-        timeout_s: float | None = None,
-    ) -> AsyncWatch[V]:
-        """Streams all existing keys and then every change, without a gap.
-
-        The existing keys come first, in byte order, as "put" changes with `is_snapshot` set.
-        Applying all changes to a dict in order keeps a mirror of the cluster's data. During a large
-        snapshot, the watch also delivers changes to keys that it has already delivered.
-
-        The arguments and the watch's `cursor` work as in `watch`. The cursor is valid even during
-        the snapshot.
-        """
-        from kvstore.client.watch.watch import make_watch, parse_watch_arguments  # noqa: PLC0415 - when called
-
-        since = parse_watch_arguments(self._prefix, key, prefix, start, end, None, snapshot=True)
-        options = (previous, keys_only, timeout_s)
-        return make_watch(self._core, self._prefix, self._codec, since, *options)
-
-    async def wait_for(
-        self,
-        key: bytes | str,
-        until: Until = "exists",
-        *,
-        revision: int | None = None,
-        timeout_s: float | None = None,
-    ) -> Record | None:
-        """Waits until `key` "exists", is "gone" or has "changed"; returns its record, or None.
-
-        "changed" means changed since the call, or since `revision` from an earlier read (0 if the
-        key did not exist). The call returns even if the condition held only briefly. It raises
-        DeadlineExceeded after `timeout_s`, which defaults to the client's timeout.
-        """
-        from kvstore.client.watch.wait_for import wait_until  # noqa: PLC0415 - loaded when it is called
-
-        return await wait_until(self, key, until, revision, timeout_s)
+        return AsyncSnapshot(self._core, self._prefix, self._value_of, timeout_s, None, self._usage)

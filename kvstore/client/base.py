@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import Any, Generic, cast
+from copy import copy
+from typing import Any, Generic, Self, cast
 
 from kvstore.client.dispatch.core import ClientCore, DispatcherAndDeadline
 from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.dispatch.key_calls import KeyCallStarter
+from kvstore.client.usage import UsageChecks
 from kvstore.client.values import Codec, V, value_of
-from kvstore.operations.arguments import as_bytes
+from kvstore.errors import InvalidArgument
+from kvstore.operations.arguments import UNSET, Unset, as_bytes
 
 
 class ClientBase(Generic[V]):
@@ -30,10 +33,34 @@ class ClientBase(Generic[V]):
         """Converts values. None if values are plain bytes."""
         # Without a codec, V is bytes.
         self._value_of: Callable[[bytes | str, bytes], V] = value_of  # type: ignore[assignment]
+        self._usage = UsageChecks(core.keys_in_use, b"", None, is_on=True)
+
+    def _prefixed(self, prefix: bytes | str) -> Self:
+        """Returns a view of this client with a longer prefix."""
+        view = copy(self)
+        view._add_prefix(as_bytes("prefix", prefix))
+        return view
+
+    def _with_codec(self, codec: Codec[Any]) -> Any:
+        """Returns a view of this client with another codec."""
+        if not isinstance(codec, Codec):
+            raise InvalidArgument(f"codec must be a Codec, not {type(codec).__name__}")
+        view = copy(self)
+        view._codec, view._value_of = codec, codec.value_of
+        view._usage = self._usage.for_view(self._prefix, codec)
+        return view
+
+    def _for_own_calls(self) -> Any:
+        """Returns a view of this client without codec and usage checks, as locks need it."""
+        view: ClientBase[Any] = copy(self)
+        view._codec, view._value_of = None, value_of
+        switch_off_usage_checks(view)
+        return view
 
     def _add_prefix(self, prefix: bytes) -> None:
         self._prefix += prefix
         self._raw_key_type = None if self._prefix else bytes
+        self._usage = self._usage.for_view(self._prefix, self._codec)
 
     def _full_key(self, key: bytes | str) -> bytes:
         """Returns `key` as it is stored, with the prefix."""
@@ -52,9 +79,19 @@ class ClientBase(Generic[V]):
         codec = self._codec
         return as_bytes(name, value) if codec is None else codec.encoded(name, cast("V", value))
 
-    def _encode_if_value(self, value: V | str | None) -> bytes | None:
-        """Encodes an `if_value` argument. Returns None for None."""
-        return None if value is None else self._encode_value("if_value", value)
+    def _encode_if_value(self, value: V | str | Unset | None) -> bytes | Unset:
+        """Encodes an `if_value` argument. Returns UNSET for None, which is no condition either."""
+        return UNSET if value is None or value is UNSET else self._encode_value("if_value", value)
+
+
+def unset_if_none(revision: int | Unset | None) -> int | Unset:
+    """Returns an `if_revision` argument for an operation, which would warn of None again."""
+    return UNSET if revision is None else revision
+
+
+def switch_off_usage_checks(client: ClientBase[Any]) -> None:
+    """Stops `client` and its later views from warning, because its calls are not the user's."""
+    client._usage = client._usage.switched(is_on=False)
 
 
 async def ensure_connected(client: ClientBase[Any], timeout_s: float) -> DispatcherAndDeadline:

@@ -9,6 +9,7 @@ from typing import Any, Final
 from urllib.parse import unquote, unquote_to_bytes
 
 from kvstore.errors import InvalidArgument
+from kvstore.operations.warning import warn
 from kvstore.security.tls import Tls
 from kvstore.spelling.values import parse_duration
 
@@ -35,12 +36,23 @@ def parse_url(url: object) -> tuple[dict[str, Any], bytes]:
         if not value or name in settings:
             raise InvalidArgument(f"the URL's parameter {name} needs exactly one value")
         settings[name] = unquote(value)
-    return _client_arguments(settings, lambda name: f"the URL's {name}"), unquote_to_bytes(prefix)
+    arguments = _client_arguments(settings, lambda name: f"the URL's {name}")
+    if unquote(prefix)[-1:].isalnum():
+        problem = (
+            "the URL's path is a key prefix without a final separator, so scans and range deletes"
+            " also reach the keys of longer names. For new data, end the path with a slash. To keep"
+            " the prefix, pass it to `prefixed` instead"
+        )
+        warn("from_url", unquote(prefix), problem)
+    return arguments, unquote_to_bytes(prefix)
 
 
 def parse_environment(environment: Mapping[str, str]) -> dict[str, Any]:
     """Returns the client's arguments in the KVSTORE_ variables. Raises InvalidArgument."""
     names = ("endpoints", "token", *_PARAMETERS)
+    if environment.get(_variable("endpoints")) == "":
+        problem = "the variable is empty, so the client uses the default endpoint. Set or unset it"
+        warn("from_env", _variable("endpoints"), problem)
     settings = {name: value for name in names if (value := environment.get(_variable(name)))}
     return _client_arguments(settings, _variable)
 

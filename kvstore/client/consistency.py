@@ -105,12 +105,16 @@ class Receipt:
 class Answer:
     """The result of `read`: the record, and a receipt for the read.
 
-    The receipt says which node served the read, and how up to date its data was.
+    The receipt says which node served the read, and how up to date its data was. The answer is
+    true if the key exists.
     """
 
     record: Record | None
     """The record, or None if the key does not exist."""
     receipt: Receipt
+
+    def __bool__(self) -> bool:
+        return self.record is not None
 
     @property
     def value(self) -> bytes | None:

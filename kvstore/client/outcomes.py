@@ -1,12 +1,29 @@
-"""Waits for several operations, whether they succeed or fail."""
+"""Waits for several operations, whether they succeed or fail, and tells which errors last."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Iterable
-from typing import TypeVar, cast
+from typing import Final, TypeVar, cast
+
+from kvstore.errors import (
+    ClientClosed,
+    ClusterReplaced,
+    InvalidArgument,
+    PermissionDenied,
+    Unauthenticated,
+)
 
 T = TypeVar("T")
+
+FINAL_ERRORS: Final = (
+    ClientClosed,
+    ClusterReplaced,
+    InvalidArgument,
+    PermissionDenied,
+    Unauthenticated,
+)
+"""The errors that waiting does not cure. All others count as an outage."""
 
 
 async def gather_outcomes(operations: Iterable[Awaitable[T]]) -> list[T | BaseException]:

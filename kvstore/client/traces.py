@@ -33,7 +33,7 @@ _TRACED_METHODS: Final = (
         "delete_range",
         "exists",
     ),
-    *("transaction", "run", "_renew"),
+    *("transaction", "run", "update", "_renew"),
 )
 _BATCH_METHODS: Final = ("get_many", "get_many_records", "put_many", "delete_many")
 
@@ -77,16 +77,20 @@ class ClientTraces:
         client.__class__ = _subclass_with(kind, calls)
 
     def _instrument_sync(self, client: Any) -> None:
-        """Traces `Client.run`, the only call that a Client does not delegate to its AsyncClient."""
+        """Traces `run` and `update`, which a Client does not delegate to its AsyncClient."""
         kind = type(client)
 
-        @wraps(kind.run)
-        def run(client: Any, *args: Any, **options: Any) -> Any:
-            span = self._start_span("run")
-            with nullcontext() if span is None else self._use_span(span):
-                return kind.run(client, *args, **options)
+        def traced(method: Callable[..., Any]) -> Callable[..., Any]:
+            @wraps(method)
+            def call(client: Any, *args: Any, **options: Any) -> Any:
+                span = self._start_span(method.__name__)
+                with nullcontext() if span is None else self._use_span(span):
+                    return method(client, *args, **options)
 
-        client.__class__ = _subclass_with(kind, {"run": run})
+            return call
+
+        calls = {"run": traced(kind.run), "update": traced(kind.update)}
+        client.__class__ = _subclass_with(kind, calls)
 
     def _connecting(
         self, endpoints: Sequence[str], suspects: IsSuspected, open_channel: OpenChannel

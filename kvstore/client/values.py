@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Iterator, KeysView, Mapping
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeVar, overload
+from typing import TYPE_CHECKING, Any, ClassVar, Generic, Self, TypeVar, overload
 
 from kvstore.client.interrupts import is_interrupt
 from kvstore.codec.byteslist import CodecError
@@ -33,7 +33,7 @@ class Undecodable:
     """The error that the codec raised."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(frozen=True)  # with slots, `Codec[Order](…)` would raise TypeError
 class Codec(Generic[T]):
     """Converts values to and from stored bytes. Pass it to `with_codec` of a client.
 
@@ -102,9 +102,14 @@ Codec.JSON = Codec(_as_json, json.loads)
 
 
 class ByKey(dict[bytes, T]):
-    """A dict with bytes keys that also accepts str keys in lookups."""
+    """A dict with bytes keys, which its methods and operators also find by their str form."""
 
     __slots__ = ()
+
+    def _stored(self, key: Any) -> Any:
+        """Returns the bytes form of a str `key` if that is present, and otherwise `key`."""
+        is_present = isinstance(key, str) and super().__contains__(key_bytes(key))
+        return key_bytes(key) if is_present else key
 
     if TYPE_CHECKING:
 
@@ -118,7 +123,7 @@ class ByKey(dict[bytes, T]):
     def get(self, key: bytes | str, default: D, /) -> T | D: ...
     def get(self, key: object, default: object = None, /) -> object:
         """Returns the value for `key`, given as bytes or str, or `default`."""
-        return super().get(_key_bytes(key), default)
+        return super().get(self._stored(key), default)
 
     def __missing__(self, key: object) -> T:
         if isinstance(key, str) and (name := key.encode()) in self:
@@ -126,10 +131,60 @@ class ByKey(dict[bytes, T]):
         raise KeyError(key)
 
     def __contains__(self, key: object) -> bool:
-        return super().__contains__(_key_bytes(key))
+        return super().__contains__(self._stored(key))
+
+    def __setitem__(self, key: bytes | str, value: T) -> None:
+        super().__setitem__(self._stored(key), value)
+
+    def __delitem__(self, key: bytes | str) -> None:
+        super().__delitem__(self._stored(key))
+
+    @overload
+    def pop(self, key: bytes | str, /) -> T: ...
+    @overload
+    def pop(self, key: bytes | str, default: D, /) -> T | D: ...
+    def pop(self, key: object, *default: object) -> object:
+        """Removes `key`, given as bytes or str, and returns its value or `default`."""
+        return super().pop(self._stored(key), *default)
+
+    def setdefault(self, key: bytes | str, default: Any = None, /) -> T:
+        """Returns the value for `key`, given as bytes or str; stores `default` if there is none."""
+        return super().setdefault(self._stored(key), default)
+
+    def update(self, other: Any = (), /, **named: T) -> None:
+        """Stores the given values. A str key replaces the value of its bytes form."""
+        super().update({self._stored(key): each for key, each in dict(other, **named).items()})
+
+    def copy(self) -> ByKey[T]:
+        """Returns a shallow copy, which accepts str keys too."""
+        return ByKey(self)
+
+    def __or__(self, other: Mapping[Any, T]) -> ByKey[T]:  # type: ignore[override]
+        return self.copy().__ior__(other)
+
+    def __ror__(self, other: Mapping[Any, T]) -> ByKey[T]:  # type: ignore[override]
+        return ByKey({self._stored(key): each for key, each in other.items()}) | self
+
+    def __ior__(self, other: Mapping[Any, T]) -> Self:  # type: ignore[override]
+        self.update(other)
+        return self
+
+    if not TYPE_CHECKING:
+
+        def keys(self):
+            """Returns a view of the keys, in which `in` and set operators accept str keys too."""
+            return _Keys(self)
 
 
-def _key_bytes(key: object) -> Any:
+class _Keys(KeysView[bytes]):
+    _mapping: dict[bytes, Any]
+
+    def __reversed__(self) -> Iterator[bytes]:
+        return reversed(self._mapping)
+
+
+def key_bytes(key: object) -> Any:
+    """Encodes a str key for a lookup, and returns any other object unchanged."""
     return key.encode() if isinstance(key, str) else key
 
 

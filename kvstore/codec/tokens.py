@@ -45,6 +45,7 @@ TOKEN_FORMAT: Final = 1
 TOKEN_CHARS_MAX: Final = 1 << 20
 """The length limit of a token, which is enough for the partitions of any cluster."""
 _REVERSE: Final = 1
+_ONE_LEVEL: Final = 2
 _HEADER: Final = Struct("<BB")
 _U32: Final = Struct("<I")
 _VIEW: Final = Struct("<QI")
@@ -67,6 +68,8 @@ class Cursor:
     """The view's id for a pinned consistent scan; otherwise 0."""
     revisions: Mapping[int, int] = field(default_factory=dict)
     """The view's revision in each partition."""
+    is_one_level: bool = False
+    """Whether the scan lists names up to a separator, which the caller must pass again."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,7 +92,7 @@ def encode_cursor(cursor: Cursor) -> str:
     """Encodes a scan cursor as text."""
     fields = (cursor.cluster_id.encode(), cursor.start, cursor.end, cursor.last)
     number = PINNED_CURSOR_FORMAT if cursor.view else CURSOR_FORMAT
-    header = _HEADER.pack(number, _REVERSE if cursor.reverse else 0)
+    header = _HEADER.pack(number, _REVERSE * cursor.reverse | _ONE_LEVEL * cursor.is_one_level)
     body = header + encode_optional_list(fields)
     if cursor.view:
         body += _VIEW.pack(cursor.view, len(cursor.revisions)) + _encode_pairs(cursor.revisions)
@@ -115,9 +118,10 @@ def decode_cursor(text: str) -> Cursor:
         cluster_id, start, end, last = fields
         if cluster_id is None or start is None or (last is not None and not cluster_id):
             raise ValueError("a field is missing")
-        if flags & ~_REVERSE or bool(view) != (number == PINNED_CURSOR_FORMAT):
+        if flags & ~(_REVERSE | _ONE_LEVEL) or bool(view) != (number == PINNED_CURSOR_FORMAT):
             raise ValueError("it has unknown flags, or no view")
-        return Cursor(cluster_id.decode(), start, end, bool(flags), last, view, revisions)
+        reverse, is_one_level = bool(flags & _REVERSE), bool(flags & _ONE_LEVEL)
+        return Cursor(cluster_id.decode(), start, end, reverse, last, view, revisions, is_one_level)
     except (error, ValueError) as problem:
         raise CodecError("it does not follow its format") from problem
 

@@ -296,8 +296,13 @@ class LocalCluster:
         """Stops a node gracefully (SIGTERM), and waits until it has exited."""
         self._terminate(node_id, signal.SIGTERM)
 
-    def kill(self, node_id: str) -> None:
-        """Kills a node as in a crash (SIGKILL), and waits until it has exited."""
+    def kill(self, node_id: str | None) -> None:
+        """Kills a node as in a crash (SIGKILL), and waits until it has exited.
+
+        Raises Unavailable for None, the `leader` of a partition that has none.
+        """
+        if node_id is None:
+            raise Unavailable("node_id is None, as for a partition without a leader; try again")
         self._terminate(node_id, signal.SIGKILL)
 
     def pause(self, node_id: str) -> None:

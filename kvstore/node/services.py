@@ -7,6 +7,7 @@ from dataclasses import replace
 from typing import Final
 
 from kvstore.client import AsyncClient
+from kvstore.client.base import switch_off_usage_checks
 from kvstore.client.dispatch.core import ENDPOINTS_MAX
 from kvstore.client.transport.channel import OpenChannel
 from kvstore.cluster.ids import META_GROUP, ReplicaId
@@ -187,12 +188,14 @@ class Services:
         # After a recovery, the settings may name nodes of another part of the cluster.
         others = () if cluster_map and cluster_map.recovery_index else settings.other_addresses
         addresses = dict.fromkeys([settings.advertised_address, *others])
-        return AsyncClient(
+        client = AsyncClient(
             list(addresses)[:ENDPOINTS_MAX],
             random=self._dependencies.random,
             suspects=self._is_silent,
             open_channel=open_channel,
         )
+        switch_off_usage_checks(client)  # the callers would not see the warnings
+        return client
 
     def _is_silent(self, address: str) -> bool:
         """Returns whether the peer at `address` has gone silent, so that writes are not forwarded

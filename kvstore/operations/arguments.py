@@ -6,17 +6,50 @@ Numbers may be of any type that converts to int or float, such as numpy scalars.
 from __future__ import annotations
 
 from datetime import timedelta
+from enum import Enum
+from math import inf, isnan
 from operator import index
 from typing import Final, SupportsFloat, SupportsIndex
 
 from kvstore.codec.change import INTEGER_MAX, TTL_MS_MAX, Fence
 from kvstore.errors import InvalidArgument
+from kvstore.operations.warning import package_of, user_frame, warn
 
 Ttl = int | float | timedelta
 """A time to live: seconds or a timedelta, above 0 and up to 100 years."""
 
 TIMEOUT_S_MAX: Final = 3600.0
 REVISION_MAX: Final = (1 << 64) - 1
+
+
+class Unset(Enum):
+    """The type of `UNSET`, which means that an argument was not given.
+
+    Conditions and the bounds of `delete_range` default to `UNSET`, because None usually comes from
+    a read that found nothing. A function that passes such an argument on can use the same default.
+    """
+
+    UNSET = "UNSET"
+
+    def __repr__(self) -> str:
+        return "UNSET"
+
+
+UNSET: Final = Unset.UNSET
+
+
+def check_conditions(call: str, key: object, if_revision: object, if_value: object) -> None:
+    """Warns if a condition of a write is None, which looks like "absent" but is no condition."""
+    is_none = if_revision is None or if_value is None
+    # `dataclasses.replace` passes the None of an operation that was made without the condition.
+    if is_none and package_of(user_frame()) != "dataclasses":
+        problem = (
+            f"{'if_value' if if_value is None else 'if_revision'}=None means no condition, so this"
+            " call can undo another client's write. Use `update` to change a value, or"
+            " if_absent=True if the key must not exist. For no condition, omit the argument or"
+            " pass UNSET"
+        )
+        warn(call, key, problem)
 
 
 def as_bytes(name: str, value: object) -> bytes:
@@ -28,12 +61,13 @@ def as_bytes(name: str, value: object) -> bytes:
             return value.encode()
         except UnicodeEncodeError as problem:
             raise InvalidArgument(f"{name} {value!r} cannot be encoded as UTF-8") from problem
-    raise InvalidArgument(f"{name} must be bytes or str, not {type(value).__name__}")
+    advice = "; a codec converts other values: see `with_codec` and `encode`" * (name == "value")
+    raise InvalidArgument(f"{name} must be bytes or str, not {type(value).__name__}{advice}")
 
 
 def optional_bytes(name: str, value: object) -> bytes | None:
-    """Returns None for None, and otherwise `value` as bytes. Raises InvalidArgument."""
-    return None if value is None else as_bytes(name, value)
+    """Returns `value` as bytes, or None for None and UNSET. Raises InvalidArgument."""
+    return None if value is None or value is UNSET else as_bytes(name, value)
 
 
 def checked_flag(name: str, value: object) -> bool:
@@ -58,6 +92,8 @@ def checked_int(name: str, value: object, minimum: int, maximum: int) -> int:
 
 def as_int(value: object) -> int | None:
     """Returns `value` as an int, or None if it is not an integer."""
+    if type(value) is int:
+        return value
     if isinstance(value, bool) or not isinstance(value, SupportsIndex):
         return None
     try:
@@ -121,6 +157,14 @@ def checked_timeout_s(value: object) -> float:
             f" {TIMEOUT_S_MAX:g}"
         )
     return float(seconds)
+
+
+def checked_wait_s(value: object) -> float | None:
+    """Returns `value` as seconds to wait, or None for no limit. Raises InvalidArgument."""
+    seconds = inf if value is None else as_number(value)
+    if seconds is None or isnan(seconds):
+        raise InvalidArgument(f"wait_s is {value!r}; it must be a number of seconds, or None")
+    return None if seconds == inf else seconds
 
 
 def checked_ttl_ms(ttl: object) -> int | None:

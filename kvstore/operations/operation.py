@@ -39,8 +39,11 @@ from kvstore.errors import (
     condition_failed,
 )
 from kvstore.operations.arguments import (
+    UNSET,
     Ttl,
+    Unset,
     as_bytes,
+    check_conditions,
     checked_fence,
     checked_flag,
     checked_int,
@@ -68,12 +71,15 @@ class PutResult:
 
 @dataclass(frozen=True, slots=True)
 class DeleteResult:
-    """The result of a delete with `return_previous`."""
+    """The result of a delete with `return_previous`. It is true if the key existed."""
 
     deleted: bool
     """Whether the key existed."""
     previous: Record | None
     """The deleted record, or None if the key did not exist."""
+
+    def __bool__(self) -> bool:
+        return self.deleted
 
 
 class Write(ABC, Generic[R]):
@@ -93,6 +99,22 @@ class Write(ABC, Generic[R]):
         for a put or delete without options."""
 
 
+class _ConditionalWrite(Write[R]):
+    """A write with the conditions `if_revision` and `if_value`. Unset ones are stored as None."""
+
+    __slots__ = ()
+
+    if_revision: int | Unset
+    if_value: bytes | str | Unset
+
+    def __post_init__(self) -> None:
+        check_conditions(type(self).__name__, self.key, self.if_revision, self.if_value)
+        if self.if_revision is UNSET:
+            object.__setattr__(self, "if_revision", None)
+        if self.if_value is UNSET:
+            object.__setattr__(self, "if_value", None)
+
+
 @dataclass(frozen=True, slots=True)
 class Get:
     """Reads a key in a transaction, after any earlier writes. The result is a Record or None."""
@@ -101,7 +123,7 @@ class Get:
 
 
 @dataclass(frozen=True, slots=True)
-class Put(Write[int | PutResult]):
+class Put(_ConditionalWrite[int | PutResult]):
     """Stores a value. The result is the revision, or a PutResult with `return_previous`."""
 
     key: bytes | str
@@ -109,23 +131,23 @@ class Put(Write[int | PutResult]):
     ttl: Ttl | None = None
     """The time to live. With None, the key does not expire."""
     if_absent: bool = field(default=False, kw_only=True)
-    if_revision: int | None = field(default=None, kw_only=True)
-    if_value: bytes | str | None = field(default=None, kw_only=True)
+    if_revision: int | Unset = field(default=UNSET, kw_only=True)
+    if_value: bytes | str | Unset = field(default=UNSET, kw_only=True)
     return_previous: bool = field(default=False, kw_only=True)
     keep_ttl: bool = field(default=False, kw_only=True)
     """Whether an existing key keeps its expiry, so that `ttl` applies only to a new key."""
 
     def _change(self, fence: Fence | None) -> Mutation:
-        if checked_flag("if_absent", self.if_absent) and (
-            self.if_revision is not None or self.if_value is not None
-        ):
+        if_revision = optional_revision("if_revision", self.if_revision)
+        if_value = optional_bytes("if_value", self.if_value)
+        if checked_flag("if_absent", self.if_absent) and (if_revision, if_value) != (None, None):
             raise InvalidArgument("if_absent cannot be combined with if_revision or if_value")
         return Mutation(
             Action.PUT,
             as_bytes("value", self.value),
             self.if_absent,
-            optional_revision("if_revision", self.if_revision),
-            optional_bytes("if_value", self.if_value),
+            if_revision,
+            if_value,
             checked_ttl_ms(self.ttl),
             checked_flag("return_previous", self.return_previous),
             fence,
@@ -139,12 +161,12 @@ class Put(Write[int | PutResult]):
 
 
 @dataclass(frozen=True, slots=True)
-class Delete(Write[bool | DeleteResult]):
+class Delete(_ConditionalWrite[bool | DeleteResult]):
     """Deletes a key. The result is whether it existed, or a DeleteResult with `return_previous`."""
 
     key: bytes | str
-    if_revision: int | None = field(default=None, kw_only=True)
-    if_value: bytes | str | None = field(default=None, kw_only=True)
+    if_revision: int | Unset = field(default=UNSET, kw_only=True)
+    if_value: bytes | str | Unset = field(default=UNSET, kw_only=True)
     return_previous: bool = field(default=False, kw_only=True)
 
     def _change(self, fence: Fence | None) -> Mutation:
@@ -209,13 +231,13 @@ class Append(Write[int]):
 
 
 @dataclass(frozen=True, slots=True)
-class Touch(Write[bool]):
+class Touch(_ConditionalWrite[bool]):
     """Sets a key's TTL, or removes it if `ttl` is None. The result is whether the key existed."""
 
     key: bytes | str
     ttl: Ttl | None
-    if_revision: int | None = field(default=None, kw_only=True)
-    if_value: bytes | str | None = field(default=None, kw_only=True)
+    if_revision: int | Unset = field(default=UNSET, kw_only=True)
+    if_value: bytes | str | Unset = field(default=UNSET, kw_only=True)
 
     def _change(self, fence: Fence | None) -> Mutation:
         return Mutation(
@@ -302,6 +324,17 @@ def result_of(operation: Write[R], revision: int, extra: bytes | None) -> R:
         return operation._result(revision, result)
     except CodecError as problem:
         raise undecodable_error(as_bytes("key", operation.key), problem) from problem
+
+
+def revision_of_write(key: bytes, response: int | tuple[int, bytes]) -> int:
+    """Returns the revision in the response to a put or delete, or 0 if the key was absent.
+
+    Raises the matching error if the write was rejected.
+    """
+    if isinstance(response, int):
+        return response
+    result_of(Put(key, b""), *response)
+    return response[0]
 
 
 def _previous(result: ChangeResult) -> Record | None:

@@ -94,12 +94,15 @@ class Compare:
 
 @dataclass(frozen=True, slots=True)
 class TransactionResult:
-    """The result of `transaction`."""
+    """The result of `transaction`. It is true if the transaction `succeeded`."""
 
     succeeded: bool
     """True if all comparisons held and `then` was executed; False if `otherwise` was."""
     results: list[OperationResult]
     """The result of each executed operation, in order."""
+
+    def __bool__(self) -> bool:
+        return self.succeeded
 
 
 def checked_transaction(

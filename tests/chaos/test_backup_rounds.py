@@ -86,4 +86,4 @@ def test_every_backup_restores_to_a_state_that_the_bank_had(tmp_path: Path) -> N
             assert restore.returncode == 0, restore.stderr
             check(dict(kv.prefixed("bank/").scan()), before)
             assert kv.count(prefix="ballast/") == len(BALLAST)
-            kv.delete_range(prefix="")
+            kv.delete_range(start=b"")

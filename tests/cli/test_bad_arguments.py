@@ -115,7 +115,7 @@ CASES: list[Case] = [
         REFUSED,
     ),
     *(
-        (("scan", "--cursor", ELSEWHERE, *more), "give it alone", REFUSED)
+        (("scan", "--cursor", ELSEWHERE, *more), "another range or direction", REFUSED)
         for more in (("--prefix", "k"), ("--start", "k"), ("--end", "k"), ("--reverse",))
     ),
     (("delete-range", "--yes"), "delete-range needs --prefix, --start or --end", USAGE),

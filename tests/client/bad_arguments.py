@@ -225,6 +225,23 @@ CASES: Final[list[Case]] = [
         "then[0]: return_previous is not supported in a transaction",
     ),
     ("run", (5,), {}, "function is 5"),
+    ("update", (K, 5), {}, "function is 5"),
+    ("update", (5, len), {}, "key must be bytes or str, not int"),
+    *(("update", (K, len), {"ttl": ttl}, message) for ttl, message in BAD_TTLS),
+    ("live", (), {"prefix": None}, "prefix must be bytes or str, not NoneType"),
+    ("live", (), {"bytes_max": 0}, "bytes_max is 0"),
+    ("scan_keys", (), {"separator": ""}, "separator is empty"),
+    ("put", (K, "v"), {"if_absent": True, "if_exists": True}, "if_exists cannot be combined"),
+    *_single_key_cases("put", "if_exists", BAD_FLAGS),
+    *(
+        (name, arguments, {**bounds, "fence": fence}, message)
+        for name, arguments, bounds in (
+            ("put_many", ({K: "v"},), {}),
+            ("delete_many", ([K],), {}),
+            ("delete_range", (), {"prefix": K}),
+        )
+        for fence, message in BAD_FENCES
+    ),
     ("run", (len,), {"fence": 5}, "fence"),
     ("begin", (), {"fence": 5}, "fence"),
     ("transaction", (), {}, "names no key"),
@@ -272,7 +289,7 @@ CASES: Final[list[Case]] = [
         (n, (), {"consistent": True, "consistency": "session"}, "give only one of them")
         for n in SCANS
     ),
-    *((n, (), {"cursor": BAD_CURSORS[3][0], "prefix": K}, "give it alone") for n in SCANS),
+    *((n, (), {"cursor": BAD_CURSORS[3][0], "prefix": K}, "another range") for n in SCANS),
     *(("unpin", (bad,), {}, message) for bad, message in BAD_CURSORS[:3]),
     *_option_cases(["snapshot"], "timeout_s", BAD_TIMEOUTS),
     ("unpin", (BAD_CURSORS[3][0],), {}, "the cursor does not belong to a pinned consistent scan"),
@@ -291,7 +308,7 @@ CASES: Final[list[Case]] = [
     *_option_cases(WATCHES, "keys_only", BAD_FLAGS),
     *_option_cases(WATCHES, "timeout_s", BAD_TIMEOUTS),
     *_option_cases(("watch",), "cursor", BAD_WATCH_CURSORS),
-    ("watch", (K,), {"cursor": BAD_WATCH_CURSORS[4][0]}, "give it alone"),
+    ("watch", (K,), {"cursor": BAD_WATCH_CURSORS[4][0]}, "a watch of other keys"),
     *(("wait_for", (key,), {}, message) for key, message in BAD_KEYS),
     *(("wait_for", (K,), {"timeout_s": bad}, message) for bad, message in BAD_TIMEOUTS),
     ("wait_for", (K, "exist"), {}, "until is 'exist'; it must be one of ('exists', 'gone', 'cha"),

@@ -362,6 +362,8 @@ class FakeCluster:
         self.partitions = [FakePartition() for _ in range(partitions)]
         self.spread_leaders()
         self.epoch = 1
+        self.level = 0
+        """The feature level that cluster maps announce."""
         self.cluster_id = CLUSTER_ID
         self.limits = Limits(value_bytes_max=1 << 20)
         self.map_has_leaders = True
@@ -419,6 +421,7 @@ class FakeCluster:
         message = map_pb2.ClusterMap(
             cluster_id=self.cluster_id,
             epoch=self.epoch,
+            level=self.level,
             key_bytes_max=self.limits.key_bytes_max,
             value_bytes_max=self.limits.value_bytes_max,
             batch_bytes_max=self.limits.batch_bytes_max,

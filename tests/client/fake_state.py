@@ -147,6 +147,8 @@ class FakeState:
             self.fences[change.fence.lock] = change.fence.token
         previous = self.data.get(key) if change.returns_previous else None
         expiry_ms = 0 if change.ttl_ms is None else self.clock_ms + change.ttl_ms
+        if change.keeps_ttl and old is not None:
+            expiry_ms = old.expiry_ms
         if change.action is Action.DELETE:
             status = ChangeStatus.DONE if old is not None else ChangeStatus.ABSENT
             return self._remove(key), ChangeResult(status, 0, previous)

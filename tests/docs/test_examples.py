@@ -19,6 +19,7 @@ from typing import Any
 import pytest
 
 from kvstore import AsyncClient, LocalCluster
+from kvstore.cluster.levels import LEVEL
 from tests.client.background import in_background
 
 PAGE = Path(__file__).parents[2] / "docs" / "start" / "examples.md"
@@ -75,13 +76,23 @@ def test_the_examples_cover_the_main_operations() -> None:
     assert len(EXAMPLES) >= 11
     for name in ("put", "delete", "increment", "append", "touch", "transaction", "lock"):
         assert re.search(rf"kv\.{name}\(", text), name
-    for name in ("get_many", "put_many", "get_record", "if_absent", "if_revision", "if_value"):
+    for name in (
+        "update",
+        "live",
+        "get_many",
+        "put_many",
+        "get_record",
+        "if_absent",
+        "if_revision",
+        "if_value",
+    ):
         assert name in text
 
 
 @pytest.mark.parametrize("block", EXAMPLES)
 def test_an_example_runs_on_the_model(block: str) -> None:
     with in_background() as background:
+        background.cluster.level = LEVEL
         _run(block, ",".join(background.cluster.endpoints))
 
 

@@ -30,7 +30,7 @@ def test_every_blocking_read_of_a_snapshot_ignores_later_writes(cluster: LocalCl
         kv.put_many({"a/1": "[1]", "a/2": "[2]"})
         revision = kv.put("lease", "held", ttl=3600)
         with kv.snapshot() as then:
-            kv.delete_range(prefix="")
+            kv.delete_range(start=b"")
             kv.put("later", "1")
             assert (then.get("lease"), then.get("later"), then.count()) == (b"held", None, 3)
             assert (then.exists("lease"), then.exists("later")) == (True, False)

@@ -12,7 +12,7 @@ import pytest
 
 from kvstore.client.dispatch.routing import Routing
 from kvstore.client.lock.lock_wait import LockWaiter
-from kvstore.client.txn.transaction import AsyncTransaction
+from kvstore.client.txn.state import TxnState
 from kvstore.cluster import levels
 from kvstore.proof.judge.call import Feature
 from kvstore.proof.judge.mixed.feature_pairs import FEATURE_PAIRS
@@ -171,15 +171,15 @@ def test_a_lock_that_does_not_fence_its_partition_is_found(monkeypatch: pytest.M
 
 
 def test_a_commit_inside_run_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
-    commit = AsyncTransaction.commit
+    commit = TxnState.commit
 
-    def at_any_time(transaction: AsyncTransaction[bytes], **how: bool) -> Awaitable[None]:
-        if transaction._turn is not None:  # in `run`, which treats a second commit as a refusal
-            transaction._require_open()
-            transaction._may_commit = True
-        return commit(transaction, **how)
+    def at_any_time(state: TxnState, **how: bool) -> Awaitable[None]:
+        if state._turn is not None:  # in `run`, which treats a second commit as a refusal
+            state._require_open()
+            state._may_commit = True
+        return commit(state, **how)
 
-    monkeypatch.setattr(AsyncTransaction, "commit", at_any_time)
+    monkeypatch.setattr(TxnState, "commit", at_any_time)
     found = first_failure(monkeypatch, Feature.EXPLICIT_COMMIT)
     assert "took effect twice" in found or "told that it changed nothing" in found
 

@@ -211,8 +211,9 @@ def operation_of(args: Namespace) -> Any:
         if len(args.keys) > 1:
             raise ConfigurationError("delete takes one key here")
         args.key = args.keys[0]
-    names = [each.name for each in fields(args.operation)]
-    return args.operation(**{name: getattr(args, name) for name in names})
+    given = {each.name: getattr(args, each.name) for each in fields(args.operation)}
+    unset = {name for name in ("if_revision", "if_value") if given.get(name) is None}
+    return args.operation(**{name: each for name, each in given.items() if name not in unset})
 
 
 def result_name(operation: Operation | Write[Any]) -> str:

@@ -16,6 +16,7 @@ from kvstore.client.dispatch.responses import RetryingLane
 from kvstore.client.transport.channel import DirectChannel, OpenChannel
 from kvstore.client.transport.connection import IsSuspected, never_suspected
 from kvstore.client.transport.fork import register_fork_handler
+from kvstore.client.usage import KeysInUse
 from kvstore.errors import ClientClosed, ConfigurationError, InvalidArgument
 from kvstore.operations.arguments import checked_timeout_s
 from kvstore.security.login import NO_LOGIN, with_token
@@ -111,6 +112,7 @@ class ClientCore:
         self.dispatcher: Dispatcher | None = None
         """None until the first call."""
         self._shared: dict[type, Any] = {}
+        self.keys_in_use = KeysInUse()
         self.cleanups: set[Task[None]] = set()
         """Tasks that outlive their call, and that `close` gives time to finish."""
         self._after_callers = after_callers
@@ -221,6 +223,7 @@ class ClientCore:
         # Otherwise parent and child would write under the same client ids.
         self.random = SystemRandom()
         self._shared = {}
+        self.keys_in_use.held.clear()
         self.cleanups = set()
         if self.dispatcher is None:
             return

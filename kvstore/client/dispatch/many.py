@@ -18,18 +18,18 @@ from kvstore.client.dispatch.levels import require_versioned_rules
 from kvstore.client.dispatch.outbox import OUTBOX_BYTES_MAX
 from kvstore.client.dispatch.read_sections import ReceiptReads, read_section_for
 from kvstore.client.dispatch.sections import OPERATION_COST_BYTES
-from kvstore.codec.change import Action, Mutation
+from kvstore.client.values import ByKey
+from kvstore.codec.change import Action, Fence, Mutation
 from kvstore.codec.command import OperationKind
+from kvstore.codec.limits import Limits
 from kvstore.errors import BatchFailed, InvalidArgument, KVStoreError, Outcome
-from kvstore.operations import Put
 from kvstore.operations.arguments import as_bytes, checked_flag, checked_ttl_ms
-from kvstore.operations.operation import encode_mutation, result_of
+from kvstore.operations.operation import check_fence, encode_mutation, revision_of_write
 
 QUEUED_BYTES_MAX: Final = OUTBOX_BYTES_MAX // 8
 """The most bytes of keys and values that one call queues at a time, to leave room for others."""
 
 _PUT: Final = int(OperationKind.PUT)
-_DELETE: Final = int(OperationKind.DELETE)
 
 
 async def get_each(
@@ -84,7 +84,7 @@ def _full_keys(prefix: bytes, keys: Any) -> dict[bytes, bytes]:
 
 
 async def delete_each(
-    core: ClientCore, prefix: bytes, keys: Any, receipts: Any, timeout_s: Any
+    core: ClientCore, prefix: bytes, keys: Any, fence: Fence | None, receipts: Any, timeout_s: Any
 ) -> int:
     """Implements `AsyncClient.delete_many`: returns how many keys existed, or raises
     BatchFailed."""
@@ -93,13 +93,19 @@ async def delete_each(
     dispatcher, deadline_s = await core.begin(timeout_s)
     for key in full_keys:
         dispatcher.routing.limits.check_key(key)
+    kind, argument = encoded_delete(fence, dispatcher.routing.limits)
 
-    def submit(key: bytes, argument: bytes) -> Future[Any]:
-        return dispatcher.write(_DELETE, key, argument, deadline_s, receipts)
+    def submit(key: bytes, _argument: bytes) -> Future[Any]:
+        return dispatcher.write(kind, key, argument, deadline_s, receipts)
 
-    results = await submit_each(full_keys, submit)
-    revisions = _revisions({key[len(prefix) :]: result for key, result in results.items()})
+    revisions = _revisions(prefix, await submit_each(full_keys, submit))
     return sum([revision != 0 for revision in revisions.values()])
+
+
+def encoded_delete(fence: Fence | None, limits: Limits) -> tuple[int, bytes]:
+    """Returns the operation kind and argument that delete a key. Raises InvalidArgument."""
+    kind, argument = encode_mutation(b"any", Mutation(Action.DELETE, fence=fence), limits)
+    return int(kind), argument
 
 
 async def put_each(
@@ -108,6 +114,7 @@ async def put_each(
     items: Any,
     ttl: Any,
     keep_ttl: Any,
+    fence: Fence | None,
     receipts: Any,
     timeout_s: Any,
 ) -> dict[bytes, int]:
@@ -120,60 +127,55 @@ async def put_each(
     if len(pairs) != len(items):
         raise InvalidArgument("a key appears in items twice, as bytes and as str")
     ttl_ms, keeps_ttl = checked_ttl_ms(ttl), checked_flag("keep_ttl", keep_ttl)
-    is_plain = ttl_ms is None and not keeps_ttl
+    is_plain = ttl_ms is None and not keeps_ttl and fence is None
     receipts = checked_receipts(receipts)
     dispatcher, deadline_s = await core.begin(timeout_s)
     limits = dispatcher.routing.limits
     for key, value in pairs.items():
         limits.check_key(key)
         limits.check_value(value)
+    check_fence(fence, limits)
     if keeps_ttl:
         await require_versioned_rules(dispatcher, deadline_s, "keep_ttl")
 
     def submit(key: bytes, value: bytes) -> Future[Any]:
         if is_plain:
             return dispatcher.write(_PUT, key, value, deadline_s, receipts)
-        change = Mutation(Action.PUT, value, ttl_ms=ttl_ms, keeps_ttl=keeps_ttl)
+        change = Mutation(Action.PUT, value, ttl_ms=ttl_ms, fence=fence, keeps_ttl=keeps_ttl)
         kind, argument = encode_mutation(key, change, limits)
         return dispatcher.write(kind, key, argument, deadline_s, receipts)
 
-    outcomes: dict[bytes, Any] = {}
-    for full, result in (await submit_each(pairs, submit)).items():
-        key = full[len(prefix) :]
-        outcomes[key] = result if is_plain else _put_outcome(key, result)
-    return _revisions(outcomes)
+    return _revisions(prefix, await submit_each(pairs, submit))
 
 
-def _revisions(outcomes: dict[bytes, Any]) -> dict[bytes, int]:
-    """Returns the revision of each key's write. Raises BatchFailed if any outcome is an error."""
+def _revisions(prefix: bytes, outcomes: dict[bytes, Any]) -> dict[bytes, int]:
+    """Returns the revision of each key's write, by key without `prefix`.
+
+    Raises BatchFailed if any write failed or was rejected.
+    """
     done: dict[bytes, int] = {}
     failed: dict[bytes, KVStoreError] = {}
-    for key, outcome in outcomes.items():
+    for full, outcome in outcomes.items():
+        key = full[len(prefix) :]
         if isinstance(outcome, KVStoreError):
             failed[key] = outcome
-        else:
-            done[key] = outcome
+            continue
+        try:
+            done[key] = outcome if isinstance(outcome, int) else revision_of_write(key, outcome)
+        except KVStoreError as problem:
+            failed[key] = problem
     if not failed:
         return done
     unknown = sum(each.outcome is Outcome.UNKNOWN for each in failed.values())
     key, first = next(iter(failed.items()))
-    raise BatchFailed(
+    error = BatchFailed(
         f"{len(done)} keys were written, {len(failed) - unknown} were not and {unknown} may have "
         f"been; the first of these, {key!r}: {first}",
         done,
         failed,
-    ) from first
-
-
-def _put_outcome(key: bytes, result: Any) -> int | KVStoreError:
-    """Returns the revision of a put with a TTL, or the error if the put failed or was refused."""
-    if isinstance(result, KVStoreError):
-        return result
-    try:
-        result_of(Put(key, b""), *result)
-    except KVStoreError as problem:
-        return problem
-    return int(result[0])
+    )
+    error.done, error.failed = ByKey(done), ByKey(failed)
+    raise error from first
 
 
 async def submit_each(

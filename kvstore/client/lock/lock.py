@@ -14,17 +14,21 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from asyncio import AbstractEventLoop, Task
-from collections.abc import Callable
+from collections.abc import AsyncGenerator, Callable
 from functools import partial
 from random import Random, SystemRandom
 from typing import TYPE_CHECKING, Final, Self
 
 from kvstore.client.dispatch.core import running_loop
-from kvstore.client.lock.holder import checked_holder, holder_in, new_owner
+from kvstore.client.lock.holder import checked_holder, holder_in, new_owner, require_lock
 from kvstore.client.lock.lock_queue import LockQueue, LockQueueHead
+from kvstore.client.lock.lock_use import LockUse
 from kvstore.client.lock.lock_wait import ClockPair, LockWaiter
 from kvstore.client.lock.renewals import Renewals, checked_renewed_ttl_s, log, run_shielded
 from kvstore.client.transport.fork import register_fork_handler, reset_if_forked
+from kvstore.client.usage import HeldKey, current_caller
+from kvstore.client.watch.follow import follow
+from kvstore.client.watch.watch import parse_watch_arguments
 from kvstore.codec.change import Fence
 from kvstore.errors import (
     ClientClosed,
@@ -70,6 +74,9 @@ class Lock:
     warning to the logger "kvstore.client". After a fork, only the parent holds the lock. A Lock
     object serves one holder at a time, so each task or thread needs its own.
 
+    The lock is stored under its name, so give it a name that none of your data has. `delete_range`
+    spares the locks that its client holds, and scans and watches with a codec skip all locks.
+
     Waiters get the lock in order of arrival. A waiter that dies delays the others by at most its
     `ttl`, as a holder does. While there are waiters, the lock uses extra keys that begin with its
     name followed by "/queue/".
@@ -109,6 +116,8 @@ class Lock:
         self._renewer: Task[None] | None = None
         self._is_inherited = False
         """Whether this process was forked, directly or not, from the one that held the lock."""
+        self._held = HeldKey(is_lock=True)
+        self._use = LockUse(self.name)
         register_fork_handler(self, Lock._on_fork)
 
     def _on_fork(self) -> None:
@@ -174,7 +183,7 @@ class Lock:
         return self
 
     async def __aexit__(self, *_error: object) -> None:
-        await self.release()
+        await self._release()
 
     async def acquire(self, *, blocking: bool = True) -> bool:
         """Waits until the lock is acquired, and returns True. Raises LockTimeout at the timeout.
@@ -182,6 +191,10 @@ class Lock:
         With `blocking=False`, the call tries once, and returns False if the lock is taken. It never
         overtakes the waiters in the queue.
         """
+        return await self._acquire_for(current_caller(), blocking=blocking)
+
+    async def _acquire_for(self, caller: object, *, blocking: bool) -> bool:
+        self._use.check_acquire(caller, is_in_use=self._token is not None or bool(self._owner))
         try:
             await self._acquire(blocking=checked_flag("blocking", blocking))
         except LockTimeout:
@@ -191,11 +204,6 @@ class Lock:
         return True
 
     async def _acquire(self, *, blocking: bool) -> None:
-        if self._token is not None or self._owner:
-            raise RuntimeError(
-                f"this object for lock {self.name!r} is in use: it holds the lock, or waits for it."
-                " Call kv.lock once in each thread or task"
-            )
         self._loop = running_loop()
         self._owner = new_owner(self._random, is_named=bool(self._holder))
         self._lost_reason, self._is_inherited = None, False
@@ -211,6 +219,7 @@ class Lock:
         )
         token = await self._wait_or_leave(waiter, blocking=blocking)
         self._token, self._renewed_s = token, waiter.renewed_s
+        self._client._core.keys_in_use.held[self._queue.key] = self._held
         self._renewer = self._loop.create_task(self._keep_renewing())
         self._next_waiters = None
         if waiter.was_queued:
@@ -273,6 +282,10 @@ class Lock:
 
     async def release(self) -> None:
         """Releases the lock, or does nothing if it is not held. Never raises a KVStoreError."""
+        if self._use.may_release(is_held=self._is_acquired):
+            await self._release()
+
+    async def _release(self) -> None:
         if not self._is_acquired:
             return
         loss = self._describe_loss() if self.is_lost else ""
@@ -281,6 +294,7 @@ class Lock:
         if renewer is not None:
             renewer.cancel()
         self._token = None
+        self._client._core.keys_in_use.let_go(self._queue.key, self._held)
         if loss:
             log.warning("%s", loss)
         await run_shielded(partial(self._hand_over, value, was_lost=bool(loss)))
@@ -290,8 +304,34 @@ class Lock:
 
         That is the `holder` that was passed to `lock` or `campaign`, or else a random id in hex.
         """
+        self._use.expected.mark_used()
         record = await self._client.get_record(self.name, timeout_s=self._timeout_s)
-        return None if record is None else holder_in(self.name, record)
+        if record is None:
+            return None
+        require_lock(self.name, record)
+        return holder_in(record.value)
+
+    def watch_holder(self) -> AsyncGenerator[bytes | None, None]:
+        """Yields who holds the lock now, as `holder` returns it, and then each change of that.
+
+        Use it to observe an election. Renewals are no changes, and None may come between two
+        holders. The loop outlasts outages, but may miss holders that came and went during one.
+        """
+        self._use.expected.mark_used()
+        return self._holders()
+
+    async def _holders(self) -> AsyncGenerator[bytes | None, None]:
+        await self.holder()  # refuses a key that is not a lock
+        since = parse_watch_arguments(b"", self._queue.key, None, None, None, None, snapshot=True)
+        last: bytes | None = b""  # no holder's name
+        async with contextlib.aclosing(
+            follow(self._client._core, since, self._timeout_s)
+        ) as batches:
+            async for batch in batches:
+                values = [change.value for change in batch.changes]
+                for value in values or ([None] if batch.is_first else []):
+                    if (holder := None if value is None else holder_in(value)) != last:
+                        yield (last := holder)
 
     async def _wait_for_possible_loss(self, other: asyncio.Future[None]) -> None:
         """Waits until `is_lost` may have become true, or until `other` is done."""

@@ -10,12 +10,14 @@ from kvstore.client.dispatch.core import ClientCore
 from kvstore.codec.change import Fence
 from kvstore.codec.record import Record
 from kvstore.operations import Compare, Operation, TransactionResult
+from kvstore.operations.arguments import UNSET, Unset
 
 
 class LockClient(Protocol):
     """The AsyncClient methods that locks and registrations use. The client must have no codec."""
 
     _core: ClientCore
+    _prefix: bytes
 
     def index_of(self, key: bytes) -> int:
         """Returns the highest log index that the client has seen in the partition of `key`."""
@@ -36,7 +38,7 @@ class LockClient(Protocol):
     async def _renew(self, key: bytes, ttl: float, *, if_value: bytes, timeout_s: float) -> bool:
         """Sets the TTL of `key` if it has the value `if_value`. Returns whether `key` exists."""
 
-    async def delete(self, key: bytes, *, if_value: bytes | None = None) -> bool:
+    async def delete(self, key: bytes, *, if_value: bytes | Unset = UNSET) -> bool:
         """Deletes `key`, and returns whether it existed."""
 
     async def transaction(

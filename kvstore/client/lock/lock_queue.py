@@ -35,6 +35,7 @@ from dataclasses import dataclass
 from itertools import chain
 from typing import TYPE_CHECKING, Final
 
+from kvstore.client.lock_records import QUEUE_INFIX, QUEUE_MARKER
 from kvstore.client.watch.change import Change
 from kvstore.codec.limits import KEY_BYTES_MAX
 from kvstore.codec.record import Record
@@ -51,7 +52,6 @@ MARKER_TTL_S_MIN: Final = 10.0
 Waiters renew the marker more often than this, so a waiter with a short TTL cannot make it expire
 while others still wait.
 """
-_QUEUE_INFIX: Final = b"/queue/"
 _ARRIVAL_DIGITS: Final = 16
 _OWNER_DIGITS: Final = 32
 _GIVEN: Final = b"given"
@@ -144,7 +144,7 @@ class LockQueue:
         """Returns the writes that create or renew a queue entry and the queue's marker key."""
         return [
             Put(entry_key, _encode_ttl(ttl_s), ttl_s),
-            Put(self._marker, b"", max(ttl_s, MARKER_TTL_S_MIN)),
+            Put(self._marker, QUEUE_MARKER, max(ttl_s, MARKER_TTL_S_MIN)),
         ]
 
     async def give_to_first(self, head: LockQueueHead, timeout_s: float) -> None:
@@ -243,7 +243,7 @@ def _marker_key(prefix: bytes, name: bytes) -> bytes:
     too long or would belong to another partition than the lock.
     """
     full = prefix + name
-    marker = name + _QUEUE_INFIX
+    marker = name + QUEUE_INFIX
     if routing_key(full) == full:
         marker += b"{%s}/" % full
     is_together = routing_key(prefix + marker) == routing_key(full)

@@ -3,20 +3,25 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
 from contextlib import suppress
-from functools import partial
-from typing import TYPE_CHECKING, Self
+from typing import TYPE_CHECKING, Final, Generic, Self
 
 from kvstore.client.lock.renewals import Renewals, checked_renewed_ttl_s, log, run_shielded
 from kvstore.client.transport.fork import register_fork_handler
-from kvstore.errors import ClientClosed, ConditionFailed, KVStoreError, Outcome
+from kvstore.client.usage import ExpectedUse, HeldKey
+from kvstore.client.values import V
+from kvstore.errors import ClientClosed, ConditionFailed, InvalidArgument, KVStoreError, Outcome
 from kvstore.operations.arguments import TIMEOUT_S_MAX, Ttl, as_bytes
 
 if TYPE_CHECKING:
     from kvstore.client.lock.lock_client import LockClient
 
+_VALUES_MAX: Final = 8
+"""How many values a registration remembers while its updates have unknown outcomes."""
 
-class Registration:
+
+class Registration(Generic[V]):
     """A key that exists while a block runs. `AsyncClient.register` returns it.
 
     Entering the block writes the key, or raises the error of that write. From then on, the client
@@ -32,15 +37,29 @@ class Registration:
     """The registered key."""
 
     def __init__(
-        self, client: LockClient, key: bytes | str, value: bytes, ttl: Ttl, timeout_s: float
+        self,
+        client: LockClient,
+        key: bytes | str,
+        value: bytes,
+        ttl: Ttl,
+        timeout_s: float,
+        encode: Callable[[str, V | str], bytes] = as_bytes,
     ) -> None:
         self.key = as_bytes("key", key)
         self._client = client
-        self._value = value
+        self._encode = encode
+        self._values = [value]
+        """The values that the key may have, oldest first. Several while an update is in doubt."""
+        self._updating = asyncio.Lock()
         self._ttl_s = checked_renewed_ttl_s(ttl, "a registration")
         self._timeout_s = timeout_s
         self._renewer: asyncio.Task[None] | None = None
         self._is_entered = False
+        self._held = HeldKey(is_lock=False)
+        problem = (
+            "the registration was never entered, so it wrote nothing. Use it in a `with` block"
+        )
+        self._use = ExpectedUse("register", self.key, problem)
         register_fork_handler(self, Registration._on_fork)
 
     def _on_fork(self) -> None:
@@ -52,10 +71,11 @@ class Registration:
     async def __aenter__(self) -> Self:
         if self._is_entered:
             raise RuntimeError(f"the registration of {self.key!r} is already active")
+        self._use.mark_used()
         self._is_entered = True
         try:
             put = self._client.put
-            await put(self.key, self._value, ttl=self._ttl_s, timeout_s=self._timeout_s)
+            await put(self.key, self._values[-1], ttl=self._ttl_s, timeout_s=self._timeout_s)
         except BaseException as problem:
             if isinstance(problem, KVStoreError) and problem.outcome is Outcome.DEFINITE:
                 self._is_entered = False
@@ -63,10 +83,31 @@ class Registration:
             raise
         self._renewer = asyncio.create_task(self._keep_renewing())
         self._client._core.shared(Renewals).endings[self._end] = None
+        self._client._core.keys_in_use.held[self._client._prefix + self.key] = self._held
         return self
 
     async def __aexit__(self, *_error: object) -> None:
         await self._end()
+
+    async def update(self, value: V | str, *, timeout_s: float | None = None) -> None:
+        """Changes the registered value. The key keeps its TTL, and the client renews it.
+
+        After OutcomeUnknown, the client renews whichever value the key has.
+        """
+        data = self._encode("value", value)
+        timeout_s = self._timeout_s if timeout_s is None else timeout_s
+        async with self._updating:
+            if not self._is_entered:
+                raise InvalidArgument(f"{self.key!r} is not registered: update it inside `with`")
+            before = self._values
+            self._values = [*before[1 - _VALUES_MAX :], data]
+            try:
+                await self._client.put(self.key, data, ttl=self._ttl_s, timeout_s=timeout_s)
+            except KVStoreError as problem:
+                if problem.outcome is Outcome.DEFINITE:
+                    self._values = before
+                raise
+            self._values = [data]
 
     async def _end(self) -> None:
         if not self._is_entered:
@@ -75,7 +116,14 @@ class Registration:
         if renewer is not None:
             renewer.cancel()
         self._client._core.shared(Renewals).endings.pop(self._end, None)
-        await run_shielded(partial(self._client.delete, self.key, if_value=self._value))
+        self._client._core.keys_in_use.let_go(self._client._prefix + self.key, self._held)
+        await run_shielded(self._delete)
+
+    async def _delete(self) -> None:
+        async with self._updating:
+            for value in self._values:
+                with suppress(ConditionFailed):
+                    await self._client.delete(self.key, if_value=value)
 
     async def _keep_renewing(self) -> None:
         """Renews the key after each third of its TTL, and more often after a failure."""
@@ -96,11 +144,12 @@ class Registration:
 
     async def _renew(self, timeout_s: float) -> bool:
         """Resets the TTL, or writes the key if it is absent. Returns False for another value."""
-        client, key, value, ttl_s = self._client, self.key, self._value, self._ttl_s
+        client, key, values, ttl_s = self._client, self.key, self._values, self._ttl_s
+        for value in values:
+            with suppress(ConditionFailed):
+                if await client._renew(key, ttl_s, if_value=value, timeout_s=timeout_s):
+                    return True
         with suppress(ConditionFailed):
-            if await client._renew(key, ttl_s, if_value=value, timeout_s=timeout_s):
-                return True
-        with suppress(ConditionFailed):
-            await client.put(key, value, ttl=ttl_s, if_absent=True, timeout_s=timeout_s)
+            await client.put(key, self._values[-1], ttl=ttl_s, if_absent=True, timeout_s=timeout_s)
             return True
-        return False
+        return values is not self._values  # an update has written the key meanwhile

@@ -15,15 +15,18 @@ from typing import Any, Final, TypeVar
 from kvstore.client.consistency import Receipt
 from kvstore.client.dispatch.core import ClientCore
 from kvstore.client.dispatch.dispatcher import Dispatcher
+from kvstore.client.dispatch.many import encoded_delete
 from kvstore.client.dispatch.read_sections import ScanSection
+from kvstore.client.lock_records import without_locks
 from kvstore.client.outcomes import gather_outcomes
 from kvstore.client.scan.ranges import ScanRange
 from kvstore.client.scan.scan import begin_scan, next_entries, only_key
 from kvstore.client.scan.scan_part import LivePageSource, PageSource
 from kvstore.cluster.ids import PartitionId
-from kvstore.codec.command import OperationKind
+from kvstore.codec.change import Fence
 from kvstore.codec.scan import Scan
 from kvstore.errors import OutcomeUnknown
+from kvstore.operations.operation import revision_of_write
 
 T = TypeVar("T")
 
@@ -41,8 +44,6 @@ CountProgress = Callable[[int], None]
 """Called with the number of keys counted so far."""
 DeleteProgress = Callable[[int], None]
 """Called with the number of keys deleted so far."""
-
-_DELETE: Final = int(OperationKind.DELETE)
 
 
 async def count_keys(
@@ -102,6 +103,7 @@ async def all_or_first_error(jobs: Iterable[Coroutine[Any, Any, T]]) -> list[T]:
 async def delete_keys(
     core: ClientCore,
     key_range: ScanRange,
+    fence: Fence | None,
     progress: DeleteProgress,
     receipts: list[Receipt] | None,
     timeout_s: float | None,
@@ -109,28 +111,37 @@ async def delete_keys(
     """Deletes the keys in `key_range`, and returns the count. `timeout_s` applies to each page.
 
     Raises the error of a failed delete. The pages already reported to `progress` stay deleted.
+    The locks that the client holds stay too, with their queues.
     """
     effective_timeout_s = core.checked_timeout_s(timeout_s)
     dispatcher, _ = await core.begin(effective_timeout_s)
-    deleted = 0
+    delete, deleted = encoded_delete(fence, dispatcher.routing.limits), 0
     scan = begin_scan(
         core, b"", only_key, (key_range, key_range.cursor()), timeout_s=effective_timeout_s
     )
     async with aclosing(scan) as keys:
         while page := await next_entries(keys, DELETED_KEYS_MAX):
-            deleted += await _delete_page(dispatcher, page, receipts, effective_timeout_s)
+            page = without_locks(page, core.keys_in_use.locks())
+            deleted += await _delete_page(dispatcher, page, delete, receipts, effective_timeout_s)
             progress(deleted)
     return deleted
 
 
 async def _delete_page(
-    dispatcher: Dispatcher, page: Sequence[bytes], receipts: list[Receipt] | None, timeout_s: float
+    dispatcher: Dispatcher,
+    page: Sequence[bytes],
+    delete: tuple[int, bytes],
+    receipts: list[Receipt] | None,
+    timeout_s: float,
 ) -> int:
-    """Deletes the keys of `page`, retrying unknown outcomes, and returns how many existed."""
-    deleted = 0
+    """Deletes the keys of `page`, retrying unknown outcomes, and returns how many existed.
+
+    `delete` is the kind and the argument of the operation.
+    """
+    (kind, argument), deleted = delete, 0
     for attempt in range(1, ATTEMPTS_MAX + 1):
         deadline_s = dispatcher.loop.time() + timeout_s
-        writes = [dispatcher.write(_DELETE, key, b"", deadline_s, receipts) for key in page]
+        writes = [dispatcher.write(kind, key, argument, deadline_s, receipts) for key in page]
         outcomes = await gather_outcomes(writes)
         unknown: list[bytes] = []
         for key, outcome in zip(page, outcomes, strict=True):
@@ -140,7 +151,7 @@ async def _delete_page(
                 raise outcome
             else:
                 # If a retry finds the key absent, the earlier attempt deleted it.
-                deleted += outcome != 0 or attempt > 1
+                deleted += revision_of_write(key, outcome) != 0 or attempt > 1
         if not unknown:
             break
         page = unknown

@@ -11,7 +11,7 @@ from kvstore.codec.scan import prefix_end
 from kvstore.codec.tags import routing_key
 from kvstore.codec.tokens import Cursor, decode_cursor
 from kvstore.errors import InvalidArgument
-from kvstore.operations.arguments import checked_flag, checked_limit, optional_bytes
+from kvstore.operations.arguments import UNSET, checked_flag, checked_limit, optional_bytes
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,6 +25,9 @@ class ScanRange:
     keys_only: bool = False
     reverse: bool = False
     """Whether the order is descending."""
+    separator: bytes = b""
+    """If given, the keys that contain it from the offset `level_at` on are listed as one name."""
+    level_at: int = 0
 
     @property
     def is_empty(self) -> bool:
@@ -44,15 +47,30 @@ class ScanRange:
             return range(count)
         return [partition_for(tagged, count)]
 
+    def name_of(self, key: bytes) -> bytes:
+        """Returns `key` up to and including the first separator of its level, or all of `key`."""
+        at = key.find(self.separator, self.level_at) if self.separator else -1
+        return key if at < 0 else key[: at + len(self.separator)]
+
     def rest_after(self, key: bytes) -> ScanRange:
-        """Returns the rest of the range after `key`, in scan direction."""
+        """Returns the rest of the range after `key` and all keys of its name, in scan direction.
+
+        The rest never exceeds the range, even if `key` comes from a forged cursor.
+        """
+        name = self.name_of(key)
         if self.reverse:
-            return replace(self, end=key)
-        return replace(self, start=key + b"\0")
+            return replace(self, end=name if self.end is None else min(name, self.end))
+        has_more_keys = self.separator and self.separator in name[self.level_at :]
+        after = prefix_end(name) if has_more_keys else name + b"\0"
+        return (
+            replace(self, limit=0) if after is None else replace(self, start=max(after, self.start))
+        )
 
     def cursor(self) -> Cursor:
         """Returns the cursor at the start of a scan of this range."""
-        return Cursor("", self.start, self.end, self.reverse, None)
+        return Cursor(
+            "", self.start, self.end, self.reverse, None, is_one_level=bool(self.separator)
+        )
 
 
 def is_within(prefix: bytes, start: bytes, end: bytes | None) -> bool:
@@ -88,25 +106,48 @@ def parse_scan_arguments(
     cursor: object,
     *,
     keys_only: bool = False,
+    separator: object = None,
 ) -> tuple[ScanRange, Cursor]:
-    """Returns a scan's range and starting position. A `cursor` supplies both.
+    """Returns a scan's range and starting position. A `cursor` alone supplies both.
 
-    Raises InvalidArgument if the cursor is invalid, or is given together with a range or direction.
+    Raises InvalidArgument if the cursor is invalid, or belongs to another range or direction.
     """
+    key_range = replace(
+        parse_range(client_prefix, prefix, start, end, limit),
+        keys_only=keys_only,
+        reverse=checked_flag("reverse", reverse),
+    )
+    if (between := optional_bytes("separator", separator)) is not None:
+        if not between:
+            raise InvalidArgument("separator is empty; give one such as '/', or omit it")
+        level_at = len(client_prefix) + len(optional_bytes("prefix", prefix) or b"")
+        key_range = replace(key_range, separator=between, level_at=level_at)
     if cursor is None:
-        key_range = parse_range(client_prefix, prefix, start, end, limit)
-        is_reverse = checked_flag("reverse", reverse)
-        key_range = replace(key_range, keys_only=keys_only, reverse=is_reverse)
         return key_range, key_range.cursor()
-    if prefix is not None or start is not None or end is not None or reverse:
-        raise InvalidArgument(
-            "cursor is given together with prefix, start, end or reverse; a cursor has its scan's "
-            "range and direction: give it alone"
-        )
     found = decoded_cursor(cursor)
     if not is_within(client_prefix, found.start, found.end):
         raise InvalidArgument(f"the cursor's scan covers keys outside the prefix {client_prefix!r}")
-    return ScanRange(found.start, found.end, checked_limit(limit), keys_only, found.reverse), found
+    has_range = any(each is not None for each in (prefix, start, end, separator))
+    is_other_range = (found.start, found.end) != (key_range.start, key_range.end)
+    if found.is_one_level != bool(key_range.separator):
+        raise InvalidArgument("pass the same prefix and separator as for the cursor's first page")
+    if (has_range and is_other_range) or (reverse and not found.reverse):
+        raise InvalidArgument(
+            "the cursor belongs to a scan with another range or direction; pass the same prefix,"
+            " start, end and reverse as for the first page"
+        )
+    return replace(key_range, start=found.start, end=found.end, reverse=found.reverse), found
+
+
+def parse_deleted_range(
+    client_prefix: bytes, prefix: object, start: object, end: object
+) -> ScanRange:
+    """Returns the range of `delete_range`, which needs at least one of its three arguments."""
+    if all(each is None or each is UNSET for each in (prefix, start, end)):
+        raise InvalidArgument(
+            "delete_range needs prefix, start or end; to delete all keys, pass start=b''"
+        )
+    return parse_range(client_prefix, prefix, start, end)
 
 
 def decoded_cursor(cursor: object) -> Cursor:

@@ -17,27 +17,33 @@ from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine
 from dataclasses import replace
 from heapq import heapify, heappop, heapreplace
 from random import Random
-from typing import Any, Final, Generic, Self, TypeVar
+from typing import Any, Final, Generic, NoReturn, Self, TypeVar
 
 from kvstore.client.consistency import Consistency, Level, Receipt, checked_receipts
 from kvstore.client.dispatch.core import ClientCore
 from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.dispatch.read_sections import scan_section_for
 from kvstore.client.dispatch.sections import PAGE_BYTES_MAX
+from kvstore.client.lock_records import is_lock_record
 from kvstore.client.scan.ranges import ScanRange
 from kvstore.client.scan.scan_part import (
+    LEVEL_KEYS_MIN,
     VIEW_ACTION_TIMEOUT_S,
     LivePageSource,
     PageSource,
     PartitionScan,
     send_view_action,
 )
+from kvstore.client.values import value_of
 from kvstore.codec.scan import Page, Scan, ViewAction
 from kvstore.codec.tokens import Cursor, encode_cursor
 from kvstore.errors import InvalidArgument, ResourceExhausted, ScanExpired
 from kvstore.operations.arguments import checked_flag
+from kvstore.operations.warning import warn
 
 T = TypeVar("T")
+Convert = Callable[[bytes, bytes], T | None]
+"""Builds an entry from a key without the client's prefix and its record; None skips the key."""
 
 BUFFER_BYTES_TARGET: Final = 8 << 20
 """The target for the bytes that one scan buffers: two pages per partition, in total."""
@@ -68,6 +74,7 @@ class ScanMerger:
     def __init__(self, key_range: ScanRange, since: Cursor, pages: PageSource) -> None:
         """`since` is the starting position. For a consistent scan, it includes the snapshot id."""
         self._range = key_range
+        self.start = key_range.start
         self._pages = pages
         self._since = since
         self.is_consistent = since.view != 0
@@ -78,7 +85,8 @@ class ScanMerger:
         self._is_pinned = False
         """Whether the snapshots stay open after this scan ends, for another scan to resume."""
         self._is_over = False
-        self.was_cancelled = False
+        self.was_interrupted = False
+        """Whether a cancellation or an error has ended the scan early."""
         self._yielded = 0
         self._parts: list[PartitionScan] = []
         self._paused_s = 0.0
@@ -102,22 +110,21 @@ class ScanMerger:
     async def entries(
         self,
         start: Callable[[], Awaitable[Dispatcher]],
-        convert: Callable[[bytes, bytes], T],
+        convert: Convert[T],
         prefix_bytes: int,
     ) -> AsyncGenerator[T, None]:
         """Yields `convert(key, record)` in order, with the first `prefix_bytes` cut off keys."""
         try:
             dispatcher = await start()
-        except asyncio.CancelledError:
-            self.was_cancelled = True
+            parts = self._parts = self._start_partition_scans(dispatcher)
+        except (asyncio.CancelledError, Exception):
+            self.was_interrupted = True
             raise
-        parts = self._parts = self._start_partition_scans(dispatcher)
         if self.is_consistent:
             self._keep_alive_later(dispatcher)
         limit = self._range.limit
         order: Callable[[bytes], Any] = _DescendingKey if self._range.reverse else bytes
         try:
-            # Partitions share no keys, so the heap never compares the partition numbers.
             firsts = [(number, await part.next_page()) for number, part in enumerate(parts)]
             heap = [(order(row[0]), number, row) for number, row in firsts if row is not None]
             heapify(heap)
@@ -126,10 +133,12 @@ class ScanMerger:
                 self.revisions = {n: at for n, at in enumerate(revisions) if at is not None}
             while heap and self._yielded != limit:
                 _, number, (key, record) = heap[0]
-                entry = convert(key[prefix_bytes:], record)
+                # Several partitions may have keys of the same name.
+                entry = None if key == self.last else convert(key[prefix_bytes:], record)
                 self.last = key
-                yield entry
-                self._yielded += 1
+                if entry is not None:
+                    yield entry
+                    self._yielded += 1
                 row = next(parts[number].rows, None)
                 if row is None and self._yielded != limit:
                     row = await parts[number].next_page()
@@ -138,8 +147,11 @@ class ScanMerger:
                 else:
                     heapreplace(heap, (order(row[0]), number, row))
         except asyncio.CancelledError:
-            self.was_cancelled = True
+            self.was_interrupted = True
             self._close(dispatcher)
+            raise
+        except Exception:
+            self.was_interrupted = True
             raise
         finally:
             # Wait only briefly for slow nodes: they release the snapshots without us.
@@ -168,7 +180,9 @@ class ScanMerger:
             PAGE_BYTES_MAX, max(PAGE_BYTES_MIN, BUFFER_BYTES_TARGET // (2 * len(scanned)))
         )
         limit = 0
-        if key_range.limit is not None:
+        if key_range.separator:
+            limit = LEVEL_KEYS_MIN
+        elif key_range.limit is not None:
             # Twice the fair share: enough for nearly every partition, without asking for all.
             limit = min(key_range.limit, 2 * -(-key_range.limit // len(scanned)) + 16)
         query = Scan(
@@ -212,13 +226,17 @@ class ScanMerger:
 
 
 def interrupted_error() -> ScanExpired:
-    """Returns the error for continuing a scan after it was cancelled.
+    """Returns the error for continuing a scan after it was cancelled, or has failed.
 
     Ending silently instead would make the scan look complete.
     """
     return ScanExpired(
         "the scan was interrupted, and cannot continue; resume with `scan(cursor=…)` and its cursor"
     )
+
+
+async def _refuse_to_continue() -> NoReturn:
+    raise interrupted_error()
 
 
 def close_views(dispatcher: Dispatcher, view: int, partitions: int) -> list[Future[Page]]:
@@ -244,7 +262,7 @@ class AsyncScan(Generic[T]):
         wanted: ScanRange,
         since: Cursor,
         asking: PageSource,
-        convert: Callable[[bytes, bytes], T],
+        convert: Convert[T],
         *,
         views: Random | None,
         prefix: bytes = b"",
@@ -264,13 +282,20 @@ class AsyncScan(Generic[T]):
         self._merge = ScanMerger(wanted, since, asking)
         self._entries = self._merge.entries(start, convert, len(prefix))
 
+    def __bool__(self) -> bool:
+        problem = (
+            "an async scan is true even if it has no entries. Use `await anext(scan, None)` or"
+            " `count`. To tell a scan from None, use `is not None`"
+        )
+        warn("scan", self._merge.start[len(self._prefix) :], problem)
+        return True
+
     def __aiter__(self) -> Self:
         return self
 
     def __anext__(self) -> Coroutine[Any, Any, T]:
-        if self._merge.was_cancelled:
-            raise interrupted_error()
-        return self._entries.__anext__()
+        # Raising here, and not in a coroutine, would crash CPython 3.11 in `anext(scan, None)`.
+        return _refuse_to_continue() if self._merge.was_interrupted else self._entries.__anext__()
 
     async def aclose(self) -> None:
         """Ends the scan and releases its resources. Calling it again is harmless."""
@@ -278,11 +303,11 @@ class AsyncScan(Generic[T]):
 
     @property
     def cursor(self) -> str:
-        """The position after the last entry returned. Pass it to `scan(cursor=…)` to resume.
+        """The position after the last entry returned. It is never empty, not even at the end.
 
-        A cursor works at any time, in any client of the same cluster. It includes the range and
-        direction, but not the limit. The resumed scan sees new writes only to keys that are still
-        ahead of the cursor.
+        Pass it to `scan(cursor=…)` to resume, at any time and in any client of the same cluster. It
+        includes the range and direction, but not the limit. The resumed scan sees new writes only
+        to keys that are still ahead of the cursor.
         """
         return self._merge.cursor(self._merge.last)
 
@@ -325,14 +350,14 @@ class AsyncScan(Generic[T]):
 def begin_scan(
     core: ClientCore,
     prefix: bytes,
-    convert: Callable[[bytes, bytes], T],
+    convert: Convert[T],
     request: tuple[ScanRange, Cursor],
     consistent: bool = False,
     consistency: Level = Consistency.LINEARIZABLE,
     receipts: list[Receipt] | None = None,
     timeout_s: float | None = None,
 ) -> AsyncScan[T]:
-    """Implements `AsyncClient.scan`. `convert` builds an entry from unprefixed key and record."""
+    """Implements `AsyncClient.scan`."""
     key_range, since = request
     has_view = checked_flag("consistent", consistent) or since.view != 0
     kind, bound = scan_section_for(consistency, consistent=has_view)
@@ -345,6 +370,16 @@ def begin_scan(
 
     view_random = core.random if consistent else None
     return AsyncScan(start, key_range, since, pages, convert, views=view_random, prefix=prefix)
+
+
+def key_and_value(decode: Callable[[bytes, bytes], T]) -> Convert[tuple[bytes, T]]:
+    """Returns the conversion of rows to the entries of `scan`, which skips locks if a codec
+    provides `decode`."""
+    if decode is value_of:
+        return lambda key, record: (key, decode(key, record))
+    return lambda key, record: (
+        None if is_lock_record(key, value_of(key, record)) else (key, decode(key, record))
+    )
 
 
 def only_key(key: bytes, _record: bytes) -> bytes:

@@ -27,6 +27,9 @@ VIEW_ACTION_TIMEOUT_S: Final = 1.0
 STAGE_S_MAX: Final = 40.0
 """The longest that a job reads from one scan. The cluster's history must reach back that far."""
 _QUICK_START_S: Final = 0.5
+LEVEL_KEYS_MIN: Final = 16
+"""The keys in the first and smallest page of a scan that lists one level."""
+_LEVEL_KEYS_MAX: Final = 4096
 
 Row = tuple[bytes, bytes]
 """A key and its stored record. The record is empty in a keys-only scan."""
@@ -109,13 +112,25 @@ class PartitionScan:
             self._next = None
             if self._query.view:
                 self._check_revision(page)
-            self.rows = zip(page.keys, page.records or repeat(b""), strict=False)
+            keys = self._names_in(page) if self._rest.separator else page.keys
+            self.rows = zip(keys, page.records or repeat(b""), strict=False)
             if page.more and page.keys:
                 self._rest = self._rest.rest_after(page.keys[-1])
-                self._next = self._fetch()
+                self._next = None if self._rest.is_empty else self._fetch()
             if page.keys:
                 return next(self.rows)
         return None
+
+    def _names_in(self, page: Page) -> list[bytes]:
+        """Returns the distinct names of the keys in `page`, and sizes the next page by them.
+
+        Pages grow while most keys are names of their own. Otherwise they stay small, because the
+        next page skips all further keys of the last name.
+        """
+        names = list(dict.fromkeys(map(self._rest.name_of, page.keys)))
+        limit = min(max(LEVEL_KEYS_MIN, 4 * len(names)), _LEVEL_KEYS_MAX)
+        self._query = replace(self._query, limit=limit)
+        return names
 
     async def _await_page(self, page: Future[Page]) -> Page:
         """Awaits the prefetched `page`.

@@ -5,15 +5,16 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
-from typing import Any, Generic, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
 
 from kvstore.client.dispatch.core import ClientCore
 from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.scan.range_ops import all_or_first_error, count_pages
 from kvstore.client.scan.ranges import ScanRange, parse_range, parse_scan_arguments
-from kvstore.client.scan.scan import AsyncScan, only_key
+from kvstore.client.scan.scan import AsyncScan, Convert, key_and_value, only_key
 from kvstore.client.snapshot.coordinator import take_snapshot
 from kvstore.client.snapshot.views import SnapshotViews
+from kvstore.client.usage import UsageChecks, missing_call
 from kvstore.client.values import ByKey, Codec, V, record_of
 from kvstore.cluster.ids import PartitionId
 from kvstore.codec.record import Record
@@ -54,11 +55,13 @@ class AsyncSnapshot(Generic[V]):
         value_of: Callable[[bytes | str, bytes], V],
         timeout_s: float | None,
         views: SnapshotViews | None = None,
+        usage: UsageChecks | None = None,
     ) -> None:
         self._core = core
         self._prefix = prefix
         self._value_of = value_of
         self._timeout_s = core.checked_timeout_s(timeout_s)
+        self._usage = usage or UsageChecks(core.keys_in_use, prefix, None, is_on=False)
         self._taken = views
         self._is_entered = views is not None
 
@@ -72,6 +75,11 @@ class AsyncSnapshot(Generic[V]):
     async def __aexit__(self, *_error: object) -> None:
         if self._taken is not None:
             await self._taken.close()
+
+    if not TYPE_CHECKING:
+
+        def __getattr__(self, name):
+            raise missing_call(self, name)
 
     @property
     def _views(self) -> SnapshotViews:
@@ -87,13 +95,15 @@ class AsyncSnapshot(Generic[V]):
     def prefixed(self, prefix: bytes | str) -> AsyncSnapshot[V]:
         """Returns a reader of the same moment that prepends `prefix` to every key."""
         longer = self._prefix + as_bytes("prefix", prefix)
-        return AsyncSnapshot(self._core, longer, self._value_of, None, self._views)
+        return AsyncSnapshot(self._core, longer, self._value_of, None, self._views, self._usage)
 
     def with_codec(self, codec: Codec[T]) -> AsyncSnapshot[T]:
         """Returns a reader of the same moment that decodes values with `codec`."""
         if not isinstance(codec, Codec):
             raise InvalidArgument(f"codec must be a Codec, not {type(codec).__name__}")
-        return AsyncSnapshot(self._core, self._prefix, codec.value_of, None, self._views)
+        return AsyncSnapshot(
+            self._core, self._prefix, codec.value_of, None, self._views, self._usage
+        )
 
     # --- keys
 
@@ -115,7 +125,7 @@ class AsyncSnapshot(Generic[V]):
     async def get_many(
         self, keys: Iterable[bytes | str], *, timeout_s: float | None = None
     ) -> ByKey[V]:
-        """Returns a dict of the values of `keys`, in the given order. Absent keys are omitted."""
+        """Returns a dict from those of `keys` that exist to their values, in the given order."""
         found = await self._records(keys, timeout_s)
         return ByKey({key: self._value_of(key, record) for key, record in found.items()})
 
@@ -170,10 +180,9 @@ class AsyncSnapshot(Generic[V]):
         timeout_s: float | None = None,
     ) -> AsyncScan[tuple[bytes, V]]:
         """Iterates in byte order over keys and values. Arguments are as for `AsyncClient.scan`."""
+        self._usage.range("scan", prefix, start, end)
         request = parse_scan_arguments(self._prefix, prefix, start, end, limit, reverse, cursor)
-        return self._scan(
-            request, lambda key, record: (key, self._value_of(key, record)), timeout_s
-        )
+        return self._scan(request, key_and_value(self._value_of), timeout_s)
 
     def scan_keys(
         self,
@@ -184,11 +193,21 @@ class AsyncSnapshot(Generic[V]):
         limit: int | None = None,
         reverse: bool = False,
         cursor: str | None = None,
+        separator: bytes | str | None = None,
         timeout_s: float | None = None,
     ) -> AsyncScan[bytes]:
-        """Iterates over keys without fetching their values; otherwise like `scan`."""
+        """Iterates over keys without fetching their values, as `AsyncClient.scan_keys` does."""
+        self._usage.range("scan_keys", prefix, start, end)
         request = parse_scan_arguments(
-            self._prefix, prefix, start, end, limit, reverse, cursor, keys_only=True
+            self._prefix,
+            prefix,
+            start,
+            end,
+            limit,
+            reverse,
+            cursor,
+            keys_only=True,
+            separator=separator,
         )
         return self._scan(request, only_key, timeout_s)
 
@@ -204,13 +223,14 @@ class AsyncSnapshot(Generic[V]):
         timeout_s: float | None = None,
     ) -> AsyncScan[tuple[bytes, Record]]:
         """Iterates over keys and records (value, version and revisions); otherwise like `scan`."""
+        self._usage.range("scan_records", prefix, start, end)
         request = parse_scan_arguments(self._prefix, prefix, start, end, limit, reverse, cursor)
         return self._scan(request, lambda key, record: (key, record_of(key, record)), timeout_s)
 
     def _scan(
         self,
         request: tuple[ScanRange, Cursor],
-        convert: Callable[[bytes, bytes], T],
+        convert: Convert[T],
         timeout_s: float | None,
     ) -> AsyncScan[T]:
         key_range, since = request
@@ -232,6 +252,7 @@ class AsyncSnapshot(Generic[V]):
         timeout_s: float | None = None,
     ) -> int:
         """Returns the number of keys with start ≤ key < end that begin with `prefix`."""
+        self._usage.range("count", prefix, start, end)
         key_range = parse_range(self._prefix, prefix, start, end)
         pages = _SnapshotPageSource(self._views, self._core.checked_timeout_s(timeout_s))
         dispatcher, _ = await self._core.begin(timeout_s)

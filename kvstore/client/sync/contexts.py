@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Generic, Self
+from typing import TYPE_CHECKING, Any, Generic, Self
 
 from kvstore.client.sync.background import BackgroundLoop, may_hide_success
 from kvstore.client.txn.transaction_writes import TransactionWrites
+from kvstore.client.usage import missing_call
 from kvstore.client.values import V
 
 if TYPE_CHECKING:
@@ -30,6 +31,12 @@ class ThreadedSnapshot(Generic[V]):
         self._snapshot = source
         self._background = background
         self._process = background.process
+        self._usage = source._usage.switched(is_on=True)
+
+    if not TYPE_CHECKING:
+
+        def __getattr__(self, name):
+            raise missing_call(self, name)
 
     @property
     def _source(self) -> AsyncSnapshot[V]:
@@ -63,7 +70,12 @@ class ThreadedTransaction(TransactionWrites[V]):
         """Keeps the Client alive, because garbage collection would close it."""
         self._source = source
         self._background = background
-        self._client = source._client
+        self._client, self._state = source._client, source._state
+        self._usage = source._usage.switched(is_on=True)
+
+    def _derive(self, source: AsyncTransaction[Any]) -> Any:
+        """Returns the blocking form of `source`, a view of the same transaction."""
+        return type(self)(source, self._background, self._owner)
 
     def __enter__(self) -> Self:
         self._background.run(self._source.__aenter__())

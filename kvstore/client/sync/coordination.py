@@ -6,17 +6,18 @@ import asyncio
 import threading
 from collections.abc import Generator
 from contextlib import suppress
-from typing import Any, Self
+from typing import Any, Generic, Self
 
-from kvstore.client.lock.campaign import Candidate, Term
+from kvstore.client.lock.campaign import Candidate, Term, true_with_warning
 from kvstore.client.lock.registration import Registration
 from kvstore.client.sync.background import BackgroundLoop, may_hide_success
+from kvstore.client.values import V
 from kvstore.codec.change import Fence
 from kvstore.errors import ClientClosed
 from kvstore.operations.arguments import TIMEOUT_S_MAX
 
 
-class SyncRegistration:
+class SyncRegistration(Generic[V]):
     """A key that exists while a block runs: the blocking form of Registration.
 
     Made by `Client.register`. The client's background thread renews the key.
@@ -25,7 +26,7 @@ class SyncRegistration:
     key: bytes
     """The registered key."""
 
-    def __init__(self, source: Registration, background: BackgroundLoop, owner: object) -> None:
+    def __init__(self, source: Registration[V], background: BackgroundLoop, owner: object) -> None:
         self._owner = owner
         """Keeps the Client alive, because garbage collection would close it."""
         self.key = source.key
@@ -46,6 +47,10 @@ class SyncRegistration:
 
     def __exit__(self, *_error: object) -> None:
         self._background.clean_up(self._source.__aexit__())
+
+    def update(self, value: V | str, *, timeout_s: float | None = None) -> None:
+        """Changes the registered value. The key keeps its TTL, and the client renews it."""
+        self._background.run(self._source.update(value, timeout_s=timeout_s), timeout_s)
 
 
 class SyncTerm:
@@ -72,6 +77,9 @@ class _LostEvent(threading.Event):
         super().__init__()
         self._term = term
         self._background = background
+
+    def __bool__(self) -> bool:
+        return true_with_warning(self._term._lock.name)
 
     def is_set(self) -> bool:
         return self._term.lost.is_set()
@@ -107,10 +115,15 @@ class SyncCampaign(Generator[SyncTerm, None, None]):
         return _terms_of(self._source, self._background, self._owner)  # see Campaign.__aiter__
 
     def __enter__(self) -> Self:
+        self._source.check_entry()
+        self._background.run(self._source.check_use_soon())
         return self
 
-    def __exit__(self, *_error: object) -> None:
-        self.close()
+    def __exit__(self, kind: type[BaseException] | None, *_error: object) -> None:
+        try:
+            self._source.check_exit(has_failed=kind is not None)
+        finally:
+            self.close()
 
     def send(self, value: None) -> SyncTerm:
         """As for any generator."""
@@ -122,7 +135,7 @@ class SyncCampaign(Generator[SyncTerm, None, None]):
 
     def close(self) -> None:
         """Ends the current term and the campaign."""
-        self._source.has_withdrawn = True
+        self._source.withdraw()
         self._background.clean_up(self._source.resign())
         self._terms.close()
 

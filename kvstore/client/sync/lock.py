@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Coroutine
+from collections.abc import AsyncGenerator, Coroutine, Generator
 from contextlib import suppress
 from typing import Any, Self, TypeVar
 
 from kvstore.client.lock.lock import Lock
 from kvstore.client.sync.background import BackgroundLoop, may_hide_success
+from kvstore.client.usage import current_caller
 from kvstore.errors import KVStoreError
 
 T = TypeVar("T")
@@ -43,18 +44,43 @@ class ThreadedLock:
         return self
 
     def __exit__(self, *_error: object) -> None:
-        self.release()
+        self._release_if_interrupted(self._lock._release())
 
     def acquire(self, *, blocking: bool = True) -> bool:
         """Waits until the lock is acquired, and returns True. Raises LockTimeout at the timeout.
 
         With `blocking=False`, the call tries once, and returns False if the lock is taken.
         """
-        return self._release_if_interrupted(self._lock.acquire(blocking=blocking))
+        self._lock._use.expected.mark_used()
+        job = self._lock._acquire_for(current_caller(), blocking=blocking)
+        return self._release_if_interrupted(job)
 
     def release(self) -> None:
         """Releases the lock. Does nothing if the lock is not held."""
-        self._release_if_interrupted(self._lock.release())
+        if self._lock._use.may_release(is_held=self._lock._is_acquired):
+            self._release_if_interrupted(self._lock._release())
+
+    def watch_holder(self) -> Generator[bytes | None, None, None]:
+        """Yields who holds the lock now, as `holder` returns it, and then each change of that."""
+        return self._iterate(self._lock.watch_holder())
+
+    def _iterate(self, source: AsyncGenerator[T, None]) -> Generator[T, None, None]:
+        async def step() -> T:
+            return await anext(source)
+
+        async def close() -> None:
+            await asyncio.sleep(0)  # an interrupted step is cancelled in this turn
+            with suppress(RuntimeError):  # and closes the generator itself
+                await source.aclose()
+
+        process = self._background.process
+        try:
+            while self._background.process is process:
+                yield self._background.run(step())
+            raise RuntimeError("this loop belongs to the parent of this forked process")
+        finally:
+            if self._background.process is process:
+                self._background.clean_up(close())
 
     def _release_if_interrupted(self, job: Coroutine[Any, Any, T]) -> T:
         """Runs `job`, and releases the lock if Ctrl-C or a time limit interrupts the wait.
@@ -71,4 +97,4 @@ class ThreadedLock:
 
     async def _release_after_cancel(self) -> None:
         await asyncio.sleep(0)  # the interrupted job is cancelled in this turn of the event loop
-        await self._lock.release()
+        await self._lock._release()

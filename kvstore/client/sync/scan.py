@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Generator
+from itertools import islice
 from typing import Any, Generic, Self, TypeVar
 
 from kvstore.client.scan.scan import AsyncScan, interrupted_error
-from kvstore.errors import KVStoreError
+from kvstore.client.values import key_bytes
+from kvstore.operations.warning import warn
 
 E = TypeVar("E", bound="bytes | tuple[bytes, Any]")
 
@@ -14,7 +16,9 @@ E = TypeVar("E", bound="bytes | tuple[bytes, Any]")
 class SyncScan(Generic[E]):
     """An iterator over the entries of a scan, in order. Made by the scan methods of Client.
 
-    Entries are fetched ahead, but `cursor` always points just after the last entry returned.
+    Entries are fetched ahead, but `cursor` always points just after the last entry returned. As
+    with a list, the scan is false if it has no entries. `key in scan` takes a key as bytes or str,
+    and consumes the entries up to that key.
     """
 
     def __init__(
@@ -28,8 +32,10 @@ class SyncScan(Generic[E]):
         self._source = source
         self._entries = iterate(source)
         self._last: bytes | None = None
+        self._peeked: list[E] = []
+        """The first entry, if `bool` has fetched it and the program has not taken it yet."""
         self._is_stepping = False
-        """Stays True if fetching entries is interrupted, as by Ctrl-C."""
+        """Stays True if fetching entries fails or is interrupted, as by Ctrl-C."""
 
     def __iter__(self) -> Self:
         return self
@@ -39,16 +45,30 @@ class SyncScan(Generic[E]):
             raise interrupted_error()
         self._is_stepping = True
         try:
-            entry = next(self._entries)
-        except (StopIteration, KVStoreError):
+            entry = self._peeked.pop() if self._peeked else next(self._entries)
+        except StopIteration:
             self._is_stepping = False
             raise
         self._last = entry if isinstance(entry, bytes) else entry[0]
         self._is_stepping = False
         return entry
 
+    def __bool__(self) -> bool:
+        if self._last is None and not self._peeked:
+            self._peeked, self._last = list(islice(self, 1)), None
+        return self._last is not None or bool(self._peeked)
+
+    def __contains__(self, item: object) -> bool:
+        if self._last is not None:
+            problem = "`in` ignores the entries that were already taken. Use `exists`, or a list"
+            warn("scan", item, problem)
+        if isinstance(item, bytes | str):
+            return any(self._last == key_bytes(item) for _ in self)
+        return any(entry == item for entry in self)
+
     def close(self) -> None:
         """Ends the scan. Safe to call twice, and works with `contextlib.closing`."""
+        self._peeked = []
         self._entries.close()
 
     @property

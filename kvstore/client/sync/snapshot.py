@@ -52,7 +52,7 @@ class SyncSnapshot(ThreadedSnapshot[V]):
         return self._background.run(self._source.get_record(key, timeout_s=timeout_s), timeout_s)
 
     def get_many(self, keys: Iterable[bytes | str], *, timeout_s: float | None = None) -> ByKey[V]:
-        """Returns a dict of the values of `keys`, in the given order. Absent keys are omitted."""
+        """Returns a dict from those of `keys` that exist to their values, in the given order."""
         return self._background.run(
             self._source.get_many(collected(keys), timeout_s=timeout_s), timeout_s
         )
@@ -76,6 +76,7 @@ class SyncSnapshot(ThreadedSnapshot[V]):
         timeout_s: float | None = None,
     ) -> SyncScan[tuple[bytes, V]]:
         """Iterates in byte order over keys and values. Arguments are as for `Client.scan`."""
+        self._usage.range("scan", prefix, start, end)
         return SyncScan(
             self._source.scan(
                 prefix=prefix,
@@ -99,9 +100,11 @@ class SyncSnapshot(ThreadedSnapshot[V]):
         limit: int | None = None,
         reverse: bool = False,
         cursor: str | None = None,
+        separator: bytes | str | None = None,
         timeout_s: float | None = None,
     ) -> SyncScan[bytes]:
-        """Iterates over keys without fetching their values; otherwise like `scan`."""
+        """Iterates over keys without fetching their values, as `Client.scan_keys` does."""
+        self._usage.range("scan_keys", prefix, start, end)
         return SyncScan(
             self._source.scan_keys(
                 prefix=prefix,
@@ -110,6 +113,7 @@ class SyncSnapshot(ThreadedSnapshot[V]):
                 limit=limit,
                 reverse=reverse,
                 cursor=cursor,
+                separator=separator,
                 timeout_s=timeout_s,
             ),
             self._background.iterate,
@@ -128,6 +132,7 @@ class SyncSnapshot(ThreadedSnapshot[V]):
         timeout_s: float | None = None,
     ) -> SyncScan[tuple[bytes, Record]]:
         """Iterates over keys and records (value, version and revisions); otherwise like `scan`."""
+        self._usage.range("scan_records", prefix, start, end)
         return SyncScan(
             self._source.scan_records(
                 prefix=prefix,
@@ -151,6 +156,7 @@ class SyncSnapshot(ThreadedSnapshot[V]):
         timeout_s: float | None = None,
     ) -> int:
         """Returns the number of keys with start ≤ key < end that begin with `prefix`."""
+        self._usage.range("count", prefix, start, end)
         return self._background.run(
             self._source.count(prefix=prefix, start=start, end=end, timeout_s=timeout_s)
         )

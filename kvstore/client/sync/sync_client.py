@@ -11,6 +11,7 @@ from kvstore.client.lock.lock import LOCK_TTL_S
 from kvstore.client.scan.range_ops import CountProgress, DeleteProgress
 from kvstore.client.sync.background import collected
 from kvstore.client.sync.coordination import SyncCampaign, SyncRegistration
+from kvstore.client.sync.live import SyncLive
 from kvstore.client.sync.lock import ThreadedLock
 from kvstore.client.sync.scan import SyncScan
 from kvstore.client.sync.snapshot import SyncSnapshot
@@ -18,32 +19,37 @@ from kvstore.client.sync.threads import ThreadedClient
 from kvstore.client.sync.transaction import Transaction
 from kvstore.client.sync.watch import SyncWatch
 from kvstore.client.values import ByKey, Codec, V
+from kvstore.client.watch.live import LIVE_BYTES_MAX
+from kvstore.client.watch.wait_for import Until
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.codec.change import Fence
 from kvstore.codec.record import Record
 from kvstore.operations import (
+    Append,
     Compare,
     DeleteResult,
+    Increment,
     Operation,
     PutResult,
     TransactionResult,
 )
-from kvstore.operations.arguments import Ttl
+from kvstore.operations.arguments import (
+    UNSET,
+    Ttl,
+    Unset,
+)
 from kvstore.operations.operation import (
     Write,
 )
 
 if TYPE_CHECKING:
-    from kvstore.client.cache.near_cache import NearCacheStatus
-    from kvstore.client.watch.wait_for import Until
-
-    pass
     from kvstore.client.admin.hot_keys import HotBy, HotKey
     from kvstore.client.admin.leaders import LeaderPlacement
     from kvstore.client.admin.node_metrics import NodeMetrics
     from kvstore.client.admin.reshaping import ShapeChange
     from kvstore.client.admin.scrub import GroupScrub, ScrubProgress
     from kvstore.client.admin.status import ClusterStatus, Location
+    from kvstore.client.cache.near_cache import NearCacheStatus
 R = TypeVar("R")
 T = TypeVar("T")
 
@@ -77,7 +83,7 @@ class Client(ThreadedClient[V]):
         `kv.prefixed("app/").get("name")` reads "app/name". Scans, locks and errors omit the prefix
         too. The new client shares this client's connections, and does not close them. Its cursors
         work in clients with the same prefix or with none. With a hash tag such as "{app}/", all
-        keys are in one partition.
+        keys are in one partition. End the prefix with a separator: "user/1" also covers "user/10".
         """
         view: Self = self._derive(self._client.prefixed(prefix))
         return view
@@ -94,6 +100,8 @@ class Client(ThreadedClient[V]):
         By default the read is linearizable: it sees every write that was acknowledged before it
         began. `consistency` selects a weaker level.
         """
+        if self._usage.held:
+            self._usage.read("get", (key,))
         if (known := self._get_cached(key, consistency)) is not None:
             return known[0]
         return self._run_key_call(
@@ -167,13 +175,14 @@ class Client(ThreadedClient[V]):
         receipts: list[Receipt] | None = None,
         timeout_s: float | None = None,
     ) -> ByKey[V]:
-        """Returns a dict of the values of `keys`, in the given order. Absent keys are omitted.
+        """Returns a dict from those of `keys` that exist to their values, in the given order.
 
         Each read is linearizable, unless `consistency` selects a weaker level. Different keys may
         be read at different times; use a `transaction` of Get operations for an atomic read. If any
         key cannot be read, the call raises that error. The call appends a receipt (which node
         answered, from which state) to `receipts` for each request to a partition.
         """
+        self._usage.read("get_many", keys)
         return self._background.run(
             self._client.get_many(
                 collected(keys), consistency=consistency, receipts=receipts, timeout_s=timeout_s
@@ -204,11 +213,15 @@ class Client(ThreadedClient[V]):
         """
         return self._client.encode(value)
 
+    @overload
+    def decode(self, stored: Record | bytes) -> V: ...
+    @overload
+    def decode(self, stored: Record | bytes | None) -> V | None: ...
     def decode(self, stored: Record | bytes | None) -> V | None:
         """Decodes a record's value or stored bytes, as `get` would. Returns None for None.
 
-        Use it with a codec, for the results of `wait_for`, `get_record` and `transaction`:
-        `orders.decode(orders.wait_for("order/7"))`.
+        Use it with a codec, for the records of `wait_for`, `get_record`, `transaction` and
+        `previous`: `orders.decode(orders.wait_for("order/7"))`.
         """
         return self._client.decode(stored)
 
@@ -262,10 +275,12 @@ class Client(ThreadedClient[V]):
         blocks the event loop for 30 s.
 
         The scan's `cursor` is its current position. Pass it as `cursor` to resume from there, with
-        any client of the cluster. If you leave the loop early, close the scan
-        (`contextlib.closing`) to release prefetched pages. The call appends a receipt (which node
-        answered, from which state) to `receipts` for each page; you may clear the list at any time.
+        any client of the cluster. Also pass the same range, so that a cursor of another range is
+        refused. If you leave the loop early, close the scan (`contextlib.closing`) to release
+        prefetched pages. The call appends a receipt (which node answered, from which state) to
+        `receipts` for each page; you may clear the list at any time.
         """
+        self._usage.range("scan", prefix, start, end)
         return SyncScan(
             self._client.scan(
                 prefix=prefix,
@@ -294,10 +309,17 @@ class Client(ThreadedClient[V]):
         consistent: bool = False,
         consistency: Level = Consistency.LINEARIZABLE,
         cursor: str | None = None,
+        separator: bytes | str | None = None,
         receipts: list[Receipt] | None = None,
         timeout_s: float | None = None,
     ) -> SyncScan[bytes]:
-        """Iterates over keys without fetching their values; otherwise like `scan`."""
+        """Iterates over keys without fetching their values; otherwise like `scan`.
+
+        With `separator`, the call lists one level, like a directory. Keys that have the separator
+        after `prefix` are cut off behind it, and each such name comes once: "a/b/1" and "a/b/2"
+        give "a/b/" for the prefix "a/". The keys below a name cost little, however many they are.
+        """
+        self._usage.range("scan_keys", prefix, start, end)
         return SyncScan(
             self._client.scan_keys(
                 prefix=prefix,
@@ -308,6 +330,7 @@ class Client(ThreadedClient[V]):
                 consistent=consistent,
                 consistency=consistency,
                 cursor=cursor,
+                separator=separator,
                 receipts=receipts,
                 timeout_s=timeout_s,
             ),
@@ -330,6 +353,7 @@ class Client(ThreadedClient[V]):
         timeout_s: float | None = None,
     ) -> SyncScan[tuple[bytes, Record]]:
         """Iterates over keys and records (value, version and revisions); otherwise like `scan`."""
+        self._usage.range("scan_records", prefix, start, end)
         return SyncScan(
             self._client.scan_records(
                 prefix=prefix,
@@ -368,6 +392,7 @@ class Client(ThreadedClient[V]):
         receipt (which node answered, from which state) to `receipts`. `timeout_s` applies to each
         page.
         """
+        self._usage.range("count", prefix, start, end)
         return self._background.run(
             self._client.count(
                 prefix=prefix,
@@ -409,13 +434,15 @@ class Client(ThreadedClient[V]):
         delivers every change made after that. Within a partition, changes arrive in order and
         without duplicates. There is no order across partitions.
 
-        The watch's `cursor` is its current position. Pass it as `cursor` to resume from there. The
-        watch raises HistoryGone if the cluster no longer has the changes that come next.
+        The watch's `cursor` is its current position. Pass it as `cursor` to resume from there, with
+        or without the same keys. The watch raises HistoryGone if the cluster no longer has the
+        changes that come next.
 
         With `previous`, each change includes the record that it replaced; changes from before the
         first such watch may lack it. With `keys_only`, changes have no values. `timeout_s` applies
         only to starting the watch: after that, the watch waits out any outage of the cluster.
         """
+        self._usage.range("watch", prefix, start, end)
         return SyncWatch(
             self._client.watch(
                 key,
@@ -451,6 +478,7 @@ class Client(ThreadedClient[V]):
         The arguments and the watch's `cursor` work as in `watch`. The cursor is valid even during
         the snapshot.
         """
+        self._usage.range("watch", prefix, start, end)
         return SyncWatch(
             self._client.snapshot_and_watch(
                 key,
@@ -465,6 +493,42 @@ class Client(ThreadedClient[V]):
             self,
         )
 
+    def live(
+        self,
+        *,
+        prefix: bytes | str = b"",
+        bytes_max: int = LIVE_BYTES_MAX,
+        timeout_s: float | None = None,
+    ) -> SyncLive[V]:
+        """Returns a mapping that follows `prefix`: `with kv.live(prefix="flags/") as flags`.
+
+        Use it for configuration, feature flags and service discovery. The mapping holds all keys
+        and values in memory, and raises ResourceExhausted if they need more than `bytes_max`.
+        `timeout_s` applies to each page of the first load.
+        """
+        return SyncLive(
+            self._client.live(prefix=prefix, bytes_max=bytes_max, timeout_s=timeout_s),
+            self._background,
+            self,
+        )
+
+    @overload
+    def wait_for(
+        self,
+        key: bytes | str,
+        until: Literal["exists"] = "exists",
+        *,
+        timeout_s: float | None = None,
+    ) -> Record: ...
+    @overload
+    def wait_for(
+        self,
+        key: bytes | str,
+        until: Until = "exists",
+        *,
+        revision: int | None = None,
+        timeout_s: float | None = None,
+    ) -> Record | None: ...
     def wait_for(
         self,
         key: bytes | str,
@@ -476,8 +540,9 @@ class Client(ThreadedClient[V]):
         """Waits until `key` "exists", is "gone" or has "changed"; returns its record, or None.
 
         "changed" means changed since the call, or since `revision` from an earlier read (0 if the
-        key did not exist). The call returns even if the condition held only briefly. It raises
-        DeadlineExceeded after `timeout_s`, which defaults to the client's timeout.
+        key did not exist). A renewed TTL counts as a change, unlike in `live` and `watch_holder`.
+        The call returns even if the condition held only briefly. It raises DeadlineExceeded after
+        `timeout_s`, which defaults to the client's timeout. `decode` converts the record's value.
         """
         return self._background.run(
             self._client.wait_for(key, until, revision=revision, timeout_s=timeout_s), timeout_s
@@ -486,10 +551,10 @@ class Client(ThreadedClient[V]):
     def with_codec(self, codec: Codec[T]) -> Client[T]:
         """Returns a client that converts values with `Codec.JSON`, `Codec.TEXT` or your own codec.
 
-        The codec applies to all values that calls take and return. Records and the operations of
-        `transaction` still use the stored bytes, which `encode` and `decode` convert, and `append`
-        adds bytes. The new client shares this client's connections, and closing it does not close
-        them.
+        The codec applies to all values that calls take and return. Records and operations such as
+        Put hold the stored bytes, which `encode` and `decode` convert; an operation whose result
+        the codec could not read warns. Scans and watches of values skip locks. The new client
+        shares this client's connections, and closing it does not close them.
         """
         view: Client[T] = self._derive(self._client.with_codec(codec))
         return view
@@ -503,8 +568,9 @@ class Client(ThreadedClient[V]):
         ttl: Ttl | None = None,
         keep_ttl: bool = False,
         if_absent: bool = False,
-        if_revision: int | None = None,
-        if_value: V | str | None = None,
+        if_exists: bool = False,
+        if_revision: int | Unset = UNSET,
+        if_value: V | str | Unset = UNSET,
         return_previous: Literal[False] = False,
         fence: Fence | None = None,
         receipts: list[Receipt] | None = None,
@@ -519,8 +585,9 @@ class Client(ThreadedClient[V]):
         ttl: Ttl | None = None,
         keep_ttl: bool = False,
         if_absent: bool = False,
-        if_revision: int | None = None,
-        if_value: V | str | None = None,
+        if_exists: bool = False,
+        if_revision: int | Unset = UNSET,
+        if_value: V | str | Unset = UNSET,
         return_previous: Literal[True],
         fence: Fence | None = None,
         receipts: list[Receipt] | None = None,
@@ -535,8 +602,9 @@ class Client(ThreadedClient[V]):
         ttl: Ttl | None = None,
         keep_ttl: bool = False,
         if_absent: bool = False,
-        if_revision: int | None = None,
-        if_value: V | str | None = None,
+        if_exists: bool = False,
+        if_revision: int | Unset = UNSET,
+        if_value: V | str | Unset = UNSET,
         return_previous: bool,
         fence: Fence | None = None,
         receipts: list[Receipt] | None = None,
@@ -550,8 +618,9 @@ class Client(ThreadedClient[V]):
         ttl: Ttl | None = None,
         keep_ttl: bool = False,
         if_absent: bool = False,
-        if_revision: int | None = None,
-        if_value: V | str | None = None,
+        if_exists: bool = False,
+        if_revision: int | Unset = UNSET,
+        if_value: V | str | Unset = UNSET,
         return_previous: bool = False,
         fence: Fence | None = None,
         receipts: list[Receipt] | None = None,
@@ -565,14 +634,17 @@ class Client(ThreadedClient[V]):
         not expire, even if it had a TTL before. With `keep_ttl`, an existing key keeps its expiry,
         and `ttl` applies only to a new key.
 
-        The call raises ConditionFailed if the key exists (`if_absent`), has a different revision
-        (`if_revision`; 0 means absent) or has a different value (`if_value`). With `fence`, it
-        raises Fenced if the partition has seen a later holder of the lock.
+        The call raises ConditionFailed if the key exists (`if_absent`), does not exist
+        (`if_exists`), has a different revision (`if_revision`; 0 means absent) or has a different
+        value (`if_value`). None is no condition, and warns. With `fence`, the call raises Fenced if
+        the partition has seen a later holder of the lock.
 
         With `return_previous`, it returns a PutResult with the replaced record. If you pass a list
         as `receipts`, it appends a Receipt (which node served the write, and at which log index),
         even if the partition rejects the write.
         """
+        if if_revision is None or if_value is None or self._usage.held or self._usage.attempts:
+            self._usage.write("put", key, if_revision, if_value)
         return self._run_key_call(
             lambda client: client.put(
                 key,
@@ -580,6 +652,7 @@ class Client(ThreadedClient[V]):
                 ttl=ttl,
                 keep_ttl=keep_ttl,
                 if_absent=if_absent,
+                if_exists=if_exists,
                 if_revision=if_revision,
                 if_value=if_value,
                 return_previous=return_previous,
@@ -595,8 +668,8 @@ class Client(ThreadedClient[V]):
         self,
         key: bytes | str,
         *,
-        if_revision: int | None = None,
-        if_value: V | str | None = None,
+        if_revision: int | Unset = UNSET,
+        if_value: V | str | Unset = UNSET,
         return_previous: Literal[False] = False,
         fence: Fence | None = None,
         receipts: list[Receipt] | None = None,
@@ -607,8 +680,8 @@ class Client(ThreadedClient[V]):
         self,
         key: bytes | str,
         *,
-        if_revision: int | None = None,
-        if_value: V | str | None = None,
+        if_revision: int | Unset = UNSET,
+        if_value: V | str | Unset = UNSET,
         return_previous: Literal[True],
         fence: Fence | None = None,
         receipts: list[Receipt] | None = None,
@@ -619,8 +692,8 @@ class Client(ThreadedClient[V]):
         self,
         key: bytes | str,
         *,
-        if_revision: int | None = None,
-        if_value: V | str | None = None,
+        if_revision: int | Unset = UNSET,
+        if_value: V | str | Unset = UNSET,
         return_previous: bool,
         fence: Fence | None = None,
         receipts: list[Receipt] | None = None,
@@ -630,8 +703,8 @@ class Client(ThreadedClient[V]):
         self,
         key: bytes | str,
         *,
-        if_revision: int | None = None,
-        if_value: V | str | None = None,
+        if_revision: int | Unset = UNSET,
+        if_value: V | str | Unset = UNSET,
         return_previous: bool = False,
         fence: Fence | None = None,
         receipts: list[Receipt] | None = None,
@@ -643,6 +716,7 @@ class Client(ThreadedClient[V]):
         revision or value, or does not exist. With `return_previous`, it returns a DeleteResult with
         the deleted record. `fence` and `receipts` work as in `put`.
         """
+        self._usage.write("delete", key, if_revision, if_value)
         return self._run_key_call(
             lambda client: client.delete(
                 key,
@@ -673,9 +747,10 @@ class Client(ThreadedClient[V]):
         An absent key counts as `initial`. Numbers are signed 64-bit integers, stored as decimal
         digits. The call raises NotANumber if the key holds something else, and CounterOverflow if
         the sum does not fit. `ttl` resets the key's TTL on every call; without it the expiry is
-        unchanged. With `keep_ttl`, only a new key gets `ttl`, which suits a rate limiter. `fence`
-        and `receipts` work as in `put`.
+        unchanged. With `keep_ttl`, only a new key gets `ttl`: a key without a TTL stays without
+        one. `fence` and `receipts` work as in `put`.
         """
+        self._usage.operations("increment", (Increment(key),))
         return self._run_key_call(
             lambda client: client.increment(
                 key,
@@ -706,6 +781,7 @@ class Client(ThreadedClient[V]):
         cluster's size limit. `ttl` resets the key's TTL; without it the expiry is unchanged.
         `fence` and `receipts` work as in `put`.
         """
+        self._usage.operations("append", (Append(key, suffix),))
         return self._run_key_call(
             lambda client: client.append(
                 key, suffix, ttl=ttl, fence=fence, receipts=receipts, timeout_s=timeout_s
@@ -718,8 +794,8 @@ class Client(ThreadedClient[V]):
         key: bytes | str,
         ttl: Ttl | None,
         *,
-        if_revision: int | None = None,
-        if_value: V | str | None = None,
+        if_revision: int | Unset = UNSET,
+        if_value: V | str | Unset = UNSET,
         fence: Fence | None = None,
         receipts: list[Receipt] | None = None,
         timeout_s: float | None = None,
@@ -729,6 +805,7 @@ class Client(ThreadedClient[V]):
         The value is unchanged. The call raises ConditionFailed if the key has a different revision
         (`if_revision`) or value (`if_value`). `fence` and `receipts` work as in `put`.
         """
+        self._usage.write("touch", key, if_revision, if_value)
         return self._run_key_call(
             lambda client: client.touch(
                 key,
@@ -755,6 +832,7 @@ class Client(ThreadedClient[V]):
         This is equivalent to calling the method of the same name. `fence` and `receipts` work as in
         `put`.
         """
+        self._usage.operations("apply", (operation,))
         return self._run_key_call(
             lambda client: client.apply(
                 operation, fence=fence, receipts=receipts, timeout_s=timeout_s
@@ -768,6 +846,7 @@ class Client(ThreadedClient[V]):
         *,
         ttl: Ttl | None = None,
         keep_ttl: bool = False,
+        fence: Fence | None = None,
         receipts: list[Receipt] | None = None,
         timeout_s: float | None = None,
     ) -> ByKey[int]:
@@ -775,13 +854,19 @@ class Client(ThreadedClient[V]):
 
         The call is not atomic, so readers may see some keys before others. Use a `transaction` of
         Put operations for all or nothing. If any write fails, the call raises BatchFailed, which
-        has the outcome of each key. `ttl` and `keep_ttl` work as in `put`. If you pass a list as
-        `receipts`, the call appends at least one Receipt per partition: which node served the
-        writes, and at which log index.
+        has the outcome of each key. `ttl`, `keep_ttl` and `fence` work as in `put`. If you pass a
+        list as `receipts`, the call appends at least one Receipt per partition: which node served
+        the writes, and at which log index.
         """
+        self._usage.writes("put_many", items)
         return self._background.run(
             self._client.put_many(
-                items, ttl=ttl, keep_ttl=keep_ttl, receipts=receipts, timeout_s=timeout_s
+                items,
+                ttl=ttl,
+                keep_ttl=keep_ttl,
+                fence=fence,
+                receipts=receipts,
+                timeout_s=timeout_s,
             ),
             timeout_s,
         )
@@ -790,17 +875,21 @@ class Client(ThreadedClient[V]):
         self,
         keys: Iterable[bytes | str],
         *,
+        fence: Fence | None = None,
         receipts: list[Receipt] | None = None,
         timeout_s: float | None = None,
     ) -> int:
         """Deletes all `keys`, and returns how many of them existed.
 
         The call is not atomic: use a `transaction` of Delete operations for all or nothing. If any
-        delete fails, the call raises BatchFailed, which has the outcome of each key. `receipts`
-        works as in `put_many`.
+        delete fails, the call raises BatchFailed, which has the outcome of each key. `fence` and
+        `receipts` work as in `put_many`.
         """
+        keys = self._usage.listed_writes("delete_many", keys)
         return self._background.run(
-            self._client.delete_many(collected(keys), receipts=receipts, timeout_s=timeout_s),
+            self._client.delete_many(
+                collected(keys), fence=fence, receipts=receipts, timeout_s=timeout_s
+            ),
             timeout_s,
         )
 
@@ -818,7 +907,8 @@ class Client(ThreadedClient[V]):
 
         The operations are Put, Delete, Get, Increment, Append and Touch. Each sees the effects of
         earlier ones, and readers never see a partial result. If an operation is rejected, the call
-        raises its error and changes nothing. `fence` applies to every write.
+        raises its error and changes nothing. `fence` applies to every write. The result is true if
+        `then` was executed.
 
         A transaction is cheapest if all keys are in one partition. Keys with the same hash tag
         always are, such as `{user:7}/name` and `{user:7}/mail`. Across partitions, the result of a
@@ -828,6 +918,7 @@ class Client(ThreadedClient[V]):
         The call raises TransactionConflict if conflicts persist until the timeout. If you pass a
         list as `receipts`, it appends one Receipt per partition.
         """
+        self._usage.operations("transaction", compare, then, otherwise)
         return self._background.run(
             self._client.transaction(
                 compare, then, otherwise, fence=fence, receipts=receipts, timeout_s=timeout_s
@@ -846,6 +937,39 @@ class Client(ThreadedClient[V]):
         """
         return Transaction(
             self._client.begin(fence=fence, timeout_s=timeout_s), self._background, self
+        )
+
+    def delete_range(
+        self,
+        *,
+        prefix: bytes | str | Unset = UNSET,
+        start: bytes | str | Unset = UNSET,
+        end: bytes | str | Unset = UNSET,
+        fence: Fence | None = None,
+        receipts: list[Receipt] | None = None,
+        timeout_s: float | None = None,
+        progress: DeleteProgress = lambda _deleted: None,
+    ) -> int:
+        """Deletes the keys with start ≤ key < end that begin with `prefix`; returns the count.
+
+        At least one of `prefix`, `start` and `end` is required; `start=b""` deletes all keys. The
+        locks that this client holds stay. The deletion is not atomic: it proceeds page by page in
+        key order, and calls `progress` with the running count after each page. After a failure, the
+        keys deleted so far stay deleted, and you can repeat the call. A key that is written
+        concurrently may or may not be deleted. `timeout_s` applies to each page. `fence` and
+        `receipts` work as in `put_many`.
+        """
+        self._usage.deleted_range(prefix, start, end)
+        return self._background.run(
+            self._client.delete_range(
+                prefix=prefix,
+                start=start,
+                end=end,
+                fence=fence,
+                receipts=receipts,
+                timeout_s=timeout_s,
+                progress=progress,
+            )
         )
 
     def lock(
@@ -880,9 +1004,10 @@ class Client(ThreadedClient[V]):
                 work(term.fence, until=term.lost)
         ```
 
-        The leader is whoever holds the lock `name`, so `kv.lock(name).holder()` returns the
-        leader's `holder`. A term ends when the lock is lost, or with the body of the loop. The
-        caller then queues behind the other candidates. Leaving the block ends the campaign at once.
+        Only the body of the loop runs as the leader: entering the block does not wait. The leader
+        is whoever holds the lock `name`, so `kv.lock(name).holder()` returns the leader's `holder`.
+        A term ends when the lock is lost, or with the body of the loop. The caller then queues
+        behind the other candidates. Leaving the block ends the campaign at once.
 
         An outage ends a term, but not the loop; the body must catch the errors of its own calls.
         The loop raises only InvalidArgument, Unauthenticated, PermissionDenied, ClusterReplaced and
@@ -897,7 +1022,7 @@ class Client(ThreadedClient[V]):
         *,
         ttl: Ttl = LOCK_TTL_S,
         timeout_s: float | None = None,
-    ) -> SyncRegistration:
+    ) -> SyncRegistration[V]:
         """Keeps `value` under `key` while a block runs, for example to announce a service.
 
         ```python
@@ -907,40 +1032,10 @@ class Client(ThreadedClient[V]):
 
         The client renews the key, writes it again after an outage, and deletes it at the end of
         the block. If the process dies, the key expires within `ttl`. `timeout_s` applies to the
-        first write.
+        first write. Change the value with `Registration.update`, not with `put`.
         """
         return SyncRegistration(
             self._client.register(key, value, ttl=ttl, timeout_s=timeout_s), self._background, self
-        )
-
-    def delete_range(
-        self,
-        *,
-        prefix: bytes | str | None = None,
-        start: bytes | str | None = None,
-        end: bytes | str | None = None,
-        receipts: list[Receipt] | None = None,
-        timeout_s: float | None = None,
-        progress: DeleteProgress = lambda _deleted: None,
-    ) -> int:
-        """Deletes the keys with start ≤ key < end that begin with `prefix`; returns the count.
-
-        At least one of `prefix`, `start` and `end` is required. The deletion is not atomic: it
-        proceeds page by page in key order, and calls `progress` with the running count after each
-        page. After a failure, the keys deleted so far stay deleted, and you can repeat the call. A
-        key that is written concurrently may or may not be deleted. `timeout_s` applies to each
-        page. If you pass a list as `receipts`, the call appends Receipts that say which nodes
-        served the deletes, and at which log indexes.
-        """
-        return self._background.run(
-            self._client.delete_range(
-                prefix=prefix,
-                start=start,
-                end=end,
-                receipts=receipts,
-                timeout_s=timeout_s,
-                progress=progress,
-            )
         )
 
     def locate(self, key: bytes | str, *, timeout_s: float | None = None) -> Location:
@@ -959,6 +1054,7 @@ class Client(ThreadedClient[V]):
         `by` is "reads", "writes" or "bytes", and `limit` is at most 64. The rates are estimates
         over the last minute or two. Reads served by a near cache do not count.
         """
+        self._usage.whole_cluster("hot_keys")
         return self._background.run(
             self._client.hot_keys(by, limit=limit, timeout_s=timeout_s), timeout_s
         )

@@ -12,6 +12,7 @@ from random import Random
 from typing import TYPE_CHECKING, Any, Generic, NoReturn, Self, TypeVar
 
 from kvstore.client.async_client import AsyncClient
+from kvstore.client.base import switch_off_usage_checks
 from kvstore.client.configuration import parse_environment, parse_url
 from kvstore.client.consistency import Level
 from kvstore.client.dispatch.core import ENDPOINTS_DEFAULT, TIMEOUT_S_DEFAULT, ClientCore
@@ -23,9 +24,10 @@ from kvstore.client.sync.transaction import Transaction
 from kvstore.client.transport import fork
 from kvstore.client.transport.fork import register_fork_handler, reset_if_forked
 from kvstore.client.txn.attempts import TxnAttempts
+from kvstore.client.txn.single_key import check_update, store_update
 from kvstore.client.values import V
 from kvstore.errors import InvalidArgument, InvariantViolation
-from kvstore.operations.arguments import checked_fence
+from kvstore.operations.arguments import Ttl, checked_fence
 from kvstore.security.tls import Tls
 
 if TYPE_CHECKING:
@@ -85,6 +87,9 @@ class ThreadedClient(Generic[V]):
         )
         self._background.timeout_s = core.timeout_s
         self._client: AsyncClient[V] = AsyncClient._from_core(core, near_cache_bytes, traces)
+        self._usage = self._client._usage
+        """The usage checks, which run in the calling thread instead of in `_client`."""
+        switch_off_usage_checks(self._client)
         is_plain = metrics is None and traces is None and not near_cache_bytes
         self._calls = BlockingCalls(core, self._background) if is_plain else None
         """The direct path for single keys.
@@ -112,6 +117,7 @@ class ThreadedClient(Generic[V]):
         client = cls(**url_arguments | arguments)
         for view in (client._client, client._inline_client):
             view._add_prefix(prefix)
+        client._usage = client._client._usage.switched(is_on=True)
         return client
 
     @classmethod
@@ -174,6 +180,36 @@ class ThreadedClient(Generic[V]):
         """
         if not callable(function):
             raise InvalidArgument(f"function is {function!r}; it must be a function")
+        return self._run(function, fence, timeout_s)
+
+    def update(
+        self,
+        key: bytes | str,
+        function: Callable[[V | None], V | str],
+        *,
+        ttl: Ttl | None = None,
+        fence: Fence | None = None,
+        timeout_s: float | None = None,
+    ) -> V:
+        """Atomically replaces the value of `key` with `function(value)`, and returns the new value.
+
+        `function` gets None if the key does not exist, and must not return None. If another client
+        writes the key meanwhile, `function` runs again, in this thread, so it should have no side
+        effects. An existing key keeps its expiry, and a new key gets `ttl`. `fence`, `timeout_s`
+        and conflicts work as in `run`.
+        """
+        self._usage.write("update", key)
+        check_update(key, function, ttl)
+
+        def attempt(txn: Transaction[V]) -> V:
+            old = self._background.run(txn._source._get(key))
+            return store_update(txn, key, function(old), ttl)
+
+        return self._run(attempt, fence, timeout_s)
+
+    def _run(
+        self, function: Callable[[Transaction[V]], T], fence: Fence | None, timeout_s: float | None
+    ) -> T:
         reset_if_forked()
         attempts = TxnAttempts(self._client, checked_fence(fence), timeout_s)
         run = partial(self._background.run, timeout_s=timeout_s)
@@ -181,8 +217,9 @@ class ThreadedClient(Generic[V]):
             while True:
                 transaction = Transaction(run(attempts.begin_next()), self._background, self)
                 try:
-                    result = function(transaction)
-                    attempts.check_function_ran(result, transaction)
+                    with attempts.running_function():
+                        result = function(transaction)
+                    result = attempts.checked_result(result, transaction)
                 except Exception as problem:
                     if is_interrupt(problem) or not run(attempts.should_retry(problem)):
                         raise
@@ -229,6 +266,7 @@ class ThreadedClient(Generic[V]):
         view = object.__new__(type(self))
         view._client, view._background, view._owner = client, self._background, self
         view._calls, view._inline_client = self._calls, _inline_copy(client, self._calls)
+        view._usage = client._usage.switched(is_on=True)
         return view
 
 

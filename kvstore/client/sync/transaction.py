@@ -4,20 +4,32 @@
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Any
+from typing import Self, TypeVar
 
 from kvstore.client.sync.background import collected
 from kvstore.client.sync.contexts import ThreadedTransaction
-from kvstore.client.values import ByKey, V
+from kvstore.client.values import ByKey, Codec, V
 from kvstore.codec.record import Record
-from kvstore.operations.operation import Write
+from kvstore.operations.arguments import UNSET, Unset
+
+T = TypeVar("T")
 
 
 class Transaction(ThreadedTransaction[V]):
     """The blocking form of AsyncTransaction. Made by `Client.run` and `Client.begin`."""
 
+    def prefixed(self, prefix: bytes | str) -> Self:
+        """Returns a view of the same transaction that prepends `prefix` to every key."""
+        view: Self = self._derive(self._source.prefixed(prefix))
+        return view
+
+    def with_codec(self, codec: Codec[T]) -> Transaction[T]:
+        """Returns a view of the same transaction that converts values with `codec`."""
+        return Transaction(self._source.with_codec(codec), self._background, self)
+
     def get(self, key: bytes | str) -> V | None:
         """Returns the value of `key`, or None."""
+        self._usage.read("get", (key,))
         return self._background.run(self._source.get(key))
 
     def exists(self, key: bytes | str) -> bool:
@@ -25,7 +37,8 @@ class Transaction(ThreadedTransaction[V]):
         return self._background.run(self._source.exists(key))
 
     def get_many(self, keys: Iterable[bytes | str]) -> ByKey[V]:
-        """Returns a dict of the values of `keys`, in the given order. Absent keys are omitted."""
+        """Returns a dict from those of `keys` that exist to their values, in the given order."""
+        self._usage.read("get_many", keys)
         return self._background.run(self._source.get_many(collected(keys)))
 
     def get_many_records(self, keys: Iterable[bytes | str]) -> ByKey[Record]:
@@ -66,6 +79,7 @@ class Transaction(ThreadedTransaction[V]):
         The transaction commits only if no other write has changed, added or removed a key in the
         range. With `limit`, this applies only to the range up to the last key returned.
         """
+        self._usage.range("scan", prefix, start, end)
         return self._background.run(
             self._source.scan(prefix=prefix, start=start, end=end, limit=limit, reverse=reverse)
         )
@@ -78,24 +92,22 @@ class Transaction(ThreadedTransaction[V]):
         end: bytes | str | None = None,
     ) -> int:
         """Returns the number of keys that `scan` would return, and protects the range likewise."""
+        self._usage.range("count", prefix, start, end)
         return self._background.run(self._source.count(prefix=prefix, start=start, end=end))
-
-    def do(self, operation: Write[Any]) -> None:
-        """Adds a Put, Delete, Increment, Append or Touch to the transaction."""
-        return self._source.do(operation)
 
     def delete_range(
         self,
         *,
-        prefix: bytes | str | None = None,
-        start: bytes | str | None = None,
-        end: bytes | str | None = None,
+        prefix: bytes | str | Unset = UNSET,
+        start: bytes | str | Unset = UNSET,
+        end: bytes | str | Unset = UNSET,
     ) -> None:
         """Deletes the keys with start ≤ key < end that begin with `prefix`.
 
         At least one of `prefix`, `start` and `end` is required. The commit reads the range as
         `scan` does, and each key that it finds counts as a write.
         """
+        self._usage.deleted_range(prefix, start, end)
         return self._source.delete_range(prefix=prefix, start=start, end=end)
 
     def wait_until_applied(self) -> None:

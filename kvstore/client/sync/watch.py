@@ -9,13 +9,17 @@ from typing import TYPE_CHECKING, Final, Generic, Self
 
 from kvstore.client.sync.background import BackgroundLoop
 from kvstore.client.values import V
+from kvstore.client.watch.watch import TAKEN_MAX
 from kvstore.errors import KVStoreError
+from kvstore.operations.arguments import checked_int, checked_wait_s
 
 if TYPE_CHECKING:
     from kvstore.client.watch.change import Change
     from kvstore.client.watch.watch import AsyncWatch
 
 WAIT_STEP_S: Final = 1.0
+_FAILURE_COUNTS_S: Final = 0.5
+"""How long after a failed start the watch raises that error, instead of trying again."""
 
 
 class SyncWatch(Generic[V]):
@@ -27,7 +31,7 @@ class SyncWatch(Generic[V]):
             print(change.kind, change.key, change.value)
     ```
 
-    Without `with`, the watch starts at the first iteration. An iteration that Ctrl-C interrupts
+    The watch returns every change since the call that made it. An iteration that Ctrl-C interrupts
     leaves its changes for the next iteration, and `cursor` stays before them.
     """
 
@@ -41,12 +45,29 @@ class SyncWatch(Generic[V]):
         self._process = background.process
         self._lock = threading.Lock()
         """Held by the thread that takes changes, which reads the inbox without the event loop."""
+        self._failed_s = math.inf
+        """When the attempt to start the watch at once failed, if it did."""
+        if source._options.starts_now:
+            try:
+                background.run(source._start())
+            except KVStoreError:  # entering or reading the watch raises it again
+                self._failed_s = time.monotonic()
+
+    def _forget_old_failure(self) -> None:
+        """Lets a watch that could not start with its call start now, as a late watch."""
+        if time.monotonic() - self._failed_s > _FAILURE_COUNTS_S and not self._source.is_closed:
+            self._source._warn_of_late_start()
+            self._source._run = None
+        self._failed_s = math.inf
 
     def __enter__(self) -> Self:
-        self._background.run(self._source.__aenter__())
+        self._forget_old_failure()
+        self._source._check_entry()
+        self._background.run(self._source._start())
         return self
 
     def __exit__(self, *_error: object) -> None:
+        self._source._was_left = True
         self.close()
 
     def __iter__(self) -> Self:
@@ -68,6 +89,9 @@ class SyncWatch(Generic[V]):
                 "this watch belongs to the parent of this forked process; start a new watch here,"
                 " which can resume from its cursor"
             )
+        checked_int("limit", limit, 1, TAKEN_MAX)
+        wait_s = checked_wait_s(wait_s)
+        self._forget_old_failure()
         until_s = math.inf if wait_s is None else time.monotonic() + wait_s
         while True:
             # Return the changes without any further call: an interrupt in it would lose them.

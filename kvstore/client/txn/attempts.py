@@ -3,14 +3,18 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
 from inspect import isawaitable
-from types import AsyncGeneratorType, CoroutineType, GeneratorType
-from typing import TYPE_CHECKING, Any, Generic, TypeVar
+from types import AsyncGeneratorType, CoroutineType, FrameType, GeneratorType
+from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
 
 from kvstore.client.txn.pacing import SLICE_KEYS, TxnDeadline
 from kvstore.client.txn.retries import REJECTION_ERRORS, TxnRetries
+from kvstore.client.txn.state import TxnState
 from kvstore.client.txn.transaction import AsyncTransaction
+from kvstore.client.txn.transaction_writes import with_none
+from kvstore.client.usage import current_caller
 from kvstore.client.values import V
 from kvstore.errors import (
     ClientClosed,
@@ -24,44 +28,9 @@ from kvstore.operations.arguments import TIMEOUT_S_MAX
 
 if TYPE_CHECKING:
     from kvstore.client.base import ClientBase
-    from kvstore.client.txn.two_phase import TwoPhaseCommit
     from kvstore.codec.change import Fence
 
 T = TypeVar("T")
-
-
-class _Attempt(AsyncTransaction[V]):
-    """The transaction of one attempt, with the steps that only TxnAttempts may take."""
-
-    @property
-    def used_keys(self) -> list[bytes]:
-        """The keys that the attempt has read or will write, and its ranges' start keys."""
-        deleted = [start for start, _end in self._writes.deleted_ranges]
-        return [*self._read_set, *self._writes.by_key, *self._range_starts, *deleted]
-
-    @property
-    def has_sent_writes(self) -> bool:
-        """Whether the commit has got as far as sending writes to the cluster."""
-        return self._has_sent_writes
-
-    async def commit_attempt(self, *, in_order: bool) -> None:
-        """Commits the attempt, which the user's function must not do itself."""
-        self._may_commit = True
-        await self.commit(in_order=in_order)
-
-    async def abandon(self, *, in_order: bool) -> None:
-        """Ends the attempt without writing. Raises TransactionConflict after invalid reads."""
-        await self._confirm_reads(in_order=in_order)
-
-    async def wait_until_ranges_unlocked(self) -> None:
-        """Waits until the attempt's ranges no longer block the writes of the next attempt."""
-        if self._ranges:
-            await self.wait_until_applied()
-
-    def end(self) -> TwoPhaseCommit | None:
-        """Refuses further reads and writes, and returns the attempt's two-phase commit, if any."""
-        self._is_over = True
-        return self._two_phase
 
 
 class TxnAttempts(Generic[V]):
@@ -71,7 +40,7 @@ class TxnAttempts(Generic[V]):
     Finally call `close`, unless `commit` has returned True.
     """
 
-    _last: _Attempt[V]
+    _last: TxnState
 
     def __init__(self, client: ClientBase[V], fence: Fence | None, timeout_s: float | None) -> None:
         self._client = client
@@ -89,12 +58,25 @@ class TxnAttempts(Generic[V]):
             self._deadline.end_s = loop.time() + self._timeout_s
         else:
             await self._last.wait_until_ranges_unlocked()
-            now_s = loop.time()
-            await turn.wait_for_turn(self._keys, now_s + (self._deadline.end_s - now_s) / 2)
+            await turn.wait_for_turn(self._keys, self._deadline.end_s)
         self._retries.record_attempt(loop.time())
         left_s = min(max(self._deadline.end_s - loop.time(), 0.001), TIMEOUT_S_MAX)
-        self._last = _Attempt(self._client, self._fence, left_s, turn, self._deadline)
-        return await self._last.__aenter__()
+        transaction = AsyncTransaction(self._client, self._fence, left_s, turn, self._deadline)
+        self._last = transaction._state
+        return await transaction.__aenter__()
+
+    @contextmanager
+    def running_function(self) -> Iterator[None]:
+        """Lets the usage checks know that the caller runs the user's function in this block."""
+        running, caller = self._client._core.keys_in_use.attempts, current_caller()
+        outer = running.get(caller, [])
+        running[caller] = [*outer, self._last]
+        try:
+            yield
+        finally:
+            running[caller] = outer
+            if not outer:
+                del running[caller]
 
     def close(self) -> None:
         """Ends the last attempt of the transaction.
@@ -105,12 +87,13 @@ class TxnAttempts(Generic[V]):
         if self._retries.attempts:
             self._retries.leave_queues(self._last.end())
 
-    def check_function_ran(self, result: object, transaction: object) -> None:
-        """Raises InvalidArgument if the user's transaction function has not actually run.
+    def checked_result(self, result: T, transaction: object) -> T:
+        """Returns what `run` returns for the `result` of the user's function.
 
-        That happens if it returns a coroutine or generator. `result` is the function's return
-        value, and `transaction` the argument that was passed to it.
+        `transaction` is the argument that was passed to the function. Raises InvalidArgument if the
+        function has not actually run, because it returned a coroutine or generator.
         """
+        frame: FrameType | None
         if isinstance(result, CoroutineType):
             frame, kind = result.cr_frame, "a coroutine"
         elif isinstance(result, GeneratorType):
@@ -118,11 +101,11 @@ class TxnAttempts(Generic[V]):
         elif isinstance(result, AsyncGeneratorType):
             frame, kind = result.ag_frame, "an async generator"
         else:
-            return
+            return cast("T", with_none(result)) if self._last.has_placeholders else result
         # A function may return a generator over values that it has read.
         uses_it = frame is not None and any(each is transaction for each in frame.f_locals.values())
         if self._last.used_keys and not uses_it:
-            return
+            return result
         if isinstance(result, CoroutineType):
             result.close()  # or Python would warn that it was never awaited
         raise InvalidArgument(
@@ -155,7 +138,7 @@ class TxnAttempts(Generic[V]):
             return False  # inconsistent reads cannot cause these errors
         try:
             try:
-                await self._last.abandon(in_order=self._retries.is_ordered)
+                await self._last.confirm_reads(in_order=self._retries.is_ordered)
             except TransactionConflict as conflict:
                 await self._back_off(conflict)
                 return True
@@ -166,7 +149,11 @@ class TxnAttempts(Generic[V]):
 
     async def _back_off(self, conflict: TransactionConflict) -> None:
         self._keys.update(dict.fromkeys(self._last.used_keys[:SLICE_KEYS]))  # enough to queue by
-        await self._retries.back_off(conflict, self._deadline.end_s)
+        try:
+            await self._retries.back_off(conflict, self._deadline.end_s)
+        except TransactionConflict as last:
+            outside = "Calls of the client inside the function took effect in every attempt"
+            raise TransactionConflict(f"{last}. {outside}", last.key) from None
 
 
 async def run_until_committed(
@@ -181,8 +168,9 @@ async def run_until_committed(
         while True:
             transaction = await attempts.begin_next()
             try:
-                result: T = await _awaitable(function(transaction))
-                attempts.check_function_ran(result, transaction)
+                with attempts.running_function():
+                    result: T = await _awaitable(function(transaction))
+                result = attempts.checked_result(result, transaction)
             except Exception as problem:
                 if not await attempts.should_retry(problem):
                     raise

@@ -5,29 +5,40 @@ its keys, and so do later transactions that begin with one of these keys. Otherw
 would keep aborting each other, and some would starve.
 
 The queues are only an optimization; correctness does not depend on them, and other clients do not
-take part. A transaction stops waiting if its queue has not moved for STALL_TIMEOUT_S, because the
-head of the queue may itself be waiting for a nested transaction that is queued behind it.
+take part. A transaction leaves a queue that has stalled, because the head may itself be waiting for
+a transaction behind it. It also tries its luck when little of its timeout is left.
 """
 
 from __future__ import annotations
 
 import asyncio
+import math
 from asyncio import Future
 from collections import deque
 from collections.abc import Iterable
 from typing import Final
 
 STALL_TIMEOUT_S: Final = 1.0
+"""A queue has stalled if it has not moved for this long, and for twice as long as an attempt."""
+_RESERVE_SHARE: Final = 1 / 4
+"""The share of its remaining time that a transaction does not spend waiting."""
 
 
-class KeyQueues(dict[bytes, deque["KeyQueueTurn"]]):
-    """A client's queue of transactions for each key. Only the first in a queue may proceed."""
+class KeyQueue(deque["KeyQueueTurn"]):
+    """The transactions that want one key. Only the first may proceed."""
+
+    attempt_s = 0.0
+    """The shortest attempt of the transactions that have joined, or 0 if none has made one."""
+
+
+class KeyQueues(dict[bytes, KeyQueue]):
+    """A client's queue of transactions for each key."""
 
 
 class KeyQueueTurn:
     """One transaction's place in the per-key queues in which a client's transactions take turns."""
 
-    __slots__ = ("_keys", "_moved", "_queues")
+    __slots__ = ("_keys", "_moved", "_queues", "attempt_s", "waited_until_s")
 
     def __init__(self, queues: KeyQueues) -> None:
         self._queues = queues
@@ -38,6 +49,10 @@ class KeyQueueTurn:
         """
         self._moved: Future[None] | None = None
         """Completes when this transaction reaches the head of a queue. None unless waiting."""
+        self.attempt_s = 0.0
+        """How long the transaction's shortest attempt took, or 0 before the first has ended."""
+        self.waited_until_s = -math.inf
+        """When the transaction last stopped waiting."""
 
     def __bool__(self) -> bool:
         """Returns whether this transaction is first in all its queues."""
@@ -50,7 +65,7 @@ class KeyQueueTurn:
     async def wait_for_turn(self, keys: Iterable[bytes], deadline_s: float) -> None:
         """Waits until this transaction is first in the queues of all `keys`.
 
-        Gives up and leaves the queues if they stop moving, or at the deadline.
+        Gives up and leaves the queues if they stall, or in time for an attempt before the deadline.
         """
         wanted = dict.fromkeys(keys)
         if wanted.keys() <= self._keys.keys():
@@ -58,29 +73,32 @@ class KeyQueueTurn:
         self.leave()
         self._keys = wanted
         for key in wanted:  # join all queues at once, to avoid deadlock
-            self._queues.setdefault(key, deque()).append(self)
+            queue = self._queues.setdefault(key, KeyQueue())
+            queue.append(self)
+            queue.attempt_s = min(filter(None, (queue.attempt_s, self.attempt_s)), default=0.0)
         has_turn = False
         loop = asyncio.get_running_loop()
+        until_s = deadline_s - max(
+            _RESERVE_SHARE * (deadline_s - loop.time()), 1.5 * self.attempt_s
+        )
         try:
-            while (ahead := self._ahead()) is not None:
-                self._moved = loop.create_future()
-                timeout_s = min(STALL_TIMEOUT_S, deadline_s - loop.time())
-                await asyncio.wait((self._moved,), timeout=timeout_s)
-                if not self._moved.done() and self._ahead() is ahead:
+            while (blocking := self._blocking_queue()) is not None:
+                ahead, self._moved = blocking[0], loop.create_future()
+                stall_s = max(STALL_TIMEOUT_S, 2 * blocking.attempt_s)
+                await asyncio.wait((self._moved,), timeout=min(stall_s, until_s - loop.time()))
+                is_stalled = self._blocking_queue() is blocking and blocking[0] is ahead
+                if not self._moved.done() and (is_stalled or loop.time() >= until_s):
                     return
             has_turn = True
         finally:
-            self._moved = None
+            self._moved, self.waited_until_s = None, loop.time()
             if not has_turn:
                 self.leave()
 
-    def _ahead(self) -> KeyQueueTurn | None:
-        """Returns a transaction that heads a queue in which this one waits, or None."""
-        for key in self._keys:
-            first = self._queues[key][0]
-            if first is not self:
-                return first
-        return None
+    def _blocking_queue(self) -> KeyQueue | None:
+        """Returns a queue in which this transaction is not the first, or None."""
+        queues = (self._queues[key] for key in self._keys)
+        return next((queue for queue in queues if queue[0] is not self), None)
 
     def leave_after(self, released: Future[None] | None) -> None:
         """Leaves the per-key queues once `released` completes, or immediately if it is None."""

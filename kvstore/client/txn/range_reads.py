@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
+from itertools import starmap
 from typing import Final
 
 from kvstore.client.dispatch.dispatcher import Dispatcher
@@ -12,7 +13,6 @@ from kvstore.client.outcomes import gather_outcomes
 from kvstore.client.scan.ranges import ScanRange
 from kvstore.client.txn.pacing import TxnDeadline
 from kvstore.client.txn.parts import TxnPart, anchor_of, check_limit
-from kvstore.client.txn.write_buffer import WriteBuffer
 from kvstore.client.values import record_of
 from kvstore.cluster.ids import PartitionId
 from kvstore.codec.record import HEADER_BYTES, Record
@@ -29,6 +29,9 @@ PAGE_KEYS_MAX: Final = 4096
 PAGE_BYTES_MAX: Final = 4 << 20
 PAGES_MAX: Final = 4096
 """The limit on a transaction's pages in one partition."""
+
+IsListed = Callable[[bytes, Record], bool]
+"""Whether a scan is sure to return a stored key, which a buffered write may have deleted."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,6 +98,10 @@ class RangeReads:
     def __bool__(self) -> bool:
         return bool(self._checks)
 
+    def covers(self, key: bytes) -> bool:
+        """Returns whether `key` lies in a range that was read."""
+        return any(each.start <= key < each.end for of in self._checks.values() for each in of)
+
     def add(self, pages: Sequence[RangePage]) -> None:
         """Adds the range checks of `pages`, or raises InvalidArgument if they exceed a limit."""
         added = {(each.partition, each.check): each.size for each in pages if each.start < each.end}
@@ -125,16 +132,16 @@ def records_in(pages: Sequence[RangePage]) -> Iterator[tuple[bytes, Record]]:
 
 
 async def read_pages(
-    dispatcher: Dispatcher, key_range: ScanRange, writes: WriteBuffer, deadline: TxnDeadline
+    dispatcher: Dispatcher, key_range: ScanRange, is_listed: IsListed, deadline: TxnDeadline
 ) -> list[RangePage]:
     """Reads `key_range` in all its partitions. The commit must validate the returned pages.
 
-    If the range has a limit, each partition is read until it has supplied that many keys,
-    not counting the keys that the transaction's buffered `writes` affect.
+    If the range has a limit, each partition is read until it has supplied that many keys for
+    which `is_listed` holds.
     """
     totals = _RangeTotals()
     reads = [
-        _read_partition(dispatcher, PartitionId(number), key_range, writes, deadline, totals)
+        _read_partition(dispatcher, PartitionId(number), key_range, is_listed, deadline, totals)
         for number in key_range.partitions(dispatcher.partitions)
     ]
     pages: list[RangePage] = []
@@ -149,12 +156,12 @@ async def _read_partition(
     dispatcher: Dispatcher,
     partition: PartitionId,
     rest: ScanRange,
-    writes: WriteBuffer,
+    is_listed: IsListed,
     deadline: TxnDeadline,
     totals: _RangeTotals,
 ) -> list[RangePage]:
     pages: list[RangePage] = []
-    unwritten = 0
+    listed = 0
     while True:
         limit = PAGE_KEYS_MAX if pages or rest.limit is None else min(rest.limit, PAGE_KEYS_MAX)
         scan = Scan(rest.start, rest.end, limit, PAGE_BYTES_MAX, reverse=rest.reverse)
@@ -171,10 +178,10 @@ async def _read_partition(
         pages.append(
             RangePage(partition, *bounds_of(covered), {k: record_of(k, each) for k, each in rows})
         )
-        unwritten += sum(key not in writes for key in page.keys)
+        listed += sum(starmap(is_listed, pages[-1].records.items()))
         totals.add(partition, len(page.keys), pages[-1].size)
         deadline.allow_for(totals.keys, totals.size)
-        if not page.more or (rest.limit is not None and unwritten >= rest.limit):
+        if not page.more or (rest.limit is not None and listed >= rest.limit):
             return pages
         rest = rest.rest_after(page.keys[-1])
 

@@ -52,9 +52,10 @@ class TxnRetries:
         Giving up is better than timing out, which would leave the outcome unknown.
         """
         now_s = asyncio.get_running_loop().time()
-        took_s = now_s - self._began_s
+        took_s = now_s - max(self._began_s, self.turn.waited_until_s)
+        self.turn.attempt_s = min(took_s, self.turn.attempt_s or took_s)
         wait_s = self._backoff_s(took_s) if self.turn else 0.0
-        if now_s + wait_s + took_s >= deadline_s:
+        if now_s + wait_s + self.turn.attempt_s >= deadline_s:
             message = f"none of {self.attempts} attempts committed in time; the last: {conflict}"
             raise TransactionConflict(message, conflict.key) from None
         await asyncio.sleep(wait_s)

@@ -59,6 +59,7 @@ class FeedSubscription:
         """The error that was passed to `fail`."""
         self.may_be_denied = False
         """Whether the subscriber may lack permission, and so polls alone before it rejoins."""
+        self._began_s = asyncio.get_running_loop().time()
         self._started: Future[None] = asyncio.get_running_loop().create_future()
 
     async def wait_started(self, timeout_s: float) -> None:
@@ -92,6 +93,20 @@ class FeedSubscription:
         """For each partition, the revision up to which all events were delivered."""
         return self._feed.subscribers.progress(self.subscriber)
 
+    @property
+    def is_current(self) -> bool:
+        """Whether the subscriber has caught up, and each partition has answered a recent poll."""
+        feed, subscriber = self._feed, self.subscriber
+        if self.is_over or not subscriber.behind <= self.unconfirmed:
+            return False
+        # After a pause of the process, no poll has failed yet, but the responses are old.
+        recent_s = feed._loop.time() - 2 * feed._throttle.timeout_s(WAIT_MS, is_throttled=True)
+        return not any(
+            feed.sources.is_failing(each)
+            or max(self._began_s, feed.sources.asked_s.get(each, recent_s)) <= recent_s
+            for each in subscriber.seen
+        )
+
     def resume(self) -> None:
         """Resumes delivery, which paused when the subscriber's callback returned False."""
         self._feed.resume(self)
@@ -120,7 +135,7 @@ class Feed:
         self._loop = dispatcher.loop
         self._poller = EventPoller(dispatcher, random, keys_only=keys_only, previous=previous)
         self.idle_timeouts = self._poller.idle_timeouts
-        self._sources = self._poller.sources
+        self.sources = self._poller.sources
         self._throttle = self._poller.throttle
         self._long_polls: dict[ReplicaId, LongPoll] = {}
         self._reconcile_timer: TimerHandle | None = None
@@ -135,7 +150,7 @@ class Feed:
     @property
     def problem(self) -> str:
         """The cause of the most recent poll failure."""
-        return self._sources.problem
+        return self.sources.problem
 
     def subscribe(
         self,
@@ -252,7 +267,7 @@ class Feed:
         try:
             deliver(response)
         except (CodecError, CorruptionError) as problem:
-            self._sources.record_failure(
+            self.sources.record_failure(
                 [response.partition], replica, f"its changes are damaged: {problem}"
             )
 
@@ -271,7 +286,7 @@ class Feed:
         """Ensures that every partition is being polled, for all subscribed ranges."""
         self._reconcile_timer = None
         ready, paused_s = self._throttle.ready(self.subscribers.positions, self._loop.time())
-        wanted, waits_s = self._sources.assign(ready)
+        wanted, waits_s = self.sources.assign(ready)
         for replica in self._long_polls.keys() - wanted.keys():
             self._long_polls.pop(replica).drop()
         for replica, partitions in wanted.items():
@@ -382,7 +397,7 @@ class Feed:
             before = subscriber.seen.copy()
             async with self._reader_slots:
                 self._join(subscription)  # the shared stream may have started meanwhile
-                by_replica, waits_s = self._sources.assign(subscriber.behind)
+                by_replica, waits_s = self.sources.assign(subscriber.behind)
                 jobs = [self._read_history(subscription, *each) for each in by_replica.items()]
                 await asyncio.gather(*jobs)
             subscription.check_started()
@@ -416,7 +431,7 @@ class Feed:
                 self._fail(subscription, history_gone_error(response.gone_reason))
             else:
                 # A partition begins to keep a history when it is first polled.
-                self._sources.record_no_history(response.partition, response.gone_reason)
+                self.sources.record_no_history(response.partition, response.gone_reason)
         self.subscribers.detach_full()
         subscription.check_started()
         if not subscriber.behind.issuperset(positions):

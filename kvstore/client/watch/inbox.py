@@ -111,6 +111,8 @@ class WatchInbox:
     def put_position(self, position: WatchPosition) -> None:
         """Queues a marker that moves the reader to `position` after all queued items."""
         self._items.append(position)
+        if position.covered is None and self._is_open:
+            self._has_updates.set()  # the initial scan has ended
 
     def open(self) -> None:
         """Lets the reader take changes, now that the starting position is fixed."""
@@ -148,14 +150,16 @@ class WatchInbox:
         if self.on_space is not None:
             self.on_space()
 
-    async def wait(self) -> None:
-        """Waits until a change is ready or the stream has ended."""
+    async def wait(self, *, or_scan_end: bool = False) -> None:
+        """Waits until a change is ready or the stream has ended; or the initial scan, if asked."""
         if asyncio.get_running_loop() is not self._loop:
             raise RuntimeError(
                 "this watch began on another event loop, or before the process was forked; start"
                 " a new watch here, which can resume from its cursor"
             )
         while self.peek() is None and self.problem is None and not self.is_closed:
+            if or_scan_end and self.position.covered is None:
+                return
             if not self._items:
                 self._reset_byte_count()
             self._has_updates.clear()

@@ -69,6 +69,8 @@ class PollTargets:
         self._failures: dict[int, int] = {}
         """The number of consecutive failed polls, by partition."""
         self._not_before_s: dict[int, float] = {}
+        self.asked_s: dict[int, float] = {}
+        """By partition, when the last poll that a node served was sent."""
         self.problem = "no node has answered yet"
         """The cause of the most recent poll failure."""
 
@@ -305,6 +307,7 @@ class EventPoller:
         )
         method = self._throttled_method if is_throttled else self._method
         timeout_s = self.throttle.timeout_s(wait_ms, is_throttled=is_throttled)
+        asked_s = self._dispatcher.loop.time()
         try:
             response = await self._call(address, method, request, timeout_s)
         except Exception as error:  # after any failure, try other replicas
@@ -314,11 +317,13 @@ class EventPoller:
         if response.HasField("map"):
             self._dispatcher.adopt_map(response.map)
         pairs = zip(positions.items(), response.partitions, strict=False)
-        return [
+        served = [
             self._to_partition_response(partition, after, reported)
             for (partition, after), reported in pairs
             if self._record_outcome(replica, partition, reported)
         ]
+        sources.asked_s.update((each.partition, asked_s) for each in served)
+        return served
 
     def _on_poll_failed(
         self, replica: ReplicaId, address: str, positions: Mapping[int, int], error: Exception

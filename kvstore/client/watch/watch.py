@@ -11,6 +11,7 @@ from functools import partial
 from typing import Any, Final, Generic, Self
 
 from kvstore.client.dispatch.core import ClientCore
+from kvstore.client.lock_records import is_lock_record
 from kvstore.client.scan.ranges import is_within, parse_range
 from kvstore.client.values import Codec, V
 from kvstore.client.watch.change import Change
@@ -19,11 +20,14 @@ from kvstore.codec.byteslist import CodecError
 from kvstore.codec.limits import KEY_BYTES_MAX
 from kvstore.codec.tokens import WatchCursor, decode_watch_cursor, encode_watch_cursor
 from kvstore.errors import InvalidArgument
-from kvstore.operations.arguments import as_bytes, checked_flag, checked_int
+from kvstore.operations.arguments import as_bytes, checked_flag, checked_int, checked_wait_s
+from kvstore.operations.warning import CallSite, warn
 
 TAKEN_MAX: Final = 1 << 20
+_LATE_TURNS: Final = 3
+"""The turns of the event loop that a request takes at least. Starting a task takes fewer."""
 
-Convert = Callable[[Change[bytes]], Change[V]]
+Convert = Callable[[Change[bytes]], Change[V] | None]
 
 
 class AsyncWatch(Generic[V]):
@@ -36,8 +40,8 @@ class AsyncWatch(Generic[V]):
     ```
 
     Entering `async with` fixes the starting point: the watch returns every change made after that.
-    Without `async with`, the watch starts at the first iteration. It reconnects automatically, for
-    as long as necessary.
+    Without `async with`, the watch starts at the first iteration. It warns if the program has
+    awaited something else before its start. It reconnects automatically, for as long as necessary.
 
     The watch buffers a limited number of changes. If you fall further behind, it catches up from
     the cluster's history. It raises HistoryGone if the history no longer reaches back far enough,
@@ -46,12 +50,40 @@ class AsyncWatch(Generic[V]):
     """
 
     def __init__(self, core: ClientCore, watched: WatchOptions, convert: Convert[V] | None) -> None:
-        """`convert` strips the prefix and decodes the value; None leaves changes as stored."""
+        """`convert` strips the prefix and decodes the value, or returns None to skip a change."""
         self._core = core
         self._options = watched
         self._convert = convert
         self._run: WatchRun | None = None
         """None until the watch has started."""
+        self._made_at = CallSite()
+        self._was_left = False
+        self._is_late = False
+        """Whether the program may have made other calls since it made the watch."""
+        if watched.starts_now and asyncio._get_running_loop() is not None:
+            self._become_late(_LATE_TURNS)
+
+    def _become_late(self, turns: int) -> None:
+        self._is_late = not turns
+        if turns and self._run is None:
+            asyncio.get_running_loop().call_soon(self._become_late, turns - 1)
+
+    def _ensure_started_in_time(self) -> WatchRun:
+        if self._run is None and self._is_late:
+            self._warn_of_late_start()
+        return self._ensure_started()
+
+    def _warn_of_late_start(self) -> None:
+        problem = (
+            "the watch starts only now, and misses the changes since it was made. Make it where you"
+            " enter its block, or use `snapshot_and_watch` or `live`"
+        )
+        self._made_at.warn("watch", self._options.since.start, problem)
+
+    def _check_entry(self) -> None:
+        if self._was_left:
+            problem = "this watch is closed, and yields nothing. Make a new one, with its `cursor`"
+            warn("watch", self._options.since.start, problem)
 
     def _ensure_started(self) -> WatchRun:
         if self._run is None:
@@ -62,22 +94,25 @@ class AsyncWatch(Generic[V]):
         return self._run
 
     async def __aenter__(self) -> Self:
-        await self._ensure_started().wait_started()
+        self._check_entry()
+        await self._start()
         return self
 
+    async def _start(self) -> None:
+        await self._ensure_started_in_time().wait_started()
+
     async def __aexit__(self, *_error: object) -> None:
+        self._was_left = True
         await self.aclose()
 
     def __aiter__(self) -> Self:
         return self
 
     async def __anext__(self) -> Change[V]:
-        change = self._next()
-        if change is None:
-            await self._ensure_started().inbox.wait()
-            change = self._next()
-            if change is None:
+        while (change := self._next()) is None:
+            if self.is_closed:
                 raise StopAsyncIteration
+            await self._ensure_started_in_time().inbox.wait()
         return change
 
     async def take(self, limit: int = 256, *, wait_s: float | None = None) -> list[Change[V]]:
@@ -87,9 +122,16 @@ class AsyncWatch(Generic[V]):
         `wait_s`, or if the watch is closed. Cancelling the call loses no changes.
         """
         checked_int("limit", limit, 1, TAKEN_MAX)
+        wait_s = checked_wait_s(wait_s)
         if changes := self.there(limit):
             return changes
-        await self.wait(wait_s)
+        inbox = self._ensure_started_in_time().inbox
+        with suppress(TimeoutError):
+            async with asyncio.timeout(wait_s):
+                while not self.is_closed:
+                    await inbox.wait()
+                    if changes := self.there(limit):
+                        return changes
         if changes := self.there(limit):
             return changes
         await asyncio.sleep(0)  # a loop around `take` on a closed watch must not block other tasks
@@ -99,7 +141,7 @@ class AsyncWatch(Generic[V]):
         """Returns when a change is ready, the watch closes or fails, or `wait_s` has passed."""
         try:
             async with asyncio.timeout(wait_s):
-                await self._ensure_started().inbox.wait()
+                await self._ensure_started_in_time().inbox.wait()
         except TimeoutError:
             return
 
@@ -122,22 +164,20 @@ class AsyncWatch(Generic[V]):
         if self._run is None:
             return None
         inbox = self._run.inbox
-        stored = inbox.peek()
-        if stored is None:
-            if is_first and inbox.problem is not None and not inbox.is_closed:
-                raise inbox.problem
-            return None
-        change: Change[V] = stored
-        if self._convert is not None:
+        while (stored := inbox.peek()) is not None:
             try:
-                change = self._convert(stored)
+                change = stored if self._convert is None else self._convert(stored)
             except InvalidArgument:
                 if is_first:
                     inbox.consume(stored)
                     raise
                 return None
-        inbox.consume(stored)
-        return change
+            inbox.consume(stored)
+            if change is not None:
+                return change
+        if is_first and inbox.problem is not None and not inbox.is_closed:
+            raise inbox.problem
+        return None
 
     @property
     def is_closed(self) -> bool:
@@ -212,12 +252,15 @@ def parse_watch_arguments(
     has_range = prefix is not None or start is not None or end is not None
     covered = b"" if snapshot else None
     if cursor is not None:
+        found = _decoded_cursor(client_prefix, cursor)
         if has_range or key is not None:
-            raise InvalidArgument(
-                "cursor is given together with key, prefix, start or end; a cursor has the keys of "
-                "its watch: give it alone"
-            )
-        return _decoded_cursor(client_prefix, cursor)
+            given = parse_watch_arguments(client_prefix, key, prefix, start, end, None)
+            if (given.start, given.end) != (found.start, found.end):
+                raise InvalidArgument(
+                    "the cursor belongs to a watch of other keys; pass the same key, prefix, start"
+                    " and end as for the first watch"
+                )
+        return found
     if key is not None:
         if has_range:
             raise InvalidArgument(
@@ -275,12 +318,25 @@ def make_watch(
     )
     if codec is None and not prefix:
         return AsyncWatch(core, options, None)
-    return AsyncWatch(core, options, partial(_converted, codec, len(prefix)))
+    return AsyncWatch(core, options, partial(_converted, codec, len(prefix), set()))
 
 
-def _converted(codec: Codec[Any] | None, prefix_bytes: int, change: Change[bytes]) -> Change[Any]:
-    """Returns `change` with the client's key prefix removed, and its value decoded by `codec`."""
+def _converted(
+    codec: Codec[Any] | None, prefix_bytes: int, locks: set[bytes], change: Change[bytes]
+) -> Change[Any] | None:
+    """Returns `change` with the client's key prefix removed, and its value decoded by `codec`.
+
+    With a codec, returns None for the changes of locks. `locks` remembers their keys until these
+    are deleted.
+    """
     key, value = change.key[prefix_bytes:], change.value
-    if codec is None or value is None:
+    if codec is None:
         return replace(change, key=key)
+    if value is not None and is_lock_record(change.key, value):
+        locks.add(key)
+        return None
+    was_lock = key in locks
+    locks.discard(key)
+    if value is None:
+        return None if was_lock else replace(change, key=key)
     return replace(change, key=key, value=codec.decoded(key, value))

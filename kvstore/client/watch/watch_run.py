@@ -41,6 +41,11 @@ class WatchOptions:
         """Whether the watch resumes from a saved cursor, which may be ahead of the cluster."""
         return bool(self.since.cluster_id)
 
+    @property
+    def starts_now(self) -> bool:
+        """Whether the watch misses the changes from before its start."""
+        return not self.since.revisions and self.since.covered is None
+
 
 class WatchRun:
     """The background work of one watch. It has no reference to the AsyncWatch that reads from it,
@@ -76,6 +81,11 @@ class WatchRun:
         if not revisions:
             return self._since
         return replace(self._since, covered=position.covered, revisions=revisions)
+
+    @property
+    def is_current(self) -> bool:
+        """Whether all changes that the nodes have reported were taken, and no poll is failing."""
+        return self._subscription is not None and self._subscription.is_current and not self.inbox
 
     def close(self) -> None:
         """Stops the watch. Idempotent."""

@@ -55,8 +55,7 @@ class RegisterWorkload(Workload):
                 self._seen[key] = None
             return
         with session.recording(OpKind.CAS, key, value, expected=expected) as result:
-            result.receipt = await session.put(
-                key, value, if_absent=expected is None, if_value=expected
-            )
+            condition = {"if_absent": True} if expected is None else {"if_value": expected}
+            result.receipt = await session.put(key, value, **condition)
         if result.applied:
             self._seen[key] = value

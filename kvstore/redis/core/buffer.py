@@ -12,7 +12,7 @@ from collections.abc import Iterable
 from enum import Enum
 from typing import Final, NamedTuple
 
-from kvstore import AsyncSnapshot, AsyncTransaction, ConditionFailed, KVStoreError, Outcome
+from kvstore import UNSET, AsyncSnapshot, AsyncTransaction, ConditionFailed, KVStoreError, Outcome
 from kvstore.redis.core.layout import MARKER, ValueType, pack_value, unpack_value
 from kvstore.redis.core.reads import (
     KEYS_PER_TURN,
@@ -292,7 +292,7 @@ class TransactionBuffer:
         """Commits the only write as a conditional put, which is cheaper than a transaction."""
         ((key, (value, ttl_ms)),) = self.writes.items()
         seen = self.reads.seen(key)
-        revision = 0 if seen is None else None if isinstance(seen, bytes) else seen.mod_revision
+        revision = 0 if seen is None else UNSET if isinstance(seen, bytes) else seen.mod_revision
         try:
             await self.store.client.put(
                 key,
@@ -300,7 +300,7 @@ class TransactionBuffer:
                 ttl=None if ttl_ms is KEEP_TTL else ttl_s(ttl_ms),
                 keep_ttl=ttl_ms is KEEP_TTL,
                 if_revision=revision,
-                if_value=seen if isinstance(seen, bytes) else None,
+                if_value=seen if isinstance(seen, bytes) else UNSET,
                 timeout_s=self.reads.time_left_s(),
             )
         except ConditionFailed:

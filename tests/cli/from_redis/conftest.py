@@ -34,7 +34,7 @@ def gateway(node: LocalCluster) -> Iterator[Server]:
 @pytest.fixture
 def kv(node: LocalCluster) -> Iterator[Client]:
     with Client(node.endpoints, timeout_s=60) as client:
-        client.delete_range(prefix="")
+        client.delete_range(start=b"")
         yield client
 
 

@@ -18,6 +18,7 @@ from kvstore.errors import (
     ClientClosed,
     Fenced,
     InvalidArgument,
+    OutcomeUnknown,
     PermissionDenied,
     ResourceExhausted,
     Unavailable,
@@ -28,6 +29,7 @@ from tests.client.background import BackgroundCluster
 from tests.client.fake_cluster import FakeCluster, until
 from tests.client.lock.test_lock import expire
 from tests.client.lock.test_lock_queue import queue_entries
+from tests.support.usage import ignores_usage_warnings
 
 NAME = "{jobs}leader"
 KEY = b"service/web/1"
@@ -77,6 +79,7 @@ async def test_a_registration_returns_after_an_outage_and_logs_it_once(
     assert caplog.text.count("cannot renew") == 1
 
 
+@ignores_usage_warnings
 async def test_a_registration_leaves_another_value_alone_and_warns_once(
     kv: AsyncClient, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -205,6 +208,7 @@ async def test_a_campaign_outlasts_refusals_but_not_a_missing_permission(
             await anext(terms)
 
 
+@ignores_usage_warnings
 async def test_a_term_ends_when_its_key_is_deleted(kv: AsyncClient) -> None:
     async with aclosing(kv.campaign(NAME, "a", ttl=0.9)) as terms:
         term = await anext(terms)
@@ -298,6 +302,7 @@ def test_invalid_arguments_are_refused_at_the_call() -> None:
 
 
 @pytest.mark.parametrize("is_noticed", [True, False])
+@ignores_usage_warnings
 async def test_releasing_a_lost_lock_logs_one_warning(
     kv: AsyncClient, caplog: pytest.LogCaptureFixture, is_noticed: bool
 ) -> None:
@@ -372,3 +377,38 @@ def test_a_lock_object_in_two_threads_says_what_to_do(background: BackgroundClus
             problem = threads.submit(lock.acquire).exception()
         assert "Call kv.lock once in each thread" in str(problem)
         lock.check()
+
+
+async def test_an_updated_registration_is_renewed_and_removed(
+    kv: AsyncClient, cluster: FakeCluster, caplog: pytest.LogCaptureFixture
+) -> None:
+    async with kv.with_codec(Codec.JSON).register(KEY, {"load": 0}, ttl=0.3) as registration:
+        await asyncio.gather(*(registration.update({"load": load}) for load in range(9)))
+        with pytest.raises(InvalidArgument):
+            await registration.update("x" * (2 << 20))
+        expire(cluster, 1)
+        await until(lambda: cluster.data == {KEY: b'{"load":8}'})
+        assert 0 < await kv.ttl(KEY) <= 0.3
+    assert cluster.data == {}
+    assert caplog.text == ""
+    with pytest.raises(InvalidArgument, match="is not registered"):
+        await registration.update({"load": 9})
+
+
+@pytest.mark.parametrize("is_applied", [False, True])
+async def test_a_registration_owns_both_values_after_an_update_of_unknown_outcome(
+    kv: AsyncClient, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch, is_applied: bool
+) -> None:
+    async def lose_response(*arguments: object, **options: object) -> None:
+        if is_applied:
+            await put(*arguments, **options)
+        raise OutcomeUnknown("no response")
+
+    async with kv.register(KEY, "old", ttl=0.3) as registration:
+        put = registration._client.put
+        monkeypatch.setattr(registration._client, "put", lose_response)
+        with pytest.raises(OutcomeUnknown):
+            await registration.update("new")
+        renewed = await kv.wait_for(KEY, "changed")
+        assert renewed.value == (b"new" if is_applied else b"old")
+    assert cluster.data == {}

@@ -17,6 +17,7 @@ from kvstore.errors import InvalidArgument, Unavailable
 from kvstore.generated.kvstore.v1 import kv_pb2
 from tests.client import fake_cluster as fake
 from tests.client.fake_cluster import FakeCluster
+from tests.support.usage import ignores_usage_warnings
 
 KEYS = [
     b"",
@@ -70,6 +71,7 @@ async def test_a_scan_returns_all_keys_in_byte_order(
     ],
 )
 @pytest.mark.parametrize("limit", [None, 0, 1, 5, 50, 1000])
+@ignores_usage_warnings
 async def test_a_scan_respects_prefix_start_end_and_limit(  # type: ignore[no-untyped-def]  # a table of keyword arguments
     kv: AsyncClient, filled: dict[bytes, bytes], bounds, wanted, limit: int | None
 ) -> None:

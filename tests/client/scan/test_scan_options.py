@@ -144,12 +144,12 @@ async def test_a_damaged_cursor_is_refused_at_the_call(
         kv.scan_keys(cursor=change(cursor))
 
 
-@pytest.mark.parametrize("more", [{"prefix": ""}, {"start": "a"}, {"end": "b"}, {"reverse": True}])
-async def test_a_cursor_must_be_a_str_and_cannot_be_combined_with_range_options(
+@pytest.mark.parametrize("more", [{"prefix": "a"}, {"start": "a"}, {"end": "b"}, {"reverse": True}])
+async def test_a_cursor_must_be_a_str_and_belong_to_the_same_range(
     kv: AsyncClient, more: dict[str, Any]
 ) -> None:
     cursor = kv.scan_keys().cursor
-    with pytest.raises(InvalidArgument, match="give it alone"):
+    with pytest.raises(InvalidArgument, match="another range or direction"):
         kv.scan_keys(cursor=cursor, **more)
     with pytest.raises(InvalidArgument, match="cursor must be a str, not bytes"):
         kv.scan_keys(cursor=cursor.encode())  # type: ignore[arg-type]  # what is tested

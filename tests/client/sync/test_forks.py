@@ -270,7 +270,7 @@ def test_a_forked_child_neither_holds_nor_releases_the_lock_of_its_parent(
         with kv.lock("nightly") as lock:
             in_child(leave_the_block)
             lock.check()
-            assert kv.get("nightly") is not None
+            assert kv.exists("nightly")
         """,
     )
 

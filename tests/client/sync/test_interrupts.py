@@ -23,6 +23,7 @@ from kvstore.client.sync.blocking_calls import WARM_UP_CALLS
 from tests.client import fake_cluster as fake
 from tests.client.background import BackgroundCluster
 from tests.client.fake_cluster import FakeCluster, until
+from tests.support.usage import ignores_usage_warnings
 
 pytestmark = [
     pytest.mark.filterwarnings("ignore:coroutine .* was never awaited"),
@@ -144,6 +145,7 @@ def test_an_exception_of_a_signal_handler_is_never_taken_for_an_error_of_the_cli
     assert step > 20
 
 
+@ignores_usage_warnings
 def test_a_time_limit_ends_a_transaction_whose_reads_are_outdated(kv: Client) -> None:
     def time_limit(_number: int, _frame: object) -> None:
         raise TimeoutError

@@ -11,6 +11,7 @@ from kvstore.client import AsyncClient
 from kvstore.client.txn import key_queue as turns
 from kvstore.client.txn.key_queue import KeyQueues, KeyQueueTurn
 from tests.support.turns import settled
+from tests.support.usage import ignores_usage_warnings
 
 
 def later() -> float:
@@ -63,6 +64,7 @@ async def test_the_wait_for_a_turn_ends_at_the_deadline() -> None:
     assert queues.keys() == {b"a"}
 
 
+@ignores_usage_warnings
 async def test_a_nested_transaction_on_the_same_key_does_not_deadlock(
     kv: AsyncClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -18,6 +18,7 @@ async def after_a_slow_attempt(kv, *, is_queued):
     retries, now_s = TxnRetries(kv._core), asyncio.get_running_loop().time()
     if is_queued:
         await retries.turn.wait_for_turn([b"k"], now_s + 60)
+        retries.turn.waited_until_s -= TOOK_S
     retries.record_attempt(now_s - TOOK_S)
     return retries, now_s
 

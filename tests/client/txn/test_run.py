@@ -19,10 +19,11 @@ from kvstore import (
     TransactionConflict,
 )
 from kvstore.client import AsyncClient
-from kvstore.client.txn import transaction
+from kvstore.client.txn import state
 from tests.client.background import BackgroundCluster
 from tests.client.fake_cluster import FakeCluster
 from tests.client.memory_world import World
+from tests.support.usage import ignores_usage_warnings
 
 Txn = AsyncTransaction[bytes]
 
@@ -43,6 +44,7 @@ async def test_a_transaction_reads_its_own_writes(kv: AsyncClient, cluster: Fake
     assert cluster.data == {b"{t}new": b"ab"}
 
 
+@ignores_usage_warnings
 async def test_run_retries_the_function_after_a_conflict(kv: AsyncClient) -> None:
     await kv.put("{t}n", "1")
     attempts = 0
@@ -70,6 +72,7 @@ async def test_an_exception_in_the_function_aborts_the_transaction(kv: AsyncClie
     assert await kv.get("{t}a") is None
 
 
+@ignores_usage_warnings
 async def test_an_exception_caused_by_a_stale_read_leads_to_a_retry(kv: AsyncClient) -> None:
     await kv.put_many({"{t}a": "1", "{t}b": "1"})
     attempts = 0
@@ -121,12 +124,13 @@ async def test_a_commit_of_unknown_outcome_is_not_retried(
         attempts += 1
         txn.put("{t}a", "1")
 
-    monkeypatch.setattr(AsyncTransaction, "commit", lost)
+    monkeypatch.setattr(state.TxnState, "commit", lost)
     with pytest.raises(OutcomeUnknown):
         await kv.run(work)
     assert attempts == 1
 
 
+@ignores_usage_warnings
 def test_run_raises_transaction_conflict_when_its_timeout_expires() -> None:
     world = World(iter(()))
 
@@ -151,7 +155,7 @@ async def test_a_conflict_is_raised_even_if_the_changed_key_cannot_be_found(
     async def too_late(*_: object) -> None:
         raise DeadlineExceeded("the deadline passed")
 
-    monkeypatch.setattr(transaction, "find_changed_key", too_late)
+    monkeypatch.setattr(state, "find_changed_key", too_late)
     txn = await kv.begin().__aenter__()
     await txn.get_many(["{t}a", "{t}b"])
     await kv.put("{t}b", "1")
@@ -185,6 +189,7 @@ def client(background: BackgroundCluster) -> Iterator[Client]:
         yield client
 
 
+@ignores_usage_warnings
 def test_the_sync_client_supports_run_and_begin(client: Client) -> None:
     client.put("{t}alice", "100")
     attempts = 0

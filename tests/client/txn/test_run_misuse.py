@@ -25,6 +25,7 @@ from tests.client import fake_cluster as fake
 from tests.client.background import BackgroundCluster
 from tests.client.fake_cluster import FakeCluster, until
 from tests.client.memory_world import World
+from tests.support.usage import ignores_usage_warnings
 
 
 @pytest.fixture
@@ -255,6 +256,7 @@ def test_stop_iteration_from_the_function_propagates_unchanged(client: Client) -
         client.run(lambda txn: next(iter(txn.get_many(["{t}a"]))))
 
 
+@ignores_usage_warnings
 def test_the_functions_error_is_the_cause_if_no_time_is_left_for_a_retry() -> None:
     world = World(iter(()))
 
@@ -273,6 +275,7 @@ def test_the_functions_error_is_the_cause_if_no_time_is_left_for_a_retry() -> No
     world.run(main)
 
 
+@ignores_usage_warnings
 async def test_an_unknown_outcome_inside_the_function_is_not_tried_again(kv: AsyncClient) -> None:
     async def work(txn: Any) -> None:
         await txn.get("{t}n")

@@ -20,7 +20,7 @@ from kvstore import (
     ResourceExhausted,
     TransactionResult,
 )
-from kvstore.client.txn import transaction
+from kvstore.client.txn import state
 from kvstore.client.txn.two_phase import TwoPhaseCommit
 
 pytestmark = pytest.mark.process
@@ -62,7 +62,7 @@ async def test_a_transaction_that_raises_after_inconsistent_reads_is_retried(
     async def misses_it(*arguments: Any) -> None:
         arguments[-1].update({(0, 0), (1, 0)})
 
-    monkeypatch.setattr(transaction, "find_changed_key", misses_it)
+    monkeypatch.setattr(state, "find_changed_key", misses_it)
     await kv.run(find)
     assert attempts > 1
 

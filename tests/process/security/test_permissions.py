@@ -71,7 +71,7 @@ async def shared(tmp_path_factory: pytest.TempPathFactory) -> AsyncIterator[Auth
 async def cluster(shared: AuthCluster) -> AuthCluster:
     """The shared cluster, emptied of keys. Tests must not change what alice and root may do."""
     async with shared.client("root") as root:
-        await root.delete_range(prefix="")
+        await root.delete_range(start=b"")
     return shared
 
 

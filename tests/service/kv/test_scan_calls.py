@@ -216,8 +216,8 @@ TOO_FEW = Cursor(CLUSTER_ID, b"", None, False, b"k", 5, {0: 1})
         ({"cursor": encode_cursor(ELSEWHERE)[:-1]}, "the cursor cannot be used"),
         ({"cursor": encode_cursor(ELSEWHERE)}, "the cursor is for cluster elsewhere"),
         ({"cursor": encode_cursor(TOO_FEW)}, "the cursor pins 1 partitions; there are 4"),
-        ({"cursor": encode_cursor(ELSEWHERE), "prefix": b"k"}, "give it alone"),
-        ({"cursor": encode_cursor(ELSEWHERE), "reverse": True}, "give it alone"),
+        ({"cursor": encode_cursor(ELSEWHERE), "prefix": b"k"}, "another range or direction"),
+        ({"cursor": encode_cursor(ELSEWHERE), "reverse": True}, "another range or direction"),
         ({"cursor": encode_cursor(ELSEWHERE), "consistency": 2}, "consistent is given together"),
         ({"cursor": encode_cursor(ELSEWHERE), "close": True}, "for cluster elsewhere"),
         (

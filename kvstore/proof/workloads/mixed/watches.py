@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Iterable, Mapping
 from contextlib import aclosing
 from typing import Final
 
@@ -25,11 +26,11 @@ _CATCH_UP_S_MAX: Final = 2.0
 
 
 async def watch(actor: Actor) -> None:
-    """Watches some keys for a while, with or without an initial snapshot."""
+    """Watches some keys for a while, with an initial snapshot, without one, or through `live`."""
     random, prefix = actor.random, draw_prefix(actor)
     keys, seconds = actor.shared.keys_under(prefix), random.expovariate(1 / _WATCH_S_MEAN)
-    if random.random() < 0.3:
-        await _mirror(actor, prefix, seconds)
+    if (draw := random.random()) < 0.3:
+        await (_mirror if draw < 0.15 else _follow_live)(actor, prefix, seconds)
         return
     call = MixedCall((Feature.WATCH,), [KeyAccess(AccessAction.WATCH, key) for key in keys])
     async with actor.client.watch(prefix=prefix, previous=random.random() < 0.3) as changes:
@@ -51,9 +52,29 @@ async def _mirror(actor: Actor, prefix: bytes, seconds: float) -> None:
         async with actor.client.snapshot_and_watch(prefix=prefix) as changes:
             copy = {each.key: each.value for each in await _collect_changes(changes, seconds)}
             if not is_in_snapshot(changes):
-                keys = dict.fromkeys([*actor.shared.keys_under(prefix), *copy])
-                call.accesses = [KeyAccess(AccessAction.GET, key, copy.get(key)) for key in keys]
-                call.revisions = changes.progress
+                _record_copy(call, actor.shared.keys_under(prefix), copy, changes)
+
+
+async def _follow_live(actor: Actor, prefix: bytes, seconds: float) -> None:
+    """Follows the keys with `prefix` for a while with `live`, and records the final copy."""
+    call = MixedCall((Feature.WATCH,), scope=AtomicScope.KEY)
+    with actor.recording(call):
+        async with actor.client.live(prefix=prefix) as live:
+            await asyncio.sleep(seconds)
+            copy = live.copy()
+            if live._watch is not None:  # otherwise it is reloading
+                _record_copy(call, actor.shared.keys_under(prefix), copy, live._watch)
+
+
+def _record_copy(
+    call: MixedCall,
+    keys: Iterable[bytes],
+    copy: Mapping[bytes, bytes | None],
+    changes: AsyncWatch[bytes],
+) -> None:
+    read = dict.fromkeys([*keys, *copy])
+    call.accesses = [KeyAccess(AccessAction.GET, key, copy.get(key)) for key in read]
+    call.revisions = changes.progress
 
 
 async def _collect_changes(changes: AsyncWatch[bytes], seconds: float) -> list[Change[bytes]]:

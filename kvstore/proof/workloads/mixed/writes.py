@@ -102,7 +102,8 @@ def operation_of(access: KeyAccess) -> Put | Delete | Increment | Append | Touch
     """Returns the client's operation for a write."""
     key, value, ttl_s = access.key, access.value or b"", access.ttl_s
     keep_ttl = bool(access.keep_ttl)
-    conditions: dict[str, Any] = {"if_revision": access.if_revision, "if_value": access.if_value}
+    given = {"if_revision": access.if_revision, "if_value": access.if_value}
+    conditions: dict[str, Any] = {name: each for name, each in given.items() if each is not None}
     match access.action:
         case AccessAction.DELETE:
             return Delete(key, **conditions)

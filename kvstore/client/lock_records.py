@@ -1,0 +1,38 @@
+"""Tells the keys and values that locks store from a program's own data.
+
+`lock/holder.py` describes a lock's value, and `lock/lock_queue.py` the keys of its queue.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+from typing import Final
+
+OWNER_RANDOM_BYTES: Final = 8
+UNNAMED_MARK: Final = b"\xfflck\0id:"
+NAMED_MARK: Final = b"\xfflck\0by:"
+"""One of the two marks follows the random bytes of a lock's value. Clients before 0.6.0 write more
+random bytes instead, and know only the last four bytes of NAMED_MARK."""
+QUEUE_INFIX: Final = b"/queue/"
+QUEUE_MARKER: Final = bytes(OWNER_RANDOM_BYTES) + UNNAMED_MARK
+"""The value of the key that marks a lock's queue. No client reads it."""
+_ENTRY_ENDINGS: Final = (UNNAMED_MARK.hex().encode(), NAMED_MARK.hex().encode())
+_QUEUE_KEY: Final = re.compile(rb"/queue/(\{.*\}/)?([0-9a-f]{16}/[0-9a-f]{32})?\Z", re.DOTALL)
+
+
+def is_lock_record(key: bytes, value: bytes) -> bool:
+    """Returns whether `key` with `value` is a lock, or belongs to the queue of a lock."""
+    has_mark = value.startswith((UNNAMED_MARK, NAMED_MARK), OWNER_RANDOM_BYTES)
+    return has_mark or key.endswith(_ENTRY_ENDINGS)
+
+
+def without_locks(keys: Iterable[bytes], locks: Iterable[bytes]) -> list[bytes]:
+    """Returns the `keys` that are none of `locks`, and do not belong to their queues."""
+    names = set(locks)
+    queues = tuple(name + QUEUE_INFIX for name in names)
+    return [
+        key
+        for key in keys
+        if key not in names and not (key.startswith(queues) and _QUEUE_KEY.search(key))
+    ]

@@ -1,0 +1,82 @@
+"""The writes to one key that need a transaction: `update`, and `put` with `if_exists`."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from inspect import isawaitable, iscoroutine
+from typing import Any, cast
+
+from kvstore.client.base import ClientBase
+from kvstore.client.consistency import Receipt, checked_receipts
+from kvstore.client.dispatch.levels import require_versioned_rules
+from kvstore.client.txn.transaction_writes import TransactionWrites
+from kvstore.client.values import V
+from kvstore.codec.change import Fence
+from kvstore.codec.command import OperationKind
+from kvstore.codec.record import Record
+from kvstore.codec.transaction import encode_transaction
+from kvstore.errors import InvalidArgument, condition_failed
+from kvstore.operations import Compare, Get, Operation, Put, PutResult
+from kvstore.operations.arguments import Ttl, as_bytes, checked_fence, checked_ttl_ms
+from kvstore.operations.operation import check_operation_bytes, to_mutation
+from kvstore.operations.transaction import checked_transaction, transaction_result
+
+
+def check_update(key: object, function: object, ttl: object) -> None:
+    """Raises InvalidArgument for an invalid argument of `update`, before its function runs."""
+    as_bytes("key", key)
+    checked_ttl_ms(ttl)
+    if not callable(function):
+        raise InvalidArgument(
+            f"function is {function!r}; it must take the old value and return the new one. To"
+            " store a value, use `put`"
+        )
+
+
+def store_update(txn: TransactionWrites[V], key: bytes | str, value: Any, ttl: Ttl | None) -> V:
+    """Writes the `value` that the function of `update` has returned, and returns the result."""
+    if value is None:
+        raise InvalidArgument(
+            f"the function returned None for key {key!r}; nothing was changed. Return the new"
+            " value, also after changing the old one in place. To delete the key, use `run`"
+        )
+    if isawaitable(value):
+        if iscoroutine(value):
+            value.close()  # or Python would warn that it was never awaited
+        raise InvalidArgument("`Client.update` takes a plain function; nothing was changed")
+    data = txn._client._encode_value("value", value)
+    txn._add(Put(key, data, ttl, keep_ttl=True))
+    return cast("V", data if txn._client._codec is None else value)
+
+
+async def put_if_exists(
+    client: ClientBase[Any],
+    put: Put,
+    fence: Fence | None,
+    receipts: list[Receipt] | None,
+    timeout_s: float | None,
+) -> int | PutResult:
+    """Implements `AsyncClient.put` with `if_exists`, as a transaction of one log entry."""
+    change, receipts = to_mutation(put), checked_receipts(receipts)
+    if change.if_absent:
+        raise InvalidArgument("if_exists cannot be combined with if_absent")
+    then: list[Operation] = [put]
+    if change.returns_previous:
+        then = [Get(put.key), replace(put, return_previous=False)]
+    dispatcher, deadline_s = await client._key_calls.begin(timeout_s)
+    key, limits = client._full_key(put.key), dispatcher.routing.limits
+    exists, fence = [Compare.exists(put.key)], checked_fence(fence)
+    argument = encode_transaction(
+        checked_transaction(client._prefix, exists, then, (), fence, limits)
+    )
+    check_operation_bytes(key, argument, limits)
+    if change.keeps_ttl:
+        await require_versioned_rules(dispatcher, deadline_s, "keep_ttl")
+    _, encoded = await dispatcher.write(
+        OperationKind.TRANSACTION, key, argument, deadline_s, receipts
+    )
+    result = transaction_result(key, encoded, then, ())
+    if not result:
+        raise condition_failed(f"key {as_bytes('key', put.key)!r}", 0)
+    previous, revision = result.results[0], cast("int", result.results[-1])
+    return PutResult(revision, previous) if isinstance(previous, Record) else revision

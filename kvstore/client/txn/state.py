@@ -1,0 +1,497 @@
+"""The state of an interactive transaction, which buffers its writes until the commit."""
+
+from __future__ import annotations
+
+from asyncio import sleep
+from collections.abc import Iterable
+from itertools import chain, starmap
+from typing import TYPE_CHECKING, Any, Final
+
+from kvstore.client.dispatch.core import ClientCore, DispatcherAndDeadline
+from kvstore.client.dispatch.levels import require_versioned_rules
+from kvstore.client.lock_records import is_lock_record, without_locks
+from kvstore.client.scan.ranges import ScanRange
+from kvstore.client.txn.compare import (
+    compare_unchanged,
+    compare_value,
+    find_changed_key,
+    read_records,
+    read_ttl_ms,
+    revision_of,
+)
+from kvstore.client.txn.key_queue import KeyQueueTurn
+from kvstore.client.txn.large_commit import LargeCommit
+from kvstore.client.txn.pacing import SLICE_KEYS, TxnDeadline, in_turns, slices_of
+from kvstore.client.txn.parts import TxnPart, TxnParts
+from kvstore.client.txn.pieces import TxnSize, is_large, needs_reservations, size_of
+from kvstore.client.txn.range_reads import (
+    RangePage,
+    RangeReads,
+    bounds_of,
+    range_up_to,
+    read_pages,
+    records_in,
+)
+from kvstore.client.txn.snapshot_check import confirm_in_snapshot
+from kvstore.client.txn.two_phase import (
+    TwoPhaseCommit,
+    changed_key_error,
+    not_applied_error,
+    require_two_phase_commit,
+    too_slow_error,
+)
+from kvstore.client.txn.write_buffer import WriteBuffer
+from kvstore.cluster.ids import PartitionId
+from kvstore.codec.change import decode_change_result
+from kvstore.codec.command import OperationKind
+from kvstore.codec.record import Record
+from kvstore.codec.transaction import (
+    KEYS_END,
+    Branch,
+    Comparison,
+    decode_branch_result,
+    encode_transaction,
+)
+from kvstore.errors import (
+    InvalidArgument,
+    KVStoreError,
+    OutcomeUnknown,
+)
+from kvstore.operations import Append, Delete, Increment, Put, Touch
+from kvstore.operations.operation import Write, rejection_error
+from kvstore.operations.transaction import encode_operation
+
+if TYPE_CHECKING:
+    from kvstore.client.base import ClientBase
+    from kvstore.client.dispatch.dispatcher import Dispatcher
+    from kvstore.codec.change import Fence
+
+_READ_KEYS: Final = 4 * SLICE_KEYS
+"""The number of keys that a transaction requests at a time."""
+
+
+class TxnState:
+    """What one attempt of a transaction has read and will write, and its commit.
+
+    A transaction and its views share one state. All keys here include the prefix of their view.
+    """
+
+    def __init__(
+        self,
+        client: ClientBase[Any],
+        fence: Fence | None,
+        timeout_s: float | None,
+        turn: KeyQueueTurn | None,
+        deadline: TxnDeadline | None,
+    ) -> None:
+        self._core: ClientCore = client._core
+        self._prefix = client._prefix
+        """The prefix of the client that began the transaction. Errors show keys without it."""
+        self._fence = fence
+        self._timeout_s = timeout_s
+        self._deadline = deadline or TxnDeadline(timeout_s, self._core.timeout_s)
+        self._dispatcher: Dispatcher | None = None
+        """None until the transaction has begun."""
+        self._read_bytes = 0
+        self._read_set: dict[bytes, Record | None] = {}
+        """The records read from the cluster, by key."""
+        self._conditions: list[Comparison] = []
+        """What `expect` requires, apart from the records in `_read_set`."""
+        self._ranges = RangeReads()
+        self._range_starts: list[bytes] = []
+        """The start keys of the ranges that were read. The transaction uses them as queue keys."""
+        self._writes = WriteBuffer(fence, len(self._prefix))
+        self._is_over = False
+        self._may_commit = turn is None
+        """False while the function passed to `run` is running."""
+        self.has_sent_writes = False
+        """Whether the commit has got as far as sending writes to the cluster."""
+        self._is_committed = False
+        self._failure: Exception | None = None
+        """The error of a failed commit, or OutcomeUnknown while the commit is in flight."""
+        self._turn = turn
+        self._two_phase: TwoPhaseCommit | None = None
+        """The last two-phase commit of the transaction, if any."""
+        self.has_placeholders = False
+        """Whether a write has returned a NoResult, which the function of `run` may pass on."""
+
+    def __repr__(self) -> str:
+        state = "over" if self._is_over else "open"
+        done = f"{len(self._read_set)} keys read, {len(self._writes.operations)} writes"
+        return f"<AsyncTransaction, {state}: {done}>"
+
+    async def begin(self) -> None:
+        """Connects, and starts the transaction's timeout."""
+        if self._dispatcher is not None:
+            raise InvalidArgument(
+                "the transaction has begun already; call `kv.begin()` again for another one"
+            )
+        self._dispatcher, self._deadline.end_s = await self._core.begin(self._timeout_s)
+
+    def end(self) -> TwoPhaseCommit | None:
+        """Refuses further reads and writes, and returns the two-phase commit, if any."""
+        self._is_over = True
+        return self._two_phase
+
+    # --- reads
+
+    def record_of(self, key: bytes) -> Record | None:
+        """Returns the committed record of `key`, which must have been read."""
+        return self._read_set[key]
+
+    def value_of(self, key: bytes) -> bytes | None:
+        """Returns the value of `key`, which must have been read, after the buffered writes."""
+        return self._writes.value_of(key, self._read_set[key])
+
+    def has_read(self, key: bytes) -> bool:
+        """Implements `RunningAttempt.has_read`."""
+        return not self._is_over and (key in self._read_set or self._ranges.covers(key))
+
+    async def ttl(self, full: bytes) -> float | None:
+        """Implements `AsyncTransaction.ttl`."""
+        await self.read([full])
+        record = self._read_set[full]
+        if self._writes.value_of(full, record) is None:
+            return 0.0
+        setter = self._writes.ttl_setter(full, record)
+        if setter is not None:
+            return None if setter.ttl_ms is None else setter.ttl_ms / 1000
+        if record is None or not record.expiry_ms:
+            return None
+        dispatcher, deadline_s = self._require_open()
+        return await read_ttl_ms(dispatcher, full, deadline_s) / 1000
+
+    def expect(self, full: bytes, seen: Record | bytes | None) -> None:
+        """Implements `AsyncTransaction.expect`."""
+        limits = self._require_open()[0].routing.limits
+        limits.check_key(full)
+        if isinstance(seen, bytes):
+            limits.check_value(seen)
+            self._conditions += compare_value(full, seen)
+        elif seen is not None and not isinstance(seen, Record):
+            raise InvalidArgument(
+                f"seen must be a Record, bytes or None, not {type(seen).__name__}; `get_record` "
+                "of the client returns a record, and `encode` the bytes of a value"
+            )
+        elif revision_of(self._read_set.setdefault(full, seen)) != revision_of(seen):
+            self._conditions.append(compare_unchanged(full, seen))
+
+    async def scan(self, key_range: ScanRange, *, skips_locks: bool) -> list[tuple[bytes, bytes]]:
+        """Returns the keys and values in `key_range`, with the buffered writes applied.
+
+        Also records the range, so that the commit validates it.
+        """
+        self._require_open()
+        start, end = bounds_of(key_range)
+        if key_range.is_empty or start >= end:
+            return []
+        await self._queue_for([start])
+        pages = await self._read_pages(key_range, skips_locks=skips_locks)
+        stored = dict(records_in(pages))
+        written = [key for key in self._writes.keys_between(start, end) if key not in stored]
+        rows: list[tuple[bytes, bytes]] = []
+        try:
+            for count, key in enumerate(sorted([*stored, *written], reverse=key_range.reverse), 1):
+                if not count % SLICE_KEYS:
+                    await sleep(0)
+                value = self._writes.value_of(key, stored.get(key))
+                if value is not None and not (skips_locks and is_lock_record(key, value)):
+                    rows.append((key, value))
+                if len(rows) == key_range.limit:
+                    pages = [page.within(*bounds_of(range_up_to(key_range, key))) for page in pages]
+                    break
+        finally:
+            # Record the read even if a buffered write raises, since that error depends on it.
+            if not self._is_over:
+                self._ranges.add(pages)
+        self._require_open()  # another task may have committed without validating this read
+        return rows
+
+    async def _read_pages(
+        self, key_range: ScanRange, *, skips_locks: bool = False
+    ) -> list[RangePage]:
+        dispatcher, deadline_s = self._context
+        await require_versioned_rules(dispatcher, deadline_s, "a range in a transaction")
+        self._range_starts.append(key_range.start)
+
+        def is_listed(key: bytes, record: Record) -> bool:
+            is_skipped = skips_locks and is_lock_record(key, record.value)
+            return key not in self._writes and not is_skipped
+
+        return await read_pages(dispatcher, key_range, is_listed, self._deadline)
+
+    async def read(self, wanted: Iterable[bytes]) -> None:
+        """Reads those of the `wanted` keys that were not read yet."""
+        limits, keys = self._require_open()[0].routing.limits, list[bytes]()
+
+        def add(key: bytes) -> None:
+            limits.check_key(key)
+            if key not in self._read_set:
+                keys.append(key)
+
+        await in_turns(wanted, add)
+        if keys:
+            self._allow_for(len(keys))
+            await self._queue_for(keys[:SLICE_KEYS])
+        for some in slices_of(keys, _READ_KEYS):
+            dispatcher, deadline_s = self._require_open()
+            records = await read_records(dispatcher, some, deadline_s)
+            self._require_open()  # another task may have committed without validating these reads
+            for key, record in records.items():
+                self._read_set.setdefault(key, record)  # of two concurrent reads, keep the first
+                self._read_bytes += 0 if record is None else len(record.value)
+
+    def _allow_for(self, more_keys: int = 0, more_bytes: int = 0) -> None:
+        """Extends the deadline, if it may grow, for the transaction's size and that much more."""
+        ranges, writes = self._ranges.totals, len(self._writes.operations)
+        keys = len(self._read_set) + len(self._conditions) + ranges.keys + writes
+        self._deadline.allow_for(keys + more_keys, self._read_bytes + ranges.size + more_bytes)
+
+    async def _queue_for(self, keys: list[bytes]) -> None:
+        """Before the first read, waits for this client's other transactions on `keys`."""
+        is_first = not self._read_set and not self._ranges
+        if self._turn is not None and is_first and self._turn.is_contended(keys):
+            await self._turn.wait_for_turn(keys, self._context[1])
+
+    def _strip_prefix(self, key: bytes) -> bytes:
+        """Returns `key` without the client's prefix."""
+        return key[len(self._prefix) :]
+
+    # --- writes
+
+    def add(self, prefix: bytes, operation: Write[Any]) -> None:
+        """Buffers `operation`, whose key lacks `prefix`."""
+        dispatcher, _ = self._require_open()
+        if not isinstance(operation, Put | Delete | Increment | Append | Touch):
+            raise InvalidArgument(
+                "operation must be a Put, Delete, Increment, Append or Touch, "
+                f"not {type(operation).__name__}"
+            )
+        limits = dispatcher.routing.limits
+        self._writes.add(*encode_operation(prefix, operation, self._fence, limits), limits)
+
+    def delete_range(self, key_range: ScanRange) -> None:
+        """Buffers the delete of `key_range`."""
+        dispatcher, _ = self._require_open()
+        first, last = bounds_of(key_range)
+        if first < last:
+            self._writes.delete_range(first, last, dispatcher.routing.limits)
+
+    async def _look_up_deleted_ranges(self, dispatcher: Dispatcher) -> None:
+        """Reads the ranges of `delete_range`, and adds a delete for each stored key.
+
+        The locks that the client holds stay, with their queues.
+        """
+        for start, end in self._writes.deleted_ranges:
+            pages = await self._read_pages(ScanRange(start, None if end == KEYS_END else end))
+            self._ranges.add(pages)
+            stored = (key for key, _record in records_in(pages) if key not in self._writes.by_key)
+            keys = without_locks(stored, self._core.keys_in_use.locks())
+            await in_turns(keys, lambda key: self._writes.delete(key, dispatcher.routing.limits))
+
+    # --- commit
+
+    def _require_open(self) -> DispatcherAndDeadline:
+        """Returns the dispatcher and deadline. Raises InvalidArgument unless still open."""
+        if self._is_committed:
+            raise InvalidArgument(
+                "the transaction is over and has committed; this call is not part of it"
+            )
+        if self._dispatcher is None or self._is_over:
+            raise InvalidArgument(
+                "the transaction is over, or has not begun; its reads and writes belong in the "
+                "function passed to `run`, or inside `async with kv.begin() as txn:`"
+            )
+        return self._dispatcher, self._deadline.of_request(self._dispatcher.loop)
+
+    async def commit(self, *, in_order: bool = False) -> None:
+        """Implements `AsyncTransaction.commit`."""
+        if not self._may_commit:
+            raise InvalidArgument(
+                "`run` commits the transaction when its function returns; do not call `commit` "
+                "there. To commit by hand, use `kv.begin()`"
+            )
+        if self._failure is not None:
+            raise self._failure
+        if self._is_committed:
+            return
+        self._require_open()
+        self._failure = OutcomeUnknown(
+            "the commit was cancelled, or is still under way; the transaction may take effect"
+        )
+        try:
+            if self._writes:
+                await self._commit_writes(in_order=in_order)
+            else:
+                await self.confirm_reads(in_order=in_order)
+        except Exception as problem:
+            self._failure = problem
+            raise
+        self._failure, self._is_committed = None, True
+
+    async def commit_attempt(self, *, in_order: bool) -> None:
+        """Commits an attempt of `run`, which the user's function must not do itself."""
+        self._may_commit = True
+        await self.commit(in_order=in_order)
+
+    async def _commit_writes(self, *, in_order: bool) -> None:
+        dispatcher, _ = self._require_open()
+        self._is_over = True
+        self._allow_for()
+        await self._look_up_deleted_ranges(dispatcher)
+        if not self._writes.operations:  # it only deletes ranges, and they are empty
+            await self.confirm_reads(in_order=in_order)
+            return
+        parts = await self._parts(dispatcher, self._writes.operations)
+        large_size = await self._size_if_large(parts)
+        if large_size is None and in_order:
+            size = size_of(parts.values())
+            large_size = size if needs_reservations(dispatcher, parts, size) else None
+        deadline_s = self._context[1]
+        if self._writes.keeps_ttl:
+            await require_versioned_rules(dispatcher, deadline_s, "keep_ttl")
+        if dispatcher.loop.time() > deadline_s:
+            raise too_slow_error()
+        if large_size is None:
+            self.has_sent_writes = True
+            await self._commit_parts(parts, in_order=in_order)
+            return
+        run = LargeCommit(self._core, dispatcher, parts, self._deadline, len(self._prefix))
+        await run.split()
+        self.has_sent_writes, self._two_phase = True, run
+        await run.run(large_size, in_order=in_order)
+
+    async def _parts(
+        self, dispatcher: Dispatcher, writes: Iterable[tuple[int, bytes, bytes]]
+    ) -> dict[PartitionId, TxnPart]:
+        """Returns each partition's share of `writes`, with the conditions that all keys and ranges
+        read are unchanged."""
+        parts: dict[PartitionId, TxnPart] = {}
+
+        def part_of(key: bytes) -> TxnPart:
+            partition = dispatcher.partition_of(key)
+            return parts.get(partition) or parts.setdefault(partition, TxnPart())
+
+        comparisons = chain(starmap(compare_unchanged, self._read_set.items()), self._conditions)
+        await in_turns(comparisons, lambda each: part_of(each.key).comparisons.append(each))
+        self._ranges.add_to(parts, dispatcher.partitions)
+        await in_turns(writes, lambda each: part_of(each[1]).add(*each))
+        return parts
+
+    async def _size_if_large(self, parts: TxnParts) -> TxnSize | None:
+        """Returns the size of a large transaction, or None if each part gets one log entry.
+
+        Raises InvalidArgument beyond a limit.
+        """
+        size = size_of(parts.values())
+        self._allow_for(more_bytes=size.bytes)
+        dispatcher, deadline_s = self._context
+        prefix_bytes = len(self._prefix)
+        return size if await is_large(dispatcher, parts, size, prefix_bytes, deadline_s) else None
+
+    async def _commit_parts(self, parts: TxnParts, *, in_order: bool) -> None:
+        """Commits `parts`: a single partition with one log entry, several by two-phase commit."""
+        dispatcher, deadline_s = self._context
+        if len(parts) == 1:
+            (part,) = parts.values()
+            await self._commit_single_partition(part, dispatcher, deadline_s)
+            return
+        require_two_phase_commit(dispatcher)
+        core, prefix_bytes = self._core, len(self._prefix)
+        run = TwoPhaseCommit(
+            dispatcher, core.random, parts, deadline_s, core.cleanups, prefix_bytes
+        )
+        self._two_phase = run
+        await run.commit(in_order=in_order)
+
+    async def confirm_reads(self, *, in_order: bool) -> None:
+        """Ends the transaction without writing anything.
+
+        Raises TransactionConflict unless all reads were valid at a single point in time.
+        """
+        self._is_over = True
+        self._allow_for()
+        dispatcher, _ = self._context
+        # A refused commit may still hold the keys that it was to write.
+        await self.wait_until_applied()
+        states: set[tuple[int, int]] = set()
+        changed = await self._find_changed_key(states)
+        if changed is not None:
+            raise changed_key_error(changed)
+        has_only_keys = not self._ranges and not self._conditions
+        if has_only_keys and (len(states) <= 1 or None not in self._read_set.values()):
+            return
+        # A key that is absent, or not in a range, may have been created and deleted between two
+        # reads. Only a commit through the partitions, or a snapshot, can confirm the reads.
+        parts = await self._parts(dispatcher, ())
+        large_size, prefix_bytes = await self._size_if_large(parts), len(self._prefix)
+        if large_size is not None and await confirm_in_snapshot(
+            self._core, parts, self._deadline, prefix_bytes
+        ):
+            return
+        try:
+            await self._commit_parts(parts, in_order=in_order)
+        except OutcomeUnknown:
+            problem = "the reads of the transaction could not be confirmed in time"
+            raise not_applied_error(dispatcher, problem) from None
+
+    async def wait_until_applied(self) -> None:
+        """Implements `AsyncTransaction.wait_until_applied`."""
+        if self._two_phase is not None and not self._two_phase.intents_released.done():
+            await self._two_phase.wait_until_resolved()
+
+    async def wait_until_ranges_unlocked(self) -> None:
+        """Waits until the attempt's ranges no longer block the writes of the next attempt."""
+        if self._ranges:
+            await self.wait_until_applied()
+
+    @property
+    def used_keys(self) -> list[bytes]:
+        """The keys that the attempt has read or will write, and its ranges' start keys."""
+        deleted = [start for start, _end in self._writes.deleted_ranges]
+        return [*self._read_set, *self._writes.by_key, *self._range_starts, *deleted]
+
+    @property
+    def _context(self) -> DispatcherAndDeadline:
+        """The dispatcher and the deadline, available even after the transaction has ended."""
+        dispatcher = self._dispatcher or self._require_open()[0]
+        return dispatcher, self._deadline.of_request(dispatcher.loop)
+
+    async def changed(self) -> bytes | None:
+        """Implements `AsyncTransaction.changed`."""
+        return None if self._dispatcher is None else await self._find_changed_key(set())
+
+    async def _find_changed_key(self, states: set[tuple[int, int]]) -> bytes | None:
+        """Implements `changed`. Adds the partitions and revisions of the rereads to `states`."""
+        for keys in slices_of(list(self._read_set), _READ_KEYS):
+            dispatcher, deadline_s = self._context
+            found = {key: self._read_set[key] for key in keys}
+            changed = await find_changed_key(dispatcher, found, deadline_s, states)
+            if changed is not None:
+                return self._strip_prefix(changed)
+        return None
+
+    async def _conflicting_key(self) -> bytes | None:
+        """Returns the changed key that made the commit fail with a conflict; None if unknown."""
+        if len(self._read_set) == 1 and not self._ranges and not self._conditions:
+            return self._strip_prefix(*self._read_set)
+        try:
+            return await self.changed()
+        except KVStoreError:
+            return None  # this failure does not alter the outcome: nothing was applied
+
+    async def _commit_single_partition(
+        self, part: TxnPart, dispatcher: Dispatcher, deadline_s: float
+    ) -> None:
+        """Commits a single-partition transaction with one log entry."""
+        dispatcher._check_open()
+        argument = encode_transaction(part.transaction)
+        _, encoded_result = await dispatcher.write(
+            OperationKind.TRANSACTION, part.key, argument, deadline_s
+        )
+        result = decode_branch_result(encoded_result)
+        if result.branch is Branch.ELSE:
+            raise changed_key_error(await self._conflicting_key())
+        if result.branch is Branch.FAILED:
+            key = self._strip_prefix(part.key_at(result.position))
+            raise rejection_error(f"key {key!r}", decode_change_result(result.body))

@@ -1,0 +1,263 @@
+"""Checks that find likely mistakes in a call, and issue a UsageWarning before it has any effect.
+
+A public method begins with its checks, as statements that mention `self._usage`. The generator of
+the blocking classes copies these statements, so that they run in the calling thread.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+import threading
+import weakref
+from collections.abc import Collection, Iterable, Iterator
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any, Final, Protocol, TypeVar
+
+from kvstore.client.values import Codec, Undecodable
+from kvstore.codec.scan import prefix_end
+from kvstore.operations import Append, Compare, Delete, Increment, Put, Touch
+from kvstore.operations.arguments import UNSET, check_conditions
+from kvstore.operations.warning import CallSite, warn
+
+T = TypeVar("T")
+
+_IS_A_LOCK: Final = (
+    "this key is a lock that the client holds, so its value is not your data. Give the lock another"
+    " name than the data. To inspect or end the lock, use its `holder` or `release`"
+)
+_IS_REGISTERED: Final = (
+    "the client renews this key for `register`, and this write competes with the renewals. Change"
+    " the value with `Registration.update`, and delete the key by leaving the block"
+)
+_CONFLICTS_WITH_RUN: Final = (
+    "this write is not part of the transaction that is running, which has read the key. The write"
+    " causes a conflict, and is applied again with each attempt. Write through the function's"
+    " `txn`, or after the transaction. To provoke a conflict, use another client"
+)
+_BYPASSES_CODEC: Final = (
+    "this operation works on stored bytes, and the codec could not read its result. Use `encode`,"
+    " `update` or a transaction's `put`. For raw bytes, use a client without the codec"
+)
+
+
+class RunningAttempt(Protocol):
+    """An attempt of `run`, while the user's function is running."""
+
+    def has_read(self, key: bytes) -> bool:
+        """Returns whether a write of the prefixed `key` would make the attempt conflict."""
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class HeldKey:
+    """A key that a client keeps renewing."""
+
+    is_lock: bool
+    """True for a lock, and False for a registration."""
+
+
+@dataclass(slots=True)
+class KeysInUse:
+    """What a client and its views are doing with keys, which other calls may collide with."""
+
+    held: dict[bytes, HeldKey] = field(default_factory=dict)
+    attempts: dict[object, list[RunningAttempt]] = field(default_factory=dict)
+    """By task or thread, the attempts of `run` whose functions it is executing."""
+
+    def let_go(self, key: bytes, held: HeldKey) -> None:
+        """Removes `key` from `held`, unless another lock or registration has taken it over."""
+        if self.held.get(key) is held:
+            del self.held[key]
+
+    def locks(self) -> list[bytes]:
+        """Returns the keys of the locks that are held."""
+        return [key for key, each in self.held.copy().items() if each.is_lock]
+
+
+def current_caller() -> object:
+    """Returns the running task, or else the running greenlet or thread."""
+    if asyncio._get_running_loop() and (task := asyncio.current_task()):
+        return task
+    greenlet = sys.modules.get("greenlet")
+    return threading.current_thread() if greenlet is None else greenlet.getcurrent()
+
+
+class UsageChecks:
+    """The checks for one view of a client. They ignore invalid arguments, which the call refuses.
+
+    The checks are off in clients whose calls were checked already, or come from kvstore itself.
+    """
+
+    __slots__ = ("_codec", "_in_use", "_is_on", "_prefix", "attempts", "held")
+
+    def __init__(
+        self, in_use: KeysInUse, prefix: bytes, codec: Codec[Any] | None, *, is_on: bool
+    ) -> None:
+        self._in_use, self._prefix, self._codec, self._is_on = in_use, prefix, codec, is_on
+        self.held = in_use.held if is_on else {}
+        """`KeysInUse.held`. The most frequent calls skip their checks while both are empty."""
+        self.attempts = in_use.attempts if is_on else {}
+
+    def for_view(self, prefix: bytes, codec: Codec[Any] | None) -> UsageChecks:
+        """Returns the checks for a view with another prefix or codec."""
+        return UsageChecks(self._in_use, prefix, codec, is_on=self._is_on)
+
+    def switched(self, *, is_on: bool) -> UsageChecks:
+        """Returns the same checks, switched on or off."""
+        return UsageChecks(self._in_use, self._prefix, self._codec, is_on=is_on)
+
+    def read(self, call: str, keys: object) -> None:
+        """Checks a read of the values of `keys`."""
+        for key in _listed(keys) if self.held else ():
+            held = self.held.get(self._full_key(key))
+            if held is not None and held.is_lock:
+                warn(call, key, _IS_A_LOCK)
+
+    def write(
+        self,
+        call: str,
+        key: object,
+        if_revision: object = UNSET,
+        if_value: object = UNSET,
+        own: object = None,
+    ) -> None:
+        """Checks a write of `key` with these conditions. `own` is as in `writes`."""
+        if (if_revision is None or if_value is None) and self._is_on:
+            check_conditions(call, key, if_revision, if_value)
+        if self.held or self.attempts:
+            self.writes(call, (key,), own)
+
+    def writes(self, call: str, keys: object, own: object = None) -> None:
+        """Checks writes of `keys`. `own` is the transaction that they are part of, if any."""
+        running = self.attempts.get(current_caller(), ()) if self.attempts else ()
+        attempts = [each for each in running if each is not own]
+        for key in _listed(keys) if attempts or self.held else ():
+            full = self._full_key(key)
+            if (held := self.held.get(full)) is not None:
+                warn(call, key, _IS_A_LOCK if held.is_lock else _IS_REGISTERED)
+            for attempt in attempts:
+                if attempt.has_read(full):
+                    warn(call, key, _CONFLICTS_WITH_RUN)
+
+    def listed_writes(self, call: str, keys: Iterable[T]) -> Iterable[T]:
+        """Checks writes of `keys`, and returns them: as a list, if checking has consumed them."""
+        if isinstance(keys, Iterator) and (self.held or self.attempts):
+            keys = list(keys)
+        self.writes(call, keys)
+        return keys
+
+    def operations(self, call: str, *parts: object, own: object = None) -> None:
+        """Checks lists of comparisons and operations, which hold stored bytes, not values."""
+        if self._is_on and (self._codec or self.held or self.attempts):
+            for each in (one for part in parts for one in _listed(part)):
+                if isinstance(each, Put | Delete | Increment | Append | Touch):
+                    self.writes(call, (each.key,), own)
+                if self._codec is not None and not _suits(self._codec, each):
+                    warn(call, getattr(each, "key", None), _BYPASSES_CODEC)
+
+    def range(self, call: str, prefix: object, start: object, end: object) -> None:
+        """Checks that the bounds of a range are whole keys, and not relative to its prefix."""
+        common = _bytes_of(prefix)
+        for bound in map(_bytes_of, (start, end)) if common and self._is_on else ():
+            if bound and not bound.startswith(common) and bound != prefix_end(common):
+                problem = (
+                    "`start` or `end` does not begin with the prefix, so the range has all keys of"
+                    " the prefix, or none. Give whole keys as bounds, or use `prefixed`"
+                )
+                warn(call, prefix, problem)
+
+    def deleted_range(self, prefix: object, start: object, end: object) -> None:
+        """Checks the arguments of `delete_range` for accidents that widen the range."""
+        bounds = (prefix, start, end)
+        if not self._is_on or all(each is None or each is UNSET for each in bounds):
+            return
+        shown = next(each for each in bounds if each is not None and each is not UNSET)
+        if any(each is None for each in bounds):
+            problem = "None means no bound here. If you want none, omit the argument or pass UNSET"
+            warn("delete_range", shown, problem)
+        if prefix in ("", b""):
+            problem = "an empty prefix matches all keys. To delete all keys, pass only start=b''"
+            warn("delete_range", prefix, problem)
+        self.range("delete_range", prefix, start, end)
+
+    def whole_cluster(self, call: str) -> None:
+        """Checks a call that returns keys, but cannot limit them to the client's prefix."""
+        if self._prefix and self._is_on:
+            problem = "this call ignores the client's prefix. Use a client without a prefix"
+            warn(call, self._prefix, problem)
+
+    def _full_key(self, key: object) -> bytes:
+        return self._prefix + _bytes_of(key)
+
+
+def _bytes_of(given: object) -> bytes:
+    """Returns a key or value as bytes, or empty bytes if it is neither bytes nor str."""
+    if isinstance(given, str):
+        return given.encode(errors="replace")
+    return given if isinstance(given, bytes) else b""
+
+
+def _listed(items: object) -> Iterable[object]:
+    """Returns `items` if they can be iterated without being consumed, and otherwise nothing."""
+    is_listed = isinstance(items, Collection) and not isinstance(items, str | bytes)
+    return items if is_listed else ()  # type: ignore[return-value]
+
+
+def _suits(codec: Codec[Any], part: object) -> bool:
+    """Returns whether `codec` can read what a comparison or an operation compares or stores."""
+    if isinstance(part, Append):
+        return codec == Codec.TEXT
+    samples = [getattr(part, name, None) for name in ("value", "if_value")]
+    if isinstance(part, Compare):
+        samples = [part.operand]
+    elif isinstance(part, Increment):
+        samples = [b"1"]
+    decode = codec.lenient().decode
+    return not any(
+        isinstance(decode(each), Undecodable) for each in map(_bytes_of, samples) if each
+    )
+
+
+class ExpectedUse:
+    """Warns if the object that holds it is garbage collected before `mark_used` was called."""
+
+    def __init__(self, call: str, key: bytes, problem: str) -> None:
+        self.site = CallSite()
+        """Where the user's program made the object."""
+        self._warn = partial(self.site.warn, call, key, problem)
+        self._finalizer = weakref.finalize(self, self._warn)
+        self._finalizer.atexit = (
+            False  # a global may be meant for other commands, or forked workers
+        )
+
+    def mark_used(self) -> None:
+        """Cancels the warning."""
+        self._finalizer.detach()
+
+    def check(self) -> None:
+        """Warns now, unless the object has been used. If warnings are errors, each call raises."""
+        if self._finalizer.alive:
+            self._warn()
+            self.mark_used()
+
+
+_IN_TRANSACTIONS: Final = {
+    "apply": "use `do`",
+    "decode": "use `get`, or `decode` of the client",
+    "delete_many": "call `delete` for each key",
+    "get_record": "use `get_many_records`",
+    "put_many": "call `put` for each key",
+    "scan_keys": "use `scan`",
+    "scan_records": "use `scan` and `get_many_records`",
+    "update": "use `get` and `put`",
+}
+_IN_SNAPSHOTS: Final = {"get_many_records": "use `get_record` or `scan_records`"}
+
+
+def missing_call(view: object, name: str) -> AttributeError:
+    """Returns the error for an attribute that a transaction or snapshot lacks, with advice."""
+    kind = type(view).__name__
+    advice = (_IN_SNAPSHOTS if kind.endswith("Snapshot") else _IN_TRANSACTIONS).get(name)
+    advice = advice or "if the client has such a call, use the client, which acts on current data"
+    return AttributeError(f"{kind} has no attribute {name!r}; {advice}", name=name, obj=view)

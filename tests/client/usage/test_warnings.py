@@ -1,0 +1,393 @@
+"""A call that is probably a mistake warns at the caller's line, before it has any effect."""
+
+import asyncio
+import gc
+import linecache
+import warnings
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from dataclasses import replace
+
+import pytest
+
+from kvstore import (
+    UNSET,
+    AsyncClient,
+    Client,
+    ClientMetrics,
+    Codec,
+    Compare,
+    Put,
+    TransactionConflict,
+    UsageWarning,
+)
+from kvstore.client.lock import campaign
+from kvstore.cluster.levels import LEVEL
+from tests.client.fake_cluster import until
+from tests.support.both_clients import run_program, with_both_clients
+from tests.support.usage import ignores_usage_warnings
+
+TRAPS = []
+DATA = {b"{t}/a": b"1", b"{t}/b": b"2"}
+
+
+def trap(words):
+    """Registers a program whose line with the comment `# warns` must warn with these words."""
+    return lambda program: TRAPS.append(pytest.param(program, words, id=program.__name__))
+
+
+@trap(r"put\('{t}/a'\): if_value=None means no condition.*`update`.*UNSET")
+async def a_value_that_was_not_found_is_a_condition(kv):
+    await kv.put("{t}/a", "new", if_value=await kv.get("absent"))  # warns
+
+
+@trap("delete.*if_revision=None")
+async def a_revision_of_none_is_a_condition(kv):
+    await kv.delete("{t}/a", if_revision=None)  # warns
+
+
+@trap("touch.*if_value=None")
+async def none_is_the_condition_of_a_touch(kv):
+    await kv.touch("{t}/a", 500, if_value=None)  # warns
+
+
+@trap("Put.*if_value=None")
+async def none_is_the_condition_of_an_operation(kv):
+    await kv.transaction(then=[Put("{t}/a", "new", if_value=None)])  # warns
+
+
+@trap("put.*if_revision=None")
+async def none_is_a_condition_in_a_transaction(kv):
+    async with kv.begin() as txn:
+        txn.put("{t}/a", "new", if_revision=None)  # warns
+
+
+@trap("an empty prefix matches all keys")
+async def the_prefix_of_a_range_delete_is_empty(kv):
+    await kv.prefixed("{t}").delete_range(prefix="")  # warns
+
+
+@trap("None means no bound")
+async def the_end_of_a_range_delete_was_not_found(kv):
+    await kv.delete_range(start="{t}/", end=await kv.get("cut-off"))  # warns
+
+
+@trap("does not begin with the prefix")
+async def the_start_of_a_range_delete_is_relative(kv):
+    await kv.delete_range(prefix="{t}/", start="b")  # warns
+
+
+@trap("an empty prefix")
+async def the_prefix_of_a_range_delete_in_a_transaction_is_empty(kv):
+    with suppress(LookupError):
+        async with kv.begin() as txn:
+            txn.delete_range(prefix="")  # warns
+            raise LookupError
+
+
+@trap("does not begin with the prefix")
+async def the_end_of_a_count_is_relative(kv):
+    await kv.count(prefix="{t}/", end="~")  # warns
+
+
+@trap("get.*is a lock that the client holds")
+async def a_holder_reads_its_lock_as_data(kv):
+    async with kv.prefixed("page/").lock("1"):
+        await kv.get("page/1")  # warns
+
+
+@trap("put_many.*is a lock that the client holds")
+async def a_holder_overwrites_its_lock(kv):
+    async with kv.lock("page/1"):
+        await kv.prefixed("page/").put_many({"1": "html"})  # warns
+
+
+@trap("update.*is a lock that the client holds")
+async def a_holder_updates_its_lock(kv):
+    async with kv.lock("page/1"):
+        await kv.update("page/1", lambda _: "html")  # warns
+
+
+@trap("Registration.update")
+async def a_registered_key_is_put(kv):
+    async with kv.register("service/1", "up"):
+        await kv.put("service/1", "draining")  # warns
+
+
+@trap("has acquired nothing")
+async def a_new_lock_object_is_released(kv):
+    await kv.lock("nightly").release()  # warns
+
+
+@trap("runs without being elected")
+async def the_block_of_a_campaign_does_the_work(kv):
+    async with kv.campaign("leader", "me"):  # warns
+        await kv.put("{t}/a", "the leader's work")
+
+
+@trap("runs without being elected")
+async def the_block_of_a_campaign_ends_without_a_loop(kv):
+    async with kv.campaign("leader", "me") as _term:  # warns
+        pass
+
+
+@trap("this campaign is over")
+async def a_campaign_is_entered_again(kv):
+    terms = kv.campaign("leader", "me")
+    async with terms:
+        await anext(terms)
+    async with terms:  # warns
+        pass
+
+
+@trap("is an event, and always true")
+async def the_end_of_a_term_is_a_condition(kv):
+    async with kv.campaign("leader", "me") as terms:
+        term = await anext(terms)
+        assert term.lost  # warns
+
+
+@trap("this watch is closed")
+async def a_watch_is_entered_again(kv):
+    async with kv.watch("key") as changes:
+        pass
+    async with changes:  # warns
+        pass
+
+
+@trap("has no result")
+async def a_delete_in_a_transaction_is_a_condition(kv):
+    async with kv.begin() as txn:
+        assert not txn.delete("{t}/a")  # warns
+
+
+@trap("increment.*has no result")
+async def the_result_of_an_increment_in_a_transaction_becomes_a_key(kv):
+    async with kv.begin() as txn:
+        txn.put(f"{{t}}/order/{txn.increment('{t}/a')}", "tea")  # warns
+
+
+@trap("delete_many.*is a lock that the client holds")
+async def a_holder_deletes_the_keys_of_an_iterator(kv):
+    async with kv.lock("{t}/lock"):
+        await kv.delete_many(iter(["{t}/a", "{t}/lock"]))  # warns
+
+
+@trap("this key is never found")
+async def a_key_of_a_live_mapping_lacks_the_prefix(kv):
+    async with kv.live(prefix="{t}/") as live:
+        live.get("a")  # warns
+
+
+@trap("is applied again with each attempt")
+async def a_nested_run_writes_what_the_outer_one_has_read(kv):
+    attempts = []
+
+    async def inner(txn):
+        txn.increment("{t}/a")  # warns
+
+    async def outer(txn):
+        attempts.append(await txn.get("{t}/a"))
+        if len(attempts) == 1:
+            await kv.run(inner)
+
+    await kv.run(outer)
+
+
+@trap("the codec could not read its result")
+async def an_operation_bypasses_the_codec(kv):
+    await kv.with_codec(Codec.JSON).transaction(then=[Put("{t}/a", "plain text")])  # warns
+
+
+@trap("the codec could not read its result")
+async def a_comparison_bypasses_the_codec(kv):
+    await kv.with_codec(Codec.JSON).transaction([Compare.value("{t}/a", "==", "text")])  # warns
+
+
+@trap("the codec could not read its result")
+async def bytes_are_appended_to_a_document(kv):
+    await kv.with_codec(Codec.JSON).append("{t}/a", "x")  # warns
+
+
+@trap("without a final separator")
+async def the_prefix_of_a_url_covers_other_names(kv):
+    type(kv).from_url("kvstore://127.0.0.1:1/shop")  # warns
+
+
+@pytest.fixture
+def endpoints(background):
+    background.cluster.level = LEVEL
+    with Client(background.cluster.endpoints) as kv:
+        kv.put_many(DATA)
+    return background.cluster.endpoints
+
+
+@with_both_clients
+@pytest.mark.parametrize(("program", "words"), TRAPS)
+def test_a_trap_warns_once_at_its_line(kind, endpoints, program, words):
+    with pytest.warns(UsageWarning, match=words) as caught:
+        run_program(program, kind, endpoints)
+    (warning,) = caught
+    assert linecache.getline(warning.filename, warning.lineno).endswith("# warns\n")
+
+
+@with_both_clients
+@pytest.mark.parametrize(("program", "words"), TRAPS)
+def test_a_trap_changes_nothing_if_warnings_are_errors(kind, background, endpoints, program, words):
+    with pytest.raises(UsageWarning, match=words):
+        run_program(program, kind, endpoints)
+    assert background.cluster.data == DATA
+
+
+@with_both_clients
+def test_the_calls_that_warnings_advise_do_not_warn(kind, background, endpoints):
+    async def program(kv):
+        await kv.put("{t}/a", "new", if_value=UNSET, if_revision=UNSET)
+        await kv.apply(replace(Put("{t}/a", "old"), value="newer"))
+        assert await kv.count(prefix="{t}/", start="{t}/b", end=b"{t}0") == 1
+        async with kv.lock("nightly") as lock:
+            assert await kv.exists("nightly")
+            assert await lock.holder()
+        await kv.put("nightly", "no lock any more")
+        await kv.with_codec(Codec.TEXT).append("{t}/a", "text")
+        await kv.delete_range(start=b"", end=UNSET)
+
+    run_program(program, kind, endpoints)
+    assert not background.cluster.data
+
+
+@ignores_usage_warnings
+async def test_none_is_still_no_condition_and_no_bound(kv):
+    await kv.put("key", "old")
+    await kv.put("key", "new", if_value=None, if_revision=None)
+    assert Put("key", "new").if_value is None
+    assert await kv.delete_range(prefix="k", start=None, end=None) == 1
+
+
+def test_a_client_that_runs_calls_in_its_thread_warns_in_the_calling_thread(endpoints):
+    with Client(endpoints, metrics=ClientMetrics()) as kv, pytest.warns(UsageWarning) as caught:
+        kv.put("key", "value", if_value=None)
+    assert [each.filename for each in caught] == [__file__]
+
+
+async def test_a_line_warns_once_however_many_keys_it_writes(kv):
+    with warnings.catch_warnings(record=True) as caught:
+        warnings.simplefilter("default")
+        for number in range(20):
+            await kv.put(f"key/{number}", "value", if_value=None)
+    assert len(caught) == 1
+
+
+@pytest.mark.parametrize(
+    "make",
+    [
+        lambda kv: kv.register("key", "up"),
+        lambda kv: kv.lock("key"),
+        lambda kv: kv.campaign("key", "me"),
+    ],
+    ids=["register", "lock", "campaign"],
+)
+@with_both_clients
+def test_an_object_that_is_dropped_unused_warns(kind, endpoints, make):
+    async def program(kv):
+        make(kv)
+        gc.collect(0)
+
+    with pytest.warns(UsageWarning, match="b'key'") as caught:
+        run_program(program, kind, endpoints)
+    assert [each.filename for each in caught] == [__file__]
+
+
+async def test_a_block_that_never_asks_for_a_term_warns_while_it_runs(kv, monkeypatch):
+    monkeypatch.setattr(campaign, "LOOP_BEGINS_S_MAX", 0.01)
+    with pytest.warns(UsageWarning, match="without being elected") as caught:
+        async with kv.campaign("leader", "me") as _term:
+            await until(lambda: len(caught) > 0)
+    assert len(caught) == 1
+
+
+async def test_an_async_watch_warns_only_if_it_starts_late(kv):
+    prompt = kv.watch("key")
+    assert await asyncio.create_task(prompt.take(wait_s=0)) == []
+    await prompt.__aenter__()
+    late, complete = kv.watch("key"), kv.snapshot_and_watch("key")
+    await kv.put("key", "missed")
+    with pytest.raises(UsageWarning, match="starts only now"):
+        await late.take(wait_s=0.01)
+    with pytest.raises(UsageWarning, match="starts only now"):
+        await late.__aenter__()
+    assert (await anext(complete)).value == (await anext(prompt)).value == b"missed"
+
+
+async def test_an_async_scan_as_a_condition_warns(kv):
+    with pytest.warns(UsageWarning, match="true even if it has no entries"):
+        assert kv.scan(prefix="absent")
+
+
+def test_an_empty_variable_for_the_endpoints_warns(monkeypatch):
+    monkeypatch.setenv("KVSTORE_ENDPOINTS", "")
+    with pytest.raises(UsageWarning, match="the variable is empty"):
+        AsyncClient.from_env()
+
+
+@ignores_usage_warnings
+async def test_the_conflict_of_a_function_that_writes_outside_says_what_was_applied(kv):
+    async def work(txn):
+        txn.put("{t}/b", await txn.get("{t}/a") or "")
+        await kv.increment("{t}/a")
+
+    with pytest.raises(
+        TransactionConflict, match="inside the function took effect in every attempt"
+    ):
+        await kv.run(work, timeout_s=0.5)
+
+
+async def test_a_function_may_write_outside_what_it_has_not_read(kv):
+    async def work(txn):
+        await txn.get("{t}/a")
+        txn.put("{t}/a", str(await kv.increment("{t}/ids")))
+
+    await kv.run(work)
+    assert not kv._core.keys_in_use.attempts
+
+
+async def test_a_task_that_was_refused_a_shared_lock_object_cannot_release_it(kv):
+    async def intrude():
+        try:
+            await lock.acquire()
+        finally:
+            await lock.release()
+
+    async with kv.lock("nightly") as lock:
+        with pytest.raises(RuntimeError, match="is in use"):
+            await asyncio.create_task(intrude())
+        lock.check()
+        assert await lock.holder()
+
+
+async def test_releasing_the_lock_of_another_task_warns(kv):
+    async def intrude():
+        await lock.release()
+
+    lock = kv.lock("nightly")
+    await lock.acquire()
+    with pytest.raises(UsageWarning, match="another task or thread acquired"):
+        await asyncio.create_task(intrude())
+    lock.check()
+    await asyncio.shield(lock.release())
+    assert not await lock.holder()
+
+
+def test_a_thread_that_swallows_the_refusal_of_a_shared_lock_object_is_warned(endpoints):
+    with Client(endpoints) as kv, kv.lock("nightly") as lock, ThreadPoolExecutor(1) as pool:
+        assert isinstance(pool.submit(lock.acquire).exception(), RuntimeError)
+        assert isinstance(pool.submit(lock.release).exception(), UsageWarning)
+        lock.check()
+
+
+def test_another_thread_may_release_a_lock(endpoints):
+    with Client(endpoints) as kv, ThreadPoolExecutor(1) as pool:
+        lock = kv.lock("nightly")
+        pool.submit(lock.acquire).result()
+        lock.release()
+        assert not lock.holder()

@@ -1,0 +1,188 @@
+"""`live` and `watch_holder` follow keys, and report only real changes."""
+
+import asyncio
+import os
+from contextlib import AsyncExitStack, aclosing
+
+import grpc
+import pytest
+
+from kvstore import (
+    Client,
+    ClientClosed,
+    Codec,
+    InvalidArgument,
+    ResourceExhausted,
+)
+from tests.client.fake_cluster import until
+from tests.client.fake_events import honest_events
+from tests.client.lock.test_lock import expire
+from tests.support.both_clients import run_program, with_both_clients
+
+
+def refuse_polls(cluster, code=grpc.StatusCode.UNAVAILABLE):
+    async def refuse(_node, _request, context):
+        await context.abort(code, "as told")
+
+    for node in cluster.nodes.values():
+        node.on_events = refuse if code else honest_events
+        node.release.set() if code else node.release.clear()
+
+
+@with_both_clients
+def test_a_mapping_is_loaded_on_entry_and_follows_changes(kind, background):
+    async def program(kv):
+        flags = kv.prefixed("app/").with_codec(Codec.JSON)
+        await flags.put_many({"flag/b": [2], "flag/a": True, "other": 0})
+        async with flags.live(prefix="flag/") as live:
+            assert list(live.items()) == [(b"flag/a", True), (b"flag/b", [2])]
+            assert (live["flag/a"], "flag/a" in live, live.get("flag/c", 7)) == (True, True, 7)
+            live["flag/b"].append("changes nothing")
+            assert not await live.wait_for_change(wait_s=0.01)
+            version = live.version
+            await flags.delete("flag/a")
+            assert await live.wait_for_change()
+            assert dict(live) == {b"flag/b": [2]}
+            assert not await live.wait_for_change(wait_s=0.01)
+            assert await live.wait_for_change(since=version)
+        with pytest.raises(InvalidArgument, match="inside its `with` block"):
+            live.get("flag/b")
+        async with flags.live(prefix="absent/") as live:
+            assert not live
+
+    run_program(program, kind, background.cluster.endpoints)
+
+
+async def test_a_mapping_of_many_pages_is_complete_on_entry(kv, cluster):
+    cluster.page_keys_max = 50
+    items = {b"key/%d" % number: b"x" for number in range(1500)}
+    await kv.put_many(items)
+    async with kv.live() as live:
+        assert live.copy() == items
+
+
+@pytest.mark.slow
+async def test_renewed_registrations_are_no_change_but_updates_and_expiries_are(kv, cluster):
+    async with AsyncExitStack() as stack:
+        for number in range(100):
+            last = await stack.enter_async_context(kv.register(f"web/{number}", "up", ttl=1.5))
+        await kv.put("web/dead", "up", ttl=0.1)
+        live = await stack.enter_async_context(kv.live(prefix="web/"))
+        before = (await kv.get_record("web/99")).version
+        assert not await live.wait_for_change(wait_s=1.2)
+        assert (await kv.get_record("web/99")).version > before
+        await last.update("draining")
+        assert await live.wait_for_change()
+        assert live["web/99"] == b"draining"
+        expire(cluster, 0.2)
+        assert await live.wait_for_change()
+        assert len(live) == 100
+
+
+@pytest.mark.parametrize("has_changed", [False, True])
+async def test_a_mapping_serves_through_an_outage_and_reloads_a_lost_history(
+    kv, cluster, has_changed
+):
+    await kv.put_many({"web/1": "up", "web/2": "up"})
+    async with kv.live(prefix="web/") as live:
+        assert live.is_current
+        refuse_polls(cluster)
+        await until(lambda: not live.is_current)
+        await kv.put_many({f"other/{number}": "" for number in range(20)})
+        if has_changed:
+            await kv.delete("web/1")
+        for partition in cluster.partitions:
+            partition.since = partition.revision
+        assert len(live) == 2
+        watch = live._watch
+        refuse_polls(cluster, None)
+        await until(lambda: live.is_current)
+        assert live._watch is not watch
+        assert live.copy() == {key: value async for key, value in kv.scan(prefix="web/")}
+        assert await live.wait_for_change(wait_s=0) is has_changed
+
+
+async def test_a_mapping_that_cannot_go_on_raises_at_every_read(kv, cluster):
+    async with kv.live(bytes_max=1000) as live:
+        await kv.put("large", bytes(1000))
+        with pytest.raises(ResourceExhausted, match="raise bytes_max"):
+            await live.wait_for_change()
+        with pytest.raises(ResourceExhausted):
+            live.get("large")
+    with pytest.raises(ResourceExhausted):
+        await kv.live(bytes_max=1000).__aenter__()
+
+
+async def test_a_mapping_is_not_current_after_a_pause_of_the_process(kv, monkeypatch):
+    async with kv.live() as live:
+        loop = asyncio.get_running_loop()
+        with monkeypatch.context() as patch:
+            patch.setattr(loop, "time", lambda now_s=loop.time(): now_s + 30)  # noqa: B008
+            assert not live.is_current
+
+
+async def test_a_mapping_ends_with_its_client(kv):
+    async with kv.live() as live:
+        waiting = asyncio.create_task(live.wait_for_change())
+        await kv.aclose()
+        with pytest.raises(ClientClosed):
+            await waiting
+        assert not live.is_current
+
+
+async def test_a_bad_value_spoils_only_its_own_key(kv):
+    await kv.put_many({"bad": "{", "good": "1"})
+    async with kv.with_codec(Codec.JSON).live() as live:
+        assert live["good"] == 1
+        with pytest.raises(InvalidArgument, match="not stored by this codec"):
+            live["bad"]
+
+
+async def test_a_key_that_is_deleted_during_an_iteration_can_still_be_looked_up(kv):
+    await kv.put_many({"a": "1", "b": "2"})
+    async with kv.live() as live:
+        keys = list(live)
+        await kv.delete("b")
+        await until(lambda: len(live) == 1)
+        assert [live[key] for key in keys] == [b"1", b"2"]
+        assert keys[1] not in live
+        with pytest.raises(KeyError):
+            live[keys[1]]
+
+
+def test_a_forked_child_cannot_read_the_frozen_mapping_of_its_parent(background, monkeypatch):
+    with (
+        Client(background.cluster.endpoints) as kv,
+        kv.live() as live,
+        monkeypatch.context() as patch,
+    ):
+        patch.setattr(live._source, "_pid", os.getpid() + 1)
+        assert not live.is_current
+        with pytest.raises(RuntimeError, match="belongs to the parent"):
+            live.get("key")
+
+
+@with_both_clients
+def test_watch_holder_yields_the_holder_and_each_change(kind, background):
+    async def program(kv):
+        jobs = kv.prefixed("jobs/")
+        holders = jobs.lock("leader").watch_holder()
+        assert await anext(holders) is None
+        for name in ("ada", "bob"):
+            async with jobs.lock("leader", holder=name):
+                pass
+        assert [await anext(holders) for _ in range(4)] == [b"ada", None, b"bob", None]
+
+    run_program(program, kind, background.cluster.endpoints)
+
+
+async def test_watch_holder_ignores_renewals(kv):
+    async with kv.lock("leader", holder="ada", ttl=0.3) as lock:
+        holders = lock.watch_holder()
+        assert await anext(holders) == b"ada"
+        change = asyncio.ensure_future(anext(holders))
+        await kv.wait_for("leader", "changed")
+        await kv.wait_for("leader", "changed")
+        assert not change.done()
+    async with aclosing(holders):
+        assert await change is None
