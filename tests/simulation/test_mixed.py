@@ -13,6 +13,7 @@ import pytest
 from kvstore.client.dispatch.routing import Routing
 from kvstore.client.lock.lock_wait import LockWaiter
 from kvstore.client.txn.state import TxnState
+from kvstore.client.watch import live
 from kvstore.cluster import levels
 from kvstore.proof.judge.call import Feature
 from kvstore.proof.judge.mixed.feature_pairs import FEATURE_PAIRS
@@ -168,6 +169,16 @@ def test_a_lock_that_does_not_fence_its_partition_is_found(monkeypatch: pytest.M
 
     monkeypatch.setattr(LockWaiter, "_fence_and_renew", without_fence)
     assert 'of lock "mixed/{a}/lock"' in first_failure(monkeypatch, Feature.LOCK, Feature.FENCE)
+
+
+def test_a_live_mapping_that_keeps_removed_keys_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+    store = live._Copy.set
+    monkeypatch.setattr(
+        live._Copy, "set", lambda copy, key, value: value is not None and store(copy, key, value)
+    )
+    assert "explains the answer" in first_failure(
+        monkeypatch, Feature.PUT, Feature.DELETE, Feature.WATCH
+    )
 
 
 def test_a_commit_inside_run_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
