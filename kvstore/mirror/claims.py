@@ -8,7 +8,7 @@ from contextlib import aclosing, suppress
 from kvstore import AsyncClient, InvalidArgument, PermissionDenied, Record
 from kvstore.bulk.rows import STATE_KEY_SUFFIX
 from kvstore.client.admin.read_only import read_only_prefixes
-from kvstore.mirror.lineage import promotion_ms
+from kvstore.mirror.lineage import has_promoted_part, promotion_ms
 from kvstore.mirror.ownership import Role, overlapping
 from kvstore.mirror.sides import label_errors, require_distinct, utc_time
 from kvstore.mirror.state import OVERWRITE_HINT, MirrorState, decode_state
@@ -77,6 +77,13 @@ async def require_unused(source: AsyncClient, target: MirrorTarget) -> None:
                 else "Unless this is a failback, it may have the newest data: check the direction."
             )
             raise InvalidArgument(f"{problem}. {advice} {OVERWRITE_HINT}")
+    with label_errors("source"):
+        source_id = (await source.cluster_map()).cluster_id
+    if await has_promoted_part(target.client, target.prefix, source_id):
+        raise InvalidArgument(
+            "a longer prefix was promoted there from this source, and a mirror would bring back the"
+            f" keys that were deleted since: check --prefix and the direction. {OVERWRITE_HINT}"
+        )
 
 
 async def wrong_direction(source: AsyncClient, target: MirrorTarget) -> str:

@@ -1,7 +1,8 @@
 """Tells where the keys with a prefix now live: by the records of promotions and switchovers.
 
 A promotion leaves a fence that is named after the prefix and the source, and whose token holds the
-time. Unlike a key, a fence shows in no scan, and outlasts the delete of all keys.
+time. Unlike a key, a fence shows in no scan, and outlasts the delete of all keys. Each shorter
+prefix gets a fence of another name, which says that some of its keys were promoted.
 """
 
 from __future__ import annotations
@@ -29,15 +30,34 @@ def _fence(prefix: bytes, source_id: str, time_ms: int = 0) -> Fence:
     return Fence(b"%b.kvstore-promoted/%b" % (prefix, source_id.encode()), _NO_PROMOTION + time_ms)
 
 
+def _part_fence(prefix: bytes, source_id: str, time_ms: int = 0) -> Fence:
+    return _fence(prefix, f"{source_id}/part", time_ms)
+
+
 async def record_promotion(client: AsyncClient, prefix: bytes, source_id: str) -> None:
     """Records in all partitions that `prefix` no longer follows the cluster `source_id`."""
 
-    async def show(key: bytes) -> None:
+    async def show(key: bytes, fence: Fence) -> None:
         with suppress(Fenced, ReadOnly):  # there is a later record, or the prefix has a new owner
             await client.delete(key, fence=fence)
 
-    fence = _fence(prefix, source_id, time.time_ns() // 1_000_000)
-    await gather_all(map(show, await absent_keys(client, prefix)))
+    now_ms, keys = time.time_ns() // 1_000_000, await absent_keys(client, prefix)
+    await gather_all(show(key, _fence(prefix, source_id, now_ms)) for key in keys)
+    await gather_all(
+        show(keys[0], _part_fence(prefix[:length], source_id, now_ms))
+        for length in range(len(prefix))
+    )
+
+
+async def has_promoted_part(client: AsyncClient, prefix: bytes, source_id: str) -> bool:
+    """Returns whether a longer prefix than `prefix` was promoted from `source_id`."""
+    for key in await absent_keys(client, prefix):
+        try:
+            with suppress(PermissionDenied, ReadOnly):
+                await client.delete(key, fence=_part_fence(prefix, source_id))
+        except Fenced:
+            return True
+    return False
 
 
 async def promotion_ms(client: AsyncClient, prefix: bytes, source_id: str) -> int | None:

@@ -141,7 +141,7 @@ class Mirror:
         self._strays = StrayChanges(self.target, self._stored, warn)
         self._guard = Guard(source, self.target, self._strays)
         self._moves = MoveWatch(source, prefix, warn)
-        self._must_protect = read_only
+        self._is_read_only, self._has_protected = read_only, False
         self._restores = RestoreWatch(source, prefix)
         self._raise_above = -1
         """The source's revision beyond which the target's revisions have to be raised again."""
@@ -186,7 +186,7 @@ class Mirror:
             level = (await target.client.cluster_map()).level
             if level < VERSIONED_RULES:
                 raise InvalidArgument("finish the upgrade of all its nodes to 0.3.0")
-            if level < READ_ONLY_PREFIXES and self._must_protect:
+            if level < READ_ONLY_PREFIXES and self._is_read_only:
                 raise InvalidArgument("--read-only needs release 0.4.0 on all its nodes")
         with label_errors("source"):  # change nothing in the target if the keys cannot be read
             async with source.watch(prefix=prefix, keys_only=True):
@@ -210,7 +210,11 @@ class Mirror:
 
         await target.claim(choose)
         if target.state.checked is None:  # the baseline, now that no earlier mirror can write
-            await target.save(target.state.changed(checked=await self._strays.revisions()))
+            try:
+                await self._guard.take_baseline()
+            except Diverged as problem:
+                await self._record_refusal(problem.reason, problem.keys)
+                raise
         try:
             # Another mirror, a switchover or a program may have come between the checks and now.
             await find_upstream(source, prefix, target_id)
@@ -354,9 +358,10 @@ class Mirror:
         if self._stage is _Stage.RESUMING:
             state = self.target.state
             await self._strays.start(state.expiries_since or state.checked)
-        if self._must_protect:
+        # A recovery of the target may have lost the read-only entry.
+        if self._is_read_only and not (self._has_protected and self.target.state.is_protected):
             await self._guard.protect()
-            self._must_protect = False
+            self._has_protected = True
         await self._finish_stored()
 
     async def _finish_stored(self) -> None:

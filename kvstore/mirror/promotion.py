@@ -7,7 +7,7 @@ from collections.abc import Container
 from contextlib import aclosing, closing, suppress
 from typing import Final
 
-from kvstore import AsyncClient, InvalidArgument, Record
+from kvstore import AsyncClient, InvalidArgument, Record, Unavailable
 from kvstore.bulk.rows import STATE_KEY_SUFFIX
 from kvstore.client.admin.read_only import (
     Check,
@@ -122,8 +122,11 @@ async def _find_strays(target: MirrorTarget, warn: Warn) -> set[bytes]:
         return keys
     keys_max = _SPARED_MAX if state.has_whole_increment else STRAYS_NAMED
     with closing(StrayChanges(target, StoredIncrement(target), lambda _message: None)) as changes:
-        await changes.start(state.checked)
-        await changes.revisions()
+        try:
+            await changes.start(state.checked)
+            await changes.revisions()
+        except Unavailable:  # a promotion must succeed even if the cluster refuses watches
+            changes.do_without_history()
         with suppress(CorruptionError):  # the attempt to finish the increment reports that
             async with aclosing(changes.find()) as found:
                 async for key, _record in found:

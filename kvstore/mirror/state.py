@@ -90,6 +90,10 @@ class MirrorState(BaseModel):
         state = state.changed(checked=None, is_protected=False)
         if self.target != cluster.cluster_id:
             return state
+        # The state may have lost the record of earlier writes, but not of those after the recovery.
+        if self.checked is not None and not self.has_whole_increment:
+            first = cluster.recovery_index
+            state = state.changed(checked={p: max(at, first) for p, at in self.checked.items()})
         return state.changed(mark=None, copy_from=b"", stored_chunks=0, expiries_since=None)
 
     def encode(self) -> bytes:

@@ -34,9 +34,9 @@ from kvstore.redis.tree.layout import is_sweeper_key
 DIGEST_BYTES: Final = 8
 _EXPECTED_MAX: Final = 100_000
 """How many of the mirror's writes may await their events. Further ones are read back."""
-_KEYS_AT_ONCE: Final = 256
+KEYS_AT_ONCE: Final = 256
 _SCHEMA: Final = "CREATE TABLE own (digest BLOB PRIMARY KEY) WITHOUT ROWID"
-_CURSOR_OR_MESSAGE: Final = re.compile(rb"\d/\xff[\x01\x03]|\{channels\}/")
+_CURSOR_OR_MESSAGE: Final = re.compile(rb"\d/\xff\x01\d+\Z|\{channels\}/")
 _SCRIPT: Final = re.compile(rb"scripts/([0-9a-f]{40})\Z")
 
 Found = tuple[bytes, Record | None]
@@ -100,6 +100,11 @@ class StrayChanges:
     def close(self) -> None:
         """Stops watching the target."""
         self._changed.close()
+
+    def do_without_history(self) -> None:
+        """Stops watching the target, so that `find` scans it."""
+        self.close()
+        self._since, self.has_gap = None, True
 
     def expect_nothing(self) -> None:
         """Forgets the mirror's writes that have had no event. A failed write may never have one."""
@@ -174,8 +179,8 @@ class StrayChanges:
         }
         changes = list(self._nominated.values())
         with label_errors("target"):
-            for start in range(0, len(changes), _KEYS_AT_ONCE):
-                some = changes[start : start + _KEYS_AT_ONCE]
+            for start in range(0, len(changes), KEYS_AT_ONCE):
+                some = changes[start : start + KEYS_AT_ONCE]
                 records = await target.client.get_many_records(each.key for each in some)
                 for each in some:
                     if each.key in records or each.kind is ChangeKind.DELETE:  # or else it expired

@@ -79,3 +79,24 @@ def test_a_repair_leaves_out_the_keys_that_the_standby_has_outside_the_prefix(
         kv.delete("app/key")
         assert command("restore", backup, "--missing-in", "0", *at).code == 0
         assert dict(kv.scan()) == {b"app/key": b"v"}
+
+
+@pytest.mark.slow
+def test_a_recovered_standby_follows_again_unless_programs_have_written_to_it(
+    command: Command,
+) -> None:
+    with LocalCluster(nodes=1, partitions=2) as source, LocalCluster(nodes=1) as standby:
+        mirror = ("--endpoints", source.endpoints, "--to", standby.endpoints, "--timeout", "30")
+        at = ("--endpoints", standby.endpoints, "--timeout", "30")
+        for balance in ("90", "100"):
+            with Client(source.endpoints, timeout_s=30) as kv:
+                kv.put("balance", balance, ttl=1000)
+            with mirroring(*mirror):
+                pass
+            assert command("recover", "--rolled-back", "--yes", *at).code == 0
+        with Client(standby.endpoints, timeout_s=30) as kv:
+            kv.put_many(written := {b"balance": b"70", b"order": b"paid"})
+            stopped = command("mirror", *mirror)
+            assert stopped.code == 5
+            assert "another client has written" in stopped.err
+            assert kv.get_many(written) == written

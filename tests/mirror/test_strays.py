@@ -10,7 +10,7 @@ import pytest
 
 from kvstore import InvalidArgument, Put, ReadOnly
 from kvstore.bulk.rows import STATE_KEY_SUFFIX
-from kvstore.client.admin.read_only import read_only_prefixes
+from kvstore.client.admin.read_only import lift_read_only, read_only_prefixes
 from kvstore.mirror import updates
 from kvstore.mirror.claims import Diverged
 from kvstore.redis.server.gateway import GatewaySettings, RedisGateway
@@ -20,6 +20,7 @@ from tests.redis.server.conftest import Peer
 KEYS = numbered(10)
 STRAY_WRITES = {
     "new key": lambda kv: kv.put("0003/new", "stray"),
+    "binary key": lambda kv: kv.put(b"0003/\xff\x01\x9a", "stray"),
     "put": lambda kv: kv.put("0003", "stray"),
     "delete": lambda kv: kv.delete("0003"),
     "ttl": lambda kv: kv.touch("0003", 1000),
@@ -120,6 +121,15 @@ def test_a_standby_without_any_history_keeps_a_stray_put() -> None:
         assert sites.contents(sites.kv.b) == {b"key": b"stray"}
 
 
+def test_a_standby_that_refuses_watches_can_be_promoted() -> None:
+    with two_sites(b={"history_s": 0}) as sites:
+        mirror = sites.mirror()
+        sites.until(lambda: mirror.warnings)
+        sites.run(sites.kv.b.put("key", "stray"))
+        assert sites.promote(sites.kv.b, force=True).strays == (b"key",)
+        assert sites.contents(sites.kv.b, reserved=True) == {b"key": b"stray"}
+
+
 def test_a_stray_write_stops_the_first_copy(sites: Sites, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(updates, "COPY_S_PER_MARK", 0)
     sites.run(sites.kv.a.put_many(KEYS))
@@ -171,6 +181,17 @@ def test_a_read_only_standby_refuses_writes_until_it_is_promoted(sites: Sites) -
     assert not sites.promote(b, b"app/").strays
     assert sites.contents(b, reserved=True) == keys | {b"own": b"v"}
     sites.run(b.delete_many(keys))
+
+
+def test_a_running_mirror_protects_its_standby_again_after_a_recovery(sites: Sites) -> None:
+    b, mirror = sites.kv.b, sites.mirror(read_only=True)
+    mirror.catch_up()
+    # A recovery replaces lost partitions by empty ones, which have no read-only entry.
+    sites.run(lift_read_only(b, b""))
+    sites.run(b.put(STATE_KEY_SUFFIX, sites.state(b).changed(target_recovery_index=1).encode()))
+    mirror.catch_up()
+    with pytest.raises(ReadOnly):
+        sites.run(b.put("key", "stray"))
 
 
 def test_a_mirror_that_stalls_before_it_protects_a_standby_cannot_lock_a_promoted_one(
@@ -256,19 +277,52 @@ def test_a_gateway_that_reads_the_standby_does_not_stop_its_mirror(
     assert not sites.promote(sites.kv.b).strays
 
 
+def leave_state_of_release_0_5_0(sites: Sites) -> None:
+    state = json.loads(sites.run(sites.kv.b.get(STATE_KEY_SUFFIX)))
+    del state["checked"], state["unfinished"]
+    sites.run(sites.kv.b.put(STATE_KEY_SUFFIX, json.dumps(state)))
+
+
+@pytest.mark.parametrize("write", STRAY_WRITES)
+def test_a_stray_write_from_before_the_mirrors_upgrade_is_kept(sites: Sites, write: str) -> None:
+    sites.run(sites.kv.a.put_many(KEYS))
+    sites.mirror_once()
+    leave_state_of_release_0_5_0(sites)
+    sites.run(STRAY_WRITES[write](sites.kv.b))
+    kept = sites.contents(sites.kv.b)
+    for _ in range(2):
+        assert "b'0003" in stop_message(sites.mirror())
+    assert sites.contents(sites.kv.b) == kept
+
+
 def test_a_mirror_takes_a_baseline_of_a_standby_that_release_0_5_0_has_filled(sites: Sites) -> None:
     a, b = sites.kv.a, sites.kv.b
     sites.mirror_once()
     sites.run(a.put_many(KEYS))
+    sites.run(a.put("brief", "v", ttl=4))
     sites.mirror_once()
-    state = json.loads(sites.run(b.get(STATE_KEY_SUFFIX)))
-    del state["checked"], state["unfinished"]
-    sites.run(b.put(STATE_KEY_SUFFIX, json.dumps(state)))
-    sites.run(a.put_many(numbered(10, b"later")))
+    leave_state_of_release_0_5_0(sites)
+    sites.run(a.put_many(numbered(5, b"later")))
+    sites.run(a.delete("0005"))
+    sites.wait(5)
     sites.mirror_once()
     assert not sites.differences()
     sites.run(b.put("0003", "stray"))
     stop_message(sites.mirror())
+
+
+@pytest.mark.parametrize(("promoted", "mirrored"), [(b"jobs/", b""), (b"{jobs}/", b"{j")])
+def test_a_promoted_prefix_refuses_the_mirror_of_a_shorter_one_even_without_any_key(
+    sites: Sites, promoted: bytes, mirrored: bytes
+) -> None:
+    sites.run(sites.kv.a.put(promoted + b"1", "pay"))
+    sites.mirror_once(promoted)
+    sites.promote(sites.kv.b, promoted)
+    sites.run(sites.kv.b.delete(promoted + b"1"))
+    with pytest.raises(InvalidArgument, match="a longer prefix was promoted"):
+        sites.mirror(mirrored).result()
+    assert sites.contents(sites.kv.b, reserved=True) == {}
+    sites.mirror_once(b"web/")
 
 
 @pytest.mark.parametrize(("promoted", "mirrored"), [(b"jobs/", b"jobs/"), (b"", b"jobs/")])
