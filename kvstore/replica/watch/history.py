@@ -73,10 +73,9 @@ def next_retention_command(
     last = head.points[-1]
     lacks_previous = previous and not head.previous
     if current.revision == last.revision and not lacks_previous:
-        oldest = _oldest_to_keep(head, current, limits)
-        if oldest == head.points[0]:
-            return None
-        return RetentionCommand(True, oldest.revision, head.previous)
+        # Only by age: the size limit could drop the latest write before any watcher has read it.
+        old = [each for each in head.points[1:] if _is_old(each, current, limits)]
+        return RetentionCommand(True, old[-1].revision, head.previous) if old else None
     if not is_wanted:
         return RetentionCommand(is_enabled=False)
     is_due = (
@@ -95,10 +94,13 @@ def _oldest_to_keep(
     """Returns the recorded position up to which the history can be trimmed under `limits`."""
     first, *others = head.points
     for point in others:
-        is_old = current.clock_ms - point.clock_ms >= limits.age_ms
-        if is_old or current.bytes - first.bytes > limits.bytes_max:
+        if _is_old(point, current, limits) or current.bytes - first.bytes > limits.bytes_max:
             first = point
     return first
+
+
+def _is_old(point: HistoryPoint, current: HistoryPoint, limits: HistoryLimits) -> bool:
+    return current.clock_ms - point.clock_ms >= limits.age_ms
 
 
 @dataclass(slots=True)

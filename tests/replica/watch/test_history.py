@@ -69,6 +69,13 @@ def test_a_partition_without_writes_trims_old_events_and_keeps_recording(is_want
     assert next_command(head, 1700, 6, 30, is_wanted=is_wanted) == RetentionCommand(True, 6, True)
 
 
+def test_a_last_write_above_the_size_limit_is_kept_for_the_retention_period() -> None:
+    size = 2 * LIMITS.bytes_max
+    head = HistoryHead((START, HistoryPoint(100, 6, size)))
+    assert next_command(head, 1699, 6, size) is None
+    assert next_command(head, 1700, 6, size) == RetentionCommand(True, 6)
+
+
 def test_previous_values_are_enabled_at_once_and_disabled_after_the_next_write() -> None:
     with_previous = replace(HEAD, previous=True)
     assert next_command(HEAD, previous=True) == RetentionCommand(True, 5, previous=True)
