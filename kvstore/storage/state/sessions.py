@@ -41,8 +41,10 @@ with another limit would reach a different state.
 WINDOW: Final = 256
 """The limit on results kept per session."""
 
-_RECENT_MAX: Final = 32
-"""Between rounds, all but this many sessions are packed to save memory."""
+_RECENT_MIN: Final = 32
+_RECENT_MAX: Final = 256
+"""Between rounds, all but the most recent sessions are packed to save memory. Unpacking costs CPU
+time, so the number of recent sessions rises when clients return, and falls when new ones come."""
 _SEQUENCE: Final = Struct(">Q")
 _VALUE: Final = Struct("<QQ")
 _KEY_BYTES: Final = CLIENT_ID_BYTES + _SEQUENCE.size
@@ -71,7 +73,7 @@ class SessionTable:
         self._prefix = keyspace_prefix(group, generation, Keyspace.SESSIONS)
         self._recent: dict[bytes, Session] = {}
         """The sessions that wrote last, by client id, least recently written first."""
-        self._recent_max = min(_RECENT_MAX, sessions_max // 2)
+        self._recent_max = _RECENT_MIN
         self._packed = PackedSessions()
         """The other sessions. All of them were written before those in `_recent`."""
         self._pending_puts: dict[tuple[bytes, int], bytes] = {}
@@ -98,7 +100,7 @@ class SessionTable:
         self._undo_forgotten = self.forgotten_through
         self._pending_puts = {}
         self._pending_deletes = []
-        self._pack(self._recent_max)
+        self._pack(min(self._recent_max, self._sessions_max // 2))
 
     def rollback(self) -> None:
         """Undoes all changes since the last `commit`."""
@@ -140,11 +142,15 @@ class SessionTable:
         Call this only if `lookup` returned None for `request_id`.
         """
         client = request_id.client
+        is_recent = client in self._recent
         session = self._take(client)
         if session is None:
             session = Session()
+            self._recent_max = max(self._recent_max - 1, _RECENT_MIN)
             if len(self) >= self._sessions_max:
                 self._evict_oldest()
+        elif not is_recent:
+            self._recent_max = min(self._recent_max + 1, _RECENT_MAX)
         session.lowest = max(session.lowest, request_id.lowest)
         session.last_index = index
         if session.kept:

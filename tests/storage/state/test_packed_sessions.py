@@ -41,6 +41,20 @@ def test_a_full_table_takes_about_a_hundred_kibibytes_also_after_a_restart() -> 
         tracemalloc.stop()
 
 
+def test_active_clients_stay_unpacked_until_new_clients_replace_them() -> None:
+    engine, random = MemoryEngine(), Random(0)
+    table = SessionTable(engine, GROUP, 0, Index(0))
+    active = [random.randbytes(16) for _ in range(200)]
+    for index, client in enumerate(active * 2, 1):
+        table.store(RequestId(client, index, index, index), Index(index), b"")
+        write(engine, table)
+    assert len(table._packed) == 0
+    for index in range(401, 601):
+        table.store(RequestId(random.randbytes(16), 1, 1, index), Index(index), b"")
+        write(engine, table)
+    assert len(table) - len(table._packed) == 32
+
+
 def test_bytes_that_look_like_a_client_id_are_not_taken_for_one() -> None:
     packed, lookalike = PackedSessions(), (7).to_bytes(8, "little") + (1).to_bytes(8, "little")
     packed.add(b"a" * 16, Session(1, 2, [1]))
