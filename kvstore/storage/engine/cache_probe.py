@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import random
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
@@ -16,7 +15,6 @@ _KEYS_PER_SAMPLE: Final = 16
 """Of a long list of keys, one in this many is looked up to find out whether the disk is slow."""
 _PROBED_BYTES_MAX: Final = 16 << 20
 """Looking up a cached key copies its value. After this many bytes, keys count as uncached."""
-_SIZES_SAMPLED: Final = 16
 _SAMPLED_BYTES_MAX: Final = 4 << 20
 
 
@@ -40,13 +38,14 @@ class CacheProbe:
         return list(self._cache_misses(prefix, keys)) if is_slow else []
 
     def average_value_bytes(self, keys: Sequence[bytes]) -> int | None:
-        """Estimates the average size of the values of `keys` from a random sample.
+        """Returns the average size of the values of `keys`; a missing key counts as empty.
 
-        A missing key counts as empty. While the disk is slow, only cached keys count, and the
-        result is None if the sample has none.
+        A few values may hold most of the bytes, so all are read, in random order, until they
+        exceed _SAMPLED_BYTES_MAX. While the disk is slow, only cached keys count, and the result
+        is None if there are none.
         """
         total = count = 0
-        for key in random.sample(keys, min(len(keys), _SIZES_SAMPLED)):
+        for key in sorted(keys, key=hash):
             may_exist, value = self._look_up(key, True)
             if may_exist and not value:
                 if self._latency.is_slow:

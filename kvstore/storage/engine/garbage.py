@@ -88,8 +88,8 @@ class GarbageTracker:
         self._all_bytes = self._all_values = 0
         """Totals over the files of all levels."""
         self._top_bytes = 0
-        """The size of the first level below level 0. A compaction of any range merges the latest
-        flushes into that level, and they may overlap all of it."""
+        """The size of the first level below level 0, or of level 0 if there is no other. Compacting
+        any range merges the latest flushes into that level, and they may overlap all of it."""
         self.set_files(files)
         for file in files:
             if file.tombstones:
@@ -173,7 +173,9 @@ class GarbageTracker:
             is_needed = takes_all and self._deletes[position].value_bytes >= NEEDED_BYTES_MIN
             kept = max(size - freed, size // REWRITE_RATIO_MAX)  # the estimate may be wrong
             fits = kept_bytes + kept <= bytes_max and (taken is None or position == following)
-            if fits and (is_needed or _is_profitable(freed, size + OVERHEAD_BYTES)):
+            # Even for a small file, a compaction first merges the latest flushes into their level.
+            rewritten = max(size + OVERHEAD_BYTES, min(self._top_bytes, bytes_max))
+            if fits and (is_needed or _is_profitable(freed, rewritten)):
                 deletes = self._deletes.pop(position)
                 taken = deletes if taken is None else taken.merged(deletes)
                 kept_bytes, following = kept_bytes + kept, position + 1

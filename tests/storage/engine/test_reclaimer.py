@@ -282,6 +282,31 @@ def test_one_large_value_among_many_small_ones_is_reclaimed(engine: RocksEngine)
     assert engine.int_property("total-sst-files-size") < before - MIB * 0.9
 
 
+def test_a_large_value_is_reclaimed_if_it_is_deleted_with_many_small_ones(engine) -> None:
+    def delete(batch) -> None:
+        for number in range(1000):
+            batch.delete(key(number))
+        batch.delete(key(500) + b"large")
+
+    batch = engine.new_batch()
+    batch.put(key(500) + b"large", os.urandom(MIB))
+    engine.write(batch)
+    before = fill(engine, 40_000)
+    assert compactions_after(engine, [delete]) == 1
+    assert engine.int_property("total-sst-files-size") < before - MIB * 0.9
+
+
+@pytest.mark.parametrize("level", [0, 6])
+def test_deletes_in_a_small_file_pay_for_the_rewrite_of_its_whole_level(level: int) -> None:
+    small = TableFile(level, key(1000), key(1999), MIB, ENTRIES, 0, 0.0)
+    large = TableFile(level, key(0), key(999 if level else 1999), 47 * MIB, ENTRIES, 0, 0.0)
+    garbage = GarbageTracker([small, large])
+    garbage.add_keys([(key(1500), 5 * MIB)])
+    assert garbage.take_profitable(STEP_BYTES, needs_space=False) is None
+    garbage.add_keys([(key(1501), MIB)])
+    assert garbage.take_profitable(STEP_BYTES, needs_space=False) is not None
+
+
 def test_the_smallest_garbage_is_gone_after_a_month_of_restarts(tmp_path: Path) -> None:
     def files_with_secret() -> list[Path]:
         return [file for file in tmp_path.glob("*.sst") if secret in file.read_bytes()]
