@@ -115,7 +115,7 @@ async def run_switchover(
         print_message(
             f"next: repoint your programs to {args.to}, and also each mirror and continuous backup"
             " of the source, which no longer gets new writes. The backup needs a new directory,"
-            " and the mirror --overwrite once"
+            " and a mirror to a third cluster needs --overwrite once"
         )
     return ExitCode.DONE
 
