@@ -22,6 +22,7 @@ from kvstore import (
 )
 from kvstore.client.txn import state
 from kvstore.client.txn.two_phase import TwoPhaseCommit
+from tests.support.usage import ignores_usage_warnings
 
 pytestmark = pytest.mark.process
 
@@ -42,6 +43,7 @@ async def tags(kv: AsyncClient) -> tuple[str, str]:
     return min(partitions, key=partitions.__getitem__), max(partitions, key=partitions.__getitem__)
 
 
+@ignores_usage_warnings
 async def test_a_transaction_that_raises_after_inconsistent_reads_is_retried(
     kv: AsyncClient, tags: tuple[str, str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
