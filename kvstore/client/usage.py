@@ -10,7 +10,7 @@ import asyncio
 import sys
 import threading
 import weakref
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final, Protocol, TypeVar
@@ -222,14 +222,15 @@ def _suits(codec: Codec[Any], part: object) -> bool:
 class ExpectedUse:
     """Warns if the object that holds it is garbage collected before `mark_used` was called."""
 
-    def __init__(self, call: str, key: bytes, problem: str) -> None:
+    def __init__(self, call: str, key: bytes, problem: str, *, may_be_kept: bool) -> None:
+        """With `may_be_kept`, a program may keep the object in case it needs it. The warning then
+        comes only if the line that made the object also drops it."""
         self.site = CallSite()
         """Where the user's program made the object."""
         self._warn = partial(self.site.warn, call, key, problem)
-        self._finalizer = weakref.finalize(self, self._warn)
-        self._finalizer.atexit = (
-            False  # a global may be meant for other commands, or forked workers
-        )
+        on_drop = partial(_if_on_line, self.site.line, self._warn) if may_be_kept else self._warn
+        self._finalizer = weakref.finalize(self, on_drop)
+        self._finalizer.atexit = False  # a global may be meant for other commands, or for workers
 
     def mark_used(self) -> None:
         """Cancels the warning."""
@@ -240,6 +241,11 @@ class ExpectedUse:
         if self._finalizer.alive:
             self._warn()
             self.mark_used()
+
+
+def _if_on_line(line: tuple[str, int], act: Callable[[], None]) -> None:
+    if CallSite().line == line:
+        act()
 
 
 _IN_TRANSACTIONS: Final = {

@@ -9,7 +9,7 @@ from typing import Final, Self
 
 from kvstore.errors import UsageWarning
 
-_SKIPPED_PACKAGES: Final = ("kvstore", "contextlib")
+_SKIPPED_PACKAGES: Final = ("kvstore", "contextlib", "weakref")
 _KEY_CHARACTERS_MAX: Final = 80
 
 

@@ -103,7 +103,7 @@ class Candidate:
         self.has_withdrawn = False
         """Whether the campaign is closed, so that its loops yield no further term."""
         self._name = self._unchecked_lock().name  # also rejects invalid arguments now
-        self._use = ExpectedUse("campaign", self._name, _NOT_ELECTED)
+        self._use = ExpectedUse("campaign", self._name, _NOT_ELECTED, may_be_kept=True)
 
     def _unchecked_lock(self) -> Lock:
         lock = self._new_lock()

@@ -19,7 +19,7 @@ class LockUse:
     def __init__(self, name: bytes) -> None:
         self._name = name
         problem = "the lock was never acquired. Use it in a `with` block, or call `acquire`"
-        self.expected = ExpectedUse("lock", name, problem)
+        self.expected = ExpectedUse("lock", name, problem, may_be_kept=True)
         self._acquirer: object = None
         self._refused: WeakSet[object] = WeakSet()
 

@@ -59,7 +59,7 @@ class Registration(Generic[V]):
         problem = (
             "the registration was never entered, so it wrote nothing. Use it in a `with` block"
         )
-        self._use = ExpectedUse("register", self.key, problem)
+        self._use = ExpectedUse("register", self.key, problem, may_be_kept=False)
         register_fork_handler(self, Registration._on_fork)
 
     def _on_fork(self) -> None:

@@ -278,24 +278,22 @@ async def test_a_line_warns_once_however_many_keys_it_writes(kv):
     assert len(caught) == 1
 
 
-@pytest.mark.parametrize(
-    "make",
-    [
-        lambda kv: kv.register("key", "up"),
-        lambda kv: kv.lock("key"),
-        lambda kv: kv.campaign("key", "me"),
-    ],
-    ids=["register", "lock", "campaign"],
-)
+@pytest.mark.parametrize("call", [("register", "up"), ("lock",), ("campaign", "me")])
 @with_both_clients
-def test_an_object_that_is_dropped_unused_warns(kind, endpoints, make):
+def test_an_object_that_is_dropped_unused_warns(kind, endpoints, call):
     async def program(kv):
-        make(kv)
-        gc.collect(0)
+        getattr(kv, call[0])("key", *call[1:])
 
     with pytest.warns(UsageWarning, match="b'key'") as caught:
         run_program(program, kind, endpoints)
     assert [each.filename for each in caught] == [__file__]
+
+
+def test_a_lock_or_campaign_may_be_kept_in_case_it_is_needed(endpoints):
+    with Client(endpoints) as kv:
+        spares = kv.lock("key"), kv.campaign("key", "me")
+        del spares
+        gc.collect(0)
 
 
 async def test_a_block_that_never_asks_for_a_term_warns_while_it_runs(kv, monkeypatch):
