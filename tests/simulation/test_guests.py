@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 
+from kvstore import UNSET
 from kvstore.client import AsyncClient
 from kvstore.client.dispatch import tokens
 from kvstore.client.dispatch.dispatcher import Dispatcher
@@ -27,7 +28,7 @@ def conditions_by_revision_are_not_sent(patch: pytest.MonkeyPatch) -> None:
     put = AsyncClient.put
 
     async def unconditionally(client: AsyncClient, *args: Any, **named: Any) -> Any:
-        return await put(client, *args, **named | {"if_revision": None})
+        return await put(client, *args, **named | {"if_revision": UNSET})
 
     patch.setattr(AsyncClient, "put", unconditionally)
 

@@ -123,8 +123,9 @@ class _Election:
     async def _disturb(self, member: WorkloadSession) -> None:
         """Sometimes lets the keys expire during a pause, or else deletes a registration."""
         if self._random.random() < _LOSS_SHARE and not await member.pause_process(1.2 * _TTL_S):
+            saboteur = member.client._for_own_calls()  # the client would warn of this delete
             with suppress(KVStoreError):
-                await member.client.delete(self.key_of(0), timeout_s=_PROBE_S_MAX)
+                await saboteur.delete(self.key_of(0), timeout_s=_PROBE_S_MAX)
 
     async def _campaign(self, member: WorkloadSession) -> None:
         campaign = member.client.campaign(self._name, member.new_value(), ttl=_TTL_S)

@@ -66,7 +66,8 @@ async def test_ignoring_the_condition_is_judged_a_violation(
     put = AsyncClient.put
 
     async def unconditionally(client: AsyncClient, key: Any, value: Any, **more: Any) -> Any:
-        return await put(client, key, value, **{**more, condition: None})
+        more.pop(condition, None)
+        return await put(client, key, value, **more)
 
     monkeypatch.setattr(AsyncClient, "put", unconditionally)
     assert judge(await history_of(workload, tmp_path)).verdict is Verdict.VIOLATION
