@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator, Iterable
 from types import SimpleNamespace
 from typing import Any, Self
 
-from kvstore import Change, ChangeKind, ConditionFailed, Record, TransactionConflict
+from kvstore import UNSET, Change, ChangeKind, ConditionFailed, Record, TransactionConflict, Unset
 from kvstore.codec.routing import partition_for
 
 VALUE_BYTES_MAX = 1 << 20
@@ -108,17 +108,17 @@ class MemoryClient:
         ttl: float | None = None,
         keep_ttl: bool = False,
         if_absent: bool = False,
-        if_revision: int | None = None,
-        if_value: bytes | None = None,
+        if_revision: int | Unset = UNSET,
+        if_value: bytes | Unset = UNSET,
         timeout_s: float | None = None,
     ) -> int:
         await self.round_trip(writes=True)
         found = self.records[key].mod_revision if key in self.records else 0
-        if (if_absent and found) or if_revision not in (None, found):
+        if (if_absent and found) or if_revision not in (UNSET, found):
             raise ConditionFailed("the key has changed")
-        if if_value is not None and (not found or self.records[key].value != if_value):
+        if if_value is not UNSET and (not found or self.records[key].value != if_value):
             raise ConditionFailed("the value has changed")
-        is_commit = if_revision is not None or if_value is not None
+        is_commit = if_revision is not UNSET or if_value is not UNSET
         self.commits += is_commit
         self.write(key, value, ttl, keep_ttl)
         revision = self.revision
