@@ -27,6 +27,7 @@ from kvstore.replica.reads.write_pauses import WritePauses
 from tests.simulation.stage import a_stage, replica_of
 from tests.simulation.test_mixed import WITHOUT_FAULTS, reports
 from tests.simulation.test_smooth_moves import PARTITIONS
+from tests.support.usage import ignores_usage_warnings
 
 PIECE_KEYS = 4
 PREPARE, COMMIT, RESOLVE = OperationKind.PREPARE, OperationKind.COMMIT, OperationKind.RESOLVE
@@ -264,6 +265,7 @@ def test_a_delete_of_an_empty_range_still_confirms_the_reads(stage, is_changed):
     assert isinstance(attempt.exception(), TransactionConflict if is_changed else type(None))
 
 
+@ignores_usage_warnings
 def test_a_client_with_the_longest_default_timeout_retries_after_a_conflict(stage, monkeypatch):
     monkeypatch.setattr(pacing, "allowance_s", lambda *_: 20.0)
     program = with_old_values(stage, SPREAD)
