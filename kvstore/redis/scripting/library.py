@@ -35,7 +35,7 @@ _MARKER: Final = LuaScript.parse(b"-- kvstore: no SCRIPT FLUSH has run since thi
 """A real script, because a mirror tolerates no other keys among a standby's scripts."""
 _ENTRY_BYTES: Final = 400
 _SPARED_MAX: Final = 256
-"""The most held scripts that the cache passes over in search of one to evict."""
+"""The maximum number of scripts in use that one eviction skips."""
 
 
 class _CachedScript(NamedTuple):
