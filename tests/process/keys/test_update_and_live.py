@@ -39,14 +39,18 @@ async def test_concurrent_updates_of_new_and_old_keys_survive_a_leaders_kill(nod
     assert sorted(stored) == list(range(updates))
 
 
-def wait_until_gone(kv, cursor):
-    def resume_for_ever():
-        while True:
+def write_until_history_is_gone(kv):
+    """Writes until the history no longer reaches back to now. Only writes trim it by size."""
+    with kv.watch(prefix="web/") as changes:
+        cursor = changes.cursor
+    for _ in range(300):
+        kv.put_many({f"large/{each}": bytes(100_000) for each in range(8)})
+        try:
             with kv.watch(cursor=cursor):
-                time.sleep(0.05)
-
-    with pytest.raises(HistoryGone):
-        resume_for_ever()
+                time.sleep(0.1)
+        except HistoryGone:
+            return
+    pytest.fail("the history was not trimmed")
 
 
 async def test_a_mapping_equals_a_scan_after_kills_a_lost_history_and_expiries(nodes):
@@ -72,12 +76,9 @@ async def test_a_mapping_equals_a_scan_after_kills_a_lost_history_and_expiries(n
             # These calls block the event loop, so the mapping misses more than the history holds.
             watch = live._watch
             for number in range(10, 30):
-                writer.put_many({f"large/{each}": bytes(100_000) for each in range(8)})
                 writer.delete(f"web/{number}")
-                if number == 20:  # the polls that were in flight have been answered by now
-                    with writer.watch(prefix="web/") as changes:
-                        cursor = changes.cursor
-            wait_until_gone(writer, cursor)
+                if number in (20, 25):  # the second time, no poll is in flight any more
+                    write_until_history_is_gone(writer)
             await becomes_equal()
             assert live._watch is not watch
             assert len(live) == 17
