@@ -2,7 +2,7 @@
 # set to 127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003, commands also work while n1 is down.
 #
 # To add nodes: docker-compose up -d --scale more=2. KVSTORE_MORE=2 in the file .env applies this to
-# every docker-compose up. docs/operate/operating.md explains how to remove the nodes again.
+# every docker-compose up. docs/operate/containers.md explains how to remove the nodes again.
 #
 # docker-compose --profile redis up -d adds the Redis gateway, on port 6379 or KVSTORE_REDIS_PORT.
 # KVSTORE_REDIS_PREFIX is its --prefix. KVSTORE_VALUE_BYTES_MAX, such as 4MiB, sets the limit on

@@ -66,4 +66,4 @@ def test_the_commands_of_the_operating_page_work_as_documented(tmp_path: Path) -
         operator.stop("n3", signal.SIGKILL)
         operator.follow("Replace")
         assert operator.type("kvstore get greeting").strip() == "hello"
-        assert list(operator.unread) == ["Containers"], "tests/docker/compose_check.sh runs that"
+        assert not operator.unread

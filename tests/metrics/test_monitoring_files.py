@@ -49,9 +49,9 @@ def test_the_metrics_docs_use_only_existing_metrics() -> None:
 
 
 @pytest.mark.parametrize("alert", ALERTS)
-def test_every_alert_has_a_section_in_the_operating_guide(alert: str) -> None:
-    page = (ROOT / "docs" / "operate" / "operating.md").read_text()
-    assert re.search(rf"^### {alert}\n\n\S", page, re.MULTILINE)
+def test_every_alert_has_a_section_in_the_manual(alert: str) -> None:
+    page = (ROOT / "docs" / "operate" / "alerts.md").read_text()
+    assert re.search(rf"^## {alert}\n\n\S", page, re.MULTILINE)
 
 
 def test_dashboard_panels_do_not_overlap_and_have_descriptions() -> None:
