@@ -5,7 +5,7 @@ from __future__ import annotations
 import gc
 import os
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field, fields, replace
 from enum import StrEnum, unique
 from pathlib import Path
@@ -13,12 +13,14 @@ from random import SystemRandom
 from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
 
 from kvstore.cli.client_file import read_client_file
-from kvstore.cli.fast.short_settings import CONFIG_FILE_VARIABLE
+from kvstore.cli.fast.short_settings import CONFIG_FILE_VARIABLE, DEFAULT_ENDPOINTS
+from kvstore.cli.local_cluster import is_refused_locally, other_local_nodes
 from kvstore.cli.parser import duration
 from kvstore.cli.printing import print_message, write_json, write_line, write_table, write_value
 from kvstore.cluster.ids import META_GROUP, GroupId, partition_of
 from kvstore.codec.text import to_json
 from kvstore.errors import ConfigurationError, InvalidArgument, Unavailable
+from kvstore.spelling.values import split_list
 from kvstore.system.machine import expand_home
 
 if TYPE_CHECKING:
@@ -30,11 +32,8 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-DEFAULT_ENDPOINTS: Final = "127.0.0.1:7001"
 DEFAULT_TIMEOUT_S: Final = 5.0
 TIMEOUT_S_MAX: Final = 3600.0
-_LOOPBACK_HOSTS: Final = ("127.0.0.1", "localhost", "[::1]")
-_CONNECT_TIMEOUT_S: Final = 0.2
 
 
 @unique
@@ -50,7 +49,7 @@ _SHARED_OPTIONS: Final[dict[str, dict[str, Any]]] = {
     "--endpoints": {
         "metavar": "HOST:PORT,…",
         "help": "Nodes to ask first; the client finds the others through them. "
-        f"[KVSTORE_ENDPOINTS; default: {DEFAULT_ENDPOINTS}]",
+        f"[KVSTORE_ENDPOINTS; default: the local cluster, at {DEFAULT_ENDPOINTS}]",
     },
     "--timeout": {
         "metavar": "TIME",
@@ -108,6 +107,8 @@ class Options:
     The full client retries under this id, so that the write is applied only once."""
     is_bulk: bool = field(default=False, kw_only=True)
     """Whether the client runs a bulk job, whose timeouts begin anew while its data move."""
+    fallbacks: set[str] = field(default_factory=set, kw_only=True, compare=False)
+    """The endpoints that `find_endpoints` has reported so far. Copies of the options share it."""
 
     def with_defaults(self, defaults: Options) -> Options:
         """Returns these options, with unset fields taken from `defaults`."""
@@ -121,6 +122,7 @@ class Options:
             self.token_file or defaults.token_file,
             self.connection or defaults.connection,
             self.token or defaults.token,
+            fallbacks=defaults.fallbacks,
         )
 
     @property
@@ -148,6 +150,23 @@ class Options:
         """The login token, or the path of the file that has it."""
         return expand_home(Path(self.token_file)) if self.token_file else self.token
 
+    def find_endpoints(self) -> str:
+        """Returns the given endpoints, or else those of the local cluster.
+
+        If the local n1 is down, looks for n2 and n3, and reports them on standard error.
+        """
+        if self.endpoints or not is_refused_locally(DEFAULT_ENDPOINTS):
+            return self.endpoints or DEFAULT_ENDPOINTS
+        names = ("tls-ca", "tls-cert", "tls-key", "token-file", "token")
+        values = (self.tls_ca, *self.cert_and_key, self.token_file, self.token)
+        credentials = {name: each for name, each in zip(names, values, strict=True) if each}
+        others = other_local_nodes(DEFAULT_ENDPOINTS, credentials)
+        if not self.fallbacks.issuperset(others.values()):
+            self.fallbacks.update(others.values())
+            nodes = " and ".join(f"{name} at {endpoint}" for name, endpoint in others.items())
+            print_message(f"n1 at {DEFAULT_ENDPOINTS} is down; using {nodes}")
+        return ",".join((*others.values(), DEFAULT_ENDPOINTS))
+
     def client(self) -> AsyncClient:
         """Returns a client that is not yet connected. Raises ConfigurationError."""
         from kvstore.client import AsyncClient  # noqa: PLC0415 - not for --help
@@ -156,7 +175,7 @@ class Options:
         timeout_s = DEFAULT_TIMEOUT_S if self.timeout_s is None else self.timeout_s
         try:
             client = AsyncClient(
-                self.endpoints or DEFAULT_ENDPOINTS,
+                self.find_endpoints(),
                 timeout_s=timeout_s,
                 tls=self.tls,
                 token=self.login_token,
@@ -184,8 +203,10 @@ class Options:
             with CliConnection(self) as connection:
                 return connection.run(self, work)
         except Unavailable as problem:
-            if hint := _no_cluster_hint(self.endpoints or DEFAULT_ENDPOINTS):
-                raise type(problem)(f"{problem}{hint}") from problem
+            tried = self.endpoints or ",".join((DEFAULT_ENDPOINTS, *self.fallbacks))
+            if all(map(is_refused_locally, split_list(tried))):
+                hint = "no node runs here: kvstore local up starts a cluster"
+                raise type(problem)(f"{problem}; {hint}") from problem
             raise
 
     def show(
@@ -243,7 +264,8 @@ class CliConnection:
 
             from kvstore.system.machine import new_event_loop  # noqa: PLC0415
 
-            self._client = options.client()
+            # A shell looks for the local cluster at its first command, as n1 may die until then.
+            self._client = options.client() if options.endpoints else None
         self._settings = _connection_settings(options)
         self._runner = asyncio.Runner(loop_factory=new_event_loop)
 
@@ -252,17 +274,21 @@ class CliConnection:
 
     def __exit__(self, *_problem: object) -> None:
         with suppress(KeyboardInterrupt), self._runner:
-            self._runner.run(self._client.aclose())
+            if self._client is not None:
+                self._runner.run(self._client.aclose())
 
     def run(self, options: Options, work: Callable[[AsyncClient], Awaitable[T]]) -> T:
         """Runs `work` with the shared client, or with a temporary one if `options` have different
         connection settings. Ctrl-C raises KeyboardInterrupt.
         """
+        is_shared = _connection_settings(options) == self._settings
+        with gc_disabled():
+            client = (self._client if is_shared else None) or options.client()
+        if is_shared:
+            self._client = client
 
         async def with_client() -> T:
-            if _connection_settings(options) == self._settings:
-                return await work(self._client)
-            async with options.client() as client:
+            async with nullcontext() if is_shared else client:
                 return await work(client)
 
         return self._runner.run(with_client())
@@ -294,26 +320,6 @@ def require_standard_input(options: Options) -> None:
             "- stands for standard input, from which the shell takes its commands; use the command "
             "outside of the shell"
         )
-
-
-def _no_cluster_hint(endpoints: str) -> str:
-    """Returns advice on starting a cluster if all `endpoints` are local and refuse connections."""
-    import socket  # noqa: PLC0415 - only now
-
-    from kvstore.spelling.values import split_list  # noqa: PLC0415
-
-    for endpoint in split_list(endpoints):
-        host, _colon, port = endpoint.rpartition(":")
-        if host not in _LOOPBACK_HOSTS:
-            return ""
-        try:
-            socket.create_connection((host.strip("[]"), int(port)), _CONNECT_TIMEOUT_S).close()
-        except ConnectionRefusedError:
-            continue
-        except OSError:
-            pass
-        return ""
-    return "; no node runs here: kvstore local up starts a cluster"
 
 
 def add_shared_options(parser: Parser) -> None:

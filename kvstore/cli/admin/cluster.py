@@ -12,8 +12,8 @@ from kvstore.cli.admin.hot import describe_hot_spot, hot_spot_record
 from kvstore.cli.admin.nodes import waiting_reasons
 from kvstore.cli.admin.status_summary import health_state, print_summary, problems
 from kvstore.cli.exits import ExitCode, print_error
+from kvstore.cli.fast.short_settings import DEFAULT_ENDPOINTS
 from kvstore.cli.options import (
-    DEFAULT_ENDPOINTS,
     Options,
     Output,
     as_record,

@@ -38,6 +38,7 @@ _MAP_TIMEOUT_S: Final = 0.25
 _CHECK: Final = "/grpc.health.v1.Health/Check"
 _SERVING: Final = b"\x08\x01"
 _GET_MAP: Final = "/kvstore.v1.Admin/GetMap"
+_STATUS: Final = "/kvstore.v1.Admin/Status"
 _BATCH: Final = "/kvstore.v1.KV/Batch"
 _WRITE: Final = 1
 _READ: Final = 2
@@ -118,6 +119,22 @@ def is_serving(seeds: SeedNodes) -> bool:
             BlockingConnection(seeds.nodes[0], _MAP_TIMEOUT_S, seeds.encrypt)
         ) as connection:
             return _call(connection, _CHECK, "", b"", TIMEOUT_S) == _SERVING
+    except _FAILURES as problem:
+        raise NeedsFullClient(str(problem)) from problem
+
+
+def identify(seeds: SeedNodes) -> tuple[str, bytes, dict[str, str]]:
+    """Returns the name of the first seed node, the id of its cluster, and the addresses of that
+    cluster's nodes by name. Raises NeedsFullClient if the node does not tell."""
+    timeout_s = 2 * TIMEOUT_S
+    try:
+        with closing(BlockingConnection(seeds.nodes[0], timeout_s, seeds.encrypt)) as connection:
+            status = _call(connection, _STATUS, seeds.token, b"", timeout_s)
+            response = _call(connection, _GET_MAP, seeds.token, b"", timeout_s)
+        addresses = {}
+        for node in fields(next(fields(response, 1)), 3):
+            addresses[next(fields(node, 2)).decode()] = next(fields(node, 3), b"").decode()
+        return next(fields(status, 1)).decode(), next(fields(status, 3)), addresses
     except _FAILURES as problem:
         raise NeedsFullClient(str(problem)) from problem
 

@@ -19,6 +19,8 @@ TYPE_CHECKING = False  # see kvstore/cli/fast/run.py
 if TYPE_CHECKING:
     from typing import Final
 
+DEFAULT_ENDPOINTS: Final = "127.0.0.1:7001"
+"""If this port refuses, the full CLI looks for other local nodes (`Options.find_endpoints`)."""
 CONFIG_FILE_VARIABLE: Final = "KVSTORE_CLIENT_CONFIG"
 """The variable that names the user's config file."""
 SHARED_OPTIONS: Final = (
@@ -50,7 +52,7 @@ def read_shared_options(flags: Mapping[str, str]) -> dict[str, str]:
     `flags` override environment variables, which override the config file. Raises NeedsFullClient
     for settings that the fast path does not support.
     """
-    found = {"endpoints": "127.0.0.1:7001", "output": "simple", "timeout": "5"}
+    found = {"endpoints": DEFAULT_ENDPOINTS, "output": "simple", "timeout": "5"}
     for given in (_from_file(), _from_variables(), flags):
         if ("tls-cert" in given) != ("tls-key" in given):
             raise NeedsFullClient("a certificate and its key come from one place")

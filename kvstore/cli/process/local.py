@@ -15,7 +15,8 @@ from typing import Final
 
 from kvstore import local
 from kvstore.cli.commands import COMMANDS
-from kvstore.cli.options import DEFAULT_ENDPOINTS, Options, Output, write_rows
+from kvstore.cli.fast.short_settings import DEFAULT_ENDPOINTS
+from kvstore.cli.options import Options, Output, write_rows
 from kvstore.cli.parser import Parser, integer
 from kvstore.cli.printing import print_message, write, write_json, write_line, write_table
 from kvstore.cli.progress import status_line

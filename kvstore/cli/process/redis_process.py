@@ -14,7 +14,7 @@ from typing import Final
 
 import structlog
 
-from kvstore.cli.options import DEFAULT_ENDPOINTS, DEFAULT_TIMEOUT_S, Options
+from kvstore.cli.options import DEFAULT_TIMEOUT_S, Options
 from kvstore.cli.process.redis_monitoring import GatewayMonitor
 from kvstore.cli.service import ServicePort, stop_on_sigterm
 from kvstore.client import AsyncClient
@@ -51,6 +51,7 @@ async def _serve(
     options: Options, args: Namespace, bound: socket.socket, tls: ssl.SSLContext | None
 ) -> None:
     host, port, *_ = bound.getsockname()
+    endpoints = options.find_endpoints()
     settings = GatewaySettings(
         args.prefix,
         options.timeout_s or DEFAULT_TIMEOUT_S,
@@ -59,7 +60,7 @@ async def _serve(
     )
 
     def connect(token: str | None) -> AsyncClient:
-        return replace(options, token=token).client()
+        return replace(options, endpoints=endpoints, token=token).client()
 
     async with AsyncExitStack() as stack:
         stack.enter_context(stop_on_sigterm())
@@ -69,7 +70,7 @@ async def _serve(
             await stack.enter_async_context(
                 ServicePort(args.metrics_listen, monitor.lines, monitor.outage_reason)
             )
-        is_open = await _wait_for_cluster(gateway, options.endpoints or DEFAULT_ENDPOINTS)
+        is_open = await _wait_for_cluster(gateway, endpoints)
         if is_open and not settings.allows_anonymous:
             raise ConfigurationError(
                 f"the cluster asks this gateway for no login, so whoever reaches {args.listen}"

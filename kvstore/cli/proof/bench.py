@@ -8,7 +8,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from kvstore.cli.options import DEFAULT_ENDPOINTS, DEFAULT_TIMEOUT_S, Options, Output, write_rows
+from kvstore.cli.options import DEFAULT_TIMEOUT_S, Options, Output, write_rows
 from kvstore.cli.parser import Parser, bounded, duration, integer, number
 from kvstore.cli.printing import print_message, write_json, write_line, write_table
 from kvstore.cli.progress import progress
@@ -206,7 +206,7 @@ async def _run_load(options: Options, client: AsyncClient, plan: LoadPlan) -> Lo
             advance(min(total_ms, passed_ms), calls * plan.workload.batch)
 
         if plan.processes > 1:
-            endpoints = options.endpoints or DEFAULT_ENDPOINTS
+            endpoints = options.find_endpoints()
             timeout_s = options.timeout_s or DEFAULT_TIMEOUT_S
             credentials = options.tls, options.login_token
             return await run_processes(endpoints, timeout_s, plan, on_progress, *credentials)
