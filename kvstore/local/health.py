@@ -7,7 +7,7 @@ from typing import Final, Self
 from grpc_health.v1 import health_pb2
 
 from kvstore.client.sync.background import BackgroundLoop
-from kvstore.net.http2.calls import ClientLink
+from kvstore.net.http2.calls import ClientConnection
 from kvstore.net.http2.connecting import CONNECT_ERRORS, connect
 from kvstore.net.status import CallFailed
 from kvstore.security.tls import Tls, TlsCredentials
@@ -25,7 +25,7 @@ class HealthProbe:
         """
         self._tls = None if tls is None else TlsCredentials(tls)
         self._background = BackgroundLoop()
-        self._links: dict[str, ClientLink] = {}
+        self._links: dict[str, ClientConnection] = {}
 
     def __enter__(self) -> Self:
         return self

@@ -17,7 +17,7 @@ from kvstore.codec.limits import MESSAGE_BYTES_MAX
 from kvstore.net.binding import bind
 from kvstore.net.http2.encrypted import TLS_FIRST_BYTES, EncryptedTransport
 from kvstore.net.http2.handler import Handler
-from kvstore.net.http2.serving import ServerLink
+from kvstore.net.http2.serving import ServerConnection
 from kvstore.net.status import CallFailed, Code
 from kvstore.security.tls import TlsCredentials
 from kvstore.security.tls_contexts import PEER_PROTOCOL
@@ -51,7 +51,7 @@ REQUESTS_BYTES_MAX: Final = 4 * MESSAGE_BYTES_MAX
 _HOSTS_SHOWN: Final = 5
 _IDLE_S: Final = 60.0
 _PING_TIMEOUT_S: Final = 20.0
-"""The timeout of a keepalive ping, which drops vanished callers (`Link.keep_alive`)."""
+"""The timeout of a keepalive ping, which drops vanished callers (`Connection.keep_alive`)."""
 _TOO_MANY_CONNECTIONS: Final = (
     "this node has as many connections as it can take: use another node, or raise its limit of"
     " open files"
@@ -89,7 +89,7 @@ class NodeServer:
         self._request_budget = FairShareBudget(requests_bytes)
         self._health = HealthService()
         self._setup_tasks: dict[asyncio.Task[None], None] = {}
-        self.links: Final[dict[ServerLink, None]] = {}
+        self.links: Final[dict[ServerConnection, None]] = {}
         """The open connections."""
 
     @property
@@ -123,7 +123,7 @@ class NodeServer:
                 accepted.close()
                 return
         create_link = partial(
-            ServerLink,
+            ServerConnection,
             methods,
             self.links,
             refusal="" if accepts_clients else _TOO_MANY_CONNECTIONS,
@@ -138,7 +138,7 @@ class NodeServer:
         setup.add_done_callback(self._setup_tasks.pop)
 
     async def _set_up_connection(
-        self, accepted: socket.socket, create_link: partial[ServerLink]
+        self, accepted: socket.socket, create_link: partial[ServerConnection]
     ) -> None:
         """Attaches an HTTP/2 link to an accepted socket, with TLS if the node has it and the client
         starts a handshake."""
@@ -160,7 +160,7 @@ class NodeServer:
                     report=lambda reason: self._rejected.record(link.peer, reason),
                 )
             elif not self._tls.files.is_optional:
-                protocol = link = ServerLink({}, self.links, refusal=TLS_ONLY)
+                protocol = link = ServerConnection({}, self.links, refusal=TLS_ONLY)
         loop = asyncio.get_running_loop()
         if protocol is link:
             await loop.connect_accepted_socket(lambda: protocol, accepted)

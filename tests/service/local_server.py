@@ -8,7 +8,7 @@ from typing import Any
 
 import grpc.aio
 
-from kvstore.net.http2.calls import ClientLink
+from kvstore.net.http2.calls import ClientConnection
 from kvstore.net.http2.dialer import Dialer
 from kvstore.security.tls import TlsCredentials
 from kvstore.service.rpc.handlers import Methods
@@ -54,10 +54,10 @@ class LocalServer:
         return grpc.aio.insecure_channel(self.address, options=OPTIONS)
 
 
-async def link_of(dialer: Dialer) -> ClientLink:
+async def link_of(dialer: Dialer) -> ClientConnection:
     assert await dialer.connected(20), dialer.problem
-    assert dialer.link is not None
-    return dialer.link
+    assert dialer.connection is not None
+    return dialer.connection
 
 
 async def open_raw_connection(

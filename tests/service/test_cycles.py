@@ -16,7 +16,7 @@ from kvstore.client.watch.subscribers import FeedSubscriber
 from kvstore.client.watch.watch_run import WatchRun
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.net.http2.served_call import ServedCall
-from kvstore.net.http2.serving import ServerLink
+from kvstore.net.http2.serving import ServerConnection
 from kvstore.service.kv.plain_watch import WatchCalls
 from kvstore.service.rpc.handlers import KV, service_methods
 from tests.client.fake_cluster import running
@@ -24,7 +24,7 @@ from tests.net.http2.support import until
 from tests.service.local_server import LocalServer, link_of
 from tests.support.certs import Certs
 
-KINDS = (ServerLink, ServedCall, WatchRun, FeedSubscription, FeedSubscriber)
+KINDS = (ServerConnection, ServedCall, WatchRun, FeedSubscription, FeedSubscriber)
 
 
 @pytest.fixture

@@ -39,7 +39,7 @@ from kvstore.codec.backup import SectionEnd, SectionStart, SectionVerifier
 from kvstore.codec.byteslist import CodecError, checksum
 from kvstore.errors import InvalidArgument, ScanExpired, Unavailable
 from kvstore.generated.kvstore.v1 import admin_pb2
-from kvstore.net.http2.calls import ClientLink
+from kvstore.net.http2.calls import ClientConnection
 from kvstore.net.http2.connecting import CONNECT_ERRORS, connect
 from kvstore.net.methods import Method
 from kvstore.net.status import NODE_KEY, CallFailed, Code
@@ -239,7 +239,7 @@ async def _stream_from_node(
 
 
 async def _chunks(
-    link: ClientLink,
+    link: ClientConnection,
     request: admin_pb2.BackupRequest,
     headers: Headers,
     attempts: int,
@@ -262,7 +262,7 @@ async def _chunks(
 @asynccontextmanager
 async def _connect_to_node(
     node: NodeInfo, address: str, tls: TlsCredentials | None, headers: Headers
-) -> AsyncGenerator[ClientLink, None]:
+) -> AsyncGenerator[ClientConnection, None]:
     """Connects to `node`, and redials if a shared endpoint leads to another node."""
     login = Login(tuple(each for each in headers if each[0] != NODE_KEY))  # for a relay
     for _ in range(DIALS_MAX):
@@ -280,7 +280,7 @@ async def _connect_to_node(
     raise TimeoutError
 
 
-async def _fetch_node_id(link: ClientLink, headers: Headers) -> str:
+async def _fetch_node_id(link: ClientConnection, headers: Headers) -> str:
     """Returns the id of the node that `link` reaches, or "" if a proxy misrouted the call."""
     pending = link.unary(STATUS.path, b"", IDENTIFY_TIMEOUT_S, STATUS.response.FromString, headers)
     try:

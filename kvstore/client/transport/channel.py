@@ -8,7 +8,7 @@ from typing import Any, Final, Protocol
 
 from kvstore.client.transport.fork import redirect_to_devnull, register_fork_handler
 from kvstore.generated.kvstore.v1 import admin_pb2, kv_pb2
-from kvstore.net.http2.calls import ClientLink
+from kvstore.net.http2.calls import ClientConnection
 from kvstore.net.http2.connecting import unfinished_lookup
 from kvstore.net.http2.dialer import Dialer
 from kvstore.net.http2.error_statuses import NOT_READ_TRAILERS
@@ -84,9 +84,9 @@ class DirectChannel:
         )
         register_fork_handler(self, DirectChannel._on_fork)
 
-    def _report_silence(self, link: ClientLink) -> None:
-        before = link.signs_of_life
-        self.on_silence(lambda: link.signs_of_life == before)
+    def _report_silence(self, connection: ClientConnection) -> None:
+        before = connection.signs_of_life
+        self.on_silence(lambda: connection.signs_of_life == before)
 
     @property
     def problem(self) -> str:
@@ -115,9 +115,9 @@ class DirectChannel:
 
     def _on_fork(self) -> None:
         """Detaches the inherited socket, so that the child cannot close the parent's connection."""
-        link = self._dialer.link
-        if link is not None:
-            redirect_to_devnull([link.transport.get_extra_info("socket").fileno()])
+        connection = self._dialer.connection
+        if connection is not None:
+            redirect_to_devnull([connection.transport.get_extra_info("socket").fileno()])
 
     def call(self, method: Method[Q, R], request: Q, timeout_s: float) -> Awaitable[R]:
         """Implements `Channel.call`: connects if necessary, and returns the response."""
@@ -140,13 +140,15 @@ class DirectChannel:
         return await self._call(method, request, timeout_s)
 
     def _call(self, method: Method[Q, R], request: Q, timeout_s: float) -> Awaitable[R]:
-        link = self._dialer.link
-        if link is None:
+        connection = self._dialer.connection
+        if connection is None:
             return self._connect_and_call(method, request, timeout_s)
         decode = method.response.FromString
         headers = self._login.headers + method.headers
         message = request.SerializeToString()
-        response = link.unary(method.path, message, timeout_s, decode, headers, method.on_progress)
+        response = connection.unary(
+            method.path, message, timeout_s, decode, headers, method.on_progress
+        )
         if method.is_slow:
             self._dialer.on_slow_request_sent(response, timeout_s)
         else:
@@ -167,13 +169,13 @@ class DirectChannel:
 
     def peer_address(self) -> tuple[str, int] | None:
         """Returns the peer's IP address and port, or None if there is no connection."""
-        link = self._dialer.link
-        peer = None if link is None else link.transport.get_extra_info("peername")
+        connection = self._dialer.connection
+        peer = None if connection is None else connection.transport.get_extra_info("peername")
         return None if peer is None else (peer[0], peer[1])
 
     def is_ready(self) -> bool:
         """Returns whether the connection is open. If not, starts connecting."""
-        if self._dialer.link is not None:
+        if self._dialer.connection is not None:
             return True
         self._dialer.start()
         return False

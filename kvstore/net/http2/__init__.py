@@ -4,7 +4,7 @@ It speaks the standard gRPC wire format (github.com/grpc/grpc, doc/PROTOCOL-HTTP
 (RFC 9113), so the peer may be any other implementation. docs/internals/format-wire.md has the
 details.
 
-Begin with `link`, the connection logic common to both ends. The client side is in `calls` and
+Begin with `connection`, the connection logic common to both ends. The client side is in `calls` and
 `dialer`, and the server side in `serving` and `served_call`. `blocking` is a client without
 asyncio.
 """

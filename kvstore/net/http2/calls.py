@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping
 from typing import Any, Final, Generic, TypeVar, cast
 
 from kvstore.net.http2 import frames
+from kvstore.net.http2.connection import Connection
 from kvstore.net.http2.error_statuses import (
     NOT_READ_TRAILERS,
     CallStatus,
@@ -16,7 +17,6 @@ from kvstore.net.http2.error_statuses import (
 )
 from kvstore.net.http2.frames import ErrorCode
 from kvstore.net.http2.headers import Headers, HeadersTooLarge, decode, details_of, request_block
-from kvstore.net.http2.link import Link
 from kvstore.net.http2.stream import Stream
 from kvstore.net.status import NO_TRAILERS, CallFailed, Code
 
@@ -39,11 +39,18 @@ def status_in(trailers: Mapping[str, str]) -> CallStatus:
 class CallStream(Stream):
     """The base class of all client calls. A call ends exactly once, with a status."""
 
-    __slots__ = ("_has_headers", "_is_arriving", "_link", "_response", "_status", "on_progress")
+    __slots__ = (
+        "_connection",
+        "_has_headers",
+        "_is_arriving",
+        "_response",
+        "_status",
+        "on_progress",
+    )
 
-    def __init__(self, link: ClientLink, number: int) -> None:
-        super().__init__(number, link.outflow.stream_window)
-        self._link = link
+    def __init__(self, connection: ClientConnection, number: int) -> None:
+        super().__init__(number, connection.outflow.stream_window)
+        self._connection = connection
         self._response: bytes | None = None
         self._has_headers = False
         self._status: CallStatus | None = None
@@ -53,7 +60,7 @@ class CallStream(Stream):
 
     def on_bytes(self) -> None:
         """Reports a part of a large response, as progress of all responses that have begun."""
-        for stream in self._link.streams.values():
+        for stream in self._connection.streams.values():
             call = cast("CallStream", stream)
             if call._has_headers:
                 call._is_arriving = True
@@ -77,7 +84,7 @@ class CallStream(Stream):
                 self._status = http_error
                 if not is_last:
                     # The body is an error page, which would be misread as a message.
-                    self._link.reset(self, ErrorCode.CANCEL)
+                    self._connection.reset(self, ErrorCode.CANCEL)
                     self.end(http_error)
                     return
         if grpc_status is not None:
@@ -93,9 +100,9 @@ class CallStream(Stream):
 
     def on_end(self) -> None:
         """Ends the call with the status received, and resets the stream if it is still sending."""
-        self._link.remove_stream(self.number)
+        self._connection.remove_stream(self.number)
         if self.unsent or not self.is_sending_done:
-            self._link.outflow.write(frames.reset_stream(self.number, ErrorCode.CANCEL))
+            self._connection.outflow.write(frames.reset_stream(self.number, ErrorCode.CANCEL))
         status = self._status
         if status is None:
             status = (Code.UNKNOWN, "the peer ended the call without a status", {})
@@ -103,7 +110,7 @@ class CallStream(Stream):
 
     def on_message_error(self, problem: CallFailed) -> None:
         """Resets the stream, and ends the call with `problem`."""
-        self._link.reset(self, ErrorCode.CANCEL)
+        self._connection.reset(self, ErrorCode.CANCEL)
         self.end((problem.code, problem.details, NO_TRAILERS))
 
     def on_reset(self, code: int) -> None:
@@ -122,7 +129,7 @@ class CallStream(Stream):
 
     def cancel(self) -> None:
         """Resets the stream without notifying the call's owner."""
-        self._link.reset(self, ErrorCode.CANCEL)
+        self._connection.reset(self, ErrorCode.CANCEL)
 
     def end(self, status: CallStatus) -> None:
         """Reports the final status to the call's owner. Subclasses implement this."""
@@ -135,19 +142,19 @@ class UnaryCall(CallStream):
 
     def __init__(
         self,
-        link: ClientLink,
+        connection: ClientConnection,
         number: int,
         timeout_s: float | None,
         decode: Callable[[bytes], Any],
         on_progress: Callable[[], None] | None,
     ) -> None:
-        super().__init__(link, number)
+        super().__init__(connection, number)
         self._decode = decode
         self.on_progress = on_progress
-        self.future: asyncio.Future[Any] = link.loop.create_future()
+        self.future: asyncio.Future[Any] = connection.loop.create_future()
         self.future.add_done_callback(self._on_done)
         self._timer = (
-            None if timeout_s is None else link.loop.call_later(timeout_s, self._on_deadline)
+            None if timeout_s is None else connection.loop.call_later(timeout_s, self._on_deadline)
         )
 
     def end(self, status: CallStatus) -> None:
@@ -176,7 +183,7 @@ class UnaryCall(CallStream):
     def _on_deadline(self) -> None:
         if self._is_arriving:
             self._is_arriving = False
-            self._timer = self._link.loop.call_later(RESPONSE_SILENCE_S, self._on_deadline)
+            self._timer = self._connection.loop.call_later(RESPONSE_SILENCE_S, self._on_deadline)
             return
         self.cancel()
         self.end((Code.DEADLINE_EXCEEDED, "Deadline Exceeded", NO_TRAILERS))
@@ -188,8 +195,10 @@ class ReadStream(CallStream, Generic[R]):
 
     __slots__ = ("_decode", "_inbox", "_unread_bytes")
 
-    def __init__(self, link: ClientLink, number: int, decode: Callable[[bytes], R]) -> None:
-        super().__init__(link, number)
+    def __init__(
+        self, connection: ClientConnection, number: int, decode: Callable[[bytes], R]
+    ) -> None:
+        super().__init__(connection, number)
         self._decode = decode
         self._inbox: asyncio.Queue[bytes | CallStatus] = asyncio.Queue()
         self._unread_bytes = 0
@@ -217,7 +226,7 @@ class ReadStream(CallStream, Generic[R]):
 
     def _add_unread(self, more_bytes: int) -> None:
         self._unread_bytes += more_bytes
-        self._link.pause(is_paused=self._unread_bytes > _UNREAD_BYTES_MAX)
+        self._connection.pause(is_paused=self._unread_bytes > _UNREAD_BYTES_MAX)
 
 
 class MessageStream(CallStream):
@@ -226,16 +235,16 @@ class MessageStream(CallStream):
     __slots__ = ("_on_closed", "is_closed")
 
     def __init__(
-        self, link: ClientLink, number: int, on_closed: Callable[[Code, str], None]
+        self, connection: ClientConnection, number: int, on_closed: Callable[[Code, str], None]
     ) -> None:
-        super().__init__(link, number)
+        super().__init__(connection, number)
         self._on_closed = on_closed
         self.is_closed = False
 
     def write(self, message: bytes) -> None:
         """Sends a message. Does nothing once the call has ended."""
         if not self.is_closed:
-            self._link.outflow.send(self, message)
+            self._connection.outflow.send(self, message)
 
     def cancel(self) -> None:
         """Resets the stream without calling `on_closed`."""
@@ -257,12 +266,12 @@ class DuplexStream(MessageStream):
 
     def __init__(
         self,
-        link: ClientLink,
+        connection: ClientConnection,
         number: int,
         on_response: Callable[[bytes], None],
         on_closed: Callable[[Code, str], None],
     ) -> None:
-        super().__init__(link, number, on_closed)
+        super().__init__(connection, number, on_closed)
         self._on_response = on_response
 
     def on_message(self, message: bytes) -> None:
@@ -270,12 +279,12 @@ class DuplexStream(MessageStream):
         self._on_response(message)
 
 
-class ClientLink(Link):
+class ClientConnection(Connection):
     """The client's end of an HTTP/2 connection, which starts gRPC calls. The future `opened`
     completes when the server's SETTINGS arrive."""
 
     def __init__(self, authority: str, *, is_direct: bool = True, scheme: str = "http") -> None:
-        """With `is_direct`, the link identifies itself as kvstore's own client."""
+        """With `is_direct`, the connection identifies itself as kvstore's own client."""
         super().__init__(is_direct=is_direct)
         self.opened: asyncio.Future[None] = self.loop.create_future()
         self._authority = authority
@@ -337,7 +346,7 @@ class ClientLink(Link):
         decode: Callable[[bytes], R],
         headers: Headers = (),
     ) -> ReadStream[R]:
-        """Starts a server-streaming call. The link must be open."""
+        """Starts a server-streaming call. The connection must be open."""
         call = ReadStream(self, self._allocate_stream_id(), decode)
         self.streams[call.number] = call
         headers_frame = self._headers_frame(call, method, None, headers)
@@ -345,7 +354,7 @@ class ClientLink(Link):
         return call
 
     def open_stream(self, method: str, on_closed: Callable[[Code, str], None]) -> MessageStream:
-        """Starts a client-streaming call. The link must be open."""
+        """Starts a client-streaming call. The connection must be open."""
         call = MessageStream(self, self._allocate_stream_id(), on_closed)
         self.streams[call.number] = call
         self.outflow.write(self._headers_frame(call, method, None))
@@ -358,7 +367,7 @@ class ClientLink(Link):
         on_response: Callable[[bytes], None],
         on_closed: Callable[[Code, str], None],
     ) -> DuplexStream:
-        """Starts a call that streams in both directions. The link must be open."""
+        """Starts a call that streams in both directions. The connection must be open."""
         call = DuplexStream(self, self._allocate_stream_id(), on_response, on_closed)
         self.streams[call.number] = call
         self.outflow.write(self._headers_frame(call, method, None, headers))

@@ -13,7 +13,7 @@ from functools import partial
 from typing import Any, Final
 from weakref import WeakKeyDictionary
 
-from kvstore.net.http2.calls import ClientLink
+from kvstore.net.http2.calls import ClientConnection
 from kvstore.net.http2.encrypted import EncryptedTransport
 from kvstore.net.http2.known_addresses import KnownAddresses, Sighting
 from kvstore.net.http2.names import authority, server_name
@@ -63,7 +63,7 @@ class _ThreadConnections(threading.local):
     """The open connections of one thread's event loops."""
 
     def __init__(self) -> None:
-        self.addresses: WeakKeyDictionary[ClientLink, SocketAddress] = WeakKeyDictionary()
+        self.addresses: WeakKeyDictionary[ClientConnection, SocketAddress] = WeakKeyDictionary()
 
 
 _connections: Final = _ThreadConnections()
@@ -78,17 +78,17 @@ async def connect(
     is_peer: bool = False,
     login: Login = NO_LOGIN,
     on_accepted: Callable[[], None] = lambda: None,
-) -> ClientLink:
+) -> ClientConnection:
     """Opens an HTTP/2 connection to `address` ("host:port"), and waits for the server's SETTINGS.
     Raises one of CONNECT_ERRORS. `timeout_s` limits each step: lookup, TCP, and the handshakes.
 
     If the lookup fails temporarily or hangs, the IP addresses that last worked are tried, and
     accepted if the same node of the same cluster answers there.
 
-    With `is_direct` the link identifies itself as kvstore's own client. Leave that off for
-    server-streaming calls, which a node of release 0.1.0 cannot serve on such a link. Without `tls`
-    the connection is not encrypted. `is_peer` marks a connection between nodes, whose TLS handshake
-    a busy node serves before those of clients.
+    With `is_direct` the connection identifies itself as kvstore's own client. Leave that off for
+    server-streaming calls, which a node of release 0.1.0 cannot serve on such a connection. Without
+    `tls` the connection is not encrypted. `is_peer` marks a connection between nodes, whose TLS
+    handshake a busy node serves before those of clients.
 
     The address "host:port/id" means the node with that id, through a tunnel at "host:port". That
     relay gets `login`. `on_accepted` is called once TCP has connected.
@@ -96,12 +96,12 @@ async def connect(
     address, _, node_id = address.partition("/")
     host, _, port = address.rpartition(":")
     host = host.strip("[]")
-    open_link = partial(
+    open_connection = partial(
         _open, host, int(port), tls, on_accepted, is_direct=is_direct, is_peer=is_peer
     )
     if node_id:
         relay = partial(connect, address, timeout_s, tls=tls)
-        return await open_link(partial(_attach_tunnel, relay, node_id, login), timeout_s)
+        return await open_connection(partial(_attach_tunnel, relay, node_id, login), timeout_s)
     try:
         ips = await _find_ips(address, host, timeout_s)
     except OSError as lookup_problem:
@@ -110,13 +110,13 @@ async def connect(
             raise
         try:
             ips = tuple(dict.fromkeys(ip for ip, _identity in known))
-            return (await _open_any(open_link, ips, int(port), timeout_s, known))[1]
+            return (await _open_any(open_connection, ips, int(port), timeout_s, known))[1]
         except CONNECT_ERRORS as problem:
             raise ConnectionError(f"{lookup_problem}; at its last address: {problem}") from None
-    ip, link = await _open_any(open_link, ips, int(port), timeout_s)
-    if link.peer_identity and ip != host:
-        _known.record(address, (ip, link.peer_identity))
-    return link
+    ip, connection = await _open_any(open_connection, ips, int(port), timeout_s)
+    if connection.peer_identity and ip != host:
+        _known.record(address, (ip, connection.peer_identity))
+    return connection
 
 
 async def _find_ips(address: str, host: str, timeout_s: float) -> IpAddresses:
@@ -137,28 +137,30 @@ async def _find_ips(address: str, host: str, timeout_s: float) -> IpAddresses:
 
 
 async def _open_any(
-    open_link: Callable[[Attach, float], Awaitable[ClientLink]],
+    open_connection: Callable[[Attach, float], Awaitable[ClientConnection]],
     ips: IpAddresses,
     port: int,
     timeout_s: float,
     expected: Sequence[Sighting] = (),
-) -> tuple[str, ClientLink]:
-    """Returns the first of `ips` at which a link opens, and that link. With `expected`, only these
-    nodes count: an IP address may have been reassigned since."""
+) -> tuple[str, ClientConnection]:
+    """Returns the first of `ips` at which a connection opens, and that connection. With `expected`,
+    only these nodes count: an IP address may have been reassigned since."""
     problems: dict[str, None] = {}
-    opened: list[tuple[str, ClientLink]] = []
+    opened: list[tuple[str, ClientConnection]] = []
 
     async def attempt(target: SocketAddress) -> bool:
         try:
-            link = await open_link(partial(_attach_socket, target, timeout_s), timeout_s)
-            if expected and (target[0], link.peer_identity) not in expected:
-                link.disconnect("another node was expected")
+            connection = await open_connection(
+                partial(_attach_socket, target, timeout_s), timeout_s
+            )
+            if expected and (target[0], connection.peer_identity) not in expected:
+                connection.disconnect("another node was expected")
                 raise ConnectionError(f"another node or cluster is at {target[0]} now")
         except CONNECT_ERRORS as problem:
             problems[str(problem)] = None
             return False
-        _connections.addresses[link] = target
-        opened.append((target[0], link))
+        _connections.addresses[connection] = target
+        opened.append((target[0], connection))
         return True
 
     targets = _least_used_first([(each, port) for each in ips])
@@ -168,8 +170,8 @@ async def _open_any(
         if opened:
             return opened.pop(0)
     finally:
-        for _ip, link in opened:
-            link.disconnect("another one is used")
+        for _ip, connection in opened:
+            connection.disconnect("another one is used")
     reason = "; ".join(problems)
     raise TimeoutError(reason) if reason == _no_answer(timeout_s) else ConnectionError(reason)
 
@@ -183,7 +185,9 @@ def _least_used_first(targets: Sequence[SocketAddress]) -> Sequence[SocketAddres
     reached."""
     if len(targets) == 1:
         return targets
-    used = [target for link, target in _connections.addresses.items() if not link.is_closed]
+    used = [
+        target for connection, target in _connections.addresses.items() if not connection.is_closed
+    ]
     return sorted(targets, key=used.count)
 
 
@@ -197,25 +201,25 @@ async def _open(
     *,
     is_direct: bool,
     is_peer: bool,
-) -> ClientLink:
-    """Opens a link over the transport that `attach` provides. If TLS is optional and the server
-    does not speak it, connects again without."""
-    make = partial(ClientLink, authority(host, port), is_direct=is_direct)
+) -> ClientConnection:
+    """Opens a connection over the transport that `attach` provides. If TLS is optional and the
+    server does not speak it, connects again without."""
+    make = partial(ClientConnection, authority(host, port), is_direct=is_direct)
     if tls is not None:
-        link = make(scheme="https")
+        connection = make(scheme="https")
         encrypted = EncryptedTransport(
-            link,
+            connection,
             tls.client_context(is_peer=is_peer),
             node_certificate_error,
             server_name=server_name(host),
         )
         try:
-            return await _establish(link, encrypted, attach, timeout_s, on_accepted)
+            return await _establish(connection, encrypted, attach, timeout_s, on_accepted)
         except CONNECT_ERRORS:
             if not (tls.files.is_optional and encrypted.is_peer_plaintext):
                 raise
-    link = make()
-    return await _establish(link, link, attach, timeout_s, on_accepted)
+    connection = make()
+    return await _establish(connection, connection, attach, timeout_s, on_accepted)
 
 
 async def _attach_socket(
@@ -235,7 +239,7 @@ async def _attach_socket(
 
 
 async def _attach_tunnel(
-    connect_relay: Callable[[], Awaitable[ClientLink]],
+    connect_relay: Callable[[], Awaitable[ClientConnection]],
     node_id: str,
     login: Login,
     protocol: asyncio.Protocol,
@@ -244,28 +248,29 @@ async def _attach_tunnel(
 
 
 async def _establish(
-    link: ClientLink,
+    connection: ClientConnection,
     protocol: asyncio.Protocol,
     attach: Attach,
     timeout_s: float,
     on_accepted: Callable[[], None],
-) -> ClientLink:
-    """Attaches `protocol`, and waits for the handshakes of `link`. Distant nodes get more time."""
-    began_s = link.loop.time()
+) -> ClientConnection:
+    """Attaches `protocol`, and waits for the handshakes of `connection`. Distant nodes get more
+    time."""
+    began_s = connection.loop.time()
     await attach(protocol)
     try:
-        distance_s = _HANDSHAKE_ROUND_TRIPS * (link.loop.time() - began_s)
+        distance_s = _HANDSHAKE_ROUND_TRIPS * (connection.loop.time() - began_s)
         on_accepted()
-        await wait_unless_busy(link.opened, timeout_s + distance_s)
-        if not link.opened.done():
+        await wait_unless_busy(connection.opened, timeout_s + distance_s)
+        if not connection.opened.done():
             raise TimeoutError(_no_answer(timeout_s))
-        link.opened.result()
-        if link.goaway_reason:
-            raise ConnectionError(link.goaway_reason)
+        connection.opened.result()
+        if connection.goaway_reason:
+            raise ConnectionError(connection.goaway_reason)
     except BaseException:
-        link.disconnect("the connection attempt was abandoned")
+        connection.disconnect("the connection attempt was abandoned")
         raise
-    return link
+    return connection
 
 
 def _is_self_connected(transport: asyncio.Transport) -> bool:

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
-from kvstore.net.http2.calls import ClientLink
+from kvstore.net.http2.calls import ClientConnection
 from kvstore.net.http2.connecting import CONNECT_ERRORS, connect
 from kvstore.net.http2.keep_alive import ClientKeepAlive
 from kvstore.security.login import NO_LOGIN, Login
@@ -37,7 +37,7 @@ class Dialer:
         tls: TlsCredentials | None = None,
         is_peer: bool = False,
         login: Login = NO_LOGIN,
-        on_silence: Callable[[ClientLink], None] = lambda _link: None,
+        on_silence: Callable[[ClientConnection], None] = lambda _connection: None,
     ) -> None:
         """Creates a dialer that connects to `address`.
 
@@ -56,11 +56,11 @@ class Dialer:
         self._backoff_s_max = backoff_s_max
         self._idle_s = idle_s
         self._ping_timeout_s = ping_timeout_s
-        self._link: ClientLink | None = None
+        self._connection: ClientConnection | None = None
         self._keep_alive: ClientKeepAlive | None = None
         self._probe_task: asyncio.Task[None] | None = None
         self._connecting: asyncio.Task[None] | None = None
-        self._retiring: dict[ClientLink, None] = {}
+        self._retiring: dict[ClientConnection, None] = {}
         self._failures = 0
         self._retry_s = 0.0
         self._is_closed = False
@@ -70,10 +70,10 @@ class Dialer:
         """Why the last attempt failed, or why no more will be made."""
 
     @property
-    def link(self) -> ClientLink | None:
+    def connection(self) -> ClientConnection | None:
         """The connection, if it is open."""
-        link = self._link
-        return link if link is not None and link.is_open else None
+        connection = self._connection
+        return connection if connection is not None and connection.is_open else None
 
     @property
     def is_down(self) -> bool:
@@ -108,13 +108,13 @@ class Dialer:
     async def connected(self, timeout_s: float) -> bool:
         """Connects if necessary, and returns whether the connection is open. Gives up when an
         attempt fails, or after `timeout_s`."""
-        if self.link is not None:
+        if self.connection is not None:
             return True
         self.start()
         if self._connecting is None:
             return False
         await asyncio.wait((self._connecting,), timeout=timeout_s)
-        return self.link is not None
+        return self.connection is not None
 
     async def close(self) -> None:
         """Closes the connection and cancels its calls in flight."""
@@ -127,56 +127,61 @@ class Dialer:
         self._connecting = None
         if self._keep_alive is not None:
             self._keep_alive.end()
-        for link in (*self._retiring, self._link):
-            if link is not None:
-                link.cancel_all()
-                link.disconnect("the connection was closed here")
-        self._link = None
+        for connection in (*self._retiring, self._connection):
+            if connection is not None:
+                connection.cancel_all()
+                connection.disconnect("the connection was closed here")
+        self._connection = None
         self._retiring.clear()
 
     async def _dial(self) -> None:
         try:
-            link = await self._connect(on_accepted=partial(setattr, self, "is_handshaking", True))
+            connection = await self._connect(
+                on_accepted=partial(setattr, self, "is_handshaking", True)
+            )
         except CONNECT_ERRORS as problem:
             self._record_failure(str(problem))
         else:
             self._retire()
-            self._link = link
+            self._connection = connection
             self.problem = ""
             self._failures = 0
             self._retry_s = 0.0
             self._keep_alive = ClientKeepAlive(
-                link, self._idle_s, self._ping_timeout_s, partial(self._start_probe, link)
+                connection,
+                self._idle_s,
+                self._ping_timeout_s,
+                partial(self._start_probe, connection),
             )
         finally:
             self._connecting = None
             self.is_handshaking = False
 
-    def _start_probe(self, link: ClientLink) -> None:
-        self._on_silence(link)
+    def _start_probe(self, connection: ClientConnection) -> None:
+        self._on_silence(connection)
         if self._probe_task is None and not self._is_closed:
             self._probe_task = asyncio.get_running_loop().create_task(
-                self._probe_with_new_connection(link)
+                self._probe_with_new_connection(connection)
             )
 
-    async def _probe_with_new_connection(self, link: ClientLink) -> None:
-        """Tests whether the silent `link` is dead by opening a second connection, and drops it if
-        so.
+    async def _probe_with_new_connection(self, connection: ClientConnection) -> None:
+        """Tests whether the silent `connection` is dead by opening a second connection, and drops
+        it if so.
 
         If the peer responds on the new connection only, it is not just busy: a firewall or NAT has
         forgotten the old one.
         """
-        began_s, signs_of_life = link.loop.time(), link.signs_of_life
+        began_s, signs_of_life = connection.loop.time(), connection.signs_of_life
         try:
             other = await self._connect()
             other.disconnect("it was only to see whether the peer answers")
-            await asyncio.sleep(GRACE_S + _GRACE_CONNECTS * (link.loop.time() - began_s))
+            await asyncio.sleep(GRACE_S + _GRACE_CONNECTS * (connection.loop.time() - began_s))
         except CONNECT_ERRORS:
             return
         finally:
             self._probe_task = None
-        if link.signs_of_life == signs_of_life:
-            link.disconnect("the peer answers on new connections only", abort=True)
+        if connection.signs_of_life == signs_of_life:
+            connection.disconnect("the peer answers on new connections only", abort=True)
 
     def _record_failure(self, problem: str) -> None:
         self.problem = f"cannot connect to {self._address}: {problem}"
@@ -187,11 +192,11 @@ class Dialer:
 
     def _retire(self) -> None:
         """Retires the current connection: it takes no new calls, but the calls in flight finish."""
-        if self._link is not None:
-            self._link.is_retired = True
-            self._retiring[self._link] = None
-        for link in list(self._retiring):
-            if link.is_drained():
-                link.disconnect("another connection has taken its place")
-            if link.is_closed:
-                del self._retiring[link]
+        if self._connection is not None:
+            self._connection.is_retired = True
+            self._retiring[self._connection] = None
+        for connection in list(self._retiring):
+            if connection.is_drained():
+                connection.disconnect("another connection has taken its place")
+            if connection.is_closed:
+                del self._retiring[connection]

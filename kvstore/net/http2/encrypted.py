@@ -1,9 +1,9 @@
-"""A TLS layer between an HTTP/2 connection (`Link`) and its socket.
+"""A TLS layer between an HTTP/2 connection (`Connection`) and its socket.
 
-The link uses this layer like any asyncio transport. The TLS layers of asyncio and uvloop are
-not used, because they keep queues and states that a link does not need. With this layer, the
-link counts as connected before the handshake completes. Data that the link writes before then
-are buffered, and sent after the handshake.
+The connection uses this layer like any asyncio transport. The TLS layers of asyncio and uvloop are
+not used, because they keep queues and states that a connection does not need. With this layer, the
+connection counts as connected before the handshake completes. Data that the connection writes
+before then are buffered, and sent after the handshake.
 
 Sessions are never resumed, because that would skip the check of certificates that have changed
 since. A full handshake takes both ends some milliseconds, and connections are long-lived.
@@ -17,7 +17,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final
 
-from kvstore.net.http2.link import Link
+from kvstore.net.http2.connection import Connection
 from kvstore.security.tls_errors import NO_TLS, describe_tls_error
 
 _RECORD_BYTES_MAX: Final = 1 << 14
@@ -26,12 +26,12 @@ TLS_FIRST_BYTES: Final = (21, 22)
 
 
 class EncryptedTransport(asyncio.Protocol, asyncio.Transport):
-    """A TLS layer between an HTTP/2 connection (`Link`) and its socket. It acts as the link's
-    transport, and as the socket transport's protocol."""
+    """A TLS layer between an HTTP/2 connection (`Connection`) and its socket. It acts as the
+    connection's transport, and as the socket transport's protocol."""
 
     def __init__(
         self,
-        link: Link,
+        connection: Connection,
         context: ssl.SSLContext,
         check: Callable[[ssl.SSLObject], str],
         *,
@@ -44,7 +44,7 @@ class EncryptedTransport(asyncio.Protocol, asyncio.Transport):
         (SNI)."""
         super().__init__()
         self._report = report
-        self._link = link
+        self._connection = connection
         self._check = check
         self._is_server = is_server
         self._incoming, self._outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
@@ -61,19 +61,19 @@ class EncryptedTransport(asyncio.Protocol, asyncio.Transport):
     # --- the socket's side
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Stores the socket's transport, and connects the link without waiting for the TLS
+        """Stores the socket's transport, and connects the connection without waiting for the TLS
         handshake. A client also starts the handshake."""
         self._socket_transport = transport  # type: ignore[assignment]
-        self._link.connection_made(self)
+        self._connection.connection_made(self)
         if not self._is_server:
             self._continue_handshake()
 
     def data_received(self, data: bytes) -> None:
-        """Continues the handshake, or decrypts `data` and passes it to the link."""
+        """Continues the handshake, or decrypts `data` and passes it to the connection."""
         if not self._has_received_tls:
             if not self._is_server and data[0] not in TLS_FIRST_BYTES:
                 self.is_peer_plaintext = True
-                self._link.disconnect(NO_TLS)
+                self._connection.disconnect(NO_TLS)
                 return
             self._has_received_tls = True
         incoming = self._incoming
@@ -95,24 +95,24 @@ class EncryptedTransport(asyncio.Protocol, asyncio.Transport):
             self._socket_transport.write(self._outgoing.read())
         is_eof = bool(parts) and not parts[-1]
         if text := parts[0] if len(parts) == 1 else b"".join(parts):
-            self._link.data_received(text)
+            self._connection.data_received(text)
         if is_eof:
-            self._link.connection_lost(None)
+            self._connection.connection_lost(None)
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Tells the link that the connection is lost."""
+        """Tells the connection that its socket is closed."""
         self._is_closing = True
         self.is_peer_plaintext = not self._has_received_tls
-        self._link.connection_lost(exc)
-        del self._link, self._check, self._report  # they form reference cycles with the link
+        self._connection.connection_lost(exc)
+        del self._connection, self._check, self._report  # they form reference cycles
 
     def pause_writing(self) -> None:
-        """Tells the link that the socket's write buffer is full."""
-        self._link.pause_writing()
+        """Tells the connection that the socket's write buffer is full."""
+        self._connection.pause_writing()
 
     def resume_writing(self) -> None:
-        """Tells the link that the socket's write buffer has drained."""
-        self._link.resume_writing()
+        """Tells the connection that the socket's write buffer has drained."""
+        self._connection.resume_writing()
 
     def _continue_handshake(self) -> bool:
         """Continues the handshake, and returns whether the connection is now open."""
@@ -125,7 +125,7 @@ class EncryptedTransport(asyncio.Protocol, asyncio.Transport):
             self._fail(problem)
             return False
         if refusal := self._check(self._ssl):
-            self._link.disconnect(refusal)
+            self._connection.disconnect(refusal)
             return False
         self._is_open = True
         early, self._early_writes = self._early_writes, []
@@ -137,9 +137,9 @@ class EncryptedTransport(asyncio.Protocol, asyncio.Transport):
             self._socket_transport.write(alert)
         reason = describe_tls_error(problem, is_server=self._is_server)
         self._report(reason)
-        self._link.disconnect(reason)
+        self._connection.disconnect(reason)
 
-    # --- the link's side
+    # --- the connection's side
 
     def write(self, data: Any) -> None:
         """Encrypts and sends `data`, or buffers it until the handshake completes."""

@@ -16,8 +16,8 @@ CHECKS_PER_SLOW_CALL: Final = 4
 
 
 class Pingable(Protocol):
-    """The parts of an HTTP/2 connection that a keep-alive uses. `Link` implements and documents
-    them."""
+    """The parts of an HTTP/2 connection that a keep-alive uses. `Connection` implements and
+    documents them."""
 
     transport: asyncio.Transport
     is_closed: bool
@@ -44,8 +44,8 @@ class KeepAlive:
     """
 
     __slots__ = (
+        "_connection",
         "_idle_s",
-        "_link",
         "_ping_timeout_s",
         "_pinged",
         "_timer",
@@ -54,15 +54,15 @@ class KeepAlive:
     )
 
     def __init__(
-        self, link: Pingable, idle_s: float, ping_timeout_s: float, *, without_calls: bool
+        self, connection: Pingable, idle_s: float, ping_timeout_s: float, *, without_calls: bool
     ) -> None:
-        self._link = link
+        self._connection = connection
         self._idle_s = idle_s
         self._ping_timeout_s = ping_timeout_s
         self._without_calls = without_calls
         self._pinged = False
         self._unwritten_bytes = 0
-        self._timer = link.loop.call_later(idle_s, self._check)
+        self._timer = connection.loop.call_later(idle_s, self._check)
 
     def end(self) -> None:
         """Stops the checks."""
@@ -71,24 +71,24 @@ class KeepAlive:
     def _check(self) -> None:
         """Runs one periodic check: pings a silent peer, or drops the connection if the last ping
         got no reply."""
-        link = self._link
-        if link.is_drained():
-            link.disconnect("another connection has taken its place")
+        connection = self._connection
+        if connection.is_drained():
+            connection.disconnect("another connection has taken its place")
             return
         wait_s = self._idle_s
-        if self._is_ping_needless() or not (link.streams or self._without_calls):
+        if self._is_ping_needless() or not (connection.streams or self._without_calls):
             self._pinged = False
         elif self._pinged:
-            link.disconnect(
+            connection.disconnect(
                 f"the peer did not answer within {self._ping_timeout_s:g} s", abort=True
             )
             return
         else:
             self._pinged = True
-            link.ping()
+            connection.ping()
             wait_s = self._ping_timeout_s
-        link.on_keep_alive_check()
-        self._timer = link.loop.call_later(wait_s, self._check)
+        connection.on_keep_alive_check()
+        self._timer = connection.loop.call_later(wait_s, self._check)
 
     def _is_ping_needless(self) -> bool:
         """Returns whether a keep-alive ping would be pointless now.
@@ -99,10 +99,14 @@ class KeepAlive:
         - The peer is consuming buffered writes, and may be too busy to reply.
         - This end has paused reading, and so would not see the reply.
         """
-        link = self._link
+        connection = self._connection
         before = self._unwritten_bytes
-        self._unwritten_bytes = link.transport.get_write_buffer_size()
-        return link.has_received or self._unwritten_bytes < before or link.is_reading_paused()
+        self._unwritten_bytes = connection.transport.get_write_buffer_size()
+        return (
+            connection.has_received
+            or self._unwritten_bytes < before
+            or connection.is_reading_paused()
+        )
 
 
 class ClientKeepAlive(KeepAlive):
@@ -128,9 +132,15 @@ class ClientKeepAlive(KeepAlive):
     )
 
     def __init__(
-        self, link: Pingable, idle_s: float, ping_timeout_s: float, on_silence: Callable[[], None]
+        self,
+        connection: Pingable,
+        idle_s: float,
+        ping_timeout_s: float,
+        on_silence: Callable[[], None],
     ) -> None:
-        super().__init__(link, min(idle_s, CHECK_INTERVAL_S), ping_timeout_s, without_calls=False)
+        super().__init__(
+            connection, min(idle_s, CHECK_INTERVAL_S), ping_timeout_s, without_calls=False
+        )
         self._idle_interval_s = idle_s
         self._on_silence = on_silence
         self._is_silent = False
@@ -160,32 +170,32 @@ class ClientKeepAlive(KeepAlive):
     def _check(self) -> None:
         """Runs one periodic check: pings a silent peer if calls are waiting, calls `on_silence` if
         the reply is late, and drops the connection if it never comes."""
-        link = self._link
-        if link.is_closed:
+        connection = self._connection
+        if connection.is_closed:
             return
-        is_slow = 0 < len(link.streams) <= self._slow_calls
+        is_slow = 0 < len(connection.streams) <= self._slow_calls
         if not self._slow_calls:
             self._slow_interval_s = 0.0
-        if link.is_drained():
-            link.disconnect("another connection has taken its place")
+        if connection.is_drained():
+            connection.disconnect("another connection has taken its place")
         elif self._is_ping_needless():
             wait_s = self._idle_s * (2 if self._pinged else 1)
             self._pinged = self._is_silent = False
             self.is_idle = is_slow
             self._schedule_check(self._slow_interval_s if is_slow else wait_s)
         elif self._is_silent:
-            link.disconnect(
+            connection.disconnect(
                 f"the peer did not answer within {self._ping_timeout_s:g} s", abort=True
             )
         elif self._pinged:
             self._is_silent = True
             # Skip `on_keep_alive_check`: the interval continues, and a late reply still counts.
-            self._timer = link.loop.call_later(self._ping_timeout_s, self._check)
+            self._timer = connection.loop.call_later(self._ping_timeout_s, self._check)
             self._on_silence()
         elif is_slow:
             self._send_ping(self._slow_interval_s / CHECKS_PER_SLOW_CALL)
             self.is_idle = True
-        elif link.streams:
+        elif connection.streams:
             self._send_ping()
         else:
             self.is_idle = True
@@ -194,9 +204,11 @@ class ClientKeepAlive(KeepAlive):
     def _send_ping(self, pong_s: float = PONG_WAIT_S) -> None:
         self.is_idle = False
         self._pinged = True
-        self._link.ping()
-        self._schedule_check(min(self._ping_timeout_s, max(pong_s, 2 * self._link.round_trip_s)))
+        self._connection.ping()
+        self._schedule_check(
+            min(self._ping_timeout_s, max(pong_s, 2 * self._connection.round_trip_s))
+        )
 
     def _schedule_check(self, wait_s: float) -> None:
-        self._link.on_keep_alive_check()
-        self._timer = self._link.loop.call_later(wait_s, self._check)
+        self._connection.on_keep_alive_check()
+        self._timer = self._connection.loop.call_later(wait_s, self._check)

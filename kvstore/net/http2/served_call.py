@@ -18,7 +18,7 @@ from kvstore.net.http2.error_statuses import NOT_READ_TRAILERS
 from kvstore.net.http2.frames import ErrorCode, ProtocolViolation
 from kvstore.net.http2.handler import Handler, PendingResponse
 from kvstore.net.http2.headers import OK_TRAILERS, RESPONSE_BLOCK, HeadersTooLarge, error_trailers
-from kvstore.net.http2.server_end import ServerLinkBase
+from kvstore.net.http2.server_end import ServerConnectionBase
 from kvstore.net.http2.stream import PREFIX_BYTES, Stream
 from kvstore.net.status import OUTCOME_KEY, CallFailed, Code
 from kvstore.security.caller import Caller
@@ -49,6 +49,7 @@ class ServedCall(Stream):
 
     __slots__ = (
         "_admitted_bytes",
+        "_connection",
         "_deadline_s",
         "_decompressed_bytes",
         "_handler",
@@ -57,7 +58,6 @@ class ServedCall(Stream):
         "_inbox",
         "_inbox_bytes",
         "_is_started",
-        "_link",
         "_message",
         "_message_callback",
         "_on_bytes",
@@ -70,18 +70,18 @@ class ServedCall(Stream):
 
     def __init__(
         self,
-        link: ServerLinkBase,
+        connection: ServerConnectionBase,
         number: int,
         handler: Handler,
         timeout_s: float | None,
         headers: Mapping[str, str],
     ) -> None:
-        super().__init__(number, link.outflow.stream_window)
+        super().__init__(number, connection.outflow.stream_window)
         self.headers = headers
         """The request headers."""
-        self._link = link
+        self._connection = connection
         self._handler = handler
-        self._deadline_s = None if timeout_s is None else link.loop.time() + timeout_s
+        self._deadline_s = None if timeout_s is None else connection.loop.time() + timeout_s
         self._message: bytes | None = None
         """The only request, until the handler starts. Unused if the client streams requests."""
         self._inbox: deque[bytes] = deque() if handler.is_client_streaming else _NO_INBOX
@@ -109,17 +109,17 @@ class ServedCall(Stream):
 
     def peer(self) -> str:
         """Returns the client's address."""
-        return self._link.peer
+        return self._connection.peer
 
     @property
     def caller(self) -> Caller:
         """The identity of the client that opened the connection."""
-        return self._link.caller
+        return self._connection.caller
 
     @property
     def caller_cache(self) -> dict[Any, Any]:
         """A cache of authenticated identities, shared by all calls on this connection."""
-        return self._link.caller_cache
+        return self._connection.caller_cache
 
     def end(self, problem: CallFailed) -> None:
         """Fails the call with the status `problem` at once, and cancels its handler."""
@@ -130,7 +130,7 @@ class ServedCall(Stream):
         """Returns the seconds until the call's deadline, or None if it has none."""
         if self._deadline_s is None:
             return None
-        return max(0.0, self._deadline_s - self._link.loop.time())
+        return max(0.0, self._deadline_s - self._connection.loop.time())
 
     def add_done_callback(self, callback: DoneCallback) -> None:
         """Registers `callback` to run when the handler has finished and its response is sent."""
@@ -143,11 +143,11 @@ class ServedCall(Stream):
         while not self._inbox:
             if self._has_request_ended:
                 return None
-            self._reader = self._link.loop.create_future()
+            self._reader = self._connection.loop.create_future()
             await self._reader
         message = self._inbox.popleft()
         self._inbox_bytes -= PREFIX_BYTES + len(message)
-        self._link.apply_backpressure(self, self._inbox_bytes)
+        self._connection.apply_backpressure(self, self._inbox_bytes)
         return self._decoded(message)
 
     async def for_each_message(
@@ -163,7 +163,7 @@ class ServedCall(Stream):
         if self._has_request_ended:
             return
         self._message_callback, self._on_bytes = callback, on_bytes
-        self._reader = self._link.loop.create_future()
+        self._reader = self._connection.loop.create_future()
         try:
             await self._reader
         finally:
@@ -173,9 +173,9 @@ class ServedCall(Stream):
         """Sends one message of a response stream, and waits until there is space for the next."""
         before = b"" if self._has_response_started else frames.headers(self.number, RESPONSE_BLOCK)
         self._has_response_started = True
-        self._link.outflow.send(self, self._handler.encode(message), before=before)
-        self._link.reset_control_frame_count()
-        await self._link.wait_until_writable(self)
+        self._connection.outflow.send(self, self._handler.encode(message), before=before)
+        self._connection.reset_control_frame_count()
+        await self._connection.wait_until_writable(self)
 
     def unsent_bytes(self) -> int:
         """Returns how much of the responses still waits for the client, or for the socket."""
@@ -196,7 +196,7 @@ class ServedCall(Stream):
     def on_headers(self, block: bytes, *, is_last: bool) -> None:
         """Treats request trailers as the end of the stream. Raises ValueError for other headers."""
         with suppress(HeadersTooLarge):  # the trailers of a request mean nothing in gRPC
-            self._link.header_reader.read(block)
+            self._connection.header_reader.read(block)
         if not is_last:
             raise ValueError(f"stream {self.number} has trailers that do not end it")
         self.on_end()
@@ -258,7 +258,7 @@ class ServedCall(Stream):
         Raises CallFailed if the budget is used up."""
         if size <= _SMALL_BYTES or self._admitted_bytes:
             return
-        if not self._link.admit(self._link.peer, size):
+        if not self._connection.admit(self._connection.peer, size):
             reason = (
                 "too many bytes of requests are under way, and no caller may have more than is left"
                 " for others: send fewer at once"
@@ -279,7 +279,7 @@ class ServedCall(Stream):
                 self._deliver(self._message_callback, message)
                 return
             self._inbox_bytes += PREFIX_BYTES + len(message)
-            self._link.apply_backpressure(self, self._inbox_bytes)
+            self._connection.apply_backpressure(self, self._inbox_bytes)
             self._inbox.append(message)
             self._wake()
         else:
@@ -287,7 +287,7 @@ class ServedCall(Stream):
                 raise CallFailed(Code.INTERNAL, "the call received a second request")
             self._reserve(len(message))
             self.held_bytes = len(message)
-            self._link.waiting_bytes += len(message)
+            self._connection.waiting_bytes += len(message)
             self._message = message
 
     def _deliver(self, callback: Callable[[Any], None], message: bytes) -> None:
@@ -307,14 +307,14 @@ class ServedCall(Stream):
         if self._handler.is_client_streaming:
             self._wake()
         else:
-            self._link.waiting_bytes -= self.held_bytes
+            self._connection.waiting_bytes -= self.held_bytes
             self.held_bytes = 0
             self._start()
 
     def on_message_error(self, problem: CallFailed) -> None:
         """Fails the call with `problem`, or resets its stream if the response has begun."""
         if self._has_response_started:
-            self._link.reset(self, ErrorCode.INTERNAL_ERROR)
+            self._connection.reset(self, ErrorCode.INTERNAL_ERROR)
         else:
             self._end_with_error(problem)
         self._cancel_handler()
@@ -333,7 +333,7 @@ class ServedCall(Stream):
         """Releases the capacity that was reserved for the request."""
         size, self._admitted_bytes = self._admitted_bytes, 0
         if size:
-            self._link.release(self._link.peer, size)
+            self._connection.release(self._connection.peer, size)
 
     def begin(self) -> None:
         """Starts the handler of a client-streaming call. Other handlers start when the whole
@@ -346,10 +346,10 @@ class ServedCall(Stream):
             self._reader.set_result(None)
 
     def _cancel_handler(self) -> None:
-        self._link.apply_backpressure(self, 0)
+        self._connection.apply_backpressure(self, 0)
         if self.task is not None and self.task.cancel():
             # A task that is cancelled before its first step never reaches the end of `_run`.
-            self.task.add_done_callback(self._link.forget_task)
+            self.task.add_done_callback(self._connection.forget_task)
 
     # --- running the handler
 
@@ -360,7 +360,7 @@ class ServedCall(Stream):
             self._start_task()
             return
         self._pending, self.task = pending, pending.future
-        self._link.tasks[self.task] = None
+        self._connection.tasks[self.task] = None
         self.task.add_done_callback(self._on_ready)
 
     def _begin_without_task(self) -> PendingResponse | None:
@@ -378,7 +378,7 @@ class ServedCall(Stream):
     def _on_ready(self, future: asyncio.Future[Any]) -> None:
         """Sends the response of a call that is served without a task, once its `future` is done."""
         pending, self._pending, self.task = self._pending, None, None
-        self._link.forget_task(future)
+        self._connection.forget_task(future)
         if pending is None:
             return
         try:
@@ -396,7 +396,7 @@ class ServedCall(Stream):
 
     def _start_task(self) -> None:
         """Runs the handler in a task, unless the call has already ended."""
-        if self._link.streams.get(self.number) is self:
+        if self._connection.streams.get(self.number) is self:
             self._spawn(self._run())
         else:
             self._on_finished()
@@ -408,15 +408,15 @@ class ServedCall(Stream):
         """
         if self._on_done is None:
             return
-        if self.unsent or self._link.outflow.is_transport_full:
-            task = self._spawn(self._link.wait_until_writable(self))
+        if self.unsent or self._connection.outflow.is_transport_full:
+            task = self._spawn(self._connection.wait_until_writable(self))
             task.add_done_callback(lambda _task: self._on_finished())
         else:
             self._on_finished()
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        task = self.task = self._link.loop.create_task(work)
-        self._link.tasks[task] = None
+        task = self.task = self._connection.loop.create_task(work)
+        self._connection.tasks[task] = None
         return task
 
     async def _run(self) -> None:
@@ -429,12 +429,12 @@ class ServedCall(Stream):
             except Exception as problem:
                 self._fail(problem)
             if self._on_done is not None:
-                await self._link.wait_until_writable(self)
+                await self._connection.wait_until_writable(self)
         finally:
             self._on_finished()
 
     def _on_finished(self) -> None:
-        self._link.forget_task(self.task)
+        self._connection.forget_task(self.task)
         self.task = None  # a cancelled task refers back to this call, through its traceback
         callbacks, self._on_done = self._on_done, None
         for callback in callbacks or ():
@@ -449,7 +449,7 @@ class ServedCall(Stream):
             self._end_with_error(CallFailed(Code.UNKNOWN, f"Unexpected {type(problem)}: {problem}"))
 
     def _on_cancelled(self) -> None:
-        if not self._link.is_stopping:
+        if not self._connection.is_stopping:
             self._end_with_error(CallFailed(Code.CANCELLED, "the call was cancelled"))
         elif not self.unsent:
             # Clients report trailers after half a message as INTERNAL. In that case none are sent,
@@ -475,21 +475,21 @@ class ServedCall(Stream):
             )
             return
         body = self._handler.encode(response)
-        link, number = self._link, self.number
-        if link.streams.get(number) is not self:
+        connection, number = self._connection, self.number
+        if connection.streams.get(number) is not self:
             return
         self._has_response_started = True
-        if len(link.streams) > 1:  # other responses are likely to follow in this turn
-            link.outflow.cork()
+        if len(connection.streams) > 1:  # other responses are likely to follow in this turn
+            connection.outflow.cork()
         before = _pack(0, len(RESPONSE_BLOCK), _HEADERS, _FIRST_HEADERS, number) + RESPONSE_BLOCK
         after = _pack(0, len(OK_TRAILERS), _HEADERS, _LAST_HEADERS, number) + OK_TRAILERS
-        if link.outflow.send(self, body, before=before, after=after):
-            link.remove_stream(number)
+        if connection.outflow.send(self, body, before=before, after=after):
+            connection.remove_stream(number)
 
     def on_sent(self) -> None:
         """Wakes a streaming handler, or sends the trailers after the only response."""
         if self._handler.is_server_streaming:
-            self._link.wake_writers()
+            self._connection.wake_writers()
         else:
             self._send_trailers(OK_TRAILERS)
 
@@ -504,10 +504,10 @@ class ServedCall(Stream):
 
     def _send_trailers(self, trailers: bytes) -> None:
         """Sends the trailers, and resets the stream if the client is still sending."""
-        link = self._link
-        if link.streams.get(self.number) is self:
-            link.outflow.write(frames.headers(self.number, trailers, is_last=True))
+        connection = self._connection
+        if connection.streams.get(self.number) is self:
+            connection.outflow.write(frames.headers(self.number, trailers, is_last=True))
             if self._has_request_ended:
-                link.remove_stream(self.number)
+                connection.remove_stream(self.number)
             else:
-                link.reset(self, ErrorCode.NO_ERROR)
+                connection.reset(self, ErrorCode.NO_ERROR)

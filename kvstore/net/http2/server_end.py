@@ -6,8 +6,8 @@ import asyncio
 from collections.abc import Callable
 from typing import Any, Final
 
+from kvstore.net.http2.connection import WRITE_BUFFER_BYTES_MAX, Connection
 from kvstore.net.http2.headers import HeaderBlockReader
-from kvstore.net.http2.link import WRITE_BUFFER_BYTES_MAX, Link
 from kvstore.net.http2.stream import Stream
 from kvstore.security.caller import Caller
 
@@ -16,9 +16,9 @@ _INBOX_BYTES_MAX: Final = 256 << 10
 in a tunnel wait behind these bytes."""
 
 
-class ServerLinkBase(Link):
+class ServerConnectionBase(Connection):
     """The part of a server's HTTP/2 connection that its calls use: the caller's identity, and
-    backpressure. The subclass ServerLink creates the calls."""
+    backpressure. The subclass ServerConnection creates the calls."""
 
     def __init__(
         self,
@@ -59,7 +59,7 @@ class ServerLinkBase(Link):
         self._resume(0)
 
     async def wait_until_writable(self, call: Stream) -> None:
-        """Waits until the socket has taken all data of `call`, or the link closes."""
+        """Waits until the socket has taken all data of `call`, or the connection closes."""
         while call.unsent and not self.is_closed:
             await self._next_wakeup()
         # One drain is enough. Large responses of other calls may fill the socket again at once.

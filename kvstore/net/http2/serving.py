@@ -23,13 +23,13 @@ from typing import Final
 
 from kvstore.net.http2 import frames
 from kvstore.net.http2 import headers as header_blocks
+from kvstore.net.http2.connection import PREFACE
 from kvstore.net.http2.frames import ErrorCode
 from kvstore.net.http2.handler import Handler
 from kvstore.net.http2.headers import HeadersTooLarge
-from kvstore.net.http2.link import PREFACE
 from kvstore.net.http2.requests import RequestRejected, handler_for
 from kvstore.net.http2.served_call import ServedCall
-from kvstore.net.http2.server_end import ServerLinkBase
+from kvstore.net.http2.server_end import ServerConnectionBase
 from kvstore.net.http2.stream import Stream
 from kvstore.net.status import Code
 from kvstore.security.caller import Caller
@@ -40,10 +40,10 @@ _HANDSHAKE_TIMEOUT_S: Final = 5.0
 """A client that has not sent its settings within this time is disconnected."""
 
 
-class ServerLink(ServerLinkBase):
-    """The server's end of an HTTP/2 connection. It is listed in `links` while it is open.
+class ServerConnection(ServerConnectionBase):
+    """The server's end of an HTTP/2 connection. It is listed in `connections` while it is open.
 
-    If `refusal` is set, the link accepts only client-streaming calls, which come from other
+    If `refusal` is set, the connection accepts only client-streaming calls, which come from other
     nodes. Any other call fails with `refusal` as its message, and the connection is closed.
 
     If `methods` is empty as well, kvstore's own clients are refused at once, by a GOAWAY
@@ -59,7 +59,7 @@ class ServerLink(ServerLinkBase):
     def __init__(
         self,
         methods: Mapping[str, Handler],
-        links: dict[ServerLink, None],
+        connections: dict[ServerConnection, None],
         *,
         refusal: str = "",
         identity: str = "",
@@ -72,17 +72,17 @@ class ServerLink(ServerLinkBase):
         self._identity = identity
         self.waits_for_peer = bool(refusal) and not methods
         self._methods = methods
-        self._links = links
+        self._connections = connections
         self._timeout: asyncio.TimerHandle | None = None
         self._last_stream_id = 0
         self._is_going_away = False
         self._drained: asyncio.Future[None] | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Registers the link in `links`, starts the handshake timeout and stores the peer's
-        address."""
+        """Registers the connection in `connections`, starts the handshake timeout and stores the
+        peer's address."""
         super().connection_made(transport)
-        self._links[self] = None
+        self._connections[self] = None
         self._timeout = self.loop.call_later(_HANDSHAKE_TIMEOUT_S, self.close_if_idle)
         with contextlib.suppress(AttributeError):  # from uvloop, if the peer has hung up
             if name := transport.get_extra_info("peername"):
@@ -101,10 +101,10 @@ class ServerLink(ServerLinkBase):
         """Whether any method is served on this connection."""
         return bool(self._methods)
 
-    def identify(self, connection: ssl.SSLObject) -> str:
+    def identify(self, session: ssl.SSLObject) -> str:
         """Records the identity in the client's certificate after the TLS handshake. As the `check`
         of EncryptedTransport, it returns an empty string to accept the connection."""
-        node, user = peer_certificate_names(connection)
+        node, user = peer_certificate_names(session)
         self.caller = replace(self.caller, node=node, user=user, is_encrypted=True)
         return ""
 
@@ -221,9 +221,10 @@ class ServerLink(ServerLinkBase):
         continue."""
 
     def on_closed(self, reason: str) -> None:
-        """Wakes `stop`, cancels the handshake timeout and removes the link from `links`."""
+        """Wakes `stop`, cancels the handshake timeout and removes the connection from
+        `connections`."""
         if self._drained is not None and not self._drained.done():
             self._drained.set_result(None)
         if self._timeout is not None:
             self._timeout.cancel()
-        self._links.pop(self, None)
+        self._connections.pop(self, None)

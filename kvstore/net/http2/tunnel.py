@@ -9,7 +9,7 @@ import asyncio
 from typing import Any, Final
 
 from kvstore.generated.kvstore.v1.relay_pb2 import TunnelRequest, TunnelResponse
-from kvstore.net.http2.calls import ClientLink
+from kvstore.net.http2.calls import ClientConnection
 from kvstore.net.http2.headers import Headers
 from kvstore.net.methods import Method
 from kvstore.net.status import Code
@@ -26,7 +26,7 @@ class TunnelTransport(asyncio.Transport):
     """
 
     def __init__(
-        self, relay: ClientLink, node_id: str, login: Headers, protocol: asyncio.Protocol
+        self, relay: ClientConnection, node_id: str, login: Headers, protocol: asyncio.Protocol
     ) -> None:
         super().__init__()
         self._relay = relay

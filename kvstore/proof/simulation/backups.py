@@ -24,7 +24,8 @@ _CONNECT_FUNCTION: Final = "_connect_to_node"
 
 
 class _BackupConnection:
-    """A connection and its single call: the parts of ClientLink and ReadStream that backups use."""
+    """A connection and its single call: the parts of ClientConnection and ReadStream that backups
+    use."""
 
     def __init__(self, machine: SimulatedMachine, cluster: SimulatedCluster, address: str) -> None:
         self._machine = machine

@@ -22,7 +22,7 @@ from typing import Final
 import structlog
 
 from kvstore.cluster.ids import GroupId, ReplicaId
-from kvstore.net.http2.calls import ClientLink, MessageStream
+from kvstore.net.http2.calls import ClientConnection, MessageStream
 from kvstore.net.http2.dialer import Dialer
 from kvstore.net.status import Code
 from kvstore.net.wire.peer import PeerHandshake, encode_messages, encode_round
@@ -35,7 +35,7 @@ PEERS_BYTES_DEFAULT: Final = 80 << 20
 _CONNECT_TIMEOUT_S: Final = 2.0
 _IDLE_S: Final = 5.0
 PING_TIMEOUT_S: Final = 3.0
-"""The timeout of a keepalive ping, which detects dead connections (`Link.keep_alive`)."""
+"""The timeout of a keepalive ping, which detects dead connections (`Connection.keep_alive`)."""
 _BACKOFF_S_MIN: Final = 0.05
 _BACKOFF_S_MAX: Final = 0.25
 """The longest reconnect delay. Short, so that a returning peer is reached quickly; four attempts a
@@ -75,7 +75,7 @@ class PeerStream:
         self._header = b""
         """The encoded start of every batch, up to and including `_handshake`."""
         self._dialer: Dialer | None = None
-        self._link: ClientLink | None = None
+        self._link: ClientConnection | None = None
         self._short: MessageStream
         self._bulk: MessageStream
         self._has_written = False
@@ -124,8 +124,8 @@ class PeerStream:
             is_peer=True,
         )
         has_lasted = False
-        while await dialer.connected(_CONNECT_TIMEOUT_S) and dialer.link is not None:
-            if not await self._run_stream(dialer.link):
+        while await dialer.connected(_CONNECT_TIMEOUT_S) and dialer.connection is not None:
+            if not await self._run_stream(dialer.connection):
                 break
             has_lasted = True
             self.queue.clear()
@@ -137,7 +137,7 @@ class PeerStream:
         await dialer.close()
         return has_lasted
 
-    async def _run_stream(self, link: ClientLink) -> bool:
+    async def _run_stream(self, link: ClientConnection) -> bool:
         """Writes batches until the stream breaks, and returns whether it stayed up for a while.
 
         The result shows whether the peer accepted the stream, because a peer ends a refused

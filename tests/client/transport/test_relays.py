@@ -18,7 +18,7 @@ from kvstore.client.transport.channel import STATUS, DirectChannel
 from kvstore.client.transport.connection import ConnectionPool
 from kvstore.client.transport.relays import RelayedRoute, RelaySearch
 from kvstore.net.http2 import frames
-from kvstore.net.http2.calls import ClientLink
+from kvstore.net.http2.calls import ClientConnection
 from kvstore.net.http2.tunnel import TUNNEL, TunnelTransport
 from kvstore.net.status import CallFailed, Code
 from kvstore.security.access import Role
@@ -161,7 +161,7 @@ async def test_a_large_write_to_a_relay_that_has_just_died_ends_the_tunnel_witho
 ) -> None:
     ours, theirs = socket.socketpair()
     _, link = await asyncio.get_running_loop().create_connection(
-        lambda: ClientLink("relay"), sock=ours
+        lambda: ClientConnection("relay"), sock=ours
     )
     window = frames.window_update(0, 1 << 20)
     sizes = [

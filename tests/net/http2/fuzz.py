@@ -21,10 +21,10 @@ from hpack import Decoder
 from structlog.testing import capture_logs
 
 from kvstore.net.http2 import frames
-from kvstore.net.http2.calls import ClientLink
+from kvstore.net.http2.calls import ClientConnection
+from kvstore.net.http2.connection import Connection
 from kvstore.net.http2.frames import FrameType, Setting
 from kvstore.net.http2.headers import OK_TRAILERS, RESPONSE_BLOCK, encode, error_response
-from kvstore.net.http2.link import Link
 from kvstore.net.status import NODE_KEY, OUTCOME_KEY, CallFailed
 from tests.net.http2.support import (
     GRPC,
@@ -85,7 +85,7 @@ class Fuzzer:
 
     # Checks
 
-    def _feed(self, link: Link, data: bytes) -> None:
+    def _feed(self, link: Connection, data: bytes) -> None:
         while data and not link.is_closed:
             size = self._random.choice((1, 9, 30, 200, len(data)))
             link.data_received(data[:size])
@@ -125,7 +125,7 @@ class Fuzzer:
         await link.stop(None)
 
     async def _check_client(self, data: bytes) -> None:
-        link, pipe = ClientLink("host"), FakeTransport()
+        link, pipe = ClientConnection("host"), FakeTransport()
         link.connection_made(pipe)
         link.data_received(SETTINGS)
         pipe.take_frames()
@@ -147,7 +147,7 @@ class Fuzzer:
                 self.outcomes["failures"] += 1
         await asyncio.sleep(0)
 
-    def _conclude(self, link: Link, pipe: FakeTransport, end: str) -> None:
+    def _conclude(self, link: Connection, pipe: FakeTransport, end: str) -> None:
         assert link.is_closed == pipe.is_shut
         assert len(pipe.written) < _WRITTEN_BYTES_MAX
         frames_of(bytes(pipe.written))

@@ -14,11 +14,11 @@ import grpc.aio
 from kvstore.codec.limits import MESSAGE_BYTES_MAX
 from kvstore.net.closing import close_server
 from kvstore.net.http2 import frames
-from kvstore.net.http2.calls import ClientLink
+from kvstore.net.http2.calls import ClientConnection
 from kvstore.net.http2.frames import ErrorCode, FrameType, Setting
 from kvstore.net.http2.handler import Handler
 from kvstore.net.http2.headers import OK_TRAILERS, RESPONSE_BLOCK, encode
-from kvstore.net.http2.serving import ServerLink
+from kvstore.net.http2.serving import ServerConnection
 from kvstore.net.http2.stream import prefix_of
 from kvstore.net.status import CallFailed, Code
 from tests.support.turns import settled
@@ -243,19 +243,19 @@ def call_frames(number: int, method: str, request: bytes = b"") -> bytes:
     return headers_frame(number, method) + data_frame(number, with_prefix(request), is_last=True)
 
 
-def server_link(service: Service) -> tuple[ServerLink, FakeTransport]:
+def server_link(service: Service) -> tuple[ServerConnection, FakeTransport]:
     """Returns a server link on a fake transport, after it has received the preface and sent its
     settings."""
-    link, pipe = ServerLink(service.handler(), {}), FakeTransport()
+    link, pipe = ServerConnection(service.handler(), {}), FakeTransport()
     link.connection_made(pipe)
     link.data_received(frames.PREFACE)
     pipe.take_frames()
     return link, pipe
 
 
-def client_link() -> tuple[ClientLink, FakeTransport]:
+def client_link() -> tuple[ClientConnection, FakeTransport]:
     """Returns a client link on a fake transport, after both sides have sent their settings."""
-    client, pipe = ClientLink("host:1"), FakeTransport()
+    client, pipe = ClientConnection("host:1"), FakeTransport()
     client.connection_made(pipe)
     client.data_received(SETTINGS)
     pipe.take_frames()
@@ -281,23 +281,23 @@ def of_kind(found: list[Frame], kind: FrameType) -> list[Frame]:
     return [each for each in found if each[0] == kind]
 
 
-def small_window(client: ClientLink, size: int) -> None:
+def small_window(client: ClientConnection, size: int) -> None:
     client.data_received(frames.settings([(Setting.INITIAL_WINDOW_SIZE, size)]))
 
 
 @asynccontextmanager
 async def direct_server(
     service: Service,
-    links: list[ServerLink] | None = None,
+    links: list[ServerConnection] | None = None,
     port: int = 0,
     host: str = "127.0.0.1",
 ) -> AsyncIterator[str]:
-    """Runs a server that gives each connection a `ServerLink`, and yields its address."""
-    made: list[ServerLink] = [] if links is None else links
+    """Runs a server that gives each connection a `ServerConnection`, and yields its address."""
+    made: list[ServerConnection] = [] if links is None else links
     methods = service.handler()
 
-    def meet() -> ServerLink:
-        made.append(ServerLink(methods, {}))
+    def meet() -> ServerConnection:
+        made.append(ServerConnection(methods, {}))
         return made[-1]
 
     server = await asyncio.get_running_loop().create_server(meet, host, port)

@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from kvstore.net.http2.calls import ClientLink
+from kvstore.net.http2.calls import ClientConnection
 from kvstore.net.http2.dialer import Dialer
 from kvstore.net.status import CallFailed, Code
 from tests.net.http2.support import Service, grpcio_server, holds, path, until
@@ -26,10 +26,10 @@ def dialer_to(address: str) -> Dialer:
     )
 
 
-async def link_of(dialer: Dialer) -> ClientLink:
+async def link_of(dialer: Dialer) -> ClientConnection:
     assert await dialer.connected(20), dialer.problem
-    assert dialer.link is not None
-    return dialer.link
+    assert dialer.connection is not None
+    return dialer.connection
 
 
 @pytest.fixture
@@ -38,7 +38,7 @@ async def service() -> Service:
 
 
 @pytest.fixture
-async def link(service: Service) -> AsyncIterator[ClientLink]:
+async def link(service: Service) -> AsyncIterator[ClientConnection]:
     async with grpcio_server(service) as (address, _server):
         dialer = dialer_to(address)
         yield await link_of(dialer)
@@ -46,7 +46,7 @@ async def link(service: Service) -> AsyncIterator[ClientLink]:
 
 
 @pytest.mark.parametrize("size", SIZES)
-async def test_messages_of_any_size_go_both_ways(link: ClientLink, size: int) -> None:
+async def test_messages_of_any_size_go_both_ways(link: ClientConnection, size: int) -> None:
     request = bytes(range(256)) * (size // 256) + bytes(size % 256)
     assert await link.unary(path("Echo"), request, 60, bytes) == request
     assert not link.outflow.is_full
@@ -67,14 +67,14 @@ async def test_the_client_respects_the_small_windows_of_a_server(
         await dialer.close()
 
 
-async def test_a_hundred_concurrent_calls_get_their_own_responses(link: ClientLink) -> None:
+async def test_a_hundred_concurrent_calls_get_their_own_responses(link: ClientConnection) -> None:
     requests = [b"%d" % number for number in range(100)]
     futures = [link.unary(path("Echo"), each, 60, bytes) for each in requests]
     assert await asyncio.gather(*futures) == requests
     assert not link.streams
 
 
-async def test_an_error_carries_its_message_and_metadata(link: ClientLink) -> None:
+async def test_an_error_carries_its_message_and_metadata(link: ClientConnection) -> None:
     with pytest.raises(CallFailed) as caught:
         await link.unary(path("Fail"), "größer als 100% ≤".encode(), 60, bytes)
     assert caught.value.code is Code.FAILED_PRECONDITION
@@ -82,19 +82,21 @@ async def test_an_error_carries_its_message_and_metadata(link: ClientLink) -> No
     assert caught.value.trailers["reason"] == "tested"
 
 
-async def test_an_unexpected_exception_in_a_handler_gives_status_unknown(link: ClientLink) -> None:
+async def test_an_unexpected_exception_in_a_handler_gives_status_unknown(
+    link: ClientConnection,
+) -> None:
     with pytest.raises(CallFailed, match="KeyError") as caught:
         await link.unary(path("Break"), b"x", 60, bytes)
     assert caught.value.code is Code.UNKNOWN
 
 
-async def test_an_unknown_method_is_unimplemented(link: ClientLink) -> None:
+async def test_an_unknown_method_is_unimplemented(link: ClientConnection) -> None:
     with pytest.raises(CallFailed) as caught:
         await link.unary("/no.Such/Method", b"", 60, bytes)
     assert caught.value.code is Code.UNIMPLEMENTED
 
 
-async def test_the_server_knows_the_deadline(link: ClientLink, service: Service) -> None:
+async def test_the_server_knows_the_deadline(link: ClientConnection, service: Service) -> None:
     await link.unary(path("Echo"), b"", 55.5, bytes)
     assert service.left_s is not None
     assert 30 < service.left_s <= 55.6
@@ -102,7 +104,9 @@ async def test_the_server_knows_the_deadline(link: ClientLink, service: Service)
     assert service.left_s is None
 
 
-async def test_a_deadline_ends_the_call_at_both_ends(link: ClientLink, service: Service) -> None:
+async def test_a_deadline_ends_the_call_at_both_ends(
+    link: ClientConnection, service: Service
+) -> None:
     with pytest.raises(CallFailed) as caught:
         await link.unary(path("Wait"), b"", 0.3, bytes)
     assert caught.value.code is Code.DEADLINE_EXCEEDED
@@ -110,7 +114,9 @@ async def test_a_deadline_ends_the_call_at_both_ends(link: ClientLink, service: 
     assert await link.unary(path("Echo"), b"after", 60, bytes) == b"after"
 
 
-async def test_the_server_sees_that_a_call_is_cancelled(link: ClientLink, service: Service) -> None:
+async def test_the_server_sees_that_a_call_is_cancelled(
+    link: ClientConnection, service: Service
+) -> None:
     future = link.unary(path("Wait"), b"", 60, bytes)
     await until(lambda: service.running == 1)
     future.cancel()
@@ -118,7 +124,7 @@ async def test_the_server_sees_that_a_call_is_cancelled(link: ClientLink, servic
     assert not link.streams
 
 
-async def test_many_messages_go_to_the_server_on_one_stream(link: ClientLink) -> None:
+async def test_many_messages_go_to_the_server_on_one_stream(link: ClientConnection) -> None:
     ended: asyncio.Future[tuple[Code, str]] = link.loop.create_future()
     stream = link.open_stream(path("Count"), lambda *end: ended.set_result(end))
     for number in range(200):
@@ -127,7 +133,7 @@ async def test_many_messages_go_to_the_server_on_one_stream(link: ClientLink) ->
     assert await asyncio.wait_for(ended, 60) == (Code.OK, "")
 
 
-async def test_a_stream_that_the_server_ends_reports_its_status(link: ClientLink) -> None:
+async def test_a_stream_that_the_server_ends_reports_its_status(link: ClientConnection) -> None:
     ended: asyncio.Future[tuple[Code, str]] = link.loop.create_future()
     stream = link.open_stream(path("Leave"), lambda *end: ended.set_result(end))
     for _ in range(50):
@@ -146,7 +152,7 @@ async def test_a_stopping_server_lets_calls_finish_and_accepts_no_more(service: 
         await until(lambda: service.running == 1)
         stopping = asyncio.create_task(server.stop(30))
         await until(lambda: not link.is_open)
-        assert dialer.link is None
+        assert dialer.connection is None
         service.go.set()
         assert await asyncio.wait_for(future, 60) == b"answer"
         await stopping
@@ -160,7 +166,7 @@ async def test_calls_beyond_max_concurrent_streams_use_a_new_connection(service:
         first = await link_of(dialer)
         assert first.peer_streams_max == 2
         futures = [first.unary(path("Wait"), b"", 60, bytes) for _ in range(2)]
-        assert dialer.link is None
+        assert dialer.connection is None
         second = await link_of(dialer)
         assert second is not first
         assert await second.unary(path("Echo"), b"", 60, bytes) == b""
@@ -180,7 +186,7 @@ async def test_closing_fails_the_calls_in_flight(service: Service) -> None:
         await until(lambda: service.cancelled == 1)
 
 
-async def test_a_response_stream_is_read_to_its_end(link: ClientLink) -> None:
+async def test_a_response_stream_is_read_to_its_end(link: ClientConnection) -> None:
     call = link.read_stream(path("Many"), b"part", bytes)
     assert [await call.read() for _ in range(4)] == [b"part"] * 3 + [None]
     failing = link.read_stream(path("Nothing"), b"", bytes)
@@ -190,7 +196,7 @@ async def test_a_response_stream_is_read_to_its_end(link: ClientLink) -> None:
 
 
 async def test_reading_pauses_while_responses_wait_for_their_reader(
-    link: ClientLink,
+    link: ClientConnection,
 ) -> None:
     large = bytes(5 << 20)
     call = link.read_stream(path("Many"), large, bytes)

@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from kvstore.net.http2.calls import ClientLink
+from kvstore.net.http2.calls import ClientConnection
 from kvstore.net.http2.encrypted import EncryptedTransport
-from kvstore.net.http2.serving import ServerLink
+from kvstore.net.http2.serving import ServerConnection
 from kvstore.net.status import CallFailed, Code
 from kvstore.security.tls_contexts import node_certificate_error
 from tests.net.http2.support import FakeTransport, Service, path
@@ -29,8 +29,8 @@ class Wire:
 
     def __init__(self, certs: Certs, size: Callable[[], int]) -> None:
         self.service = Service()
-        self.client = ClientLink("host:1")
-        self.server = ServerLink(self.service.handler(), {})
+        self.client = ClientConnection("host:1")
+        self.server = ServerConnection(self.service.handler(), {})
         caller, answerer = certs.of("ada"), certs.of("n1")
         self.ends = (
             EncryptedTransport(self.client, caller.client_context(), node_certificate_error),

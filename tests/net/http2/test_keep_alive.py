@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from kvstore.net.http2 import frames, link, server_end
+from kvstore.net.http2 import connection, frames, server_end
 from kvstore.net.http2.frames import FrameType
 from kvstore.net.status import CallFailed, Code
 from tests.net.http2.support import (
@@ -106,7 +106,7 @@ async def test_a_peer_is_not_pinged_or_disconnected_while_reading_is_paused(
 async def test_a_closing_connection_is_aborted_after_the_linger_timeout(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(link, "_LINGER_S", 0.01)
+    monkeypatch.setattr(connection, "_LINGER_S", 0.01)
     server, pipe = server_link(Service())
     pipe.unwritten_bytes = 100
     server.disconnect("done")

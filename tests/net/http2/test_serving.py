@@ -15,7 +15,7 @@ from kvstore.net.http2 import server_end
 from kvstore.net.http2.connecting import connect
 from kvstore.net.http2.handler import Handler
 from kvstore.net.http2.served_call import ServedCall
-from kvstore.net.http2.serving import ServerLink
+from kvstore.net.http2.serving import ServerConnection
 from tests.net.http2.support import (
     OPTIONS,
     SETTINGS,
@@ -40,12 +40,12 @@ async def service() -> Service:
 
 
 @pytest.fixture
-async def links() -> list[ServerLink]:
+async def links() -> list[ServerConnection]:
     return []
 
 
 @pytest.fixture
-async def channel(service: Service, links: list[ServerLink]) -> AsyncIterator[Channel]:
+async def channel(service: Service, links: list[ServerConnection]) -> AsyncIterator[Channel]:
     async with (
         direct_server(service, links) as address,
         grpc.aio.insecure_channel(address, options=OPTIONS) as opened,
@@ -120,7 +120,7 @@ async def test_a_response_stream_may_end_with_an_error(channel: Channel) -> None
 
 
 async def test_a_response_stream_is_sent_no_faster_than_the_client_reads(
-    service: Service, links: list[ServerLink]
+    service: Service, links: list[ServerConnection]
 ) -> None:
     # Otherwise grpcio widens its window by the round-trip time, which grows on a busy machine.
     fixed_window = [*OPTIONS, ("grpc.http2.bdp_probe", 0)]
@@ -168,7 +168,7 @@ async def test_a_deadline_that_passes_ends_the_handler(channel: Channel, service
 
 
 async def test_a_call_that_is_cancelled_cancels_its_handler(
-    channel: Channel, service: Service, links: list[ServerLink]
+    channel: Channel, service: Service, links: list[ServerConnection]
 ) -> None:
     call = unary(channel, "Wait", b"")
     await until(lambda: service.running == 1)
@@ -237,7 +237,7 @@ async def test_an_error_in_a_message_callback_ends_its_call(channel: Channel) ->
 async def test_a_handler_that_does_not_read_applies_backpressure_to_its_sender(
     channel: Channel,
     service: Service,
-    links: list[ServerLink],
+    links: list[ServerConnection],
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(server_end, "_INBOX_BYTES_MAX", 200_000)
@@ -264,7 +264,7 @@ async def test_a_handler_that_does_not_read_applies_backpressure_to_its_sender(
 
 
 async def test_a_message_over_the_limit_is_refused_and_the_connection_survives(
-    service: Service, links: list[ServerLink], monkeypatch: pytest.MonkeyPatch
+    service: Service, links: list[ServerConnection], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     unlimited = [*OPTIONS[2:], ("grpc.max_send_message_length", -1)]
     async with (
@@ -297,8 +297,10 @@ async def test_a_request_that_cannot_be_decoded_is_refused() -> None:
 
 async def test_a_server_that_refuses_connections_fails_grpcio_and_direct_clients() -> None:
     loop = asyncio.get_running_loop()
-    links: dict[ServerLink, None] = {}
-    server = await loop.create_server(lambda: ServerLink({}, links, refusal="no"), "127.0.0.1", 0)
+    links: dict[ServerConnection, None] = {}
+    server = await loop.create_server(
+        lambda: ServerConnection({}, links, refusal="no"), "127.0.0.1", 0
+    )
     address = f"127.0.0.1:{server.sockets[0].getsockname()[1]}"
     async with server, grpc.aio.insecure_channel(address, options=OPTIONS) as channel:
         code, _details = await status_of(unary(channel, "Echo", b""))
@@ -309,7 +311,7 @@ async def test_a_server_that_refuses_connections_fails_grpcio_and_direct_clients
 
 
 async def test_stopping_lets_calls_finish_within_the_grace_period(
-    channel: Channel, service: Service, links: list[ServerLink]
+    channel: Channel, service: Service, links: list[ServerConnection]
 ) -> None:
     call = asyncio.ensure_future(unary(channel, "Wait", b"answer"))
     await until(lambda: service.running == 1)
@@ -324,7 +326,7 @@ async def test_stopping_lets_calls_finish_within_the_grace_period(
 
 @pytest.mark.parametrize("grace_s", [None, 0.05])
 async def test_stopping_ends_calls_after_the_grace_period(
-    channel: Channel, service: Service, links: list[ServerLink], grace_s: float | None
+    channel: Channel, service: Service, links: list[ServerConnection], grace_s: float | None
 ) -> None:
     call = asyncio.ensure_future(unary(channel, "Wait", b"answer"))
     await until(lambda: service.running == 1)

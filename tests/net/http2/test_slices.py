@@ -9,7 +9,7 @@ import sys
 
 import pytest
 
-from kvstore.net.http2 import frames, link
+from kvstore.net.http2 import connection, frames
 from kvstore.net.http2.frames import FrameType, Setting
 from kvstore.net.http2.outflow import FlowControlledWriter
 from tests.net.http2.support import (
@@ -32,7 +32,7 @@ WIDE_OPEN = frames.settings(
 class ThinSocket:
     """Makes a link's transport refuse data beyond 16 KiB, until the test drains it."""
 
-    def __init__(self, end: link.Link, pipe: FakeTransport) -> None:
+    def __init__(self, end: connection.Connection, pipe: FakeTransport) -> None:
         end.data_received(WIDE_OPEN)
         pipe.take_frames()
         self.end, self.pipe, self._write = end, pipe, pipe.write
@@ -118,11 +118,11 @@ async def test_a_socket_that_drains_is_a_sign_of_life() -> None:
 
 
 async def test_a_closed_connection_is_aborted_only_when_it_stops_draining(monkeypatch) -> None:
-    monkeypatch.setattr(link, "_LINGER_S", 0.001)
+    monkeypatch.setattr(connection, "_LINGER_S", 0.001)
     pipe = FakeTransport()
     sizes = [500, 400, 300, 200, 200]
     pipe.get_write_buffer_size = lambda: sizes.pop(0)
-    link.close_with_linger(pipe)
+    connection.close_with_linger(pipe)
     await until(lambda: pipe.is_aborted)
     await asyncio.sleep(0)
     assert not sizes

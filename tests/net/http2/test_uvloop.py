@@ -13,7 +13,7 @@ import pytest
 import uvloop
 
 from kvstore.net.http2 import frames
-from kvstore.net.http2.calls import ClientLink
+from kvstore.net.http2.calls import ClientConnection
 from kvstore.net.http2.frames import ErrorCode
 from kvstore.net.status import CallFailed, Code
 from tests.net.http2.support import SETTINGS, path, until
@@ -33,7 +33,7 @@ class ServerWithClient(LocalServer):
         await super().__aexit__()
         await until(lambda: not self.server.links and not self.server._setup_tasks)
 
-    async def link(self) -> ClientLink:
+    async def link(self) -> ClientConnection:
         return await link_of(self.caller)
 
 

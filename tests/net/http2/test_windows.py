@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import pytest
 
-from kvstore.net.http2 import frames, link, server_end
+from kvstore.net.http2 import connection, frames, server_end
 from kvstore.net.http2.frames import ErrorCode, FrameType, Setting
 from tests.net.http2.support import (
     SETTINGS,
@@ -104,7 +104,7 @@ async def test_trailers_follow_a_response_that_was_blocked_by_flow_control() -> 
 async def test_windows_are_refilled_before_they_are_exhausted(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(link, "_WINDOW_REFILL", 1000)
+    monkeypatch.setattr(connection, "_WINDOW_REFILL", 1000)
     server, pipe = server_link(Service())
     server.data_received(SETTINGS + headers_frame(1, "Count"))
     pipe.take_frames()
@@ -121,7 +121,7 @@ async def test_windows_are_refilled_before_they_are_exhausted(
 async def test_data_for_an_ended_call_counts_against_the_connection_window(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(link, "_WINDOW_REFILL", 1000)
+    monkeypatch.setattr(connection, "_WINDOW_REFILL", 1000)
     server, pipe = server_link(Service())
     server.data_received(SETTINGS + call_frames(1, "Nothing"))
     pipe.take_frames()
@@ -201,7 +201,7 @@ async def test_reading_pauses_while_the_client_does_not_read_its_responses() -> 
     assert holds(server.outflow.is_full)
     server.data_received(SETTINGS)
     assert holds(pipe.is_read), "a thin link is full all the time, and must still carry requests"
-    pipe.unwritten_bytes = link.WRITE_BUFFER_BYTES_MAX + 1
+    pipe.unwritten_bytes = connection.WRITE_BUFFER_BYTES_MAX + 1
     server.data_received(SETTINGS)
     assert not holds(pipe.is_read)
     server.resume_writing()

@@ -24,7 +24,7 @@ from kvstore.cluster.partition.ranges import partition_of_hash
 from kvstore.codec.byteslist import encode_list
 from kvstore.codec.routing import key_hash
 from kvstore.generated.kvstore.v1 import kv_pb2
-from kvstore.net.http2.calls import ClientLink
+from kvstore.net.http2.calls import ClientConnection
 from kvstore.net.http2.connecting import connect
 from kvstore.net.status import CallFailed, Code
 from kvstore.security import certificates
@@ -127,7 +127,7 @@ def request_of(path: str) -> Any:
 class DirectCaller:
     """Makes calls over kvstore's own transport."""
 
-    def __init__(self, link: ClientLink | None) -> None:
+    def __init__(self, link: ClientConnection | None) -> None:
         """`link` is None if the connection could not be opened."""
         self._link = link
 

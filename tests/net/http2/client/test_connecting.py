@@ -15,10 +15,10 @@ import uvloop
 
 from kvstore.net.closing import close_server
 from kvstore.net.http2 import connecting
-from kvstore.net.http2.calls import ClientLink
+from kvstore.net.http2.calls import ClientConnection
 from kvstore.net.http2.connecting import connect
 from kvstore.net.http2.known_addresses import KnownAddresses
-from kvstore.net.http2.serving import ServerLink
+from kvstore.net.http2.serving import ServerConnection
 from tests.net.http2.support import Service, direct_server, path, unused_port
 from tests.support.holes import black_hole
 
@@ -81,7 +81,7 @@ async def test_connections_to_one_name_are_spread_over_its_addresses(names: Name
     port = unused_port()
     names["store.test"] = hosts = ["127.0.0.1", "127.0.0.2", "127.0.0.3"]
 
-    async def reached() -> tuple[str, ClientLink]:
+    async def reached() -> tuple[str, ClientConnection]:
         link = await connect(f"store.test:{port}", 20)
         return link.transport.get_extra_info("peername")[0], link
 
@@ -123,9 +123,11 @@ def dns(monkeypatch: pytest.MonkeyPatch) -> NameServer:
 
 @asynccontextmanager
 async def node(identity: str, port: int, host: str = "127.0.0.1") -> AsyncIterator[None]:
-    links: dict[ServerLink, None] = {}
+    links: dict[ServerConnection, None] = {}
     loop = asyncio.get_running_loop()
-    server = await loop.create_server(lambda: ServerLink({}, links, identity=identity), host, port)
+    server = await loop.create_server(
+        lambda: ServerConnection({}, links, identity=identity), host, port
+    )
     try:
         yield
     finally:

@@ -11,10 +11,10 @@ from typing import Any
 import pytest
 
 from kvstore.net.http2 import frames
-from kvstore.net.http2.calls import ClientLink
+from kvstore.net.http2.calls import ClientConnection
 from kvstore.net.http2.dialer import Dialer
 from kvstore.net.http2.frames import FrameType
-from kvstore.net.http2.serving import ServerLink
+from kvstore.net.http2.serving import ServerConnection
 from kvstore.net.status import CallFailed
 from tests.net.http2.support import (
     SETTINGS,
@@ -46,10 +46,10 @@ def dialer_to(
     )
 
 
-async def link_of(dialer: Dialer) -> ClientLink:
+async def link_of(dialer: Dialer) -> ClientConnection:
     assert await dialer.connected(20), dialer.problem
-    assert dialer.link is not None
-    return dialer.link
+    assert dialer.connection is not None
+    return dialer.connection
 
 
 @asynccontextmanager
@@ -73,17 +73,17 @@ async def raw_server(greeting: bytes = b"") -> AsyncIterator[tuple[str, list[byt
 
 
 async def test_the_dialer_connects_only_on_demand() -> None:
-    links: list[ServerLink] = []
+    links: list[ServerConnection] = []
     async with direct_server(Service(), links) as address:
         dialer = dialer_to(address)
-        assert not holds(dialer.link)
+        assert not holds(dialer.connection)
         assert not dialer.is_down
         await asyncio.sleep(0)
         assert not links
         dialer.start()
-        await until(lambda: dialer.link)
+        await until(lambda: dialer.connection)
         assert len(links) == 1
-        assert await link_of(dialer) is dialer.link
+        assert await link_of(dialer) is dialer.connection
         await dialer.close()
         await until(lambda: links[0].is_closed)
 
@@ -185,7 +185,7 @@ async def test_a_half_open_connection_is_dropped_if_the_peer_responds_on_a_new_o
         link = await link_of(dialer)
         with pytest.raises(CallFailed, match="answers on new connections only"):
             await asyncio.wait_for(link.unary(path("Wait"), b"", None, bytes), 20)
-        assert dialer.link is None
+        assert dialer.connection is None
         await dialer.close()
 
 
@@ -195,7 +195,7 @@ async def test_a_peer_that_falls_silent_on_all_connections_is_noticed() -> None:
         link = await link_of(dialer)
     with pytest.raises(CallFailed, match="did not answer within"):
         await asyncio.wait_for(link.unary(path("Wait"), b"", None, bytes), 20)
-    assert dialer.link is None
+    assert dialer.connection is None
     await dialer.close()
     await until(lambda: received)
 
@@ -220,7 +220,7 @@ async def test_a_peer_that_was_only_busy_keeps_its_connection() -> None:
         call = link.unary(path("Wait"), b"", None, bytes)
         await until(lambda: len(visitors) == 2)
         await until(lambda: dialer._probe_task is None)
-        assert dialer.link is link
+        assert dialer.connection is link
         assert not call.done()
         await dialer.close()
         await until(lambda: len(gone) == 2)
@@ -235,19 +235,19 @@ async def test_the_dialer_reconnects_to_a_restarted_peer() -> None:
                 await asyncio.sleep(0.005)
             link = await link_of(dialer)
             assert await link.unary(path("Echo"), b"again", 20, bytes) == b"again"
-        await until(lambda: dialer.link is None)
+        await until(lambda: dialer.connection is None)
         assert not await dialer.connected(20)
     await dialer.close()
 
 
 async def test_exhausted_stream_ids_open_a_new_connection_while_calls_finish() -> None:
-    service, links = Service(), list[ServerLink]()
+    service, links = Service(), list[ServerConnection]()
     async with direct_server(service, links) as address:
         dialer = dialer_to(address, idle_s=0.01)
         first = await link_of(dialer)
         first._next_stream_id = frames.STREAM_MAX
         last = first.unary(path("Wait"), b"last", 60, bytes)
-        assert dialer.link is None
+        assert dialer.connection is None
         second = await link_of(dialer)
         assert second is not first
         assert await second.unary(path("Echo"), b"other", 60, bytes) == b"other"
@@ -260,7 +260,7 @@ async def test_exhausted_stream_ids_open_a_new_connection_while_calls_finish() -
 
 
 async def test_connections_that_were_replaced_are_not_kept() -> None:
-    links: list[ServerLink] = []
+    links: list[ServerConnection] = []
     async with direct_server(Service(), links) as address:
         dialer = dialer_to(address)
         for _ in range(5):

@@ -50,10 +50,10 @@ _INITIAL_WINDOW_UPDATE: Final = frames.window_update(0, frames.WINDOW_MAX - fram
 _SETTINGS_ACK: Final = frames.frame(FrameType.SETTINGS, frames.ACK, 0)
 
 
-class Link(asyncio.Protocol):
+class Connection(asyncio.Protocol):
     """An HTTP/2 connection: parses incoming frames and dispatches them to its streams.
 
-    The subclasses ClientLink and ServerLink add the calls.
+    The subclasses ClientConnection and ServerConnection add the calls.
     """
 
     def __init__(self, *, streams_max: int | None = None, is_direct: bool = True) -> None:

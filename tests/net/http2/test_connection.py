@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 from hpack import Encoder
 
-from kvstore.net.http2 import frames, link, serving
-from kvstore.net.http2.calls import ClientLink
+from kvstore.net.http2 import connection, frames, serving
+from kvstore.net.http2.calls import ClientConnection
 from kvstore.net.http2.frames import ErrorCode, FrameType, Setting
 from tests.net.http2.support import (
     GRPC,
@@ -28,7 +28,7 @@ from tests.net.http2.support import (
 
 
 async def test_the_client_preface_advertises_its_settings_and_the_direct_extension() -> None:
-    client, pipe = ClientLink("host:1"), FakeTransport()
+    client, pipe = ClientConnection("host:1"), FakeTransport()
     client.connection_made(pipe)
     assert pipe.written.startswith(frames.PREFACE)
     (kind, _, _, payload), window = pipe.take_frames()
@@ -46,7 +46,7 @@ async def test_the_client_preface_advertises_its_settings_and_the_direct_extensi
 
 
 async def test_a_server_advertises_max_concurrent_streams() -> None:
-    server, pipe = serving.ServerLink({}, {}), FakeTransport()
+    server, pipe = serving.ServerConnection({}, {}), FakeTransport()
     server.connection_made(pipe)
     assert (
         dict(frames.read_settings(pipe.take_frames()[0][3]))[Setting.MAX_CONCURRENT_STREAMS] == 4096
@@ -283,7 +283,7 @@ FLOODS = {
 
 @pytest.mark.parametrize("name", list(FLOODS))
 async def test_a_flood_ends_the_connection(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(link, "_CONTROL_FRAMES_MAX", 100)
+    monkeypatch.setattr(connection, "_CONTROL_FRAMES_MAX", 100)
     server, pipe = server_link(Service())
     server.data_received(SETTINGS + headers_frame(1, "Count"))
     number = 3
@@ -301,7 +301,7 @@ async def test_a_flood_ends_the_connection(name: str, monkeypatch: pytest.Monkey
 
 
 async def test_a_continuation_flood_ends_the_connection(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(link, "_CONTROL_FRAMES_MAX", 100)
+    monkeypatch.setattr(connection, "_CONTROL_FRAMES_MAX", 100)
     server, pipe = server_link(Service())
     server.data_received(SETTINGS + frames.frame(FrameType.HEADERS, 0, 1, b""))
     server.data_received(frames.frame(FrameType.CONTINUATION, 0, 1, b"") * 100)
@@ -309,7 +309,7 @@ async def test_a_continuation_flood_ends_the_connection(monkeypatch: pytest.Monk
 
 
 async def test_pings_between_data_frames_are_not_a_flood(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(link, "_CONTROL_FRAMES_MAX", 4)
+    monkeypatch.setattr(connection, "_CONTROL_FRAMES_MAX", 4)
     server, _pipe = server_link(Service())
     server.data_received(SETTINGS + headers_frame(1, "Count"))
     ping = frames.frame(FrameType.PING, 0, 0, bytes(8))
@@ -330,7 +330,7 @@ async def test_a_window_update_and_a_ping_per_streamed_response_are_not_a_flood(
                 await self.go.wait()
                 self.go.clear()
 
-    monkeypatch.setattr(link, "_CONTROL_FRAMES_MAX", 4)
+    monkeypatch.setattr(connection, "_CONTROL_FRAMES_MAX", 4)
     server, _pipe = server_link(teller := Teller())
     server.data_received(SETTINGS + call_frames(1, "Endless"))
     confirmed = frames.window_update(0, 10) + frames.frame(FrameType.PING, 0, 0, bytes(8))
@@ -379,7 +379,7 @@ async def test_calls_beyond_max_concurrent_streams_are_refused(
 async def test_the_memory_for_incomplete_requests_is_bounded(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(link, "_WAITING_BYTES_MAX", 10_000)
+    monkeypatch.setattr(connection, "_WAITING_BYTES_MAX", 10_000)
     server, pipe = server_link(Service())
     server.data_received(SETTINGS)
     half = b"\0\0\0\x10\x00" + bytes(2995)
