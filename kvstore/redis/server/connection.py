@@ -132,13 +132,15 @@ class RedisConnection(asyncio.Protocol):
     def _has_room(self) -> bool:
         """Returns whether the connection may buffer more requests.
 
-        Many libraries send a whole pipeline before they read a reply. Such a client may take half
-        of the memory that other connections do not use, or both ends would wait for each other.
+        Many libraries send a whole pipeline before they read a reply. Such a client gets a higher
+        limit, or both ends would wait for each other, but at most half of the memory that is free.
         """
         buffered = len(self._parser)
+        spare = min(
+            limits.UNREAD_PIPELINE_BYTES_MAX, limits.INPUT_BYTES_MAX - self._shared.input_bytes
+        )
         return self._session.login is not None and (
-            buffered <= limits.PIPELINE_BYTES_MAX
-            or (self._is_unread and buffered + self._shared.input_bytes < limits.INPUT_BYTES_MAX)
+            buffered <= limits.PIPELINE_BYTES_MAX or (self._is_unread and buffered < spare)
         )
 
     def _free_input(self) -> None:

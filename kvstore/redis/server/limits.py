@@ -13,6 +13,8 @@ ANONYMOUS_BYTES_MAX: Final = 64 << 10
 """The size limit of a request on a connection that has not logged in yet."""
 PIPELINE_BYTES_MAX: Final = 64 << 20
 """The limit on one connection's buffered requests, while its client reads replies."""
+UNREAD_PIPELINE_BYTES_MAX: Final = 128 << 20
+"""The same limit while the client reads no replies."""
 INPUT_BYTES_MAX: Final = 1 << 30
 """The limit on the buffered requests of all connections together."""
 STALL_S_MAX: Final = 60.0

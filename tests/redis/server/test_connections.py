@@ -161,11 +161,14 @@ async def test_a_client_may_send_a_long_pipeline_before_it_reads(
     assert await send_before_reading(peer, 80, pause_s) == ["OK"] * 80
 
 
+@pytest.mark.parametrize(
+    "limit", [("UNREAD_PIPELINE_BYTES_MAX", 2 << 20), ("INPUT_BYTES_MAX", 4 << 20)]
+)
 async def test_the_rest_of_a_pipeline_beyond_the_limit_gets_an_error_and_does_not_run(
-    peer: Peer, gateway: RedisGateway, kv: Any, monkeypatch: pytest.MonkeyPatch
+    peer: Peer, gateway: RedisGateway, kv: Any, monkeypatch: pytest.MonkeyPatch, limit: Any
 ) -> None:
     monkeypatch.setattr(limits, "PIPELINE_BYTES_MAX", 100_000)
-    monkeypatch.setattr(limits, "INPUT_BYTES_MAX", 4 << 20)
+    monkeypatch.setattr(limits, *limit)
     *answered, error = await send_before_reading(peer, 80)
     assert answered == ["OK"] * len(kv.records)
     assert error.startswith("-ERR Protocol error: 2 MiB of requests were sent ahead")
