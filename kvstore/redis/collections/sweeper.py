@@ -42,6 +42,8 @@ MIRROR_STATE_NAME: Final = b".kvstore-mirror"
 """Appended to a mirror's prefix, this is the key of the mirror's state in the target cluster."""
 _PAUSE_FACTOR: Final = 4
 """The pause lasts at least this many times as long as the round has spent on live collections."""
+SEARCHED_PER_S: Final = 10_000
+"""Searches for the keys of blind writes read at most this many registry entries, on average."""
 _ENTRIES_PER_BATCH: Final = 2048
 _ROOTS_PER_READ: Final = 256
 _STEPS_AT_ONCE: Final = 8
@@ -59,10 +61,9 @@ async def sweep_forever(store: UserStore) -> None:
 
     Runs until it is cancelled.
     """
-    plans, refused = store.sweep_plan.databases, set[bytes]()
+    plans, refused = store.sweep_plans, set[bytes]()
     for number in itertools.count():
         pause_s, visits_all = 0.0, number % ROUNDS_PER_VISIT == 0
-        store.sweep_plan.spend_blind_writes()
         for database in (store.key(each, b"") for each in range(DATABASES)):
             plan = plans[database]
             if plan.is_being_swept or not (
@@ -121,10 +122,11 @@ class _DatabaseSweep:
             if plan.needs_full_walk or plan.recovery != self._recovery:
                 plan.position, plan.budget, plan.due_s = b"", math.inf, 0.0
                 plan.needs_full_walk, plan.recovery = False, self._recovery
+            if plan.needs_search():
+                await self._search_registry()
             expects_garbage = plan.expects_garbage()
             await self._check_suspects()
-            if plan.has_pages or await self._has_entries():
-                plan.has_pages = True
+            if (expects_garbage or plan.budget > 0) and await self._has_entries():
                 await self._walk()
                 if expects_garbage:
                     await self._sweep_garbage_lists()
@@ -147,6 +149,17 @@ class _DatabaseSweep:
         """Returns whether there is any garbage list or registry entry. One scan tells."""
         start, end = self._database + layout.GARBAGE, self._database + layout.PAGES
         return bool([key async for key in self._kv.scan_keys(start=start, end=end, limit=1)])
+
+    async def _search_registry(self) -> None:
+        """Makes suspects of the collections whose keys were written blindly. Reads no root."""
+        plan, written, count = self._plan, set(self._plan.blind_writes), 0
+        async with aclosing(self._kv.scan_records(prefix=self._database + layout.REGISTRY)) as scan:
+            async for key, entry in scan:
+                count += 1
+                if hash(self._database + entry.value) in written:
+                    plan.suspect(self._id_in(key))
+        plan.blind_writes -= written
+        plan.search_s = asyncio.get_running_loop().time() + count / SEARCHED_PER_S
 
     async def _check_suspects(self) -> None:
         """Sweeps the suspects that are due. After an error, the rest remain suspects."""
@@ -186,7 +199,6 @@ class _DatabaseSweep:
                     plan.position = batch[-1][0]
                     count, began_s = count + len(batch), clock()
             if count != limit:
-                plan.has_pages = bool(plan.position)
                 plan.position = b""
                 plan.budget, wraps = plan.budget if wraps and limit else 0, False
 

@@ -145,7 +145,7 @@ async def _flush(txn: RedisTransaction, databases: range, arguments: list[bytes]
             start, end = txn.store.layout.key_range(database)
             await txn.store.client.delete_range(start=start, end=end)
             txn.store.recent.clear()
-            txn.store.sweep_plan.databases[start].needs_full_walk = True
+            txn.store.sweep_plans[start].needs_full_walk = True
         else:
             view = txn.in_database(database)
             for name in await _matching_keys(view, b"*"):

@@ -329,7 +329,7 @@ class TransactionBuffer:
 
     async def _flush_pages(self, kv_txn: AsyncTransaction[bytes]) -> None:
         for database in {edit.location.database for edit in self.pages.edits}:
-            self.store.sweep_plan.databases[database].note_pages()
+            self.store.sweep_plans[database].note_pages()
         for place, old, new in await self.pages.flush(kv_txn):
             key = place.database + place.key
             write = self.writes[key]
@@ -339,27 +339,26 @@ class TransactionBuffer:
 
     def _tell_sweeper(self) -> None:
         """Names the large collections that the commit has removed, or whose TTL may remove them."""
-        plan, layout, values = self.store.sweep_plan, self.store.layout, self.reads.values
+        plans, layout, values = self.store.sweep_plans, self.store.layout, self.reads.values
         used = {edit.id: edit.location.database for edit in self.pages.edits}
         for database in set(used.values()):
-            plan.databases[database].note_pages()
+            plans[database].note_pages()
         kept: set[bytes] = set()
-        blind_writes = 0
         for key, (value, ttl_ms) in self.writes.items():
-            blind_writes += key not in values
+            if key not in values:
+                plans[layout.database_prefix_of(key)].note_blind_write(key)
             old, new = _collection_id(values.get(key)), _collection_id(value)
             if old or new:
-                database = layout.key(layout.database_of(key), b"")
+                database = layout.database_prefix_of(key)
                 used[old] = database
                 kept.add(new)
                 if new and isinstance(ttl_ms, int):
-                    plan.databases[database].suspect(new, ttl_ms / 1000)
+                    plans[database].suspect(new, ttl_ms / 1000)
                 elif new and new != old and ttl_ms is KEEP_TTL:  # the sweeper asks for the TTL
-                    plan.databases[database].suspect(new)
-        plan.blind_writes += blind_writes
+                    plans[database].suspect(new)
         for each, database in used.items():
             if each and each not in kept:
-                plan.databases[database].suspect(each)
+                plans[database].suspect(each)
 
     def _remember_writes(self) -> None:
         recent = self.store.recent

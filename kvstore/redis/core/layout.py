@@ -101,6 +101,10 @@ class KeyLayout:
         """Returns the number of the database whose prefix the cluster key `key` has."""
         return int(key[len(self.prefix) :].partition(b"/")[0])
 
+    def database_prefix_of(self, key: bytes) -> bytes:
+        """Returns the prefix of the database that holds the cluster key `key`."""
+        return key[: key.find(b"/", len(self.prefix)) + 1]
+
     def script(self, sha1: bytes) -> bytes:
         """Returns the key that holds the text of a script."""
         return self.prefix + b"scripts/" + sha1

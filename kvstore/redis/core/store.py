@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+from collections import defaultdict
 from collections.abc import Callable, Iterable
 from typing import Final
 
@@ -12,7 +13,7 @@ from kvstore.redis.core.layout import DATABASES, KeyLayout
 from kvstore.redis.core.optional_writes import OptionalWrites
 from kvstore.redis.core.recent import RecentValues
 from kvstore.redis.core.replies import RedisError
-from kvstore.redis.core.sweep_plan import SweepPlan
+from kvstore.redis.core.sweep_plan import DatabasePlan
 from kvstore.redis.tree.cache import PageCache
 
 KEY_BYTES_MAX: Final = 4096
@@ -32,7 +33,7 @@ class UserStore:
         layout: KeyLayout,
         value_bytes_max: int,
         count_subscribers: Callable[[bytes], int],
-        sweep_plan: SweepPlan | None = None,
+        sweep_plans: defaultdict[bytes, DatabasePlan] | None = None,
     ) -> None:
         self.client = client
         self.layout = layout
@@ -45,7 +46,8 @@ class UserStore:
         self.cursors = CursorStore(client, layout, self.optional_writes)
         self.recent = RecentValues()
         self.page_cache = PageCache()
-        self.sweep_plan = sweep_plan or SweepPlan()
+        self.sweep_plans = defaultdict(DatabasePlan) if sweep_plans is None else sweep_plans
+        """The sweeper's work, by the prefix of the database. All users of a gateway share it."""
         self.held_scripts: dict[bytes, int] = {}
         """By SHA-1, how many open connections have sent or used each script."""
         self.notified = [b""] * DATABASES

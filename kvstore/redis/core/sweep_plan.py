@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections import defaultdict
 from operator import itemgetter
 from typing import Final
 
 SUSPECTS_MAX: Final = 32_768
-"""The most collections of one database that await a check."""
+"""The most collections of one database that await a check, and the most blind writes."""
 CHECKS_PER_HINT: Final = 4
 """How many collections the sweeper checks for each sign that some collection may be gone."""
 
@@ -17,8 +16,9 @@ CHECKS_PER_HINT: Final = 4
 class DatabasePlan:
     """The sweeper's work in one database.
 
-    *Suspects* are collections that may be gone, now or when their TTL ends. The *walk* goes round
-    the registry for all others, as far as its budget allows.
+    *Suspects* are collections that may be gone, now or when their TTL ends. A *blind write* has
+    not read its key, so only a search of the registry tells whether it has replaced a collection.
+    The *walk* goes round the registry for all others, as far as its budget allows.
     """
 
     def __init__(self) -> None:
@@ -26,13 +26,15 @@ class DatabasePlan:
         """When to check each collection, by its id."""
         self.due_s = math.inf
         """No suspect or garbage list needs a visit before this time."""
+        self.blind_writes: set[int] = set()
+        """The hashes of the keys that were written blindly since the last search."""
+        self.search_s = 0.0
+        """The earliest time for the next search."""
         self.position = b""
         """The last registry key that the walk has passed; empty at the start."""
         self.budget = 0.0
         """How many live collections the walk may still check."""
         self.needs_full_walk = True
-        self.has_pages = False
-        """Whether the database is known to have large collections."""
         self.recovery = 0
         """The cluster's recovery index at the last visit."""
         self.is_being_swept = False
@@ -44,7 +46,13 @@ class DatabasePlan:
 
     def is_due(self) -> bool:
         """Returns whether a visit would have anything to do."""
-        return self.needs_full_walk or self.budget > 0 or self.expects_garbage()
+        return (
+            self.needs_full_walk or self.budget > 0 or self.expects_garbage() or self.needs_search()
+        )
+
+    def needs_search(self) -> bool:
+        """Returns whether to search the registry for the keys of blind writes now."""
+        return bool(self.blind_writes) and self.search_s <= asyncio.get_running_loop().time()
 
     def expects_garbage(self) -> bool:
         """Returns whether a suspect or a garbage list may need a visit now."""
@@ -52,7 +60,14 @@ class DatabasePlan:
 
     def note_pages(self) -> None:
         """Records that a command has changed pages, and so may have left a garbage list."""
-        self.has_pages, self.due_s = True, 0.0
+        self.due_s = 0.0
+
+    def note_blind_write(self, key: bytes) -> None:
+        """Records a blind write of the cluster key `key`. Too many are left to the walk."""
+        if len(self.blind_writes) < SUSPECTS_MAX:
+            self.blind_writes.add(hash(key))
+        else:
+            self.budget += CHECKS_PER_HINT
 
     def suspect(self, collection_id: bytes, after_s: float = 0.0) -> None:
         """Has the collection checked after `after_s`.
@@ -76,20 +91,3 @@ class DatabasePlan:
             del self.suspects[each]
         self.due_s = min(self.suspects.values(), default=math.inf)
         return due
-
-
-class SweepPlan:
-    """The work of the sweeper, which all users of a gateway share."""
-
-    def __init__(self) -> None:
-        self.databases: defaultdict[bytes, DatabasePlan] = defaultdict(DatabasePlan)
-        """By the prefix of the database."""
-        self.blind_writes = 0
-        """The recent writes of keys that were not read, and so may have held a collection."""
-
-    def spend_blind_writes(self) -> None:
-        """Turns the blind writes into budget for the walks."""
-        for plan in self.databases.values():
-            if plan.has_pages:
-                plan.budget += CHECKS_PER_HINT * self.blind_writes
-        self.blind_writes = 0

@@ -46,8 +46,10 @@ async def run_direct(store: UserStore, key: bytes, call: CommandCall) -> Reply:
         ttl_ms = parse_ttl_ms("set", unit, arguments[3], now_ms, must_be_positive=True)
     stored = pack_value(ValueType.STRING, arguments[1])
     store.check_size(len(stored))
-    await store.client.put(key, stored, ttl=ttl_s(ttl_ms))
+    try:
+        await store.client.put(key, stored, ttl=ttl_s(ttl_ms))
+    finally:  # a put that fails may still have taken effect
+        store.sweep_plans[store.layout.database_prefix_of(key)].note_blind_write(key)
     store.recent.put(key, stored, ttl_ms)
     store.note_writes((key,))
-    store.sweep_plan.blind_writes += 1
     return OK

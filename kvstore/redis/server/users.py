@@ -7,6 +7,7 @@ user's permissions for every command.
 from __future__ import annotations
 
 import asyncio
+from collections import defaultdict
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from typing import Final
@@ -16,7 +17,7 @@ from kvstore.redis.collections.sweeper import sweep_forever
 from kvstore.redis.core.layout import KeyLayout
 from kvstore.redis.core.replies import RedisError
 from kvstore.redis.core.store import UserStore
-from kvstore.redis.core.sweep_plan import SweepPlan
+from kvstore.redis.core.sweep_plan import DatabasePlan
 from kvstore.redis.monitoring.expired_keys import ExpiredKeys
 from kvstore.redis.monitoring.key_counts import KeyCounts
 from kvstore.redis.monitoring.slow_log import SlowLog
@@ -116,7 +117,7 @@ class GatewayUsers:
         self._anonymous_client = connect(None)
         self._users: dict[str | None, GatewayUser] = {}
         self._refuses_anonymous_until_s = 0.0
-        self._sweep_plan = SweepPlan()
+        self._sweep_plans = defaultdict[bytes, DatabasePlan](DatabasePlan)
 
     def __iter__(self) -> Iterator[GatewayUser]:
         return iter(self._users.values())
@@ -229,7 +230,7 @@ class GatewayUsers:
     async def _new_user(self, client: AsyncClient) -> GatewayUser:
         value_bytes_max = (await client.cluster_map()).settings.value_bytes_max
         store = UserStore(
-            client, self._layout, value_bytes_max, self.count_subscribers, self._sweep_plan
+            client, self._layout, value_bytes_max, self.count_subscribers, self._sweep_plans
         )
         notifications = NotificationSetting(store, is_anonymous=client is self._anonymous_client)
         await notifications.load()

@@ -82,8 +82,11 @@ async def test_an_idle_gateway_reads_a_fixed_number_of_collections_and_gets_roun
         ["FLUSHDB"],
         ["MULTI", "FLUSHDB", "EXEC"],
         ["MULTI", f"RPUSH new {LARGE}", "DEL new", "EXEC"],
-        [f"SET l{number:02} 1" for number in range(30, 50)],
-        ["MSET " + " ".join(f"l{number:02} 1" for number in range(30, 50))],
+        ["SET l40 1"],
+        ["MSET a 1 l40 1"],
+        ["SETEX l40 100 1"],
+        ["MULTI", "SET l40 1", "EXEC"],
+        ["RENAME l40 new", "SET new 1"],
     ],
     ids=lambda requests: requests[-1][:12],
 )
@@ -154,13 +157,15 @@ async def test_many_deletes_by_others_are_swept_at_the_next_visit(
     assert not unused(kv)
 
 
-async def test_suspects_are_bounded_and_the_walk_finds_the_others(
-    filled: Peer, gateway: RedisGateway, kv: MemoryClient, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("command", ["DEL l{}", "SET l{} 1"])
+async def test_suspects_and_blind_writes_are_bounded_and_the_walk_finds_the_others(
+    filled: Peer, gateway: RedisGateway, kv: Any, monkeypatch: pytest.MonkeyPatch, command: str
 ) -> None:
     monkeypatch.setattr(sweep_plan, "SUSPECTS_MAX", 4)
-    await filled("DEL", *(f"l{number:02}" for number in range(30, COLLECTIONS)))
+    await filled.pipeline(*map(command.format, range(30, COLLECTIONS)))
     (user,) = gateway.shared.users
-    assert len(user.store.sweep_plan.databases[b"redis/0/"].suspects) <= 4
+    plan = user.store.sweep_plans[b"redis/0/"]
+    assert len(plan.suspects) + len(plan.blind_writes) <= 4
     await asyncio.sleep(ROUND_S)
     assert not unused(kv)
 
@@ -192,20 +197,33 @@ async def test_a_delete_whose_reply_is_lost_is_swept_within_seconds(
     assert not unused(kv)
 
 
-@pytest.mark.parametrize(("request_text", "scans"), [("PING", 1), ("FLUSHDB", 0)])
-async def test_a_set_causes_one_scan_at_most_and_none_without_collections(
-    filled: Peer, kv: MemoryClient, request_text: str, scans: int
+async def test_a_set_over_the_collection_of_another_gateway_is_swept_within_seconds(
+    peer: Peer, kv: Any
 ) -> None:
-    await filled(request_text)
-    await asyncio.sleep(VISIT_S)
-    await filled("SET a 1")
+    await peer("PING")
+    await asyncio.sleep(1)
+    await Commands(client=kv)(f"RPUSH l {LARGE}")
+    await peer("SET l 1")
+    await asyncio.sleep(ROUND_S)
+    assert list(kv.records) == [b"redis/0/l"]
+
+
+@pytest.mark.parametrize(("searched_per_s", "scans"), [(COLLECTIONS, 4), (COLLECTIONS // 20, 1)])
+async def test_sets_read_no_collection_and_search_the_registry_at_a_limited_rate(
+    filled: Peer, kv: MemoryClient, monkeypatch: pytest.MonkeyPatch, searched_per_s: int, scans: int
+) -> None:
+    monkeypatch.setattr(sweeper, "SEARCHED_PER_S", searched_per_s)
+    read = count_reads(kv)
     with mock.patch.object(kv, "_keys", wraps=kv._keys) as scan:
-        await asyncio.sleep(ROUND_S)
-    assert scan.call_count == scans
+        for _ in range(4):
+            await filled("SET a 1")
+            await asyncio.sleep(sweeper.PAUSE_S)
+    assert (scan.call_count, read) == (scans, [])
 
 
-async def test_a_suspect_outlasts_an_outage(filled: Peer, kv: MemoryClient) -> None:
-    await filled("DEL l40")
+@pytest.mark.parametrize("command", ["DEL l40", "SET l40 1"])
+async def test_a_suspect_outlasts_an_outage(filled: Peer, kv: MemoryClient, command: str) -> None:
+    await filled(command)
     kv.failures = [Unavailable("no leader")] * 2
     await asyncio.sleep(3 * ROUND_S)
     assert not unused(kv)
