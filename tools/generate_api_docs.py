@@ -37,11 +37,7 @@ SECTIONS: Final[tuple[tuple[str, str, tuple[str, ...]], ...]] = (
         "Delete, Get, Increment, Append and Touch.",
         ("AsyncClient", "Client", "Tls", "Unset"),
     ),
-    (
-        "Results",
-        "The values that the clients' methods return.",
-        ("Record", "PutResult", "DeleteResult", "Location", "Codec", "Undecodable"),
-    ),
+    ("Results", "", ("Record", "PutResult", "DeleteResult", "Location", "Codec", "Undecodable")),
     (
         "Consistency",
         "Consistency levels of reads, and receipts that show who served a read"
@@ -49,17 +45,13 @@ SECTIONS: Final[tuple[tuple[str, str, tuple[str, ...]], ...]] = (
         ' "linearizable", "session", or an object of the classes Consistency, Stale or Seen below.',
         ("Consistency", "Stale", "Seen", "Answer", "Receipt"),
     ),
-    ("Scans", "The iterators that the scan methods return.", ("AsyncScan", "SyncScan")),
+    ("Scans", "", ("AsyncScan", "SyncScan")),
     (
         "Snapshots",
         "`snapshot` returns one of these ([more](../use/snapshots.md)).",
         ("AsyncSnapshot", "SyncSnapshot"),
     ),
-    (
-        "Changes",
-        "The results of `watch`, `snapshot_and_watch` and `live`.",
-        ("AsyncWatch", "SyncWatch", "Change", "ChangeKind", "AsyncLive", "SyncLive"),
-    ),
+    ("Changes", "", ("AsyncWatch", "SyncWatch", "Change", "ChangeKind", "AsyncLive", "SyncLive")),
     (
         "Transactions",
         "The transactions of `run` and `begin`, and the parts and the result of `transaction`"
@@ -72,7 +64,7 @@ SECTIONS: Final[tuple[tuple[str, str, tuple[str, ...]], ...]] = (
     ),
     (
         "Locks",
-        "The results of `lock`, `campaign` and `register`, and the fences of locks.",
+        "",
         (
             *("Lock", "SyncLock", "Fence", "Campaign", "SyncCampaign", "Term", "SyncTerm"),
             *("Registration", "SyncRegistration"),
@@ -92,7 +84,7 @@ SECTIONS: Final[tuple[tuple[str, str, tuple[str, ...]], ...]] = (
     ),
     (
         "The cluster",
-        "The status and metrics of a cluster, and local clusters for development.",
+        "",
         (
             *(
                 "ClusterStatus",
@@ -117,7 +109,10 @@ CONSTRUCTED: Final = ("AsyncClient", "Client", "LocalCluster")
 """The classes whose constructors are documented: users create them, and they are not plain values.
 """
 
-REPORTS: Final = ("ClusterStatus", "NodeStatus", "GroupStatus")
+REPORTS: Final = (
+    *("ClusterStatus", "NodeStatus", "GroupStatus", "GroupScrub", "Receipt"),
+    *("ClusterMap", "Shape", "LinkStatus", "ReadOnlyPrefix"),
+)
 """Classes that only kvstore creates, so the page leaves out the defaults of their fields."""
 
 ASYNC_TWINS: Final[dict[str, type]] = {
@@ -128,8 +123,15 @@ ASYNC_TWINS: Final[dict[str, type]] = {
     "SyncWatch": kvstore.AsyncWatch,
     "Transaction": kvstore.AsyncTransaction,
     "SyncLock": kvstore.Lock,
+    "SyncRegistration": kvstore.Registration,
 }
 """For each blocking class, the asyncio class that documents the members that both have."""
+
+SNAPSHOT_READS: Final = (
+    *("get", "exists", "get_record", "get_many", "ttl"),
+    *("scan", "scan_keys", "scan_records", "count"),
+)
+"""The methods of AsyncSnapshot that the page describes only under AsyncClient."""
 
 COMMON_PARAMETERS: Final = {
     "key": "bytes | str",
@@ -154,10 +156,12 @@ INTERNAL: Final = frozenset(
         *("AsyncScan.cursor_behind", "AsyncWatch.there", "AsyncWatch.wait"),
         *("AsyncTransaction.changed", "AsyncTransaction.commit.in_order"),
         *("Campaign.asend", "Campaign.athrow", "SyncCampaign.send", "SyncCampaign.throw"),
+        *("ClusterMap.next_replica", "ClusterMap.meta_voters", "ClusterMap.recovery_index"),
+        *("ClusterMap.recoveries", "ClusterMap.lineage"),
         *("ClientMetrics.measuring", "Codec.decoded", "Codec.encoded", "Codec.value_of"),
     )
 )
-"""Methods and parameters for other parts of kvstore, or for Python. Their names must stay."""
+"""Members and parameters for other parts of kvstore, or for Python. Their names must stay."""
 
 OTHER_TYPES: Final = (
     ByKey,
@@ -177,7 +181,6 @@ ALIASES: Final = {
     "PartitionId, GroupId, ReplicaId": "the number of a partition, a Raft group or a node",
     "NodeInfo": "a node of the map, with `node_id`, `address`, `replica`, `zone` and `weight`",
     "PartitionInfo": "a partition of the map, with `partition` and `replicas`",
-    "Lineage": "a tuple of recoveries, each with its log `index` and a random `id`",
     "ClusterSettings": "`partitions`, `replication_factor`, `key_bytes_max` and `value_bytes_max`",
     "Write": "a Put, Delete, Increment, Append or Touch",
     "OperationResult": "`int`, `bool`, Record or None",
@@ -230,7 +233,7 @@ def render() -> str:
         for name in names:
             parts += _class(getattr(kvstore, name))
     parts += _other_types()
-    return _with_links("\n\n".join(parts)) + "\n"
+    return _with_links("\n\n".join(filter(None, parts))) + "\n"
 
 
 def _with_links(text: str) -> str:
@@ -251,7 +254,7 @@ def _other_types() -> Iterator[str]:
         yield f"#### {cls.__name__}"
         summary = _documented(cls.__name__, cls.__doc__).split("\n\n")[0]
         yield f"In `{cls.__module__}`. {_one_line(summary)}"
-        yield from _fields(list(_members(cls)))
+        yield from _fields(_public_members(cls))
 
 
 def _fields(members: list[Member]) -> Iterator[str]:
@@ -265,7 +268,10 @@ def _fields(members: list[Member]) -> Iterator[str]:
 def _class(cls: type) -> Iterator[str]:
     bases = [base.__name__ for base in cls.__bases__ if base.__name__ in kvstore.__all__]
     yield f"### {cls.__name__}" + (f" ({', '.join(bases)})" if bases else "")
-    yield _documented(cls.__name__, cls.__doc__)
+    text = _documented(cls.__name__, cls.__doc__)
+    if cls.__name__ in ASYNC_TWINS and cls.__name__ not in CONSTRUCTED:
+        text = re.sub(r"\n\n```python\n[^`]*```", "", text)  # the twin has the same example
+    yield text
     if cls.__name__ in CONSTRUCTED:
         home = next(base for base in cls.__mro__ if "__init__" in vars(base))
         tree = _tree(home)
@@ -278,11 +284,31 @@ def _class(cls: type) -> Iterator[str]:
         but = ", except " + ", ".join(f"`{name}`" for name in missing) if missing else ""
         yield f"Members: as in {twin.__name__}, without `await`{but}."
         members = [each for each in members if each.name not in of_twin]
+    if cls is kvstore.AsyncSnapshot:
+        yield _snapshot_reads()
+        members = [each for each in members if each.name not in SNAPSHOT_READS]
     yield from _fields(members)
     for each in members:
         if each.is_method:
             yield f"#### {cls.__name__}.{each.name}\n\n```python\n{each.signature}\n```"
             yield each.text
+
+
+def _snapshot_reads() -> str:
+    """Returns a paragraph that links to the client's reads, and says what a snapshot's lack."""
+
+    def parameters(cls: type) -> set[str]:
+        signatures = [inspect.signature(getattr(cls, name)) for name in SNAPSHOT_READS]
+        return {name for each in signatures for name in each.parameters}
+
+    lacking = sorted(parameters(kvstore.AsyncClient) - parameters(kvstore.AsyncSnapshot))
+    return (
+        "These methods work as in AsyncClient, but read the snapshot: "
+        + ", ".join(f"[`{name}`](#asyncclient{name})" for name in SNAPSHOT_READS)
+        + ". They lack the parameters "
+        + ", ".join(f"`{name}`" for name in lacking)
+        + "."
+    )
 
 
 def _public_members(cls: type) -> list[Member]:

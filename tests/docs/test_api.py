@@ -62,6 +62,13 @@ def test_a_blocking_class_describes_only_the_members_that_its_twin_lacks() -> No
     assert re.findall(r"^#### SyncWatch\.(\w+)", render(), re.MULTILINE) == ["close"]
 
 
+def test_the_reads_of_a_snapshot_link_to_those_of_the_client() -> None:
+    page = render()
+    assert "[`scan_keys`](#asyncclientscan_keys)" in page
+    assert "lack the parameters `consistency`, `consistent`, `progress`, `receipts`.\n" in page
+    assert re.findall(r"^#### AsyncSnapshot\.(\w+)", page, re.M) == ["prefixed", "with_codec"]
+
+
 def test_internals_are_left_out() -> None:
     assert not re.findall(r"\.there\b|in_order|\.measuring|\.value_of", render())
 
