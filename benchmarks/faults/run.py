@@ -30,7 +30,7 @@ from kvstore.proof.chaos.hosts.delay_line import why_delays_unavailable
 from kvstore.proof.chaos.hosts.filters import CUT, black_hole, loss
 from kvstore.proof.chaos.hosts.network import HostNetwork
 from kvstore.proof.chaos.mesh import CLIENTS, both_ways
-from kvstore.proof.chaos.rounds import quantile
+from kvstore.proof.report.figures import percentile
 
 _KEYS: Final = 100
 _VALUE_BYTES: Final = 2000
@@ -191,5 +191,7 @@ def _mbit(requests: Sequence[Request]) -> float:
 
 def _latency(requests: Sequence[Request], fraction: float) -> str:
     """Returns a quantile of the latency. A failed request counts as slower than all others."""
-    took_s = quantile([each.took_s if each.succeeded else math.inf for each in requests], fraction)
+    took_s = percentile(
+        sorted(each.took_s if each.succeeded else math.inf for each in requests), fraction
+    )
     return "failed" if took_s is None or took_s == math.inf else f"{1000 * took_s:,.0f} ms"

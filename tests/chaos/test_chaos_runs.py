@@ -17,7 +17,7 @@ import pytest
 
 from kvstore.proof.chaos.faults import select_fault_kinds
 from kvstore.proof.chaos.local_target import LocalTarget
-from kvstore.proof.chaos.rounds import quantile
+from kvstore.proof.report.figures import percentile
 
 ROUNDS = int(os.environ.get("KVSTORE_CHAOS_ROUNDS") or 10)
 SEED = int(os.environ.get("KVSTORE_CHAOS_SEED") or 1)
@@ -65,7 +65,7 @@ def test_all_faults_and_all_workloads_violate_no_guarantee(tmp_path: Path) -> No
                 (begin_ms if event["since"] == "begin" else end_ms).append(event["after_ms"])
     print(f"\n{ROUNDS} runs of {RUN_S} s: {dict(totals)}; faults: {dict(sorted(faults.items()))}")
     for name, found in (("beginning", begin_ms), ("end", end_ms)):
-        p50, p99 = (quantile(found, q) for q in (0.5, 0.99))
+        p50, p99 = (percentile(sorted(found), q) for q in (0.5, 0.99))
         print(f"writes of all partitions after a fault's {name}: p50 {p50} ms, p99 {p99} ms")
     if ROUNDS >= 8:  # one run gets through two thirds of the kinds
         assert set(faults) == {kind.name for kind in select_fault_kinds(LocalTarget(), None)}

@@ -22,7 +22,8 @@ def add_chaos(parser: Parser) -> None:
     """Break a real cluster while clients use it, and judge whether it kept its promises.
 
     The command starts a cluster of its own, puts a load on it, and injects one fault after another.
-    Then it heals the cluster, reads everything back, judges what clients saw, and writes a report.
+    The first fault kills a leader, and faults that cannot finish in time are skipped. Then the
+    command heals the cluster, reads everything back, judges what clients saw, and writes a report.
     Ctrl-C does the same early; a second Ctrl-C ends the command at once. From 30 s into a fault
     that spares a majority, the cluster must also serve every key within 5 s.
 

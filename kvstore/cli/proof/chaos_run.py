@@ -3,16 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import os
 import shlex
 import signal
 import time
 from argparse import Namespace
-from collections.abc import AsyncIterator, Iterator, Sequence
+from collections import Counter
+from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, contextmanager, suppress
 from importlib.metadata import version
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 import uvloop
 
@@ -26,12 +28,12 @@ from kvstore.proof.chaos.compose_target import ComposeTarget
 from kvstore.proof.chaos.faults import parse_fault_kinds, select_fault_kinds
 from kvstore.proof.chaos.faults.fault import Fault
 from kvstore.proof.chaos.local_target import LocalTarget
-from kvstore.proof.chaos.rounds import ChaosSummary, quantile
-from kvstore.proof.chaos.run import ChaosPlan, ChaosRun, create_run_folder
+from kvstore.proof.chaos.run import ChaosOutcome, ChaosPlan, ChaosRun, create_run_folder
 from kvstore.proof.chaos.running_target import RunningTarget
 from kvstore.proof.chaos.target import ChaosTarget
-from kvstore.proof.judge.judgement import Judgement
+from kvstore.proof.report.figures import ReportData
 from kvstore.proof.report.report import REPORT_NAME
+from kvstore.proof.report.run import EXPECTED_ERRORS
 from kvstore.proof.workloads import WORKLOADS, workloads_named
 from kvstore.proof.workloads.service import BOUND_S, SETTLE_S
 
@@ -66,16 +68,19 @@ def run_chaos(args: Namespace, options: Options) -> int:
         has_redis=args.redis,
         fault_duration_s=args.fault_duration,
     )
-    summary = _run(plan, target)
-    summary.election_timeout_ms = target.election_timeout_ms
-    judgement, _ = judge_run(folder, JUDGE_S_MAX, None)
-    _print_summary(plan, summary, judgement, options.output)
-    code = exit_code_of_verdict(judgement)
+    outcome = _run(plan, target)
+    print_message("judging the history")
+    report, _ = judge_run(folder, JUDGE_S_MAX, None)
+    left_out = [kind.name for kind in chosen or () if kind.name not in report.summary.faults]
+    if left_out and not outcome.interrupted and outcome.trouble is None:
+        print_message(f"there was no time for {', '.join(left_out)}: give a longer --duration")
+    _print_summary(plan, outcome, report, options.output)
+    code = exit_code_of_verdict(report.judgement)
     if code is ExitCode.NO:
         return code
-    if summary.interrupted:
+    if outcome.interrupted:
         return ExitCode.INTERRUPTED
-    return code if summary.trouble is None else ExitCode.UNAVAILABLE
+    return code if outcome.trouble is None else ExitCode.UNAVAILABLE
 
 
 def choose_target(args: Namespace, options: Options) -> ChaosTarget:
@@ -151,8 +156,8 @@ def reproduce_command(
     return words
 
 
-def _run(plan: ChaosPlan, target: ChaosTarget) -> ChaosSummary:
-    async def watched() -> ChaosSummary:
+def _run(plan: ChaosPlan, target: ChaosTarget) -> ChaosOutcome:
+    async def watched() -> ChaosOutcome:
         run = ChaosRun(plan, target)
         with _stop_on_signals(run):
             async with reporting_progress(run):
@@ -230,69 +235,92 @@ async def _print_progress(run: ChaosRun) -> None:
         )
         if activity != printed or time.monotonic() >= at_s + _LINE_EVERY_S:
             printed, at_s = activity, time.monotonic()
-            errors = run.recorder.errors
-            kinds = ", ".join(f"{n} {kind}" for kind, n in errors.most_common(_ERRORS_SHOWN))
-            print_message(
-                f"{activity}; {run.recorder.operations} operations, {errors.total()} errors"
-                f"{kinds and f' ({kinds})'}, {run.left_s:.0f} s left"
-            )
+            print_message(f"{activity}{_describe_progress(run)}")
+
+
+def _describe_progress(run: ChaosRun) -> str:
+    """Returns the counts of `run` so far, and its countdown while that is running."""
+    recorder = run.recorder
+    if not recorder.operations:
+        return ""
+    errors = Counter({k: n for k, n in recorder.errors.items() if k not in EXPECTED_ERRORS})
+    return (
+        f"; {recorder.operations} operations, {recorder.errors.total() - errors.total()} expected"
+        f" conflicts, {errors.total()} errors{_by_kind(dict(errors.most_common(_ERRORS_SHOWN)))}"
+        + (f", {math.ceil(left_s)} s left" if (left_s := run.left_s) else "")
+    )
+
+
+def _by_kind(counts: Mapping[str, int]) -> str:
+    return f" ({', '.join(f'{count} {kind}' for kind, count in counts.items())})" if counts else ""
 
 
 def _print_summary(
-    plan: ChaosPlan, summary: ChaosSummary, judgement: Judgement, output: Output | None
+    plan: ChaosPlan, outcome: ChaosOutcome, report: ReportData, output: Output | None
 ) -> None:
     """Prints the results of the run."""
     if output is Output.JSON:
-        write_json(_summary_record(plan, summary, judgement))
+        write_json(_summary_record(plan, outcome, report))
         return
+    summary, judgement = report.summary, report.judgement
     print_judgement(judgement, output)
     write_line(
-        f"operations: {summary.operations} ({summary.done} done, {summary.refused} refused,"
+        f"operations: {judgement.operations} ({summary.done} done, {summary.refused} refused,"
         f" {summary.unknown} with unknown outcome)"
     )
-    for name, counts in (("reads", summary.reads), ("faults", summary.faults)):
-        kinds = ", ".join(f"{count} {kind}" for kind, count in counts.most_common())
-        write_line(f"{name}: {counts.total()}" + (f" ({kinds})" if kinds else ""))
+    for name, counts in (
+        ("reads", summary.reads),
+        ("expected conflicts", summary.conflicts),
+        ("errors", summary.errors),
+        ("faults", summary.faults),
+    ):
+        write_line(f"{name}: {sum(counts.values())}{_by_kind(counts)}")
     if summary.service_requests:
         write_line(
             f"service from {SETTLE_S:.0f} s into a fault: {summary.service_failures} of"
             f" {summary.service_requests} requests failed or took over {BOUND_S:.0f} s; the slowest"
             f" took {summary.service_slowest_ms:.0f} ms"
         )
-    if summary.permissions_checked:
-        write_line(f"permissions checked: {summary.permissions_checked} times")
-    if summary.needless_elections:
-        write_line(f"elections while no fault was on: {summary.needless_elections}")
-    timeout_ms = summary.election_timeout_ms
-    for when, found in (("began", summary.since_begin_ms), ("was healed", summary.since_end_ms)):
-        if found:
-            p50, p99 = (quantile(found, q) or 0.0 for q in (0.5, 0.99))
+    if outcome.permissions_checked:
+        write_line(f"permissions checked: {outcome.permissions_checked} times")
+    if outcome.needless_elections:
+        write_line(f"elections while no fault was on: {outcome.needless_elections}")
+    timeout_ms, recovery = report.run.election_timeout_ms, summary.recovery
+    for when, count, p50, p99 in (
+        ("began", recovery.begin_count, recovery.begin_p50_ms, recovery.begin_p99_ms),
+        ("was healed", recovery.end_count, recovery.end_p50_ms, recovery.end_p99_ms),
+    ):
+        if p50 is not None and p99 is not None:
             write_line(
                 f"all partitions took writes again after a fault {when}: p50"
                 f" {p50 / timeout_ms:.2f}, p99 {p99 / timeout_ms:.2f} election timeouts of"
-                f" {timeout_ms} ms ({len(found)} times)"
+                f" {timeout_ms} ms ({count} times)"
             )
-    if summary.trouble is not None:
-        write_line(f"trouble: {summary.trouble}")
+    if outcome.trouble is not None:
+        write_line(f"trouble: {outcome.trouble}")
     write_line(f"verdict: {judgement.verdict.value}")
     write_line(f"report: {plan.folder / REPORT_NAME}")
     write_line(f"to repeat it: {shlex.join(plan.command)}")
 
 
 def _summary_record(
-    plan: ChaosPlan, summary: ChaosSummary, judgement: Judgement
+    plan: ChaosPlan, outcome: ChaosOutcome, report: ReportData
 ) -> dict[str, object]:
-    figures: dict[str, Any] = {
+    recovery, judgement = report.summary.recovery, report.judgement
+    return {
         "seed": plan.seed,
         "verdict": judgement.verdict.value,
         "violations": judgement.violations,
-        **as_record(summary),
+        "operations": judgement.operations,
+        **{name: value for name, value in as_record(report.summary).items() if name != "recovery"},
+        "election_timeout_ms": report.run.election_timeout_ms,
+        **as_record(outcome),
         "report": str(plan.folder),
         "command": plan.command,
+        "recovered_since_begin": recovery.begin_count,
+        "recovery_since_begin_ms_p50": recovery.begin_p50_ms,
+        "recovery_since_begin_ms_p99": recovery.begin_p99_ms,
+        "recovered_since_end": recovery.end_count,
+        "recovery_since_end_ms_p50": recovery.end_p50_ms,
+        "recovery_since_end_ms_p99": recovery.end_p99_ms,
     }
-    for name in ("begin", "end"):
-        found = figures.pop(f"since_{name}_ms")
-        figures[f"recovered_since_{name}"] = len(found)
-        figures[f"recovery_since_{name}_ms_p50"] = quantile(found, 0.5)
-        figures[f"recovery_since_{name}_ms_p99"] = quantile(found, 0.99)
-    return figures

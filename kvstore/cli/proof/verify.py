@@ -25,6 +25,7 @@ if TYPE_CHECKING:
     from kvstore.proof.judge.history import History
     from kvstore.proof.judge.judgement import Judgement
     from kvstore.proof.judge.registers.decide import SearchLimits
+    from kvstore.proof.report.figures import ReportData
 
 JUDGE_S_MAX: Final = 600.0
 _SHOWN_MAX: Final = 5
@@ -85,7 +86,8 @@ def add_verify(parser: Parser) -> None:
 def _verify(options: Options, args: Namespace) -> int:
     path: Path = args.history
     if str(path) != "-" and path.is_dir():
-        judgement, was_interrupted = judge_run(path, args.timeout, args.bank_total)
+        report, was_interrupted = judge_run(path, args.timeout, args.bank_total)
+        judgement = report.judgement
     else:
         judgement, was_interrupted = _judge(_read_history(path), args.timeout, args.bank_total)
     if options.output is Output.JSON:
@@ -146,10 +148,10 @@ def _judge(history: History, timeout_s: float, bank_total: int | None) -> tuple[
     return judgement, bool(interrupts)
 
 
-def judge_run(directory: Path, timeout_s: float, bank_total: int | None) -> tuple[Judgement, bool]:
+def judge_run(directory: Path, timeout_s: float, bank_total: int | None) -> tuple[ReportData, bool]:
     """Checks the history of the chaos run in `directory`, and writes its report.
 
-    Returns the result, and whether Ctrl-C cut it short. Raises ConfigurationError or OSError.
+    Returns the report, and whether Ctrl-C cut it short. Raises ConfigurationError or OSError.
     """
     from kvstore.proof.report.report import REPORT_NAME, write_report  # noqa: PLC0415
 
@@ -157,9 +159,9 @@ def judge_run(directory: Path, timeout_s: float, bank_total: int | None) -> tupl
         _interruptible_limits(timeout_s) as (limits, interrupts),
         progress(None, label="judging") as advance,
     ):
-        judgement = write_report(directory, limits, bank_total=bank_total, progress=advance)
+        report = write_report(directory, limits, bank_total=bank_total, progress=advance)
     print_message(f"the report is in {directory / REPORT_NAME}")
-    return judgement, bool(interrupts)
+    return report, bool(interrupts)
 
 
 @contextmanager

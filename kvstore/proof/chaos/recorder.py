@@ -11,7 +11,7 @@ from collections import Counter
 from pathlib import Path
 from typing import Final
 
-from kvstore.errors import Fenced, PermissionDenied, Unauthenticated
+from kvstore.errors import PermissionDenied, Unauthenticated
 from kvstore.proof.judge.history import History
 from kvstore.proof.judge.operation import Operation, OpKind, OpOutcome
 from kvstore.proof.workloads.probe_users import INVARIANT as PERMISSIONS
@@ -31,10 +31,8 @@ class ChaosRecorder(OperationJournal):
         self._events = (folder / EVENTS_FILE).open("w", encoding="utf-8", newline="\n")
         self.outcomes: Final[Counter[OpOutcome]] = Counter()
         """The number of operations, by outcome."""
-        self.reads: Final[Counter[str]] = Counter()
-        """The number of successful reads, by consistency level."""
         self.errors: Final[Counter[str]] = Counter()
-        """The number of errors, by class name."""
+        """The number of exceptions that operations raised, by class name."""
         self._recorded_errors: Counter[str] = Counter()
         self._errors_recorded_ns = self.now_ns()
 
@@ -66,10 +64,7 @@ class ChaosRecorder(OperationJournal):
         violation, because the load's clients have all permissions.
         """
         self.outcomes[operation.outcome] += 1
-        if operation.is_read and operation.is_ok:
-            self.reads[operation.level] += 1
-        # Fenced is not counted as an error: fences exist to refuse writes.
-        if error is not None and error != Fenced.__name__:
+        if error is not None:
             self.errors[error] += 1
         if error in _AUTH_ERRORS:
             detail = f"client {operation.client} has all permissions, but got {error}"

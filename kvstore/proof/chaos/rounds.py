@@ -1,14 +1,12 @@
-"""Chaos rounds: each draws a fault, injects it for a while, heals it and awaits recovery."""
+"""Chaos rounds: each injects a fault for a while, heals it and awaits recovery."""
 
 from __future__ import annotations
 
 import asyncio
 import math
 import time
-from collections import Counter
-from collections.abc import Awaitable, Callable, Iterator, Sequence
-from dataclasses import asdict, dataclass, field
-from random import Random
+from collections.abc import Awaitable, Callable
+from dataclasses import asdict
 from typing import Final
 
 from kvstore.errors import Unavailable
@@ -20,7 +18,6 @@ from kvstore.proof.workloads.service import BOUND_S, PROMISE, SETTLE_S, ServiceP
 
 RECOVERY_S_MAX: Final = 60.0
 _POLL_S: Final = 0.1
-_CALM_S: Final = (0.5, 2.0)
 _NETWORK_PARTS: Final = (
     ClusterPart.NODE_CONNECTIVITY,
     ClusterPart.LINKS,
@@ -34,74 +31,6 @@ InterruptibleSleep = Callable[[float], Awaitable[None]]
 """Sleeps for the given seconds, or less if the run is ending."""
 
 
-def draw_rounds(
-    seed: int, kinds: Sequence[type[Fault]], nodes: Sequence[str], election_timeout_s: float
-) -> Iterator[ChaosRound]:
-    """Yields the faults of a chaos run forever, one per round.
-
-    Each kind occurs once before any kind repeats. The same arguments give the same rounds in every
-    release. How many rounds a run completes, and which node is leading when a fault begins, depends
-    on the cluster.
-    """
-    random = Random(f"chaos {seed}")
-    number = 0
-    while kinds:
-        for kind in random.sample(list(kinds), len(kinds)):
-            number += 1
-            yield ChaosRound(
-                number,
-                kind,
-                tuple(random.sample(list(nodes), len(nodes))),
-                duration_s=kind.draw_duration_s(random, election_timeout_s),
-                calm_s=random.uniform(*_CALM_S),
-                strength=random.random(),
-            )
-
-
-@dataclass(slots=True)
-class ChaosSummary:
-    """The counts and recovery times of a chaos run. The field names appear in JSON output."""
-
-    operations: int = 0
-    done: int = 0
-    """The number of operations that succeeded."""
-    refused: int = 0
-    """The number of operations that definitely had no effect."""
-    unknown: int = 0
-    reads: Counter[str] = field(default_factory=Counter)
-    """Successful reads, by consistency level."""
-    faults: Counter[str] = field(default_factory=Counter)
-    """Injected faults, by kind."""
-    errors: Counter[str] = field(default_factory=Counter)
-    since_begin_ms: list[float] = field(default_factory=list)
-    """The times from a fault's start until all partitions accepted writes, during the fault."""
-    since_end_ms: list[float] = field(default_factory=list)
-    """The times from a fault's end until all partitions accepted writes again."""
-    service_requests: int = 0
-    """The requests that had to succeed during a fault that lasted."""
-    service_failures: int = 0
-    service_slowest_ms: float = 0.0
-    election_timeout_ms: int = 0
-    permissions_checked: int = 0
-    """How often a user was correctly allowed or denied access."""
-    leader_changes: int = 0
-    needless_elections: int = 0
-    """Elections held while no fault was active."""
-    interrupted: bool = False
-    trouble: str | None = None
-    """Why the run ended early or its result is incomplete; None if all went well."""
-    read_back: bool = False
-    """Whether all keys were read back at the end of the run."""
-
-
-def quantile(values: Sequence[float], fraction: float) -> float | None:
-    """Returns the quantile of `values` at `fraction`, or None if there are no values."""
-    if not values:
-        return None
-    ordered = sorted(values)
-    return ordered[min(len(ordered) - 1, int(fraction * len(ordered)))]
-
-
 class FaultRunner:
     """Injects and heals the faults of one run. No other code injects faults."""
 
@@ -111,7 +40,6 @@ class FaultRunner:
         recorder: ChaosRecorder,
         prober: RecoveryProber,
         watcher: LeaderMonitor,
-        summary: ChaosSummary,
         service: ServiceProber | None = None,
     ) -> None:
         self._service = service
@@ -119,7 +47,6 @@ class FaultRunner:
         self._recorder = recorder
         self._prober = prober
         self._watcher = watcher
-        self._summary = summary
         self._fault: Fault | None = None
         self._has_begun = False
         """Whether the current fault began successfully and was recorded."""
@@ -150,7 +77,6 @@ class FaultRunner:
             self.connected_since_s = math.inf
         injected = await fault.begin()
         self._has_begun = True
-        self._summary.faults[name] += 1
         self.current_fault = f"{name} of {', '.join(injected.targets)}: {injected.detail}"
         self._recorder.event(
             "fault-begins",
@@ -167,18 +93,15 @@ class FaultRunner:
         else:
             await wait(round_.duration_s)
         if timer is not None and timer.done.done():
-            self._record_recovery(round_.number, "begin", timer, self._summary.since_begin_ms)
-        await self.heal(round_.number)
+            self._record_recovery(round_.number, "begin", timer)
+        await self.heal()
 
-    async def heal(self, number: int = 0) -> None:
-        """Undoes the active fault, if any, and waits until the cluster has recovered.
-
-        `number` is the round for which the recovery time is recorded.
-        """
+    async def heal(self) -> None:
+        """Undoes the active fault, if any, and waits until the cluster has recovered."""
         fault, self._fault = self._fault, None
         if fault is None:
             return
-        self.current_fault = f"{fault.name} is healed"
+        self.current_fault = f"recovering from {fault.name}"
         if self._has_begun:
             self._recorder.event("fault-ends", id=fault.round.number)
         timer = self._prober.start_timer()
@@ -188,7 +111,7 @@ class FaultRunner:
         if fault.breaks in _NETWORK_PARTS:
             self.connected_since_s = time.monotonic()
         if self._has_begun:
-            self._record_recovery(number, "end", timer, self._summary.since_end_ms)
+            self._record_recovery(fault.round.number, "end", timer)
         self.current_fault = ""
 
     async def wait_until_healthy(self) -> None:
@@ -217,15 +140,12 @@ class FaultRunner:
         if crash is not None:
             raise Unavailable(crash)
 
-    def _record_recovery(
-        self, number: int, since: str, timer: RecoveryTimer, into: list[float]
-    ) -> None:
-        """Records the recovery time that `timer` measured, as an event and in the list `into`.
+    def _record_recovery(self, number: int, since: str, timer: RecoveryTimer) -> None:
+        """Records the recovery time that `timer` measured.
 
         `since` is "begin" or "end": the point of the fault from which it was measured.
         """
         after_ms = round(timer.done.result(), 1)
-        into.append(after_ms)
         at_ns = timer.since_ns + int(after_ms * 1e6)
         self._recorder.event("recovered", at_ns, id=number, since=since, after_ms=after_ms)
 
@@ -233,10 +153,6 @@ class FaultRunner:
         self, round_: ChaosRound, injected: InjectedFault, result: ServiceResult
     ) -> None:
         """Records how the cluster served during a fault, and a violation if a request failed."""
-        summary = self._summary
-        summary.service_requests += result.requests
-        summary.service_failures += result.failed
-        summary.service_slowest_ms = max(summary.service_slowest_ms, result.slowest_ms)
         self._recorder.event("service", id=round_.number, **asdict(result))
         if result.failed:
             detail = (

@@ -8,7 +8,7 @@ import shutil
 import time
 from collections.abc import AsyncIterator, Awaitable, Coroutine
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
@@ -17,7 +17,8 @@ from kvstore.proof.chaos.faults.fault import Fault
 from kvstore.proof.chaos.load import ChaosLoad
 from kvstore.proof.chaos.recorder import ChaosRecorder
 from kvstore.proof.chaos.redis_load import RedisWorkload
-from kvstore.proof.chaos.rounds import ChaosSummary, FaultRunner, draw_rounds
+from kvstore.proof.chaos.rounds import FaultRunner
+from kvstore.proof.chaos.schedule import draw_rounds
 from kvstore.proof.chaos.target import ChaosTarget
 from kvstore.proof.chaos.users import ChaosUsers
 from kvstore.proof.chaos.watcher import LeaderMonitor, RecoveryProber, probe_keys
@@ -63,45 +64,58 @@ class ChaosPlan:
     """The duration of every fault that can last, or None to draw it."""
 
 
+@dataclass(slots=True)
+class ChaosOutcome:
+    """What a run found beyond its history and events. The field names appear in JSON output."""
+
+    permissions_checked: int = 0
+    """How often a user was correctly allowed or denied access."""
+    needless_elections: int = 0
+    """Elections held while no fault was active."""
+    interrupted: bool = False
+    trouble: str | None = None
+    """Why the run ended early or its result is incomplete; None if all went well."""
+    read_back: bool = False
+    """Whether all keys were read back at the end of the run."""
+
+
 class ChaosRun:
     """One chaos run. Its attributes can be read while it is running, to show progress."""
 
     def __init__(self, plan: ChaosPlan, target: ChaosTarget) -> None:
         self.plan: Final = plan
         self.target: Final = target
-        self.summary: Final = ChaosSummary()
+        self.outcome: Final = ChaosOutcome()
         self.recorder: Final = ChaosRecorder(plan.folder)
         self.phase = "starting the cluster"
         self.rounds: FaultRunner | None = None
         self.watcher: LeaderMonitor | None = None
         self.users: ChaosUsers | None = None
         """None if auth is off."""
-        self.began_s: float | None = None
-        """The monotonic time at which the faults began."""
+        self._until_s = 0.0
+        """The monotonic time by which the faults should be over; 0 before and after them."""
         self._started_ns = self.recorder.now_ns()
         self._stop = asyncio.Event()
 
     def stop(self) -> None:
         """Ends the run early. The active fault is healed, and the recordings are kept."""
-        self.summary.interrupted = True
+        self.outcome.interrupted = True
         self._stop.set()
 
     @property
     def is_stopping(self) -> bool:
         """Whether the run was asked to end early."""
-        return self.summary.interrupted
+        return self.outcome.interrupted
 
     @property
     def left_s(self) -> float:
-        """The approximate time until the last fault is healed."""
-        if self.began_s is None:
-            return self.plan.duration_s
-        return max(0.0, self.began_s + self.plan.duration_s - time.monotonic())
+        """The time that is left for faults; 0 in all other phases."""
+        return max(0.0, self._until_s - time.monotonic())
 
-    async def run(self) -> ChaosSummary:
-        """Starts the cluster, injects faults under load, cleans up, and returns the summary.
+    async def run(self) -> ChaosOutcome:
+        """Starts the cluster, injects faults under load, cleans up, and returns the outcome.
 
-        A cluster that does not recover is reported in the summary. Raises ConfigurationError or
+        A cluster that does not recover is reported in the outcome. Raises ConfigurationError or
         OSError if the run cannot begin.
         """
         self._write_run_file()
@@ -117,11 +131,11 @@ class ChaosRun:
         finally:
             self.phase = "done"
             shutil.rmtree(self.plan.folder / _TOKENS_FOLDER, ignore_errors=True)
-            self._fill_summary()
+            self._flag_incomplete_results()
             self.recorder.record_error_counts()
             self.recorder.close()
             self._write_run_file()
-        return self.summary
+        return self.outcome
 
     async def _run_with_load(self) -> None:
         """Starts the clients and monitors, injects the faults, and reads all keys back."""
@@ -154,9 +168,7 @@ class ChaosRun:
                 await stack.enter_async_context(load.client()),
                 probe_keys(plan.prefix + b"service/", partitions),
             )
-            rounds = self.rounds = FaultRunner(
-                target, self.recorder, prober, watcher, self.summary, service
-            )
+            rounds = self.rounds = FaultRunner(target, self.recorder, prober, watcher, service)
             load.start()
             stack.push_async_callback(load.stop)
             if users is not None:
@@ -164,23 +176,22 @@ class ChaosRun:
                 await stack.enter_async_context(_in_background(users.run()))
             async with _in_background(watcher.run()), _in_background(self._flush_periodically()):
                 await self._catch_and_report(self._inject_faults(rounds, load))
-                self.phase = "healing"
+                self.phase, self._until_s = "healing", 0.0
                 await self._catch_and_report(rounds.heal())
                 self.phase = "ending the load"
                 await load.stop()
                 await prober.close()
                 self.phase = "reading everything back"
                 limit_s = _READ_BACK_INTERRUPTED_S if self.is_stopping else _READ_BACK_S
-                self.summary.read_back = await load.read_back(limit_s)
+                self.outcome.read_back = await load.read_back(limit_s)
                 if target.is_shared:
                     self.phase = "deleting its keys"
                     await self._catch_and_report(load.delete(plan.prefix))
             if users is not None:
-                self.summary.permissions_checked = users.checks
-            self.summary.leader_changes = watcher.changes
-            self.summary.needless_elections = watcher.needless_elections
+                self.outcome.permissions_checked = users.checks
+            self.outcome.needless_elections = watcher.needless_elections
             if watcher.needless_elections > _NEEDLESS_ELECTIONS_MAX * partitions:
-                self.summary.trouble = self.summary.trouble or (
+                self.outcome.trouble = self.outcome.trouble or (
                     f"leaders were elected {watcher.needless_elections} times while no fault was"
                     " active"
                 )
@@ -213,26 +224,29 @@ class ChaosRun:
         self.phase = "waiting for a healthy cluster"
         await rounds.wait_until_healthy()
         self.phase = "running"
-        self.began_s = time.monotonic()
         plan, target = self.plan, self.target
+        self._until_s = time.monotonic() + plan.duration_s
         timeout_s = target.election_timeout_ms / 1000
-        for drawn in draw_rounds(plan.seed, plan.kinds, target.nodes, timeout_s):
-            lasting_s = plan.fault_duration_s if drawn.kind.can_last else None
-            round_ = replace(drawn, duration_s=lasting_s or drawn.duration_s)
+        for round_ in draw_rounds(
+            *(plan.seed, plan.kinds, target.nodes, timeout_s),
+            left_s=lambda: self.left_s,
+            fault_duration_s=plan.fault_duration_s,
+        ):
             await self._wait(round_.calm_s)
             load.raise_if_failed()
-            if self._stop.is_set() or self.left_s <= 0:
+            if self._stop.is_set():
                 break
             await rounds.run(round_, self._wait)
         await self._wait(self.left_s)
+        self.phase = "checking the nodes"
         await rounds.raise_if_node_crashed()
 
     async def _catch_and_report(self, work: Awaitable[None]) -> None:
-        """Awaits `work`. The run's first error goes in the summary, instead of being raised."""
+        """Awaits `work`. The run's first error goes in the outcome, instead of being raised."""
         try:
             await work
         except (KVStoreError, OSError) as problem:
-            self.summary.trouble = self.summary.trouble or str(problem)
+            self.outcome.trouble = self.outcome.trouble or str(problem)
 
     async def _wait(self, wait_s: float) -> None:
         """Sleeps for `wait_s`, or until the run is stopped or its time is up."""
@@ -247,19 +261,12 @@ class ChaosRun:
             self.recorder.record_error_counts()
             self.recorder.flush()
 
-    def _fill_summary(self) -> None:
-        """Copies the recorder's counts to the summary, and flags a run with incomplete results."""
-        outcomes, summary = self.recorder.outcomes, self.summary
-        summary.operations = self.recorder.operations
-        summary.done = outcomes[OpOutcome.OK]
-        summary.refused = outcomes[OpOutcome.FAIL]
-        summary.unknown = outcomes[OpOutcome.UNKNOWN]
-        summary.reads.update(self.recorder.reads)
-        summary.errors.update(self.recorder.errors)
-        if summary.trouble is None and not summary.done:
-            summary.trouble = "no operation succeeded: there is nothing to judge"
-        elif summary.trouble is None and not (summary.read_back or summary.interrupted):
-            summary.trouble = "not everything could be read back in the end"
+    def _flag_incomplete_results(self) -> None:
+        outcome = self.outcome
+        if outcome.trouble is None and not self.recorder.outcomes[OpOutcome.OK]:
+            outcome.trouble = "no operation succeeded: there is nothing to judge"
+        elif outcome.trouble is None and not (outcome.read_back or outcome.interrupted):
+            outcome.trouble = "not everything could be read back in the end"
 
     def _copy_logs(self) -> None:
         for log in self.target.logs():
@@ -285,7 +292,8 @@ class ChaosRun:
             "started_ns": self._started_ns,
             "ended_ns": self.recorder.now_ns(),
             "bank_total": 0,
-            "interrupted": self.summary.interrupted or self.phase != "done",
+            "interrupted": self.outcome.interrupted or self.phase != "done",
+            "trouble": self.outcome.trouble,
         }
         path = self.plan.folder / RUN_FILE
         path.write_text(json.dumps(record, indent=2) + "\n", encoding="utf-8")

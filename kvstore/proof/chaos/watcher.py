@@ -42,8 +42,6 @@ class LeaderMonitor:
         """The number of elections while no fault or recovery was in progress."""
         self.leader_counts: dict[str, int] = {}
         """How many partitions each node led at the last poll."""
-        self.changes = 0
-        """The number of leader changes so far, over all partitions."""
 
     async def run(self) -> None:
         """Polls the leaders periodically, until it is cancelled."""
@@ -72,7 +70,6 @@ class LeaderMonitor:
                 for now, before in zip(leaders, self._leaders, strict=False)
             )
             self._leaders = leaders
-            self.changes += changes
             count = Counter(leader for leader in leaders if leader is not None)
             self.leader_counts = {str(n.node_id): count[str(n.node_id)] for n in status.nodes}
             self._recorder.event("leaders", leaders=self.leader_counts, changes=changes)

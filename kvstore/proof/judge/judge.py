@@ -25,7 +25,7 @@ from kvstore.proof.judge.lists import judge_list
 from kvstore.proof.judge.mixed.judge import expiry_at_any_time, judge_mixed
 from kvstore.proof.judge.mixed.progress import judge_progress
 from kvstore.proof.judge.mixed.writes import EarliestExpiry
-from kvstore.proof.judge.operation import REGISTER_KINDS, Operation, OpKind
+from kvstore.proof.judge.operation import REGISTER_KINDS, Operation, OpKind, without_expiries
 from kvstore.proof.judge.receipts import judge_revisions, judge_sessions
 from kvstore.proof.judge.registers.counterexample import find_counterexample
 from kvstore.proof.judge.registers.decide import OutOfTime, SearchLimits, check_linearizable
@@ -90,7 +90,7 @@ def judge(
     history_judge = _HistoryJudge(limits, bank_total, horizon, progress)
     history_judge.judge(history)
     history_judge.judge_calls(history, earliest_expiry)
-    return history_judge.judgement(len(history.operations))
+    return history_judge.judgement(len(without_expiries(history.operations)))
 
 
 class _HistoryJudge:
@@ -205,7 +205,7 @@ class _HistoryJudge:
             return
         # Weaker reads are checked only against the session guarantees.
         judged = [each for each in of_key if each.is_linearizable]
-        self._count_checked(guarantee, 1, len(judged))
+        self._count_checked(guarantee, 1, len(without_expiries(judged)))
         if self._limits.should_stop():
             self._add_undecided(guarantee, key, _NO_TIME)
             return

@@ -173,6 +173,23 @@ class Operation:
         return self.level == LINEARIZABLE
 
 
+def without_expiries(operations: Sequence[Operation]) -> list[Operation]:
+    """Returns the operations that clients performed, without those that stand for expiries.
+
+    A chaos run records the expiry of a key as a delete of unknown outcome, which has the client
+    and the start time of the write that set the TTL.
+    """
+    writes = {(each.client, each.invoked_ns) for each in operations if each.op in _MAY_SET_TTL}
+    return [
+        each
+        for each in operations
+        if each.op is not OpKind.DELETE
+        or each.outcome is not OpOutcome.UNKNOWN
+        or (each.client, each.invoked_ns) not in writes
+    ]
+
+
+_MAY_SET_TTL = frozenset({OpKind.PUT, OpKind.CAS})
 _NEEDS_INPUT = frozenset({OpKind.PUT, OpKind.INCREMENT, OpKind.ADD, OpKind.REMOVE, OpKind.APPEND})
 _MAY_HAVE_INPUT = _NEEDS_INPUT | {OpKind.CAS, OpKind.TRANSFER}
 _MAY_HAVE_OUTPUT = frozenset({OpKind.GET, OpKind.INCREMENT, OpKind.APPEND})

@@ -49,8 +49,7 @@ def run_chart(run: RunInfo, series: Series, events: RunEvents) -> str:
     first_panel_y = canvas.y
     _draw_throughput(canvas, series)
     _draw_latency(canvas, series)
-    if any(bucket.errors or bucket.failed or bucket.unknown for bucket in series.buckets):
-        _draw_errors(canvas, series)
+    _draw_errors(canvas, series, has_error_events=bool(events.errors or events.conflicts))
     panels_end_y = canvas.y - _GAP / 2
     if events.leaders:
         _draw_leaders(canvas, run, events.leaders)
@@ -170,21 +169,21 @@ def _draw_latency(canvas: _Canvas, series: Series) -> None:
     canvas.y += panel.height + _GAP
 
 
-def _draw_errors(canvas: _Canvas, series: Series) -> None:
-    """Draws the number of errors per second.
+def _draw_errors(canvas: _Canvas, series: Series, *, has_error_events: bool) -> None:
+    """Draws the number of errors per second, if there were any.
 
     If the run recorded no error events, draws the operations that failed or had an unknown
     outcome instead.
     """
-    has_error_events = any(bucket.errors for bucket in series.buckets)
 
     def errors_per_s(bucket: Bucket) -> float:
         count = bucket.errors if has_error_events else bucket.failed + bucket.unknown
         return count / bucket.seconds
 
-    panel = Panel(
-        canvas.y, 48.0, round_up(max([errors_per_s(bucket) for bucket in series.buckets]))
-    )
+    most = max([errors_per_s(bucket) for bucket in series.buckets])
+    if not most:
+        return
+    panel = Panel(canvas.y, 48.0, round_up(most))
     canvas.parts.append(draw_frame(canvas.axis, panel, "errors", "a second"))
     base = panel.y + panel.height
     for index, bucket in enumerate(series.buckets):

@@ -10,7 +10,7 @@ from typing import Final
 
 from kvstore.proof.judge.judgement import Judgement
 from kvstore.proof.judge.operation import Operation, OpOutcome
-from kvstore.proof.report.run import NS_PER_S, RecordedFault, RunEvents, RunInfo
+from kvstore.proof.report.run import NS_PER_S, ErrorsEvent, RecordedFault, RunEvents, RunInfo
 
 BUCKETS_MAX: Final = 900
 """The most points in a chart. Longer runs get wider buckets, of whole seconds."""
@@ -124,6 +124,8 @@ class RecoveryStats:
     faults: int
     recovered: int
     """The number of faults with a measured recovery, from their end or from their start."""
+    begin_count: int
+    end_count: int
     begin_p50_ms: float | None
     begin_p99_ms: float | None
     end_p50_ms: float | None
@@ -149,6 +151,8 @@ def _recovery(kind: str, faults: Sequence[RecordedFault]) -> RecoveryStats:
         kind=kind,
         faults=len(faults),
         recovered=len(recovered),
+        begin_count=len(begin),
+        end_count=len(end),
         begin_p50_ms=percentile(begin, 0.50),
         begin_p99_ms=percentile(begin, 0.99),
         end_p50_ms=percentile(end, 0.50),
@@ -157,18 +161,22 @@ def _recovery(kind: str, faults: Sequence[RecordedFault]) -> RecoveryStats:
     )
 
 
-def errors_by_kind(events: RunEvents) -> dict[str, int]:
+def errors_by_kind(errors: Iterable[ErrorsEvent]) -> dict[str, int]:
     """Returns how often clients got each error, most frequent first."""
-    totals: dict[str, int] = {}
-    for error in events.errors:
-        totals[error.kind] = totals.get(error.kind, 0) + error.count
-    return dict(sorted(totals.items(), key=lambda item: (-item[1], item[0])))
+    totals: Counter[str] = Counter()
+    for error in errors:
+        totals[error.kind] += error.count
+    return _most_frequent_first(totals)
 
 
 def reads_by_level(operations: Iterable[Operation]) -> dict[str, int]:
     """Returns the number of successful reads per consistency level, most frequent first."""
     levels = Counter([each.level for each in operations if each.is_read and each.is_ok])
-    return dict(sorted(levels.items(), key=lambda item: (-item[1], item[0])))
+    return _most_frequent_first(levels)
+
+
+def _most_frequent_first(counts: Counter[str]) -> dict[str, int]:
+    return dict(sorted(counts.items(), key=lambda item: (-item[1], item[0])))
 
 
 def leader_changes(events: RunEvents) -> int:
@@ -177,13 +185,54 @@ def leader_changes(events: RunEvents) -> int:
 
 
 @dataclass(frozen=True, slots=True)
+class RunSummary:
+    """The totals of a chaos run, which the terminal, the HTML report and verdict.json all show."""
+
+    done: int
+    refused: int
+    """The operations that definitely had no effect."""
+    unknown: int
+    reads: dict[str, int]
+    """Successful reads, by consistency level."""
+    faults: dict[str, int]
+    errors: dict[str, int]
+    conflicts: dict[str, int]
+    """The errors that the workloads cause themselves, by kind."""
+    leader_changes: int
+    recovery: RecoveryStats
+    service_requests: int
+    """The requests that had to succeed during a fault that lasted."""
+    service_failures: int
+    service_slowest_ms: float
+
+
+def summary_of(operations: Sequence[Operation], events: RunEvents) -> RunSummary:
+    """Returns the totals of a run, from the operations that its clients performed."""
+    outcomes = Counter([each.outcome for each in operations])
+    services = [each.service for each in events.faults if each.service is not None]
+    return RunSummary(
+        done=outcomes[OpOutcome.OK],
+        refused=outcomes[OpOutcome.FAIL],
+        unknown=outcomes[OpOutcome.UNKNOWN],
+        reads=reads_by_level(operations),
+        faults=_most_frequent_first(Counter([each.kind for each in events.faults])),
+        errors=errors_by_kind(events.errors),
+        conflicts=errors_by_kind(events.conflicts),
+        leader_changes=leader_changes(events),
+        recovery=_recovery("all", events.faults),
+        service_requests=sum([each.requests for each in services]),
+        service_failures=sum([each.failed for each in services]),
+        service_slowest_ms=max([each.slowest_ms for each in services], default=0.0),
+    )
+
+
+@dataclass(frozen=True, slots=True)
 class ReportData:
-    """Everything that the HTML report and verdict.json show about a chaos run."""
+    """Everything that the terminal, the HTML report and verdict.json show about a chaos run."""
 
     run: RunInfo
     events: RunEvents
     series: Series
     latency: LatencySummary
-    reads: dict[str, int]
-    """Successful reads, by consistency level."""
+    summary: RunSummary
     judgement: Judgement

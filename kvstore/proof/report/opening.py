@@ -7,7 +7,7 @@ from typing import Final
 from kvstore.codec.text import to_cell
 from kvstore.proof.judge.finding import TABLE_HEADER, Finding, operation_rows
 from kvstore.proof.judge.judgement import Judgement, Verdict
-from kvstore.proof.report.figures import ReportData, leader_changes, recoveries_of
+from kvstore.proof.report.figures import ReportData
 from kvstore.proof.report.markup import (
     escaped,
     format_count,
@@ -53,6 +53,8 @@ def render_header(data: ReportData) -> str:
     if run.interrupted:
         text = f"The run was interrupted; {format_duration(run.duration_s)} were asked for."
         parts.append(tag("p", escaped(text), class_="notice"))
+    if run.trouble is not None:
+        parts.append(tag("p", escaped(truncate(f"Trouble: {run.trouble}")), class_="notice"))
     return tag("header", *parts, _render_key_figures(data), class_=verdict.value)
 
 
@@ -69,31 +71,27 @@ def _explain_verdict(judgement: Judgement) -> str:
 
 
 def _render_key_figures(data: ReportData) -> str:
-    run, latency = data.run, data.latency
-    buckets = data.series.buckets
-    ok = sum([bucket.reads + bucket.writes for bucket in buckets])
-    unknown = sum([bucket.unknown for bucket in buckets])
-    failed = sum([bucket.failed for bucket in buckets])
+    run, latency, summary = data.run, data.latency, data.summary
+    buckets, ok, reads = data.series.buckets, summary.done, summary.reads
     served = sum([1 for bucket in buckets if bucket.writes])
-    recoveries = recoveries_of(data.events.faults)
     figures = [
         ("succeeded", f"{ok:,}", f"{ok / max(run.length_s, 1e-9):,.0f} a second"),
         (
             "reads answered",
-            f"{sum(data.reads.values()):,}",
-            truncate(", ".join(f"{number:,} {level}" for level, number in data.reads.items()), 100),
+            f"{sum(reads.values()):,}",
+            truncate(", ".join(f"{number:,} {level}" for level, number in reads.items()), 100),
         ),
-        ("no answer", f"{unknown:,}", f"{failed:,} refused"),
+        ("no answer", f"{summary.unknown:,}", f"{summary.refused:,} refused"),
         ("latency p99", format_ms(latency.p99_ms), f"p50 {format_ms(latency.p50_ms)}"),
-        ("leader changes", f"{leader_changes(data.events):,}", "partitions, added up"),
+        ("leader changes", f"{summary.leader_changes:,}", "partitions, added up"),
         (
             "seconds with writes",
             f"{served / len(buckets):.1%}",
             f"of {format_duration(run.length_s)}",
         ),
     ]
-    if recoveries:
-        overall = recoveries[-1]
+    if summary.faults:
+        overall = summary.recovery
         after_end = format_timeouts(run, overall.end_p99_ms)
         text = f"after a fault begins; {after_end} after it ends; p99, in election timeouts"
         figures.append(("writes resume", format_timeouts(run, overall.begin_p99_ms), text))

@@ -10,15 +10,9 @@ from typing import Final
 
 from kvstore.proof.judge.history import History
 from kvstore.proof.judge.judge import JudgeProgress, SearchLimits, judge
-from kvstore.proof.judge.judgement import Judgement, judgement_record
-from kvstore.proof.report.figures import (
-    ReportData,
-    errors_by_kind,
-    leader_changes,
-    reads_by_level,
-    recoveries_of,
-    series_of,
-)
+from kvstore.proof.judge.judgement import judgement_record
+from kvstore.proof.judge.operation import without_expiries
+from kvstore.proof.report.figures import ReportData, recoveries_of, series_of, summary_of
 from kvstore.proof.report.markup import escaped, tag, truncate
 from kvstore.proof.report.opening import render_counterexamples, render_header, render_undecided
 from kvstore.proof.report.run import HISTORY_NAME, RunInfo, read_events, read_run
@@ -46,7 +40,7 @@ def write_report(
     *,
     bank_total: int | None = None,
     progress: JudgeProgress | None = None,
-) -> Judgement:
+) -> ReportData:
     """Checks the run in `directory`, and atomically replaces its report.html and verdict.json.
 
     `bank_total` overrides the value in run.json. Raises OSError, or ConfigurationError for a run
@@ -63,14 +57,15 @@ def write_report(
             findings=(*events.violations, *judgement.findings),
             violations=len(events.violations) + judgement.violations,
         )
-    series, latency = series_of(run, history.operations, events)
-    data = ReportData(run, events, series, latency, reads_by_level(history.operations), judgement)
+    performed = without_expiries(history.operations)
+    series, latency = series_of(run, performed, events)
+    data = ReportData(run, events, series, latency, summary_of(performed, events), judgement)
     page, record = report_page(data), verdict_record(data)
     _write_atomically(directory / REPORT_NAME, page)
     _write_atomically(
         directory / VERDICT_NAME, json.dumps(record, ensure_ascii=False, indent=2) + "\n"
     )
-    return judgement
+    return data
 
 
 def _adjust_for_killed_run(run: RunInfo, history: History) -> RunInfo:
@@ -95,8 +90,7 @@ def _write_atomically(path: Path, content: str) -> None:
 
 def verdict_record(data: ReportData) -> dict[str, object]:
     """Returns the contents of verdict.json: the judgement and the statistics of the run."""
-    run, events, latency, buckets = data.run, data.events, data.latency, data.series.buckets
-    ok = sum([bucket.reads + bucket.writes for bucket in buckets])
+    run, events, latency, summary = data.run, data.events, data.latency, data.summary
     return {
         "format": _FORMAT,
         **judgement_record(data.judgement),
@@ -107,15 +101,12 @@ def verdict_record(data: ReportData) -> dict[str, object]:
             "target": run.target,
             "length_s": round(run.length_s, 3),
             "interrupted": run.interrupted,
+            "trouble": run.trouble,
         },
-        "outcomes": {
-            "ok": ok,
-            "fail": sum([bucket.failed for bucket in buckets]),
-            "unknown": sum([bucket.unknown for bucket in buckets]),
-        },
-        "reads": data.reads,
+        "outcomes": {"ok": summary.done, "fail": summary.refused, "unknown": summary.unknown},
+        "reads": summary.reads,
         "latency_ms": {"p50": latency.p50_ms, "p99": latency.p99_ms, "max": latency.max_ms},
-        "leader_changes": leader_changes(events),
+        "leader_changes": summary.leader_changes,
         "election_timeout_ms": run.election_timeout_ms,
         "recovery": [
             {
@@ -133,7 +124,8 @@ def verdict_record(data: ReportData) -> dict[str, object]:
             for each in events.faults
             if each.service is not None
         ],
-        "errors": errors_by_kind(events),
+        "errors": summary.errors,
+        "conflicts": summary.conflicts,
     }
 
 

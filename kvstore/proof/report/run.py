@@ -26,6 +26,12 @@ _BYTES_MAX: Final = 1 << 20
 _STATES: Final = ("running", "down", "paused")
 NS_PER_S: Final = 1_000_000_000
 
+EXPECTED_ERRORS: Final = frozenset(
+    {"TransactionConflict", "LockTimeout", "Fenced", "ReadOnly", "Cancelled"}
+)
+"""What the workloads cause themselves, even without faults: clients compete for keys and locks,
+make keys read-only, and cancel calls."""
+
 
 @dataclass(frozen=True, slots=True)
 class RunInfo:
@@ -48,6 +54,8 @@ class RunInfo:
     interrupted: bool
     bank_total: int | None
     """The total of each bank's accounts, if known."""
+    trouble: str | None = None
+    """Why the run failed, apart from its verdict: for example, the cluster did not recover."""
 
     @property
     def length_s(self) -> float:
@@ -128,6 +136,8 @@ class RunEvents:
     leaders: list[LeadersEvent] = field(default_factory=list)
     states: list[NodeStateEvent] = field(default_factory=list)
     errors: list[ErrorsEvent] = field(default_factory=list)
+    conflicts: list[ErrorsEvent] = field(default_factory=list)
+    """The errors of the kinds in `EXPECTED_ERRORS`, which are not in `errors`."""
     violations: list[Finding] = field(default_factory=list)
     """Responses that violate a guarantee on their own, regardless of the rest of the history."""
 
@@ -168,6 +178,7 @@ def _run_info(record: JsonObject) -> RunInfo:
         ended_ns=fields.integer(record, "ended_ns"),
         interrupted=fields.boolean(record, "interrupted"),
         bank_total=fields.optional(fields.integer, record, "bank_total"),
+        trouble=fields.optional(fields.text, record, "trouble"),
     )
     if info.ended_ns < info.started_ns:
         raise ValueError(f"ended_ns is {info.ended_ns}, before started_ns {info.started_ns}")
@@ -241,7 +252,8 @@ class _EventCollector:
                 events.violations.append(Finding(promise, detail, ()))
             case "error":
                 kind, count = fields.text(record, "kind"), fields.integer(record, "count")
-                events.errors.append(ErrorsEvent(at_ns, kind, count))
+                into = events.conflicts if kind in EXPECTED_ERRORS else events.errors
+                into.append(ErrorsEvent(at_ns, kind, count))
 
     def _add_fault(self, record: JsonObject, at_ns: int) -> None:
         fault = RecordedFault(
@@ -286,4 +298,5 @@ class _EventCollector:
         events.leaders.sort(key=lambda each: each.at_ns)
         events.states.sort(key=lambda each: each.at_ns)
         events.errors.sort(key=lambda each: each.at_ns)
+        events.conflicts.sort(key=lambda each: each.at_ns)
         return events

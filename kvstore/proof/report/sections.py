@@ -11,7 +11,7 @@ from typing import Final
 
 from kvstore.proof.judge.judgement import Judgement, Verdict
 from kvstore.proof.report.charts import run_chart
-from kvstore.proof.report.figures import RecoveryStats, ReportData, errors_by_kind, recoveries_of
+from kvstore.proof.report.figures import RecoveryStats, ReportData, recoveries_of
 from kvstore.proof.report.markup import (
     escaped,
     format_ms,
@@ -180,11 +180,18 @@ def render_guarantees(judgement: Judgement) -> str:
 
 
 def render_errors(data: ReportData) -> str:
-    """Renders the errors that clients got, by kind."""
-    counts = errors_by_kind(data.events)
-    parts = [tag("h2", "Client errors")]
+    """Renders the errors that clients got, and then the expected conflicts, by kind."""
+    summary = data.summary
+    about = "By kind. A retried operation may have had several errors and still succeeded."
+    expected = "The workloads cause these on purpose, even without faults."
+    return _render_counts("errors", "Client errors", about, summary.errors) + _render_counts(
+        "conflicts", "Expected conflicts", expected, summary.conflicts
+    )
+
+
+def _render_counts(id_: str, heading: str, about: str, counts: dict[str, int]) -> str:
     if not counts:
-        return tag("section", *parts, tag("p", "None.", class_="soft"), id="errors")
+        return tag("section", tag("h2", heading), tag("p", "None.", class_="soft"), id=id_)
     most = max(counts.values())
     rows = [
         tag(
@@ -195,13 +202,12 @@ def render_errors(data: ReportData) -> str:
         )
         for kind, count in list(counts.items())[:_ERRORS_MAX]
     ]
-    about = "By kind. A retried operation may have had several errors and still succeeded."
     return tag(
         "section",
-        *parts,
+        tag("h2", heading),
         tag("p", escaped(about), class_="about"),
         tag("table", tag("tbody", *rows)),
-        id="errors",
+        id=id_,
     )
 
 

@@ -45,14 +45,15 @@ def test_kills_pauses_and_network_partitions_violate_no_guarantee(
     report = tmp_path / "report"
     done = command(
         *("--output", "json", "chaos", "--seed", "5", "--duration", "15"),
-        *("--faults", "kill,pause,partition", "--rate", "60", "--partitions", "4"),
+        *("--faults", "leader-kill,pause,partition", "--rate", "60", "--partitions", "4"),
         *("--report", str(report)),
     )
     assert done.code == 0, done.err
     figures = json.loads(done.out)
     assert figures["verdict"] == "fine"
     assert figures["trouble"] is None
-    assert sum(figures["faults"].values()) >= 2
+    assert figures["faults"]["leader-kill"] >= 1
+    assert " 0 s left" not in done.err
     assert figures["done"] > 200
     assert figures["recovered_since_end"] == sum(figures["faults"].values())
     run = json.loads((report / "run.json").read_text())
@@ -175,7 +176,7 @@ def test_a_run_against_an_existing_cluster_leaves_only_the_original_keys(
 @pytest.mark.chaos
 def test_nodes_join_are_drained_and_replaced_under_load(command: Command, tmp_path: Path) -> None:
     done = command(
-        *("--output", "json", "chaos", "--faults", "join,drain,replace", "--duration", "60"),
+        *("--output", "json", "chaos", "--faults", "join,drain,replace", "--duration", "150"),
         *("--seed", "5", "--partitions", "4", "--report", str(tmp_path / "report")),
     )
     assert done.code == 0, done.err

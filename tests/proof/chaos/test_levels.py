@@ -106,7 +106,6 @@ def test_a_share_of_single_key_reads_uses_weaker_consistency_levels(
     assert levels["linearizable"] > len(reads) / 2
     assert levels["session"] > len(reads) / 6
     assert levels["stale"] > len(reads) / 25
-    assert recorder.reads == levels
     bounds = {each.max_staleness_s for each in client.levels if isinstance(each, Stale)}
     assert len(bounds) > 1
     # Reads without a receipt take a different code path, which is exercised too.

@@ -1,15 +1,24 @@
-"""The progress output and the report folder of a chaos run."""
+"""The progress output, the summary and the report folder of a chaos run."""
 
 from __future__ import annotations
 
 import asyncio
+import json
+import re
+import time
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
+from kvstore.cli.options import Output
 from kvstore.cli.proof import chaos_run
+from kvstore.errors import OutcomeUnknown, TransactionConflict
 from kvstore.proof.chaos.faults.processes import Kill
 from kvstore.proof.chaos.run import ChaosPlan, ChaosRun, create_run_folder
+from kvstore.proof.judge.operation import OpKind, OpOutcome
+from kvstore.proof.report.report import write_report
+from kvstore.proof.workloads.session import WorkloadSession
 from tests.proof.chaos.fakes import FakeTarget
 
 
@@ -29,22 +38,79 @@ def a_run(folder: Path) -> ChaosRun:
     return ChaosRun(plan, FakeTarget())
 
 
-async def test_a_progress_line_is_printed_when_the_phase_changes(
+async def test_each_phase_is_named_and_only_the_faults_have_a_countdown(
     tmp_path: Path, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(chaos_run, "_POLL_S", 0.001)
+    monkeypatch.setattr(chaos_run, "_LINE_EVERY_S", 600)
     run = a_run(tmp_path)
-    run.recorder.errors["Unavailable"] = 3
+    run.recorder.outcomes[OpOutcome.OK] = 20
+    run.recorder.errors.update(Unavailable=3, TransactionConflict=7)
     printed = ""
-    async with chaos_run.reporting_progress(run), asyncio.timeout(10):
-        for phase in ("running", "healing"):
-            run.phase = phase
-            while f"kvstore: {phase}; 0 operations" not in printed:
+    async with chaos_run.reporting_progress(run), asyncio.timeout(60):
+        for phase, left_s in (("running", 600), ("reading everything back", -1)):
+            run.phase, run._until_s = phase, time.monotonic() + left_s
+            while f"kvstore: {phase};" not in printed:
                 await asyncio.sleep(0.001)
                 printed += capsys.readouterr().err
     run.recorder.close()
-    assert printed.count("kvstore: running;") == 1
-    assert "3 errors (3 Unavailable), 60 s left" in printed
+    running, reading = printed.splitlines()
+    counts = "20 operations, 7 expected conflicts, 3 errors (3 Unavailable)"
+    assert re.fullmatch(rf"kvstore: running; {re.escape(counts)}, \d+ s left", running)
+    assert reading == f"kvstore: reading everything back; {counts}"
+
+
+def record_a_run(folder: Path) -> ChaosRun:
+    """Records five puts with a TTL, a conflict, a delete without an answer, and four faults."""
+    run = a_run(folder)
+    recorder = run.recorder
+    session = WorkloadSession(1, None, recorder, None)
+    for number in range(5):
+        with session.recording(OpKind.PUT, b"key", b"%d" % number, ttl_s=1.0):
+            pass
+    for problem in (TransactionConflict("changed"), OutcomeUnknown("perhaps")):
+        with suppress(type(problem)), session.recording(OpKind.DELETE, b"key"):
+            raise problem
+    for number in range(1, 5):
+        recorder.event("fault-begins", id=number, fault="kill", targets=["n1"])
+        recorder.event("recovered", id=number, since="begin", after_ms=1200 * number)
+    recorder.record_error_counts()
+    recorder.close()
+    run.phase, run.outcome.trouble = "done", "n2 exited"
+    run._write_run_file()
+    return run
+
+
+def test_the_terminal_the_report_and_the_verdict_file_give_the_same_figures(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    run = record_a_run(tmp_path)
+    report = write_report(tmp_path)
+    chaos_run._print_summary(run.plan, run.outcome, report, None)
+    terminal = capsys.readouterr().out
+    for line in (
+        "fine: 7 operations\nregisters fine: 7 operations",
+        "operations: 7 (5 done, 1 refused, 1 with unknown outcome)",
+        "expected conflicts: 1 (1 TransactionConflict)\nerrors: 1 (1 OutcomeUnknown)",
+        "began: p50 2.00, p99 4.00 election timeouts",
+        "trouble: n2 exited",
+    ):
+        assert line in terminal
+
+    page = re.sub(r"(<[^>]*>|\s)+", " ", (tmp_path / "report.html").read_text())
+    for text in ("7 operations of", "succeeded 5 ", "no answer 1 1 refused", "Trouble: n2 exited"):
+        assert text in page
+    assert re.search(r"kill 4 4 2.0. 4.0. ", page)
+    assert re.search("Client errors.*OutcomeUnknown 1 Expected.*TransactionConflict 1", page)
+
+    chaos_run._print_summary(run.plan, run.outcome, report, Output.JSON)
+    printed = json.loads(capsys.readouterr().out)
+    verdict = json.loads((tmp_path / "verdict.json").read_text())
+    for name in ("verdict", "operations", "reads", "errors", "conflicts", "leader_changes"):
+        assert printed[name] == verdict[name]
+    assert [printed[n] for n in ("done", "refused", "unknown")] == [*verdict["outcomes"].values()]
+    assert printed["recovery_since_begin_ms_p50"] == verdict["recovery"][0]["after_begin_ms"]["p50"]
+    assert printed["trouble"] == verdict["run"]["trouble"]
 
 
 def test_repeated_runs_of_a_seed_get_separate_report_folders(tmp_path: Path) -> None:

@@ -17,13 +17,16 @@ from kvstore.errors import (
     InvalidArgument,
     KVStoreError,
     OutcomeUnknown,
+    TransactionConflict,
     Unavailable,
 )
 from kvstore.proof.chaos.recorder import EVENTS_FILE, HISTORY_FILE, ChaosRecorder
 from kvstore.proof.judge.finding import Violation
 from kvstore.proof.judge.history import History
-from kvstore.proof.judge.operation import Operation, OpKind, OpOutcome
+from kvstore.proof.judge.operation import Operation, OpKind, OpOutcome, without_expiries
 from kvstore.proof.judge.operation import RecordedReceipt as Told
+from kvstore.proof.report.figures import RunSummary, summary_of
+from kvstore.proof.report.run import read_events
 from kvstore.proof.workloads.session import RecordedResult, WorkloadSession
 
 
@@ -42,6 +45,11 @@ def recorded(recorder: ChaosRecorder, folder: Path) -> list[Operation]:
 def events(recorder: ChaosRecorder, folder: Path) -> list[dict[str, Any]]:
     recorder.flush()
     return [json.loads(line) for line in (folder / EVENTS_FILE).read_text().splitlines()]
+
+
+def summary_of_run(recorder: ChaosRecorder, folder: Path) -> RunSummary:
+    recorder.record_error_counts()
+    return summary_of(without_expiries(recorded(recorder, folder)), read_events(folder))
 
 
 def session_of(recorder: ChaosRecorder) -> WorkloadSession:
@@ -87,10 +95,15 @@ async def test_the_error_type_decides_between_a_failed_and_an_unknown_outcome(
     assert recorder.errors == {type(problem).__name__: 1}
 
 
-async def test_a_fenced_write_does_not_count_as_a_cluster_error(recorder: ChaosRecorder) -> None:
-    fail(session_of(recorder), Fenced("a later holder has written"))
-    assert recorder.errors == {}
-    assert recorder.outcomes == {OpOutcome.FAIL: 1}
+@pytest.mark.parametrize("problem", [Fenced("late"), TransactionConflict("changed")])
+async def test_what_competing_clients_cause_is_a_conflict_and_no_error(
+    recorder: ChaosRecorder, tmp_path: Path, problem: KVStoreError
+) -> None:
+    fail(session_of(recorder), problem)
+    fail(session_of(recorder), Unavailable("no"))
+    summary = summary_of_run(recorder, tmp_path)
+    assert (summary.conflicts, summary.errors) == ({type(problem).__name__: 1}, {"Unavailable": 1})
+    assert summary.refused == 2
 
 
 async def test_a_failed_condition_is_recorded_as_a_cas_that_was_not_applied(
@@ -191,7 +204,9 @@ async def test_a_receipt_is_recorded_with_its_operation(
     assert (get.node, get.partition, get.receipt) == ("n2", 5, Told(18, 3, "session"))
 
 
-async def test_successful_reads_are_counted_by_consistency_level(recorder: ChaosRecorder) -> None:
+async def test_successful_reads_are_counted_by_consistency_level(
+    recorder: ChaosRecorder, tmp_path: Path
+) -> None:
     session = session_of(recorder)
     levels = (None, Consistency.LINEARIZABLE, Consistency.SESSION, Consistency.STALE)
     for level in levels:
@@ -200,4 +215,4 @@ async def test_successful_reads_are_counted_by_consistency_level(recorder: Chaos
     fail(session, Unavailable("no"), OpKind.GET)
     with session.recording(OpKind.PUT, b"key", b"value"):
         pass
-    assert recorder.reads == {"linearizable": 2, "session": 1, "stale": 1}
+    assert summary_of_run(recorder, tmp_path).reads == {"linearizable": 2, "session": 1, "stale": 1}

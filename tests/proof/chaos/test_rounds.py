@@ -17,7 +17,7 @@ from kvstore.errors import Unavailable
 from kvstore.proof.chaos.faults.fault import ChaosRound, Fault
 from kvstore.proof.chaos.faults.processes import Kill, LeaderPause, Pause, RestartAll
 from kvstore.proof.chaos.recorder import EVENTS_FILE, ChaosRecorder
-from kvstore.proof.chaos.rounds import ChaosSummary, FaultRunner, quantile
+from kvstore.proof.chaos.rounds import FaultRunner
 from kvstore.proof.chaos.target import NodeState
 from kvstore.proof.chaos.watcher import (
     LeaderMonitor,
@@ -25,6 +25,7 @@ from kvstore.proof.chaos.watcher import (
     RecoveryTimer,
     count_needless_elections,
 )
+from kvstore.proof.report.figures import summary_of
 from kvstore.proof.report.run import read_events
 from kvstore.proof.workloads.service import ServiceProber
 from tests.proof.chaos.fakes import FakeTarget
@@ -60,11 +61,8 @@ class World:
         self.target = target
         self.folder = folder
         self.recorder = ChaosRecorder(folder)
-        self.summary = ChaosSummary()
         self.watcher = HealthyMonitor(AsyncClient("127.0.0.1:1"), self.recorder)
-        self.rounds = FaultRunner(
-            target, self.recorder, InstantProber(), self.watcher, self.summary
-        )
+        self.rounds = FaultRunner(target, self.recorder, InstantProber(), self.watcher)
 
     async def run(self, kind: type[Fault]) -> None:
         round_ = ChaosRound(4, kind, ("n3", "n1", "n2"), duration_s=0.0, calm_s=0.0, strength=0.5)
@@ -116,15 +114,14 @@ def test_a_lasting_fault_is_a_violation_if_a_key_is_not_served_after_the_time_to
     async def run() -> World:
         world = World(tmp_path, FakeTarget())
         service = ServiceProber(StuckClient(stuck_s), [b"fine", b"stuck"])
-        rounds = FaultRunner(
-            world.target, world.recorder, InstantProber(), world.watcher, world.summary, service
-        )
+        rounds = FaultRunner(world.target, world.recorder, InstantProber(), world.watcher, service)
         await rounds.run(ChaosRound(4, Kill, ("n3", "n1", "n2"), 60.0, 0.0, 0.5), asyncio.sleep)
         world.recorder.close()
         return world
 
-    summary = virtual_time.run(run()).summary
+    virtual_time.run(run())
     events = read_events(tmp_path)
+    summary = summary_of([], events)
     service = events.faults[0].service
     assert service.requests == summary.service_requests > 100
     assert service.failed_while_settling > 0
@@ -144,7 +141,7 @@ async def test_a_round_is_recorded_from_injection_to_recovery(world: World) -> N
     states = [each["state"] for each in world.events() if each["event"] == "node"]
     assert states == ["down", "running"]
     assert world.rounds.states["n3"] is NodeState.RUNNING
-    assert world.summary.faults == {"kill": 1}
+    assert summary_of([], read_events(world.folder)).faults == {"kill": 1}
 
 
 async def test_a_leader_fault_hits_the_node_that_leads_the_most_groups(world: World) -> None:
@@ -160,6 +157,17 @@ async def test_a_partially_injected_fault_is_healed(tmp_path: Path, failing: lis
     assert world.target.done == ["kill n3", "kill n1"]
     await world.rounds.heal()
     assert world.target.done[-1] == "start all"
+
+
+async def test_a_round_that_an_error_cut_short_leaves_readable_events(world: World) -> None:
+    async def fail(_wait_s: float) -> None:
+        raise Unavailable("cut short")
+
+    with pytest.raises(Unavailable):
+        await world.rounds.run(ChaosRound(4, Kill, ("n3",), 0.0, 0.0, 0.5), fail)
+    await world.rounds.heal()
+    world.recorder.flush()
+    assert read_events(world.folder).faults[0].after_end_ms is not None
 
 
 async def test_a_fault_is_healed_only_once(world: World) -> None:
@@ -200,10 +208,3 @@ async def test_the_cluster_is_calm_only_while_healthy_and_without_a_fault(world:
 
     await world.rounds.run(ChaosRound(4, Pause, ("n3",), 0.0, 0.0, 0.5), wait)
     assert [*seen, world.watcher.is_calm] == [False, True, False, True]
-
-
-def test_quantiles_are_observed_values() -> None:
-    assert quantile([], 0.5) is None
-    assert quantile([3.0], 0.99) == 3.0
-    assert quantile([1.0, 2.0, 3.0, 4.0], 0.5) == 3.0
-    assert quantile([float(n) for n in range(100)], 0.99) == 99.0

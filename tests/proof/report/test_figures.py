@@ -114,7 +114,7 @@ def test_errors_are_added_up_by_kind() -> None:
     events = RunEvents(
         errors=[ErrorsEvent(1, "A", 2), ErrorsEvent(2, "B", 9), ErrorsEvent(3, "A", 3)]
     )
-    assert list(errors_by_kind(events).items()) == [("B", 9), ("A", 5)]
+    assert list(errors_by_kind(events.errors).items()) == [("B", 9), ("A", 5)]
 
 
 def test_changes_of_leaders_are_added_up() -> None:

@@ -24,7 +24,7 @@ from tests.proof.report.runs import BEGIN, SyntheticRun, at, lose_a_write, run_w
 @pytest.fixture(scope="module")
 def good(tmp_path_factory: pytest.TempPathFactory) -> Path:
     directory = run_with_faults(seconds=40, clients=4).write(tmp_path_factory.mktemp("good"))
-    assert write_report(directory).verdict is Verdict.FINE
+    assert write_report(directory).judgement.verdict is Verdict.FINE
     return directory
 
 
@@ -33,7 +33,7 @@ def bad(tmp_path_factory: pytest.TempPathFactory) -> Path:
     run = run_with_faults(2, seconds=20, clients=4)
     lose_a_write(run)
     directory = run.write(tmp_path_factory.mktemp("bad"))
-    assert write_report(directory).verdict is Verdict.VIOLATION
+    assert write_report(directory).judgement.verdict is Verdict.VIOLATION
     return directory
 
 
@@ -192,7 +192,7 @@ def test_a_run_that_was_interrupted_says_so(tmp_path: Path, good: Path) -> None:
 def test_a_run_without_operations_is_undecided(tmp_path: Path) -> None:
     directory = SyntheticRun(seconds=0).write(tmp_path)
     (directory / "events.jsonl").unlink()
-    assert write_report(directory).verdict is Verdict.UNDECIDED
+    assert write_report(directory).judgement.verdict is Verdict.UNDECIDED
     page = read_page(directory)
     assert page.headings[0] == "Undecided"
     assert "there is no operation in it" in page.text_of["open"]
@@ -201,7 +201,7 @@ def test_a_run_without_operations_is_undecided(tmp_path: Path) -> None:
 def test_the_verdict_is_undecided_if_the_judge_runs_out_of_time(good: Path, tmp_path: Path) -> None:
     for name in ("run.json", "history.jsonl", "events.jsonl"):
         (tmp_path / name).write_bytes((good / name).read_bytes())
-    judgement = write_report(tmp_path, SearchLimits(should_stop=lambda: True))
+    judgement = write_report(tmp_path, SearchLimits(should_stop=lambda: True)).judgement
     assert judgement.verdict is Verdict.UNDECIDED
     assert "no time left" in read_page(tmp_path).text_of["open"]
     assert verdict(tmp_path)["verdict"] == "undecided"
@@ -212,9 +212,9 @@ def test_the_total_of_the_banks_comes_from_the_run(tmp_path: Path) -> None:
         1, OpKind.BALANCES, b"bank/0", at(1), OpOutcome.OK, at(2), outputs=(b"4", b"5")
     )
     run = SyntheticRun(history=History([read]), info={"bank_total": 10})
-    assert write_report(run.write(tmp_path)).verdict is Verdict.VIOLATION
+    assert write_report(run.write(tmp_path)).judgement.verdict is Verdict.VIOLATION
     assert "add up to 9, not to 10" in read_page(tmp_path).text_of["counterexample"]
-    assert write_report(tmp_path, bank_total=9).verdict is Verdict.FINE
+    assert write_report(tmp_path, bank_total=9).judgement.verdict is Verdict.FINE
 
 
 def test_untrusted_text_is_escaped(tmp_path: Path) -> None:
@@ -236,7 +236,7 @@ def test_untrusted_text_is_escaped(tmp_path: Path) -> None:
         Operation(2, OpKind.INCREMENT, key + b"?", at(3), OpOutcome.OK, at(4), input=b"1")
     )
     run.history.add(Operation(2, OpKind.PUT, key + b"?", at(3), OpOutcome.OK, at(4), input=b"1"))
-    assert write_report(run.write(tmp_path)).verdict is Verdict.VIOLATION
+    assert write_report(run.write(tmp_path)).judgement.verdict is Verdict.VIOLATION
     page = read_page(tmp_path)
     assert not any(tag == "img" or name == "onerror" for tag, name, _value in page.attributes)
     assert "<img" not in page.source
@@ -263,7 +263,7 @@ def test_the_size_of_a_report_is_bounded_for_any_run(tmp_path: Path) -> None:
         run.history.add(read)
         run.history.add(Operation(1, OpKind.ADD, key + b"s", *times, input=b"1"))
         run.history.add(Operation(1, OpKind.GET, key + b"s", *times))
-    assert write_report(run.write(tmp_path), bank_total=0).violations == 3000
+    assert write_report(run.write(tmp_path), bank_total=0).judgement.violations == 3000
     page = read_page(tmp_path)
     assert len(page.source) < 2_000_000
     assert len(titles(page, "fault")) <= FAULTS_DRAWN_MAX
@@ -272,7 +272,7 @@ def test_the_size_of_a_report_is_bounded_for_any_run(tmp_path: Path) -> None:
 
 def test_rewriting_a_report_gives_the_same_page_and_leaves_no_extra_files(good: Path) -> None:
     before = (good / "report.html").read_text()
-    assert write_report(good).verdict is Verdict.FINE
+    assert write_report(good).judgement.verdict is Verdict.FINE
     assert (good / "report.html").read_text() == before
     assert {path.name for path in good.iterdir()} == {
         *("run.json", "history.jsonl", "events.jsonl", "report.html", "verdict.json"),
@@ -306,7 +306,7 @@ def test_a_killed_run_is_judged_by_its_complete_lines_and_the_report_says_so(
     tmp_path: Path,
 ) -> None:
     run = run_with_faults(seconds=20, clients=4)
-    judgement = write_report(killed(run, tmp_path, cut=12))
+    judgement = write_report(killed(run, tmp_path, cut=12)).judgement
     assert judgement.verdict is Verdict.FINE
     assert judgement.operations == len(run.history.operations) - 1
     record = verdict(tmp_path)
@@ -324,7 +324,7 @@ def test_a_run_killed_between_two_lines_also_counts_as_truncated(
     run.history.add(
         Operation(1, OpKind.GET, key, late, OpOutcome.OK, late + 1, output=b"unheard of")
     )
-    judgement = write_report(killed(run, tmp_path, cut=0))
+    judgement = write_report(killed(run, tmp_path, cut=0)).judgement
     assert judgement.verdict is Verdict.UNDECIDED
     assert "killed before it finished" in judgement.notes[0]
 

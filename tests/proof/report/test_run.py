@@ -163,7 +163,7 @@ def test_a_violation_event_makes_the_verdict_a_violation(tmp_path: Path) -> None
     told = {"at_ns": at(1), "event": "violation", "promise": "locks end", "detail": "why"}
     with (directory / "events.jsonl").open("a") as file:
         file.write(json.dumps(told) + "\n")
-    judgement = write_report(directory)
+    judgement = write_report(directory).judgement
     assert judgement.verdict is Verdict.VIOLATION
     assert judgement.findings[0].text() == "locks end: why"
     assert "locks end: why" in (directory / "report.html").read_text()

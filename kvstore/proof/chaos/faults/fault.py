@@ -71,6 +71,8 @@ class Fault(ABC):
     nodes_min: ClassVar[int] = 1
     duration_range_s: ClassVar[tuple[float, float]] = (1.5, 5.0)
     """The minimum and maximum duration."""
+    inject_and_recover_s: ClassVar[float] = 3.0
+    """The usual time to inject the fault and to recover from it, apart from its duration."""
     ends_within_begin: ClassVar[bool] = False
     """Whether `begin` both injects and undoes the fault, as a rolling restart does."""
     can_last: ClassVar[bool] = False
@@ -89,6 +91,11 @@ class Fault(ABC):
     def draw_duration_s(cls, random: Random, election_timeout_s: float) -> float:
         """Draws the duration of one fault of this kind."""
         return random.uniform(*cls.duration_range_s)
+
+    @classmethod
+    def overhead_s(cls, nodes: int) -> float:
+        """Estimates how much longer than its duration the fault takes, with this many nodes."""
+        return cls.inject_and_recover_s
 
     def spares_majority(self, injected: InjectedFault) -> bool:
         """Returns whether every partition keeps a well-connected majority, and so must serve."""

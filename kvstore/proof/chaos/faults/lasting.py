@@ -31,6 +31,7 @@ class _LastingFault(Fault):
     breaks = ClusterPart.PACKETS
     nodes_min = 3
     duration_range_s = (45.0, 75.0)
+    inject_and_recover_s = 10.0
     can_last = True
 
     @property

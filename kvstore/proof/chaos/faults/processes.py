@@ -99,6 +99,7 @@ class RestartAll(Fault):
     name = "restart-all"
     breaks = ClusterPart.PROCESSES
     duration_range_s = (0.0, 1.0)
+    inject_and_recover_s = 5.0
 
     async def begin(self) -> InjectedFault:
         """Kills all nodes."""
@@ -121,6 +122,11 @@ class RollingRestart(RestartAll):
     duration_range_s = (0.0, 0.0)
     ends_within_begin = True
 
+    @classmethod
+    def overhead_s(cls, nodes: int) -> float:
+        """Allows one restart for each node."""
+        return nodes * Kill.inject_and_recover_s
+
     async def begin(self) -> InjectedFault:
         """Restarts each node, and waits for the cluster to recover before the next."""
         for node in self.round.nodes:
@@ -139,6 +145,7 @@ class Wipe(Kill):
     breaks = ClusterPart.DATA
     nodes_min = 3
     duration_range_s = (0.0, 2.0)
+    inject_and_recover_s = 12.0
 
     async def begin(self) -> InjectedFault:
         """Kills the node. Its data is deleted in `heal`."""

@@ -16,6 +16,7 @@ class JoinNode(Fault):
     name = "join"
     breaks = ClusterPart.MEMBERS
     duration_range_s = (3.0, 8.0)
+    inject_and_recover_s = 20.0
     _new: str | None = None
 
     async def begin(self) -> InjectedFault:
@@ -37,6 +38,7 @@ class DrainNode(JoinNode):
 
     name = "drain"
     duration_range_s = (0.0, 1.0)
+    inject_and_recover_s = 35.0
     _victim: str | None = None
 
     async def begin(self) -> InjectedFault:
@@ -59,6 +61,7 @@ class ReplaceNode(JoinNode):
 
     name = "replace"
     duration_range_s = (0.0, 1.0)
+    inject_and_recover_s = 55.0
     _victim: str | None = None
 
     async def begin(self) -> InjectedFault:
