@@ -15,6 +15,8 @@ PROFILE ?= everything
 BENCH ?=
 # The duration of make soak.
 SECONDS ?= 1800
+# Options for make chaos-docker.
+CHAOS ?= --duration 120
 
 # Some environments disable Python's bytecode cache. Every node and command that a test starts would
 # then recompile all of the source, and every run of pytest would recompile all tests.
@@ -95,8 +97,8 @@ chaos-redis: $(READY_DEV) ## Kill nodes and Redis gateways under MULTI, scripts,
 	$(BIN)/python -m pytest tests/chaos/test_redis_rounds.py tests/chaos/test_redis_groups.py \
 		tests/redis/streams tests/redis/libraries -m chaos -s
 
-chaos-docker: $(READY) ## Inject faults into a cluster of containers and check the history (2 minutes; needs Docker)
-	$(BIN)/kvstore chaos --compose docker-compose.yml --duration 120
+chaos-docker: $(READY) ## Inject faults into a cluster of containers and check the history (2 minutes; needs Docker; CHAOS=)
+	$(BIN)/kvstore chaos --compose docker-compose.yml $(CHAOS)
 
 chaos-zones: $(COMPILED_READY) ## Inject lasting faults into nine hosts in three zones, with TLS and a Redis gateway (20 minutes; needs root)
 	$(RUN_COMPILED) kvstore chaos --network namespaces --nodes 9 --zones 3 --round-trip 40ms --secure --redis --duration 20m

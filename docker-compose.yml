@@ -11,6 +11,7 @@
 # Nodes advertise their container addresses. If a client cannot reach these, as with Docker Desktop,
 # it falls back to each node's published port.
 # If 172.28.70.0/24 is taken, KVSTORE_NET selects another network, also for an existing cluster.
+# KVSTORE_N1_PORT to KVSTORE_N3_PORT select other published ports; 0 means any free port.
 #
 # The default build is interpreted. KVSTORE_FORM=compiled docker-compose up -d --build compiles
 # kvstore, which takes five minutes and makes nodes up to 1.3 times as fast.
@@ -34,19 +35,19 @@ services:
     # Builds the image for all services. Several builds of one tag would collide.
     build: {context: ., args: {KVSTORE_FORM: "${KVSTORE_FORM:-interpreted}"}}
     environment: {<<: *environment, KVSTORE_NODE_ID: n1}
-    ports: ["127.0.0.1:7001:7001"]
+    ports: ["127.0.0.1:${KVSTORE_N1_PORT:-7001}:7001"]
     volumes: ["n1:/var/lib/kvstore/data"]
     networks: {cluster: {ipv4_address: "${KVSTORE_NET:-172.28.70}.11"}}
   n2:
     <<: *node
     environment: {<<: *environment, KVSTORE_NODE_ID: n2}
-    ports: ["127.0.0.1:7002:7001"]
+    ports: ["127.0.0.1:${KVSTORE_N2_PORT:-7002}:7001"]
     volumes: ["n2:/var/lib/kvstore/data"]
     networks: {cluster: {ipv4_address: "${KVSTORE_NET:-172.28.70}.12"}}
   n3:
     <<: *node
     environment: {<<: *environment, KVSTORE_NODE_ID: n3}
-    ports: ["127.0.0.1:7003:7001"]
+    ports: ["127.0.0.1:${KVSTORE_N3_PORT:-7003}:7001"]
     volumes: ["n3:/var/lib/kvstore/data"]
     networks: {cluster: {ipv4_address: "${KVSTORE_NET:-172.28.70}.13"}}
   more:

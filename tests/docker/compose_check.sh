@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # The compose cluster, for real: built, started, written and read from outside and inside, also
-# where only the published ports are in reach; one container killed, and read again. Two nodes join,
-# all containers are made anew under other addresses, one more under load, and the two nodes leave.
+# where only the published ports are in reach; each container killed in turn, and read again; a short
+# `make chaos-docker` beside it. Two nodes join, all containers are made anew under other addresses,
+# one more under load, and the two nodes leave.
 # In the end all get certificates, by docker-compose.secure.yml, and a Redis gateway starts.
 #
 # Takes some five minutes, and longer where Docker and the base images have to be made first.
@@ -158,9 +159,9 @@ outside_group=65534
 cut=(OUTPUT -d "$net.0/24" -m owner --gid-owner "$outside_group" -j DROP)
 outside() { setpriv --regid="$outside_group" --clear-groups "$@"; }
 
-[ -x "$kvstore" ] || { echo "there is no $kvstore: make environment" >&2; exit 2; }
 get_engine
 have_compose || { [ "$(id -u)" -eq 0 ] && install docker-compose || skip "there is no docker-compose"; }
+[ -n "${KVSTORE:-}" ] || make --silent .venv/.ready
 get_base_images
 make_image
 
@@ -195,16 +196,26 @@ else
     outside() { "$@"; }
 fi
 
-leader=$("$kvstore" --output json locate city | sed -n 's/.*"leader": "\([^"]*\)".*/\1/p')
-say "killing the container of $leader, which leads the key"
-docker kill "$(compose ps -q "$leader")" >/dev/null
-expect Bremen "$("$kvstore" get city)"
+for node in n1 n2 n3; do
+    say "killing the container of $node, and reading without endpoints"
+    "$kvstore" put killed "$node"
+    docker kill "$(compose ps -q "$node")" >/dev/null
+    expect "$node" "$(env -u KVSTORE_ENDPOINTS "$kvstore" get killed)"
+    "$kvstore" put city "without $node"
+    expect "without $node" "$(outside "$kvstore" get city)"
+    compose start "$node"
+    wait_healthy 127.0.0.1:7001 127.0.0.1:7002 127.0.0.1:7003
+done
 "$kvstore" put city Oldenburg
-expect Oldenburg "$(outside "$kvstore" get city)"
 
-say "starting it again"
-compose start "$leader"
-wait_healthy 127.0.0.1:7001 127.0.0.1:7002 127.0.0.1:7003
+say "running make chaos-docker beside the cluster"
+keys=$("$kvstore" count)
+env -u KVSTORE_ENDPOINTS -u KVSTORE_TIMEOUT -u KVSTORE_TLS_CA make chaos-docker \
+    CHAOS="--duration 10 --rate 100 --workload register,counter --seed $$ --report $scratch/chaos" |
+    tee "$scratch/chaos.out"
+grep -q '^faults: .* leader-kill' "$scratch/chaos.out"
+expect "" "$(docker ps --all --quiet --filter "label=com.docker.compose.project=kvstore-chaos-$$")"
+expect "$keys" "$("$kvstore" count)"
 "$kvstore" status
 await have_the_form
 expect Oldenburg "$("$kvstore" get city)"

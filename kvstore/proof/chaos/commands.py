@@ -9,7 +9,7 @@ import shutil
 import signal
 import subprocess
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, Final, ParamSpec, TypeVar
@@ -46,6 +46,7 @@ def run_command(
     display_name: str,
     is_interruptible: bool = True,
     stdin: str | None = None,
+    environment: Mapping[str, str] | None = None,
 ) -> str:
     """Runs `command` and returns its output.
 
@@ -58,6 +59,7 @@ def run_command(
             command,
             capture_output=True,
             check=False,
+            env=environment,
             input=stdin,
             text=True,
             timeout=timeout_s,

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import shutil
 from collections.abc import Sequence
 from dataclasses import dataclass
@@ -12,12 +13,19 @@ from typing import Any, Final
 from kvstore.errors import ConfigurationError, Unavailable
 from kvstore.node.settings.container_number import PLACEHOLDER
 from kvstore.node.settings.settings_fields import parse_nodes
-from kvstore.proof.chaos.commands import in_thread, run_command
+from kvstore.proof.chaos.commands import in_thread, routes, run_command, why_missing
+from kvstore.proof.chaos.hosts.names import free_subnet
 from kvstore.proof.chaos.target import ChaosTarget, ClusterPart
 
 _TIMEOUT_S: Final = 120.0
 _BUILD_TIMEOUT_S: Final = 900.0
 _QUERY_TIMEOUT_S: Final = 10.0
+_PORT_VARIABLES: Final = (
+    "KVSTORE_N1_PORT",
+    "KVSTORE_N2_PORT",
+    "KVSTORE_N3_PORT",
+    "KVSTORE_REDIS_PORT",
+)
 
 
 @dataclass(slots=True)
@@ -33,7 +41,8 @@ class _Container:
 class ComposeTarget(ChaosTarget):
     """A cluster under test that runs in the containers of a compose file, as its own project.
 
-    The variable KVSTORE_NODE_ID identifies each container's node.
+    The variable KVSTORE_NODE_ID identifies each container's node. The variables of our compose
+    file give the project a free subnet and free ports, so that it runs beside `docker-compose up`.
     """
 
     name = "compose"
@@ -44,6 +53,7 @@ class ComposeTarget(ChaosTarget):
         if not file.is_file():
             raise ConfigurationError(f"compose is {file}, and there is no such file")
         self._compose = [*_compose_command(), "-f", str(file), "-p", f"kvstore-chaos-{seed}"]
+        self._environment = dict(os.environ)
         self._containers: dict[str, _Container] = {}
         self._stopped: set[str] = set()
 
@@ -63,8 +73,9 @@ class ComposeTarget(ChaosTarget):
 
     async def open(self, parts: frozenset[ClusterPart], folder: Path) -> None:
         """Starts the containers, building the image if it is missing."""
-        await in_thread(_run, [*self._compose, "up", "-d"], _BUILD_TIMEOUT_S)
-        ids = (await in_thread(_run, [*self._compose, "ps", "-q"])).split()
+        self._environment |= await in_thread(_free_subnet_and_ports)
+        await in_thread(self._run_compose, "up", "-d", timeout_s=_BUILD_TIMEOUT_S)
+        ids = (await in_thread(self._run_compose, "ps", "-q")).split()
         found = json.loads(await in_thread(_run, ["docker", "inspect", *ids])) if ids else []
         self._containers = dict(sorted(filter(None, map(_parse_container, found))))
         self.nodes = tuple(self._containers)
@@ -73,12 +84,12 @@ class ComposeTarget(ChaosTarget):
 
     async def close(self) -> None:
         """Stops and removes the containers and their volumes."""
-        await in_thread(_run, [*self._compose, "down", "--volumes", "--timeout", "10"])
+        await in_thread(self._run_compose, "down", "--volumes", "--timeout", "10")
 
     def close_now(self) -> None:
         """Kills and removes the containers and their volumes."""
-        _run([*self._compose, "kill"])
-        _run([*self._compose, "down", "--volumes", "--timeout", "0"])
+        self._run_compose("kill")
+        self._run_compose("down", "--volumes", "--timeout", "0")
 
     async def kill(self, node: str) -> None:
         """Sends SIGKILL to the node's container."""
@@ -130,6 +141,25 @@ class ComposeTarget(ChaosTarget):
 
     async def _docker(self, *words: str, node: str) -> None:
         await in_thread(_run, ["docker", *words, self._containers[node].id])
+
+    def _run_compose(self, *words: str, timeout_s: float = _TIMEOUT_S) -> str:
+        return run_command(
+            [*self._compose, *words],
+            timeout_s,
+            display_name=f"docker compose {words[0]}",
+            environment=self._environment,
+        )
+
+
+def _free_subnet_and_ports() -> dict[str, str]:
+    """Returns variables for the compose file that avoid all networks and ports in use."""
+    networks = _run(["docker", "network", "ls", "--quiet"]).split()
+    template = "{{range .IPAM.Config}}{{.Subnet}} {{end}}"
+    subnets = _run(["docker", "network", "inspect", "--format", template, *networks]).split()
+    taken = [{"dst": subnet} for subnet in subnets if ":" not in subnet]
+    subnet = free_subnet(taken if why_missing("ip") else [*taken, *routes()], os.getpid())
+    net = str(subnet.network_address).removesuffix(".0")
+    return {"KVSTORE_NET": net, **dict.fromkeys(_PORT_VARIABLES, "0")}
 
 
 def _parse_container(inspected: dict[str, Any]) -> tuple[str, _Container] | None:

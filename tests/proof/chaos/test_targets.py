@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 from pathlib import Path
+from typing import Any
 
 import pytest
 
@@ -119,6 +121,34 @@ def test_an_unresponsive_docker_daemon_is_reported_with_its_own_error(
     monkeypatch.setattr(compose_target, "_run", answers_nothing)
     with pytest.raises(ConfigurationError, match="Is the docker daemon running"):
         ComposeTarget(file, 1)
+
+
+async def test_containers_get_a_subnet_and_ports_that_are_not_in_use(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    taken = "172.28.70.0/24 10.215.0.0/16 fd00::/64"
+    environments = []
+
+    def docker(command: list[str], *_: object, environment: Any = None, **__: object) -> str:
+        if "-p" in command:
+            environments.append(environment)
+        return taken if command[1:3] == ["network", "inspect"] else ""
+
+    monkeypatch.setenv("KVSTORE_NET", "172.28.70")
+    monkeypatch.setattr(shutil, "which", lambda name: None if name == "ip" else name)
+    monkeypatch.setattr(compose_target, "run_command", docker)
+    file = Path(__file__).parents[3] / "docker-compose.yml"
+    target = ComposeTarget(file, 1)
+    with pytest.raises(ConfigurationError, match="no container"):
+        await target.open(frozenset(), Path())
+    await target.close()
+    up, *others = environments
+    assert others == [up, up]
+    assert up["KVSTORE_NET"].startswith("172.31.")
+    # Docker picks a free port from a range by itself.
+    ports = re.findall(r'ports: \["127.0.0.1:(.*):\d+"', file.read_text())
+    variables = [port.strip("${").partition(":")[0] for port in ports if port != "7004-7009"]
+    assert [up[name] for name in variables] == ["0"] * 4
 
 
 def test_a_node_is_parsed_from_the_output_of_docker_inspect() -> None:

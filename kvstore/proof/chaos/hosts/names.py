@@ -84,8 +84,8 @@ def free_subnet(routes: Iterable[Mapping[str, Any]], pid: int) -> IPv4Network:
             if not any(subnet.overlaps(network) for network in taken):
                 return subnet
     raise ConfigurationError(
-        "no private /24 is free for --network namespaces: every one that was tried is in a route of"
-        " this machine (see `ip route show table all`); use --network proxy"
+        "no private /24 is free: every one that was tried is in a route of this machine (see"
+        " `ip route show table all`); use --network proxy, without --compose"
     )
 
 
