@@ -65,9 +65,8 @@ class ReplicaManager:
                 continue
             founders = cluster_map.partitions[partition_of(group)].founders
             logged_epoch = self._replayed.member_epoch(group, self._local_member.me)
-            replica = self._factory.create(
-                group, member, self._local_member.initial_voters(founders, member)
-            )
+            voters = self._local_member.initial_voters(founders, member)
+            replica = self._factory.create(group, member, voters, len(cluster_map.partitions))
             to_replay += replica.core.last_index - replica.core.applied
             if member_epoch_of(member) and logged_epoch != MemberEpoch(member):
                 # The log is ordered, so this precedes everything that the replica will write.

@@ -91,6 +91,7 @@ class NodeStorage:
             replayed=replayed,
             random=dependencies.random,
             sessions_max=dependencies.sessions_max,
+            unpacked_sessions=memory.unpacked_sessions,
         )
         monotonic_s = dependencies.clock.monotonic_s
         self.timed_log = TimedLog(self.log, monotonic_s)

@@ -133,20 +133,25 @@ class ReplicaFactory:
     random: Random
     sessions_max: int = SESSIONS_MAX
     """The session limit per partition. It must be the same on all nodes, and never change."""
+    unpacked_sessions: int = SESSIONS_MAX
+    """The most client sessions that all partitions together keep unpacked."""
 
-    def create(self, group: GroupId, me: MemberId, voters: frozenset[MemberId]) -> Replica:
+    def create(
+        self, group: GroupId, me: MemberId, voters: frozenset[MemberId], partitions: int = 1
+    ) -> Replica:
         """Creates this node's replica of `group`, from its persisted log and state if it has any.
 
-        `me` is its member id, and `voters` are the group's initial voters. Raises CorruptionError
-        if the state is quarantined or ahead of its log, or if the log has been compacted past the
-        applied index.
+        `me` is its member id, and `voters` are the group's initial voters. The cluster's
+        `partitions` get equal shares of `unpacked_sessions`. Raises CorruptionError if the state is
+        quarantined or ahead of its log, or if the log has been compacted past the applied index.
         """
         check_not_quarantined(self.engine, group)
         log, hard_state = self.replayed.take(group)
         log.reader = self.reader
-        state = (
-            None if group == META_GROUP else PartitionState(self.engine, group, self.sessions_max)
-        )
+        state = None
+        if group != META_GROUP:
+            unpacked_max = self.unpacked_sessions // partitions
+            state = PartitionState(self.engine, group, self.sessions_max, unpacked_max)
         generation = load_generation(self.engine, group)
         position = load_position(self.engine, group)
         drop_other_generations(self.engine, group, generation.number)

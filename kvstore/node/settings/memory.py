@@ -4,8 +4,8 @@ All shares together fit in the setting, with any number of peers and partitions,
 `--value-bytes-max` or `--pending-bytes-max` needs more. The caches, memtables and pending writes
 get less than two thirds. The other shares are for data in transit, and fill only while callers or
 peers are slow. What they leave unused is for the interpreter, connections, client sessions (about
-100 KiB per partition, storage/state/packed_sessions.py), the memtables that open engine snapshots
-pin, and the allocator's fragmentation.
+100 KiB per partition, plus `unpacked_sessions`), the memtables that open engine snapshots pin,
+and the allocator's fragmentation.
 """
 
 from __future__ import annotations
@@ -54,6 +54,8 @@ class MemoryPlan:
     """The changes that `Watch` streams have fetched and cannot send yet."""
     feeds_bytes: int
     """The index of recently changed keys, and the events collected for waiting long polls."""
+    unpacked_sessions: int
+    """How many sessions of active clients stay in their fast form, at about 300 bytes each."""
 
     @property
     def logs_bytes(self) -> int:
@@ -78,6 +80,7 @@ def memory_plan(settings: NodeSettings) -> MemoryPlan:
         peers_bytes=min(max(total * 5 // 64, 5 * limits.batch_bytes_max), _PEERS_BYTES_MAX),
         read_ahead_bytes=min(max(total // 64, 4 * limits.batch_bytes_max), MESSAGE_BYTES_MAX),
         feeds_bytes=min(total // 64, _FEEDS_BYTES_MAX),
+        unpacked_sessions=total // 4096,
     )
 
 

@@ -45,8 +45,8 @@ class PackedSessions:
     def __init__(self) -> None:
         self._rows = bytearray()
         self._count = 0
-        self._absent = b""
-        """The last client that was not found. A new client is looked up twice in a row."""
+        self._last: tuple[bytes, int, int, Session | None] | None = None
+        """The last search: client, offsets and session. A write looks its client up twice."""
 
     def __len__(self) -> int:
         return self._count
@@ -74,19 +74,19 @@ class PackedSessions:
             ]
         )
         self._count += 1
-        self._absent = b""
+        self._last = None
 
     def get(self, client: bytes) -> Session | None:
-        """Returns a copy of the session of `client`; None if there is none."""
-        return self._unpack(*self._find(client))
+        """Returns the session of `client`, which must not be changed; None if there is none."""
+        return self._look_up(client)[3]
 
     def pop(self, client: bytes) -> Session | None:
         """Removes and returns the session of `client`; None if there is none."""
-        start, end = self._find(client)
-        session = self._unpack(start, end)
+        _, start, end, session = self._look_up(client)
         if session is not None:
             del self._rows[start:end]
             self._count -= 1
+            self._last = None
         return session
 
     def with_large_results(self, through: int) -> list[bytes]:
@@ -96,16 +96,19 @@ class PackedSessions:
         rows = _ROW.iter_unpack(self._rows)
         return list(dict.fromkeys([row[0] for row in rows if row[4] and row[1] <= through]))
 
+    def _look_up(self, client: bytes) -> tuple[bytes, int, int, Session | None]:
+        if self._last is None or self._last[0] != client:
+            start, end = self._find(client)
+            self._last = client, start, end, self._unpack(start, end)
+        return self._last
+
     def _find(self, client: bytes) -> tuple[int, int]:
         """Returns the offsets of the start and the end of a client's rows; equal if it has none."""
-        if client == self._absent:
-            return 0, 0
         rows = self._rows
         start = 0 if rows.startswith(client) else rows.rfind(client)
         while start > 0 and start % _ROW_BYTES:  # these bytes only look like the client's id
             start = rows.rfind(client, 0, start - start % _ROW_BYTES + CLIENT_ID_BYTES)
         if start < 0:
-            self._absent = client
             return 0, 0
         end = start
         while rows.startswith(client, end):

@@ -39,8 +39,16 @@ class PartitionState:
     unreadable.
     """
 
-    def __init__(self, engine: Engine, group: GroupId, sessions_max: int = SESSIONS_MAX) -> None:
+    def __init__(
+        self,
+        engine: Engine,
+        group: GroupId,
+        sessions_max: int = SESSIONS_MAX,
+        unpacked_max: int = SESSIONS_MAX,
+    ) -> None:
         self.engine = engine
+        self._unpacked_max = unpacked_max
+        """The most sessions to keep unpacked. That affects only memory and speed."""
         self.sessions_max = sessions_max
         """The session limit. It must be the same on all replicas, and never change."""
         self.group = group
@@ -105,6 +113,7 @@ class PartitionState:
                 self.generation,
                 self._forgotten_through,
                 self.sessions_max,
+                self._unpacked_max,
             )
         return self._sessions
 

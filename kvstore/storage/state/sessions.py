@@ -23,6 +23,7 @@ not applied twice.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import islice
 from struct import Struct
 from typing import Final
 
@@ -41,10 +42,6 @@ with another limit would reach a different state.
 WINDOW: Final = 256
 """The limit on results kept per session."""
 
-_RECENT_MIN: Final = 32
-_RECENT_MAX: Final = 256
-"""Between rounds, all but the most recent sessions are packed to save memory. Unpacking costs CPU
-time, so the number of recent sessions rises when clients return, and falls when new ones come."""
 _SEQUENCE: Final = Struct(">Q")
 _VALUE: Final = Struct("<QQ")
 _KEY_BYTES: Final = CLIENT_ID_BYTES + _SEQUENCE.size
@@ -66,6 +63,7 @@ class SessionTable:
         generation: int,
         forgotten_through: Index,
         sessions_max: int = SESSIONS_MAX,
+        unpacked_max: int = SESSIONS_MAX,
     ) -> None:
         """Loads the sessions; raises CorruptionError if a record is invalid."""
         self._engine = engine
@@ -73,7 +71,11 @@ class SessionTable:
         self._prefix = keyspace_prefix(group, generation, Keyspace.SESSIONS)
         self._recent: dict[bytes, Session] = {}
         """The sessions that wrote last, by client id, least recently written first."""
-        self._recent_max = _RECENT_MIN
+        self._recent_min = sessions_max // 64
+        self._recent_max = min(sessions_max, unpacked_max)
+        self._recent_limit = self._recent_min
+        """Between rounds, all but this many sessions are packed to save memory. Unpacking costs
+        CPU time, so the limit rises when clients return, and falls when new ones come."""
         self._packed = PackedSessions()
         """The other sessions. All of them were written before those in `_recent`."""
         self._pending_puts: dict[tuple[bytes, int], bytes] = {}
@@ -100,7 +102,7 @@ class SessionTable:
         self._undo_forgotten = self.forgotten_through
         self._pending_puts = {}
         self._pending_deletes = []
-        self._pack(min(self._recent_max, self._sessions_max // 2))
+        self._pack(self._recent_limit)
 
     def rollback(self) -> None:
         """Undoes all changes since the last `commit`."""
@@ -146,11 +148,11 @@ class SessionTable:
         session = self._take(client)
         if session is None:
             session = Session()
-            self._recent_max = max(self._recent_max - 1, _RECENT_MIN)
+            self._recent_limit = max(self._recent_limit - 1, self._recent_min)
             if len(self) >= self._sessions_max:
                 self._evict_oldest()
         elif not is_recent:
-            self._recent_max = min(self._recent_max + 1, _RECENT_MAX)
+            self._recent_limit = min(self._recent_limit + 1, self._recent_max)
         session.lowest = max(session.lowest, request_id.lowest)
         session.last_index = index
         if session.kept:
@@ -219,7 +221,7 @@ class SessionTable:
     def _pack(self, recent_max: int) -> None:
         """Packs all but the `recent_max` most recently written sessions."""
         if len(self._recent) > recent_max:
-            for client in list(self._recent)[: len(self._recent) - recent_max]:
+            for client in list(islice(self._recent, len(self._recent) - recent_max)):
                 self._packed.add(client, self._recent.pop(client))
 
     def _key(self, client: bytes, sequence: int) -> bytes:

@@ -36,6 +36,7 @@ def test_the_default_plan_is_the_documented_one() -> None:
         80 * MIB,
         16 * MIB,
         16 * MIB,
+        256 << 10,
     )
 
 
@@ -53,7 +54,7 @@ def test_all_shares_together_fit_in_the_setting_even_with_1024_partitions() -> N
         plan = memory_plan(settings_with(memory_bytes=f"{mib}MiB"))
         of_other_callers_and_streams = plan.responses_bytes
         total = sum(astuple(plan)) + 1023 * plan.log_cache_bytes + of_other_callers_and_streams
-        assert total <= mib * MIB, mib
+        assert total - plan.unpacked_sessions <= mib * MIB, mib  # a count, not a share
 
 
 def test_the_pending_write_quota_scales_with_memory_unless_it_is_set() -> None:

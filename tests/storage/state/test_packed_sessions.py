@@ -41,15 +41,18 @@ def test_a_full_table_takes_about_a_hundred_kibibytes_also_after_a_restart() -> 
         tracemalloc.stop()
 
 
-def test_active_clients_stay_unpacked_until_new_clients_replace_them() -> None:
+@pytest.mark.parametrize(("unpacked_max", "unpacked"), [(SESSIONS_MAX, 1500), (100, 100)])
+def test_active_clients_stay_unpacked_within_a_limit_until_new_clients_replace_them(
+    unpacked_max: int, unpacked: int
+) -> None:
     engine, random = MemoryEngine(), Random(0)
-    table = SessionTable(engine, GROUP, 0, Index(0))
-    active = [random.randbytes(16) for _ in range(200)]
+    table = SessionTable(engine, GROUP, 0, Index(0), unpacked_max=unpacked_max)
+    active = [random.randbytes(16) for _ in range(1500)]
     for index, client in enumerate(active * 2, 1):
         table.store(RequestId(client, index, index, index), Index(index), b"")
         write(engine, table)
-    assert len(table._packed) == 0
-    for index in range(401, 601):
+    assert len(table) - len(table._packed) == unpacked
+    for index in range(3001, 4501):
         table.store(RequestId(random.randbytes(16), 1, 1, index), Index(index), b"")
         write(engine, table)
     assert len(table) - len(table._packed) == 32
