@@ -118,7 +118,7 @@ class SnapshotChunkWriter:
             raise CodecError("a snapshot ends a range that was not listed")
         for key, found in self._listed.items():
             if found in obsolete:
-                batch.delete(key)
+                batch.delete(key, None)
         return self._read_from(self._range_end)
 
     def _read_from(self, start: bytes) -> EnginePage:

@@ -174,7 +174,7 @@ class PartitionChanges:
         for key, before, after in self._records.changes():
             changed.append(key)
             if after is None:
-                batch.delete(state.data_prefix + key)
+                batch.delete(state.data_prefix + key, len(before or b""))
             else:
                 batch.put(state.data_prefix + key, after)
             old, new = _expiry_of(before), _expiry_of(after)

@@ -1,9 +1,9 @@
 """A bounded cache of record headers, so that many writes need not read the old record.
 
 A `PackedHeader` is one integer that holds what a write must know about the record that it
-replaces: the version, the create revision and the expiry time. Headers are packed because the
-cache holds hundreds of thousands of them. An integer takes a third of the memory of a tuple,
-and the garbage collector need not trace it.
+replaces: the version, the create revision, the expiry time and the approximate size. Headers are
+packed because the cache holds hundreds of thousands of them. An integer takes a third of the memory
+of a tuple, and the garbage collector need not trace it.
 """
 
 from __future__ import annotations
@@ -25,38 +25,47 @@ RECORDS_PER_READ: Final = 256
 _ENTRY_BYTES: Final = 144
 """The approximate overhead per entry, besides the key: objects and their share of the dict."""
 
-# Most records: create revision | 24 bits of version | 0, usually one machine word.
-# With a TTL or a higher version: expiry ms | 64 bits of create revision | 64 bits of version | 1.
-_SHORT_VERSION_MAX: Final = (1 << 24) - 1
+# Most records: create revision | 19 bits of version | 5 bits of size | 0, usually one machine word.
+# Others: expiry ms | 64 bits of create revision | 64 bits of version | 5 bits of size | 1.
+# The size is stored as its bit length.
+_SHORT_VERSION_MAX: Final = (1 << 19) - 1
 _U64_MAX: Final = (1 << 64) - 1
 
 
-def pack_header(version: int, create_revision: int, expiry_ms: int) -> PackedHeader:
-    """Packs a record's header into one integer. `expiry_ms` is 0 for a record without a TTL."""
+def pack_header(version: int, create_revision: int, expiry_ms: int, size: int) -> PackedHeader:
+    """Packs a record's header and size into one integer. `expiry_ms` is 0 without a TTL."""
+    low = version << 6 | size.bit_length() << 1
     if not expiry_ms and version <= _SHORT_VERSION_MAX:
-        return PackedHeader(create_revision << 25 | version << 1)
-    return PackedHeader(((expiry_ms << 64 | create_revision) << 64 | version) << 1 | 1)
+        return PackedHeader(create_revision << 25 | low)
+    return PackedHeader((expiry_ms << 64 | create_revision) << 70 | low | 1)
 
 
-def unpack_header(header: PackedHeader) -> tuple[int, int, int]:
-    """Unpacks a header into version, create revision and expiry ms; all 0 for ABSENT."""
+def unpack_header(header: PackedHeader) -> tuple[int, int, int, int]:
+    """Unpacks a header into version, create revision, expiry ms and size; all 0 for ABSENT.
+
+    The size is between 0.75 and 1.5 times the record's.
+    """
+    size = 3 << (header >> 1 & 31) >> 2
     if not header & 1:
-        return header >> 1 & _SHORT_VERSION_MAX, header >> 25, 0
-    return header >> 1 & _U64_MAX, header >> 65 & _U64_MAX, header >> 129
+        return header >> 6 & _SHORT_VERSION_MAX, header >> 25, 0, size
+    return header >> 6 & _U64_MAX, header >> 70 & _U64_MAX, header >> 134, size
 
 
-def header_after_put(header: PackedHeader, revision: int) -> tuple[int, int, int, PackedHeader]:
-    """Computes the effect of a put at `revision` on the record with `header`.
+def header_after_put(
+    header: PackedHeader, revision: int, size: int
+) -> tuple[int, int, int, PackedHeader]:
+    """Computes the effect of a put of `size` bytes at `revision` on the record with `header`.
 
     Returns the new version, the create revision, the old expiry time (0 if none) and the new
     header.
     """
     if not header:
-        return 1, revision, 0, PackedHeader(revision << 25 | 2)
-    if not header & 1 and header >> 1 & _SHORT_VERSION_MAX < _SHORT_VERSION_MAX:  # common case
-        return (header >> 1 & _SHORT_VERSION_MAX) + 1, header >> 25, 0, PackedHeader(header + 2)
-    version, create_revision, expiry_ms = unpack_header(header)
-    return version + 1, create_revision, expiry_ms, pack_header(version + 1, create_revision, 0)
+        return 1, revision, 0, PackedHeader(revision << 25 | 64 | size.bit_length() << 1)
+    version = (header >> 6 & _SHORT_VERSION_MAX) + 1
+    if not header & 1 and version <= _SHORT_VERSION_MAX:  # common case
+        return version, header >> 25, 0, PackedHeader((header | 63) + 1 + 2 * size.bit_length())
+    version, created, expiry_ms, _ = unpack_header(header)
+    return version + 1, created, expiry_ms, pack_header(version + 1, created, 0, size)
 
 
 class HeaderCache:
@@ -120,7 +129,7 @@ class HeaderCache:
                     if len(record) < HEADER_BYTES or record[0] != RECORD_FORMAT:
                         raise CorruptionError(f"the record under engine key {key!r} is unreadable")
                     _, version, create_revision, _, expiry_ms = HEADER.unpack_from(record)
-                    self.young[key] = pack_header(version, create_revision, expiry_ms)
+                    self.young[key] = pack_header(version, create_revision, expiry_ms, len(record))
         except BaseException:
             self.forget(keys)
             raise

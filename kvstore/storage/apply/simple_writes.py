@@ -7,7 +7,7 @@ from typing import Final
 
 from kvstore.cluster.ids import Index
 from kvstore.codec.command import BODY_AT, Command, OperationKind
-from kvstore.codec.record import HEADER, RECORD_FORMAT
+from kvstore.codec.record import HEADER, HEADER_BYTES, RECORD_FORMAT
 from kvstore.codec.results import REVISIONS_AT, encode_results
 from kvstore.codec.watch.events import events_of_command
 from kvstore.storage.apply.header_cache import ABSENT, PackedHeader, header_after_put, unpack_header
@@ -71,12 +71,12 @@ class SimpleWrites:
             if kind == _PUT:
                 revision += 1
                 version, create_revision, expiry_ms, headers[key] = header_after_put(
-                    headers[key], revision
+                    headers[key], revision, HEADER_BYTES + len(value)
                 )
                 put(key, pack(RECORD_FORMAT, version, create_revision, revision, 0) + value)
                 revisions.append(revision)
             else:
-                version, _, expiry_ms = unpack_header(headers[key])
+                version, _, expiry_ms, size = unpack_header(headers[key])
                 is_early = kind == _EXPIRE and (
                     # The key has since got another TTL, or is gone.
                     expiry_ms != _U64.unpack(value)[0] or expiry_ms > self.clock_ms
@@ -86,7 +86,7 @@ class SimpleWrites:
                     continue
                 revision += 1
                 headers[key] = ABSENT
-                delete(key)
+                delete(key, size)
                 revisions.append(revision)
             if expiry_ms:
                 delete(expiry_key(self._state.expiries.prefix, expiry_ms, command.keys[position]))

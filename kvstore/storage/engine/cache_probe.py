@@ -1,4 +1,4 @@
-"""Finds the keys whose reads would wait for a slow disk, and samples latencies and sizes."""
+"""Finds the keys whose reads would wait for a slow disk, and samples latencies."""
 
 from __future__ import annotations
 
@@ -15,7 +15,6 @@ _KEYS_PER_SAMPLE: Final = 16
 """Of a long list of keys, one in this many is looked up to find out whether the disk is slow."""
 _PROBED_BYTES_MAX: Final = 16 << 20
 """Looking up a cached key copies its value. After this many bytes, keys count as uncached."""
-_SAMPLED_BYTES_MAX: Final = 4 << 20
 
 
 class CacheProbe:
@@ -36,26 +35,6 @@ class CacheProbe:
         if latency.take_turn() or (not is_slow and len(keys) > 2 * _KEYS_PER_SAMPLE):
             is_slow = self._has_slow_read(prefix, keys[::_KEYS_PER_SAMPLE]) or is_slow
         return list(self._cache_misses(prefix, keys)) if is_slow else []
-
-    def average_value_bytes(self, keys: Sequence[bytes]) -> int | None:
-        """Returns the average size of the values of `keys`; a missing key counts as empty.
-
-        A few values may hold most of the bytes, so all are read, in random order, until they
-        exceed _SAMPLED_BYTES_MAX. While the disk is slow, only cached keys count, and the result
-        is None if there are none.
-        """
-        total = count = 0
-        for key in sorted(keys, key=hash):
-            may_exist, value = self._look_up(key, True)
-            if may_exist and not value:
-                if self._latency.is_slow:
-                    continue
-                with contextlib.suppress(Exception):  # an estimate must not fail a write
-                    value = self._get(key)
-            total, count = total + len(value or b""), count + 1
-            if total > _SAMPLED_BYTES_MAX:
-                break
-        return total // count if count else None
 
     def _cache_misses(self, prefix: bytes, keys: Sequence[bytes]) -> Iterator[bytes]:
         look_up, size = self._look_up, 0

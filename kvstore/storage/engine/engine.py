@@ -71,8 +71,11 @@ class WriteBatch(Protocol):
     def put(self, key: bytes, value: bytes, /) -> None:
         """Sets `key` to `value`."""
 
-    def delete(self, key: bytes, /) -> None:
-        """Removes `key` if it is there."""
+    def delete(self, key: bytes, size: int | None = 0, /) -> None:
+        """Removes `key` if it is there.
+
+        `size` estimates the space that this frees: 0 for a tiny value, and None if unknown.
+        """
 
     def delete_range(self, start: bytes, end: bytes, size: int | None = None, /) -> None:
         """Removes every key in start ≤ key < end; raises ValueError when start > end.

@@ -24,7 +24,7 @@ class _Batch:
         self.changes.append((key, value, None))
         self._bytes += len(key) + len(value)
 
-    def delete(self, key: bytes, /) -> None:
+    def delete(self, key: bytes, size: int | None = 0, /) -> None:
         self.changes.append((key, None, None))
         self._bytes += len(key)
 

@@ -21,7 +21,6 @@ import structlog
 
 from kvstore.errors import KVStoreError
 from kvstore.storage.engine.garbage import GarbageTracker, PendingDeletes, TableFile
-from kvstore.storage.engine.keys import is_data_key
 
 CHECK_INTERVAL_S: Final = 5.0
 """The minimum time between checks for work."""
@@ -103,15 +102,13 @@ class Reclaimer:
         self._thread = Thread(target=self._run, name="kvstore-reclaim", daemon=True)
 
     def record_deletes(
-        self, keys: Iterable[bytes], value_bytes: int | None, ranges: Iterable[DeletedRange]
+        self, keys: Iterable[bytes], sizes: Iterable[int | None], ranges: Iterable[DeletedRange]
     ) -> None:
         """Queues the keys and ranges that a write has deleted, to estimate the space to reclaim.
 
-        `value_bytes` is the average size of the users' values among `keys`; None if unknown.
+        `sizes` has the size of each key's value; None if unknown.
         """
-        self._keys.extend(
-            [(key[:_KEY_BYTES_MAX], value_bytes if is_data_key(key) else 0) for key in keys]
-        )
+        self._keys.extend(zip([key[:_KEY_BYTES_MAX] for key in keys], sizes, strict=True))
         self._ranges.extend(ranges)
 
     def start(self) -> None:

@@ -116,11 +116,12 @@ _MANIFEST_BYTES_MAX: Final = 16 << 20
 class RocksBatch:
     """Implements `WriteBatch`. `put` is the native method where possible, as this is a hot path."""
 
-    __slots__ = ("deleted_keys", "deleted_ranges", "native", "put", "put_keys")
+    __slots__ = ("deleted_keys", "deleted_ranges", "deleted_sizes", "native", "put", "put_keys")
 
     def __init__(self, *, lists_puts: bool) -> None:
         self.native = native = NativeBatch(raw_mode=True)
         self.deleted_keys: list[bytes] = []
+        self.deleted_sizes: list[int | None] = []
         self.deleted_ranges: list[DeletedRange] = []
         self.put_keys: list[bytes] | None = None
         """The keys that were put, if the batch `lists_puts`."""
@@ -129,10 +130,11 @@ class RocksBatch:
             self.put_keys = []
             self.put = _recording_put(native.put, self.put_keys.append)
 
-    def delete(self, key: bytes, /) -> None:
+    def delete(self, key: bytes, size: int | None = 0, /) -> None:
         """Removes `key` if it exists, and records it so that its space can be reclaimed."""
         self.native.delete(key)
         self.deleted_keys.append(key)
+        self.deleted_sizes.append(size)
 
     def delete_range(self, start: bytes, end: bytes, size: int | None = None, /) -> None:
         """Implements `WriteBatch.delete_range`."""
@@ -381,11 +383,8 @@ class RocksEngine:
         """Writes `batch` atomically, and updates the tracking of tombstones and garbage."""
         if not isinstance(batch, RocksBatch):
             raise TypeError("a batch is written by the engine that made it")
-        value_bytes: int | None = None
         ranges: list[DeletedRange] = []
         if self._reclaimer is not None:  # sizes can be read only before the write
-            if values := [key for key in batch.deleted_keys if is_data_key(key)]:
-                value_bytes = self._probe.average_value_bytes(values)
             ranges = [self._with_size(*each) for each in batch.deleted_ranges]
         if batch.put_keys is not None:
             self._empty.record_puts(batch.put_keys)
@@ -396,7 +395,7 @@ class RocksEngine:
         except Exception as problem:
             raise self._write_error(problem) from problem
         if self._reclaimer is not None:
-            self._reclaimer.record_deletes(batch.deleted_keys, value_bytes, ranges)
+            self._reclaimer.record_deletes(batch.deleted_keys, batch.deleted_sizes, ranges)
         self._deleted += batch.deleted_keys
         if len(self._deleted) >= _DELETED_MAX:
             self._find_tombstones()

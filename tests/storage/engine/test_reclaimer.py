@@ -7,11 +7,14 @@ import time
 from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
+from unittest import mock
 
 import pytest
 
 from kvstore.cluster.ids import GroupId
 from kvstore.errors import ResourceExhausted
+from kvstore.storage.apply import applier
+from kvstore.storage.apply.header_cache import HeaderCache
 from kvstore.storage.engine.garbage import GarbageTracker, TableFile
 from kvstore.storage.engine.keys import Keyspace, keyspace_prefix
 from kvstore.storage.engine.reclaimer import (
@@ -22,6 +25,8 @@ from kvstore.storage.engine.reclaimer import (
     Reclaimer,
 )
 from kvstore.storage.engine.rocks_engine import RocksEngine
+from kvstore.storage.state.partition_state import PartitionState
+from tests.storage import commands
 
 MIB = 1 << 20
 RESERVE_BYTES = 128 * MIB
@@ -93,7 +98,8 @@ class FakeEngine:
         self.is_asked_to_reopen = True
 
     def delete(self, numbers: range | list[int], section: Keyspace = Keyspace.DATA) -> None:
-        self.clock.reclaimer.record_deletes([key(number, section) for number in numbers], None, [])
+        sizes = [None if section is Keyspace.DATA else 0] * len(numbers)
+        self.clock.reclaimer.record_deletes([key(number, section) for number in numbers], sizes, [])
 
     def files_between(self, start: bytes, end: bytes) -> list[int]:
         return [at for at, f in enumerate(self.table_files()) if f.first < end and start <= f.last]
@@ -117,7 +123,7 @@ def test_only_files_with_many_deletes_are_compacted_at_once(fake: FakeEngine) ->
 
 
 def test_a_deleted_range_is_compacted_in_bounded_steps(fake: FakeEngine) -> None:
-    fake.clock.reclaimer.record_deletes([], None, [(key(0), key(100 * ENTRIES), None)])
+    fake.clock.reclaimer.record_deletes([], [], [(key(0), key(100 * ENTRIES), None)])
     fake.clock.run(60)
     steps = fake.files_of_steps()
     assert [file for step in steps for file in step] == list(range(100))
@@ -145,7 +151,7 @@ def test_an_hour_of_locks_rewrites_files_only_on_a_full_disk(free_bytes, steps_m
     fake = FakeEngine()
     fake.clock.free_bytes = free_bytes
     for _ in range(720):
-        fake.clock.reclaimer.record_deletes([key(7), key(7, Keyspace.SESSIONS)], 50, [])
+        fake.clock.reclaimer.record_deletes([key(7), key(7, Keyspace.SESSIONS)], [50, 0], [])
         fake.clock.run(5, step_s=5)
     assert steps_max // 2 <= len(fake.compacted) <= steps_max
 
@@ -231,7 +237,7 @@ def test_ninety_percent_of_the_space_is_reclaimed_a_minute_after_deleting_all_ke
         batch.delete_range(key(0), key(count))
     else:
         for number in range(count):
-            batch.delete(key(number))
+            batch.delete(key(number), 4 * MIB // count)
     engine.write(batch)
     engine._reclaimer = None
     if way == "before the start":
@@ -261,7 +267,7 @@ def compactions_after(engine: RocksEngine, changes) -> int:
 @pytest.mark.parametrize(
     "delete",
     [
-        lambda batch: batch.delete(key(1) + b"lock"),
+        lambda batch: batch.delete(key(1) + b"lock", 6),
         lambda batch: batch.delete_range(key(1) + b"a", key(1) + b"z"),
         lambda batch: batch.delete_range(key(1) + b"a", key(1) + b"z", 20),
     ],
@@ -278,22 +284,36 @@ def test_one_large_value_among_many_small_ones_is_reclaimed(engine: RocksEngine)
     batch.put(key(1) + b"large", os.urandom(MIB))
     engine.write(batch)
     before = fill(engine, 10_000)
-    assert compactions_after(engine, [lambda batch: batch.delete(key(1) + b"large")]) == 1
+    assert compactions_after(engine, [lambda batch: batch.delete(key(1) + b"large", MIB)]) == 1
     assert engine.int_property("total-sst-files-size") < before - MIB * 0.9
 
 
-def test_a_large_value_is_reclaimed_if_it_is_deleted_with_many_small_ones(engine) -> None:
-    def delete(batch) -> None:
-        for number in range(1000):
-            batch.delete(key(number))
-        batch.delete(key(500) + b"large")
+@pytest.mark.parametrize("way", ["cached headers", "read headers", "general path"])
+@pytest.mark.parametrize("deletes_large", [False, True])
+def test_deleting_many_small_values_rewrites_a_file_only_for_a_large_one_among_them(
+    engine: RocksEngine, monkeypatch: pytest.MonkeyPatch, way: str, deletes_large: bool
+) -> None:
+    def apply(operations: list[commands.Operation]) -> None:
+        entry = state.applied_index + 1, commands.command(operations)
+        commands.apply_commands(engine, [(state, [entry])], headers)
 
-    batch = engine.new_batch()
-    batch.put(key(500) + b"large", os.urandom(MIB))
-    engine.write(batch)
-    before = fill(engine, 40_000)
-    assert compactions_after(engine, [delete]) == 1
-    assert engine.int_property("total-sst-files-size") < before - MIB * 0.9
+    state = PartitionState(engine, GroupId(1))
+    headers = None if way == "read headers" else HeaderCache()
+    names = [b"%d" % number for number in range(1000)]
+    apply([*map(commands.put, names), commands.put(b"large", os.urandom(MIB))])
+    before, clock = fill(engine, 4), ReclaimerDriver(engine)
+    deletes = list(map(commands.delete, names + [b"large"] * deletes_large))
+    if way == "general path":
+        monkeypatch.setattr(applier, "needs_only_headers", lambda *_: False)
+    with (
+        mock.patch.object(engine, "_reclaimer", clock.reclaimer),
+        mock.patch.object(engine._probe, "_look_up") as look_up,
+    ):
+        apply(deletes)
+    assert not look_up.called, "the engine reads no value to learn its size"
+    clock.run(60)
+    after = engine.int_property("total-sst-files-size")
+    assert after < before - MIB * 0.9 if deletes_large else after == before
 
 
 @pytest.mark.parametrize("level", [0, 6])

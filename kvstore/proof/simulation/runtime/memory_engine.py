@@ -26,7 +26,7 @@ class MemoryBatch:
         """Adds a put to the batch."""
         self.changes.append((key, value))
 
-    def delete(self, key: bytes, /) -> None:
+    def delete(self, key: bytes, size: int | None = 0, /) -> None:
         """Adds a delete to the batch."""
         self.changes.append((key, None))
 
