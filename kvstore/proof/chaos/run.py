@@ -237,7 +237,8 @@ class ChaosRun:
             if self._stop.is_set():
                 break
             await rounds.run(round_, self._wait)
-        await self._wait(self.left_s)
+        if self.left_s:
+            await self._wait(self.left_s)
         self.phase = "checking the nodes"
         await rounds.raise_if_node_crashed()
 
