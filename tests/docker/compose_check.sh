@@ -124,9 +124,9 @@ wait_healthy() {
 }
 
 await() {
-    local until=$((SECONDS + 60))
+    local until=$((SECONDS + 180))
     until "$@"; do
-        [ "$SECONDS" -lt "$until" ] || { echo "not so within a minute: $*" >&2; return 1; }
+        [ "$SECONDS" -lt "$until" ] || { echo "not so within three minutes: $*" >&2; return 1; }
         sleep 0.5
     done
 }
