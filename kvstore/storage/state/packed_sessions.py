@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections import Counter
+from collections.abc import Sequence
 from dataclasses import dataclass, field
 from struct import Struct
 from typing import Final
@@ -42,9 +43,10 @@ class PackedSessions:
     searching all rows takes about 15 µs.
     """
 
-    def __init__(self) -> None:
-        self._rows = bytearray()
-        self._count = 0
+    def __init__(self, sessions: Sequence[tuple[bytes, Session]] = ()) -> None:
+        """Packs clients with their `sessions`, which must be in the order of `last_index`."""
+        self._rows = bytearray(_pack(sessions))
+        self._count = len(sessions)
         self._last: tuple[bytes, int, int, Session | None] | None = None
         """The last search: client, offsets and session. A write looks its client up twice."""
 
@@ -67,12 +69,7 @@ class PackedSessions:
         if at and self._last_index(at - _ROW_BYTES) > session.last_index:
             offsets = range(0, at, _ROW_BYTES)
             at = bisect_right(offsets, session.last_index, key=self._last_index) * _ROW_BYTES
-        self._rows[at:at] = b"".join(
-            [
-                _ROW.pack(client, session.last_index, session.lowest, each, each in session.large)
-                for each in session.kept
-            ]
-        )
+        self._rows[at:at] = _pack([(client, session)])
         self._count += 1
         self._last = None
 
@@ -127,3 +124,13 @@ class PackedSessions:
     def _last_index(self, offset: int) -> int:
         last_index: int = _ROW.unpack_from(self._rows, offset)[1]
         return last_index
+
+
+def _pack(sessions: Sequence[tuple[bytes, Session]]) -> bytes:
+    return b"".join(
+        [
+            _ROW.pack(client, session.last_index, session.lowest, each, each in session.large)
+            for client, session in sessions
+            for each in session.kept
+        ]
+    )

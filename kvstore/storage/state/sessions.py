@@ -248,17 +248,18 @@ class SessionTable:
                     raise CorruptionError(f"the session record under {key!r} is unreadable")
                 index, lowest = _VALUE.unpack_from(value)
                 client = key[prefix_length : prefix_length + CLIENT_ID_BYTES]
-                session = sessions.setdefault(client, Session())
-                session.lowest = max(session.lowest, lowest)
-                session.last_index = max(session.last_index, index)
                 (sequence,) = _SEQUENCE.unpack_from(key, prefix_length + CLIENT_ID_BYTES)
-                session.kept.append(sequence)
+                if (session := sessions.get(client)) is None:
+                    session = sessions[client] = Session(lowest or 1, index, [sequence])
+                else:
+                    session.lowest = max(session.lowest, lowest)
+                    session.last_index = max(session.last_index, index)
+                    session.kept.append(sequence)
                 if is_large(value[_VALUE.size :]):
                     session.large += (sequence,)
             more = page.more
             start = page.keys[-1] + b"\0" if page.keys else end
-        for client, session in sorted(sessions.items(), key=lambda each: each[1].last_index):
-            self._packed.add(client, session)
+        self._packed = PackedSessions(sorted(sessions.items(), key=lambda each: each[1].last_index))
 
 
 _EMPTY_SESSION: Final = Session()
