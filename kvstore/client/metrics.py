@@ -6,12 +6,12 @@ import time
 from collections import Counter
 from collections.abc import Awaitable
 from itertools import chain
-from typing import Any, Final
+from typing import Final
 
-from kvstore.client.transport.channel import Channel, OpenChannel, report_silence
+from kvstore.client.transport.channel import Channel, ChannelAdapter, NodeChannel, OpenChannel
 from kvstore.generated.kvstore.v1 import kv_pb2
 from kvstore.net.methods import Method, Q, R
-from kvstore.net.status import CallFailed, Code
+from kvstore.net.status import CallFailed
 from kvstore.system.exposition import Labels, MetricKind, MetricValue, metric_lines
 from kvstore.system.histogram import Histogram
 
@@ -87,36 +87,16 @@ class ClientMetrics:
                     self.refusals[name.removeprefix(_STATUS).lower(),] += 1
 
 
-class _MeasuredChannel:
+class _MeasuredChannel(ChannelAdapter):
     """A Channel that records the duration or failure of each call."""
 
     def __init__(self, channel: Channel, metrics: ClientMetrics) -> None:
+        super().__init__(channel)
         self._metrics = metrics
-        self._channel = channel
-        self.is_ready = channel.is_ready
-        self.is_down = channel.is_down
-        self.connected = channel.connected
-        self.close = channel.close
 
-    def __getattr__(self, name: str) -> Any:
-        """Passes on the optional members of the channel."""
-        return getattr(self._channel, name)
-
-    @property
-    def on_silence(self) -> Any:
-        """See `DirectChannel.on_silence`."""
-        return getattr(self._channel, "on_silence", None)
-
-    @on_silence.setter
-    def on_silence(self, callback: Any) -> None:
-        report_silence(self._channel, callback)
-
-    async def open_tunnel(self, node_id: str) -> Channel:
+    async def open_tunnel(self, node_id: str) -> NodeChannel:
         """Opens a tunnel like `DirectChannel.open_tunnel`, and measures its calls too."""
-        open_tunnel = getattr(self._channel, "open_tunnel", None)
-        if open_tunnel is None:
-            raise CallFailed(Code.UNIMPLEMENTED, "this transport has no tunnels")
-        return _MeasuredChannel(await open_tunnel(node_id), self._metrics)
+        return _MeasuredChannel(await super().open_tunnel(node_id), self._metrics)
 
     def call(self, method: Method[Q, R], request: Q, timeout_s: float) -> Awaitable[R]:
         """Implements `Channel.call`: forwards the call and measures it."""

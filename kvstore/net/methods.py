@@ -52,10 +52,10 @@ class Method(Generic[Q, R]):
         """Whether calls are expected to wait for most of their timeout. A connection that carries
         only such calls is pinged rarely."""
         self.on_progress: Callable[[], None] | None = None
-        """Called whenever a part of a large response arrives."""
+        """Called whenever a part of a large request leaves, or one of a response arrives."""
 
     def reporting(self, on_progress: Callable[[], None]) -> Method[Q, R]:
-        """Returns a copy of this RPC whose calls report the parts of large responses."""
+        """Returns a copy of this RPC whose calls report the parts of large messages."""
         method = copy(self)
         method.on_progress = on_progress
         return method

@@ -286,6 +286,7 @@ class Node:
             round_times=self._round_times,
             slowest_log_write_s=lambda: self._storage.timed_log.slowest_s,
             unfit_reason=lambda: self._fitness_guard.unfit_reason,
+            is_disk_stuck=lambda: self._disk_guard.is_stuck,
             links=lambda: self._fitness_guard.links(),  # noqa: PLW0108 - the guard is created later
             rebuilds=lambda: self._directory.rebuilds,
             addresses=self._peers.addresses,

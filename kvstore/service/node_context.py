@@ -44,6 +44,8 @@ class NodeContext:
     """Returns the warnings about this machine that the node's status shows."""
     links: Callable[[], Sequence[LinkStatus]] = tuple
     """Returns the links from this node's peers, and its faulty links to them."""
+    is_disk_stuck: Callable[[], bool] = bool
+    """Returns whether a write to the commit log hangs."""
     machine: str = ""
     """An id that all nodes of this machine share; empty if unknown."""
     zone: str | None = None

@@ -13,7 +13,7 @@ from random import Random
 from typing import Any
 
 from kvstore.client import AsyncClient
-from kvstore.client.transport.channel import BATCH, GET_MAP
+from kvstore.client.transport.channel import BATCH, GET_MAP, STATUS
 from kvstore.codec.results import CommandOutcome, encode_refusal
 from kvstore.generated.kvstore.v1 import admin_pb2, kv_pb2
 from kvstore.net.methods import Method
@@ -24,7 +24,6 @@ from kvstore.proof.simulation.runtime.trace import RunTrace
 from tests.client.fake_cluster import FakeCluster, FakeNode
 
 WRITE = kv_pb2.SECTION_KIND_WRITE
-RUN_S_MAX = 600
 SILENT_S = 2.0
 """How long the connection to a silent node lasts."""
 LATE_S = 3.0
@@ -88,6 +87,8 @@ class MemoryChannel:
     async def call(self, method: Method[Any, Any], request: Any, timeout_s: float) -> Any:
         if method.path == BATCH.path:
             return await self._world.batch(self._node, request, timeout_s)
+        if method.path == STATUS.path:
+            return self._world.status(self._node)
         assert method is GET_MAP
         return admin_pb2.GetMapResponse(map=self._world.cluster.map_message())
 
@@ -101,6 +102,7 @@ class World:
             node._port_reservation.close()
         self.random = Random(seed)
         self.faults = faults
+        self.run_s_max = 600
         self.sent: list[kv_pb2.BatchRequest] = []
         """All Batch calls with writes."""
         self.timeouts_s: list[float] = []
@@ -124,10 +126,20 @@ class World:
         """Runs `main` to completion, and then applies the delayed writes."""
         task = self.loop.spawn(main())
         try:
-            assert self._kernel.run_until(RUN_S_MAX * NS_PER_S, task.done), "`main` did not finish"
+            assert self._kernel.run_until(self.run_s_max * NS_PER_S, task.done), (
+                "`main` did not finish"
+            )
             self._kernel.run_until(self._kernel.now_ns + int(2 * LATE_S * NS_PER_S))
         finally:
             self._kernel.shut_down()
+
+    def status(self, node: FakeNode) -> admin_pb2.StatusResponse:
+        """Returns the status of a node that has applied all its entries."""
+        status = admin_pb2.StatusResponse()
+        for number, partition in enumerate(self.cluster.partitions):
+            role = "leader" if partition.leader == node.replica else "follower"
+            status.replicas.add(group_id=number + 1, role=role)
+        return status
 
     async def batch(
         self, node: FakeNode, request: kv_pb2.BatchRequest, timeout_s: float

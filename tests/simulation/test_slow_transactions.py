@@ -12,7 +12,7 @@ from kvstore import KVStoreError, TransactionConflict
 from kvstore.client.txn import pieces
 from kvstore.codec.command import OperationKind
 from kvstore.control import intent_resolver
-from tests.simulation.stage import _Gate, a_stage, replica_of
+from tests.simulation.stage import _Gate, a_stage, key_in, replica_of
 from tests.simulation.test_large_transactions import (
     COMMIT,
     PREPARE,
@@ -76,11 +76,27 @@ def test_a_commit_that_makes_progress_outlasts_all_timeouts_and_a_change_of_lead
     assert values(slow, TAGGED) == {b"new"}
 
 
-def test_a_commit_of_megabytes_in_one_entry_each_survives_a_slow_upload(stage, monkeypatch):
+def test_a_commit_of_megabytes_in_one_entry_each_survives_a_slow_upload(stage):
     slow = with_old_values(stage, SPREAD)
-    delay_requests(monkeypatch, slow, lambda request: request.ByteSize() / 100_000)
+    stage.cluster.network.throttle(slow.name, 100_000)
     slow.run(once(slow.kv, put_all(SPREAD, bytes(50_000)), timeout_s=50))
     assert values(stage.program(), SPREAD) == {bytes(50_000)}
+
+
+def test_a_large_step_that_does_not_move_keeps_no_other_key_locked(stage):
+    stuck, keys = stage.program(), [key_in(each) for each in range(PARTITIONS)]
+    stuck.run(stuck.kv.put_many(dict.fromkeys(keys, "old")))
+
+    async def write(txn):
+        for key in keys:
+            txn.put(key, bytes(1_000_000) if key == keys[0] else "new")
+
+    stuck.holds = lambda _node, request: 0 in getattr(request, "partition_ids", ())
+    stuck.start(once(stuck.kv, write, timeout_s=50))
+    stage.wait(3)
+    assert intents(stage)
+    stage.wait(3)
+    assert not intents(stage)
 
 
 def test_a_dead_client_leaves_no_locks_after_seconds_and_no_status_later(stage, monkeypatch):
@@ -121,9 +137,14 @@ def test_a_client_stops_renewing_when_its_commit_has_stalled(stage):
 def test_a_commit_whose_steps_become_slower_gets_more_time_for_each(stage, monkeypatch):
     monkeypatch.setattr(pieces, "PIECE_KEYS", 10)
     slow, delays_s = with_old_values(stage, TAGGED), iter([2.5, 5, 8, 8])
+    chosen = {}
 
     def delay_s(request):
-        return next(delays_s) if PREPARE in dict(operations_in(request)) else 0
+        if PREPARE not in dict(operations_in(request)):
+            return 0
+        if request.bodies[0] not in chosen:  # a hedge is as slow as the first attempt
+            chosen[request.bodies[0]] = next(delays_s)
+        return chosen[request.bodies[0]]
 
     delay_requests(monkeypatch, slow, delay_s)
     slow.run(once(slow.kv, put_all(TAGGED, "new"), timeout_s=50))

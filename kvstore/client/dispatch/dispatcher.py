@@ -365,10 +365,13 @@ class Dispatcher:
         node = (routing.next_reader if kind.allows_any_replica else routing.presumed_leader)(
             queue.partition
         )
-        lane = self._lanes.get((node.replica, kind))
-        if lane is None:
-            lane = self._lanes[node.replica, kind] = self._make_lane(self, kind, node)
-        return lane
+        return self._lanes.get((node.replica, kind)) or self.lane_to(node, kind)
+
+    def lane_to(self, node: NodeInfo, kind: type[Section]) -> Lane:
+        """Returns the lane (send queue) to `node` for operations of `kind`."""
+        if (node.replica, kind) not in self._lanes:
+            self._lanes[node.replica, kind] = self._make_lane(self, kind, node)
+        return self._lanes[node.replica, kind]
 
     def resubmit(self, queue: Queue) -> None:
         """Hands `queue` to the lane (send queue) of the node that now serves its partition.

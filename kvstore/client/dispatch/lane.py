@@ -10,8 +10,8 @@ the results of all the others. The lane then starts the next main call without w
 marks the partitions of the slow call as *suspects*. The operations of each suspect are sent in
 a separate call, a *probe*. A partition stays a suspect until a call to it completes.
 
-A call has no timeout besides its callers' deadlines. It goes on while its connection lives, because
-a retry would only compete with it. Instead the lane sizes its calls (module `call_size`).
+A call has no timeout besides its callers' deadlines. A slow call goes on, and may be hedged (module
+`hedging`). The lane sizes its calls so that they do not become slow (module `call_size`).
 """
 
 from __future__ import annotations
@@ -29,14 +29,14 @@ from kvstore.client.dispatch.routing import Routing
 from kvstore.client.dispatch.sections import PAGE_BYTES_MAX, SMALL_BYTES, Section
 from kvstore.client.transport.channel import BATCH, CONNECT_TIMEOUT_S
 from kvstore.client.transport.connection import NodeConnection
-from kvstore.cluster.ids import PartitionId
+from kvstore.cluster.ids import PartitionId, ReplicaId
 from kvstore.cluster.partition.map import NodeInfo
 from kvstore.codec.limits import MESSAGE_BYTES_MAX
 from kvstore.generated.kvstore.v1 import kv_pb2
 from kvstore.net.status import CallFailed, Code
 
 CALLS_MAX: Final = 8
-"""The most calls in flight on one lane. Probes leave one slot free for the main call."""
+"""The most calls in flight on one lane, without hedges. Probes leave one for the main call."""
 LARGE_WRITES_MAX: Final = 3
 """The most calls in flight on one lane whose writes exceed SMALL_BYTES."""
 SMALL_CALLS_S: Final = 60.0
@@ -58,9 +58,9 @@ outcome is already unknown is always retried."""
 CALL_TIMEOUT_MARGIN_S: Final = 0.1
 """A call times out this much later than its callers, so that their errors can name the node."""
 SLOW_S: Final = 0.5
-"""After a call has been in flight this long, the client looks for another node to serve it."""
+"""A call is slow once it has been in flight this long, and so is a response in transit."""
 LARGE_WRITE_S_MAX: Final = 300.0
-"""How long a large write of a bulk job may take, while its connection lives and its node leads."""
+"""How long a large write of a bulk job may take, while its leader reports progress."""
 
 Schedule = Callable[[Callable[[], object]], object]
 """Schedules a function on the event loop."""
@@ -86,17 +86,49 @@ def batch_request(
 class BatchRpc:
     """One Batch RPC in flight."""
 
-    __slots__ = ("cost_bytes", "ends_s", "is_dropped", "parts", "resent", "response", "started_s")
-
-    def __init__(self, parts: CallSections, started_s: float) -> None:
+    def __init__(self, parts: CallSections, replica: ReplicaId, started_s: float) -> None:
         self.parts = parts
+        self.replica = replica
         self.cost_bytes = sum([section.cost_bytes() for _, section in parts])
         self.started_s = self.ends_s = started_s
         self.response: asyncio.Future[kv_pb2.BatchResponse] | None = None
+        self.moving_since_s = self.moved_s = 0.0
+        """When the first and the latest part of a large message moved; 0 if none has."""
         self.resent: tuple[Section, ...] = ()
-        """The sections that were also queued for another node."""
-        self.is_dropped = False
-        """Whether the call was cancelled because no caller waits for it."""
+        """The sections that were also queued for a new leader."""
+        self.hedges: tuple[BatchRpc, ...] = ()
+        """The hedges of this call that are in flight."""
+        self.hedged_after_s = 0.0
+        self.first: BatchRpc | None = None
+        """For a hedge, the first attempt, while that is in flight."""
+        self.is_lost = False
+        """Whether the node has reported that it holds no write."""
+        self.is_dropped = self.is_loser = False
+        """Whether the call was cancelled; and whether that was in favor of another attempt."""
+
+    def quiet_s(self, now_s: float) -> float:
+        """Returns for how long no bytes of this call have moved."""
+        return now_s - max(self.started_s, self.moved_s)
+
+    def is_abandoned(self) -> bool:
+        """Returns whether no caller waits for this call."""
+        return all(section.is_abandoned for _, section in self.parts)
+
+    def cancel_as_loser(self) -> None:
+        """Cancels this call without blaming its node, because another attempt replaces it."""
+        if self.response is not None and self.response.cancel():
+            self.is_dropped = self.is_loser = True
+
+    def leave_race(self) -> None:
+        """Unlinks this finished call from the other attempts, and cancels those that have lost."""
+        first = self.first or self
+        first.hedges = tuple([each for each in first.hedges if each is not self])
+        for other in (first, *first.hedges):
+            if other.is_abandoned():
+                other.cancel_as_loser()
+        for hedge in self.hedges:
+            hedge.first = None
+        self.first, self.hedges = None, ()
 
 
 class Lane(ABC):
@@ -114,7 +146,8 @@ class Lane(ABC):
         """`after_callers` defers a send until the tasks that just woke have queued more work.
         `has_idle_timeout` says that the operations are those of a bulk job (module `deadlines`)."""
         self._has_idle_timeout = has_idle_timeout
-        self._method = BATCH.reporting(self._on_response_part)
+        self._method = BATCH.reporting(self._on_bytes_of_oldest)
+        """For a call that starts on an idle lane. Other calls need a copy each."""
         self._routing = routing
         self._loop = asyncio.get_running_loop()
         self.kind = kind
@@ -126,6 +159,8 @@ class Lane(ABC):
         self._small_until_s = 0.0
         self._queues: dict[PartitionId, Queue] = {}
         self._calls: dict[BatchRpc, None] = {}
+        self._hedges: dict[BatchRpc, None] = {}
+        """Those of `_calls` that were sent as hedges."""
         self._main: BatchRpc | None = None
         self._suspects: dict[PartitionId, BatchRpc | None] = {}
         """The partitions that may be stuck, each with its separate call in flight, if any."""
@@ -136,6 +171,8 @@ class Lane(ABC):
         self._early_timer: asyncio.TimerHandle | None = None
         self._overdue_timer: asyncio.TimerHandle | None = None
         self._connecting: asyncio.Task[None] | None = None
+        self._report: asyncio.Task[None] | None = None
+        """Asks the node about slow writes."""
         self._flush_scheduled = False
         self._after_callers = after_callers
 
@@ -172,8 +209,12 @@ class Lane(ABC):
         """Called repeatedly while `call` is in flight for SLOW_S or more."""
 
     @abstractmethod
-    def _on_response_part(self) -> None:
-        """Called whenever a part of a large response arrives."""
+    def _on_bytes_moved(self, call: BatchRpc) -> None:
+        """Called whenever a part of a large request leaves, or one of a response arrives."""
+
+    def _on_bytes_of_oldest(self) -> None:
+        if self._calls:
+            self._on_bytes_moved(next(iter(self._calls)))
 
     async def close(self) -> None:
         """Cancels the calls in flight. Their callers must already have been notified."""
@@ -191,8 +232,8 @@ class Lane(ABC):
             await asyncio.wait(tasks)
 
     def _tasks(self) -> list[asyncio.Future[Any]]:
-        responses = [call.response for call in self._calls]
-        return [each for each in (*responses, self._connecting) if each and not each.done()]
+        tasks = [self._connecting, self._report, *[call.response for call in self._calls]]
+        return [each for each in tasks if each and not each.done()]
 
     # --- sending
 
@@ -211,7 +252,7 @@ class Lane(ABC):
             # stay queued here are known not to have been sent.
             self._connecting = self._loop.create_task(self._connect())
             return
-        if self._main is None and len(self._calls) < CALLS_MAX:
+        if self._main is None and len(self._calls) < CALLS_MAX + len(self._hedges):
             self._main = self._send(self._dequeue_batch())
         elif self._fastest_s > DISTANT_S and self._early_timer is None and not self._suspects:
             self._send_early()
@@ -300,7 +341,11 @@ class Lane(ABC):
         if not parts:
             return None
         now = self._loop.time()
-        call = BatchRpc(parts, now)
+        call = BatchRpc(parts, self.node.replica, now)
+        parts[0][0].outbox.hedges.calls += 1
+        method = self._method
+        if self._calls:
+            method = BATCH.reporting(partial(self._on_bytes_moved, call))
         latest = max([max(section.deadlines) for _, section in parts])
         self._calls[call] = None
         # Operations that are overdue but still pending were delayed by the program itself.
@@ -309,13 +354,22 @@ class Lane(ABC):
             left_s += LARGE_WRITE_S_MAX
         call.ends_s = now + left_s
         try:
-            pending = self.connection.call(self._method, self._build_request(parts), left_s)
+            pending = self.connection.call(method, self._build_request(parts), left_s)
             call.response = asyncio.ensure_future(pending, loop=self._loop)
         except Exception as error:  # reported like any failed call
             call.response = self._loop.create_future()
             call.response.set_exception(error)
         call.response.add_done_callback(partial(self._on_call_done, call))
         return call
+
+    def send_hedge(self, first: BatchRpc, parts: CallSections) -> None:
+        """Sends `parts` of the call `first` once more, beside it."""
+        hedge = self._send([(queue, section.for_hedge()) for queue, section in parts])
+        if hedge is not None:
+            hedge.first, first.hedges = first, (*first.hedges, hedge)
+            self._hedges[hedge] = None
+            if self._overdue_timer is None:
+                self._overdue_timer = self._loop.call_later(SLOW_S, self._check_overdue)
 
     def _on_call_done(self, call: BatchRpc, pending: asyncio.Future[kv_pb2.BatchResponse]) -> None:
         if pending.cancelled() and not call.is_dropped:
@@ -332,7 +386,10 @@ class Lane(ABC):
                 if is_fastest and kv_pb2.SECTION_STATUS_OK in response.statuses:
                     self._fastest_s = took_s
                 self._on_response(call, response)
-            else:  # any failure becomes an outcome for the callers
+            elif call.is_loser:
+                for queue, section in call.parts:
+                    queue.on_attempt_failed(section, "another attempt was answered first")
+            elif call.first is None or self.kind.is_write:  # a read's hedge is not retried
                 self._on_call_failed(call.parts, error)
         finally:
             self._remove_call(call)
@@ -345,6 +402,9 @@ class Lane(ABC):
     def _remove_call(self, call: BatchRpc) -> None:
         """Forgets a finished RPC, updates the latency estimate, and schedules the next send."""
         del self._calls[call]
+        if self._hedges or call.hedges:
+            self._hedges.pop(call, None)
+            call.leave_race()
         took_s = min(self._loop.time() - call.started_s, OVERDUE_S_MAX)
         self._latency_s += (took_s - self._latency_s) / 8
         if call is self._main:
@@ -400,7 +460,7 @@ class Lane(ABC):
                 self._suspects.setdefault(queue.partition, None)
             self._schedule_flush()
         for call in [each for each in self._calls if now - each.started_s >= SLOW_S]:
-            if call.response is not None and all(each.is_abandoned for _, each in call.parts):
+            if call.response is not None and call.is_abandoned():
                 call.is_dropped = True
                 call.response.cancel()
             else:
@@ -413,7 +473,7 @@ class Lane(ABC):
         A partition that really is stuck then cannot delay the operations of other partitions.
         """
         for partition, queue in list(self._queues.items()):
-            if len(self._calls) >= CALLS_MAX - 1:
+            if len(self._calls) >= CALLS_MAX - 1 + len(self._hedges):
                 return
             if partition not in self._suspects or self._suspects[partition] is not None:
                 continue

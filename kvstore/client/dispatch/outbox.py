@@ -23,6 +23,29 @@ OUTBOX_BYTES_MAX: Final = 64 << 20
 """The size limit of the queues for one kind of operation: about half a million operations."""
 COMPACT_INTERVAL_S: Final = 0.05
 """Compacting a full outbox takes milliseconds, so it is done at most once in this interval."""
+HEDGE_SHARE: Final = 0.08
+HEDGES_BURST: Final = 8
+
+
+class HedgeBudget:
+    """Limits hedges to HEDGE_SHARE of the calls, so that they cannot worsen an overload."""
+
+    def __init__(self) -> None:
+        self.calls = 0
+        """The calls that were sent since the last `take`."""
+        self._tokens = float(HEDGES_BURST)
+
+    def take(self, wanted: int) -> int:
+        """Returns how many of `wanted` hedges may be sent. The last tokens go one at a time."""
+        self._tokens = min(HEDGES_BURST, self._tokens + HEDGE_SHARE * self.calls)
+        granted = 0 if self._tokens < 1 else max(1, min(wanted, int(self._tokens) - 2))
+        self._tokens -= granted
+        self.calls = -granted  # a hedge earns nothing
+        return granted
+
+    def refund(self) -> None:
+        """Returns the token of a hedge that was served promptly, so that it met no overload."""
+        self._tokens += 1
 
 
 class QueueSender(Protocol):
@@ -66,6 +89,7 @@ class PartitionQueue(Generic[S]):
         "operations_max",
         "outbox",
         "partition",
+        "progress_s",
         "section",
         "state",
     )
@@ -86,6 +110,8 @@ class PartitionQueue(Generic[S]):
         """The most recent failure."""
         self.operations_max = 0
         """Limits a section's length, to isolate an operation that nodes refuse; 0: no limit."""
+        self.progress_s = 0.0
+        """When a large call last made progress for this queue (module `hedging`)."""
 
     @property
     def has_pending(self) -> bool:
@@ -215,7 +241,7 @@ class PartitionQueue(Generic[S]):
 class Outbox(Generic[S]):
     """The per-partition queues for one kind of operation."""
 
-    __slots__ = ("_compacted_s", "cost_bytes", "kind", "queues")
+    __slots__ = ("_compacted_s", "cost_bytes", "hedges", "kind", "queues")
 
     def __init__(
         self,
@@ -229,6 +255,7 @@ class Outbox(Generic[S]):
 
         Only requeued operations can push it over OUTBOX_BYTES_MAX.
         """
+        self.hedges = HedgeBudget()
         self._compacted_s = -math.inf
         self.queues = [make_queue(PartitionId(i), self) for i in range(partitions)]
 

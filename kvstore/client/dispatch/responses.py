@@ -7,7 +7,7 @@ The tables say how an operation is retried, and what its caller gets if no retry
 | --- | --- | --- |
 | refused, or never sent | retried, then fail as not applied | retried |
 | connection lost | retried with the same request id, then unknown | retried on another node |
-| no response yet | also sent to a new leader, if any | also sent to another node that can serve |
+| no response yet | also sent to a new leader, or hedged (module `hedging`) | as writes |
 | no space in the response | retried with the same request id, then unknown | retried |
 | invalid, or too large for a proxy | batch halved until one operation fails alone | as writes |
 
@@ -27,26 +27,17 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 from itertools import compress
-from math import inf
 from typing import Final
 
 from kvstore.client.consistency import Receipt
-from kvstore.client.dispatch.dispatcher import Dispatcher
-from kvstore.client.dispatch.lane import (
-    LARGE_WRITE_S_MAX,
-    SLOW_S,
-    BatchRpc,
-    CallSections,
-    Lane,
-    Queue,
-)
+from kvstore.client.dispatch.hedging import HedgingLane
+from kvstore.client.dispatch.lane import BatchRpc, CallSections, Queue
 from kvstore.client.dispatch.read_sections import IndexScans, StaleReads
 from kvstore.client.dispatch.sections import SMALL_BYTES, Section, WriteSection
 from kvstore.client.dispatch.write_queue import WriteQueue
 from kvstore.client.transport.retry import AttemptFailure, RetryVerdict, classify_error
 from kvstore.cluster.errors import NO_MAJORITY_ADVICE
 from kvstore.cluster.ids import PartitionId, ReplicaId
-from kvstore.cluster.partition.map import NodeInfo
 from kvstore.codec.byteslist import CodecError, decode_positions
 from kvstore.codec.results import CommandOutcome, Refusal
 from kvstore.errors import (
@@ -65,10 +56,9 @@ REDIRECTS_MAX: Final = 2
 
 After that the client backs off, to protect nodes that disagree about the leader.
 """
-OTHER_READER_S: Final = 1.0
-"""A session or stale read is also sent to another replica once its node is silent for this long."""
 
 _OK: Final = int(kv_pb2.SECTION_STATUS_OK)
+_REDIRECTS: Final = (kv_pb2.SECTION_STATUS_NOT_LEADER, kv_pb2.SECTION_STATUS_BEHIND)
 _VERDICTS: Final[dict[int, RetryVerdict]] = {
     kv_pb2.SECTION_STATUS_UNAVAILABLE: RetryVerdict.AGAIN,
     kv_pb2.SECTION_STATUS_OVERLOADED: RetryVerdict.OVERLOADED,
@@ -81,24 +71,11 @@ _VERDICTS: Final[dict[int, RetryVerdict]] = {
 """The verdict for each section status. An unlisted status from a newer node counts as UNKNOWN."""
 
 
-class RetryingLane(Lane):
+class RetryingLane(HedgingLane):
     """A send queue to one node (`Lane`) that completes or retries operations after each RPC.
 
     `Lane` decides what to send and when. This class interprets the responses and failures.
     """
-
-    def __init__(self, dispatcher: Dispatcher, kind: type[Section], node: NodeInfo) -> None:
-        connection = dispatcher.connections.to(node.address)
-        has_idle_timeout = dispatcher.idle_timeout_s > 0
-        super().__init__(
-            dispatcher.routing, connection, kind, node, dispatcher.after_callers, has_idle_timeout
-        )
-        self._receiving_s = -inf
-        """When a part of a large response last arrived."""
-        self._dispatcher = dispatcher
-
-    def _request_map_refresh(self) -> None:
-        self._dispatcher.refresher.request(self.connection.address)
 
     # --- whole calls
 
@@ -113,40 +90,6 @@ class RetryingLane(Lane):
             queue.record_failure(AttemptFailure(detail + advice))
             self._dispatcher.park(queue)
         self._request_map_refresh()
-
-    def _on_response_part(self) -> None:
-        self._receiving_s = self._loop.time()
-        self._dispatcher.extend_deadlines(self.node.replica)
-
-    def _on_slow_call(self, call: BatchRpc, waited_s: float) -> None:
-        """Sends the sections of `call` to another node too, if this node is silent and the other
-        can serve them. The call goes on, and the first result counts."""
-        silent_s = min(waited_s, self._loop.time() - self._receiving_s)
-        if silent_s < (OTHER_READER_S if self.kind.allows_any_replica else SLOW_S):
-            return
-        self._request_map_refresh()
-        is_large_write = (
-            self.kind.is_write and call.cost_bytes > SMALL_BYTES and waited_s < LARGE_WRITE_S_MAX
-        )
-        for queue, section in call.parts:
-            if section in call.resent or section.is_abandoned:
-                continue
-            leader = self._routing.routes[queue.partition].leader
-            if self.kind.allows_any_replica:
-                self._avoid_node(queue)
-                has_other = self._routing.has_readers(queue.partition)
-            else:
-                has_other = leader is not None and leader != self.node.replica
-            if has_other:
-                call.resent += (section,)
-                queue.requeue_in_flight(
-                    section, f"{self.name} had the write and does not lead any more"
-                )
-                self._dispatcher.resubmit(queue)
-            elif is_large_write and leader is not None and not _keeps_being_refused(queue):
-                # The client cannot see the write being replicated, but a leader that loses its
-                # majority says so.
-                self._dispatcher.extend_deadlines(self.node.replica)
 
     def _on_call_failed(self, parts: CallSections, error: BaseException) -> None:
         """Splits a failed RPC if it was too large, or else fails or retries its batches."""
@@ -196,8 +139,7 @@ class RetryingLane(Lane):
         receipts: list[Receipt] | None = None
         for number, (queue, section) in enumerate(parts):
             if statuses[number] != _OK:
-                self._give_up_if_too_late(call, section, response, number)
-                self._on_section_refused(queue, section, response, number)
+                self._on_section_refused(call, response, number)
                 continue
             if number < len(indexes):
                 self._record_index(queue.partition, indexes[number])
@@ -227,7 +169,9 @@ class RetryingLane(Lane):
         if size > SMALL_BYTES:
             now_s = self._loop.time()
             self.size.record_call(size, now_s - call.started_s, now_s >= self._small_until_s)
-            self._dispatcher.extend_deadlines(self.node.replica)
+            self._record_progress(call)
+        if call.first is not None and self._loop.time() - call.started_s < self._hedge_after_s / 2:
+            call.parts[0][0].outbox.hedges.refund()
         if not self.kind.is_write:
             self.size.record_reads(sum([len(each) for _, each in call.parts]), response_bytes)
 
@@ -271,10 +215,13 @@ class RetryingLane(Lane):
     # --- failed sections
 
     def _on_section_refused(
-        self, queue: Queue, section: Section, response: kv_pb2.BatchResponse, number: int
+        self, call: BatchRpc, response: kv_pb2.BatchResponse, number: int
     ) -> None:
         """Retries or fails the batch at position `number` of `response`, whose status is not OK."""
-        status = response.statuses[number]
+        (queue, section), status = call.parts[number], response.statuses[number]
+        if call.first is not None and not self.kind.is_write and status not in _REDIRECTS:
+            return  # a read's hedge is not retried
+        self._give_up_if_too_late(call, section, response, number)
         if status == kv_pb2.SECTION_STATUS_NOT_LEADER:
             leader = response.leaders[number] if number < len(response.leaders) else 0
             self._on_not_leader(queue, section, ReplicaId(leader))
@@ -297,22 +244,26 @@ class RetryingLane(Lane):
                     queue, section, AttemptFailure(message, RetryVerdict.OVERLOADED), at_once=True
                 )
         elif status == kv_pb2.SECTION_STATUS_BEHIND and self.kind.allows_any_replica:
-            queue.record_failure(AttemptFailure(message))
-            least_bound = min(section.bounds, default=0)
-            queue.requeue(section)
-            if isinstance(queue.section, StaleReads):
-                # The replica may be fresh enough for the more lenient reads in the section.
-                queue.operations_max = queue.section.put_lenient_first(least_bound)
-            self._routing.mark_lagging(queue.partition, self.node.replica)
-            if self._routing.has_readers(queue.partition):
-                self._dispatcher.resubmit(queue)
-            else:
-                self._dispatcher.park(queue)
+            self._on_replica_behind(queue, section, message)
         else:
             verdict = _VERDICTS.get(status, RetryVerdict.UNKNOWN)
             self._on_section_failed(queue, section, AttemptFailure(message, verdict))
             if verdict in (RetryVerdict.AGAIN, RetryVerdict.UNKNOWN):
                 self._request_map_refresh()
+
+    def _on_replica_behind(self, queue: Queue, section: Section, message: str) -> None:
+        """Retries reads on another replica, because the data of this one are too old."""
+        queue.record_failure(AttemptFailure(message))
+        least_bound = min(section.bounds, default=0)
+        queue.requeue(section)
+        if isinstance(queue.section, StaleReads):
+            # The replica may be fresh enough for the more lenient reads in the section.
+            queue.operations_max = queue.section.put_lenient_first(least_bound)
+        self._routing.mark_lagging(queue.partition, self.node.replica)
+        if self._routing.has_readers(queue.partition):
+            self._dispatcher.resubmit(queue)
+        else:
+            self._dispatcher.park(queue)
 
     def _on_section_invalid(self, queue: Queue, section: Section, message: str) -> None:
         """Splits or fails a batch that the node has rejected as invalid.
@@ -487,11 +438,6 @@ class RetryingLane(Lane):
                 error = partial(OutcomeUnknown, explanation)
         section.fail(error)
         queue.settle(section)
-
-
-def _keeps_being_refused(queue: Queue) -> bool:
-    """Returns whether the leader had no room for the last batch of `queue`, as on a full disk."""
-    return queue.failure is not None and queue.failure.verdict is RetryVerdict.OVERLOADED
 
 
 def _encoding_error(section: Section) -> str:

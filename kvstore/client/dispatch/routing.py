@@ -18,6 +18,8 @@ SKIP_LAGGING_S: Final = 0.25
 """How long a lagging replica is skipped for reads of its partition."""
 SKIP_UNRESPONSIVE_S: Final = 2.0
 """How long a node that failed to serve is skipped for reads of all partitions."""
+SKIP_SLOW_S: Final = 30.0
+"""How long reads prefer other replicas to one whose response has arrived slowly."""
 REPLACED_S: Final = 3.0
 """The cluster counts as replaced once only nodes of another cluster have responded for this long.
 
@@ -62,6 +64,7 @@ class Routing:
         self._map: ClusterMap | None = None
         self.nodes: dict[ReplicaId, NodeInfo] = {}
         self._silent_until_s: dict[ReplicaId, float] = {}
+        self._slow_s: dict[ReplicaId, float] = {}
         self.routes: list[PartitionRoute] = []
         """The route to each partition."""
         self.floors: list[int] = []
@@ -228,7 +231,29 @@ class Routing:
         up = [each for each in candidates if not self._is_down(each)]
         usable = [each for each in up if not self._is_skipped(route, each)]
         leader = [each for each in up if each == route.leader]
+        if self._slow_s:
+            usable.sort(key=self.is_slow)
         return self.nodes[(usable or leader or up or candidates)[0]]
+
+    def other_reader(
+        self, partition: PartitionId, asked: list[ReplicaId], *, may_be_slow: bool
+    ) -> NodeInfo | None:
+        """Returns a replica to hedge a read that the replicas `asked` have not answered, if any."""
+        route = self.routes[partition]
+        others = [each for each in route.replicas if each not in asked]
+        for each in sorted(others, key=self.is_slow):
+            is_usable = not self._is_down(each) and not self._is_skipped(route, each)
+            if is_usable and (may_be_slow or not self.is_slow(each)):
+                return self.nodes[each]
+        return None
+
+    def mark_slow(self, replica: ReplicaId) -> None:
+        """Records that a response of the node of `replica` is arriving slowly."""
+        self._slow_s[replica] = self._now_s()
+
+    def is_slow(self, replica: ReplicaId, within_s: float = SKIP_SLOW_S) -> bool:
+        """Returns whether a response of that node has arrived slowly in the last `within_s`."""
+        return replica in self._slow_s and self._now_s() - self._slow_s[replica] < within_s
 
     def has_readers(self, partition: PartitionId) -> bool:
         """Returns whether some replica is reachable and has not failed recently."""

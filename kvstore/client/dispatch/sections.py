@@ -164,6 +164,10 @@ class Section(ABC):
             theirs.extend(compress(mine, map(not_, done)))
         return rest
 
+    def for_hedge(self) -> Section:
+        """Returns the batch to send beside this one, which is in flight, for the same callers."""
+        return self.without([False] * len(self))
+
     def _cost_of(self, position: int) -> int:
         return len(self.keys[position]) + OPERATION_COST_BYTES
 
@@ -221,6 +225,10 @@ class WriteSection(Section):
         """An intent locked the key of one of the operations. Such a lock is short-lived."""
         self.has_large_result = False
         """Whether the partition stores a large result that the client should release on closing."""
+        self.uploads = 0
+        """How many attempts were so large that they left in parts."""
+        self.first_report_s = 0.0
+        """When a leader first reported that it is replicating this batch; 0 if none has."""
 
     @property
     def doubt(self) -> str | None:
@@ -233,6 +241,12 @@ class WriteSection(Section):
             if self.doubt_reason is None and self.attempts_in_flight
             else self.doubt_reason
         )
+
+    def for_hedge(self) -> Section:
+        """Counts one more attempt, and returns this batch, so that it keeps its request id."""
+        self.attempts_in_flight += 1
+        self.resend_reason = "the first try was not answered"
+        return self
 
     def unseal(self) -> None:
         """Drops the batch's request id, so that its operations may be changed again.

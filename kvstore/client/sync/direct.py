@@ -152,6 +152,7 @@ class DirectSockets:
         if timeout_s <= 0:
             raise NotExecuted
         connection.deadline_s = deadline_s
+        (dispatcher.writes if section.is_write else dispatcher.reads).hedges.calls += 1
         try:
             data = _call_blocking(connection, headers, request, timeout_s)
             response = self._decode_response(dispatcher, data, partition)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Collection, Iterable
 from typing import Any, Final, Protocol
 
 from kvstore.client.transport.fork import redirect_to_devnull, register_fork_handler
@@ -40,7 +40,7 @@ class Channel(Protocol):
     """Carries calls to one address.
 
     A channel connects on first use, and reconnects whenever the connection is lost. It may also
-    have the members `open_tunnel`, `on_silence`, `is_handshaking` and `problem` of `DirectChannel`.
+    have the further members of `DirectChannel` that `ChannelAdapter` passes on.
     """
 
     def call(self, method: Method[Q, R], request: Q, timeout_s: float) -> Awaitable[R]:
@@ -59,8 +59,14 @@ class Channel(Protocol):
         """Closes the connection and ends its calls in flight."""
 
 
+OnSilence = Callable[[Callable[[], bool]], None]
+Identities = Callable[[], Collection[int] | None]
+
+
 class DirectChannel:
     """A `Channel` over a real HTTP/2 connection."""
+
+    can_relay = True
 
     def __init__(
         self, address: str, tls: TlsCredentials | None = None, login: Login = NO_LOGIN
@@ -69,7 +75,7 @@ class DirectChannel:
         self.address = address
         self._tls = tls
         self._login = login
-        self.on_silence: Callable[[Callable[[], bool]], None] = lambda _is_still_silent: None
+        self.on_silence: OnSilence = lambda _is_still_silent: None
         """Called when the connection falls silent, with a test of whether it still is."""
         self._dialer = Dialer(
             address,
@@ -84,6 +90,10 @@ class DirectChannel:
         )
         register_fork_handler(self, DirectChannel._on_fork)
 
+    def attach(self, on_silence: OnSilence, identities: Identities) -> None:
+        """Sets `on_silence`, and the nodes whose last addresses may stand in for a DNS lookup."""
+        self.on_silence, self._dialer.identities = on_silence, identities
+
     def _report_silence(self, connection: ClientConnection) -> None:
         before = connection.signs_of_life
         self.on_silence(lambda: connection.signs_of_life == before)
@@ -94,16 +104,23 @@ class DirectChannel:
         return unfinished_lookup(self.address) or self._dialer.problem
 
     @property
+    def lookup_problem(self) -> str:
+        """The same, if the problem is with the DNS lookup."""
+        dialer = self._dialer
+        return self.problem if dialer.has_lookup_failed else unfinished_lookup(self.address)
+
+    @property
     def is_handshaking(self) -> bool:
         """Whether TCP has connected, and the handshakes are under way."""
         return self._dialer.is_handshaking
 
-    async def open_tunnel(self, node_id: str) -> Channel:
+    async def open_tunnel(self, node_id: str) -> NodeChannel:
         """Returns a connected channel to the node `node_id`, which this channel's node relays.
         Raises CallFailed if it cannot."""
         # Ask first on this connection. If the node is down, a new one would be wasted.
         await self.call(TUNNEL, TUNNEL.request(node_id=node_id), _TUNNEL_TIMEOUT_S)
         tunnel, is_open = DirectChannel(f"{self.address}/{node_id}", self._tls, self._login), False
+        tunnel._dialer.identities = self._dialer.identities
         try:
             is_open = await tunnel.connected(CONNECTING_S_MAX)
             if not is_open:
@@ -193,10 +210,47 @@ class DirectChannel:
         await self._dialer.close()
 
 
-def report_silence(channel: Any, callback: Callable[[Callable[[], bool]], None]) -> None:
-    """Sets the `on_silence` of `channel`, if it has one."""
-    if hasattr(channel, "on_silence"):
-        channel.on_silence = callback
+class ChannelAdapter:
+    """Gives any `Channel` the members of `DirectChannel`, with defaults for those that it lacks."""
+
+    def __init__(self, channel: Channel) -> None:
+        self._channel: Any = channel
+        self.address: str = getattr(channel, "address", "")
+        self.can_relay: bool = getattr(channel, "can_relay", hasattr(channel, "open_tunnel"))
+        self.is_ready, self.is_down = channel.is_ready, channel.is_down
+        self.connected, self.close = channel.connected, channel.close
+
+    problem = property(lambda self: getattr(self._channel, "problem", ""))
+    lookup_problem = property(lambda self: getattr(self._channel, "lookup_problem", ""))
+    is_handshaking = property(lambda self: getattr(self._channel, "is_handshaking", False))
+
+    def attach(self, on_silence: OnSilence, identities: Identities) -> None:
+        """Works like `DirectChannel.attach`, as far as the channel can."""
+        if hasattr(self._channel, "attach"):
+            self._channel.attach(on_silence, identities)
+        elif hasattr(self._channel, "on_silence"):
+            self._channel.on_silence = on_silence
+
+    def peer_address(self) -> None:
+        """Returns None, so that no socket bypasses the channel."""
+
+    async def open_tunnel(self, node_id: str) -> NodeChannel:
+        """Works like `DirectChannel.open_tunnel`, if `can_relay` is set."""
+        return adapted(await self._channel.open_tunnel(node_id))
+
+    def call(self, method: Method[Q, R], request: Q, timeout_s: float) -> Awaitable[R]:
+        """Implements `Channel.call`."""
+        response: Awaitable[R] = self._channel.call(method, request, timeout_s)
+        return response
+
+
+NodeChannel = DirectChannel | ChannelAdapter
+"""A `Channel` with all the members that the choice of a route needs."""
+
+
+def adapted(channel: Channel) -> NodeChannel:
+    """Returns `channel`, in an adapter if it is a program's own or a simulated one."""
+    return channel if isinstance(channel, NodeChannel) else ChannelAdapter(channel)
 
 
 async def call_once(channel: Channel, method: Method[Q, R], request: Q, timeout_s: float) -> R:

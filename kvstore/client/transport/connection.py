@@ -10,10 +10,10 @@ from typing import Any, Final
 
 from kvstore.client.transport.channel import (
     CONNECT_TIMEOUT_S,
-    Channel,
     DirectChannel,
+    NodeChannel,
     OpenChannel,
-    report_silence,
+    adapted,
 )
 from kvstore.client.transport.fallback import FallbackRoute, FallbackRoutes
 from kvstore.client.transport.relays import (
@@ -71,17 +71,17 @@ class NodeConnection:
         self.address = address
         self._suspects = suspects
         self._open_channel = open_channel
+        self._fallback_routes = fallback_routes
         self._direct = self._open_direct()
         self._relays = RelaySearch(address, relays, fallback_routes)
-        self._may_relay = hasattr(self._direct, "open_tunnel")
-        self._fallback_routes = fallback_routes
+        self._may_relay = self._direct.can_relay
         self._fallback_route: FallbackRoute | None = None
         """The fallback route or tunnel in use, or None for the direct channel."""
         self._route_search: asyncio.Task[None] | None = None
         self._relay_search: asyncio.Task[None] | None = None
         self._direct_retry: asyncio.Task[None] | None = None
         self._tasks: dict[asyncio.Task[None], None] = {}
-        self._tunnels: dict[Channel, None] = {}
+        self._tunnels: dict[NodeChannel, None] = {}
         self._is_closed = False
         self._retry_direct_at_s = 0.0
         self._is_verified = False
@@ -97,7 +97,7 @@ class NodeConnection:
         return self._failed_lookup
 
     @property
-    def relay_channel(self) -> Channel | None:
+    def relay_channel(self) -> NodeChannel | None:
         """The channel on which this node can be asked to relay: one that is open, and no tunnel."""
         route = self._fallback_route
         if isinstance(route, RelayedRoute) or not self.is_ready():
@@ -133,7 +133,7 @@ class NodeConnection:
     def peer_address(self) -> tuple[str, int] | None:
         """Returns the IP address and port of the route in use, or None if they are unknown."""
         channel = self._direct if self._fallback_route is None else self._fallback_route.channel
-        return channel.peer_address() if isinstance(channel, DirectChannel) else None
+        return channel.peer_address()
 
     async def reachable_address(self, timeout_s: float) -> str:
         """Returns an address that reaches the node, for callers that open their own connection."""
@@ -180,15 +180,17 @@ class NodeConnection:
 
     # --- direct and fallback routes
 
-    def _open_direct(self) -> Channel:
-        channel = self._open_channel(self.address)
-        report_silence(channel, partial(self._on_silence, channel))
+    def _open_direct(self) -> NodeChannel:
+        return self._attached(adapted(self._open_channel(self.address)))
+
+    def _attached(self, channel: NodeChannel) -> NodeChannel:
+        channel.attach(partial(self._on_silence, channel), self._fallback_routes.identities)
         return channel
 
     @property
     def _failed_lookup(self) -> str:
-        problem: str = getattr(self._direct, "problem", "")
-        return f" ({problem})" if "DNS lookup" in problem else ""
+        problem = self._direct.lookup_problem
+        return f" ({problem})" if problem else ""
 
     @property
     def _has_other_routes(self) -> bool:
@@ -200,7 +202,7 @@ class NodeConnection:
         )
 
     @property
-    def _channel(self) -> Channel | FallbackRoute:
+    def _channel(self) -> NodeChannel | FallbackRoute:
         return self._direct if self._fallback_route is None else self._fallback_route
 
     @property
@@ -305,7 +307,7 @@ class NodeConnection:
     async def _relay_unless_reached(self, route_search: asyncio.Task[None]) -> None:
         """Switches to a tunnel, unless `route_search` finds a route first."""
         await wait_unless_busy(route_search, RELAY_AFTER_S)
-        while getattr(self._direct, "is_handshaking", False):
+        while self._direct.is_handshaking:
             # The node or the client is busy, and a tunnel would add two more handshakes.
             await self._direct.connected(CONNECT_TIMEOUT_S)
         if (
@@ -320,13 +322,15 @@ class NodeConnection:
         if self._route_search is not None:
             self._route_search.cancel()  # this wakes the callers that wait for a route
             self._route_search = None
-        self._use_tunnel(route, getattr(self._direct, "problem", "") or "it does not answer")
+        self._use_tunnel(route, self._direct.problem or "it does not answer")
 
-    def _on_silence(self, channel: Channel, is_still_silent: Callable[[], bool]) -> None:
+    def _on_silence(self, channel: NodeChannel, is_still_silent: Callable[[], bool]) -> None:
         if not self._is_closed and (self._relay_search is None or self._relay_search.done()):
             self._relay_search = self._start(self._relay_if_silent(channel, is_still_silent))
 
-    async def _relay_if_silent(self, channel: Channel, is_still_silent: Callable[[], bool]) -> None:
+    async def _relay_if_silent(
+        self, channel: NodeChannel, is_still_silent: Callable[[], bool]
+    ) -> None:
         """Replaces the silent `channel` by a tunnel, if the node answers only there."""
         loop = asyncio.get_running_loop()
         for _ in range(_SEARCHES_PER_SILENCE):
@@ -357,7 +361,7 @@ class NodeConnection:
 
     def _use_tunnel(self, route: RelayedRoute, reason: str) -> None:
         log.warning("%s is reached through node %s: %s", self.address, route.relay_id, reason)
-        report_silence(route.channel, partial(self._on_silence, route.channel))
+        self._attached(route.channel)
         self._use(route)
 
     async def _close_tunnel(self, route: RelayedRoute) -> None:
@@ -386,7 +390,7 @@ class ConnectionPool:
             self._by_address[address] = connection
         return connection
 
-    def _relays(self) -> list[tuple[str, Channel]]:
+    def _relays(self) -> list[tuple[str, NodeChannel]]:
         channels = [(address, each.relay_channel) for address, each in self._by_address.items()]
         return [(address, channel) for address, channel in channels if channel is not None]
 

@@ -19,10 +19,18 @@ from functools import partial
 from random import Random
 from typing import Final
 
-from kvstore.client.transport.channel import CONNECTING_S_MAX, STATUS, Channel, OpenChannel
+from kvstore.client.transport.channel import (
+    CONNECTING_S_MAX,
+    STATUS,
+    Channel,
+    NodeChannel,
+    OpenChannel,
+    adapted,
+)
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.generated.kvstore.v1 import admin_pb2
 from kvstore.net.http2.connecting import any_succeeds
+from kvstore.net.http2.known_addresses import identity_checksum
 from kvstore.net.methods import Method, Q, R
 from kvstore.net.status import NODE_KEY, OTHER_NODE, REASON_KEY, CallFailed
 
@@ -57,7 +65,7 @@ class FallbackRoute:
     connection may reach a different node.
     """
 
-    def __init__(self, endpoint: str, channel: Channel, node_id: str, nodes: int) -> None:
+    def __init__(self, endpoint: str, channel: NodeChannel, node_id: str, nodes: int) -> None:
         """Creates a route over `channel`, which is connected and has reached node `node_id`.
 
         `nodes` is the number of nodes in the cluster.
@@ -135,6 +143,10 @@ class FallbackRoutes:
     def __contains__(self, address: str) -> bool:
         """Returns whether the node with the cluster map's `address` may have a fallback route."""
         return address in self._replaceable
+
+    def identities(self) -> list[int]:
+        """Returns the identities that the nodes in the cluster map announce; none without a map."""
+        return [identity_checksum(f"{self._cluster_id}/{each}") for each in self._addresses]
 
     def node_at(self, address: str) -> str | None:
         """Returns the id of the node with the cluster map's `address`, if there is one."""
@@ -227,7 +239,8 @@ class FallbackRoutes:
 
     async def _dial(self, endpoint: str) -> bool:
         """Returns whether `endpoint` reaches a node of the cluster, and keeps any new route."""
-        channel = self._open_channel(endpoint)
+        channel = adapted(self._open_channel(endpoint))
+        channel.attach(lambda _is_still_silent: None, self.identities)
         is_kept = False
         try:
             address = await self.address_behind(channel)

@@ -9,7 +9,7 @@ from typing import Final
 
 from grpc_health.v1.health_pb2 import HealthCheckRequest, HealthCheckResponse
 
-from kvstore.client.transport.channel import Channel
+from kvstore.client.transport.channel import Channel, NodeChannel
 from kvstore.client.transport.fallback import FallbackRoute, FallbackRoutes
 from kvstore.net.methods import Method, Q, R
 from kvstore.net.status import CallFailed, Code
@@ -24,7 +24,7 @@ _NO_RESPONSE: Final = (Code.UNAVAILABLE, Code.DEADLINE_EXCEEDED, Code.CANCELLED)
 
 log: Final = logging.getLogger("kvstore.client")
 
-Relays = Callable[[], Sequence[tuple[str, Channel]]]
+Relays = Callable[[], Sequence[tuple[str, NodeChannel]]]
 """Returns the nodes to which the client is connected without a relay: address and channel."""
 
 
@@ -44,8 +44,8 @@ async def carries_full_packets(channel: Channel, timeout_s: float) -> bool:
 class RelayedRoute(FallbackRoute):
     """A route through a tunnel. The route is valid until the tunnel's connection breaks."""
 
-    def __init__(self, relay_id: str, address: str, channel: Channel, node_id: str) -> None:
-        super().__init__(getattr(channel, "address", address), channel, node_id, nodes=1)
+    def __init__(self, relay_id: str, address: str, channel: NodeChannel, node_id: str) -> None:
+        super().__init__(channel.address or address, channel, node_id, nodes=1)
         self.relay_id = relay_id
         self._calls = 0
         self._is_idle = asyncio.Event()
@@ -88,17 +88,17 @@ class RelaySearch:
         if node_id is None or loop.time() < self._not_before_s:
             return None
         relays = [
-            (relay_id, open_tunnel)
+            (relay_id, channel)
             for address, channel in self._relays()
             if (relay_id := self._known.node_at(address)) not in (None, node_id, avoid)
-            and (open_tunnel := getattr(channel, "open_tunnel", None)) is not None
+            and channel.can_relay
         ]
         refusal = ""
         for _ in relays[:RELAYS_PER_SEARCH]:
-            relay_id, open_tunnel = relays[self._attempts % len(relays)]
+            relay_id, relay = relays[self._attempts % len(relays)]
             self._attempts += 1
             try:
-                tunnel = await open_tunnel(node_id)
+                tunnel = await relay.open_tunnel(node_id)
             except CallFailed as error:
                 if error.code is Code.RESOURCE_EXHAUSTED:
                     refusal = error.details

@@ -9,9 +9,11 @@ from __future__ import annotations
 
 from asyncio import Future, TimerHandle
 from contextlib import suppress
+from math import inf
 from typing import Any, Final
 
 from kvstore.client.dispatch.dispatcher import Dispatcher
+from kvstore.cluster.ids import PartitionId
 from kvstore.codec.command import OperationKind
 from kvstore.codec.steps import LEASE_MS_MAX, encode_renew
 from kvstore.errors import KVStoreError
@@ -20,10 +22,9 @@ RENEW_EVERY_S = 0.5
 LEASE_S_MIN = 3.0
 """The lease on a fast link. It outlasts the election of a new leader in the primary partition."""
 _STALL_S: Final = 3.0
-_STALL_BYTES_PER_S: Final = 32 << 10
-"""A commit has stalled if no step was answered for _STALL_S, plus twice the time of its slowest
-answered step, plus the time that its unanswered steps would take at this rate. The lease ends at
-that moment, because the locks must not hold up others while a partition is down."""
+"""A commit has stalled if it has made no progress for _STALL_S, plus twice its longest earlier wait
+for a response. Progress is the response to a step, or the transfer of a large step. The lease ends
+at that moment, because the locks must not hold up others while a partition is down."""
 
 
 class TxnLease:
@@ -35,16 +36,16 @@ class TxnLease:
         self._key = key
         self._id = txn_id
         self._ticket = ticket
-        self._steps: list[tuple[Future[Any], int, float]] = []
-        """The response, size and start of each step that was unanswered at the last renewal."""
+        self._steps: list[tuple[Future[Any], PartitionId, float]] = []
+        """The response, partition and start of each step unanswered at the last renewal."""
         self._progress_s = dispatcher.loop.time()
         self._slowest_s = 0.0
-        """The longest time for which a step is known to have waited before it was answered."""
+        """The longest time without progress that has ended with a response."""
         self._timer: TimerHandle = dispatcher.loop.call_later(RENEW_EVERY_S, self._renew)
 
-    def follow(self, response: Future[Any], size: int) -> None:
-        """Counts the `response` to a step of `size` bytes as progress, once it has arrived."""
-        self._steps.append((response, size, self._dispatcher.loop.time()))
+    def follow(self, response: Future[Any], partition: PartitionId) -> None:
+        """Follows the progress of a step in `partition`, until its `response` has arrived."""
+        self._steps.append((response, partition, self._dispatcher.loop.time()))
 
     def stop(self) -> None:
         """Sends no more renewals."""
@@ -56,17 +57,17 @@ class TxnLease:
             return
         self._timer = dispatcher.loop.call_later(RENEW_EVERY_S, self._renew)
         unanswered = [step for step in self._steps if not step[0].done()]
+        moved_s = max([0.0, *[dispatcher.writes.queues[each[1]].progress_s for each in unanswered]])
         if len(unanswered) < len(self._steps):
-            first_s = min([step[2] for step in self._steps if step[0].done()])
-            self._slowest_s = max(self._slowest_s, now_s - RENEW_EVERY_S - first_s)
+            self._slowest_s = max(self._slowest_s, now_s - RENEW_EVERY_S - self._progress_s)
             self._steps, self._progress_s = unanswered, now_s
-        upload_s = sum([step[1] for step in unanswered]) / _STALL_BYTES_PER_S
-        left_s = self._progress_s + _STALL_S + 2 * self._slowest_s + upload_s - now_s
+        is_moving, self._progress_s = moved_s > self._progress_s, max(moved_s, self._progress_s)
+        left_s = self._progress_s + _STALL_S + 2 * self._slowest_s - now_s
         if left_s <= 0:
             return
         # The next renewal may have to wait for this one, which takes about as long as a step.
         step_s = max([self._slowest_s, *[now_s - step[2] for step in unanswered]])
-        lease_s = min(LEASE_S_MIN + 2 * step_s, left_s, LEASE_MS_MAX / 1000)
+        lease_s = min(LEASE_S_MIN + 2 * step_s, inf if is_moving else left_s, LEASE_MS_MAX / 1000)
         step = encode_renew(self._id, self._ticket, int(lease_s * 1000))
         with suppress(KVStoreError):
             sent = dispatcher.renew(OperationKind.RENEW, self._key, step, now_s + lease_s)

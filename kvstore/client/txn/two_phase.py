@@ -257,7 +257,7 @@ class TwoPhaseCommit:
         key, deadline_s = self._parts[partition].key, self._deadline_of(step)
         response = self._dispatcher.write(kind, key, step, deadline_s, self._receipts)
         if self._lease is not None:
-            self._lease.follow(response, len(step))
+            self._lease.follow(response, partition)
         return response
 
     def _deadline_of(self, _step: bytes) -> float:

@@ -26,6 +26,11 @@ _UNREAD_BYTES_MAX: Final = 4 << 20
 """The most response bytes that may wait for the reader of one call."""
 RESPONSE_SILENCE_S: Final = 5.0
 """A response that has begun outlasts its call's timeout, until no part arrives for this long."""
+_STRICT_PINGS_MAX: Final = 2
+_STRICT_PING_S: Final = 20.0
+_STRICT_PEERS_MAX: Final = 1024
+_strict_peers: Final[set[str]] = set()
+"""The authorities that have ended a connection of this process with "too_many_pings"."""
 
 R = TypeVar("R")
 
@@ -56,7 +61,7 @@ class CallStream(Stream):
         self._status: CallStatus | None = None
         self._is_arriving = False
         self.on_progress: Callable[[], None] | None = None
-        """Called while a large response arrives, or waits behind another one that arrives."""
+        """Called while a large request or response moves, or waits behind another that does."""
 
     def on_bytes(self) -> None:
         """Reports a part of a large response, as progress of all responses that have begun."""
@@ -66,6 +71,14 @@ class CallStream(Stream):
                 call._is_arriving = True
                 if call.on_progress is not None:
                     call.on_progress()
+
+    def on_slice_sent(self) -> None:
+        """Reports a part of a large request, as progress of all requests that wait to be sent."""
+        if self.on_progress is not None:
+            for stream in self._connection.outflow.blocked_streams():
+                on_progress = cast("CallStream", stream).on_progress
+                if on_progress is not None:
+                    on_progress()
 
     def on_headers(self, block: bytes, *, is_last: bool) -> None:
         """Reads the status from the response's headers or trailers, which may be a proxy's."""
@@ -299,6 +312,8 @@ class ClientConnection(Connection):
         """Whether another connection has replaced this one. A retired connection closes after its
         last call."""
         self._is_paused = False
+        self._pings = self._pinged_at_bytes = 0
+        self._last_ping_s = 0.0
 
     def _preface(self) -> bytes:
         return frames.PREFACE
@@ -326,7 +341,7 @@ class ClientConnection(Connection):
         """Starts a unary call with extra `headers`. Cancelling the future cancels the call.
 
         `timeout_s` limits the wait for the beginning of the response. `on_progress` is called for
-        each part of a response that does not arrive at once.
+        each part of a request or response that does not move at once.
         """
         if not self.is_open:
             future: asyncio.Future[Any] = self.loop.create_future()
@@ -386,6 +401,22 @@ class ClientConnection(Connection):
         """Returns whether reading is paused, so that a reply to a ping would not be seen."""
         return self._is_paused
 
+    def may_ping(self) -> bool:
+        """Returns whether a ping may be sent now, and counts that ping.
+
+        gRPC's library tolerates only a few pings between two responses. A peer that has complained
+        gets no more, unless it is silent for so long that a new connection is the smaller risk.
+        """
+        if self._authority not in _strict_peers:
+            return True
+        if self._pinged_at_bytes != self._received_bytes:
+            self._pings, self._pinged_at_bytes = 0, self._received_bytes
+        now_s = self.loop.time()
+        if self._pings >= _STRICT_PINGS_MAX and now_s - self._last_ping_s < _STRICT_PING_S:
+            return False
+        self._pings, self._last_ping_s = self._pings + 1, now_s
+        return True
+
     def cancel_all(self) -> None:
         """Ends all calls in flight. Their callers get CallFailed, not CancelledError."""
         for stream in list(self.streams.values()):
@@ -434,6 +465,10 @@ class ClientConnection(Connection):
         """Stops new calls after a GOAWAY, and fails the calls with stream ids above `last`, which
         the peer has not read."""
         self._is_going_away = True
+        if reason.lower() in ("too_many_pings", "too many pings"):
+            if len(_strict_peers) >= _STRICT_PEERS_MAX:
+                _strict_peers.clear()
+            _strict_peers.add(self._authority)
         description = f"the peer ends the connection: {reason}" if reason else "the peer is ending"
         self.goaway_reason = reason or description
         for number in [each for each in self.streams if each > last]:

@@ -8,7 +8,15 @@ import ipaddress
 import socket
 import threading
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Sequence
+from collections.abc import (
+    AsyncIterator,
+    Awaitable,
+    Callable,
+    Collection,
+    Coroutine,
+    Iterable,
+    Sequence,
+)
 from functools import partial
 from typing import Any, Final
 from weakref import WeakKeyDictionary
@@ -36,6 +44,11 @@ _READ_BYTES: Final = 64 << 10
 times as long as the read."""
 CONNECT_ERRORS: Final = (OSError, ValueError, OverflowError)
 """`connect` raises one of these. TimeoutError is an OSError."""
+
+
+class LookupFailed(ConnectionError):
+    """The DNS lookup has failed or timed out, and no earlier address could stand in."""
+
 
 SocketAddress = tuple[str, int]
 """An IP address and a port."""
@@ -78,12 +91,15 @@ async def connect(
     is_peer: bool = False,
     login: Login = NO_LOGIN,
     on_accepted: Callable[[], None] = lambda: None,
+    identities: Collection[int] | None = None,
 ) -> ClientConnection:
     """Opens an HTTP/2 connection to `address` ("host:port"), and waits for the server's SETTINGS.
     Raises one of CONNECT_ERRORS. `timeout_s` limits each step: lookup, TCP, and the handshakes.
 
     If the lookup fails temporarily or hangs, the IP addresses that last worked are tried, and
-    accepted if the same node of the same cluster answers there.
+    accepted if the same node of the same cluster answers there. `identities` restricts that to the
+    nodes of the caller's cluster (`Setting.IDENTITY`). If it is empty, the caller knows no cluster
+    yet, and waits for a new lookup, however long that takes.
 
     With `is_direct` the connection identifies itself as kvstore's own client. Leave that off for
     server-streaming calls, which a node of release 0.1.0 cannot serve on such a connection. Without
@@ -100,38 +116,41 @@ async def connect(
         _open, host, int(port), tls, on_accepted, is_direct=is_direct, is_peer=is_peer
     )
     if node_id:
-        relay = partial(connect, address, timeout_s, tls=tls)
+        relay = partial(connect, address, timeout_s, tls=tls, identities=identities)
         return await open_connection(partial(_attach_tunnel, relay, node_id, login), timeout_s)
+    known = [each for each in _known.of(address) if identities is None or each[1] in identities]
+    wait_s: float | None = min(timeout_s, STAGGER_S) if known else timeout_s
+    if identities is not None and not identities:
+        wait_s = None
+        _late_answers.pop(host, None)
     try:
-        ips = await _find_ips(address, host, timeout_s)
-    except OSError as lookup_problem:
-        known = _known.of(address)
-        if not known:
+        ips = await _find_ips(address, host, wait_s)
+    except LookupFailed as lookup_problem:
+        if not (known := [each for each in known if each in _known.of(address)]):
             raise
         try:
             ips = tuple(dict.fromkeys(ip for ip, _identity in known))
             return (await _open_any(open_connection, ips, int(port), timeout_s, known))[1]
         except CONNECT_ERRORS as problem:
-            raise ConnectionError(f"{lookup_problem}; at its last address: {problem}") from None
+            raise LookupFailed(f"{lookup_problem}; at its last address: {problem}") from None
     ip, connection = await _open_any(open_connection, ips, int(port), timeout_s)
     if connection.peer_identity and ip != host:
         _known.record(address, (ip, connection.peer_identity))
     return connection
 
 
-async def _find_ips(address: str, host: str, timeout_s: float) -> IpAddresses:
-    """Looks `host` up, and forgets the known addresses that the answer lacks. Waits only briefly if
-    there are known addresses to fall back on. Raises an OSError that names the lookup."""
-    wait_s = min(timeout_s, STAGGER_S) if _known.of(address) else timeout_s
+async def _find_ips(address: str, host: str, wait_s: float | None) -> IpAddresses:
+    """Looks `host` up, and forgets the known addresses that the answer lacks. Raises
+    LookupFailed."""
     try:
         async with asyncio.timeout(wait_s):
             ips = await resolve_host(host)
     except TimeoutError:
-        raise TimeoutError(f"the DNS lookup of {host} did not finish within {wait_s:g} s") from None
+        raise LookupFailed(f"the DNS lookup of {host} did not finish within {wait_s:g} s") from None
     except OSError as problem:
         if problem.errno in _NO_SUCH_NAME:
             _known.keep_only(address, ())
-        raise ConnectionError(f"the DNS lookup of {host} failed: {problem}") from None
+        raise LookupFailed(f"the DNS lookup of {host} failed: {problem}") from None
     _known.keep_only(address, ips)
     return ips
 

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from functools import partial
 from typing import Any, Final
 
 from kvstore.net.http2.calls import ClientConnection
-from kvstore.net.http2.connecting import CONNECT_ERRORS, connect
+from kvstore.net.http2.connecting import CONNECT_ERRORS, LookupFailed, connect
 from kvstore.net.http2.keep_alive import ClientKeepAlive
 from kvstore.security.login import NO_LOGIN, Login
 from kvstore.security.tls import TlsCredentials
@@ -52,6 +52,8 @@ class Dialer:
             connect, address, connect_timeout_s, tls=tls, is_peer=is_peer, login=login
         )
         self._on_silence = on_silence
+        self.identities: Callable[[], Collection[int] | None] = lambda: None
+        """Returns the argument of `connect` with that name."""
         self._backoff_s_min = backoff_s_min
         self._backoff_s_max = backoff_s_max
         self._idle_s = idle_s
@@ -68,6 +70,8 @@ class Dialer:
         """Whether TCP has connected, and the handshakes of TLS and HTTP/2 are under way."""
         self.problem = ""
         """Why the last attempt failed, or why no more will be made."""
+        self.has_lookup_failed = False
+        """Whether `problem` is with the DNS lookup."""
 
     @property
     def connection(self) -> ClientConnection | None:
@@ -137,14 +141,16 @@ class Dialer:
     async def _dial(self) -> None:
         try:
             connection = await self._connect(
-                on_accepted=partial(setattr, self, "is_handshaking", True)
+                identities=self.identities(),
+                on_accepted=partial(setattr, self, "is_handshaking", True),
             )
         except CONNECT_ERRORS as problem:
             self._record_failure(str(problem))
+            self.has_lookup_failed = isinstance(problem, LookupFailed)
         else:
             self._retire()
             self._connection = connection
-            self.problem = ""
+            self.problem, self.has_lookup_failed = "", False
             self._failures = 0
             self._retry_s = 0.0
             self._keep_alive = ClientKeepAlive(
@@ -152,6 +158,7 @@ class Dialer:
                 self._idle_s,
                 self._ping_timeout_s,
                 partial(self._start_probe, connection),
+                connection.may_ping,
             )
         finally:
             self._connecting = None
@@ -173,7 +180,7 @@ class Dialer:
         """
         began_s, signs_of_life = connection.loop.time(), connection.signs_of_life
         try:
-            other = await self._connect()
+            other = await self._connect(identities=self.identities())
             other.disconnect("it was only to see whether the peer answers")
             await asyncio.sleep(GRACE_S + _GRACE_CONNECTS * (connection.loop.time() - began_s))
         except CONNECT_ERRORS:

@@ -125,6 +125,7 @@ class ClientKeepAlive(KeepAlive):
     __slots__ = (
         "_idle_interval_s",
         "_is_silent",
+        "_may_ping",
         "_on_silence",
         "_slow_calls",
         "_slow_interval_s",
@@ -137,12 +138,14 @@ class ClientKeepAlive(KeepAlive):
         idle_s: float,
         ping_timeout_s: float,
         on_silence: Callable[[], None],
+        may_ping: Callable[[], bool] = lambda: True,
     ) -> None:
         super().__init__(
             connection, min(idle_s, CHECK_INTERVAL_S), ping_timeout_s, without_calls=False
         )
         self._idle_interval_s = idle_s
         self._on_silence = on_silence
+        self._may_ping = may_ping
         self._is_silent = False
         self.is_idle = False
         """Whether the connection is idle, so that the next call must invoke `wake`."""
@@ -203,8 +206,9 @@ class ClientKeepAlive(KeepAlive):
 
     def _send_ping(self, pong_s: float = PONG_WAIT_S) -> None:
         self.is_idle = False
-        self._pinged = True
-        self._connection.ping()
+        self._pinged = self._may_ping()
+        if self._pinged:
+            self._connection.ping()
         self._schedule_check(
             min(self._ping_timeout_s, max(pong_s, 2 * self._connection.round_trip_s))
         )

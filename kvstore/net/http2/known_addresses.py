@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import zlib
 from collections.abc import Collection
 from typing import Final
 
@@ -10,6 +11,11 @@ _NODES_PER_NAME_MAX: Final = 16
 
 Sighting = tuple[str, int]
 """An IP address, and the identity that the node there has announced (`Setting.IDENTITY`)."""
+
+
+def identity_checksum(identity: str) -> int:
+    """Returns the `Setting.IDENTITY` of the node with the `identity` "CLUSTER_ID/NODE_ID"."""
+    return zlib.crc32(identity.encode()) or 1
 
 
 class KnownAddresses:

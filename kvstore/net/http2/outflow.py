@@ -34,7 +34,10 @@ _SLICE_BYTES_FIRST: Final = 32 << 10
 _SLICE_BYTES_MAX: Final = 1 << 20
 _SLICE_S: Final = 0.05
 """Slices grow or shrink until the link carries one in about this time."""
-_NOTSENT_LOWAT: Final[int] = getattr(socket, "TCP_NOTSENT_LOWAT", 0)
+_NOTSENT_LOWAT: Final[int] = (
+    25 if sys.platform == "linux" else getattr(socket, "TCP_NOTSENT_LOWAT", 0)
+)
+"""A Python that was built with old C headers, such as conda's, does not name this option."""
 _THIN_LINEAR_TIMEOUTS: Final[int] = 16 if sys.platform == "linux" else 0
 """With few packets in flight, as with heartbeats, TCP then resends a lost one six times before it
 backs off. Python names this option only from 3.12 on."""
@@ -106,6 +109,10 @@ class FlowControlledWriter:
     def is_blocked(self) -> bool:
         """Whether any data are waiting in their streams, for a window or for the socket."""
         return bool(self._blocked)
+
+    def blocked_streams(self) -> list[Stream]:
+        """Returns the streams in which data are waiting."""
+        return list(self._blocked.values())
 
     @property
     def is_full(self) -> bool:
@@ -258,6 +265,7 @@ class FlowControlledWriter:
             flags = frames.END_STREAM if is_last else 0
             header = _HEADER.pack(size >> 16, size & 0xFFFF, _DATA, flags, stream.number)
             self.write(header + piece)
+            stream.on_slice_sent()
         if self._blocked.pop(stream.number, None) is not None:
             stream.on_sent()
 

@@ -15,7 +15,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import ssl
-import zlib
 from collections.abc import Callable, Mapping
 from dataclasses import replace
 from http import HTTPStatus
@@ -27,6 +26,7 @@ from kvstore.net.http2.connection import PREFACE
 from kvstore.net.http2.frames import ErrorCode
 from kvstore.net.http2.handler import Handler
 from kvstore.net.http2.headers import HeadersTooLarge
+from kvstore.net.http2.known_addresses import identity_checksum
 from kvstore.net.http2.requests import RequestRejected, handler_for
 from kvstore.net.http2.served_call import ServedCall
 from kvstore.net.http2.server_end import ServerConnectionBase
@@ -93,8 +93,7 @@ class ServerConnection(ServerConnectionBase):
     def _preface(self) -> bytes:
         if not self._identity:
             return b""
-        checksum = zlib.crc32(self._identity.encode()) or 1
-        return frames.settings([(frames.Setting.IDENTITY, checksum)])
+        return frames.settings([(frames.Setting.IDENTITY, identity_checksum(self._identity))])
 
     @property
     def has_methods(self) -> bool:

@@ -59,6 +59,9 @@ class Stream:
         """Called when an incoming message is malformed or exceeds a limit. Ends the call with
         `problem`."""
 
+    def on_slice_sent(self) -> None:
+        """Called when a part of `unsent` has been written."""
+
     def on_sent(self) -> None:
         """Called when all of `unsent` has been written."""
 

@@ -227,6 +227,8 @@ class AdminService:
             is_changing_members=core.is_changing_members,
         )
         if replica.is_leader:
+            may_commit = self._this_node.host.admission.may_commit(replica)
+            status.is_stalled = self._this_node.is_disk_stuck() or not may_commit
             status.voter_member_ids.extend(sorted(core.configuration.voters))
             status.ready_member_ids.extend(sorted(ready_members(self._this_node.host, replica)))
         if replica.group != META_GROUP:

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
-from random import Random
 from typing import Any
 
 import pytest
@@ -18,110 +16,22 @@ from kvstore import (
     Stale,
     Unavailable,
 )
-from kvstore.client.dispatch import call_size, lane
-from kvstore.client.transport.channel import BATCH
+from kvstore.client.dispatch import call_size, hedging, lane
 from kvstore.generated.kvstore.v1 import kv_pb2
-from kvstore.net.methods import Method
-from tests.client.fake_cluster import FakeNode
-from tests.client.memory_world import MemoryChannel, World
-
-MIB = 1 << 20
-SLICE_BYTES = 16 << 10
-
-
-class ThinWorld(World):
-    """The client's link carries `bytes_per_s`, in slices of all messages in turn."""
-
-    def __init__(self, bytes_per_s: float = MIB) -> None:
-        super().__init__(iter([]))
-        self.bytes_per_s = bytes_per_s
-        self.carried = 0
-        self.call_bytes: list[int] = []
-        """The size of each Batch request."""
-        self.open_calls = 0
-        self.paused: set[int] = set()
-        """The replicas that answer no Batch call."""
-        self.refusal: int | None = None
-        """The status of all sections, if any."""
-        self.work_s = 0.0
-        """How long a node works on a call. As on real nodes, a write is in doubt if that takes over
-        nine tenths of the call's timeout."""
-        self._free_s = 0.0
-
-    def check(self, test: Callable[[AsyncClient], Awaitable[None]], *, bulk: bool = False) -> None:
-        async def main() -> None:
-            kv = AsyncClient(
-                list(self._nodes),
-                random=Random(1),
-                open_channel=lambda address: ThinChannel(self, self._nodes[address]),
-            )
-            kv._core.has_idle_timeout = bulk
-            async with kv:
-                await kv.cluster_map()
-                await test(kv)
-
-        self.run(main)
-
-    async def preload(self, kv: AsyncClient, items: dict[bytes, bytes]) -> None:
-        """Writes `items` as if the link were fast."""
-        bytes_per_s, self.bytes_per_s = self.bytes_per_s, 1e12
-        await kv.put_many(items)
-        self.bytes_per_s, self.carried = bytes_per_s, 0
-
-    async def carry(self, size: int, on_progress: Callable[[], None] | None = None) -> None:
-        for left in range(size, 0, -SLICE_BYTES):
-            part, now_s = min(left, SLICE_BYTES), self.loop.time()
-            self._free_s = max(self._free_s, now_s) + part / self.bytes_per_s
-            self.carried += part
-            await asyncio.sleep(self._free_s - now_s)
-            if on_progress is not None and left > part:
-                on_progress()
-
-    async def batch(
-        self, node: FakeNode, request: kv_pb2.BatchRequest, timeout_s: float
-    ) -> kv_pb2.BatchResponse:
-        self.call_bytes.append(request.ByteSize())
-        await self.carry(request.ByteSize())
-        if node.replica in self.paused:
-            await asyncio.Event().wait()
-        if self.refusal is not None:
-            return self._all_sections(request, self.refusal)
-        await asyncio.sleep(min(self.work_s, 0.9 * timeout_s))
-        if self.work_s > 0.9 * timeout_s:
-            return self._all_sections(request, kv_pb2.SECTION_STATUS_UNKNOWN)
-        return node.honest(request)
-
-
-class ThinChannel(MemoryChannel):
-    _world: ThinWorld
-
-    async def call(self, method: Method[Any, Any], request: Any, timeout_s: float) -> Any:
-        if method.path != BATCH.path:
-            return await super().call(method, request, timeout_s)
-        self._world.open_calls += 1
-        try:
-            response = await self._world.batch(self._node, request, timeout_s)
-            await self._world.carry(response.ByteSize(), method.on_progress)
-        finally:
-            self._world.open_calls -= 1
-        return response
-
-
-def values(count: int, size: int, prefix: bytes = b"") -> dict[bytes, bytes]:
-    return {b"%b%04d" % (prefix, number): bytes(size) for number in range(count)}
-
+from tests.client.thin_world import MIB, ThinWorld, values
 
 # --- slow is not dead
 
 
 @pytest.mark.parametrize("consistency", ["linearizable", "session", Stale(60)], ids=str)
-def test_a_read_that_takes_long_to_arrive_is_requested_once(consistency: Any) -> None:
+def test_a_read_that_takes_long_to_arrive_is_sent_once(consistency: Any) -> None:
     world = ThinWorld(MIB / 20)
 
     async def test(kv: AsyncClient) -> None:
         await world.preload(kv, {b"key": bytes(MIB)})
         assert await kv.get("key", consistency=consistency, timeout_s=30) == bytes(MIB)
-        assert world.carried < 1.01 * MIB
+        # Each other replica may send a few slices, until it turns out to be as slow.
+        assert world.carried < (1.01 if consistency == "linearizable" else 1.1) * MIB
 
     world.check(test)
 
@@ -296,19 +206,35 @@ def test_a_bulk_job_gives_up_on_a_write_that_keeps_being_refused(refusal: int) -
         began_s = world.loop.time()
         with pytest.raises(BatchFailed):
             await kv.put_many(values(1, MIB))
-        assert world.loop.time() - began_s < 7
+        assert world.loop.time() - began_s < 7 + hedging.UPLOADS_MAX  # an upload takes a second
 
     world.check(test, bulk=True)
 
 
-def test_a_bulk_job_gives_up_on_a_leader_that_never_finishes_a_write() -> None:
+def test_a_bulk_job_waits_while_the_leader_reports_that_it_replicates() -> None:
+    world = ThinWorld()
+    world.work_s = 100
+
+    async def test(kv: AsyncClient) -> None:
+        assert await kv.put("key", bytes(MIB)) == 1
+        assert len(world.call_bytes) == 1
+
+    world.check(test, bulk=True)
+
+
+@pytest.mark.parametrize(
+    ("is_stalled", "within_s"), [(True, 6), (False, lane.LARGE_WRITE_S_MAX + 7)]
+)
+def test_a_bulk_job_gives_up_on_a_leader_that_never_finishes_a_write(is_stalled, within_s) -> None:
     world = ThinWorld()
     world.paused.update(world.cluster.nodes)
+    world.is_stalled = is_stalled
 
     async def test(kv: AsyncClient) -> None:
         began_s = world.loop.time()
         with pytest.raises(OutcomeUnknown):
             await kv.put("key", bytes(MIB))
-        assert world.loop.time() - began_s < lane.LARGE_WRITE_S_MAX + 6
+        assert world.loop.time() - began_s < within_s + 0.1
+        assert len(world.call_bytes) == 1
 
     world.check(test, bulk=True)

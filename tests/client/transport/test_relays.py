@@ -104,7 +104,7 @@ async def test_a_client_says_when_the_relays_are_full() -> None:
     full = CallFailed(Code.RESOURCE_EXHAUSTED, "n2 relays as many connections as it may")
     refused = AsyncMock(side_effect=CallFailed(Code.UNAVAILABLE, ""))
     blocked = Mock(is_ready=lambda: False, connected=AsyncMock(return_value=False), call=refused)
-    blocked.configure_mock(problem="", is_handshaking=False, close=AsyncMock())
+    blocked.configure_mock(problem="", lookup_problem="", is_handshaking=False, close=AsyncMock())
     other = Mock(open_tunnel=AsyncMock(side_effect=full), close=AsyncMock())
     pool = ConnectionPool(open_channel=Mock(side_effect=[blocked, other]))
     pool.fallback_routes.node_at = lambda address: address.partition(":")[0]
@@ -150,7 +150,8 @@ async def test_a_silent_connection_is_replaced_although_the_first_search_for_a_r
     silent.close.side_effect = is_closed.set
     pool = ConnectionPool(open_channel=Mock(side_effect=[silent, channel()]))
     connection = pool.to("n1:7000")
-    silent.on_silence(lambda: True)
+    on_silence, _identities = silent.attach.call_args.args
+    on_silence(lambda: True)
     await asyncio.wait_for(is_closed.wait(), 30)
     assert connection.endpoint == route.endpoint
     await pool.close()

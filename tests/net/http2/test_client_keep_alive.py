@@ -10,7 +10,7 @@ from collections.abc import Callable, Coroutine
 from functools import wraps
 from typing import Any
 
-from kvstore.net.http2 import frames
+from kvstore.net.http2 import calls, frames
 from kvstore.net.http2.frames import FrameType
 from kvstore.net.http2.keep_alive import CHECK_INTERVAL_S, PONG_WAIT_S, ClientKeepAlive
 from tests.net.http2.support import client_link, path, response_frames
@@ -27,7 +27,9 @@ class MonitoredLink:
     def __init__(self) -> None:
         self.link, self.pipe = client_link()
         self.silences = 0
-        self.watch = ClientKeepAlive(self.link, IDLE_S, PING_TIMEOUT_S, self._on_silence)
+        self.watch = ClientKeepAlive(
+            self.link, IDLE_S, PING_TIMEOUT_S, self._on_silence, self.link.may_ping
+        )
 
     def _on_silence(self) -> None:
         self.silences += 1
@@ -86,6 +88,34 @@ async def test_a_call_may_take_long_if_the_peer_acknowledges_pings() -> None:
     assert 100 <= pings <= 140, "docs/internals/format-wire.md says about once a second"
     assert not watched.silences
     assert not call.done()
+
+
+def test_a_peer_that_complains_of_too_many_pings_gets_two_for_each_response(monkeypatch) -> None:
+    async def pings_within(watched: MonitoredLink, seconds: int) -> int:
+        pings = 0
+        for _ in range(10 * seconds):
+            if FrameType.PING in watched.pipe.kinds():
+                pings += 1
+                watched.link.data_received(PONG)
+            await asyncio.sleep(0.1)
+        return pings
+
+    async def main() -> None:
+        complaint = frames.goaway(0, frames.ErrorCode.ENHANCE_YOUR_CALM, "too_many_pings")
+        MonitoredLink().link.data_received(complaint)
+        watched = MonitoredLink()
+        for number in range(3):
+            watched.call()
+            assert await pings_within(watched, 15) == 2
+            watched.link.data_received(response_frames(2 * number + 1, b"response"))
+        watched.call()
+        await pings_within(watched, 5)
+        assert not watched.silences
+        await asyncio.sleep(30)
+        assert watched.link.is_closed, "a dead connection is still noticed"
+
+    monkeypatch.setattr(calls, "_strict_peers", set())
+    virtual_time.run(main())
 
 
 @in_virtual_time

@@ -135,7 +135,10 @@ async def test_a_socket_has_a_short_queue_and_resends_lost_heartbeats_without_ba
         transport, _ = await loop.create_connection(asyncio.Protocol, *listening.getsockname())
         FlowControlledWriter(loop).attach(transport)
         ours = transport.get_extra_info("socket")
-        assert ours.getsockopt(socket.IPPROTO_TCP, socket.TCP_NOTSENT_LOWAT) == 32 << 10
+        assert (
+            ours.getsockopt(socket.IPPROTO_TCP, getattr(socket, "TCP_NOTSENT_LOWAT", 25))
+            == 32 << 10
+        )
         assert ours.getsockopt(socket.IPPROTO_TCP, getattr(socket, "TCP_THIN_LINEAR_TIMEOUTS", 16))
         transport.abort()
         await asyncio.sleep(0)

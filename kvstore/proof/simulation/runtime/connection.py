@@ -44,6 +44,9 @@ class _Call:
 
     def on_partial(self) -> None:
         self._is_arriving = True
+        self.report_progress()
+
+    def report_progress(self) -> None:
         if self._on_progress is not None and not self.future.done():
             self._on_progress()
 
@@ -132,7 +135,7 @@ class SimulatedConnection:
             _HEADERS_BYTES + len(data),
             on_sent,
             overtakes=len(data) <= SLICE_BYTES,
-            on_slice_sent=self._on_sign_of_life,
+            on_slice_sent=self._on_request_slice_sent,
         )
         if is_slow:
             self._keep_alive.add_slow_call(call.future, timeout_s)
@@ -152,6 +155,17 @@ class SimulatedConnection:
             raise result
         return result
 
+    def _on_request_slice_sent(self) -> None:
+        self._on_sign_of_life()
+        for call in self.streams.values():
+            if call.request is not None and call.request.unsent_bytes:
+                self._loop.deliver(call.report_progress)
+
+    def _on_response_slice(self) -> None:
+        for call in self.streams.values():
+            if call.response is not None:
+                call.on_partial()
+
     def _serve(self, number: int, call: _Call, path: str, data: bytes, timeout_s: float) -> None:
         self._loop.kernel.record("call", self._machine, self._target, path, number, len(data))
 
@@ -161,7 +175,7 @@ class SimulatedConnection:
                 _HEADERS_BYTES + size,
                 partial(self._carry_to_client, partial(call.end, result)),
                 overtakes=size <= SLICE_BYTES,
-                on_slice_sent=partial(self._carry_to_client, call.on_partial),
+                on_slice_sent=partial(self._carry_to_client, self._on_response_slice),
             )
 
         key = self._machine, self, number

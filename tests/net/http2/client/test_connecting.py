@@ -13,11 +13,12 @@ from contextlib import AsyncExitStack, asynccontextmanager
 import pytest
 import uvloop
 
+from kvstore.client.transport.connection import ConnectionPool
 from kvstore.net.closing import close_server
 from kvstore.net.http2 import connecting
 from kvstore.net.http2.calls import ClientConnection
 from kvstore.net.http2.connecting import connect
-from kvstore.net.http2.known_addresses import KnownAddresses
+from kvstore.net.http2.known_addresses import KnownAddresses, identity_checksum
 from kvstore.net.http2.serving import ServerConnection
 from tests.net.http2.support import Service, direct_server, path, unused_port
 from tests.support.holes import black_hole
@@ -55,7 +56,9 @@ def silent(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[str]]:
 
 async def test_a_silent_name_server_costs_no_more_than_the_timeout(silent: list[str]) -> None:
     for _ in range(3):
-        with pytest.raises(TimeoutError, match=r"the DNS lookup of slow\.test did not finish"):
+        with pytest.raises(
+            connecting.LookupFailed, match=r"the DNS lookup of slow\.test did not finish"
+        ):
             await connect("slow.test:7001", 0.02)
     assert silent == ["slow.test"], "one thread waits for it, not three"
     assert await asyncio.to_thread(lambda: "free") == "free"
@@ -136,8 +139,8 @@ async def node(identity: str, port: int, host: str = "127.0.0.1") -> AsyncIterat
             await link.stop(None)
 
 
-async def ip_reached(port: int) -> str:
-    link = await connect(f"n1.test:{port}", 20)
+async def ip_reached(port: int, identities: list[int] | None = None) -> str:
+    link = await connect(f"n1.test:{port}", 20, identities=identities)
     ip: str = link.transport.get_extra_info("peername")[0]
     link.disconnect("done")
     return ip
@@ -177,6 +180,31 @@ async def test_a_name_that_moves_is_followed_even_if_dns_is_slow(
         dns.answer, dns.delay_s = "127.0.0.2", delay_s
         while await ip_reached(port) != "127.0.0.2":
             await asyncio.sleep(delay_s)  # the answer arrives while nobody waits for it
+
+
+@pytest.mark.parametrize("knows", [[], ["new/n1"]], ids=["no cluster", "another cluster"])
+async def test_the_last_address_stands_in_only_for_callers_of_its_cluster(
+    dns: NameServer, knows: list[str]
+) -> None:
+    port, identities = unused_port(), [identity_checksum(each) for each in knows]
+    async with node("old/n1", port), node("new/n1", port, "127.0.0.2"):
+        await ip_reached(port)
+        dns.answer = socket.EAI_AGAIN
+        assert await ip_reached(port, [identity_checksum("old/n1")]) == "127.0.0.1"
+        with pytest.raises(connecting.LookupFailed):
+            await ip_reached(port, identities)
+        dns.answer, dns.delay_s = "127.0.0.2", 1.5 * connecting.STAGGER_S
+        assert await ip_reached(port, identities) == "127.0.0.2"
+
+
+async def test_a_new_client_waits_for_a_slow_lookup_of_its_own(dns: NameServer) -> None:
+    port, dns.delay_s = unused_port(), 1.5 * connecting.STAGGER_S
+    async with node("old/n1", port), node("new/n1", port, "127.0.0.2"):
+        for dns.answer in ("127.0.0.1", "127.0.0.2"):
+            pool = ConnectionPool()
+            assert await pool.to(f"n1.test:{port}").connected(20)
+            assert pool.peer_address_of(f"n1.test:{port}") == (dns.answer, port)
+            await pool.close()
 
 
 async def test_a_program_that_is_short_of_cpu_still_connects() -> None:

@@ -1,0 +1,180 @@
+"""What a client does about a slow call: wait for it, or send a *hedge* beside it.
+
+A hedge carries the same operations, and writes keep their request id. The first result counts, and
+the loser is cancelled. A call is hedged after one to two seconds, and again whenever its age has
+doubled, as far as the `HedgeBudget` allows:
+
+| the call | no bytes move | bytes move slowly |
+| --- | --- | --- |
+| a read that any replica may serve | to another replica | to a replica that is not slow too |
+| any other read, or a small write | to the same node | not hedged |
+| a large write | if the node reports that it holds no write | not hedged |
+
+A call makes *progress* if its bytes move, or if the leader reports that it is replicating. Only
+progress extends the timeouts of bulk jobs, and the leases of transactions.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+from kvstore.client.dispatch.dispatcher import Dispatcher
+from kvstore.client.dispatch.lane import LARGE_WRITE_S_MAX, SLOW_S, BatchRpc, CallSections, Lane
+from kvstore.client.dispatch.sections import SMALL_BYTES, Section, WriteSection
+from kvstore.client.transport.channel import STATUS
+from kvstore.cluster.ids import group_of
+from kvstore.cluster.partition.map import NodeInfo
+from kvstore.generated.kvstore.v1 import admin_pb2
+from kvstore.net.status import CallFailed
+
+HEDGE_S_MIN: Final = 1.0
+HEDGE_S_MAX: Final = 2.0
+_HEDGE_LATENCIES: Final = 4
+UPLOADS_MAX: Final = 3
+"""Further uploads of the same write are no progress."""
+
+
+class HedgingLane(Lane):
+    """A send queue to one node (`Lane`) that tracks the progress of its calls, and hedges them."""
+
+    def __init__(self, dispatcher: Dispatcher, kind: type[Section], node: NodeInfo) -> None:
+        connection = dispatcher.connections.to(node.address)
+        has_idle_timeout = dispatcher.idle_timeout_s > 0
+        super().__init__(
+            dispatcher.routing, connection, kind, node, dispatcher.after_callers, has_idle_timeout
+        )
+        self._dispatcher = dispatcher
+
+    def _request_map_refresh(self) -> None:
+        self._dispatcher.refresher.request(self.connection.address)
+
+    @property
+    def _hedge_after_s(self) -> float:
+        usual_s = max(self._latency_s, self._fastest_s)
+        return min(HEDGE_S_MAX, max(HEDGE_S_MIN, _HEDGE_LATENCIES * usual_s))
+
+    # --- progress
+
+    def _on_bytes_moved(self, call: BatchRpc) -> None:
+        """Records that a part of a large request has left, or a part of a response has arrived."""
+        now_s, writes = self._loop.time(), _writes_in(call)
+        if not call.moved_s:
+            call.moving_since_s = now_s
+            for section in writes:
+                section.uploads += 1
+        call.moved_s, call.is_lost = now_s, False
+        if not writes or any(section.uploads <= UPLOADS_MAX for section in writes):
+            self._record_progress(call)
+        if not writes and now_s - call.moving_since_s >= SLOW_S:
+            self._routing.mark_slow(self.node.replica)
+            if call.first is not None and now_s - call.first.moved_s < HEDGE_S_MIN:
+                call.cancel_as_loser()  # both are slow, so the client's own link may be full
+
+    def _record_progress(self, call: BatchRpc) -> None:
+        """Counts progress for the operations of `call`, and for those that wait for this node."""
+        for queue in [*[queue for queue, _ in call.parts], *self._queues.values()]:
+            queue.progress_s = self._loop.time()
+        self._dispatcher.extend_deadlines(self.node.replica)
+
+    async def _ask_about_writes(self) -> None:
+        """Asks the node whether it is replicating the large writes that have been sent."""
+        asked_s = self._loop.time()
+        try:
+            request = admin_pb2.StatusRequest()
+            status = await self.connection.call(STATUS, request, 2 * self._hedge_after_s)
+        except CallFailed:
+            pass
+        else:
+            for call in self._calls:
+                if call.cost_bytes > SMALL_BYTES and call.quiet_s(asked_s) >= SLOW_S:
+                    self._on_report(call, status)
+        await asyncio.sleep(SLOW_S)
+
+    def _on_report(self, call: BatchRpc, status: admin_pb2.StatusResponse) -> None:
+        led = [each for each in status.replicas if each.role == "leader"]
+        # A large write may wait outside its log, behind the entries of any other partition.
+        has_backlog = any(each.last_index > each.applied_index for each in led)
+        call.is_lost = not has_backlog and not status.disk_wait_share
+        working = {each.group_id for each in led if not each.is_stalled}
+        if call.is_lost or not any(group_of(each.partition) in working for each, _ in call.parts):
+            return
+        now_s = self._loop.time()
+        for section in _writes_in(call):
+            section.first_report_s = section.first_report_s or now_s
+            if now_s - section.first_report_s < LARGE_WRITE_S_MAX:
+                self._record_progress(call)
+
+    # --- asking again
+
+    def _on_slow_call(self, call: BatchRpc, waited_s: float) -> None:
+        if call.first is not None:
+            return  # the first attempt decides for its hedges
+        quiet_s = call.quiet_s(self._loop.time())
+        if quiet_s >= SLOW_S or self.kind.is_write:
+            self._request_map_refresh()
+            if not self.kind.allows_any_replica:
+                self._follow_new_leaders(call)
+        is_large_write = self.kind.is_write and call.cost_bytes > SMALL_BYTES
+        if is_large_write and quiet_s >= SLOW_S and (self._report is None or self._report.done()):
+            self._report = self._loop.create_task(self._ask_about_writes())
+        if waited_s < max(self._hedge_after_s, 2 * call.hedged_after_s):
+            return
+        parts = [part for part in call.parts if _is_wanted(part[1]) and part[1] not in call.resent]
+        if is_large_write and not call.is_lost:
+            # Small writes need not wait for the large ones of other partitions.
+            parts = [part for part in parts if part[1].cost_bytes() <= SMALL_BYTES]
+            if sum([section.cost_bytes() for _, section in parts]) > SMALL_BYTES:
+                return
+        for lane, its_parts in self._hedge_targets(call, parts, quiet_s).items():
+            # One call for each partition, so that a stuck partition holds up no other.
+            count = its_parts[0][0].outbox.hedges.take(len(its_parts))
+            for number in range(count):
+                call.hedged_after_s = waited_s
+                lane.send_hedge(call, its_parts[number::count])
+
+    def _follow_new_leaders(self, call: BatchRpc) -> None:
+        """Queues the sections of `call` for the nodes that have taken over their partitions."""
+        for queue, section in call.parts:
+            leader = self._routing.routes[queue.partition].leader
+            has_moved = leader is not None and leader != self.node.replica
+            if has_moved and section not in call.resent and not section.is_abandoned:
+                call.resent += (section,)
+                queue.requeue_in_flight(
+                    section, f"{self.name} had the write and does not lead any more"
+                )
+                self._dispatcher.resubmit(queue)
+
+    def _hedge_targets(
+        self, call: BatchRpc, parts: CallSections, quiet_s: float
+    ) -> dict[Lane, CallSections]:
+        """Groups `parts` of `call` by the lane that should hedge them, and omits the others."""
+        routing, replica = self._routing, self.node.replica
+        is_silent = quiet_s >= self._hedge_after_s
+        # A response may be queued behind another one that arrives slowly.
+        is_queued = not self.kind.is_write and routing.is_slow(replica, self._hedge_after_s)
+        asked = [replica, *[hedge.replica for hedge in call.hedges]]
+        targets: dict[Lane, CallSections] = {}
+        for queue, section in parts:
+            other = None
+            if self.kind.allows_any_replica and (is_silent or is_queued):
+                routing.mark_unresponsive(replica)
+                self._dispatcher.resubmit(queue)  # later reads must not wait here either
+                other = routing.other_reader(queue.partition, asked, may_be_slow=is_silent)
+            if other is not None:
+                lane = self._dispatcher.lane_to(other, self.kind)
+                targets.setdefault(lane, []).append((queue, section))
+            elif is_silent and not is_queued and self.connection.is_ready():
+                targets.setdefault(self, []).append((queue, section))
+        return targets
+
+
+def _writes_in(call: BatchRpc) -> list[WriteSection]:
+    return [section for _, section in call.parts if isinstance(section, WriteSection)]
+
+
+def _is_wanted(section: Section) -> bool:
+    """Returns whether a caller still waits for a result of `section`."""
+    return not section.is_abandoned and not (
+        isinstance(section, WriteSection) and section.is_settled
+    )
