@@ -47,8 +47,8 @@ class Stage:
         self.cluster = cluster
         self._numbers = count(1)
 
-    def program(self, token: str | None = None) -> Program:
-        return Program(self, f"program{next(self._numbers)}", token)
+    def program(self, token: str | None = None, **options: Any) -> Program:
+        return Program(self, f"program{next(self._numbers)}", token, **options)
 
     def wait(self, seconds: float) -> None:
         kernel = self.cluster.kernel
@@ -87,7 +87,7 @@ def replica_of(node: SimulatedNode, partition: int) -> Replica | None:
 class Program(SimulatedMachine):
     """A process with one client, `kv`."""
 
-    def __init__(self, stage: Stage, name: str, token: str | None) -> None:
+    def __init__(self, stage: Stage, name: str, token: str | None, **options: Any) -> None:
         super().__init__(stage.cluster.kernel, name)
         self._driver = stage
         self._loop = self.new_process()
@@ -101,6 +101,7 @@ class Program(SimulatedMachine):
             open_channel=self._open,
             boot_time=self._loop.time,
             token=token,
+            **options,
         )
 
     def start(self, job: Coroutine[Any, Any, T]) -> asyncio.Task[T]:
