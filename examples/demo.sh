@@ -37,7 +37,7 @@ count=$(kvstore count)
 
 step "Read a key, and see who leads its partition"
 # If the file lacks the default key, use its first key.
-kvstore get "$key" >/dev/null 2>&1 || key=$(kvstore scan --limit 1 --keys-only)
+kvstore get "$key" >/dev/null 2>&1 || key=$(kvstore scan --limit 1 --keys-only -0 | tr -d '\0')
 run kvstore get "$key"
 echo
 run kvstore locate "$key"
@@ -51,8 +51,8 @@ run kvstore get "$key"
 echo
 before=$(kvstore get "$key")
 run kvstore put demo/while-down "written while $leader was down"
-echo "$ kvstore put $key - (the value that it has)"
-printf '%s' "$before" | kvstore put "$key" -
+echo "$ kvstore put $key --stdin (the value that it has)"
+printf '%s' "$before" | kvstore put --stdin -- "$key"
 run kvstore locate "$key"
 
 step "Start $leader again, and wait until it has caught up"

@@ -29,6 +29,9 @@ from tests.support.solo_time import SoloLoop
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
+# A command that would warn of a mistake fails instead. The fixture `lenient` turns that off.
+os.environ["KVSTORE_STRICT"] = "1"
+
 # Tests run in parallel, so the duration of an example is meaningless.
 settings.register_profile("kvstore", deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("kvstore")
@@ -121,6 +124,12 @@ def nodes_that_start_warm(request: pytest.FixtureRequest) -> Iterator[None]:
 def no_caller() -> None:
     """Forgets the last caller of an earlier simulation, whose event loops have no contexts."""
     CALLER_CONTEXT.set(None)
+
+
+@pytest.fixture
+def lenient(monkeypatch: pytest.MonkeyPatch) -> None:
+    """In this test, commands warn of mistakes and carry on, as they do by default."""
+    monkeypatch.delenv("KVSTORE_STRICT")
 
 
 @pytest.fixture

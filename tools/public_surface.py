@@ -265,12 +265,17 @@ def _breaks(place: str, before: Any, now: Any) -> Iterator[str]:
             yield from _new_required_options(place, before, now)
     elif isinstance(before, list) and place.endswith((" flags", " bases", " choices", " labels")):
         yield from (f"{place}: {name} is gone" for name in before if name not in now)
-    elif place.endswith(" arguments") and before and now == [*before[:-1], before[-1] | _MANY]:
-        return  # the last argument may now be repeated
+    elif place.endswith(" arguments") and before and now in _with_wider_last(before):
+        return
     elif place.endswith(" arity") and 0 < -now <= abs(before):
         return  # the Redis command has new optional arguments
     elif before not in (now, _ATTRIBUTE):  # an attribute that holds a function may become a method
         yield f"{place}: {before!r} became {now!r}"
+
+
+def _with_wider_last(arguments: list[Surface]) -> list[list[Surface]]:
+    """Returns `arguments` with a last one that may be repeated, and with one that is optional."""
+    return [[*arguments[:-1], arguments[-1] | wider] for wider in (_MANY, {"required": False})]
 
 
 def _broken_calls(place: str, before: Surface, now: Surface) -> Iterator[str]:

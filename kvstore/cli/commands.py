@@ -33,10 +33,16 @@ COMMANDS: Final[dict[str, tuple[str, str]]] = {
     "count": ("keys.ranges", "Count keys."),
     "delete-range": ("keys.ranges", "Delete all keys of a range."),
     "watch": ("keys.watch", "Print changes of keys as they happen."),
-    "import": ("files.transfer", "Put all rows of a file: JSON, CSV or TSV."),
-    "export": ("files.transfer", "Write all keys and values to a file: JSON, CSV or TSV."),
+    "import": (
+        "files.transfer",
+        "Put all rows of a JSON, CSV, TSV or Parquet file, or copy a redis:// server.",
+    ),
+    "export": ("files.transfer", "Write all keys and values to a file: JSON, CSV, TSV or Parquet."),
     "backup": ("backups.backup", "Write all keys and values of a running cluster to a file."),
-    "restore": ("backups.backup", "Load a backup into an empty cluster."),
+    "restore": (
+        "backups.backup",
+        "Load a backup into an empty cluster, or put keys back with --replace.",
+    ),
     "mirror": ("standby.standby", "Keep another cluster up to date."),
     "promote": ("standby.standby", "Turn a standby into a cluster of its own."),
     "switchover": ("standby.standby", "Move to another cluster without losing a write."),
@@ -170,7 +176,9 @@ exit codes:
   2  wrong usage, settings or input file   5  refused: a limit or a full queue or disk
                                            6  a condition of the write does not hold
                                            7  verify: not decided within its limits
-                                           8  done, but the output could not be written"""
+                                           8  done, but the output could not be written
+
+With KVSTORE_STRICT=1, a warning, such as of an empty --prefix, becomes exit code 2."""
 
 _NAMES_IN_OTHER_TOOLS: Final = {
     "put": ("add", "mset", "save", "set", "store", "write"),

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
 from kvstore.cli.client_file import read_client_file
 from kvstore.cli.fast.short_settings import CONFIG_FILE_VARIABLE, DEFAULT_ENDPOINTS
 from kvstore.cli.local_cluster import is_refused_locally, other_local_nodes
+from kvstore.cli.mistakes import STRICT_VARIABLE, warn
 from kvstore.cli.parser import duration
 from kvstore.cli.printing import print_message, write_json, write_line, write_table, write_value
 from kvstore.cluster.ids import META_GROUP, GroupId, partition_of
@@ -344,13 +345,29 @@ SHARED_DESTS: Final = tuple(map(_dest_name, _SHARED_OPTIONS))
 """The attributes in which argparse stores the options that all commands share."""
 
 
+def warn_of_empty_variables(given: Options) -> None:
+    """Warns of each empty variable that selects a cluster or credentials, unless an option in
+    `given` overrides it."""
+    for variable, overriding in {
+        CONFIG_FILE_VARIABLE: None,
+        "KVSTORE_ENDPOINTS": given.endpoints,
+        "KVSTORE_TLS_CA": given.tls_ca,
+        "KVSTORE_TLS_CERT": given.tls_cert,
+        "KVSTORE_TLS_KEY": given.tls_key,
+        "KVSTORE_TOKEN_FILE": given.token_file or given.tls_cert,
+        _TOKEN_VARIABLE: given.token_file or given.tls_cert,
+    }.items():
+        if os.environ.get(variable) == "" and not overriding:
+            warn(f"{variable} is empty, so the default applies; give a value, or unset it")
+
+
 def options_from_environment(parser: Parser) -> Options:
     """Reads the shared options from KVSTORE_* variables, falling back to the user's config file.
 
     Warns of misspelt variables. `parser` converts the values, and must have the shared options.
     """
     variables = {name: f"KVSTORE_{name[2:].upper().replace('-', '_')}" for name in _SHARED_OPTIONS}
-    known = {*variables.values(), _TOKEN_VARIABLE, CONFIG_FILE_VARIABLE}
+    known = {*variables.values(), _TOKEN_VARIABLE, CONFIG_FILE_VARIABLE, STRICT_VARIABLE}
     if any(each.startswith("KVSTORE_") and each not in known for each in os.environ):
         from kvstore.spelling.misspelt import misspelt_cli_variables  # noqa: PLC0415 - seldom
 

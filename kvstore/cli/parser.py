@@ -17,6 +17,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any, Final, NamedTuple, NoReturn, TypeVar
 
+from kvstore.cli.mistakes import warn
 from kvstore.errors import ConfigurationError
 from kvstore.spelling.values import UNITS_S, parse_duration
 
@@ -46,6 +47,9 @@ class Parser(argparse.ArgumentParser):
     Options may appear anywhere, and take the next word as their value even if it begins with a
     dash. Negative numbers and all words after `--` are arguments. `nargs` can be None, "?", "+",
     "*" or "...". Argument groups only structure the help.
+
+    The parser warns of the marks of an unset variable: an empty value, and a value that is an
+    option. Keys and values as arguments are exempt, since an empty key is refused later.
     """
 
     def __init__(self, name: str, text: str) -> None:
@@ -63,6 +67,9 @@ class Parser(argparse.ArgumentParser):
         self._positionals.title = "arguments"
         self.extra_argument_hint = ""
         """The advice for an unexpected extra argument, such as "--prefix {}"."""
+        self.advice_if_empty: dict[str, str] = {}
+        """What to type instead of an empty value, by option. The default is to leave it out."""
+        self._literal_options: set[str] = set()
 
     def switch(self, name: str, text: str) -> None:
         """Adds the boolean flag `name`, such as --force, with the help `text`."""
@@ -77,6 +84,18 @@ class Parser(argparse.ArgumentParser):
         """
         flag, metavar = name.split(" ")
         return self.add_argument(flag, metavar=metavar, type=convert, help=text, **kwargs)
+
+    def literal_option(self, name: str, text: str, **kwargs: Any) -> None:
+        """Adds an option that takes any bytes without a warning, even none."""
+        self._literal_options.update(
+            self.option(name, text, argument_bytes, **kwargs).option_strings
+        )
+
+    def prefix_option(self, text: str = "Only keys with the prefix P.") -> None:
+        """Adds --prefix with the help `text`, and --all, which stands for the empty prefix."""
+        self.option("--prefix P", text, argument_bytes)
+        self.add_argument("--all", dest="prefix", action="store_const", const=b"", help="All keys.")
+        self.advice_if_empty["--prefix"] = "that means all keys: give a prefix, or --all"
 
     def has_option(self, name: str) -> bool:
         """Returns whether the option `name`, such as --timeout, has been added."""
@@ -111,8 +130,18 @@ class Parser(argparse.ArgumentParser):
             if argparse.SUPPRESS not in (action.dest, action.default):
                 setattr(found, action.dest, action.default)
         options, arguments = self._split_options(words)
-        # --help works even if another option is wrong.
-        for action, name, text in sorted(options, key=lambda each: each.action.dest != "help"):
+        names = {each.name for each in options}
+        if asked := names & {"-h", "--help"}:  # this works even if another option is wrong
+            self.print_help()
+            if arguments and ("-h" in asked or not self._takes_rest()):
+                raise ConfigurationError(
+                    f"nothing was done, because {max(asked)} asks for help; put -- before arguments"
+                    " that begin with a dash"
+                )
+            self.exit()
+        if names >= {"--all", "--prefix"}:
+            self.error("--all excludes --prefix")
+        for action, name, text in options:
             value = action.const if action.nargs == "?" else []
             if text is not None:
                 value = self._convert(action, name, text)
@@ -130,9 +159,11 @@ class Parser(argparse.ArgumentParser):
         """Raises ConfigurationError, where argparse would exit."""
         raise ConfigurationError(f"{message} (see {self.prog} --help)")
 
+    def _takes_rest(self) -> bool:
+        return any(each.nargs == argparse.REMAINDER for each in self._actions)
+
     def _split_options(self, words: Sequence[str]) -> tuple[list[_Option], list[str]]:
         """Splits `words` into options with their values, and positional arguments."""
-        takes_rest = any(each.nargs == argparse.REMAINDER for each in self._actions)
         options: list[_Option] = []
         arguments: list[str] = []
         rest = deque(words)
@@ -140,9 +171,10 @@ class Parser(argparse.ArgumentParser):
             word = rest.popleft()
             if word == "--":
                 return options, [*arguments, *rest]
-            if not word.startswith("-") or word == "-" or _NUMBER.match(word):
+            is_number = _NUMBER.match(word) and not self.has_option(word)
+            if not word.startswith("-") or word == "-" or is_number:
                 arguments.append(word)
-                if takes_rest:
+                if self._takes_rest():
                     return options, [*arguments, *rest]
                 continue
             *flags, last = self._options_in(word)
@@ -175,7 +207,10 @@ class Parser(argparse.ArgumentParser):
             return None
         if not rest:
             self.error(f"{option.name} needs a value: {option.name} {_placeholder(option.action)}")
-        return rest.popleft()
+        name, value = option.name, rest.popleft()
+        if self.has_option(value.partition("=")[0]) and name not in self._literal_options:
+            warn(f"{name} takes {value} as its value; if no value is missing, write {name}={value}")
+        return value
 
     def _raise_unknown_option(self, name: str) -> NoReturn:
         from kvstore.spelling.misspelt import closest_match  # noqa: PLC0415 - only for this error
@@ -219,9 +254,17 @@ class Parser(argparse.ArgumentParser):
             self.error(f"{name} is {text!r}; it must be one of {', '.join(action.choices)}")
         convert: Any = action.type or str
         try:
-            return convert(text)
+            value = convert(text)
         except ValueError as problem:
             self.error(f"{name} is {text!r}; it must be {problem}")
+        if action.option_strings:
+            is_exempt = name in self._literal_options
+        else:
+            is_exempt = convert is argument_bytes or action.nargs not in _SINGLE_NARGS
+        if not text and not is_exempt:
+            advice = "give a value" + ", or leave it out" * bool(action.option_strings)
+            warn(f"{name} is empty; {self.advice_if_empty.get(name, advice)}")
+        return value
 
 
 class _Option(NamedTuple):

@@ -4,11 +4,19 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import replace
+from typing import Final
 
 from kvstore.cli.commands import SERVE_COMMAND, find_command, parser_of
 from kvstore.cli.exits import ExitCode
-from kvstore.cli.options import Options, given_options, options_from_environment
+from kvstore.cli.options import (
+    Options,
+    given_options,
+    options_from_environment,
+    warn_of_empty_variables,
+)
 from kvstore.cli.printing import OutputLost, write_line
+
+_WITHOUT_CLIENT: Final = (SERVE_COMMAND, "local", "certs", "inspect", "simulate", "chaos", "verify")
 
 
 def run(
@@ -28,8 +36,12 @@ def run(
         return run([*top_args.words[1:], "--help"], defaults)
     name, rest = find_command(top_args.words)
     args = parser_of(name).read(rest)
+    args.typed_words = rest
+    given = given_options(args).with_defaults(given_options(top_args))
+    if defaults is None and name.partition(" ")[0] not in _WITHOUT_CLIENT:
+        warn_of_empty_variables(given)
     defaults = defaults or (Options() if name == SERVE_COMMAND else options_from_environment(top))
-    options = given_options(args).with_defaults(given_options(top_args)).with_defaults(defaults)
+    options = given.with_defaults(defaults)
     if client_id is not None:
         options = replace(options, client_id=client_id)
     try:

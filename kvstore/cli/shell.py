@@ -5,7 +5,6 @@ from __future__ import annotations
 import codecs
 import io
 import os
-import shlex
 import sys
 import time
 from argparse import Namespace
@@ -17,6 +16,7 @@ from typing import Any, Final
 from kvstore.cli.commands import subcommands
 from kvstore.cli.completion import candidates
 from kvstore.cli.exits import ExitCode, run_reporting_errors
+from kvstore.cli.mistakes import is_strict, split_words, warn
 from kvstore.cli.options import CliConnection, Options
 from kvstore.cli.parser import Parser
 from kvstore.cli.printing import print_message, write_line
@@ -45,7 +45,8 @@ def add_shell(parser: Parser) -> None:
 
     On a terminal, Tab completes commands and options, Ctrl-C ends the running command, and Ctrl-D
     ends the shell. The history is in $XDG_STATE_HOME/kvstore/history, readable only by its owner.
-    From a pipe or a file, the shell reads one command per line.
+    From a pipe or a file, the shell reads one command per line. It continues after a failure, and
+    then exits with the code of the first one, unless that is 1, 5 or 6.
 
     examples:
       kvstore shell --timing
@@ -64,11 +65,12 @@ def _shell(options: Options, args: Namespace) -> int:
         return _run_lines(_Shell(shared, args.timing), args.strict, not args.no_history)
 
 
-def _run_lines(shell: _Shell, is_strict: bool, keep_history: bool) -> int:
+def _run_lines(shell: _Shell, stops_at_failure: bool, keep_history: bool) -> int:
     """Runs each line of standard input as a command, and returns the shell's exit code.
 
-    With `is_strict`, stops at the first command that fails.
+    With `stops_at_failure`, stops at the first command whose exit code is not 0.
     """
+    result: int = ExitCode.DONE
     is_interactive = sys.stdin.isatty()
     with ExitStack() as stack:
         if is_interactive:
@@ -89,9 +91,17 @@ def _run_lines(shell: _Shell, is_strict: bool, keep_history: bool) -> int:
                 code = ExitCode.INTERRUPTED
             if code == ExitCode.INTERRUPTED and is_interactive:
                 print_message("interrupted; the command may or may not have taken effect")
-            if code in fatal_codes or (is_strict and code != ExitCode.DONE):
+            if code in fatal_codes or (stops_at_failure and code != ExitCode.DONE):
                 return code
-    return ExitCode.DONE
+            if is_interactive or code in (ExitCode.DONE, ExitCode.NO, ExitCode.CONDITION):
+                continue
+            if code == ExitCode.REFUSED:  # such as removing a role that is gone already
+                warn("the shell ignores a refused command; give --strict, or run it on its own")
+            elif is_strict():
+                return code
+            else:
+                result = result or code
+    return result
 
 
 class _Shell:
@@ -140,7 +150,7 @@ def _split_words(line: str) -> list[str]:
     if line.lstrip().startswith("#"):
         return []
     try:
-        return shlex.split(line)
+        return split_words(line)
     except ValueError as problem:
         raise ConfigurationError(f"the line cannot be read: {problem}".lower()) from problem
 

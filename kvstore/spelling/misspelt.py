@@ -13,6 +13,7 @@ _CLI_VARIABLES: Final = (
     "CONFIG",
     "ENDPOINTS",
     "OUTPUT",
+    "STRICT",
     "TIMEOUT",
     "TOKEN",
     "TOKEN_FILE",

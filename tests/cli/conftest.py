@@ -32,10 +32,11 @@ def kvstore(
 def standard_input(monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[[bytes], None]]:
     """Returns a function that sets the content of standard input."""
     with TemporaryFile() as file:
+        text = io.TextIOWrapper(file)  # dropping it would close the file
 
         def give(data: bytes) -> None:
             file.write(data)
             file.seek(0)
-            monkeypatch.setattr("sys.stdin", io.TextIOWrapper(file))
+            monkeypatch.setattr("sys.stdin", text)
 
         yield give

@@ -91,7 +91,7 @@ def test_ctrl_c_while_modules_load_is_exit_code_130(tmp_path: Path) -> None:
         (("get", "a", "--recipt"), "no such option: --recipt; did you mean --receipt?"),
         (("delete-range",), "needs --prefix, --start or --end"),
         (("delete-range", "--start", "a"), "needs --yes when it is not run on a terminal"),
-        (("delete-range", "--prefix", ""), "needs --yes when it is not run on a terminal"),
+        (("delete-range", "--all"), "needs --yes when it is not run on a terminal"),
         (("--output", "yaml", "get", "a"), "--output is 'yaml'; it must be one of simple, table"),
         (("--timeout", "0", "get", "a"), "--timeout is '0'; it must be a time above 0"),
         (("--endpoints", "nowhere", "get", "a"), "endpoint 'nowhere' is not host:port"),

@@ -64,6 +64,7 @@ def test_a_script_may_have_windows_encodings_and_line_endings(shell: Shell) -> N
     assert (finished.out.splitlines()[-1], finished.err) == (b"2", "")
 
 
+@pytest.mark.usefixtures("lenient")
 def test_a_failure_is_one_sentence_and_the_next_command_runs(shell: Shell) -> None:
     finished = shell(
         "get missing",
@@ -81,7 +82,7 @@ def test_a_failure_is_one_sentence_and_the_next_command_runs(shell: Shell) -> No
         "put a 1",
         "get a",
     )
-    assert finished.code == 0
+    assert finished.code == 2
     assert finished.out.splitlines()[-1] == b"1"
     sentences = finished.err.splitlines()
     expected = (

@@ -113,7 +113,7 @@ def test_a_closed_stream_is_like_dev_null(shell: Shell, cluster: LocalCluster, c
 
 
 def test_a_closed_standard_input_is_an_empty_value(shell: Shell, cluster: LocalCluster) -> None:
-    assert shell("$KVSTORE put closed/b - <&-").returncode == 0
+    assert shell("$KVSTORE put closed/b --stdin <&-").returncode == 0
     with Client(cluster.endpoints, timeout_s=20) as kv:
         assert kv.get("closed/b") == b""
 

@@ -55,6 +55,7 @@ class Operator:
             "PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}",
             "CHECKOUT": str(ROOT),
             "KVSTORE_TIMEOUT": "60",
+            "KVSTORE_STRICT": "1",
         }
 
     def follow(self, heading: str, *, exit_code: int = 0) -> None:
@@ -141,7 +142,7 @@ class Operator:
         """Gives such a cluster the admin `ada`, whose login token goes into `ada.token`."""
         at = f"--endpoints {address} --tls-ca {certs}/ca.pem"
         at += f" --tls-cert {certs}/{node}.pem --tls-key {certs}/{node}.key"
-        script = r"role set root --read '' --write '' --admin\nuser add ada\nuser grant ada root"
+        script = r"role set root --read-all --write-all --admin\nuser add ada\nuser grant ada root"
         self.type(f'printf "{script}\\n" | kvstore shell {at}')
         self.type(f"kvstore user token ada {at} > ada.token")
 

@@ -129,7 +129,7 @@ def test_listening_on_a_public_address_requires_authentication(at_cluster: Comma
     )
     assert ended.returncode == 2
     assert b"--allow-anonymous" in ended.stderr
-    assert "--prefix must have" in error_line(at_cluster("redis", "--prefix="))
+    assert "--prefix must have" in error_line(at_cluster("redis", "--prefix", "p" * 2000))
 
 
 @pytest.mark.parametrize("flag", ["--listen=6380", "--metrics-listen=9121", "--connections-max=0"])

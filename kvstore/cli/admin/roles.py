@@ -20,18 +20,22 @@ _COLUMNS = ("role", "read", "write", "admin")
 def add_set(parser: Parser) -> None:
     """Set what the users of a role may do. This replaces the role's earlier permissions.
 
-    --read and --write take a key prefix, and may be repeated. An empty prefix means all keys.
+    --read and --write take a key prefix, and may be repeated.
 
     examples:
       kvstore role set app --read app/ --write app/
       kvstore role set reports --read app/ --read web/
-      kvstore role set root --read '' --write '' --admin
+      kvstore role set root --read-all --write-all --admin
     """
     add_name(parser, "role", "A name of letters, digits, '.', '_', '@' and '-'.")
-    text = "Allow reading keys with this prefix."
-    parser.option("--read PREFIX", text, argument_bytes, action="append", default=[])
-    text = "Allow writing keys with this prefix."
-    parser.option("--write PREFIX", text, argument_bytes, action="append", default=[])
+    for right, doing in (("read", "reading"), ("write", "writing")):
+        flag, text = f"--{right}", f"Allow {doing} keys with this prefix."
+        parser.option(f"{flag} PREFIX", text, argument_bytes, action="append", default=[])
+        text = f"Allow {doing} all keys."
+        parser.add_argument(
+            f"{flag}-all", dest=right, action="append_const", const=b"", default=[], help=text
+        )
+        parser.advice_if_empty[flag] = f"that means all keys: give a prefix, or {flag}-all"
     parser.switch("--admin", "Allow managing the cluster, including its users.")
     parser.set_defaults(run=_set)
 

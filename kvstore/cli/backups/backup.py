@@ -10,7 +10,7 @@ from typing import Final
 
 from kvstore.backup.file_io import STDIO
 from kvstore.cli.options import Options, require_standard_input
-from kvstore.cli.parser import Parser, argument_bytes, duration
+from kvstore.cli.parser import Parser, duration
 from kvstore.errors import ConfigurationError
 
 _INTERVAL_S_DEFAULT: Final = 1.0
@@ -140,7 +140,7 @@ def add_restore(parser: Parser) -> None:
     parser.switch("--list", "Only show which times of a continuous backup can be restored.")
     text = "The time to restore from a continuous backup; local time, unless it has an offset."
     parser.option("--at TIME", text, _parse_time)
-    parser.option("--prefix P", "Only keys with the prefix P, and no users.", argument_bytes)
+    parser.prefix_option("Only keys with the prefix P, and no users.")
     parser.switch("--replace", "Overwrite and delete keys that are not as in the backup.")
     parser.switch("--yes", "With --replace: do not ask.")
     parser.switch("--check", "Only check FILE; no cluster is needed.")

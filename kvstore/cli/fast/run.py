@@ -38,7 +38,7 @@ _KEYS_MAX: Final = 64
 _COMMANDS: Final = {
     "get": (range(1, _KEYS_MAX + 1), ()),
     "exists": (range(1, _KEYS_MAX + 1), ("quiet",)),
-    "put": (range(2, 3), ("ttl", "if-absent", "if-revision", "if-value", "previous")),
+    "put": (range(2, 3), ("value", "ttl", "if-absent", "if-revision", "if-value", "previous")),
     "delete": (range(1, 2), ("if-revision", "if-value", "previous")),
     "health": (range(2), ()),
 }
@@ -75,7 +75,8 @@ def run_fast_path(argv: Sequence[str]) -> int:
         return _exists(seeds, keys, in_json=in_json, is_quiet="quiet" in options)
     change = _build_write(PUT if command == "put" else DELETE, options)
     if command == "put":
-        change.value = _standard_input() if arguments[1] == "-" else os.fsencode(arguments[1])
+        value = options.get("value") or arguments[1]
+        change.value = _standard_input() if value == "-" else os.fsencode(value)
     return _write(seeds, keys[0], change, in_json=in_json)
 
 
@@ -89,6 +90,11 @@ def _parse_argv(argv: Sequence[str]) -> tuple[list[str], dict[str, str]]:
     own: Sequence[str] = ()
     rest = iter(argv)
     for word in rest:
+        if word == "--" and words:
+            words += rest
+            if "-" in words:
+                break
+            continue
         if not word.startswith("-") or (word == "-" and words[:1] == ["put"] and len(words) == 2):
             words.append(word)
             if words[0] not in _COMMANDS:
@@ -107,7 +113,7 @@ def _parse_argv(argv: Sequence[str]) -> tuple[list[str], dict[str, str]]:
             if not text or text.startswith("-"):
                 break
     else:
-        if words and len(words) - 1 in _COMMANDS[words[0]][0]:
+        if words and len(words) - 1 + ("value" in options) in _COMMANDS[words[0]][0]:
             return words, options
     raise NeedsFullClient("it is another command")
 
@@ -190,8 +196,16 @@ def _build_write(action: int, options: dict[str, str]) -> SingleWrite:
     return change
 
 
+def is_input_partly_read() -> bool:
+    """Returns whether standard input is a file of which another process has read a part."""
+    return sys.stdin.buffer.seekable() and sys.stdin.buffer.tell() > 0
+
+
 def _standard_input() -> bytes:
     """Reads a value from standard input, and preserves it for the full CLI to read again."""
-    data = sys.stdin.buffer.read(INPUT_BYTES_MAX + 1)
-    sys.stdin = io.TextIOWrapper(io.BytesIO(data))
-    return data
+    if not is_input_partly_read():
+        data = sys.stdin.buffer.read(INPUT_BYTES_MAX + 1)
+        sys.stdin = io.TextIOWrapper(io.BytesIO(data))
+        if data:
+            return data
+    raise NeedsFullClient("the full CLI warns of this input")

@@ -38,7 +38,7 @@ _VARIABLES: Final = {
 _IGNORED_VARIABLES: Final = frozenset(
     f"KVSTORE_{name}"
     for name in ("NODE_ID", "LISTEN", "DATA_DIR", "INITIAL_NODES", "JOIN", "ZONE", "WEIGHT")
-) | {CONFIG_FILE_VARIABLE}
+) | {CONFIG_FILE_VARIABLE, "KVSTORE_STRICT"}
 """Variables to ignore, since they are not options. Node containers set most of them."""
 _ENDPOINT: Final = r"\s*\[?([^\s\[\]]+)\]?:(\d{1,5})\s*"
 _LINE: Final = r'[ \t]*(?:([a-z_-]+) *= *(?:"([^"\\\0-\37]+)"|([1-9][0-9]*)) *)?(?:#[ -~]*)?'
@@ -84,14 +84,17 @@ def default_config_path() -> str:
 
 
 def _from_variables() -> dict[str, str]:
-    given = {
-        name: text
-        for name, text in os.environ.items()
-        if name.startswith("KVSTORE_") and text and name not in _IGNORED_VARIABLES
-    }
-    if given.keys() - _VARIABLES.keys():
-        raise NeedsFullClient("there are other settings")
-    return {_VARIABLES[name]: text for name, text in given.items()}
+    given = {}
+    for name, text in os.environ.items():
+        if not name.startswith("KVSTORE_"):
+            continue
+        if name in _VARIABLES and text:
+            given[_VARIABLES[name]] = text
+        elif text and name not in _IGNORED_VARIABLES:
+            raise NeedsFullClient("there are other settings")
+        elif not text and re.fullmatch("KVSTORE_(ENDPOINTS|CLIENT_CONFIG|TLS_.*|TOKEN.*)", name):
+            raise NeedsFullClient("the full CLI warns of an empty variable")
+    return given
 
 
 def _from_file() -> dict[str, str]:

@@ -223,7 +223,8 @@ def _column_names(row: list[str], line: int, mapper: RowMapper) -> list[str]:
                 line, f"{times} columns have the name {abbreviated(name)!r}: give each its own"
             )
     try:
-        mapper.to_entry(dict.fromkeys(names, "1"))
+        nested = [each for each in mapper.key_fields if each.partition(".")[0] in names]
+        mapper.to_entry(dict.fromkeys(names + nested, "1"))
     except ValueError as problem:
         hint = "if this line does not name the columns, delete it or give --no-header"
         raise LineError(line, f"{problem}; {hint}") from problem

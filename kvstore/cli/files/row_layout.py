@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from enum import StrEnum, unique
 from itertools import islice
@@ -260,6 +261,9 @@ def _field(fields: Mapping[str, object], name: str) -> object:
         return fields[alike[0]]
     found: object = fields
     for step in name.split("."):
+        if isinstance(found, str):  # a table has a nested object as JSON text
+            with suppress(ValueError):
+                found = parse_json(found)
         if not isinstance(found, dict) or step not in found:
             raise ValueError(f"there is no field {name} among {_list_field_names(fields)}")
         found = found[step]

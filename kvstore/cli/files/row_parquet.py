@@ -339,6 +339,9 @@ class ParquetWriter:
         """Writes the file. Call this after the last row."""
         # Readers refuse a file without columns.
         kinds = self._kinds or {name: set() for name in self._mapper.key_fields}
+        for name, each in kinds.items():
+            if {int, float} <= each and _is_named(name, self._mapper):
+                each.add(str)  # as a float, the 1 in a key would come back as 1.0
         schema = pa.schema([(name, _column_type(name, each)) for name, each in kinds.items()])
         with pq.ParquetWriter(
             self._file, schema, compression="zstd", write_page_checksum=True

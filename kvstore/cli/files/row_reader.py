@@ -19,6 +19,7 @@ from kvstore.cli.files.input_file import DECOMPRESSION_ERRORS, InputFile
 from kvstore.cli.files.row_dumps import dump_hint, dump_rows
 from kvstore.cli.files.row_json import LineError, NumberedRow, json_rows
 from kvstore.cli.files.row_layout import FileFormat, FileLayout, RowMapper, format_of
+from kvstore.cli.mistakes import warn as warn_of_mistake
 from kvstore.cli.printing import print_message
 from kvstore.errors import ConfigurationError
 
@@ -40,7 +41,12 @@ def open_input(path: Path) -> AbstractContextManager[Input]:
     return nullcontext(InputDirectory(path)) if path != STDIO and path.is_dir() else InputFile(path)
 
 
-def read_rows(file: Input, layout: FileLayout = FileLayout()) -> Iterator[Row[bytes]]:  # noqa: B008 - frozen
+def read_rows(
+    file: Input,
+    layout: FileLayout = FileLayout(),  # noqa: B008 - frozen
+    *,
+    allows_empty: bool = False,
+) -> Iterator[Row[bytes]]:
     """Yields the rows of `file`, and prints each warning once. Raises ConfigurationError, which
     names the file and the line, and says what to do."""
     warn = cache(lambda warning: print_message(f"{file.name}: {warning}"))
@@ -51,7 +57,7 @@ def read_rows(file: Input, layout: FileLayout = FileLayout()) -> Iterator[Row[by
     if "=" in folder and file.size_bytes is not None:
         warn(f"the partition {folder} is not added to the rows; import the table's directory")
     try:
-        for count, (line, fields) in enumerate(_records(file, layout, mapper, warn)):
+        for count, (line, fields) in enumerate(_records(file, layout, mapper, warn, allows_empty)):
             if not isinstance(fields, dict):
                 raise ValueError('a row must be a JSON object, such as {"key": …, "value": …}')
             hint = "" if count or layout.dump else dump_hint(fields)
@@ -95,7 +101,11 @@ def _first_bytes(file: InputFile) -> bytes:
 
 
 def _records(
-    file: Input, layout: FileLayout, mapper: RowMapper, warn: Callable[[str], None]
+    file: Input,
+    layout: FileLayout,
+    mapper: RowMapper,
+    warn: Callable[[str], None],
+    allows_empty: bool,
 ) -> Iterator[NumberedRow]:
     if isinstance(file, InputDirectory):
         if layout.dump or layout.format not in (None, FileFormat.PARQUET):
@@ -115,17 +125,30 @@ def _records(
     if kind is FileFormat.PARQUET:
         return _parquet_rows([(file, {})], {}, layout, mapper, warn)
     layout.check(kind)
-    if not start and not layout.dump:  # some programs print nothing for a table without rows
-        warn("there is no data; check whether the program that writes it has failed")
     text = file.text(encoding, "surrogateescape")
     # A JSON object may share its line with others, or span many lines.
     chunk_max = _CHUNK_CHARACTERS if kind.is_json else row_cells.ROW_CHARACTERS_MAX + 1
     chunks = _validated_chunks(iter(lambda: text.readline(chunk_max), ""), encoding)
     if layout.dump:
         return dump_rows(chunks, layout.dump, warn)
+    if not allows_empty:
+        chunks = _warning_if_blank(chunks, file.name)
     if kind.is_json:
         return json_rows(chunks)
     return row_cells.csv_rows(chunks, kind, layout, mapper, warn)
+
+
+def _warning_if_blank(chunks: Iterator[str], name: str) -> Iterator[str]:
+    """Yields `chunks`. No data are not an error, as some programs print nothing for no rows."""
+    is_blank = True
+    for chunk in chunks:
+        is_blank = is_blank and not chunk.strip()
+        yield chunk
+    if is_blank:
+        warn_of_mistake(
+            f"{name}: there is no data; check whether the program that writes it has failed, or"
+            " give --allow-empty"
+        )
 
 
 def _parquet_rows(

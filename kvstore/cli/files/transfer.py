@@ -69,6 +69,7 @@ def add_import(parser: Parser) -> None:
         parser.add_argument(flag, dest="quotes", action="store_const", const=quotes, help=text)
     parser.switch("--spreadsheet", "Remove the apostrophes that export --spreadsheet added.")
     parser.switch("--dry-run", "Print the rows as JSON Lines, and put nothing.")
+    parser.switch("--allow-empty", "Do not warn if FILE is empty.")
     text = "For Redis: the prefix of the gateway that will serve the keys. [default: redis/]"
     parser.option("--prefix PREFIX", text, argument_bytes)
     parser.switch("--verify", "For Redis: write nothing, and list the keys that differ.")
@@ -102,7 +103,7 @@ def add_export(parser: Parser) -> None:
     parser.add_argument("file", metavar="FILE", type=Path)
     _add_layout(parser, _FORMATS)
     parser.switch("--spreadsheet", "Put an apostrophe before cells that look like formulas.")
-    parser.option("--prefix P", "Only keys with the prefix P.", argument_bytes)
+    parser.prefix_option()
     parser.switch("--snapshot", "Fail rather than show keys at different moments.")
     parser.extra_argument_hint = "--prefix {}"
     parser.set_defaults(run=_export, quotes=None)
@@ -189,7 +190,7 @@ def _import_file(options: Options, args: Namespace) -> None:
     with errors_with_path(args.file), open_input(args.file) as file:
         layout = _layout(args)
         origin = f"{file.name}, {row_noun(file, layout)}"
-        rows = safe_to_import(read_rows(file, layout))
+        rows = safe_to_import(read_rows(file, layout, allows_empty=args.allow_empty))
         if args.dry_run:
             with row_writer(STDIO) as writer:
                 for row in rows:

@@ -9,6 +9,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from kvstore.cli.exits import ExitCode
+from kvstore.cli.mistakes import warn
 from kvstore.cli.options import Options
 from kvstore.cli.parser import Parser, argument_bytes, duration
 from kvstore.cli.printing import print_message, shortened
@@ -56,6 +57,11 @@ def _lock(options: Options, args: Namespace) -> int:
         raise ConfigurationError("lock runs another program; use it outside of the shell")
     if shutil.which(args.command[0]) is None:
         raise ConfigurationError(f"{args.command[0]} is not a program that can be run")
+    if list(args.typed_words[-len(args.command) :]) != args.command:
+        warn(
+            f"kvstore takes the options after {args.command[0]} for itself; put its own options"
+            f" first, and then -- {args.command[0]}"
+        )
     logging.basicConfig(format="kvstore: %(message)s")
     try:
         return options.run(partial(_lock_and_run, args))

@@ -21,7 +21,7 @@ import signal
 import sys
 import time
 from contextlib import suppress
-from functools import partial
+from functools import cache, partial
 from pathlib import Path
 from subprocess import Popen
 from typing import Any, Final
@@ -64,6 +64,21 @@ def send_signal(groups: dict[int, int], number: int) -> None:
     for target in dict.fromkeys(targets):  # parents first, or a script could run its next step
         with suppress(ProcessLookupError, PermissionError):
             os.kill(target, number)
+    for pid in groups:  # a signal for a group succeeds if it reaches any one of its processes
+        try:
+            os.kill(pid, 0)
+        except PermissionError:
+            _report_refusal(pid)
+        except ProcessLookupError:
+            continue
+
+
+@cache
+def _report_refusal(pid: int) -> None:
+    _report(
+        f"no permission to signal process {pid}, which may keep running even without the lock;"
+        " run kvstore lock as the user of that process"
+    )
 
 
 def _start(command: list[str], guard: int, *, has_group: bool) -> Popen[Any]:

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
+import re
 import sys
 from argparse import Namespace
 from contextlib import aclosing, suppress
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from kvstore.cli.exits import ExitCode
 from kvstore.cli.keys.receipts import (
@@ -16,6 +17,7 @@ from kvstore.cli.keys.receipts import (
     consistency_level,
     join_session,
 )
+from kvstore.cli.mistakes import warn
 from kvstore.cli.options import Options, Output
 from kvstore.cli.parser import Parser, argument_bytes, integer
 from kvstore.cli.printing import (
@@ -27,6 +29,7 @@ from kvstore.cli.printing import (
     write_table,
 )
 from kvstore.cli.progress import ProgressCallback, progress, progress_if_redirected
+from kvstore.codec.scan import prefix_end
 from kvstore.codec.text import to_json
 from kvstore.errors import ConfigurationError, InvalidArgument, KVStoreError
 
@@ -36,6 +39,7 @@ if TYPE_CHECKING:
 _TABLE_ROWS: Final = 500
 _PIPE_BUF_BYTES: Final = 4096
 """A writable pipe accepts this many bytes without blocking (Linux's PIPE_BUF)."""
+_CHANGED_BY_XARGS: Final = re.compile(rb"""[ \t\n'"\\\0]""")
 
 
 def add_scan(parser: Parser) -> None:
@@ -53,6 +57,8 @@ def add_scan(parser: Parser) -> None:
 
     examples:
       kvstore scan --prefix user/ --keys-only
+      kvstore scan --prefix user/ --keys-only --separator /
+      kvstore scan --prefix tmp/ --keys-only -0 | xargs -0r kvstore delete --
       kvstore scan --start a --end b --limit 10
       kvstore scan --prefix user/ --output json | jq .value
       kvstore scan --prefix log/ --reverse --limit 20 --print-cursor
@@ -61,6 +67,10 @@ def add_scan(parser: Parser) -> None:
     parser.option("--limit N", "At most N keys. [default: all]", integer())
     parser.option("--cursor C", "Continue a scan that ended at C.")
     parser.switch("--keys-only", "Print no values.")
+    text = "With --keys-only: list one level, like a directory, by cutting keys off after S."
+    parser.option("--separator S", text, argument_bytes)
+    text = "With --keys-only: end each key with NUL instead of a newline, for xargs -0."
+    parser.add_argument("-0", "--null", action="store_true", help=text)
     parser.switch("--reverse", "From the last key down.")
     parser.switch("--consistent", "Show each partition at one moment.")
     parser.switch("--print-cursor", "Print where the scan ended.")
@@ -69,16 +79,18 @@ def add_scan(parser: Parser) -> None:
 
 
 def _scan(options: Options, args: Namespace) -> None:
-    level = consistency_level(args)
+    if (args.null or args.separator is not None) and not args.keys_only:
+        raise ConfigurationError("-0 and --separator need --keys-only")
+    if args.null and options.output not in (None, Output.SIMPLE):
+        raise ConfigurationError("-0 needs --output simple")
+    level, span = consistency_level(args), range_of(args)
     receipts = ReceiptCollector(args.receipt)
 
     async def work(client: AsyncClient, printer: ScanPrinter) -> None:
         await join_session(client, args)
         open_scan = partial(
-            client.scan_keys if args.keys_only else client.scan,
-            prefix=args.prefix,
-            start=args.start,
-            end=args.end,
+            partial(client.scan_keys, separator=args.separator) if args.keys_only else client.scan,
+            **span,
             limit=args.limit,
             reverse=args.reverse,
             consistent=args.consistent,
@@ -104,6 +116,7 @@ def _scan(options: Options, args: Namespace) -> None:
             advance,
             keys_only=args.keys_only,
             is_buffered=args.consistent,
+            ends_with_nul=args.null,
         )
         try:
             receipts.run(options, partial(work, printer=printer), in_json=False)
@@ -121,12 +134,20 @@ class ScanPrinter:
     """
 
     def __init__(
-        self, output: Output, advance: ProgressCallback, *, keys_only: bool, is_buffered: bool
+        self,
+        output: Output,
+        advance: ProgressCallback,
+        *,
+        keys_only: bool,
+        is_buffered: bool,
+        ends_with_nul: bool = False,
     ) -> None:
         self._output = output
         self._advance = advance
         self._keys_only = keys_only
         self._is_buffered = is_buffered
+        self._ends_with_nul = ends_with_nul
+        self._may_warn = not sys.stdout.isatty()
         self.count = 0
         self._rows: list[tuple[bytes, ...]] = []
         self._lines = bytearray()
@@ -171,7 +192,16 @@ class ScanPrinter:
         if self._output is Output.JSON:
             found = {"key": to_json(key)}
             return json_line(found if self._keys_only else {**found, "value": to_json(value)})
-        return key + b"\n" if self._keys_only else b"%b\t%b\n" % (key, value)
+        if not self._keys_only:
+            return b"%b\t%b\n" % (key, value)
+        if self._ends_with_nul:
+            if b"\0" in key:
+                raise ConfigurationError(f"the key {shortened(key)} has a NUL; use --output json")
+            return key + b"\0"
+        if self._may_warn and _CHANGED_BY_XARGS.search(key):
+            self._may_warn = False
+            warn(f"xargs would split or change the key {shortened(key)}; give -0 or --output json")
+        return key + b"\n"
 
 
 async def write_nonblocking(lines: bytearray, bytes_min: int = 1) -> None:
@@ -211,11 +241,25 @@ async def _wait_writable() -> None:
 
 
 def add_range_options(parser: Parser) -> None:
-    """Adds --prefix, --start and --end."""
-    parser.option("--prefix P", "Only keys with the prefix P.", argument_bytes)
+    """Adds --prefix, --all, --start and --end."""
+    parser.prefix_option()
+    parser.advice_if_empty["--start"] = "give a key, or leave it out; --all selects all keys"
     parser.option("--start K", "Only keys from K on, K included.", argument_bytes)
     parser.option("--end K", "Only keys before K.", argument_bytes)
     parser.extra_argument_hint = "--prefix {}"
+
+
+def range_of(args: Namespace) -> dict[str, Any]:
+    """Returns the range as arguments of the client. Warns of a bound outside the prefix."""
+    for name, bound in (("--start", args.start), ("--end", args.end)):
+        if (
+            args.prefix
+            and bound
+            and not bound.startswith(args.prefix)
+            and bound != prefix_end(args.prefix)
+        ):
+            warn(f"{name} lies outside --prefix, so it selects all or none; give a whole key")
+    return {"prefix": args.prefix, "start": args.start, "end": args.end}
 
 
 def warn_if_glob_prefix(args: Namespace, found: int) -> None:
@@ -244,7 +288,7 @@ def add_count(parser: Parser) -> None:
 
 def _count(options: Options, args: Namespace) -> None:
     receipts = ReceiptCollector(args.receipt)
-    span = {"prefix": args.prefix, "start": args.start, "end": args.end}
+    span = range_of(args)
     with progress(None, label="counting") as advance:
         found = receipts.run(
             options,
@@ -260,8 +304,8 @@ def _count(options: Options, args: Namespace) -> None:
 def add_delete_range(parser: Parser) -> None:
     """Delete all keys of a range.
 
-    Needs --prefix, --start or --end. Without --prefix it asks first, unless --yes is given. It
-    deletes page by page, in order, and is not atomic: if it fails, the keys deleted so far stay
+    Needs --prefix, --start, --end or --all. Without --prefix it asks first, unless --yes is given.
+    It deletes page by page, in order, and is not atomic: if it fails, the keys deleted so far stay
     deleted, and you can run it again. It may delete or leave a key that is put meanwhile.
 
     examples:
@@ -274,10 +318,10 @@ def add_delete_range(parser: Parser) -> None:
 
 
 def _delete_range(options: Options, args: Namespace) -> int:
-    span = {"prefix": args.prefix, "start": args.start, "end": args.end}
+    span = range_of(args)
     if all(each is None for each in span.values()):
         raise ConfigurationError(
-            "delete-range needs --prefix, --start or --end; use --start '' to delete all keys"
+            "delete-range needs --prefix, --start or --end; use --all to delete all keys"
         )
     if not args.prefix and not args.yes and not _is_confirmed(args.start, args.end):
         print_message("nothing was deleted")

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import shlex
 from argparse import Namespace
 from collections.abc import Iterable, Sequence
 from functools import partial
@@ -13,6 +12,7 @@ from kvstore.cli.exits import ExitCode
 from kvstore.cli.keys.reads import record_to_json
 from kvstore.cli.keys.receipts import ReceiptCollector, add_receipt_option
 from kvstore.cli.keys.writes import operation_of, result_name
+from kvstore.cli.mistakes import split_words
 from kvstore.cli.options import SHARED_DESTS, Options, Output
 from kvstore.cli.parser import Parser, argument_bytes, integer
 from kvstore.cli.printing import reporting_applied_write, write, write_json, write_line, write_table
@@ -34,6 +34,7 @@ _OPERATIONS: Final = sorted(
 )
 _UNSUPPORTED_OPTIONS: Final = {
     "return_previous": "add a 'get' before it",
+    "stdin": "give the value itself",
     **dict.fromkeys(("consistency", "max_staleness", "token"), "it reads linearizably"),
     **dict.fromkeys(("receipt", *SHARED_DESTS), "give it to txn itself"),
 }
@@ -153,13 +154,15 @@ def _parse_operation(option: str, text: str) -> Operation:
         if len(args.keys) > 1:
             raise ConfigurationError("get takes one key here")
         return Get(args.keys[0])
+    except SystemExit:  # after the help
+        raise ConfigurationError(f"--{option} {text!r} asks for help; nothing was done") from None
     except ConfigurationError as problem:
         raise ConfigurationError(f"--{option} {text!r}: {problem}") from problem
 
 
 def _split_words(option: str, text: str) -> list[str]:
     try:
-        return shlex.split(text)
+        return split_words(text)
     except ValueError as problem:
         raise ConfigurationError(f"--{option} {text!r}: {problem}".lower()) from problem
 

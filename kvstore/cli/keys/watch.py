@@ -13,7 +13,7 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
 from kvstore.cli.exits import ExitCode
-from kvstore.cli.keys.ranges import add_range_options, write_nonblocking
+from kvstore.cli.keys.ranges import add_range_options, range_of, write_nonblocking
 from kvstore.cli.keys.reads import record_to_json
 from kvstore.cli.options import Options, Output
 from kvstore.cli.parser import Parser, argument_bytes, integer
@@ -82,7 +82,7 @@ def _watch(options: Options, args: Namespace) -> int:
     try:
         options.run(work)
     except asyncio.CancelledError:  # by SIGTERM
-        return ExitCode.DONE
+        return ExitCode.DONE if args.limit is None else 128 + signal.SIGTERM
     except HistoryGone as problem:
         words = str(problem).replace("snapshot_and_watch", "kvstore watch --snapshot")
         raise HistoryGone(words) from problem
@@ -91,7 +91,7 @@ def _watch(options: Options, args: Namespace) -> int:
 
 def _open_watch(client: AsyncClient, args: Namespace) -> AsyncWatch:
     how = {"previous": args.previous, "keys_only": args.keys_only}
-    span = {"prefix": args.prefix, "start": args.start, "end": args.end}
+    span = range_of(args)
     if args.snapshot:
         return client.snapshot_and_watch(args.key, **span, **how)
     return client.watch(args.key, **span, cursor=args.cursor, **how)

@@ -8,9 +8,10 @@ from dataclasses import fields
 from typing import Any, Final
 
 from kvstore.cli.exits import ExitCode, exit_code_of, print_error, report_missing_key
-from kvstore.cli.fast.run import INPUT_BYTES_MAX
+from kvstore.cli.fast.run import INPUT_BYTES_MAX, is_input_partly_read
 from kvstore.cli.keys.reads import record_to_json
 from kvstore.cli.keys.receipts import ReceiptCollector, add_receipt_option
+from kvstore.cli.mistakes import warn
 from kvstore.cli.options import Options, require_standard_input
 from kvstore.cli.parser import Parser, argument_bytes, duration, integer
 from kvstore.cli.printing import print_message, reporting_applied_write
@@ -49,7 +50,7 @@ def add_put(parser: Parser) -> None:
       kvstore put session/7 alice --ttl 30m --if-absent
       kvstore put session/7 bob --keep-ttl
       kvstore put price 12 --if-revision 381
-      kvstore put -- -key "begins with a dash"
+      kvstore put --value "$value" -- "$key"
     """
     _add_key(parser)
     _add_value(parser, "VALUE", "The value; - reads standard input.")
@@ -173,10 +174,9 @@ def add_touch(parser: Parser) -> None:
 
 def _write(options: Options, args: Namespace) -> int:
     """Executes the requested operation, and prints its result."""
-    for name in ("value", "suffix"):
-        if getattr(args, name, None) == b"-":
-            setattr(args, name, _standard_input(options))
     operation: Write[int | PutResult | DeleteResult] = operation_of(args)
+    if args.operation in (Put, Append) and (args.stdin or args.argument == b"-"):
+        operation = operation_of(args, _standard_input(options, args))
     receipts = ReceiptCollector(args.receipt)
     result = receipts.run(
         options, lambda client: client.apply(operation, receipts=receipts.collected)
@@ -197,12 +197,21 @@ def _write(options: Options, args: Namespace) -> int:
     return report_missing_key(args.key) if result is False else ExitCode.DONE
 
 
-def operation_of(args: Namespace) -> Any:
+def operation_of(args: Namespace, from_input: bytes | None = None) -> Any:
     """Builds the Put, Delete or other write that a parsed command line describes.
 
-    Each field of the operation comes from the argument of the same name. Raises ConfigurationError
-    if options conflict.
+    Each field of the operation comes from the argument of the same name. `from_input` is the value
+    if it was read from standard input. Raises ConfigurationError if options conflict.
     """
+    if args.operation in (Put, Append):
+        values = [each for each in (args.argument, args.literal) if each is not None]
+        if len(values) + args.stdin != 1:
+            name = "VALUE" if args.operation is Put else "SUFFIX"
+            problem = f"give only one of {name}, --value and --stdin"
+            problem = problem if values else f"missing argument {name!r}"
+            command = args.operation.__name__.lower()
+            raise ConfigurationError(f"{problem} (see kvstore {command} --help)")
+        args.value = args.suffix = b"".join(values) if from_input is None else from_input
     if getattr(args, "if_absent", False) and (args.if_revision, args.if_value) != (None, None):
         raise ConfigurationError("--if-absent excludes --if-revision and --if-value")
     if args.operation is Touch and args.no_ttl is (args.ttl is not None):
@@ -234,13 +243,15 @@ def _add_keep_ttl(parser: Parser) -> None:
 
 
 def _add_value(parser: Parser, metavar: str, text: str) -> None:
-    parser.add_argument(metavar.lower(), metavar=metavar, type=argument_bytes, help=text)
+    parser.add_argument("argument", metavar=metavar, nargs="?", type=argument_bytes, help=text)
+    parser.literal_option("--value V", f"Take V as {metavar}, even if it is -.", dest="literal")
+    parser.switch("--stdin", f"Read {metavar} from standard input, even if that is empty.")
 
 
 def _add_conditions(parser: Parser) -> None:
     text = "Only if the key has revision N; 0: if it does not exist."
     parser.option("--if-revision N", text, integer())
-    parser.option("--if-value V", "Only if the key's value is V.", argument_bytes)
+    parser.literal_option("--if-value V", "Only if the key's value is V.")
 
 
 def _add_previous(parser: Parser) -> None:
@@ -248,9 +259,16 @@ def _add_previous(parser: Parser) -> None:
     parser.add_argument("--previous", dest="return_previous", action="store_true", help=text)
 
 
-def _standard_input(options: Options) -> bytes:
+def _standard_input(options: Options, args: Namespace) -> bytes:
+    """Reads the value. Warns if the - that asks for this may have come from a variable."""
     require_standard_input(options)
+    advice = "give --stdin if you mean that, or --value - to store a dash"
+    is_suspect = not args.stdin and ("--" in args.typed_words or is_input_partly_read())
+    if is_suspect:
+        warn(f"the value - reads the rest of standard input, even after -- or in a loop; {advice}")
     data = sys.stdin.buffer.read(INPUT_BYTES_MAX + 1)
+    if not (data or args.stdin or is_suspect):
+        warn(f"the value - reads standard input, which is empty; {advice}")
     if len(data) > INPUT_BYTES_MAX:
         raise InvalidArgument(
             f"standard input has more than {INPUT_BYTES_MAX} bytes, the maximum size of a value"

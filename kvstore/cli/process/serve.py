@@ -153,6 +153,7 @@ def settings_from(args: Namespace) -> NodeSettings:
 
     flags = {name: value for name, value in vars(args).items() if value is not None}
     flags.pop("run", None)
+    flags.pop("typed_words", None)
     config: str | None = flags.pop("config", os.environ.get("KVSTORE_CONFIG") or None)
     pair: str | None = flags.pop("election_timeout_ms", None)
     if pair is not None:

@@ -6,7 +6,7 @@ from argparse import Namespace
 from typing import Final
 
 from kvstore.cli.options import Options
-from kvstore.cli.parser import Parser, argument_bytes, duration
+from kvstore.cli.parser import Parser, duration
 from kvstore.errors import ConfigurationError
 
 _OLD_FENCES: Final = "For programs that count their own fencing tokens."
@@ -68,7 +68,7 @@ def add_promote(parser: Parser) -> None:
       kvstore promote --endpoints standby:7001
       kvstore promote --prefix app/ --force
     """
-    parser.option("--prefix P", "The prefix that was mirrored, or is read-only.", argument_bytes)
+    parser.prefix_option("The prefix that was mirrored, or is read-only.")
     parser.switch("--force", "Make the keys writable, even if incomplete or live elsewhere.")
     parser.switch("--accept-old-fences", _OLD_FENCES)
     parser.set_defaults(run=_promote, prefix=b"")
@@ -102,7 +102,7 @@ def add_switchover(parser: Parser) -> None:
 def _add_target(parser: Parser) -> None:
     add = parser.option
     add("--to HOST:PORT,…", "Nodes of the target cluster. Required.")
-    add("--prefix P", "Only keys with the prefix P.", argument_bytes)
+    parser.prefix_option()
     parser.switch("--overwrite", "Copy all keys again, and delete those only in the target.")
     add("--to-tls-ca FILE", "As --tls-ca, for the target.")
     add("--to-tls-cert FILE", "As --tls-cert, for the target.")

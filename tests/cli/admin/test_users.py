@@ -17,7 +17,7 @@ pytestmark = pytest.mark.process
 
 
 def test_users_and_roles_are_created_listed_and_removed(at_cluster: Command) -> None:
-    made = at_cluster("role", "set", "cli-app", "--read", "cli/", "--read", "", "--write", "cli/")
+    made = at_cluster("role", "set", "cli-app", "--read", "cli/", "--read-all", "--write", "cli/")
     assert made.err == "kvstore: role cli-app may read cli/… (all) and write cli/…\n"
     assert at_cluster("user", "add", "cli-ann").err == "kvstore: user cli-ann exists\n"
     assert at_cluster("user", "grant", "cli-ann", "cli-app").code == 0
@@ -58,7 +58,7 @@ def test_a_mistyped_revocation_fails_and_a_whole_token_is_revoked(at_cluster: Co
         ("user", "token", "cli-bob", "--revoke", token_id[:-1]),
         ("user", "token", "cli-bob", "--revoke", token[:-1]),
         ("user", "token", "cli-bob", "--revoke", "0" * 16),
-        ("user", "token", "cli-bob", "--revoke", ""),
+        ("user", "token", "cli-bob", "--revoke", " "),
         ("user", "revoke", "cli-bob", "no-such-role"),
         ("user", "remove", "cli-bobb"),
         ("role", "remove", "no-such-role"),

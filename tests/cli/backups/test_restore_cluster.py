@@ -175,7 +175,7 @@ def test_an_admin_restores_users_and_the_cluster_keeps_its_own(secure: SecureClu
 
 def test_keys_need_no_admin_and_skipped_users_are_reported(secure: SecureCluster) -> None:
     without, whole = secure.folder / "without", secure.folder / "whole"
-    token = secure.user("ops", "--read", "", "--write", "app/")
+    token = secure.user("ops", "--read-all", "--write", "app/")
     secure.done("put", "app/a", "1")
     assert "only an admin can back them up" in secure.done("backup", without, token=token).err
     assert b"no users and roles" in secure.command("restore", "--check", str(without)).out
@@ -197,7 +197,7 @@ def test_a_node_certificate_restores_the_users_who_then_restore_the_keys(
     secure: SecureCluster,
 ) -> None:
     path = secure.folder / "a.backup"
-    token = secure.user("ada", "--read", "", "--write", "", "--admin")
+    token = secure.user("ada", "--read-all", "--write-all", "--admin")
     secure.done("put", "a", "1")
     secure.done("backup", path)
     for words in ("delete a", "user remove ada", "role remove ada"):
@@ -212,7 +212,7 @@ def test_a_node_certificate_restores_the_users_who_then_restore_the_keys(
 def test_a_user_can_neither_exhaust_revisions_nor_disturb_watches_and_locks(
     secure: SecureCluster,
 ) -> None:
-    token = secure.user("ops", "--read", "", "--write", "ops/")
+    token = secure.user("ops", "--read-all", "--write", "ops/")
 
     async def attempt() -> None:
         async with secure.client() as admin, secure.client(token) as ops:

@@ -211,7 +211,7 @@ def test_the_children_die_if_kvstore_and_its_supervisor_are_both_killed(start: S
 
 def test_a_script_is_signalled_before_its_children(monkeypatch: pytest.MonkeyPatch) -> None:
     targets: list[int] = []
-    monkeypatch.setattr(os, "kill", lambda target, _number: targets.append(target))
+    monkeypatch.setattr(os, "kill", lambda target, number: number and targets.append(target))
     send_signal({103: 50, 104: 104, 105: 104, 106: 50}, signal.SIGTERM)
     assert targets == [103, -104, 106]
 

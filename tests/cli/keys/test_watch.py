@@ -94,6 +94,15 @@ def test_a_repeated_sigterm_stops_a_watch_cleanly(watch: Watch, kvstore: Command
     assert resume_arguments(err)
 
 
+def test_a_watch_that_ends_before_its_limit_fails(watch: Watch, kvstore: Command) -> None:
+    kvstore("put", "a", "1")
+    watching = watch("a", "--snapshot", "--limit", "2")
+    next_line(watching)
+    watching.terminate()
+    watching.communicate(timeout=30)
+    assert watching.returncode == 143
+
+
 def test_an_idle_watch_notices_a_closed_pipe(watch: Watch, kvstore: Command) -> None:
     kvstore("put", "a", "1")
     watching = watch("--snapshot")
