@@ -19,6 +19,9 @@ _POLL_EVERY_S: Final = 0.5
 _POLL_TIMEOUT_S: Final = 1.0
 _WRITE_EVERY_S: Final = 0.1
 _WRITE_TIMEOUT_S: Final = 0.25
+_WRITE_TIMEOUT_S_MAX: Final = 5.0
+_WRITE_TIMEOUT_SHARE: Final = 0.1
+"""A probe waits for this share of the time since its last success, so a slow cluster passes."""
 _RETRY_S: Final = 0.01
 _TIMERS_MAX: Final = 3
 
@@ -188,13 +191,17 @@ class RecoveryProber:
         await asyncio.gather(*self._tasks)
 
     async def _write(self, partition: int, key: bytes) -> None:
+        written_s = self._loop.time()
         while not self._stopping:
             invoked_ns = time.monotonic_ns()
+            patience_s = _WRITE_TIMEOUT_SHARE * (self._loop.time() - written_s)
+            timeout_s = min(max(_WRITE_TIMEOUT_S, patience_s), _WRITE_TIMEOUT_S_MAX)
             try:
-                await self._client.put(key, b"", timeout_s=_WRITE_TIMEOUT_S)
+                await self._client.put(key, b"", timeout_s=timeout_s)
             except KVStoreError:
                 await asyncio.sleep(_RETRY_S)
                 continue
+            written_s = self._loop.time()
             for timer in self._timers:
                 timer.on_written(partition, invoked_ns)
             # Align the writes in time, so that they are batched into few calls.

@@ -129,6 +129,24 @@ def test_a_lasting_fault_is_a_violation_if_a_key_is_not_served_after_the_time_to
     assert [each.guarantee for each in events.violations] == ["service"] * is_violation
 
 
+def test_a_cluster_whose_writes_take_a_second_counts_as_recovered() -> None:
+    class SlowClient:
+        async def put(self, _key: bytes, _value: bytes, *, timeout_s: float) -> None:
+            await asyncio.sleep(min(1.0, timeout_s))
+            if timeout_s < 1.0:
+                raise Unavailable("too slow")
+
+    async def run() -> bool:
+        prober = RecoveryProber(SlowClient(), [b"key"])
+        timer = prober.start_timer()
+        prober.start()
+        await asyncio.sleep(15)
+        await prober.close()
+        return timer.done.done()
+
+    assert virtual_time.run(run())
+
+
 async def test_a_round_is_recorded_from_injection_to_recovery(world: World) -> None:
     await world.run(Kill)
     assert world.target.done == ["kill n3", "start n3"]
