@@ -16,12 +16,12 @@ from typing import Final
 
 from kvstore.cluster.disk_watch import DiskTimeout
 from kvstore.cluster.ids import ReplicaId
-from kvstore.cluster.links import BULK_BYTES_PER_S, STALL_PERIODS, LinkFigures, LinkMeter
+from kvstore.cluster.links import BULK_BYTES_PER_S, LinkFigures, LinkMeter
 from kvstore.cluster.partition.map import ClusterMap
 
 _WORSE_FACTOR: Final = 3
 # A difference matters only if it is large beside a period, the minimum election timeout.
-_STALLED_PERIODS_MIN: Final = 2.5
+STALLED_PERIODS_MIN: Final = 2.5
 _ROUND_TRIP_PERIODS_MIN: Final = 0.4
 _BUSIER_FACTOR: Final = 1.5
 _CONFIRM_PERIODS: Final = 4
@@ -33,17 +33,6 @@ TRANSFERS_MAX: Final = 2
 """After this many failed transfers, a leader with bad links steps down."""
 
 
-@dataclass(frozen=True, slots=True, order=True)
-class BadLink:
-    """A link of this node that is much worse than the links between the other voters."""
-
-    sender: ReplicaId
-    receiver: ReplicaId
-    stalled_share: float = 0.0
-    """The share of the time in which this direction stalled; 0 if the link is only slow."""
-    round_trip_s: float = 0.0
-
-
 class LinkWatch:
     """Finds this node unfit while its links are bad in at least half of its groups, and for
     RECOVERY_PERIODS afterwards."""
@@ -52,82 +41,87 @@ class LinkWatch:
         self._meter = meter
         self._good_periods = 0
         self._bad_periods = 0
-        self.bad_links: Sequence[BadLink] = ()
-        """The links that make this node unfit, as last measured; empty if it is fit."""
+        self.is_unfit = False
+        self.slow_peers: set[ReplicaId] = set()
+        """The peers whose distance makes this node unfit, or has grown far beyond the others'."""
 
     def review(self, groups: Mapping[frozenset[ReplicaId], int], cluster_map: ClusterMap) -> None:
         """Judges the links, once per period.
 
         `groups` has each set of voters that includes this node, with the number of its groups.
         """
-        is_gathered = _is_gathered_on(cluster_map, self._meter.me)
-        found: set[BadLink] = set()
+        me = self._meter.me
+        is_gathered = _is_gathered_on(cluster_map, me)
+        self.slow_peers = set()
         affected = 0
         for voters, count in groups.items():
-            others = sorted(voters - {self._meter.me})
-            bad = self._stalling(others) or ([] if is_gathered else self._slow(others, cluster_map))
-            found.update(bad)
-            affected += count if bad else 0
-        is_bad = bool(found) and 2 * affected >= sum(groups.values())
+            others = sorted(voters - {me})
+            stalling = self._worse(others, lambda link: link.stalled_s, STALLED_PERIODS_MIN)
+            is_slow = not is_gathered and self._review_delay(others, cluster_map)
+            affected += count if is_slow or self._depends_on(stalling, others) else 0
+        is_bad = affected > 0 and 2 * affected >= sum(groups.values())
         self._bad_periods = self._bad_periods + 1 if is_bad else 0
-        if self._bad_periods >= _CONFIRM_PERIODS:
-            self.bad_links, self._good_periods = sorted(found), 0
-        else:
-            self._good_periods += 1
-            if self._good_periods >= RECOVERY_PERIODS:
-                self.bad_links = ()
+        is_confirmed = self._bad_periods >= _CONFIRM_PERIODS
+        self._good_periods = 0 if is_confirmed else self._good_periods + 1
+        self.is_unfit = is_confirmed or (self.is_unfit and self._good_periods < RECOVERY_PERIODS)
 
-    def _stalling(self, others: Sequence[ReplicaId]) -> list[BadLink]:
+    def _review_delay(self, others: Sequence[ReplicaId], cluster_map: ClusterMap) -> bool:
+        """Adds to `slow_peers`, and returns whether this node needs a slow link for a majority."""
         meter, me = self._meter, self._meter.me
-        window_s = STALL_PERIODS * meter.period_s
-        found: list[BadLink] = []
-        for peer in self._worse(others, lambda link: link.stalled_s, _STALLED_PERIODS_MIN):
-            in_s, out_s = meter.figures(me, peer).stalled_s, meter.figures(peer, me).stalled_s
-            sender, receiver = (peer, me) if in_s >= out_s else (me, peer)
-            found.append(BadLink(sender, receiver, max(in_s, out_s) / window_s))
-        return found
+        if self._is_busiest(me, others):
+            return False
+        far = self._worse(others, lambda link: link.round_trip_s, _ROUND_TRIP_PERIODS_MIN)
+        is_needed, is_slow = self._depends_on(far, others), False
+        for peer in far:
+            has_grown = meter.added_delay_s(peer) > _ROUND_TRIP_PERIODS_MIN * meter.period_s
+            if is_needed and (has_grown or not _are_in_different_zones(cluster_map, me, peer)):
+                is_slow = True
+                if self.is_unfit:
+                    self.slow_peers.add(peer)
+            elif has_grown and not self._is_busiest(peer, [me, *others]):
+                self.slow_peers.add(peer)
+        return is_slow
 
-    def _slow(self, others: Sequence[ReplicaId], cluster_map: ClusterMap) -> list[BadLink]:
-        meter, me = self._meter, self._meter.me
-        least = min([meter.bytes_per_s(peer) for peer in others], default=0)
-        if meter.bytes_per_s(me) >= max(BULK_BYTES_PER_S, _BUSIER_FACTOR * least):
-            return []  # the delay may be a queue, which the others would have too with this load
-        slow = self._worse(others, lambda link: link.round_trip_s, _ROUND_TRIP_PERIODS_MIN)
-        return [
-            BadLink(me, peer, 0.0, meter.figures(me, peer).round_trip_s)
-            for peer in slow
-            if not _are_in_different_zones(cluster_map, me, peer)
-            or meter.added_delay_s(peer) > _ROUND_TRIP_PERIODS_MIN * meter.period_s
-        ]
+    def _is_busiest(self, node: ReplicaId, voters: Sequence[ReplicaId]) -> bool:
+        """Returns whether the delay of `node` may be a queue, which the other `voters` would have
+        too with its load."""
+        least = min([self._meter.bytes_per_s(each) for each in voters], default=0)
+        return self._meter.bytes_per_s(node) >= max(BULK_BYTES_PER_S, _BUSIER_FACTOR * least)
 
     def _worse(
         self, others: Sequence[ReplicaId], cost: Callable[[LinkFigures], float], periods_min: float
     ) -> list[ReplicaId]:
-        """Returns the voters whose links to this node cost much more than another voter's links to
-        a majority, if this node has no majority without such links."""
+        """Returns the voters whose links to this node cost much more than the best rival pays for a
+        majority without this node.
+
+        For example, this node is n1, and the round trips are 300 ms to n2, 10 ms to n3, and 20 ms
+        between n2 and n3. Either rival has a majority in 20 ms. The limit is three times that, but
+        at least `periods_min` (240 ms) more: 260 ms. So the result is n2. With n3, this node still
+        has a majority, and stays fit (`_depends_on`).
+        """
         meter, me = self._meter, self._meter.me
         needed = (len(others) + 1) // 2
         rivals: list[float] = []
         for rival in others:
-            costs = sorted(self._costs(rival, others, cost))
-            if len(costs) >= needed and meter.last_probe(rival) is not None:
-                rivals.append(costs[needed - 1])
+            reached = [peer for peer in others if peer != rival and not meter.is_cut(rival, peer)]
+            if len(reached) >= needed and meter.last_probe(rival) is not None:
+                costs = [self._cost(rival, peer, cost) for peer in reached]
+                rivals.append(sorted(costs)[needed - 1])
         if not rivals:
             return []
         limit = max(_WORSE_FACTOR * min(rivals), min(rivals) + periods_min * meter.period_s)
-        if sum([each <= limit for each in self._costs(me, others, cost)]) >= needed:
-            return []
-        return [peer for peer in others if max(map(cost, self._directions(me, peer))) > limit]
+        return [peer for peer in others if self._cost(me, peer, cost) > limit]
 
-    def _costs(
-        self, node: ReplicaId, peers: Collection[ReplicaId], cost: Callable[[LinkFigures], float]
-    ) -> list[float]:
-        """Returns the cost of each link between `node` and `peers` that is not cut."""
-        links = [self._directions(node, peer) for peer in peers if peer != node]
-        return [max(cost(a), cost(b)) for a, b in links if not (a.is_cut or b.is_cut)]
+    def _depends_on(self, bad: Collection[ReplicaId], others: Sequence[ReplicaId]) -> bool:
+        """Returns whether this node reaches no majority without its links to the `bad` voters."""
+        meter = self._meter
+        good = [peer for peer in others if peer not in bad and not meter.is_cut(meter.me, peer)]
+        return bool(bad) and len(good) < (len(others) + 1) // 2
 
-    def _directions(self, one: ReplicaId, other: ReplicaId) -> tuple[LinkFigures, LinkFigures]:
-        return self._meter.figures(one, other), self._meter.figures(other, one)
+    def _cost(
+        self, one: ReplicaId, other: ReplicaId, cost: Callable[[LinkFigures], float]
+    ) -> float:
+        return max(cost(self._meter.figures(one, other)), cost(self._meter.figures(other, one)))
 
 
 def _are_in_different_zones(cluster_map: ClusterMap, one: ReplicaId, other: ReplicaId) -> bool:

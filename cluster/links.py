@@ -14,14 +14,15 @@ between its peers (fitness.py). All durations derive from the Raft timeouts; tho
 defaults. The clocks of two nodes are never compared.
 
 A busy process and a full link also hold up probes, and neither is a fault. So a node subtracts the
-time in which its own ticks were overdue, and ignores stalls while data flows in bulk. If only one
-end of a link is busy, the node ignores only short stalls.
+time in which its own ticks were overdue, and ignores stalls while both ends move data in bulk. If
+only one end is busy, the node ignores only short stalls. Traffic excuses nothing on a link where
+TCP retransmits more packets than a full link would drop.
 """
 
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass
 from math import inf
 from typing import Final
@@ -37,13 +38,29 @@ CUT_PERIODS: Final = 4
 STALL_PERIODS_MAX: Final = 2
 """The most that one stall counts for, so that a single outage does not make a link look lossy."""
 BULK_BYTES_PER_S: Final = 256 << 10
-"""From this rate on, a machine's own traffic may be what fills its link."""
+"""From this rate on, a node's own traffic may be what fills its link."""
+_RETRANSMITTED_SHARE_MAX: Final = 0.125
+"""TCP slows down on a full link, and so loses less than this share of its packets there."""
+_SMOOTHING_PERIODS: Final = 4
+_RECENT_PERIODS: Final = 8
 PADDING_BYTES: Final = 9000
 """Fills a packet at any common MTU, so that even an idle node finds an MTU black hole."""
 _PADDING_PERIODS: Final = 8
 _NOTABLE_ROUND_TRIP_PERIODS: Final = 0.04
 """A link with a shorter round trip and no fault is left out of probes."""
-FIGURES_PER_LINK: Final = 4
+
+
+@dataclass(frozen=True, slots=True)
+class LinkFigures:
+    """What a node has measured of the link from one peer."""
+
+    round_trip_s: float = 0.0
+    """0 until it has been measured for long enough."""
+    stalled_s: float = 0.0
+    is_cut: bool = False
+
+
+_FAULTLESS: Final = LinkFigures()
 
 
 @dataclass(slots=True)
@@ -60,22 +77,14 @@ class LinkProbe:
     """`sent_s` of the last probe from the receiver, plus the time since its arrival; 0 if none."""
     sent_bytes_per_s: int
     received_bytes_per_s: int
-    """The recent traffic of the sender's machine."""
+    """The recent traffic on all connections of the sender."""
     is_unfit: bool
     """Whether the sender should not lead, because of its links."""
-    figures: list[int]
-    """For each notable link of the sender: peer, round trip in ms, stalls in ms, and 1 if cut."""
+    figures: Mapping[ReplicaId, LinkFigures]
+    """The notable links to the sender, by the peer at their other end."""
     padding_bytes: int = 0
-
-
-@dataclass(frozen=True, slots=True)
-class LinkFigures:
-    """What a node has measured of the link from one peer."""
-
-    round_trip_s: float = 0.0
-    """0 until it has been measured for long enough."""
-    stalled_s: float = 0.0
-    is_cut: bool = False
+    is_retransmitting: bool = False
+    """Whether the sender's connection to the receiver loses many packets."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,6 +122,9 @@ class _Link:
         """The shortest round trip since this node started."""
         self.stalls: deque[float] = deque([0.0], maxlen=STALL_PERIODS)
         """The stalled seconds of each period, ending with the current one."""
+        self.packets = (0, 0)
+        self.retransmitted_share = 0.0
+        """A moving average over the last periods, of the connection to the peer."""
 
 
 class LinkMeter:
@@ -131,7 +143,7 @@ class LinkMeter:
         self._cut_ticks = CUT_PERIODS * config.election_ticks_min
         self._probes_per_period = config.election_ticks_min // config.heartbeat_ticks
         self._links: dict[ReplicaId, _Link] = {}
-        self._figures: list[int] = []
+        self._figures: dict[ReplicaId, LinkFigures] = {}
         self._ticked_s: float | None = None
         self._overdue_s = 0.0
         self._traffic: tuple[float, int, int] | None = None
@@ -151,7 +163,7 @@ class LinkMeter:
         return self._overdue_s + max(0.0, now_s - self._ticked_s - self.tick_s)
 
     def record_traffic(self, now_s: float, sent_bytes: int, received_bytes: int) -> None:
-        """Records the byte counters of the machine's network. Rates rise at once, and halve with
+        """Records the byte counters of this node's connections. Rates rise at once, and halve with
         each call."""
         before, self._traffic = self._traffic, (now_s, sent_bytes, received_bytes)
         if before is not None and now_s > before[0]:
@@ -161,10 +173,20 @@ class LinkMeter:
             self._sent_bytes_per_s = max(sent, self._sent_bytes_per_s // 2)
             self._received_bytes_per_s = max(received, self._received_bytes_per_s // 2)
 
+    def record_packets(self, peer: ReplicaId, sent: int, retransmitted: int) -> None:
+        """Records the packet counters of the connection to the probed `peer`, once per period."""
+        link = self._links[peer]
+        before, link.packets = link.packets, (sent, retransmitted)
+        if sent < before[0] or retransmitted < before[1]:
+            before = (0, 0)  # the connection is new
+        if sent > before[0]:
+            share = min(1.0, (retransmitted - before[1]) / (sent - before[0]))
+            link.retransmitted_share += (share - link.retransmitted_share) / _SMOOTHING_PERIODS
+
     def begin_period(self, peers: Iterable[ReplicaId], now_s: float) -> None:
         """Ends a period of measurement, and sets the `peers` to probe in the next."""
         self._links = {peer: self._links.get(peer) or _Link() for peer in peers}
-        self._figures = []
+        self._figures = {}
         for peer, link in self._links.items():
             if link.round_trip_s:
                 link.round_trips.append(link.round_trip_s)
@@ -177,10 +199,7 @@ class LinkMeter:
             own = self.figures(self.me, peer)
             is_far = own.round_trip_s > _NOTABLE_ROUND_TRIP_PERIODS * self.period_s
             if is_far or own.stalled_s or own.is_cut:
-                round_trip_ms = round(1000 * own.round_trip_s)
-                self._figures.extend(
-                    [peer, round_trip_ms, round(1000 * own.stalled_s), int(own.is_cut)]
-                )
+                self._figures[peer] = own
 
     def probe(self, peer: ReplicaId, now_s: float) -> LinkProbe | None:
         """Returns the next probe for `peer`, or None if that peer is not probed."""
@@ -199,6 +218,7 @@ class LinkMeter:
             self.is_unfit,
             self._figures,
             PADDING_BYTES if self._is_padding_due(link) else 0,
+            link.retransmitted_share > _RETRANSMITTED_SHARE_MAX,
         )
 
     def _is_padding_due(self, link: _Link) -> bool:
@@ -221,19 +241,20 @@ class LinkMeter:
             is_next = probe.number == last.number + 1
             expected_s = probe.sent_s - last.sent_s if is_next else self._interval_s
             stalled_s = now_s - link.arrived_s - expected_s - (overdue_s - link.overdue_s)
-            if stalled_s >= self._stall_s_min(probe):
+            if stalled_s >= self._stall_s_min(link, probe):
                 link.stalls[-1] += min(stalled_s, STALL_PERIODS_MAX * self.period_s)
         round_trip_s = now_s - probe.echo_s
         if probe.echo_s and round_trip_s > 0:
             link.round_trip_s = min(link.round_trip_s or round_trip_s, round_trip_s)
         link.last, link.arrived_s, link.overdue_s = probe, now_s, overdue_s
 
-    def _stall_s_min(self, probe: LinkProbe) -> float:
+    def _stall_s_min(self, link: _Link, probe: LinkProbe) -> float:
         """Returns the shortest delay of `probe` that counts as a stall, given the traffic."""
         sent, received = probe.sent_bytes_per_s, self._received_bytes_per_s
-        if min(sent, received) >= BULK_BYTES_PER_S:
-            return inf  # the probe has waited behind data, which a lossy link would not deliver
-        return self.period_s if max(sent, received) >= BULK_BYTES_PER_S else 0.75 * self._interval_s
+        is_losing = probe.is_retransmitting or link.retransmitted_share > _RETRANSMITTED_SHARE_MAX
+        if is_losing or max(sent, received) < BULK_BYTES_PER_S:
+            return 0.75 * self._interval_s
+        return inf if min(sent, received) >= BULK_BYTES_PER_S else self.period_s
 
     def on_snapshot_ack(self, peer: ReplicaId) -> None:
         """Records that a part of a snapshot has reached `peer`."""
@@ -262,6 +283,10 @@ class LinkMeter:
         link = self._links.get(peer) or _Link()
         return max(0.0, self.figures(self.me, peer).round_trip_s - link.distance_s)
 
+    def has_just_stalled(self, peer: ReplicaId) -> bool:
+        """Returns whether the link from the probed `peer` has stalled in the last few periods."""
+        return any(list(self._links[peer].stalls)[-_RECENT_PERIODS:])
+
     def last_probe(self, peer: ReplicaId) -> LinkProbe | None:
         """Returns the last probe from `peer`, or None if that peer sends none."""
         link = self._links.get(peer)
@@ -278,15 +303,14 @@ class LinkMeter:
                 self._contacts.silent_ticks(sender) >= self._cut_ticks,
             )
         probe = self.last_probe(receiver)
-        numbers = [] if probe is None else probe.figures
-        for at in range(0, len(numbers), FIGURES_PER_LINK):
-            peer, round_trip_ms, stalled_ms, is_cut = numbers[at : at + FIGURES_PER_LINK]
-            if peer == sender:
-                return LinkFigures(round_trip_ms / 1000, stalled_ms / 1000, bool(is_cut))
-        return LinkFigures()
+        return _FAULTLESS if probe is None else probe.figures.get(sender, _FAULTLESS)
+
+    def is_cut(self, one: ReplicaId, other: ReplicaId) -> bool:
+        """Returns whether the link between two nodes is known to be cut in either direction."""
+        return self.figures(one, other).is_cut or self.figures(other, one).is_cut
 
     def bytes_per_s(self, node: ReplicaId) -> int:
-        """Returns the recent traffic of the machine of `node`, in its busier direction."""
+        """Returns the recent traffic of `node`, in its busier direction."""
         if node == self.me:
             return max(self._sent_bytes_per_s, self._received_bytes_per_s)
         probe = self.last_probe(node)

@@ -40,11 +40,19 @@ _log = structlog.get_logger("kvstore.node")
 class FitnessGuard:
     """Judges the node's links, and hands off leadership while they or the disk are bad."""
 
-    def __init__(self, host: Host, disk: DiskGuard, traffic: Callable[[], tuple[int, int]]) -> None:
-        """`traffic` returns how many bytes the machine has sent and received."""
+    def __init__(
+        self,
+        host: Host,
+        disk: DiskGuard,
+        traffic: Callable[[], tuple[int, int]],
+        packets: Callable[[ReplicaId], tuple[int, int]],
+    ) -> None:
+        """`traffic` returns how many bytes this node has sent and received, and `packets` how many
+        packets its connection to a peer has sent and retransmitted."""
         self._host = host
         self._disk = disk
         self._traffic = traffic
+        self._packets = packets
         self._timeout = DiskTimeout.from_election_timeout(host.config.election_ticks_max)
         self._watch = LinkWatch(host.links)
         self._monitor = LinkMonitor(host)
@@ -54,14 +62,15 @@ class FitnessGuard:
     @property
     def unfit_reason(self) -> str:
         """Why this node should not lead; empty if its disk and its links are healthy."""
-        if self._disk.unfit_reason or not self._watch.bad_links:
+        if self._disk.unfit_reason or not self._watch.is_unfit:
             return self._disk.unfit_reason
         problems = [link.problem for link in self.links() if link.fault][:_NAMED_LINKS_MAX]
-        return f"its links are much worse than those between the other nodes: {', '.join(problems)}"
+        reason = "its links have recently been much worse than those between the other nodes"
+        return f"{reason}: {', '.join(problems)}" if problems else reason
 
     def links(self) -> list[LinkStatus]:
         """Returns the link from each measured peer, and the faulty links to peers."""
-        return self._monitor.report(self._watch.bad_links)
+        return self._monitor.report(self._watch.slow_peers)
 
     def tick(self) -> None:
         """Judges the links. While the node is unfit, tells the peers so and gives up leadership.
@@ -96,13 +105,15 @@ class FitnessGuard:
         fellows = {voter for voters in groups for voter in voters}
         meter.record_traffic(now_s, *self._traffic())
         meter.begin_period([peer for peer in host.contacts.peers if peer in fellows], now_s)
+        for peer in meter.peers:
+            meter.record_packets(peer, *self._packets(peer))
         if host.meta.map is not None:
             self._watch.review(groups, host.meta.map)
-        if meter.is_unfit and not self._watch.bad_links:
+        if meter.is_unfit and not self._watch.is_unfit:
             _log.info("this node's links are good again")
-        elif self._watch.bad_links and not meter.is_unfit:
+        was_unfit, meter.is_unfit = meter.is_unfit, self._watch.is_unfit
+        if meter.is_unfit and not was_unfit:
             _log.warning("this node hands its leaderships over", reason=self.unfit_reason)
-        meter.is_unfit = bool(self._watch.bad_links)
 
     def _give_up_leadership(self, replica: Replica) -> None:
         candidates = transfer_candidates(self._host, replica)

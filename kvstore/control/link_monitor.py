@@ -3,21 +3,24 @@
 | fault | meaning |
 | --- | --- |
 | cut | nothing arrives (cluster/links.py) |
-| lossy, slow | the link makes this node unfit to lead (cluster/fitness.py) |
+| lossy | messages have often stalled, and still do |
+| slow | the round trip is far longer than between the other voters (cluster/fitness.py) |
 | stuck | a voter sends heartbeats, but stores none of the committed entries that it lacks |
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator
 from typing import Final
 
-from kvstore.cluster.fitness import BadLink
+from kvstore.cluster.fitness import STALLED_PERIODS_MIN
 from kvstore.cluster.ids import GroupId, NodeId, ReplicaId, replica_of
 from kvstore.cluster.links import STALL_PERIODS, LinkStatus
 from kvstore.replica.host import Host
 
 _SAMPLE_PERIODS: Final = 4
+_LOSSY_PERIODS_MIN: Final = 5
+"""The stalls that make a link between fit nodes lossy: more than two outages can add up to."""
 
 
 class LinkMonitor:
@@ -46,27 +49,41 @@ class LinkMonitor:
                     since = last[1] if last[0] == progress else host.ticks
                     self._behind[group, peer] = (progress, since)
 
-    def report(self, bad_links: Sequence[BadLink]) -> list[LinkStatus]:
+    def report(self, slow_peers: Collection[ReplicaId]) -> list[LinkStatus]:
         """Returns the link from each measured peer, and the faulty links to peers."""
         meter = self._host.links
-        faults = {(bad.sender, bad.receiver): _describe(bad) for bad in bad_links}
-        faults.update(self._stuck())
+        stuck = dict(self._stuck())
         found: list[LinkStatus] = []
         for peer in meter.peers:
             silent_s = self._host.contacts.silent_ticks(peer) * meter.tick_s
-            if meter.figures(meter.me, peer).is_cut:
-                faults[peer, meter.me] = ("cut", f"has delivered nothing for {silent_s:.0f} s")
-            found.append(self._status(peer, meter.me, silent_s, faults.get((peer, meter.me))))
-            if (meter.me, peer) in faults:
-                found.append(self._status(meter.me, peer, 0.0, faults[meter.me, peer]))
+            found.append(self._status(peer, meter.me, silent_s, self._fault_from(peer, silent_s)))
+            if peer in stuck:
+                found.append(self._status(meter.me, peer, 0.0, ("stuck", stuck[peer])))
+            elif peer in slow_peers:
+                round_trip_ms = 1000 * meter.figures(meter.me, peer).round_trip_s
+                symptom = f"has a round trip of {round_trip_ms:.0f} ms"
+                found.append(self._status(meter.me, peer, 0.0, ("slow", symptom)))
         return found
 
-    def _stuck(self) -> Iterator[tuple[tuple[ReplicaId, ReplicaId], tuple[str, str]]]:
+    def _fault_from(self, peer: ReplicaId, silent_s: float) -> tuple[str, str] | None:
+        """Returns the present fault of the link from `peer` and its symptom, if there is one."""
+        meter = self._host.links
+        figures, probe = meter.figures(meter.me, peer), meter.last_probe(peer)
+        if figures.is_cut:
+            return "cut", f"has delivered nothing for {silent_s:.0f} s"
+        has_unfit_end = meter.is_unfit or (probe is not None and probe.is_unfit)
+        periods_min = STALLED_PERIODS_MIN if has_unfit_end else _LOSSY_PERIODS_MIN
+        stalled_periods = figures.stalled_s / meter.period_s
+        if stalled_periods >= periods_min and meter.has_just_stalled(peer):
+            return "lossy", f"stalls {min(1.0, stalled_periods / STALL_PERIODS):.0%} of the time"
+        return None
+
+    def _stuck(self) -> Iterator[tuple[ReplicaId, str]]:
         meter = self._host.links
         for (_, peer), (_, since) in sorted(self._behind.items(), key=lambda each: -each[1][1]):
             stuck_s = (self._host.ticks - since) * meter.tick_s
             if stuck_s >= STALL_PERIODS * meter.period_s:
-                yield (meter.me, peer), ("stuck", f"has replicated no entries for {stuck_s:.0f} s")
+                yield peer, f"has replicated no entries for {stuck_s:.0f} s"
 
     def _status(
         self, sender: ReplicaId, receiver: ReplicaId, silent_s: float, fault: tuple[str, str] | None
@@ -87,10 +104,3 @@ class LinkMonitor:
         cluster_map = self._host.meta.map
         node = None if cluster_map is None else cluster_map.replica(replica)
         return NodeId(f"replica {replica}") if node is None else node.node_id
-
-
-def _describe(link: BadLink) -> tuple[str, str]:
-    """Returns the fault of a link that makes this node unfit, and its symptom."""
-    if link.stalled_share:
-        return "lossy", f"stalls {min(1.0, link.stalled_share):.0%} of the time"
-    return "slow", f"has a round trip of {1000 * link.round_trip_s:.0f} ms"

@@ -54,6 +54,11 @@ class PeerLinks(Protocol):
         """Implements `Transport.is_sending`."""
         ...
 
+    def packets(self, to: ReplicaId) -> tuple[int, int]:
+        """Returns how many packets the connection to `to` has sent, and how many of them were
+        retransmissions; zeros if that is unknown."""
+        ...
+
     def set_peers(self, peers: Mapping[ReplicaId, Sequence[str]]) -> None:
         """Keeps links to exactly these peers from now on, each at the first of its addresses that
         works. A link whose first address is unchanged is left alone.
@@ -125,6 +130,6 @@ class NodeDependencies:
     certificate_expiries: Callable[[], Mapping[str, float]] = dict
     """Returns the expiry of the certificates in use, as Unix times, under "node" and "ca"."""
     traffic: Callable[[], tuple[int, int]] = lambda: (0, 0)
-    """Returns how many bytes the machine has sent and received over the network."""
+    """Returns how many bytes the node has sent and received on all its connections."""
     machine: str = ""
     """An id that all nodes of this machine share; empty if unknown."""

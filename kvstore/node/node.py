@@ -241,7 +241,9 @@ class Node:
             free_bytes=self._storage.free_bytes,
             expedite_compaction=self._compactor.expedite,
         )
-        self._fitness_guard = FitnessGuard(self.host, self._disk_guard, self._dependencies.traffic)
+        self._fitness_guard = FitnessGuard(
+            self.host, self._disk_guard, self._dependencies.traffic, self._peers.links.packets
+        )
         voters = self._local_member.initial_voters(self._local_member.founders)
         self.host.add_replica(
             self._storage.replica_factory.create(META_GROUP, member_of(self.me, 0), voters)

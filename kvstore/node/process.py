@@ -18,6 +18,7 @@ from kvstore.client.transport.channel import DirectChannel
 from kvstore.errors import ConfigurationError, CorruptionError
 from kvstore.metrics.endpoint import MonitoringEndpoint
 from kvstore.metrics.process import memory_bytes
+from kvstore.net.http2.traffic import TRAFFIC
 from kvstore.node.cluster_checks import check_no_other_cluster, has_cluster
 from kvstore.node.datadir.privacy import make_private
 from kvstore.node.dependencies import NodeDependencies
@@ -42,7 +43,7 @@ from kvstore.storage.engine.rocks_engine import RocksEngine
 from kvstore.system.cgroup import memory_limit_bytes
 from kvstore.system.collector import limit_gc_pauses, tune_for_serving
 from kvstore.system.environment import Clock
-from kvstore.system.machine import machine_id, network_traffic, new_event_loop
+from kvstore.system.machine import machine_id, new_event_loop
 from kvstore.system.real import SystemClock, SystemFileSystem, ThreadWorker
 
 if TYPE_CHECKING:
@@ -103,7 +104,7 @@ def real_dependencies(
         warnings=lambda: [*warnings(), *(each for server in servers for each in server.warnings())],
         spans=spans,
         has_real_peers=True,
-        traffic=network_traffic,
+        traffic=TRAFFIC.totals,
         machine=machine_id(),
         certificate_expiries=certificate_expiries,
     )

@@ -1,4 +1,4 @@
-"""What differs between machines: the home directory, the event loop, the build, and traffic.
+"""What differs between machines: the home directory, the event loop and the build.
 
 This module works on every platform, including those that cannot run nodes.
 """
@@ -39,19 +39,6 @@ def installed_build() -> str:
     found = find_spec(_COMPILED_MODULE)
     is_source = found is not None and (found.origin or "").endswith(".py")
     return INTERPRETED if is_source else COMPILED
-
-
-def network_traffic(table: str = "/proc/net/dev") -> tuple[int, int]:
-    """Returns the bytes that the machine has sent and received, or zeros except on Linux.
-
-    Counts all processes, because a backup or a gateway beside a node fills the same link.
-    """
-    try:
-        with open(table, "rb") as file:
-            rows = [line.rpartition(b":")[2].split() for line in file if b":" in line]
-        return sum(int(row[8]) for row in rows), sum(int(row[0]) for row in rows)
-    except (OSError, ValueError, IndexError):
-        return 0, 0
 
 
 def machine_id(boot_id: Path = Path("/proc/sys/kernel/random/boot_id")) -> str:

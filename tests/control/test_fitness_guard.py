@@ -77,11 +77,14 @@ class Network(World):
         """Gives the links of `node` a round trip of over half an election timeout."""
         self.delay_ticks = lambda route: PERIOD // 4 + 1 if node in route else 0
 
-    def move_bulk(self, node: ReplicaId) -> None:
-        """Makes the network counters of a node's machine grow by 1 MB a second."""
+    def move_bulk(self, node: ReplicaId, loss: Callable[[Route], float] = lambda route: 0) -> None:
+        """Makes a node's connections move 1 MB a second, and retransmit the share `loss`."""
         member = self.members[node]
         member.fitness_guard = FitnessGuard(
-            member.host, member.disk_guard, lambda: (int(self.now * TICK_S * 1e6),) * 2
+            member.host,
+            member.disk_guard,
+            lambda: (int(self.now * TICK_S * 1e6),) * 2,
+            lambda peer: (30 * self.now, int(30 * self.now * loss((node, peer)))),
         )
 
     def leads(self, node: ReplicaId) -> int:
@@ -185,6 +188,7 @@ def test_the_queue_of_a_node_that_sends_in_bulk_is_no_fault(world: Network) -> N
     world.tick(2 * PERIOD)
     world.delay_ticks = lambda route: PERIOD // 2 + world.now % 3 if route[0] == ONE else 0
     world.assert_all_stay_fit()
+    assert not all_faults(world)
 
 
 @pytest.mark.parametrize("delivers", [True, False], ids=["full link", "lossy link"])
@@ -199,6 +203,22 @@ def test_long_stalls_under_load_count_only_if_little_gets_through(
         world.assert_all_stay_fit()
     else:
         world.until(lambda: world.unfit() == [ONE], LONG)
+
+
+@pytest.mark.parametrize(("loss", "is_fault"), [(0.05, False), (0.2, True)], ids=["full", "lossy"])
+@pytest.mark.parametrize("end", [0, 1], ids=["outgoing", "incoming"])
+def test_stalls_between_busy_nodes_count_if_tcp_retransmits_much(
+    world: Network, loss: float, is_fault: bool, end: int
+) -> None:
+    for node in world.members:
+        world.move_bulk(node, lambda route: loss * (route[end] == ONE))
+    world.tick(2 * PERIOD)
+    world.lose_packets(lambda route: route[end] == ONE)
+    if is_fault:
+        world.until(lambda: world.unfit() == [ONE] and not world.leads(ONE), LONG)
+    else:
+        world.assert_all_stay_fit()
+        assert not all_faults(world)
 
 
 def test_one_outage_does_not_make_a_node_unfit(world: Network) -> None:
@@ -235,6 +255,37 @@ def test_peers_of_an_older_release_send_no_probes_and_prove_nothing() -> None:
 def faults(world: Network, node: ReplicaId) -> set[tuple[str, str, str]]:
     links = world.members[node].fitness_guard.links()
     return {(link.sender, link.receiver, link.fault) for link in links if link.fault}
+
+
+def all_faults(world: Network) -> set[tuple[str, str, str]]:
+    return {fault for node in world.members for fault in faults(world, node)}
+
+
+def test_a_lossy_link_is_reported_although_it_makes_no_node_unfit(world: Network) -> None:
+    world.lose_packets(lambda route: THREE not in route)
+    world.assert_all_stay_fit()
+    assert all_faults(world) == {("n1", "n2", "lossy"), ("n2", "n1", "lossy")}
+
+
+def test_a_link_that_becomes_slow_is_reported_although_it_makes_no_node_unfit(
+    world: Network,
+) -> None:
+    world.tick(2 * PERIOD)
+    world.delay_ticks = lambda route: 0 if THREE in route else PERIOD // 4 + 1
+    world.assert_all_stay_fit()
+    assert all_faults(world) == {("n1", "n2", "slow"), ("n2", "n1", "slow")}
+
+
+@pytest.mark.parametrize("fault", ["lossy", "slow"])
+def test_a_healed_link_is_not_reported_while_its_node_waits_to_lead(
+    world: Network, fault: str
+) -> None:
+    world.lose_packets(lambda route: ONE in route) if fault == "lossy" else world.delay(ONE)
+    world.until(lambda: world.unfit() == [ONE] and ("n1", "n2", fault) in all_faults(world), LONG)
+    world.delay_ticks = lambda route: 0
+    world.tick(10 * PERIOD)
+    assert not all_faults(world)
+    assert world.members[ONE].fitness_guard.unfit_reason.endswith("between the other nodes")
 
 
 def test_a_node_that_hears_nothing_names_the_direction(world: Network) -> None:

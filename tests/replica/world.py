@@ -236,7 +236,9 @@ class Member:
             free_bytes=partial(files.free_bytes, "log"),
             expedite_compaction=self.compactor.expedite,
         )
-        self.fitness_guard = FitnessGuard(self.host, self.disk_guard, lambda: (0, 0))
+        self.fitness_guard = FitnessGuard(
+            self.host, self.disk_guard, lambda: (0, 0), lambda _: (0, 0)
+        )
         voters = local_member.initial_voters(world.members_ids)
         self.host.add_replica(self.replica_factory.create(META_GROUP, member_of(me, 0), voters))
         self._on_map()

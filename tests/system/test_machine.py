@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from importlib.machinery import ModuleSpec
-from pathlib import Path
 
 import pytest
 
@@ -32,12 +31,3 @@ def test_an_extension_module_means_a_compiled_build(
     spec = ModuleSpec("kvstore.cluster.ids", None, origin=origin)
     monkeypatch.setattr(machine, "find_spec", {"kvstore.cluster.ids": spec}.__getitem__)
     assert machine.installed_build() == expected
-
-
-def test_traffic_is_summed_over_all_interfaces_and_is_zero_without_counters(tmp_path: Path) -> None:
-    table = tmp_path / "dev"
-    assert machine.network_traffic(str(table)) == (0, 0)
-    table.write_text(
-        "Inter-| Receive | Transmit\n  eth0: 100 1 0 0 0 0 0 0 7 1\n eth1:20 1 0 0 0 0 0 0 3 1\n"
-    )
-    assert machine.network_traffic(str(table)) == (10, 120)

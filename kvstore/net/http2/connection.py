@@ -18,6 +18,7 @@ from kvstore.net.http2.headers import READ_BYTES_MAX
 from kvstore.net.http2.keep_alive import KeepAlive
 from kvstore.net.http2.outflow import FlowControlledWriter
 from kvstore.net.http2.stream import Stream
+from kvstore.net.http2.traffic import TRAFFIC
 from kvstore.net.status import CallFailed, Code
 
 _HEADER: Final = frames.HEADER
@@ -140,6 +141,7 @@ class Connection(asyncio.Protocol):
     def data_received(self, data: bytes) -> None:
         """Splits `data` into frames and handles them, buffering an incomplete last frame."""
         self.signs_of_life += 1
+        TRAFFIC.received_bytes += len(data)
         if self.outflow.is_transport_full:
             self.on_data_while_full()
         if self._partial_frame:

@@ -21,6 +21,7 @@ from typing import Final
 from kvstore.net.http2 import frames
 from kvstore.net.http2.frames import ErrorCode, FrameType, ProtocolViolation
 from kvstore.net.http2.stream import PREFIX_BYTES, Stream, prefix_of
+from kvstore.net.http2.traffic import TRAFFIC
 
 _HEADER: Final = frames.HEADER
 _DATA: Final = int(FrameType.DATA)
@@ -121,6 +122,7 @@ class FlowControlledWriter:
 
     def write(self, data: bytes | memoryview) -> None:
         """Writes frames that need no flow control, or have already passed it."""
+        TRAFFIC.sent_bytes += len(data)
         if self._deferred:
             data, self._deferred = self._deferred + data, b""
         if self._corked is None:

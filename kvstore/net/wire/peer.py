@@ -23,7 +23,7 @@ from kvstore.cluster.ids import (
     member_of,
     replica_of,
 )
-from kvstore.cluster.links import FIGURES_PER_LINK, LinkProbe
+from kvstore.cluster.links import LinkFigures, LinkProbe
 from kvstore.cluster.raft.configuration_format import decode_configuration, encode_configuration
 from kvstore.cluster.raft.messages import (
     Message,
@@ -53,6 +53,7 @@ from kvstore.generated.cluster.v1 import peer_pb2 as pb
 from kvstore.net.wire.common import CommonMessageEncoder, decode_common, decode_member_epochs
 from kvstore.system.environment import GroupMessage, PeerMessage
 
+_FIGURES_PER_LINK: Final = 4
 _OUTCOMES: Final = {int(outcome): outcome for outcome in Outcome}
 _MULTI_GROUP_KINDS: Final = (pb.MESSAGE_KIND_LEADERSHIP_QUESTION, pb.MESSAGE_KIND_LEADERSHIP_ANSWER)
 _NO_MEMBER_EPOCHS: Final = (0, 0)
@@ -191,6 +192,10 @@ def decode_round(message: pb.Round) -> list[GroupMessage]:
 
 
 def _encode_probe(add: _Add, probe: LinkProbe) -> None:
+    figures: list[int] = []
+    for peer, link in probe.figures.items():
+        round_trip_ms, stalled_ms = round(1000 * link.round_trip_s), round(1000 * link.stalled_s)
+        figures.extend([peer, round_trip_ms, stalled_ms, int(link.is_cut)])
     add(
         number=probe.number,
         sent_s=probe.sent_s,
@@ -198,15 +203,20 @@ def _encode_probe(add: _Add, probe: LinkProbe) -> None:
         sent_bytes_per_s=probe.sent_bytes_per_s,
         received_bytes_per_s=probe.received_bytes_per_s,
         is_unfit=probe.is_unfit,
-        figures=probe.figures,
+        figures=figures,
         padding=bytes(probe.padding_bytes),
+        is_retransmitting=probe.is_retransmitting,
     )
 
 
 def _decode_probe(sending: ReplicaId, receiving: ReplicaId, probe: pb.LinkProbe) -> LinkProbe:
-    figures: list[int] = probe.figures[:]
-    if len(figures) % FIGURES_PER_LINK or not isfinite(probe.sent_s + probe.echo_s):
+    numbers: list[int] = probe.figures[:]
+    if len(numbers) % _FIGURES_PER_LINK or not isfinite(probe.sent_s + probe.echo_s):
         raise CodecError("a probe has incomplete figures, or a time that is not finite")
+    figures: dict[ReplicaId, LinkFigures] = {}
+    for at in range(0, len(numbers), _FIGURES_PER_LINK):
+        peer, round_trip_ms, stalled_ms, cut = numbers[at : at + _FIGURES_PER_LINK]
+        figures[ReplicaId(peer)] = LinkFigures(round_trip_ms / 1000, stalled_ms / 1000, bool(cut))
     return LinkProbe(
         member_of(sending, 0),
         member_of(receiving, 0),
@@ -218,6 +228,7 @@ def _decode_probe(sending: ReplicaId, receiving: ReplicaId, probe: pb.LinkProbe)
         probe.is_unfit,
         figures,
         len(probe.padding),
+        probe.is_retransmitting,
     )
 
 

@@ -24,6 +24,7 @@ import structlog
 from kvstore.cluster.ids import GroupId, ReplicaId
 from kvstore.net.http2.calls import ClientConnection, MessageStream
 from kvstore.net.http2.dialer import Dialer
+from kvstore.net.http2.traffic import count_packets
 from kvstore.net.status import Code
 from kvstore.net.wire.peer import PeerHandshake, encode_messages, encode_round
 from kvstore.security.tls import TlsCredentials
@@ -88,6 +89,10 @@ class PeerStream:
         sends an empty batch."""
         self.queue.add(messages)
         self._write()
+
+    def packets(self) -> tuple[int, int]:
+        """Returns the packets that the current connection has sent and retransmitted."""
+        return (0, 0) if self._link is None else count_packets(self._link.outflow.transport)
 
     async def close(self) -> None:
         """Ends the stream."""
@@ -276,6 +281,11 @@ class PeerTransport:
         """Returns whether bulk data of `group` still wait for the link to `to`."""
         stream = self._streams.get(to)
         return stream is not None and stream.queue.holds(group)
+
+    def packets(self, to: ReplicaId) -> tuple[int, int]:
+        """Returns the packets that the connection to `to` has sent and retransmitted."""
+        stream = self._streams.get(to)
+        return (0, 0) if stream is None else stream.packets()
 
     def _limit_queues(self) -> None:
         """Drops the queues of the peers that are furthest behind, until the others fit."""

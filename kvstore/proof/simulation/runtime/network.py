@@ -94,6 +94,8 @@ class LinkState:
     """How many peer message batches were sent on the link."""
     sent_bytes: int = 0
     """The size of all messages and parts of messages that have left on the link."""
+    packets: int = 0
+    retransmitted_packets: float = 0.0
     last_arrival_s: float = 0.0
     waiting: list[_BlockedPacket] = field(default_factory=list)
 
@@ -142,8 +144,11 @@ class Route:
 
     def count(self, size: int) -> None:
         """Records that `size` bytes have left."""
+        packets = size // PACKET_BYTES + 1
         for link in self._links:
             link.sent_bytes += size
+            link.packets += packets
+            link.retransmitted_packets += packets * link.packet_loss
         for interface in self._interfaces:
             interface.passed_bytes += size
 
@@ -155,6 +160,8 @@ class Route:
         earlier_packets = 0 if is_repeated else size // PACKET_BYTES
         for link in self._links:
             if link.cuts or (link.is_black_hole and size > _BLACK_HOLE_BYTES):
+                link.packets += 1
+                link.retransmitted_packets += 1
                 return True
             loss = link.packet_loss
             if loss and self._random.random() > (1 - loss) * (1 - loss * loss) ** earlier_packets:

@@ -137,6 +137,14 @@ class SimulatedLinks:
         """Returns whether bulk data of `group` still wait for the link to `to`."""
         return any(each.to == to and each.queue.holds(group) for each in self._connections.values())
 
+    def packets(self, to: ReplicaId) -> tuple[int, int]:
+        """Returns the packets that the link to `to` has sent and retransmitted."""
+        for connection in self._connections.values():
+            if connection.to == to:
+                link = self._network.link(self._machine, connection.target)
+                return link.packets, int(link.retransmitted_packets)
+        return 0, 0
+
     def _write(self, connection: _Connection) -> None:
         """Writes the queued messages as far as the socket has capacity, as `PeerStream` does."""
         if connection.is_writing_short:
