@@ -100,7 +100,8 @@ class LinkStatus:
     silent_s: float = 0.0
     """The time since the last message arrived."""
     fault: str = ""
-    """Empty, or "cut", "lossy", "slow", or "stuck" if heartbeats pass but log entries do not."""
+    """Empty, or "cut", "lossy", "slow", "flapping" if the sender keeps going silent, or "stuck" if
+    heartbeats pass but log entries do not."""
     problem: str = ""
     """The fault in words, such as "n2 -> n1 stalls 40% of the time"."""
 

@@ -107,7 +107,8 @@ class LeaderBalancer:
             if group != META_GROUP and replica.is_leader
         }
         for partition, to in transfers_to_preferred(cluster_map, self._me, leads):
-            self._host.transfer_leadership(group_of(partition), to)
+            if not self._host.relapses.must_wait(to):
+                self._host.transfer_leadership(group_of(partition), to)
 
     def _hand_over(self) -> None:
         leads: dict[GroupId, TransferCandidates] = {

@@ -4,6 +4,7 @@
 | --- | --- |
 | cut | nothing arrives (cluster/links.py) |
 | lossy | messages have often stalled, and still do |
+| flapping | the sender keeps going silent, and gets no leaderships back (cluster/relapses.py) |
 | slow | the round trip is far longer than between the other voters (cluster/fitness.py) |
 | stuck | a voter sends heartbeats, but stores none of the committed entries that it lacks |
 """
@@ -76,6 +77,8 @@ class LinkMonitor:
         stalled_periods = figures.stalled_s / meter.period_s
         if stalled_periods >= periods_min and meter.has_just_stalled(peer):
             return "lossy", f"stalls {min(1.0, stalled_periods / STALL_PERIODS):.0%} of the time"
+        if self._host.relapses.must_wait(peer, within_periods=STALL_PERIODS):
+            return "flapping", "keeps going silent"
         return None
 
     def _stuck(self) -> Iterator[tuple[ReplicaId, str]]:

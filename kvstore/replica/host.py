@@ -30,6 +30,7 @@ from kvstore.cluster.partition.meta import MetaCommand
 from kvstore.cluster.raft.config import RaftConfig
 from kvstore.cluster.raft.configuration import MembershipChange
 from kvstore.cluster.raft.messages import AppendRequest, AppendResponse
+from kvstore.cluster.relapses import Relapses
 from kvstore.codec.command import with_rules
 from kvstore.codec.meta import encode_meta_command
 from kvstore.codec.peer.host_messages import (
@@ -98,6 +99,7 @@ class Host:
         self.meta: Final = stores.meta
         self.contacts: Final = contacts
         self.links: Final = LinkMeter(me, contacts, config, hooks.tick_s)
+        self.relapses: Final = Relapses(contacts, config.election_ticks_min)
         self.space: Final = space
         self.ticks = 0
         self.monotonic_s: Final = hooks.monotonic_s
@@ -351,7 +353,10 @@ class Host:
             return
         with self.guard:
             self.links.tick(self.monotonic_s())
+            self.relapses.tick()
             for peer in self.contacts.tick():
+                if any(replica.leader == peer for replica in self.replicas.values()):
+                    self.relapses.on_leader_silent(peer)
                 self._scheduler.on_peer_silent(peer, self.contacts.silent_ticks(peer))
             self._scheduler.tick(None if self._lease_us is None else self._lease_us())
             if self.ticks % self.config.heartbeat_ticks == 0:

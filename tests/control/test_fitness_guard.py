@@ -16,6 +16,7 @@ from kvstore.cluster.partition.map import ClusterMap
 from kvstore.cluster.partition.meta import SetPreferredLeaders
 from kvstore.cluster.partition.placement import concentrate_leaders
 from kvstore.cluster.raft.messages import TimeoutNow
+from kvstore.cluster.relapses import FORGIVE_PERIODS
 from kvstore.control.fitness_guard import FitnessGuard
 from kvstore.replica.context import has_payload
 from kvstore.replica.requests import SectionStatus
@@ -316,3 +317,59 @@ def test_a_follower_that_lags_but_makes_progress_is_not_stuck(world: Network) ->
         world.put(bytes([number % 20]), b"x")
         world.tick(2)
         assert faults(world, TWO) == set()
+
+
+# Silence
+
+
+def freeze(world: Network, *nodes: ReplicaId, periods: int = 3) -> None:
+    frozen = {node: world.members.pop(node) for node in nodes}
+    world.tick(periods * PERIOD)
+    world.members.update(frozen)
+
+
+def periods_until_return(world: Network) -> int:
+    """Freezes the first node while it leads, and returns how soon it leads again."""
+    freeze(world, ONE)
+    began = world.now
+    world.tick(2)
+    world.until(lambda: world.leads(ONE) > 0, 300 * PERIOD)
+    return (world.now - began) // PERIOD
+
+
+def test_the_wait_for_leaderships_doubles_with_each_relapse_and_decays(world: Network) -> None:
+    for wait in (0, 0, 16, 32):
+        assert wait - 1 <= periods_until_return(world) <= wait + 4
+        world.tick(PERIOD)
+        assert not all_faults(world)
+    world.tick(2 * FORGIVE_PERIODS * PERIOD)
+    assert 15 <= periods_until_return(world) <= 20
+
+
+def test_a_node_that_keeps_freezing_is_named_and_leads_again_soon_after(world: Network) -> None:
+    for number in range(12):
+        freeze(world, ONE)
+        world.tick(5 * PERIOD)
+        assert bool(world.leads(ONE)) == (number < 2)
+    assert all_faults(world) == {("n1", "n2", "flapping"), ("n1", "n3", "flapping")}
+    world.until(lambda: world.leads(ONE) > 0 and not all_faults(world), 16 * PERIOD)
+
+
+def test_a_machine_that_freezes_with_all_its_nodes_blames_none(world: Network) -> None:
+    for _ in range(6):
+        freeze(world, ONE, TWO, THREE)
+        world.assert_all_stay_fit(5 * PERIOD)
+        assert not all_faults(world)
+        assert all(world.leads(node) for node in world.members)
+
+
+def test_a_node_that_waits_still_takes_over_from_one_that_stops(world: Network) -> None:
+    for _ in range(3):
+        world.until(lambda: world.leads(ONE) > 0)
+        world.tick(PERIOD)
+        freeze(world, ONE)
+        world.tick(PERIOD)
+    assert not world.leads(ONE)
+    for node in (TWO, THREE):
+        world.members[node].leader_balancer.drain()
+    world.until(lambda: world.leads(ONE) > 0, PERIOD)

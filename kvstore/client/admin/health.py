@@ -330,7 +330,12 @@ def describe_faulty_links(status: ClusterStatus, node: NodeId | None = None) -> 
 def describe_degraded_links(status: ClusterStatus) -> str:
     """Names the nodes whose links degrade the cluster; empty if no link is faulty."""
     names = status.badly_linked_nodes
-    return f"the network of {_format_names(names)} is faulty" if names else ""
+    part = "process or network" if _only_flaps(status) else "network"
+    return f"the {part} of {_format_names(names)} is faulty" if names else ""
+
+
+def _only_flaps(status: ClusterStatus) -> bool:
+    return all(link.fault in ("", "flapping") for link in status.links)
 
 
 def _link_sentences(status: ClusterStatus) -> Iterator[str]:
@@ -343,7 +348,10 @@ def _link_warnings(status: ClusterStatus) -> Iterator[str]:
     if degraded := describe_degraded_links(status):
         yield f"Degraded: {degraded}"
         yield from _link_sentences(status)
-        yield "Check firewalls, packet loss and the MTU on these links."
+        if _only_flaps(status):
+            yield "Check the sender for swapping, CPU limits, crashes and network outages."
+        else:
+            yield "Check firewalls, packet loss and the MTU on these links."
 
 
 def _disk_warnings(status: ClusterStatus) -> Iterator[str]:
