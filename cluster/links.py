@@ -27,7 +27,7 @@ from dataclasses import dataclass
 from math import inf
 from typing import Final
 
-from kvstore.cluster.ids import MemberId, NodeId, ReplicaId, member_of
+from kvstore.cluster.ids import MemberId, NodeId, ReplicaId, member_of, replica_of
 from kvstore.cluster.membership import PeerContacts
 from kvstore.cluster.raft.config import RaftConfig
 
@@ -309,6 +309,16 @@ class LinkMeter:
     def is_cut(self, one: ReplicaId, other: ReplicaId) -> bool:
         """Returns whether the link between two nodes is known to be cut in either direction."""
         return self.figures(one, other).is_cut or self.figures(other, one).is_cut
+
+    def count_cuts(self, voters: frozenset[MemberId]) -> dict[ReplicaId, int]:
+        """Returns from how many of `voters` each of them is cut off. Omits the peers that send no
+        probes."""
+        nodes = [replica_of(voter) for voter in voters]
+        return {
+            node: sum([self.is_cut(node, other) for other in nodes if other != node])
+            for node in nodes
+            if node == self.me or self.last_probe(node) is not None
+        }
 
     def bytes_per_s(self, node: ReplicaId) -> int:
         """Returns the recent traffic of `node`, in its busier direction."""

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import cache
+from typing import Final
 
 from kvstore.cluster.ids import (
     META_GROUP,
@@ -16,12 +18,16 @@ from kvstore.cluster.ids import (
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.cluster.partition.meta import BootstrapCluster
 from kvstore.cluster.partition.placement import (
+    CAUGHT_UP_LAG_ENTRIES,
     TransferCandidates,
     drain_targets,
     transfers_to_preferred,
 )
 from kvstore.replica.host import Host
 from kvstore.replica.replica import Replica
+
+_OUTREACHED_ROUNDS: Final = 5
+"""A peer's figures are older than this node's, so a dead voter at first looks like a cut link."""
 
 
 class LeaderBalancer:
@@ -42,6 +48,8 @@ class LeaderBalancer:
         self._draining = False
         self._handing_over: dict[GroupId, Replica] = {}
         self._bootstrap_term = 0
+        self._outreached: dict[GroupId, int] = {}
+        """By group: for how many rounds of balancing another voter has reached more voters."""
 
     @property
     def is_handing_over(self) -> bool:
@@ -101,14 +109,34 @@ class LeaderBalancer:
                 self._host.expedite_election(group)
 
     def _balance(self, cluster_map: ClusterMap) -> None:
-        leads: dict[PartitionId, TransferCandidates] = {
-            partition_of(group): transfer_candidates(self._host, replica)
-            for group, replica in self._host.replicas.items()
-            if group != META_GROUP and replica.is_leader
-        }
+        """Transfers each group to its preferred leader, unless that node reaches fewer voters.
+
+        A voter that is cut off from its leader gets no entries. So a group goes to any voter that
+        has for some time reached more voters than this node.
+        """
+        host = self._host
+        count_cuts = cache(host.links.count_cuts)
+        before, self._outreached = self._outreached, {}
+        leads: dict[PartitionId, TransferCandidates] = {}
+        for group, replica in host.replicas.items():
+            if not replica.is_leader:
+                continue
+            candidates, cuts = transfer_candidates(host, replica), count_cuts(replica.voters)
+            own = cuts.get(self._me, 0)
+            ready = [
+                peer
+                for peer in candidates.caught_up(CAUGHT_UP_LAG_ENTRIES)
+                if cuts.get(peer, own) <= own and not host.relapses.must_wait(peer)
+            ]
+            if better := [peer for peer in ready if cuts.get(peer, own) < own]:
+                self._outreached[group] = before.get(group, 0) + 1
+            if self._outreached.get(group, 0) >= _OUTREACHED_ROUNDS:
+                host.transfer_leadership(group, min(better, key=cuts.__getitem__))
+            elif group != META_GROUP:
+                lags = {peer: candidates.lags[peer] for peer in ready}
+                leads[partition_of(group)] = TransferCandidates(lags)
         for partition, to in transfers_to_preferred(cluster_map, self._me, leads):
-            if not self._host.relapses.must_wait(to):
-                self._host.transfer_leadership(group_of(partition), to)
+            host.transfer_leadership(group_of(partition), to)
 
     def _hand_over(self) -> None:
         leads: dict[GroupId, TransferCandidates] = {

@@ -373,3 +373,25 @@ def test_a_node_that_waits_still_takes_over_from_one_that_stops(world: Network) 
     for node in (TWO, THREE):
         world.members[node].leader_balancer.drain()
     world.until(lambda: world.leads(ONE) > 0, PERIOD)
+
+
+# Cut links
+
+
+def test_groups_go_to_the_voter_that_reaches_all_others_and_return_later(world: Network) -> None:
+    world.cut |= {(ONE, TWO), (TWO, ONE)}
+    world.until(lambda: world.leads(THREE) == world.partitions + 1 and world.serves(), LONG)
+    for _ in range(LONG):
+        world.tick()
+        assert world.leads(THREE) == world.partitions + 1
+    world.heal()
+    world.until(lambda: all(world.leads(node) for node in world.members), 6 * PERIOD)
+
+
+def test_a_dead_voter_moves_no_group_between_the_others(world: Network) -> None:
+    world.crash(THREE)
+    world.until(lambda: world.leads(ONE) + world.leads(TWO) == world.partitions + 1)
+    leads = world.leads(ONE)
+    for _ in range(LONG):
+        world.tick()
+        assert world.leads(ONE) == leads
