@@ -16,7 +16,7 @@ defaults. The clocks of two nodes are never compared.
 A busy process and a full link also hold up probes, and neither is a fault. So a node subtracts the
 time in which its own ticks were overdue, and ignores stalls while both ends move data in bulk. If
 only one end is busy, the node ignores only short stalls. Traffic excuses nothing on a link where
-TCP retransmits more packets than a full link would drop.
+TCP keeps retransmitting more packets than a full link would drop.
 """
 
 from __future__ import annotations
@@ -40,8 +40,7 @@ STALL_PERIODS_MAX: Final = 2
 BULK_BYTES_PER_S: Final = 256 << 10
 """From this rate on, a node's own traffic may be what fills its link."""
 _RETRANSMITTED_SHARE_MAX: Final = 0.125
-"""TCP slows down on a full link, and so loses less than this share of its packets there."""
-_SMOOTHING_PERIODS: Final = 4
+"""A full link drops more than this share of packets only for seconds, until TCP has slowed down."""
 _RECENT_PERIODS: Final = 8
 PADDING_BYTES: Final = 9000
 """Fills a packet at any common MTU, so that even an idle node finds an MTU black hole."""
@@ -124,8 +123,10 @@ class _Link:
         self.stalls: deque[float] = deque([0.0], maxlen=STALL_PERIODS)
         """The stalled seconds of each period, ending with the current one."""
         self.packets = (0, 0)
-        self.retransmitted_share = 0.0
-        """A moving average over the last periods, of the connection to the peer."""
+        self.losses: deque[bool] = deque([False], maxlen=STALL_PERIODS)
+        """For each period, whether the connection to the peer retransmitted many packets."""
+        self.is_retransmitting = False
+        """Whether it did so in most periods."""
 
 
 class LinkMeter:
@@ -180,9 +181,10 @@ class LinkMeter:
         before, link.packets = link.packets, (sent, retransmitted)
         if sent < before[0] or retransmitted < before[1]:
             before = (0, 0)  # the connection is new
-        if sent > before[0]:
-            share = min(1.0, (retransmitted - before[1]) / (sent - before[0]))
-            link.retransmitted_share += (share - link.retransmitted_share) / _SMOOTHING_PERIODS
+        is_losing = retransmitted - before[1] > _RETRANSMITTED_SHARE_MAX * (sent - before[0])
+        # A connection that has sent nothing is still waiting to retransmit.
+        link.losses.append(is_losing if sent > before[0] else link.losses[-1])
+        link.is_retransmitting = 2 * sum(link.losses) > STALL_PERIODS
 
     def begin_period(self, peers: Iterable[ReplicaId], now_s: float) -> None:
         """Ends a period of measurement, and sets the `peers` to probe in the next."""
@@ -219,7 +221,7 @@ class LinkMeter:
             self.is_unfit,
             self._figures,
             PADDING_BYTES if self._is_padding_due(link) else 0,
-            link.retransmitted_share > _RETRANSMITTED_SHARE_MAX,
+            link.is_retransmitting,
         )
 
     def _is_padding_due(self, link: _Link) -> bool:
@@ -252,7 +254,7 @@ class LinkMeter:
     def _stall_s_min(self, link: _Link, probe: LinkProbe) -> float:
         """Returns the shortest delay of `probe` that counts as a stall, given the traffic."""
         sent, received = probe.sent_bytes_per_s, self._received_bytes_per_s
-        is_losing = probe.is_retransmitting or link.retransmitted_share > _RETRANSMITTED_SHARE_MAX
+        is_losing = probe.is_retransmitting or link.is_retransmitting
         if is_losing or max(sent, received) < BULK_BYTES_PER_S:
             return 0.75 * self._interval_s
         return inf if min(sent, received) >= BULK_BYTES_PER_S else self.period_s

@@ -222,6 +222,19 @@ def test_stalls_between_busy_nodes_count_if_tcp_retransmits_much(
         assert not all_faults(world)
 
 
+def test_the_packets_that_a_link_drops_when_it_fills_up_are_no_fault(world: Network) -> None:
+    for node in world.members:
+        world.move_bulk(node)
+    began = world.now
+    for node in (TWO, THREE):
+        world.members[node].fitness_guard._packets = lambda peer: (
+            30 * world.now,
+            30 * min(world.now - began, 14 * PERIOD) * (peer == ONE),
+        )
+    world.lose_packets(lambda route: ONE in route)
+    world.assert_all_stay_fit()
+
+
 def test_one_outage_does_not_make_a_node_unfit(world: Network) -> None:
     world.isolate(ONE)
     world.assert_all_stay_fit(10 * PERIOD)
@@ -337,6 +350,7 @@ def periods_until_return(world: Network) -> int:
     return (world.now - began) // PERIOD
 
 
+@pytest.mark.slow
 def test_the_wait_for_leaderships_doubles_with_each_relapse_and_decays(world: Network) -> None:
     for wait in (0, 0, 16, 32):
         assert wait - 1 <= periods_until_return(world) <= wait + 4
