@@ -99,7 +99,7 @@ class Services:
             backups.handler(),
             peers.service(host.on_peer_connected, host.receive, host.on_arriving).handler(),
         ]
-        if dependencies.has_real_peers:
+        if dependencies.has_real_peers and settings.relay == "on":
             relay = RelayService(
                 settings.node_id, lambda: host.meta.map, self._is_silent, settings.peer_routes
             )

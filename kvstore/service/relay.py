@@ -16,6 +16,7 @@ from kvstore.net.http2.connecting import CONNECT_ERRORS, resolve_host
 from kvstore.net.http2.outflow import limit_socket_queue
 from kvstore.net.http2.tunnel import PIECE_BYTES_MAX
 from kvstore.net.status import Code
+from kvstore.service.auth import audit
 from kvstore.service.kv.quotas import FairShareBudget, quota_owner
 from kvstore.service.rpc.handlers import RELAY, CallRefused, Context, Methods, service_methods
 from kvstore.service.rpc.listener import files_max
@@ -66,7 +67,10 @@ class RelayService:
             )
         try:
             if (first := await context.read()) is not None:
-                await _copy_both_ways(context, *await self._connect(first.node_id))
+                reader, writer = await self._connect(first.node_id)
+                host, port, *_ = writer.get_extra_info("sockname") or ("", 0)
+                audit.log_tunnel(first.node_id, f"[{host}]:{port}")
+                await _copy_both_ways(context, reader, writer)
         finally:
             self._tunnels.release(owner, 1)
 

@@ -29,6 +29,7 @@ _METAVARS: Final = {
     "zone": "NAME",
     "replace_after": "TIME",
     "peer_via": "ID=HOST:PORT,…",
+    "relay": "on|off",
     "rejoin": "true|false",
     "auto_join": "true|false",
     "auth": "off|on",

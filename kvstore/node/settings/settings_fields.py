@@ -98,6 +98,9 @@ class SettingsFields(BaseModel):
         description="Proxies or tunnels for this node's own connections to other nodes. Clients "
         "and other nodes do not use them.",
     )
+    relay: Literal["on", "off"] = Field(
+        "on", description="Whether to relay for clients whose route to another node is blocked."
+    )
     rejoin: bool = Field(
         False,
         description="Replace this node's lost data with copies from the others. No effect if "

@@ -1,4 +1,4 @@
-"""The audit log: logins, refusals and admin calls. It contains keys, but never values.
+"""The audit log: logins, refusals, admin calls and tunnels. It contains keys, but never values.
 
 The audit log is part of the node's log. Each of its lines has `logger=kvstore.audit`.
 """
@@ -56,6 +56,12 @@ def log_admin_call(caller_context: CallerContext, call: str, request: Message) -
     _log.info(
         "admin call", call=call, **dict(_fields_of(request)), **_caller_fields(caller_context)
     )
+
+
+def log_tunnel(to: str, source: str) -> None:
+    """Logs that the current caller has a tunnel to the node `to`, which sees it come from the
+    address `source`."""
+    _log.info("tunnel", to=to, source=source, **_caller_fields(CALLER_CONTEXT.get()))
 
 
 def log_access_change(request: Message, epoch: int) -> None:

@@ -11,6 +11,7 @@ from typing import Any
 from unittest.mock import AsyncMock, Mock
 
 import pytest
+from structlog.testing import capture_logs
 
 from kvstore import PermissionDenied
 from kvstore.client import AsyncClient
@@ -98,6 +99,29 @@ async def test_a_relay_serves_only_users_and_only_other_nodes_and_only_so_many(
     assert await refusal(user, "n2") is Code.UNAVAILABLE
     for channel in (anonymous, user, *tunnels):
         await channel.close()
+
+
+async def test_the_audit_log_traces_a_relayed_login_to_its_client(nodes: AuthCluster) -> None:
+    user = channel_to(nodes, nodes.addresses["n1"], with_token(nodes.tokens["app"]))
+    with capture_logs() as lines:
+        tunnel = await user.open_tunnel("n2")
+        assert (await tunnel.call(STATUS, STATUS.request(), 30)).node_id == "n2"
+    for channel in (tunnel, user):
+        await channel.close()
+    *direct, relayed = [line["peer"] for line in lines if line["event"] == "login"]
+    (entry,) = [line for line in lines if line["event"] == "tunnel" and line["source"] == relayed]
+    assert (entry["user"], entry["to"]) == ("app", "n2")
+    assert entry["peer"] in direct
+
+
+async def test_a_node_with_relay_off_opens_no_tunnel(nodes: AuthCluster) -> None:
+    await nodes.stop("n1")
+    await nodes.start("n1", relay="off")
+    channel = DirectChannel(nodes.addresses["n1"], TlsCredentials(nodes.tls("n2")))
+    assert (await channel.call(STATUS, STATUS.request(), 30)).node_id == "n1"
+    with pytest.raises(CallFailed, match="UNIMPLEMENTED"):
+        await channel.open_tunnel("n2")
+    await channel.close()
 
 
 async def test_a_client_says_when_the_relays_are_full() -> None:
