@@ -34,13 +34,13 @@ MOVED_S_MAX = 30.0
 
 
 def a_cluster(
-    kernel: Kernel, rates: Mapping[str, float] | None = None, **more: object
+    kernel: Kernel, rates: Mapping[str, float] | None = None, nodes: int = 3, **more: object
 ) -> SimulatedCluster:
-    """Returns three nodes with default settings, overridden by `more`, and these clock `rates`.
+    """Returns `nodes` nodes with default settings, overridden by `more`, and these clock `rates`.
 
     Their logs are compacted early, so that moves need snapshots.
     """
-    names = node_names(3)
+    names = node_names(nodes)
     fields: dict[str, object] = {
         name: field.default for name, field in NodeSettings.model_fields.items()
     } | {

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections.abc import AsyncIterator, Callable
 from random import Random
 from types import SimpleNamespace
@@ -15,6 +16,7 @@ from kvstore.cluster.raft.messages import AppendRequest, Entry, EntryKind, Timeo
 from kvstore.codec.limits import VALUE_BYTES_MAX_CEILING, Limits
 from kvstore.generated.cluster.v1 import peer_pb2
 from kvstore.local.plan import free_ports
+from kvstore.net.http2.traffic import TRAFFIC
 from kvstore.net.status import CallFailed, Code
 from kvstore.net.wire.peer import PeerHandshake
 from kvstore.service.peer.handshake import HandshakeRejection
@@ -143,6 +145,19 @@ async def test_messages_queued_under_backpressure_are_sent_as_one_round(
     outflow.resume()
     await until(lambda: len(receiver.messages) == 1001)
     assert receiver.rounds - before == 1
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux counts packets")
+async def test_the_traffic_to_a_peer_is_counted(
+    receiver: Receiver, transport: PeerTransport
+) -> None:
+    before = TRAFFIC.totals()
+    transport.send(PEER, ())
+    await until(lambda: receiver.rounds == 2)
+    assert all(now > then for now, then in zip(TRAFFIC.totals(), before, strict=True))
+    sent, retransmitted = transport.packets(PEER)
+    assert sent > retransmitted
+    assert transport.packets(ME) == (0, 0)
 
 
 async def test_the_transport_reconnects_to_a_restarted_peer(
