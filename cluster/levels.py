@@ -9,7 +9,8 @@
 |       |          | nodes send keep-alives only to their neighbors                         |
 | 3     | 0.4.0    | prefixes can be read-only; a node coordinates a cluster snapshot;      |
 |       |          | large transactions are prepared in pieces                              |
-| 4     | 0.5.0    | clients renew the locks of transactions that take long to commit       |
+| 4     | 0.5.0    | clients renew the locks of transactions that take long to commit;      |
+|       |          | leaders can be gathered in a zone                                      |
 
 Each node announces the level of its release to its peers. The cluster's own level is recorded in
 the cluster map (`ClusterMap.level`). Nothing is stored or sent that a node of that level cannot

@@ -298,7 +298,7 @@ FAMILIES: Final[dict[str, tuple[MetricFamily, ...]]] = {
         MetricFamily(
             "kvstore_link_faulty",
             MetricKind.GAUGE,
-            "1 for each link of the node that is cut, lossy, slow or stuck.",
+            "1 for each link of the node that is cut, lossy, flapping, slow or stuck.",
             lambda sources: {
                 (link.sender, link.receiver, link.fault): 1
                 for link in sources.this_node.links()

@@ -87,7 +87,7 @@ def test_a_node_that_keeps_freezing_is_named_and_stops_getting_leaders(freezes: 
         assert returns == 2
         status = operator.run(operator.kv.status())
         assert status.is_degraded
-        assert f"the process or network of {victim.name} is" in str(summarize_health(status))
+        assert f"the process or network of {victim.name} is" in summarize_health(status).sentence
         stage.wait(10)
         assert leads(victim)
         assert not operator.run(operator.kv.status()).is_degraded
