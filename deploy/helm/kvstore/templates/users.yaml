@@ -1,8 +1,8 @@
 {{- define "kvstore.usersScript" -}}
 {{- range $name, $role := .Values.auth.roles }}
 kvstore role set {{ include "kvstore.shellWord" $name }}
-{{- range $role.read }} --read{{ if eq (toString .) "" }}-all{{ else }}={{ include "kvstore.shellWord" . }}{{ end }}{{ end }}
-{{- range $role.write }} --write{{ if eq (toString .) "" }}-all{{ else }}={{ include "kvstore.shellWord" . }}{{ end }}{{ end }}
+{{- range $role.read }} --read={{ include "kvstore.shellWord" . }}{{ end }}
+{{- range $role.write }} --write={{ include "kvstore.shellWord" . }}{{ end }}
 {{- if $role.admin }} --admin{{ end }}
 {{- end }}
 {{- range $name, $roles := .Values.auth.users }}
