@@ -108,8 +108,8 @@ class Options:
     The full client retries under this id, so that the write is applied only once."""
     is_bulk: bool = field(default=False, kw_only=True)
     """Whether the client runs a bulk job, whose timeouts begin anew while its data move."""
-    fallbacks: set[str] = field(default_factory=set, kw_only=True, compare=False)
-    """The endpoints that `find_endpoints` has reported so far. Copies of the options share it."""
+    fallbacks: list[str] = field(default_factory=list, kw_only=True, compare=False)
+    """The endpoints that `find_endpoints` has fallen back to. Copies of the options share it."""
 
     def with_defaults(self, defaults: Options) -> Options:
         """Returns these options, with unset fields taken from `defaults`."""
@@ -154,19 +154,18 @@ class Options:
     def find_endpoints(self) -> str:
         """Returns the given endpoints, or else those of the local cluster.
 
-        If the local n1 is down, looks for n2 and n3, and reports them on standard error.
+        If the local n1 is down, looks for n2 and n3, and reports them on standard error. All later
+        clients use only those two, since another cluster may take the port of n1.
         """
-        if self.endpoints or not is_refused_locally(DEFAULT_ENDPOINTS):
-            return self.endpoints or DEFAULT_ENDPOINTS
-        names = ("tls-ca", "tls-cert", "tls-key", "token-file", "token")
-        values = (self.tls_ca, *self.cert_and_key, self.token_file, self.token)
-        credentials = {name: each for name, each in zip(names, values, strict=True) if each}
-        others = other_local_nodes(DEFAULT_ENDPOINTS, credentials)
-        if not self.fallbacks.issuperset(others.values()):
-            self.fallbacks.update(others.values())
-            nodes = " and ".join(f"{name} at {endpoint}" for name, endpoint in others.items())
-            print_message(f"n1 at {DEFAULT_ENDPOINTS} is down; using {nodes}")
-        return ",".join((*others.values(), DEFAULT_ENDPOINTS))
+        if not (self.endpoints or self.fallbacks) and is_refused_locally(DEFAULT_ENDPOINTS):
+            names = ("tls-ca", "tls-cert", "tls-key", "token-file", "token")
+            values = (self.tls_ca, *self.cert_and_key, self.token_file, self.token)
+            credentials = {name: each for name, each in zip(names, values, strict=True) if each}
+            if others := other_local_nodes(DEFAULT_ENDPOINTS, credentials):
+                self.fallbacks.extend(others.values())
+                nodes = " and ".join(f"{name} at {endpoint}" for name, endpoint in others.items())
+                print_message(f"n1 at {DEFAULT_ENDPOINTS} is down; using {nodes}")
+        return self.endpoints or ",".join(self.fallbacks) or DEFAULT_ENDPOINTS
 
     def client(self) -> AsyncClient:
         """Returns a client that is not yet connected. Raises ConfigurationError."""

@@ -64,3 +64,12 @@ def test_a_cluster_whose_n1_has_another_port_gets_no_write(command, cluster, def
     assert (refused.code, "using" in refused.err) == (3, False)
     found = command("get", "second-cluster", "--endpoints", cluster.endpoints, "--timeout", "60")
     assert found.code == 1
+
+
+def test_after_a_fallback_no_client_asks_the_port_of_n1(monkeypatch):
+    """Another cluster may start there, and a client takes the first map that it gets."""
+    monkeypatch.setattr(options, "other_local_nodes", lambda *_: {"n2": "127.0.0.1:2"})
+    first = options.Options()
+    for is_refused in (True, False):
+        monkeypatch.setattr(options, "is_refused_locally", lambda _, it=is_refused: it)
+        assert options.Options(timeout_s=9).with_defaults(first).find_endpoints() == "127.0.0.1:2"
