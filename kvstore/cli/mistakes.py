@@ -11,7 +11,7 @@ from kvstore.cli.printing import print_message
 from kvstore.errors import ConfigurationError
 
 STRICT_VARIABLE: Final = "KVSTORE_STRICT"
-_ESCAPED_OR_QUOTED: Final = r"""\\.|('[^']*'|"(?:\\.|[^"\\])*+")"""
+_JSON_STRING: Final = r'[{\[,]\s*"[^"]*"\s*[:,\]]'
 
 
 def is_strict() -> bool:
@@ -35,8 +35,7 @@ def split_words(line: str) -> list[str]:
     Warns if that removes the quotes of JSON, as in {"a":1} or ["a"].
     """
     words = shlex.split(line)
-    # In the outline, a single " stands for each quoted part.
-    outline = re.sub(_ESCAPED_OR_QUOTED, lambda found: '"' if found[1] else "_", line, flags=re.S)
-    if re.search(r'\{":|[\[,]"[,\]]', outline):
+    typed, kept = (re.findall(_JSON_STRING, x.replace("\\", "")) for x in (line, " ".join(words)))
+    if len(kept) < len(typed):
         warn("the quotes within the JSON are removed, as in a shell; put the JSON in single quotes")
     return words

@@ -371,7 +371,7 @@ def options_from_environment(parser: Parser) -> Options:
         from kvstore.spelling.misspelt import misspelt_cli_variables  # noqa: PLC0415 - seldom
 
         for sentence in misspelt_cli_variables(os.environ):
-            print_message(sentence)
+            warn(sentence)
     values: list[Any] = []
     for name, variable in variables.items():
         text = os.environ.get(variable)

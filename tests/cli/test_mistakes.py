@@ -91,6 +91,17 @@ def test_keys_pass_through_a_pipeline_whole(kvstore):
     assert "has a NUL" in error_line(kvstore("scan", "--keys-only", "-0"))
 
 
+def test_no_cursor_leads_past_a_refused_key(kvstore):
+    kvstore("put", "a b", "1")
+    refused = kvstore("scan", "--keys-only", "--print-cursor")
+    assert (refused.code, "cursor" in refused.err) == (2, False)
+
+
+def test_a_misspelt_variable_is_refused_in_strict_mode(kvstore, monkeypatch):
+    monkeypatch.setenv("KVSTORE_TOKENFILE", "ada.token")
+    assert "did you mean KVSTORE_TOKEN_FILE?" in error_line(kvstore("put", "a", "1"))
+
+
 def test_minus_zero_is_still_a_key_and_a_value(kvstore):
     kvstore("put", "-0", "-0")
     assert kvstore("get", "-0").out == b"-0"
@@ -104,7 +115,8 @@ def test_a_bound_must_lie_within_the_prefix(kvstore):
 
 @pytest.mark.parametrize("value", ['{"a":1}', '{"a": 1}', '["a"]', '[1,"a"]', '[{"a":[]}]'])
 def test_json_needs_quotes_of_its_own(kvstore, value):
-    assert "single quotes" in error_line(kvstore("txn", "--then", f"put k {value}"))
+    for line in (f"put k {value}", f'put k "{value}"'):
+        assert "single quotes" in error_line(kvstore("txn", "--then", line))
     assert kvstore("txn", "--then", f"put k {shlex.quote(value)}").code == 0
     assert kvstore("get", "k").out == value.encode()
 

@@ -105,6 +105,9 @@ def _scan(options: Options, args: Namespace) -> None:
                     receipts.trim()
                     if args.consistent or options.output is Output.TABLE:
                         await printer.drain()
+            except ConfigurationError:
+                args.print_cursor = False  # it would skip the key that the printer has refused
+                raise
             finally:
                 if args.print_cursor:
                     printer.finish()
