@@ -39,8 +39,6 @@ CALLS_MAX: Final = 8
 """The most calls in flight on one lane, without hedges. Probes leave one for the main call."""
 LARGE_WRITES_MAX: Final = 3
 """The most calls in flight on one lane whose writes exceed SMALL_BYTES."""
-SMALL_CALLS_S: Final = 60.0
-"""After a proxy has refused a large call, calls stay smaller for this long."""
 OVERDUE_S_MIN: Final = 0.02
 OVERDUE_S_MAX: Final = 0.5
 OVERDUE_FACTOR: Final = 4
@@ -156,7 +154,6 @@ class Lane(ABC):
         """The name of the node in error messages."""
         self.connection = connection
         self.size = CallSize()
-        self._small_until_s = 0.0
         self._queues: dict[PartitionId, Queue] = {}
         self._calls: dict[BatchRpc, None] = {}
         self._hedges: dict[BatchRpc, None] = {}
@@ -483,26 +480,3 @@ class Lane(ABC):
             section = self._dequeue_section(queue, self.size.bytes_max, count)
             if section is not None:
                 self._suspects[partition] = self._send([(queue, section)])
-
-    # --- call sizes
-
-    def _shrink_requests(self, parts: CallSections) -> bool:
-        """Lowers the RPC size limit after a proxy has refused a request as too large.
-
-        Returns whether that request can be split and retried.
-        """
-        first = parts[0][1]
-        if len(parts) == 1 and (len(first) == 1 or first.doubt is not None):
-            return False
-        cost_bytes = sum([section.cost_bytes() for _, section in parts])
-        self.size.bytes_max = min(self.size.bytes_max, cost_bytes // 2)
-        self._small_until_s = self._loop.time() + SMALL_CALLS_S
-        return True
-
-    def _halve_read_batch(self, operations: int) -> bool:
-        """Halves the number of reads per RPC after an RPC with `operations` reads has failed.
-
-        Returns whether that RPC can be split.
-        """
-        self.size.operations_max = max(1, min(self.size.operations_max, operations) // 2)
-        return operations > 1

@@ -97,14 +97,18 @@ class RetryingLane(HedgingLane):
             self._on_encoding_error(parts)
             return
         failure = classify_error(error, self.name)
-        if failure.request_too_large and self._shrink_requests(parts):
+        operations = sum([len(section) for _, section in parts])
+        can_split = operations > 1 and (len(parts) > 1 or parts[0][1].doubt is None)
+        if failure.request_too_large and can_split:
+            size = sum([section.cost_bytes() for _, section in parts])
+            self.size.record_refusal(size, self._loop.time())
             for queue, section in parts:
                 self._rebatch(queue, section)
             return
         if not self.kind.is_write:
             # Shrink after any failure: the connection may never last for a large response.
-            fewer = self._halve_read_batch(sum([len(section) for _, section in parts]))
-            if failure.response_too_large and fewer:
+            self.size.record_failed_reads(operations)
+            if failure.response_too_large and can_split:
                 for queue, section in parts:
                     queue.requeue(section)
                     self._dispatcher.resubmit(queue)
@@ -168,7 +172,7 @@ class RetryingLane(HedgingLane):
         size = max(call.cost_bytes, response_bytes)
         if size > SMALL_BYTES:
             now_s = self._loop.time()
-            self.size.record_call(size, now_s - call.started_s, now_s >= self._small_until_s)
+            self.size.record_call(size, now_s - call.started_s, now_s)
             self._record_progress(call)
         if call.first is not None and self._loop.time() - call.started_s < self._hedge_after_s / 2:
             call.parts[0][0].outbox.hedges.refund()

@@ -11,8 +11,8 @@ import pytest
 
 from kvstore import InvalidArgument, Stale, Unavailable
 from kvstore.client import AsyncClient
+from kvstore.client.dispatch import call_size
 from kvstore.client.dispatch import dispatcher as dispatch
-from kvstore.client.dispatch import lane
 from kvstore.codec.change import ChangeResult, ChangeStatus, encode_change_result
 from kvstore.codec.command import OperationKind, decode_command
 from kvstore.codec.results import encode_results
@@ -143,7 +143,7 @@ def test_the_call_size_limit_recovers_some_time_after_a_proxy_refused_a_call() -
         items = dict.fromkeys(map(str, range(20)), bytes(20_000))
         await kv.put_many(items)
         world.bytes_max *= 10
-        await asyncio.sleep(lane.SMALL_CALLS_S)
+        await asyncio.sleep(call_size.SMALL_CALLS_S)
         await kv.put_many(items)
         await kv.put_many(items)
 
