@@ -159,7 +159,8 @@ class HedgingLane(Lane):
             other = None
             if self.kind.allows_any_replica and (is_silent or is_queued):
                 routing.mark_unresponsive(replica)
-                self._dispatcher.resubmit(queue)  # later reads must not wait here either
+                if queue.lane is self:
+                    self._dispatcher.resubmit(queue)  # later reads must not wait here either
                 other = routing.other_reader(queue.partition, asked, may_be_slow=is_silent)
             if other is not None:
                 lane = self._dispatcher.lane_to(other, self.kind)
