@@ -82,7 +82,23 @@ def batch_request(
 
 
 class BatchRpc:
-    """One Batch RPC in flight."""
+    """One Batch RPC in flight. Only slow calls change the attributes that have defaults."""
+
+    moving_since_s: float = 0.0
+    moved_s: float = 0.0
+    """When the first and the latest part of a large message moved; 0 if none has."""
+    resent: tuple[Section, ...] = ()
+    """The sections that were also queued for a new leader."""
+    hedges: tuple[BatchRpc, ...] = ()
+    """The hedges of this call that are in flight."""
+    hedged_after_s: float = 0.0
+    first: BatchRpc | None = None
+    """For a hedge, the first attempt, while that is in flight."""
+    is_lost: bool = False
+    """Whether the node has reported that it holds no write."""
+    is_dropped: bool = False
+    is_loser: bool = False
+    """Whether the call was cancelled; and whether that was in favor of another attempt."""
 
     def __init__(self, parts: CallSections, replica: ReplicaId, started_s: float) -> None:
         self.parts = parts
@@ -90,19 +106,6 @@ class BatchRpc:
         self.cost_bytes = sum([section.cost_bytes() for _, section in parts])
         self.started_s = self.ends_s = started_s
         self.response: asyncio.Future[kv_pb2.BatchResponse] | None = None
-        self.moving_since_s = self.moved_s = 0.0
-        """When the first and the latest part of a large message moved; 0 if none has."""
-        self.resent: tuple[Section, ...] = ()
-        """The sections that were also queued for a new leader."""
-        self.hedges: tuple[BatchRpc, ...] = ()
-        """The hedges of this call that are in flight."""
-        self.hedged_after_s = 0.0
-        self.first: BatchRpc | None = None
-        """For a hedge, the first attempt, while that is in flight."""
-        self.is_lost = False
-        """Whether the node has reported that it holds no write."""
-        self.is_dropped = self.is_loser = False
-        """Whether the call was cancelled; and whether that was in favor of another attempt."""
 
     def quiet_s(self, now_s: float) -> float:
         """Returns for how long no bytes of this call have moved."""
