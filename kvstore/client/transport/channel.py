@@ -216,7 +216,7 @@ class ChannelAdapter:
     def __init__(self, channel: Channel) -> None:
         self._channel: Any = channel
         self.address: str = getattr(channel, "address", "")
-        self.can_relay: bool = getattr(channel, "can_relay", hasattr(channel, "open_tunnel"))
+        self.can_relay = bool(getattr(channel, "can_relay", hasattr(channel, "open_tunnel")))
         self.is_ready, self.is_down = channel.is_ready, channel.is_down
         self.connected, self.close = channel.connected, channel.close
 

@@ -90,7 +90,7 @@ async def test_a_call_may_take_long_if_the_peer_acknowledges_pings() -> None:
     assert not call.done()
 
 
-def test_a_peer_that_complains_of_too_many_pings_gets_two_for_each_response(monkeypatch) -> None:
+def test_a_peer_that_complains_of_too_many_pings_gets_two_for_each_response() -> None:
     async def pings_within(watched: MonitoredLink, seconds: int) -> int:
         pings = 0
         for _ in range(10 * seconds):
@@ -114,8 +114,10 @@ def test_a_peer_that_complains_of_too_many_pings_gets_two_for_each_response(monk
         await asyncio.sleep(30)
         assert watched.link.is_closed, "a dead connection is still noticed"
 
-    monkeypatch.setattr(calls, "_strict_peers", set())
-    virtual_time.run(main())
+    try:
+        virtual_time.run(main())
+    finally:
+        calls._strict_peers.clear()
 
 
 @in_virtual_time
