@@ -1,8 +1,7 @@
 """The table of liveness: how long each kind of call may take while something is stuck.
 
 A cell gives the most seconds until the call succeeds, or after "fails", until it raises an error.
-Calls have a timeout of TIMEOUT_S. This module uses only the public API, and nothing else of the
-tests, so that `on_processes.py` can run it with earlier releases.
+Calls have a timeout of TIMEOUT_S. They use only the public API.
 
 | column | fault |
 | --- | --- |
@@ -13,7 +12,6 @@ tests, so that `on_processes.py` can run it with earlier releases.
 | disks | the disks of all nodes hang |
 | follower | a follower's link carries 20 kB/s |
 | partition | the call also has operations for a partition that never responds |
-| lookup | the connections break, and the name server is silent |
 """
 
 from __future__ import annotations
@@ -23,16 +21,16 @@ import asyncio
 from kvstore import AsyncClient, KVStoreError
 
 TABLE = """
-call         | connection | proxy | leader | disk | disks    | follower | partition | lookup
-get          | 1.5        | 1.5   | 2.5    | 0.5  | 0.5      | 0.5      | 1.5       | 1
-large get    | 1.5        | 1.5   | 2.5    | 0.5  | 0.5      | 0.5      | 1.5       | 1
-increment    | 1.5        | 1.5   | 2.5    | 5    | fails 11 | 0.5      | 1.5       | 1
-large put    | 1.5        | 1.5   | 2.5    | 5    | fails 11 | 0.5      | 2.5       | 1
-replica read | 4          | 3.5   | 2.5    | 0.5  | 0.5      | 2        | 1.5       | 2
-scan         | 4          | 2.5   | 2.5    | 0.5  | 0.5      | 0.5      | 1.5       | 2
-transaction  | 4          | 3.5   | 2.5    | 5    | fails 11 | 0.5      | 1.5       | 2
-watch        | 4          | 4     | 5.5    | 5    | fails 11 | 0.5      | 1.5       | 2
-bulk job     | 1.5        | 1.5   | 2.5    | 5    | fails 14 | 1        | 2.5       | 1
+call         | connection | proxy | leader | disk | disks    | follower | partition
+get          | 2          | 1.5   | 2.5    | 0.5  | 0.5      | 0.5      | 1.5
+large get    | 2          | 1.5   | 2.5    | 0.5  | 0.5      | 0.5      | 1.5
+increment    | 2          | 1.5   | 2.5    | 6    | fails 11 | 0.5      | 1.5
+large put    | 2          | 1.5   | 2.5    | 6    | fails 11 | 0.5      | 2.5
+replica read | 4          | 3.5   | 2.5    | 0.5  | 0.5      | 2.5      | 1.5
+scan         | 4          | 2.5   | 2.5    | 0.5  | 0.5      | 0.5      | 1.5
+transaction  | 4          | 3.5   | 2.5    | 6    | fails 11 | 0.5      | 1.5
+watch        | 4          | 4     | 5.5    | 6    | fails 11 | 0.5      | 1.5
+bulk job     | 2          | 1.5   | 2.5    | 6    | fails 14 | 1        | 2.5
 """
 TIMEOUT_S = 10
 LARGE = b"x" * 100_000

@@ -1,4 +1,4 @@
-"""The table of liveness in the simulator, which has no name server."""
+"""The table of liveness in the simulator."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ def inject(stage, place, programs):
             fault(program)
 
 
-@pytest.mark.parametrize("place", [each for each in PLACES if each != "lookup"])
+@pytest.mark.parametrize("place", PLACES)
 def test_each_call_ends_within_its_bound(place, monkeypatch):
     monkeypatch.setattr(cluster, "_SESSIONS_MAX", (SESSIONS_MAX,))  # evict no caller
     with a_stage() as stage:
