@@ -31,6 +31,8 @@ from kvstore.net.status import CallFailed
 HEDGE_S_MIN: Final = 1.0
 HEDGE_S_MAX: Final = 2.0
 _HEDGE_LATENCIES: Final = 4
+_REVIEW_S_PER_PART: Final = 0.0005
+"""A call with many partitions is considered for hedging less often, to save CPU time."""
 UPLOADS_MAX: Final = 3
 """Further uploads of the same write are no progress."""
 
@@ -66,8 +68,9 @@ class HedgingLane(Lane):
         call.moved_s, call.is_lost = now_s, False
         if not writes or any(section.uploads <= UPLOADS_MAX for section in writes):
             self._record_progress(call)
-        if not writes and now_s - call.moving_since_s >= SLOW_S:
-            self._routing.mark_slow(self.node.replica)
+        if now_s - call.moving_since_s >= SLOW_S:
+            if not writes:
+                self._routing.mark_slow(self.node.replica)
             if call.first is not None and now_s - call.first.moved_s < HEDGE_S_MIN:
                 call.cancel_as_loser()  # both are slow, so the client's own link may be full
 
@@ -75,7 +78,9 @@ class HedgingLane(Lane):
         """Counts progress for the operations of `call`, and for those that wait for this node."""
         for queue in [*[queue for queue, _ in call.parts], *self._queues.values()]:
             queue.progress_s = self._loop.time()
-        self._dispatcher.extend_deadlines(self.node.replica)
+        first = call.first or call
+        for attempt in (first, *first.hedges):  # each attempt of a read has its own deadlines
+            self._dispatcher.extend_deadlines(attempt.replica)
 
     async def _ask_about_writes(self) -> None:
         """Asks the node whether it is replicating the large writes that have been sent."""
@@ -110,7 +115,8 @@ class HedgingLane(Lane):
     def _on_slow_call(self, call: BatchRpc, waited_s: float) -> None:
         if call.first is not None:
             return  # the first attempt decides for its hedges
-        quiet_s = call.quiet_s(self._loop.time())
+        now_s = self._loop.time()
+        quiet_s = call.quiet_s(now_s)
         if quiet_s >= SLOW_S or self.kind.is_write:
             self._request_map_refresh()
             if not self.kind.allows_any_replica:
@@ -118,9 +124,12 @@ class HedgingLane(Lane):
         is_large_write = self.kind.is_write and call.cost_bytes > SMALL_BYTES
         if is_large_write and quiet_s >= SLOW_S and (self._report is None or self._report.done()):
             self._report = self._loop.create_task(self._ask_about_writes())
-        if waited_s < max(self._hedge_after_s, 2 * call.hedged_after_s):
+        if waited_s < max(self._hedge_after_s, 2 * call.hedged_after_s, call.review_after_s):
             return
-        parts = [part for part in call.parts if _is_wanted(part[1]) and part[1] not in call.resent]
+        call.review_after_s = waited_s + len(call.parts) * _REVIEW_S_PER_PART
+        moving = [each for each in call.hedges if now_s - each.moved_s < HEDGE_S_MIN]
+        served = {queue for hedge in moving for queue, _ in hedge.parts}
+        parts = [part for part in call.parts if part[0] not in served and _is_wanted(call, part[1])]
         if is_large_write and not call.is_lost:
             # Small writes need not wait for the large ones of other partitions.
             parts = [part for part in parts if part[1].cost_bytes() <= SMALL_BYTES]
@@ -128,7 +137,7 @@ class HedgingLane(Lane):
                 return
         for lane, its_parts in self._hedge_targets(call, parts, quiet_s).items():
             # One call for each partition, so that a stuck partition holds up no other.
-            count = its_parts[0][0].outbox.hedges.take(len(its_parts))
+            count = its_parts[0][0].outbox.hedges.take(len(its_parts), now_s)
             for number in range(count):
                 call.hedged_after_s = waited_s
                 lane.send_hedge(call, its_parts[number::count])
@@ -174,8 +183,7 @@ def _writes_in(call: BatchRpc) -> list[WriteSection]:
     return [section for _, section in call.parts if isinstance(section, WriteSection)]
 
 
-def _is_wanted(section: Section) -> bool:
-    """Returns whether a caller still waits for a result of `section`."""
-    return not section.is_abandoned and not (
-        isinstance(section, WriteSection) and section.is_settled
-    )
+def _is_wanted(call: BatchRpc, section: Section) -> bool:
+    """Returns whether a caller still depends on `call` for a result of `section`."""
+    is_settled = isinstance(section, WriteSection) and section.is_settled
+    return not (is_settled or section.is_abandoned or section in call.resent)

@@ -92,6 +92,8 @@ class BatchRpc:
     hedges: tuple[BatchRpc, ...] = ()
     """The hedges of this call that are in flight."""
     hedged_after_s: float = 0.0
+    review_after_s: float = 0.0
+    """The call's age at its last hedge, and the least age at which to consider another."""
     first: BatchRpc | None = None
     """For a hedge, the first attempt, while that is in flight."""
     is_lost: bool = False

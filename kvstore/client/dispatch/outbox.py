@@ -25,6 +25,8 @@ COMPACT_INTERVAL_S: Final = 0.05
 """Compacting a full outbox takes milliseconds, so it is done at most once in this interval."""
 HEDGE_SHARE: Final = 0.08
 HEDGES_BURST: Final = 8
+_CALM_S: Final = 10.0
+"""If no hedge was wanted for this long, an overload is over, and the next hedge is granted."""
 
 
 class HedgeBudget:
@@ -34,10 +36,14 @@ class HedgeBudget:
         self.calls = 0
         """The calls that were sent since the last `take`."""
         self._tokens = float(HEDGES_BURST)
+        self._wanted_s = 0.0
 
-    def take(self, wanted: int) -> int:
+    def take(self, wanted: int, now_s: float) -> int:
         """Returns how many of `wanted` hedges may be sent. The last tokens go one at a time."""
         self._tokens = min(HEDGES_BURST, self._tokens + HEDGE_SHARE * self.calls)
+        if now_s - self._wanted_s >= _CALM_S:
+            self._tokens = max(self._tokens, 1.0)
+        self._wanted_s = now_s
         granted = 0 if self._tokens < 1 else max(1, min(wanted, int(self._tokens) - 2))
         self._tokens -= granted
         self.calls = -granted  # a hedge earns nothing

@@ -30,7 +30,7 @@ from itertools import compress
 from typing import Final
 
 from kvstore.client.consistency import Receipt
-from kvstore.client.dispatch.hedging import HedgingLane
+from kvstore.client.dispatch.hedging import HEDGE_S_MAX, HedgingLane
 from kvstore.client.dispatch.lane import BatchRpc, CallSections, Queue
 from kvstore.client.dispatch.read_sections import IndexScans, StaleReads
 from kvstore.client.dispatch.sections import SMALL_BYTES, Section, WriteSection
@@ -98,7 +98,7 @@ class RetryingLane(HedgingLane):
             return
         failure = classify_error(error, self.name)
         operations = sum([len(section) for _, section in parts])
-        can_split = operations > 1 and (len(parts) > 1 or parts[0][1].doubt is None)
+        can_split = operations > 1 and (len(parts) > 1 or parts[0][1].doubt_reason is None)
         if failure.request_too_large and can_split:
             size = sum([section.cost_bytes() for _, section in parts])
             self.size.record_refusal(size, self._loop.time())
@@ -223,8 +223,10 @@ class RetryingLane(HedgingLane):
     ) -> None:
         """Retries or fails the batch at position `number` of `response`, whose status is not OK."""
         (queue, section), status = call.parts[number], response.statuses[number]
-        if call.first is not None and not self.kind.is_write and status not in _REDIRECTS:
-            return  # a read's hedge is not retried
+        if (first := call.first) is not None and not self.kind.is_write:
+            if status not in _REDIRECTS or self._routing.is_slow(first.replica, HEDGE_S_MAX):
+                return  # a read's hedge is only redirected, and not beside a slow response
+            first.resent += tuple([each for its_queue, each in first.parts if its_queue is queue])
         self._give_up_if_too_late(call, section, response, number)
         if status == kv_pb2.SECTION_STATUS_NOT_LEADER:
             leader = response.leaders[number] if number < len(response.leaders) else 0
@@ -275,7 +277,7 @@ class RetryingLane(HedgingLane):
         The response does not say which operation is invalid, so the batch is halved until that
         operation fails alone.
         """
-        if len(section) > 1 and section.doubt is None:
+        if len(section) > 1 and section.doubt_reason is None:
             queue.operations_max = len(section) // 2
             self._rebatch(queue, section)
         else:
@@ -300,7 +302,7 @@ class RetryingLane(HedgingLane):
         """Fails the denied operations of a batch with PermissionDenied, and retries the rest."""
         failure = AttemptFailure(reasons[0], RetryVerdict.DENIED)
         positions = frozenset(decode_positions(result))
-        if section.doubt is not None:
+        if section.doubt_reason is not None:
             self._on_section_failed(queue, section, failure)
         elif queue.on_attempt_failed(section, None):
             denied = [position in positions or not positions for position in range(len(section))]

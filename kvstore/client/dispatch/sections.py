@@ -80,6 +80,8 @@ class Section(ABC):
         """Whether any caller may want a receipt."""
         self.receipt: Receipt | None = None
         """The receipt of the response, if wanted, to be passed on to the callers."""
+        self.doubt_reason: str | None = None
+        """Why a finished attempt may have been applied; None if all attempts were refused."""
 
     def __len__(self) -> int:
         return len(self.futures)
@@ -213,8 +215,6 @@ class WriteSection(Section):
         """The section's position in its queue, in the order of first attempts."""
         self.attempts_in_flight = 0
         """The number of attempts in flight."""
-        self.doubt_reason: str | None = None
-        """Why a finished attempt may have been applied; None if all attempts were refused."""
         self.resend_reason: str | None = None
         """Why the section was resent while another attempt was in flight."""
         self.is_settled = False

@@ -23,6 +23,8 @@ STAGGER_S: Final = 0.1
 """The next node is asked after this long without a response. The first usable response wins."""
 INTERVAL_S_MIN: Final = 0.1
 """The minimum interval between two map refreshes of one client."""
+_PARTITIONS_PER_S: Final = 2048
+"""A large map is refreshed less often, because each partition costs the node time to encode."""
 
 AdoptMap = Callable[[map_pb2.ClusterMap], str | None]
 """Adopts a received map. Returns why the map is unusable, or None."""
@@ -47,6 +49,7 @@ class MapRefresher:
         self._avoid: set[str] = set()
         self._has_map = False
         self._failures = 0
+        self._interval_s = INTERVAL_S_MIN
         self._not_before_s = 0.0
         self.problems: dict[str, str] = {}
         """For each address, why its last request yielded no usable map."""
@@ -91,7 +94,7 @@ class MapRefresher:
         is_adopted = await any_succeeds(fetches, STAGGER_S)
         self._avoid.clear()
         self._failures = 0 if is_adopted else self._failures + 1
-        pause_s = INTERVAL_S_MIN
+        pause_s = self._interval_s
         if self._failures:
             pause_s = min(BACKOFF_S_MAX, pause_s + backoff_s(self._failures, self._random))
         self._not_before_s = loop.time() + pause_s
@@ -127,6 +130,7 @@ class MapRefresher:
             return False
         self.problems.pop(address, None)
         self._has_map = True
+        self._interval_s = max(INTERVAL_S_MIN, len(response.map.partitions) / _PARTITIONS_PER_S)
         return True
 
     async def _find_split(self, source: str, message: map_pb2.ClusterMap) -> str | None:

@@ -7,8 +7,16 @@ from random import Random
 
 import pytest
 
-from kvstore import AsyncClient, OutcomeUnknown, Stale
+from kvstore import (
+    AsyncClient,
+    InvalidArgument,
+    OutcomeUnknown,
+    PermissionDenied,
+    Stale,
+    Unavailable,
+)
 from kvstore.client.dispatch.outbox import HEDGES_BURST
+from kvstore.codec.byteslist import encode_positions
 from kvstore.generated.kvstore.v1 import kv_pb2
 from tests.client.thin_world import MIB, ThinWorld
 
@@ -140,5 +148,104 @@ def test_replica_reads_on_a_thin_link_try_each_other_replica_once_and_briefly():
         for _ in range(6):
             assert await kv.get("key", consistency="session") == bytes(MIB)
         assert world.carried < 6.2 * MIB
+
+    world.check(test)
+
+
+def refuse(world, status, is_refused):
+    """Makes the nodes refuse the first operation of each call for which `is_refused` holds."""
+    for node in world.cluster.nodes.values():
+
+        def answer(request, node=node, honest=node.honest):
+            if not is_refused(node, request):
+                return honest(request)
+            response = world._all_sections(request, status)
+            response.results[0] = encode_positions([0])
+            return response
+
+        node.honest = answer
+
+
+@pytest.mark.parametrize(
+    ("status", "error"),
+    [
+        (kv_pb2.SECTION_STATUS_DENIED, PermissionDenied),
+        (kv_pb2.SECTION_STATUS_INVALID, InvalidArgument),
+    ],
+)
+def test_a_bad_write_fails_alone_although_its_batch_was_hedged(status, error):
+    world = ThinWorld()
+    world.delay_s = delays(1.5, 1.5)
+    refuse(world, status, lambda _node, request: b"{t}bad" in request.bodies[0])
+
+    async def test(kv: AsyncClient) -> None:
+        bad, good = [asyncio.ensure_future(kv.put(key, "x")) for key in ("{t}bad", "{t}good")]
+        assert await good == 1
+        with pytest.raises(error):
+            await bad
+
+    world.check(test)
+
+
+@pytest.mark.parametrize("is_lost", [False, True], ids=["slow", "lost"])
+@pytest.mark.parametrize("lagging", [None, 1], ids=["current", "lagging"])
+def test_a_large_value_crosses_a_thin_link_once_whichever_replica_sends_it(is_lost, lagging):
+    world, asked = ThinWorld(MIB / 10), {}
+
+    async def test(kv: AsyncClient) -> None:
+        await world.preload(kv, {b"key": bytes(MIB)})
+        world.delay_s = delays(NEVER_S if is_lost else 0)
+        refuse(
+            world,
+            kv_pb2.SECTION_STATUS_BEHIND,
+            lambda node, _: asked.setdefault(node.replica, len(asked) + is_lost) == lagging,
+        )
+        assert await kv.get("key", consistency="session", timeout_s=15) == bytes(MIB)
+        assert world.carried < 1.2 * MIB
+
+    world.check(test)
+
+
+def test_the_large_result_of_a_hedged_write_crosses_a_thin_link_once():
+    world = ThinWorld(MIB / 10)
+
+    async def test(kv: AsyncClient) -> None:
+        await world.preload(kv, {b"key": bytes(MIB)})
+        world.delay_s = delays(1.3, 0.3)
+        await kv.delete("key", return_previous=True, timeout_s=15)
+        assert MIB < world.carried < 1.1 * MIB
+
+    world.check(test)
+
+
+@pytest.mark.parametrize("before", [(0, NEVER_S), (NEVER_S, 0)], ids=["hedge", "first"])
+def test_a_silent_attempt_does_not_time_out_a_scan_whose_page_arrives(before):
+    world = ThinWorld(MIB / 10)
+    partition, delay_s = world.cluster.partition_of(b"key"), delays(*before)
+
+    async def test(kv: AsyncClient) -> None:
+        await world.preload(kv, {b"key": bytes(MIB)})
+        world.delay_s = lambda request: (
+            delay_s(request) if partition in request.partition_ids else 0
+        )
+        assert [key async for key, _ in kv.scan(consistency="session", timeout_s=3)] == [b"key"]
+        assert world.carried < 1.1 * MIB
+
+    world.check(test)
+
+
+def test_an_outage_that_is_over_leaves_a_hedge_for_a_hung_replica():
+    world = ThinWorld()
+
+    async def test(kv: AsyncClient) -> None:
+        world.paused.update(world.cluster.nodes)
+        for _ in range(4):
+            with pytest.raises(Unavailable):
+                await kv.get("key", consistency="session")
+        world.paused = {2}
+        await asyncio.sleep(10)
+        for _ in range(6):
+            assert await kv.get("key", consistency="session") is None
+            await asyncio.sleep(3)
 
     world.check(test)

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -18,6 +20,8 @@ from kvstore import (
 )
 from kvstore.client.dispatch import call_size, hedging, lane
 from kvstore.generated.kvstore.v1 import kv_pb2
+from tests.client import memory_world
+from tests.client.fake_cluster import FakeCluster
 from tests.client.thin_world import MIB, ThinWorld, values
 
 # --- slow is not dead
@@ -119,6 +123,20 @@ def test_session_reads_leave_a_paused_replica_after_a_second() -> None:
         for _ in range(10):
             assert await kv.get("key", consistency="session", timeout_s=60) == b"value"
         assert 1 <= world.loop.time() - began_s < 1.2
+
+    world.check(test)
+
+
+@pytest.mark.parametrize(("partitions", "refreshes"), [(4, 25), (1024, 5)])
+def test_a_waiting_client_refreshes_a_large_map_less_often(monkeypatch, partitions, refreshes):
+    monkeypatch.setattr(memory_world, "FakeCluster", partial(FakeCluster, partitions=partitions))
+    world = ThinWorld()
+    world.work_s = 3
+    world.cluster.map_message = Mock(return_value=world.cluster.map_message())
+
+    async def test(kv: AsyncClient) -> None:
+        await kv.put("key", "value")
+        assert refreshes - 3 <= world.cluster.map_message.call_count <= refreshes + 3
 
     world.check(test)
 
