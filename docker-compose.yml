@@ -1,5 +1,4 @@
-# A cluster of three nodes. Try it from the host: kvstore put greeting hello. With KVSTORE_ENDPOINTS
-# set to 127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003, commands also work while n1 is down.
+# A cluster of three nodes. Try it from the host: kvstore put greeting hello.
 #
 # To add nodes: docker-compose up -d --scale more=2. KVSTORE_MORE=2 in the file .env applies this to
 # every docker-compose up. docs/operate/containers.md explains how to remove the nodes again.

@@ -53,7 +53,7 @@ def test_a_wrong_url_is_refused_without_quoting_it(command: Command, url: str) -
     [
         ("redis://localhost:1 --dry-run", "--dry-run is for files"),
         ("redis://localhost:1 --no-quotes", "are for files"),
-        ("redis://localhost:1 --prefix=", "must not be empty"),
+        ("redis://localhost:1 --prefix=", "--prefix is empty"),
         ("rows.csv --verify", "need a redis:// URL"),
         ("rows.csv --prefix a/", "need a redis:// URL"),
     ],

@@ -186,6 +186,7 @@ def test_the_default_endpoint_reaches_all_nodes_that_the_compose_file_publishes(
 
 def test_the_compose_file_publishes_the_fallback_endpoints_of_the_client() -> None:
     compose = (Path(__file__).parents[3] / "docker-compose.yml").read_text()
+    compose = re.sub(r"\$\{\w+:-(\d+)\}", r"\1", compose)  # variables have their defaults
     published = re.findall(r'ports: \["127\.0\.0\.1:(\d+)(?:-(\d+))?:7001"\]', compose)
     ranges = [range(int(first), int(last or first) + 1) for first, last in published]
     endpoints = [f"127.0.0.1:{port}" for ports in ranges for port in ports]
