@@ -18,6 +18,7 @@ BENCHMARKS: Final = {
     "faults": ("faults.run", "kvstore and etcd with a bad node, a blocked route or thin links"),
     "idle": ("idle", "the cost of an idle node among 10, 30 and 100 simulated nodes"),
     "large": ("large.run", "rates, memory, a join, a restart and scans with many keys"),
+    "lifecycle": ("large.lifecycle", "10 GB on each node: overwrite, rebuild, restore and delete"),
     "mirror": ("mirror", "the lag of a distant mirror, the cost of its marks, and a switchover"),
     "moving": ("moving", "the effect on clients while a node joins and is drained"),
     "near-cache": ("client.near_cache", "reads from a client's near cache"),

@@ -5,7 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 DOCS = Path(__file__).parents[2] / "docs"
-WORDS_MAX = 106_500
+WORDS_MAX = 105_000
 
 
 def test_the_manual_stays_within_its_word_limit() -> None:
