@@ -194,8 +194,8 @@ class RecoveryProber:
         written_s = self._loop.time()
         while not self._stopping:
             invoked_ns = time.monotonic_ns()
-            patience_s = _WRITE_TIMEOUT_SHARE * (self._loop.time() - written_s)
-            timeout_s = min(max(_WRITE_TIMEOUT_S, patience_s), _WRITE_TIMEOUT_S_MAX)
+            scaled_timeout_s = _WRITE_TIMEOUT_SHARE * (self._loop.time() - written_s)
+            timeout_s = min(max(_WRITE_TIMEOUT_S, scaled_timeout_s), _WRITE_TIMEOUT_S_MAX)
             try:
                 await self._client.put(key, b"", timeout_s=timeout_s)
             except KVStoreError:
