@@ -630,6 +630,8 @@ def _configure_files(options: Options) -> None:
     options.set_max_bytes_for_level_base(_LEVEL_BASE_BYTES)
     # Sync files incrementally, so that the commit log's sync does not wait behind a whole file.
     options.set_bytes_per_sync(1 << 20)
+    # Otherwise closing an iterator deletes the files that it kept, with the GIL: 0.5 s a gigabyte.
+    options.set_avoid_unnecessary_blocking_io(True)
     options.set_max_manifest_file_size(_MANIFEST_BYTES_MAX)
     options.set_max_log_file_size(_INFO_LOG_BYTES_MAX)
     options.set_keep_log_file_num(_INFO_LOGS_MAX)

@@ -7,6 +7,7 @@ import os
 import resource
 import subprocess
 import sys
+import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, suppress
@@ -54,6 +55,24 @@ def flip_byte(path: Path, at: int) -> None:
     data = bytearray(path.read_bytes())
     data[at] ^= 0xFF
     path.write_bytes(data)
+
+
+def test_another_thread_deletes_the_files_that_a_closed_view_has_kept(folder):
+    kept = the_file(folder, "*.sst")
+    engine = RocksEngine(str(folder))
+    view = engine.view(b"a", b"z")
+    put_all(engine, PAIRS)
+    engine.compact(b"a", b"z")
+    assert kept.exists()
+    view.close()
+    deadline_s = time.monotonic() + 60
+    while kept.exists():
+        assert time.monotonic() < deadline_s
+        time.sleep(0.01)
+    engine.close()
+    event = f'"table_file_deletion", "file_number": {int(kept.stem)}'
+    (line,) = [each for each in (folder / "LOG").read_text().splitlines() if event in each]
+    assert int(line.split()[1]) not in (threading.get_ident(), threading.get_native_id())
 
 
 def test_flushed_data_survives_reopening(folder: Path) -> None:
