@@ -73,6 +73,11 @@ class SpaceMonitor:
         )
 
     @property
+    def spare_bytes(self) -> int:
+        """The free disk space beyond the reserve; 0 before the first measurement."""
+        return max(0, (self.free_bytes or 0) - self._reserve_bytes)
+
+    @property
     def is_short(self) -> bool:
         """Whether the disk itself lacks space, as opposed to the engine only being stalled."""
         is_below = self.free_bytes is not None and self.free_bytes < self._reserve_bytes

@@ -30,10 +30,10 @@ REQUESTED_MAX: Final = 2
 """The limit on the operator-requested scrubs that a leader runs at once, since its peers also hash
 for other leaders. A periodic scrub runs alone, and only while no scrub is requested."""
 TIMEOUT_FACTOR: Final = 8
-"""The timeout for members, as a multiple of the leader's own hashing time. Members may hash other
-groups first."""
+"""The timeout for members, as a multiple of the leader's own hashing time. Members may hash more
+groups at the same time."""
 GRACE_TICKS: Final = 100
-"""Extra time for members, on top of TIMEOUT."""
+"""Extra time for members, on top of that timeout."""
 _CHECK_TICKS: Final = 10
 """Ticks between checks for due scrubs."""
 _SPREAD: Final = 16

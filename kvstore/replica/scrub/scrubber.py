@@ -58,8 +58,7 @@ class ScrubPolicy:
     """The read rate of requested scrubs."""
     speedup_ticks: int = 36_000
     """The read rate of a scrub doubles after this many ticks, repeatedly, up to the full rate. A
-    scrub that has taken this long is abandoned if disk space runs short, because its view keeps the
-    engine from deleting files."""
+    scrub that has taken this long is abandoned if disk space is short."""
 
 
 @dataclass(slots=True)
@@ -186,14 +185,14 @@ class Scrubber(HostPart):
         except CorruptionError as problem:
             self._on_unreadable(group, entry.term, entry.index, problem)
             return
-        self._jobs[group] = HashJob(group, entry.term, entry.index, at_full_pace, hasher)
+        spare = self._shared.space.spare_bytes
+        self._jobs[group] = HashJob(group, entry.term, entry.index, at_full_pace, hasher, spare)
 
     def _continue_hashing(self) -> None:
         for group, job in list(self._jobs.items()):
             job.age_ticks += 1
-            is_long = job.hash is None and job.age_ticks >= self._policy.speedup_ticks
-            if is_long and self._shared.space.is_short:
-                _log.warning("scrub given up: disk space is short", of=_group_name(group))
+            if job.hash is None and self._is_space_needed(job):
+                _log.warning("scrub given up: disk space is running out", of=_group_name(group))
                 self._drop(group)
                 self.rounds.skip_own_hash(group)
         self._allowance.renew()
@@ -203,6 +202,15 @@ class Scrubber(HostPart):
                 self._report(*where, job.hash)
             else:
                 self._on_unreadable(*where, job.problem)
+
+    def _is_space_needed(self, job: HashJob) -> bool:
+        """Whether to abandon `job`, whose view keeps every file that compactions replace.
+
+        Under heavy writes, that is a copy of all the node's data within minutes.
+        """
+        space = self._shared.space
+        is_long = job.age_ticks >= self._policy.speedup_ticks
+        return 2 * space.spare_bytes < job.spare_bytes or (is_long and space.is_short)
 
     def _report(self, group: GroupId, term: Term, index: Index, found: int | None) -> None:
         """Sends this replica's hash to the leader, unless the term has changed since the scrub

@@ -1,8 +1,8 @@
 """Hashes the state of replicas page by page, for scrubs, which compare replicas with each other.
 
 The rate is limited so that clients keep most of the node's capacity. Pages are small because
-reading one blocks the event loop. Only one replica's state is read at a time. Scrubs that were
-explicitly requested go first, and run at the maximum rate.
+reading one blocks the event loop. The replicas take turns, so that the leader of a small group
+does not time out while a large one is hashed. Requested scrubs go first, and run at the full rate.
 """
 
 from __future__ import annotations
@@ -71,6 +71,10 @@ class HashJob:
     index: Index
     at_full_pace: bool
     hasher: StateHasher
+    spare_bytes: int
+    """The spare disk space when the mark was applied."""
+    turn: int = 0
+    """The number of the last page that was hashed for this job, among the pages of all jobs."""
     problem: CorruptionError | None = None
     """Why the state cannot be read."""
     age_ticks: int = 0
@@ -104,6 +108,7 @@ class ScrubThrottle:
         self._speedup_ticks = speedup_ticks
         # Negative after a page that exceeded the remaining credit.
         self._credit_bytes = 0
+        self._turn = 0
 
     def tick(self, jobs: Iterable[HashJob], allowance: TickAllowance) -> list[HashJob]:
         """Hashes as many bytes as one tick allows, within the reading time of `allowance`.
@@ -120,14 +125,16 @@ class ScrubThrottle:
             allowed = min(allowed, self._bytes_per_tick << doublings)
         self._credit_bytes = min(0, self._credit_bytes) + allowed
         finished: list[HashJob] = []
-        for job in requested or left:
+        waiting = requested or left
+        while waiting and self._credit_bytes > 0 and allowance.has_time():
+            job = min(waiting, key=lambda each: each.turn)
+            job.turn = self._turn = self._turn + 1
             try:
-                while self._credit_bytes > 0 and job.hash is None and allowance.has_time():
-                    self._credit_bytes -= job.hasher.read(PAGE_BYTES)
+                self._credit_bytes -= job.hasher.read(PAGE_BYTES)
             except CorruptionError as problem:
                 job.problem = problem
                 return [job]
-            if job.hash is None:
-                break
-            finished.append(job)
+            if job.hash is not None:
+                waiting.remove(job)
+                finished.append(job)
         return finished

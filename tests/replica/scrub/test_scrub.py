@@ -523,6 +523,34 @@ def test_a_long_scrub_is_given_up_only_if_disk_space_is_short(
     assert world.problems() == []
 
 
+@pytest.mark.parametrize(("spare_mb", "views"), [(600, 3), (400, 0)])
+def test_a_scrub_is_given_up_before_the_files_that_it_keeps_fill_the_disk(
+    monkeypatch, spare_mb, views
+):
+    world = a_world(policy=SLOW)
+    make_it_large(world)
+    monkeypatch.setattr(SpaceMonitor, "spare_bytes", 1000 << 20)
+    leader(world).host.scrubber.rounds.request(GROUP)
+    world.until(lambda: open_views(world) == 3)
+    monkeypatch.setattr(SpaceMonitor, "spare_bytes", spare_mb << 20)
+    world.tick()
+    assert open_views(world) == views
+    assert world.problems() == []
+
+
+def test_a_small_group_gets_all_hashes_while_its_followers_hash_a_large_one(monkeypatch):
+    monkeypatch.setattr(scrub_rounds, "GRACE_TICKS", 20)
+    world = a_world(policy=ScrubPolicy(bytes_per_tick=0, full_bytes_per_tick=10_000))
+    make_it_large(world)
+    # The small group's leader takes no part in the large group's scrub, so it is done at once.
+    quick = leader(world, META_GROUP).host.scrubber
+    leader(world).host.scrubber.rounds.request(GROUP)
+    world.until(lambda: open_views(world) == 3)
+    quick.close()
+    assert scrub(world, META_GROUP).verdict.outcome is Outcome.AGREED
+    assert open_views(world) == 2
+
+
 def test_a_node_runs_no_more_hash_jobs_than_its_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(scrubber, "HASH_JOBS_MAX", 1)
     world = a_world(policy=SLOW, partitions=4)
