@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from inspect import isawaitable
 from types import AsyncGeneratorType, CoroutineType, FrameType, GeneratorType
-from typing import TYPE_CHECKING, Any, Generic, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar, cast
 
 from kvstore.client.txn.pacing import SLICE_KEYS, TxnDeadline
 from kvstore.client.txn.retries import REJECTION_ERRORS, TxnRetries
@@ -18,6 +18,7 @@ from kvstore.client.usage import current_caller
 from kvstore.client.values import V
 from kvstore.errors import (
     ClientClosed,
+    DeadlineExceeded,
     InvalidArgument,
     KVStoreError,
     OutcomeUnknown,
@@ -31,6 +32,8 @@ if TYPE_CHECKING:
     from kvstore.codec.change import Fence
 
 T = TypeVar("T")
+
+_OUTSIDE: Final = "Calls of the client inside the function took effect in every attempt"
 
 
 class TxnAttempts(Generic[V]):
@@ -124,6 +127,9 @@ class TxnAttempts(Generic[V]):
         except TransactionConflict as conflict:
             await self._back_off(conflict)
             return False
+        except DeadlineExceeded as timeout:
+            self._note_conflicts(timeout)
+            raise
         self.close()
         return True
 
@@ -135,6 +141,7 @@ class TxnAttempts(Generic[V]):
         time for a retry, raises an error whose cause is `problem`.
         """
         if isinstance(problem, Unavailable | OutcomeUnknown | ClientClosed):
+            self._note_conflicts(problem)
             return False  # inconsistent reads cannot cause these errors
         try:
             try:
@@ -152,8 +159,12 @@ class TxnAttempts(Generic[V]):
         try:
             await self._retries.back_off(conflict, self._deadline.end_s)
         except TransactionConflict as last:
-            outside = "Calls of the client inside the function took effect in every attempt"
-            raise TransactionConflict(f"{last}. {outside}", last.key) from None
+            raise TransactionConflict(f"{last}. {_OUTSIDE}", last.key) from None
+
+    def _note_conflicts(self, problem: Exception) -> None:
+        """Says so if `problem` ends a retry, since conflicts may have used up the timeout."""
+        if self._retries.attempts > 1:
+            problem.add_note(f"This was attempt {self._retries.attempts}. {_OUTSIDE}.")
 
 
 async def run_until_committed(

@@ -17,6 +17,7 @@ from kvstore import (
     ClientMetrics,
     Codec,
     Compare,
+    DeadlineExceeded,
     Put,
     TransactionConflict,
     UsageWarning,
@@ -334,10 +335,21 @@ async def test_the_conflict_of_a_function_that_writes_outside_says_what_was_appl
         txn.put("{t}/b", await txn.get("{t}/a") or "")
         await kv.increment("{t}/a")
 
-    with pytest.raises(
-        TransactionConflict, match="inside the function took effect in every attempt"
-    ):
+    # The timeout may pass between two attempts, or during the last one.
+    errors = TransactionConflict, DeadlineExceeded
+    with pytest.raises(errors, match="inside the function took effect in every attempt"):
         await kv.run(work, timeout_s=0.5)
+
+
+@ignores_usage_warnings
+async def test_the_timeout_of_a_retry_says_that_there_were_conflicts(kv):
+    async def work(txn):
+        txn.put("{t}/b", await txn.get("{t}/a") or "")
+        if await kv.increment("{t}/a") == 2:
+            await asyncio.sleep(1)
+
+    with pytest.raises(DeadlineExceeded, match=r"attempt 2\. Calls of the client inside"):
+        await kv.run(work, timeout_s=1)
 
 
 async def test_a_function_may_write_outside_what_it_has_not_read(kv):
