@@ -42,7 +42,7 @@ BASE ?= main
 MUTANTS ?=
 
 .DEFAULT_GOAL := help
-.PHONY: help environment demo test test-changed test-slow test-tools chaos chaos-redis chaos-docker chaos-zones chaos-network chaos-storage simulate mutants soak wheel test-compiled test-wheel test-wheel-built test-upgrade test-installation test-kubernetes check format proto docs site release clean
+.PHONY: help environment demo test test-all test-changed test-slow test-tools slow-list chaos chaos-redis chaos-docker chaos-zones chaos-network chaos-storage simulate mutants soak wheel test-compiled test-wheel test-wheel-built test-upgrade test-installation test-kubernetes check format proto docs site release clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z%-]+:.*## / {printf "make %-14s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -67,20 +67,25 @@ demo: $(READY) ## Start three nodes, load real data, kill a leader, and check th
 PYTEST := $(BIN)/python -m pytest --dist worksteal
 WITHOUT_TOOLS := --ignore tests/proof --ignore tests/mutants
 
-test: $(READY_DEV) ## Run the fast tests of the product (minutes)
-	$(PYTEST) --numprocesses 4 $(WITHOUT_TOOLS) -m 'not slow and not chaos'
+test: $(READY_DEV) ## Run the fast tests of the product, and a few on real nodes (3 minutes)
+	$(PYTEST) --numprocesses 3 $(WITHOUT_TOOLS) -m 'not slow and not chaos'
 
-# pytest exits with 5 if all of the selected tests are slow.
-test-changed: check ## Run make check, and the fast tests of the packages changed since BASE (BASE=main)
+test-all: test test-slow test-tools ## Run test, test-slow and test-tools (25 minutes)
+
+# pytest exits with 5 if all of the selected tests are chaos tests.
+test-changed: check ## Run make check, and the tests of the packages changed since BASE (BASE=main)
 	@tests=$$($(BIN)/python -m tools.changed_tests $(BASE)) || exit; \
 		echo "tests for the changes since $(BASE): $${tests:-none}"; \
-		test -z "$$tests" || $(PYTEST) --numprocesses 4 $$tests -m 'not slow and not chaos' || test $$? = 5
+		test -z "$$tests" || $(PYTEST) --numprocesses 4 $$tests || test $$? = 5
 
-test-slow: $(READY_DEV) ## Run the slow tests of the product (minutes)
+test-slow: $(READY_DEV) ## Run the other tests of the product (20 minutes)
 	$(PYTEST) --numprocesses 4 $(WITHOUT_TOOLS) -m 'slow and not chaos'
 
 test-tools: $(READY_DEV) ## Test the simulator, chaos, the judge and the mutants (3 minutes)
 	$(PYTEST) --numprocesses 2 tests/proof tests/mutants
+
+slow-list: $(READY_DEV) ## Time the tests on an otherwise idle machine, and update tests/slow.txt (10 minutes)
+	$(PYTEST) --numprocesses 4 $(WITHOUT_TOOLS) -m 'not process and not chaos' --record-slow
 
 # Run as root, so that the tests can fill disks. These variables set the length:
 #   KVSTORE_CHAOS_ROUNDS   runs of kvstore chaos, two minutes each (10)

@@ -22,7 +22,7 @@ from kvstore.local import LocalCluster, plan
 from kvstore.service.auth.caller_context import CALLER_CONTEXT
 from kvstore.system import machine
 from tests.compat import released
-from tests.support import warm_nodes
+from tests.support import slow_tests, warm_nodes
 from tests.support.solo_time import SoloLoop
 
 # A shell makes its background jobs ignore SIGINT, and the commands under test would inherit that.
@@ -44,6 +44,20 @@ class Finished:
     code: int
     out: bytes
     err: str
+
+
+def pytest_addoption(parser: pytest.Parser) -> None:
+    parser.addoption("--record-slow", action="store_true", help="update tests/slow.txt")
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    if config.getoption("--record-slow") and "PYTEST_XDIST_WORKER" not in os.environ:
+        config.pluginmanager.register(slow_tests.Recorder())
+
+
+@pytest.hookimpl(tryfirst=True)  # before -m deselects
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    slow_tests.mark_slow(items)
 
 
 def pytest_collection() -> None:

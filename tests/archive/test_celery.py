@@ -37,7 +37,6 @@ else:
 """
 
 
-@pytest.mark.slow
 def test_one_restore_undoes_a_flushdb(command, clusters, source, at_source, tmp_path):
     folder, flags = tmp_path / "archive", (at_source[0], f"--listen={HOST}:0")
     (tmp_path / "app.py").write_text(APP)

@@ -89,7 +89,6 @@ def test_a_restore_gives_the_state_of_the_chosen_time(
         assert "cannot be restored" in error_line(refused)
 
 
-@pytest.mark.slow
 def test_a_killed_backup_continues_with_the_writes_that_it_missed(
     source, at_source, folder, tmp_path
 ):
@@ -393,7 +392,6 @@ async def test_a_pause_is_no_gap_if_the_cluster_was_idle(clusters, source, folde
     assert Cause.STALL not in next(e for e in increments_in(folder) if time_of(e) > now_ms()).name
 
 
-@pytest.mark.slow
 def test_the_backup_of_a_cluster_that_has_moved_warns_and_ages(command, folder, tmp_path):
     (port,), log = free_ports(HOST, 1), tmp_path / "backup.log"
     with (

@@ -128,7 +128,6 @@ async def check_collections_and_tokens(endpoints: str, old_token: int) -> None:
             assert lock.fence.token > old_token
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("restores", "seconds"), [(4, 4), pytest.param(100, 40, marks=pytest.mark.chaos)]
 )

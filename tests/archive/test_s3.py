@@ -117,7 +117,6 @@ def server(tmp_path_factory) -> Iterator[ObjectStore]:
                 store.kill_last()
 
 
-@pytest.mark.slow
 def test_a_backup_before_a_recovery_is_uploaded(command, server, source: Client, at_source):
     url = "s3://backups/survivors.backup"
     source.put("order/1", "paid")
@@ -128,7 +127,6 @@ def test_a_backup_before_a_recovery_is_uploaded(command, server, source: Client,
     assert "leave out --backup" in command(*recover).err
 
 
-@pytest.mark.slow
 def test_a_backup_of_several_parts_is_uploaded_and_restored(
     command, server, source: Client, target, at_source, at_target
 ):
@@ -161,7 +159,6 @@ def test_mistakes_in_the_url_or_the_credentials_are_explained(command, server, m
     assert "pip install boto3" in error_line(command("restore", "s3://backups/absent"))
 
 
-@pytest.mark.slow
 def test_a_continuous_backup_survives_an_outage_of_the_store_and_a_kill(
     command, server, source, target, at_source, at_target, tmp_path
 ):
@@ -186,7 +183,6 @@ def test_a_continuous_backup_survives_an_outage_of_the_store_and_a_kill(
     assert dict(target.scan()) == {b"before": b"1", b"tick": b""}
 
 
-@pytest.mark.slow
 def test_the_rights_to_one_path_are_enough(command, server, at_source, monkeypatch):
     monkeypatch.setenv("AWS_ACCESS_KEY_ID", "team")
     with backing_up("s3://backups/team", *at_source):
@@ -195,7 +191,6 @@ def test_the_rights_to_one_path_are_enough(command, server, at_source, monkeypat
     assert "access denied" in error_line(command("restore", "s3://backups/shop", "--list"))
 
 
-@pytest.mark.slow
 def test_old_objects_go(server, source, at_source, tmp_path):
     url = "s3://backups/short"
     with backing_up(url, "--keep=1s", *at_source), s3.S3Store(url) as store:

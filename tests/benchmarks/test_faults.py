@@ -27,7 +27,6 @@ def test_only_acknowledged_bulk_writes_count_towards_the_rate() -> None:
 
 
 @pytest.mark.process
-@pytest.mark.slow
 @pytest.mark.timeout(900)  # The first build in Go takes minutes on a busy machine.
 def test_a_short_run_measures_each_store_that_is_installed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch

@@ -26,7 +26,6 @@ def default_ports(monkeypatch):
     return use
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("secure", [False, True])
 def test_commands_use_n2_and_n3_while_n1_is_down(
     command, default_ports, monkeypatch, standard_input, secure

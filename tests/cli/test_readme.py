@@ -79,11 +79,11 @@ def run_program(environment: dict[str, str], python: str, folder: Path = ROOT) -
     assert printed.splitlines() == re.findall(r"print\(.*# (.+)", program) != []
 
 
-@pytest.mark.slow
+@pytest.mark.smoke
 def test_the_commands_of_the_readme_do_what_it_shows(environment: dict[str, str]) -> None:
     run_commands(environment)
 
 
-@pytest.mark.slow
+@pytest.mark.smoke
 def test_the_program_of_the_readme_runs(environment: dict[str, str]) -> None:
     run_program(environment, sys.executable)

@@ -41,7 +41,6 @@ def shell(cluster: LocalCluster, tmp_path: Path) -> Shell:
     return run
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("command", "key", "value"),
     [

@@ -101,7 +101,6 @@ def test_a_pinned_cursor_needs_a_view_and_the_declared_number_of_revisions(pin: 
         decode_cursor(text)
 
 
-@pytest.mark.slow
 @given(cursors)
 def test_a_cursor_round_trips(cursor: Cursor) -> None:
     assert decode_cursor(encode_cursor(cursor)) == cursor

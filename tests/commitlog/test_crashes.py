@@ -258,7 +258,6 @@ def test_the_scenario_covers_released_recycled_and_new_segments() -> None:
     assert not all(recycled)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("torn", [None, 1, 2, 3, 4, 5], ids=lambda seed: f"torn {seed}")
 def test_the_log_survives_a_power_loss_at_every_file_operation(torn: int | None) -> None:
     files = MemoryFileSystem()

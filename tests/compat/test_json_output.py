@@ -120,6 +120,7 @@ def _is_in_empty_sample(path: str, now: list[str]) -> bool:
 
 
 @pytest.mark.process
+@pytest.mark.smoke
 def test_no_json_output_field_of_a_release_is_removed(
     command: Command, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:

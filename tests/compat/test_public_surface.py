@@ -17,6 +17,7 @@ def today() -> dict[str, Any]:
 
 
 @for_each_release
+@pytest.mark.smoke
 def test_the_public_api_of_each_release_is_still_supported(
     release: Release, today: dict[str, Any]
 ) -> None:

@@ -350,7 +350,6 @@ def periods_until_return(world: Network) -> int:
     return (world.now - began) // PERIOD
 
 
-@pytest.mark.slow
 def test_the_wait_for_leaderships_doubles_with_each_relapse_and_decays(world: Network) -> None:
     for wait in (0, 0, 16, 32):
         assert wait - 1 <= periods_until_return(world) <= wait + 4

@@ -403,7 +403,6 @@ class MessageReplayer:
             self._deliver(*round_)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(16))
 def test_no_write_is_lost_despite_crashes_and_replayed_messages(seed: int) -> None:
     """All nodes leave and return, so most members were known under an earlier member epoch."""

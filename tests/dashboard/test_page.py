@@ -64,7 +64,6 @@ def wait_for_headline(page: Page, sentence: str, within_s: float = 15.0) -> None
     page.until(f"document.querySelector('h1').innerText.includes({json.dumps(sentence)})", within_s)
 
 
-@pytest.mark.slow
 def test_the_page_loads_and_contacts_no_other_host(page: Page) -> None:
     page.until("document.querySelectorAll('#nodes tbody tr').length == 3")
     assert page.text("#ring").split()[-2:] == ["16", "partitions"]
@@ -149,7 +148,6 @@ def test_the_page_reconnects_after_a_restart_of_all_nodes(
     assert page.complaints == []
 
 
-@pytest.mark.slow
 def test_the_command_ends_at_ctrl_c_and_the_page_says_so(
     browser: Browser, cluster: LocalCluster
 ) -> None:

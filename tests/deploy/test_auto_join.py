@@ -111,7 +111,6 @@ def replica_ids(nodes: Supervisor) -> dict[str, int]:
         return {node.node_id: node.replica for node in client.status().nodes}
 
 
-@pytest.mark.slow
 def test_one_command_bootstraps_joins_and_rejoins_after_a_removal(
     nodes: Supervisor, command: Command
 ) -> None:
@@ -135,7 +134,6 @@ def test_one_command_bootstraps_joins_and_rejoins_after_a_removal(
     assert (nodes.folder / "n4" / "set-aside" / "engine").is_dir()
 
 
-@pytest.mark.slow
 def test_lost_disks_are_replaced_one_by_one_and_never_bootstrap_a_second_cluster(
     nodes: Supervisor,
 ) -> None:

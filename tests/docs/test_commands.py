@@ -31,7 +31,6 @@ def endpoints(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
         yield cluster.endpoints
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("block", BLOCKS)
 def test_a_console_block_prints_the_documented_output(
     block: str, endpoints: str, tmp_path: Path

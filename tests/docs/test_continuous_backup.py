@@ -14,7 +14,6 @@ from tests.docs.console import Operator
 pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
 
 
-@pytest.mark.slow
 def test_a_mistake_is_undone_as_documented(tmp_path: Path) -> None:
     with closing(Operator("operate/backup-and-recovery.md", tmp_path)) as operator:
         operator.serve_securely("n1", "10.0.0.1:7001", "certs", 4)

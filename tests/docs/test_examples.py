@@ -113,7 +113,6 @@ def test_an_exception_in_a_task_or_callback_fails_an_example(start: str) -> None
         _run(block, ",".join(background.cluster.endpoints))
 
 
-@pytest.mark.slow
 def test_the_work_queue_passes_mypy(tmp_path: Path) -> None:
     (block,) = (each.values[0] for each in EXAMPLES if each.id.startswith("A work queue"))
     program = tmp_path / "work_queue.py"

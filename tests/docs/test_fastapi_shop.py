@@ -29,8 +29,6 @@ async def main(kv: Client, async_kv: AsyncClient) -> Product:
     return products.decode(products.wait_for("k"))
 """
 
-pytestmark = pytest.mark.slow
-
 
 def run(module, *arguments, cwd=ROOT):
     command = sys.executable, "-m", module, *map(str, arguments)

@@ -19,7 +19,6 @@ pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
 NODES = ("n1", "n2", "n3")
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(not shutil.which("openssl"), reason="the page uses the openssl command")
 def test_the_commands_of_the_security_page_work_as_documented(tmp_path: Path) -> None:
     with closing(Operator("operate/security.md", tmp_path)) as operator:
@@ -40,7 +39,6 @@ def test_the_commands_of_the_security_page_work_as_documented(tmp_path: Path) ->
         assert not operator.unread
 
 
-@pytest.mark.slow
 def test_the_commands_of_the_operating_page_work_as_documented(tmp_path: Path) -> None:
     with closing(Operator("operate/operating.md", tmp_path)) as operator:
         operator.type(

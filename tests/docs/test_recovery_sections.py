@@ -17,7 +17,6 @@ LOST = "A majority is lost for good"
 ROLLED_BACK = "All volumes were rolled back"
 
 
-@pytest.mark.slow
 def test_the_commands_recover_from_a_lost_majority_and_from_a_rollback(tmp_path: Path) -> None:
     with closing(Operator("operate/backup-and-recovery.md", tmp_path)) as operator:
         operator.type(

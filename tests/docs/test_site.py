@@ -5,8 +5,6 @@ from __future__ import annotations
 import subprocess
 import sys
 
-import pytest
-
 from tests.docs.test_pages import ROOT
 
 README = """# Start
@@ -21,7 +19,6 @@ README = """# Start
 """
 
 
-@pytest.mark.slow
 def test_a_broken_link_a_broken_anchor_and_an_unlisted_page_fail_the_build(tmp_path):
     (tmp_path / "docs").mkdir()
     (tmp_path / "README.md").write_text(README)

@@ -19,7 +19,6 @@ def follow_runbook(operator: Operator, heading: str) -> None:
         operator.follow(heading)
 
 
-@pytest.mark.slow
 def test_the_runbooks_work_as_documented(tmp_path: Path) -> None:
     with closing(Operator("operate/standby.md", tmp_path)) as operator:
         operator.serve_securely("n1", "10.0.0.1:7001", "main")

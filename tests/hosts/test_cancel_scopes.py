@@ -60,7 +60,6 @@ CALLS = {
 }
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", CALLS)
 async def test_a_cancel_scope_catches_its_cancellation(cluster: LocalCluster, name: str) -> None:
     async def completes_within(delay_s: float) -> bool:

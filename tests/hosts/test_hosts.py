@@ -67,7 +67,6 @@ def output_of(*words: str | Path) -> str:
     return done.stdout.strip()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("command", SERVERS)
 def test_the_application_works_in_a_web_server(command: str) -> None:
     def ask(_number: int) -> bytes:
@@ -84,7 +83,6 @@ def test_the_application_works_in_a_web_server(command: str) -> None:
             assert list(browsers.map(ask, range(8))) == [b"ok"] * 8
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("pool", "tasks"),
     [("prefork", ["overrun", "exercise", "overrun", "exercise"]), ("gevent", ["exercise"] * 4)],
@@ -102,7 +100,6 @@ def test_the_application_works_in_celery(
         assert [kv.wait_for(key, timeout_s=90).value for key in keys] == [b"ok"] * len(keys)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("library", "patched"),
     [
@@ -114,7 +111,6 @@ def test_greenlets_that_share_a_client_do_not_block_each_other(library: str, pat
     assert output_of(HERE / "green.py", library, patched) == "ok"
 
 
-@pytest.mark.slow
 def test_greenlets_can_use_tls(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     with LocalCluster(1, partitions=2, data_dir=tmp_path / "cluster", secure=True) as secure:
         monkeypatch.setenv("KVSTORE_ENDPOINTS", secure.endpoints)

@@ -50,7 +50,6 @@ print(lost, kv.get("signals/a"))
 """
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["KeyboardInterrupt", "TimeoutError"])
 def test_every_interrupt_reaches_the_caller_and_the_client_stays_usable(
     cluster: LocalCluster, kind: str

@@ -50,7 +50,6 @@ def test_local_up_assigns_zones_to_nodes_in_turn(command: Command, folder: Path)
         assert machine, "the status knows that these zones share a machine"
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("cold_nodes")
 def test_a_single_node_cluster_survives_kill_start_down_and_up(
     command: Command, folder: Path
@@ -235,6 +234,7 @@ def test_a_paused_node_is_reported_as_paused_and_can_be_resumed(cluster: LocalCl
     assert cluster.status()[2].state is ProcessState.RUNNING
 
 
+@pytest.mark.smoke
 def test_a_stopped_node_catches_up_when_it_is_restarted(
     cluster: LocalCluster, at_cluster: Command
 ) -> None:

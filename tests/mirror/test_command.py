@@ -73,7 +73,6 @@ def test_both_clusters_end_up_equal_after_kills_on_both_sides_and_of_the_mirror(
         assert verified.out == b"both clusters are equal: %d keys\n" % kv.count()
 
 
-@pytest.mark.slow
 def test_each_side_has_its_own_credentials(command: Command, tmp_path: Path) -> None:
     with (
         LocalCluster(nodes=1, partitions=1, secure=True) as source,
@@ -172,7 +171,6 @@ def test_promote_lifts_the_read_only_state_of_an_interrupted_command_only_with_f
         assert command("put", "key", "v", *at).code == 0
 
 
-@pytest.mark.slow
 def test_a_script_does_not_stop_a_mirror_but_a_write_does_and_an_overwrite_asks(
     command: Command,
 ) -> None:

@@ -61,7 +61,6 @@ def test_the_search_finds_the_writes_that_a_mirror_of_release_0_5_0_erases(start
     assert not faults(Current, start, "mirror A", has_stray_writers=True)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("start", ["empty", "standby", "read-only standby", "promoted"])
 def test_no_two_commands_erase_a_stray_write(start: str) -> None:
     commands = ("mirror A", "read_only_mirror A", "promote B", "switchover A")
@@ -74,7 +73,6 @@ def test_a_failback_erases_only_what_it_was_told_to_overwrite(other: str) -> Non
     assert not faults(Current, "promoted", "failback B", other, has_stray_writers=True)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("start", ["empty", "standby", "switched", "full"])
 def test_any_two_commands_keep_the_promises(start: str) -> None:
     for names in combinations_with_replacement(COMMANDS, 2):

@@ -26,7 +26,7 @@ ORDERS = numbered(10, b"paid", b"order/")
 pytestmark = pytest.mark.usefixtures("small_batches")
 few_or_all_steps = pytest.mark.parametrize(
     "step_s",
-    [pytest.param(0.05, marks=pytest.mark.slow), pytest.param(0.008, marks=pytest.mark.chaos)],
+    [0.05, pytest.param(0.008, marks=pytest.mark.chaos)],
 )
 
 
@@ -124,7 +124,6 @@ def test_a_stalled_switchover_does_no_harm_after_a_repetition_and_a_switchover_b
     stall_at_each_step(Sites.switchover, there_and_back, step_s)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("successor", ["force", "restore"])
 def test_an_overruled_restore_overwrites_nothing(successor: str) -> None:
     def overrule(sites: Sites, restore: Process) -> None:
@@ -287,7 +286,6 @@ def test_a_restore_that_fails_before_its_first_write_lifts_only_its_own_entry(
     assert is_writable(sites, sites.kv.a) != was_interrupted
 
 
-@pytest.mark.slow
 def test_a_restore_outlasts_the_locks_of_a_dead_transaction(sites: Sites) -> None:
     job = sites.process()
 

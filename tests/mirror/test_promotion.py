@@ -60,7 +60,6 @@ def test_promote_finishes_a_whole_increment_and_drops_an_incomplete_one(
     assert sites.contents(sites.kv.b, reserved=True) == result
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("small_batches")
 @pytest.mark.parametrize(("has_copy", "prefix"), [(False, b""), (True, b""), (True, b"00")])
 def test_the_standby_of_a_standby_gets_no_half_increment(
@@ -98,7 +97,6 @@ def test_the_restore_of_a_standby_finishes_the_increment_and_ends_the_claim(site
         sites.mirror().result()
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("small_batches")
 @pytest.mark.parametrize("after_s", [0.01, 0.03, 0.05, 0.07, 0.09])
 def test_an_interrupted_promotion_locks_out_the_mirror_and_can_be_repeated(
@@ -235,7 +233,6 @@ async def read_collections(sites: Sites) -> list[Any]:
         return await Peer(gateway).pipeline("LRANGE jobs 0 -1", "HVALS draft", "HVALS final")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "seed", [pytest.param(seed, marks=[pytest.mark.chaos] * (seed >= 2)) for seed in range(100)]
 )

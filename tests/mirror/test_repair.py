@@ -15,7 +15,6 @@ from tests.mirror.test_command import mirroring
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
 
 
-@pytest.mark.slow
 def test_a_standby_repairs_its_source_after_a_rollback(
     command: Command, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -61,7 +60,6 @@ def test_a_standby_repairs_its_source_after_a_rollback(
             assert kv.get_many(("changed", "deleted")) == {b"changed": b"old", b"deleted": b"old"}
 
 
-@pytest.mark.slow
 def test_a_repair_leaves_out_the_keys_that_the_standby_has_outside_the_prefix(
     command: Command, tmp_path: Path
 ) -> None:
@@ -81,7 +79,6 @@ def test_a_repair_leaves_out_the_keys_that_the_standby_has_outside_the_prefix(
         assert dict(kv.scan()) == {b"app/key": b"v"}
 
 
-@pytest.mark.slow
 def test_a_recovered_standby_follows_again_unless_programs_have_written_to_it(
     command: Command,
 ) -> None:

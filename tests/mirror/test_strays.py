@@ -213,7 +213,6 @@ def test_a_mirror_that_stalls_before_it_protects_a_standby_cannot_lock_a_promote
     assert not sites.run(read_only_prefixes(sites.kv.b))
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("small_batches")
 @pytest.mark.parametrize("keys", [3, 12], ids=["transactions", "stored increments"])
 @pytest.mark.parametrize("loses_history", [False, True])

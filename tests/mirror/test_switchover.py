@@ -57,7 +57,6 @@ def until_last_mark(sites: Sites, switchover: Process) -> None:
     sites.until(lambda: any(calls))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("has_standby", [True, False])
 def test_a_switchover_under_load_loses_nothing_and_can_be_undone(
     sites: Sites, has_standby: bool
@@ -129,7 +128,6 @@ def test_a_switchover_of_a_prefix_leaves_other_keys_alone(sites: Sites) -> None:
     assert not is_writable(sites, sites.kv.a, b"app/")
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("after_s", [step / 100 for step in range(0, 14, 2)])
 @pytest.mark.parametrize("how", ["killed", "cancelled"])
 def test_an_interrupted_switchover_leaves_at_most_one_primary_and_can_be_repeated(
@@ -306,7 +304,6 @@ def test_a_switchover_adds_users_and_roles_and_reports_those_that_differ(sites: 
     ]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("after_s", [step / 100 for step in range(0, 16, 2)])
 def test_a_run_that_wakes_up_after_its_repetition_has_finished_reports_the_move(
     sites: Sites, after_s: float

@@ -11,7 +11,7 @@ from kvstore import Client
 from kvstore.proof.chaos.hosts.filters import CUT, black_hole, loss
 from tests.network.hosts import KVSTORE, Hosts, until
 
-pytestmark = [pytest.mark.process, pytest.mark.slow]
+pytestmark = pytest.mark.process
 
 FAULTS: dict[str, Callable[[Hosts], object]] = {
     "loss": lambda hosts: hosts.add_filter(loss(0.2), hosts.links_of("n1")),

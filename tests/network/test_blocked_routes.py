@@ -16,7 +16,7 @@ from kvstore.proof.chaos.hosts.filters import CUT, RESET, PacketFilter, black_ho
 from kvstore.proof.chaos.mesh import CLIENTS, both_ways
 from tests.network.hosts import KVSTORE, Hosts, until
 
-pytestmark = [pytest.mark.process, pytest.mark.slow]
+pytestmark = pytest.mark.process
 
 KEYS = [f"key/{number}" for number in range(24)]
 FAULTS = {"drop": CUT, "reset": RESET, "black hole": black_hole()}

@@ -10,7 +10,7 @@ import pytest
 
 from tests.network.hosts import KVSTORE, skip_without_hosts
 
-pytestmark = [pytest.mark.process, pytest.mark.slow]
+pytestmark = pytest.mark.process
 
 
 @pytest.mark.parametrize("fault", ["vanish", "blocked-route"])

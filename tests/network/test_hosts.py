@@ -175,7 +175,6 @@ def test_a_network_leaves_nothing_behind(tmp_path: Path) -> None:
     assert [name for name in names if name.split("-")[1:2] == [str(os.getpid())]] == []
 
 
-@pytest.mark.slow
 def test_a_cluster_keeps_its_data_when_a_host_vanishes_and_returns(hosts: Hosts) -> None:
     cluster = hosts.cluster()
     with Client(cluster.endpoints, timeout_s=60) as client:

@@ -52,7 +52,6 @@ async def test_nodes_and_clients_reconnect_while_dns_is_down(
             await cluster.stop(name)
 
 
-@pytest.mark.slow
 def test_a_short_call_reaches_a_distant_node_with_tls(hosts: Hosts) -> None:
     cluster = hosts.cluster(1, secure=True)
     assert cluster.tls is not None

@@ -243,7 +243,7 @@ MATRIX = [
     pytest.param(
         work,
         *shape,
-        marks=pytest.mark.slow if work in USUAL and shape == (10, 10_000) else pytest.mark.chaos,
+        marks=() if work in USUAL and shape == (10, 10_000) else pytest.mark.chaos,
     )
     for work in (*USUAL, join, restore, replace_prefix, first_copy, scan, backup, export)
     for shape in ((10, 10_000), (10, MIB), (50, 10_000), (50, MIB))

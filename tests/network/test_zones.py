@@ -15,7 +15,7 @@ from kvstore.security.certificates import create_certificates
 from tests.network.hosts import KVSTORE, Hosts, until
 from tests.redis.processes import gateway
 
-pytestmark = [pytest.mark.process, pytest.mark.slow]
+pytestmark = pytest.mark.process
 
 ROUND_TRIP_S = 0.08
 

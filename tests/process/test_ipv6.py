@@ -45,7 +45,6 @@ async def test_clients_and_commands_reach_a_node(endpoint: str, command: Command
     )
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("listen", "hosts"), [("[::1]", ["::1"]), ("[::]", ["::1", HOST])])
 def test_a_gateway_serves_and_is_ready(endpoint: str, listen: str, hosts: list[str]) -> None:
     (metrics_port,) = free_ports(HOST, 1)

@@ -119,7 +119,6 @@ def test_a_node_without_a_majority_is_alive_and_not_ready(monitor: Monitor) -> N
             monitor.cluster.start(node)
 
 
-@pytest.mark.slow
 def test_a_hot_key_is_reported_with_advice(monitor: Monitor, command: Command) -> None:
     endpoints = ("--endpoints", monitor.cluster.endpoints, "--timeout", "20")
 

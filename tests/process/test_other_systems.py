@@ -82,7 +82,6 @@ def test_both_clients_work_on_windows(cluster: LocalCluster) -> None:
     assert (finished.stdout, finished.stderr) == ("win32\n", "")
 
 
-@pytest.mark.slow
 def test_commands_that_talk_to_a_cluster_work_on_windows(
     cluster: LocalCluster, tmp_path: Path
 ) -> None:
@@ -117,7 +116,6 @@ def test_commands_that_run_nodes_fail_with_a_clear_error_on_windows(
     assert len(finished.stderr.splitlines()) == 1
 
 
-@pytest.mark.slow
 def test_a_local_cluster_works_without_linux_only_features(tmp_path: Path) -> None:
     at = ("--data-dir", str(tmp_path / "cluster"))
     up = ("local", "up", "--nodes", "3", "--partitions", "2", "--base-port", "0")

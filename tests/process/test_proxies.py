@@ -150,7 +150,6 @@ def way(request: pytest.FixtureRequest, nodes: Nodes, tmp_path: Path) -> Iterato
     assert set(names.read_text().splitlines()) == {f"{host} {sni}"}
 
 
-@pytest.mark.slow
 async def test_the_async_client_works_over_each_route(way: Route) -> None:
     large = bytes(range(256)) * 4096
     async with AsyncClient(way.endpoints, tls=way.tls, timeout_s=TIMEOUT_S) as kv:
@@ -162,7 +161,6 @@ async def test_the_async_client_works_over_each_route(way: Route) -> None:
             assert (await anext(watch)).value == b"new"
 
 
-@pytest.mark.slow
 def test_the_blocking_client_works_over_each_route(way: Route) -> None:
     with Client(way.endpoints, tls=way.tls, timeout_s=TIMEOUT_S) as kv:
         kv.delete("counter")
@@ -171,7 +169,6 @@ def test_the_blocking_client_works_over_each_route(way: Route) -> None:
             assert list(threads.map(kv.get, KEYS * 2)) == [key.encode() for key in KEYS * 2]
 
 
-@pytest.mark.slow
 def test_cli_commands_work_over_each_route(
     way: Route, command: Command, monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:

@@ -47,7 +47,6 @@ def has_all_replicas(status: Any) -> bool:
     return is_full and bool(status["healthy"]) and not status["waiting"]
 
 
-@pytest.mark.slow
 def test_recover_restores_a_cluster_that_lost_two_of_five_nodes(
     command: Command, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -86,7 +85,6 @@ def test_recover_restores_a_cluster_that_lost_two_of_five_nodes(
         assert "--join" in cluster.logs(pair[0]), "the lost node is refused, and told what to do"
 
 
-@pytest.mark.slow
 def test_only_an_admin_recovers_a_secure_cluster_whose_survivor_has_crashed(
     command: Command, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -253,7 +253,6 @@ def test_each_field_is_accepted_at_its_limit_and_refused_past_it(nodes: Nodes, p
             assert not taken.details.startswith((refused.details, f"{field.name} has too many"))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", sorted(set(KV.methods_by_name) - {"Batch", "Events", "Snapshot"}))
 def test_keys_values_and_ranges_are_accepted_at_their_limits_and_refused_past_them(
     nodes: Nodes, name: str
@@ -269,7 +268,6 @@ def test_keys_values_and_ranges_are_accepted_at_their_limits_and_refused_past_th
         assert "limit is" not in nodes.call(path, key + encoded((field,), limit), wait_s=5).details
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("path", METHODS)
 def test_a_flood_of_fields_or_bytes_is_refused_at_once(nodes: Nodes, path: str) -> None:
     method = METHODS[path]

@@ -140,7 +140,6 @@ def serve_without_collector(endpoint: str, tmp_path: Path, monkeypatch: pytest.M
         return cluster.logs("n1")
 
 
-@pytest.mark.slow
 def test_an_unreachable_collector_loses_only_the_spans(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -148,7 +147,6 @@ def test_an_unreachable_collector_loses_only_the_spans(
     assert log.count("traces are lost") <= 2
 
 
-@pytest.mark.slow
 def test_an_unresponsive_collector_does_not_block_shutdown(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

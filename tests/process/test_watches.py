@@ -61,7 +61,6 @@ async def write(
         await asyncio.sleep(PAUSE_S)
 
 
-@pytest.mark.slow
 async def test_watches_miss_nothing_while_nodes_die(cluster: LocalCluster) -> None:
     async with AsyncClient(cluster.endpoints, timeout_s=30) as kv:
         acknowledged: dict[str, set[int]] = {key: set() for key in KEYS}

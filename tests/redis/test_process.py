@@ -24,7 +24,6 @@ from tests.support.certs import Certs
 pytestmark = pytest.mark.process
 
 
-@pytest.mark.slow
 def test_a_gateway_with_tls_enforces_permissions_and_serves_metrics(
     command: Command, tmp_path: Path
 ) -> None:
@@ -79,7 +78,6 @@ def test_a_gateway_with_tls_enforces_permissions_and_serves_metrics(
             assert any("need no password" in line for line in start)
 
 
-@pytest.mark.slow
 def test_a_gateway_starts_and_serves_while_the_partition_of_its_prefix_has_no_majority() -> None:
     (metrics_port,) = free_ports(HOST, 1)
     with LocalCluster(nodes=3, partitions=6, replicas=2) as cluster:
@@ -143,6 +141,7 @@ def test_the_help_shows_each_default_once(command: Command) -> None:
     assert "] [default" not in shown
 
 
+@pytest.mark.smoke
 def test_a_local_cluster_starts_and_stops_its_gateway(command: Command, tmp_path: Path) -> None:
     folder = f"--data-dir={tmp_path / 'local'}"
     up = ("local", "up", "--nodes=1", "--partitions=2", "--base-port=0", "--redis-port=0", folder)

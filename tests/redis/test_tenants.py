@@ -77,7 +77,6 @@ async def until_end(listener: Peer, publisher: Peer) -> list[Any]:
     return messages
 
 
-@pytest.mark.slow
 async def test_tenants_are_isolated(
     secure: LocalCluster,  # noqa: F811
     monkeypatch: pytest.MonkeyPatch,

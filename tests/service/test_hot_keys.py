@@ -22,7 +22,6 @@ PER_CALL = 50
 SECONDS = 60
 
 
-@pytest.mark.slow
 def test_the_ten_hottest_of_a_million_keys_are_found() -> None:
     """Each node sees only its own keys, and samples one operation in 64."""
     draw = Zipfian(KEYS, Random(1))

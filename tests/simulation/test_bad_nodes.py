@@ -13,8 +13,6 @@ from kvstore.proof.simulation.node import SimulatedNode
 from tests.simulation.stage import Program, Stage, a_stage, key_in
 from tests.simulation.test_smooth_moves import PARTITIONS
 
-pytestmark = pytest.mark.slow
-
 
 def leads(node: SimulatedNode) -> int:
     return sum(replica.is_leader for group, replica in node.host.replicas.items() if group)

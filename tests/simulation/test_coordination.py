@@ -35,7 +35,6 @@ def test_elections_and_registrations_violate_no_invariant() -> None:
     assert run_without_failure(Task(0, "coordination")).operations["ok"] > 0
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("plant", "invariant"),
     [

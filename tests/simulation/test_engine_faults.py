@@ -15,8 +15,6 @@ from kvstore.proof.simulation.runtime.trace import RunTrace, SeedReport
 from kvstore.proof.simulation.runtime.workers import FlushWorker
 from kvstore.replica.rounds import Rounds
 
-pytestmark = pytest.mark.slow
-
 ALONE, AMONG_THREE = 14, 17
 READING_ALONE = (31, 97, 99)
 """Seeds in which reads are waiting on a single node when its engine accepts entries again."""

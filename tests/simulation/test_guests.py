@@ -19,8 +19,6 @@ from kvstore.codec.change import Fence
 from kvstore.codec.read_level import encode_level_read
 from kvstore.proof.simulation.campaign import Task, run_task
 
-pytestmark = pytest.mark.slow
-
 Plant = Callable[[pytest.MonkeyPatch], None]
 
 

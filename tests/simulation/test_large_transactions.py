@@ -328,7 +328,6 @@ def test_beyond_a_limit_nothing_is_sent(stage, keys, size, words):
     assert not any(operations_in(request) for _, request in program.sent)
 
 
-@pytest.mark.slow
 def test_the_mixed_workload_holds_with_pieces_of_one_key(monkeypatch):
     send, commits = LargeCommit._send_resolves, []
 

@@ -16,8 +16,6 @@ from kvstore.proof.simulation.runtime.machine import SimulatedMachine
 from kvstore.proof.simulation.runtime.trace import RunTrace
 from tests.simulation.test_smooth_moves import a_cluster
 
-pytestmark = pytest.mark.slow
-
 KEY = "key"
 
 

@@ -32,8 +32,6 @@ from kvstore.storage.apply.changes import PartitionChanges
 from kvstore.storage.apply.two_phase import RunMode
 from kvstore.storage.state.intents import Intents
 
-pytestmark = pytest.mark.slow
-
 WITHOUT_FAULTS = replace(PROFILES["mixed"], fault_kinds=(), drifting_clocks=False)
 SEEDS_MAX = 60
 """Each test stops at the first seed that shows the behavior it looks for."""

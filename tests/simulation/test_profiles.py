@@ -7,8 +7,6 @@ import pytest
 from kvstore.proof.simulation.campaign import Task
 from tests.simulation.test_seeds import run_without_failure
 
-pytestmark = pytest.mark.slow
-
 SEEDS = [
     *((name, seed) for name in ("network", "disk", "crashes") for seed in range(2)),
     *((name, 0) for name in ("calm", "pauses", "clocks")),

@@ -17,7 +17,6 @@ def run_without_failure(task: Task) -> SeedReport:
     return report
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("profile", "seed"), SEEDS)
 def test_a_quick_seed_violates_no_invariant(profile: str, seed: int) -> None:
     report = run_without_failure(Task(seed, profile))

@@ -167,7 +167,6 @@ def test_a_quick_commit_sends_no_renewal(stage):
     assert max(kinds) < OperationKind.RENEW
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("piece_keys", [16, 1024], ids=["large", "not large"])
 def test_a_transaction_with_many_writes_gets_its_turn_beside_transfers(
     stage, monkeypatch, piece_keys

@@ -23,8 +23,6 @@ from kvstore.proof.simulation.runtime.machine import SimulatedMachine
 from kvstore.proof.simulation.runtime.network import NetworkConditions
 from kvstore.proof.simulation.runtime.trace import RunTrace
 
-pytestmark = pytest.mark.slow
-
 PARTITIONS = 4
 DISK_S = 0.002
 WRITE_S_MAX = 0.2

@@ -7,8 +7,6 @@ import pytest
 from kvstore.proof.simulation.campaign import Task
 from tests.simulation.test_seeds import run_without_failure
 
-pytestmark = pytest.mark.slow
-
 SEEDS = {"blocked route": 2, "thin links": 7}
 
 

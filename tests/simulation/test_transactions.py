@@ -12,8 +12,6 @@ from kvstore.proof.simulation.clients import guest
 from kvstore.replica.reads.intent_reads import IntentReads
 from kvstore.storage.state.intents import TxnStatuses
 
-pytestmark = pytest.mark.slow
-
 Plant = Callable[[pytest.MonkeyPatch], None]
 
 FOUND_BY = ("transactions read one moment", "what clients saw")

@@ -13,8 +13,6 @@ from kvstore.service.auth.caller_context import CallerContext
 from kvstore.service.auth.interceptor import AuthInterceptor
 from kvstore.service.rpc.handlers import Context
 
-pytestmark = pytest.mark.slow
-
 Plant = Callable[[pytest.MonkeyPatch], None]
 
 

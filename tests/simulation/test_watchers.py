@@ -15,8 +15,6 @@ from kvstore.replica.replica import Replica
 from kvstore.replica.watch.events_call import EventsCall, EventsResult
 from kvstore.storage.state.history import ChangeHistory, HistoryPage
 
-pytestmark = pytest.mark.slow
-
 Plant = Callable[[pytest.MonkeyPatch], None]
 
 

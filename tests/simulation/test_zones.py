@@ -170,7 +170,6 @@ def test_an_abandoned_pause_ends_after_ten_round_trips_within_limits(
         assert took_s - round_trip_s == pytest.approx(pause_s, abs=0.15)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("round_trip_s", [0.04, 0.08, 0.3])
 def test_default_timing_holds_no_election_and_allows_snapshots_under_load(
     round_trip_s: float,

@@ -77,7 +77,6 @@ def test_the_async_client_fixture_reports_that_pytest_asyncio_is_missing(
     finished.stdout.fnmatch_lines(["kvstore_async_client needs pytest-asyncio, which is not*"])
 
 
-@pytest.mark.slow
 @pytest.mark.process
 def test_the_examples_of_the_page_pass(pytester: pytest.Pytester, run: Run) -> None:
     example, conftest = _BLOCK.findall(
@@ -97,7 +96,6 @@ def test_the_examples_of_the_page_pass(pytester: pytest.Pytester, run: Run) -> N
     run().assert_outcomes(passed=1)
 
 
-@pytest.mark.slow
 @pytest.mark.process
 def test_each_test_gets_an_empty_redis_gateway(pytester: pytest.Pytester, run: Run) -> None:
     pytester.makeconftest(ONE_NODE)
@@ -116,7 +114,6 @@ def test_each_test_gets_an_empty_redis_gateway(pytester: pytest.Pytester, run: R
     run().assert_outcomes(passed=2)
 
 
-@pytest.mark.slow
 @pytest.mark.process
 def test_each_test_starts_with_only_the_data_of_its_own_fixtures(
     pytester: pytest.Pytester, run: Run

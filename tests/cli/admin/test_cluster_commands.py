@@ -260,7 +260,6 @@ def test_leaders_are_gathered_on_a_node_and_spread_again(at_cluster: Command) ->
     assert sorted(line.split()[2] for line in spread) == ["leads=5", "leads=5", "leads=6"]
 
 
-@pytest.mark.slow
 def test_bench_reports_consistent_figures_for_each_workload(
     at_cluster: Command, tmp_path: Path
 ) -> None:

@@ -91,7 +91,6 @@ async def back_up_and_kill(
         assert footer.records == len(data)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("per_partition", "warning"),
     [
@@ -168,7 +167,6 @@ def has_connected(pid: int) -> bool:
     return not connections.isdisjoint(open_files(pid))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("how", [signal.SIGINT, signal.SIGTERM, signal.SIGKILL])
 def test_an_interrupted_backup_leaves_no_file_and_does_not_block_the_next(
     command: Command, empty: LocalCluster, tmp_path: Path, how: signal.Signals

@@ -32,7 +32,6 @@ DELETED = "not copied: it was deleted in kvstore since it was imported; --overwr
 FOREIGN = "not copied: no import wrote its value in kvstore; --overwrite copies it"
 
 
-@pytest.mark.slow
 def test_an_import_after_the_cutover_lists_and_keeps_writes_of_every_type(
     run: Import, source: Server, gateway: Server
 ) -> None:
@@ -216,7 +215,6 @@ def test_a_stalled_import_does_not_undo_a_newer_one(
     assert gateway.db().mget("imported", "new") == [b"newer", b"newer"]
 
 
-@pytest.mark.slow
 def test_two_imports_at_once_write_each_key_once(
     run: Import, source: Server, gateway: Server, node: LocalCluster
 ) -> None:

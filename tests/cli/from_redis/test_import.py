@@ -27,7 +27,6 @@ from tests.conftest import error_line
 pytestmark = pytest.mark.process
 
 
-@pytest.mark.slow
 def test_all_types_arrive_and_a_second_run_writes_nothing(
     run: Import, source: Server, gateway: Server, kv: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -58,7 +57,6 @@ def test_all_types_arrive_and_a_second_run_writes_nothing(
     assert gateway.contents() == source.contents()
 
 
-@pytest.mark.slow
 def test_verify_lists_each_change_and_a_second_run_copies_only_those(
     run: Import, source: Server, gateway: Server
 ) -> None:

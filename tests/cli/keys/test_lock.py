@@ -120,7 +120,6 @@ def test_a_signal_ends_a_waiter_and_is_passed_on_by_the_holder(
     assert kv.lock("job").holder() is None
 
 
-@pytest.mark.slow
 @pytest.mark.skipif(sys.platform != "linux", reason="needs /proc")
 @pytest.mark.parametrize("in_terminal", [False, True])
 @pytest.mark.parametrize("is_lost", [False, True])
@@ -281,7 +280,6 @@ def test_ctrl_c_reaches_a_descendant_in_another_process_group_once(
 
 
 @needs_linux
-@pytest.mark.slow
 def test_a_background_process_that_ignores_sigint_gets_sigterm(start: Start) -> None:
     process = start("--", "sh", "-c", "(echo started; exec sleep 100) & wait")
     assert process.stdout.readline() == "started\n"
@@ -290,7 +288,6 @@ def test_a_background_process_that_ignores_sigint_gets_sigterm(start: Start) -> 
 
 
 @needs_linux
-@pytest.mark.slow
 def test_the_lock_is_held_until_background_processes_have_exited(start: Start, kv: Client) -> None:
     process = start("--", "sh", "-c", "exec 3<&0; setsid cat <&3 & echo $!; exit 9")
     pid = process.stdout.readline()

@@ -103,7 +103,6 @@ def check_request_ids(world: World) -> None:
             assert partitions.setdefault(request_id.client, partition) == partition
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("nodes", "forced", "fates"),
     [

@@ -68,7 +68,6 @@ async def test_the_lock_goes_to_waiters_in_fifo_order(
     assert cluster.data == {}
 
 
-@pytest.mark.slow
 async def test_contending_clients_get_the_lock_in_turn(
     kv: AsyncClient, clients: list[AsyncClient], cluster: FakeCluster
 ) -> None:

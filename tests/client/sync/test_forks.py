@@ -191,7 +191,6 @@ def test_forked_children_write_under_their_own_client_ids(
     )
 
 
-@pytest.mark.slow
 def test_a_fork_while_threads_use_the_client_does_not_deadlock_the_child(
     background: BackgroundCluster,
 ) -> None:

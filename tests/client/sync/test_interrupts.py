@@ -89,7 +89,6 @@ def can_claim_sockets(kv: Client) -> bool:
     return is_free
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "call",
     [
@@ -110,7 +109,6 @@ def test_the_next_call_succeeds_after_an_interrupt_at_any_step(
         assert call_with_timeout(partial(can_claim_sockets, kv))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("kind", [TimeoutError, ValueError, RuntimeError])
 @pytest.mark.parametrize(
     "call",

@@ -61,7 +61,6 @@ async def test_a_mapping_of_many_pages_is_complete_on_entry(kv, cluster):
         assert live.copy() == items
 
 
-@pytest.mark.slow
 async def test_renewed_registrations_are_no_change_but_updates_and_expiries_are(kv, cluster):
     async with AsyncExitStack() as stack:
         for number in range(100):

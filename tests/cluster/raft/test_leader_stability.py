@@ -16,7 +16,6 @@ ONE: LeaderTerm = (ReplicaId(1), Term(1))
 TWO: LeaderTerm = (ReplicaId(2), Term(2))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(20))
 def test_the_leader_is_stable_while_a_majority_is_connected_and_its_disks_respond(
     seed: int,

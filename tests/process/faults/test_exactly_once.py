@@ -16,7 +16,6 @@ pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
 RETRIES = 200
 
 
-@pytest.mark.slow
 async def test_a_write_retried_after_a_lost_response_is_applied_once(tmp_path: Path) -> None:
     dropper = ResponseDropper(0.5, Random(1))
     with LocalCluster(data_dir=tmp_path / "cluster") as cluster:

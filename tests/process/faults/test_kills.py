@@ -18,7 +18,6 @@ REGISTERS = 48
 PAUSE_S = 0.05
 
 
-@pytest.mark.slow
 async def test_nodes_killed_under_load_one_by_one_and_all_at_once_lose_nothing(
     tmp_path: Path,
 ) -> None:
@@ -41,7 +40,7 @@ async def test_nodes_killed_under_load_one_by_one_and_all_at_once_lose_nothing(
             assert load.tally.reads > 0
 
 
-@pytest.mark.slow
+@pytest.mark.smoke
 def test_a_single_threads_increments_apply_exactly_once_while_leaders_are_killed(
     tmp_path: Path,
 ) -> None:

@@ -78,7 +78,6 @@ async def test_a_scrub_continues_when_nodes_have_new_replica_ids(
     assert nodes == set(cluster.node_ids)
 
 
-@pytest.mark.slow
 def test_a_scrub_identifies_a_diverged_node_which_then_rebuilds_itself(
     command: Command, tmp_path: Path
 ) -> None:

@@ -22,7 +22,6 @@ def entries_to_replay(cluster: LocalCluster, node: str) -> int:
     return int(re.findall(r"entries_to_replay=(\d+)", cluster.logs(node))[-1])
 
 
-@pytest.mark.slow
 async def test_a_graceful_shutdown_under_load_is_quick_and_fails_no_write(
     tmp_path: Path,
 ) -> None:

@@ -8,7 +8,7 @@ from kvstore import Client, LocalCluster
 from kvstore.proof.chaos.slow_reads import SlowDisks
 from tests.support.slow_disks import needs_slow_reads
 
-pytestmark = [pytest.mark.process, pytest.mark.slow, needs_slow_reads]
+pytestmark = [pytest.mark.process, needs_slow_reads]
 
 KEYS = [b"key%06d" % number for number in range(12_000)]
 COLD_KEYS = 2000

@@ -55,7 +55,6 @@ def own_names() -> list[str]:
     return [name for name in found if name.startswith(f"kvchaos-{os.getpid()}")]
 
 
-@pytest.mark.slow
 async def test_an_isolated_leader_loses_its_leaderships_and_recovers_after_healing(
     tmp_path: Path,
 ) -> None:

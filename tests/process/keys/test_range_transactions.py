@@ -144,7 +144,6 @@ async def test_a_scan_with_a_limit_conflicts_only_up_to_its_last_key(
         assert await commits(txn) is is_harmless
 
 
-@pytest.mark.slow
 async def test_scans_agree_with_a_dict(table: Table, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(range_reads, "PAGE_KEYS_MAX", 3)
     random, names = Random(1), [b"%02d" % number for number in range(40)]
@@ -204,7 +203,6 @@ def test_the_blocking_client_applies_its_codec_to_ranges_in_transactions(
         assert list(kv.scan_keys()) == [b"a/2", b"b/1"]
 
 
-@pytest.mark.slow
 def test_a_transactions_ranges_may_exceed_one_log_entry(cluster: LocalCluster) -> None:
     with Client(cluster.endpoints, timeout_s=60) as client:
         kv = client.prefixed("ranges/{limit}")

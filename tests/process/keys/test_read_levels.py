@@ -23,7 +23,6 @@ TASKS = 32
 READS = 1000
 
 
-@pytest.mark.slow
 async def test_session_reads_are_monotonic_while_a_leader_is_killed(tmp_path: Path) -> None:
     with LocalCluster(data_dir=tmp_path / "cluster") as cluster:
         async with AsyncClient(cluster.endpoints, random=Random(1)) as client:

@@ -26,7 +26,6 @@ async def fill(kv: AsyncClient) -> None:
     await asyncio.gather(*(kv.put(key, VALUE) for key in KEYS))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("reverse", [False, True])
 async def test_a_consistent_scan_ignores_concurrent_writes(kv: AsyncClient, reverse: bool) -> None:
     await fill(kv)

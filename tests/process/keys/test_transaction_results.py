@@ -142,7 +142,6 @@ async def test_a_revision_that_the_client_cannot_learn_is_zero(
     assert done.results[2] == Record(b"1", version=1, create_revision=0, mod_revision=0)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("turns", range(12))
 async def test_closing_during_a_commit_reports_the_outcome_and_leaks_no_task(
     cluster: LocalCluster, kv: AsyncClient, tags: tuple[str, str], turns: int

@@ -7,7 +7,7 @@ import pytest
 
 from kvstore import AsyncClient, Client, Codec, HistoryGone, LocalCluster
 
-pytestmark = [pytest.mark.process, pytest.mark.slow]
+pytestmark = pytest.mark.process
 
 
 @pytest.fixture

@@ -77,7 +77,6 @@ def wait_until_settled(client: Client) -> dict[str, int]:
         time.sleep(0.2)
 
 
-@pytest.mark.slow
 def test_a_cluster_grows_and_shrinks_again_under_load() -> None:
     with (
         LocalCluster(3, partitions=8) as cluster,
@@ -96,7 +95,6 @@ def test_a_cluster_grows_and_shrinks_again_under_load() -> None:
         assert cluster.node_ids == ("n2", "n3", "n4")
 
 
-@pytest.mark.slow
 def test_a_single_node_cluster_grows_to_its_replication_factor_under_load() -> None:
     with (
         LocalCluster(1, partitions=4, replicas=3) as cluster,
@@ -109,7 +107,6 @@ def test_a_single_node_cluster_grows_to_its_replication_factor_under_load() -> N
         assert all(len(group.replicas) == 3 for group in client.status().partitions)
 
 
-@pytest.mark.slow
 def test_a_node_that_stays_down_is_replaced_automatically() -> None:
     with (
         LocalCluster(4, partitions=4, settings={"replace_after": "20s"}) as cluster,

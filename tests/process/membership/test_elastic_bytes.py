@@ -95,7 +95,6 @@ async def cluster(tmp_path: Path) -> AsyncIterator[Cluster]:
         await settled()  # closed transports release their sockets some turns later
 
 
-@pytest.mark.slow
 async def test_a_node_that_joins_receives_its_fair_share_and_nothing_moves_between_the_others(
     cluster: Cluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -83,7 +83,6 @@ def as_of_older_release(cluster: AuthCluster, name: str) -> None:
     file.write_bytes(encode_identity(identity))
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("peers_of_any_release")
 async def test_a_node_inherits_security_requirements_from_its_peers(cluster: AuthCluster) -> None:
     await cluster.stop("n3")
@@ -101,7 +100,6 @@ async def test_a_node_inherits_security_requirements_from_its_peers(cluster: Aut
     assert not await serves_anonymous_callers(cluster, "n3")
 
 
-@pytest.mark.slow
 async def test_a_joining_node_inherits_auth_from_nodes_that_are_not_in_its_join_list(
     cluster: AuthCluster,
 ) -> None:

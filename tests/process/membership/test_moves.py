@@ -127,7 +127,6 @@ class Load:
         await asyncio.gather(*self._tasks)
 
 
-@pytest.mark.slow
 async def test_partitions_move_under_load_and_nothing_is_lost(cluster: Cluster) -> None:
     random = Random(7)
     async with AsyncClient(cluster.endpoints, timeout_s=20) as client:

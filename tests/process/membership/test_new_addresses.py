@@ -69,7 +69,6 @@ def test_nodes_swap_their_addresses(cluster: LocalCluster) -> None:
             time.sleep(0.05)
 
 
-@pytest.mark.slow
 async def test_a_node_changes_its_address_under_load(cluster: LocalCluster) -> None:
     (address,) = new_addresses(1)
     async with AsyncClient(cluster.endpoints, timeout_s=30) as client:
@@ -117,7 +116,6 @@ def test_a_clusters_only_node_may_change_its_address(tmp_path: Path) -> None:
             assert client.status().nodes[0].address == cluster.endpoints
 
 
-@pytest.mark.slow
 def test_an_alias_of_a_nodes_address_does_not_change_the_cluster_map(cluster: LocalCluster) -> None:
     """Other hosts may not reach the node by the alias, so the cluster keeps the known address."""
     known = cluster.addresses

@@ -81,7 +81,6 @@ def published(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Published]:
         published.end()
 
 
-@pytest.mark.slow
 def test_cli_commands_work_through_published_ports(published: Published, tmp_path: Path) -> None:
     file = tmp_path / "a.backup"
     commands = [
@@ -101,7 +100,6 @@ def test_cli_commands_work_through_published_ports(published: Published, tmp_pat
     assert published.run("restore", "--check", str(file))
 
 
-@pytest.mark.slow
 def test_keys_stay_available_while_a_node_is_down_and_after_it_returns(
     published: Published,
 ) -> None:

@@ -56,7 +56,6 @@ async def serves_without(cluster: LocalCluster, away: str, load: Workload) -> No
     await asyncio.to_thread(cluster.start, away)
 
 
-@pytest.mark.slow
 async def test_a_wiped_node_is_refused_and_then_rejoins_under_load(tmp_path: Path) -> None:
     with LocalCluster(data_dir=tmp_path / "cluster") as cluster:
         await all_incarnations_are_recorded(cluster)
@@ -138,7 +137,6 @@ DAMAGES = [
 DEFAULT_DAMAGE = flip_in_last_batch
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "damage",
     [

@@ -132,7 +132,6 @@ def gone(folder: Path) -> None:
     (folder / IDENTITY_NAME).unlink()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(("change", "said"), [(damaged, "is damaged"), (gone, "is gone")])
 def test_a_node_with_the_last_copy_of_the_data_refuses_to_start_without_its_identity(
     stopped_node: Path, change: Callable[[Path], None], said: str

@@ -228,7 +228,6 @@ def test_the_permission_table_covers_every_rpc() -> None:
     assert {path.rpartition("/")[2] for path in METHODS if "/kvstore.v1.KV/" in path} == KEYS.keys()
 
 
-@pytest.mark.slow
 async def test_each_caller_is_allowed_exactly_the_rpcs_that_its_roles_permit(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

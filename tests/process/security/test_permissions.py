@@ -205,7 +205,6 @@ async def test_a_denied_watch_does_not_disturb_an_allowed_one(cluster: AuthClust
         assert [change.key for change in await changes.take(1, wait_s=20)] == [b"app/1"]
 
 
-@pytest.mark.slow
 async def test_a_client_watches_many_readable_prefixes_with_forbidden_gaps_between_them(
     cluster: AuthCluster,
 ) -> None:
@@ -269,7 +268,6 @@ async def test_a_watch_fails_when_the_user_is_removed(own_cluster: AuthCluster) 
     await assert_watch_fails_soon(own_cluster, lambda users: users.remove("alice"), Unauthenticated)
 
 
-@pytest.mark.slow
 async def test_a_long_scan_fails_when_its_permission_is_revoked(own_cluster: AuthCluster) -> None:
     async with own_cluster.client("root") as root, own_cluster.client("alice") as alice:
         await root.put_many({f"app/{number:05}": "x" * 1000 for number in range(8000)})
@@ -402,7 +400,6 @@ async def test_wrong_tokens_are_throttled_and_valid_ones_are_not(own_cluster: Au
         link.disconnect("the test is over")
 
 
-@pytest.mark.slow
 async def test_clients_are_served_while_auth_is_enabled_node_by_node(
     tmp_path: Path,
 ) -> None:

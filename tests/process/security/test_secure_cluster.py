@@ -95,7 +95,6 @@ async def metrics_of(cluster: LocalCluster, node: str) -> str:
     return (await call_once(channel, METRICS, MetricsRequest(), 20)).text
 
 
-@pytest.mark.slow
 def test_a_rolling_restart_migrates_a_cluster_to_tls_without_downtime(tmp_path: Path) -> None:
     certs = Certs(tmp_path)
     certs.make(nodes=["n3"])
@@ -116,7 +115,6 @@ def test_a_rolling_restart_migrates_a_cluster_to_tls_without_downtime(tmp_path: 
             Client(cluster.endpoints, timeout_s=1).get("plain/0")
 
 
-@pytest.mark.slow
 def test_a_node_joins_and_leaves_a_secure_cluster(secure: LocalCluster) -> None:
     with Client(secure.endpoints, tls=secure.tls, timeout_s=20) as client:
         client.put("before", "x")
@@ -208,7 +206,6 @@ def test_private_keys_are_not_in_logs_or_command_lines(secure: LocalCluster) -> 
     assert not any(key in shown for key in keys)
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("patient_short_commands")
 def test_tokens_authenticate_commands_and_are_not_in_logs_or_command_lines(
     secure: LocalCluster, command: Command, monkeypatch: pytest.MonkeyPatch, tmp_path: Path

@@ -27,7 +27,6 @@ async def heard(writer: Connection, listener: Connection, step: list[Words]) -> 
     return messages
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("topic", ["all", "streams"])
 @pytest.mark.parametrize("seed", range(SEEDS // 2))
 async def test_random_requests_cause_the_same_notifications_as_in_redis(

@@ -138,7 +138,6 @@ async def compare(
             assert found == of_step(step, [await theirs(*each) for each in step], is_expected=True)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("topic", TOPICS)
 @pytest.mark.parametrize("seed", range(SEEDS))
 async def test_random_requests_get_the_same_replies_as_from_redis(
@@ -152,7 +151,6 @@ async def test_random_requests_get_the_same_replies_as_from_redis(
     await compare(redis_port, in_memory(), seed, 1000, TOPICS[topic])
 
 
-@pytest.mark.slow
 async def test_random_requests_on_real_nodes_get_the_same_replies_as_from_redis(
     redis_port: int, cluster: LocalCluster
 ) -> None:

@@ -39,7 +39,6 @@ def test_the_redis_cache_backend_of_django_works(url: str) -> None:
     ]
 
 
-@pytest.mark.slow
 def test_the_shop_loses_no_session_and_no_task_when_a_node_is_killed() -> None:
     lines = output_of(EXAMPLE / "kill_a_node.py", "--orders=10")
     assert "killed n1" in lines

@@ -64,7 +64,6 @@ async def log_entries(kv: AsyncClient) -> int:
     return sum([(await kv.read(anchor)).receipt.index for anchor in anchors])
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("workload", "prefix", "calls_max", "entries_max"),
     [

@@ -44,13 +44,11 @@ def client(url: str) -> Iterator[redis.Redis]:
         yield connected
 
 
-@pytest.mark.slow
 def test_rq_workers_complete_jobs(url: str, client: redis.Redis) -> None:
     rq_jobs(url, 10)
     assert rq.Queue(connection=client).finished_job_registry.count == 10
 
 
-@pytest.mark.slow
 @sizes(600, 10_000)
 def test_rq_enqueues_and_empties_a_long_queue(client: redis.Redis, count: int) -> None:
     queue = rq.Queue(connection=client)
@@ -59,14 +57,12 @@ def test_rq_enqueues_and_empties_a_long_queue(client: redis.Redis, count: int) -
     assert client.keys("rq:job:*") == []
 
 
-@pytest.mark.slow
 @needs_bullmq
 def test_a_bullmq_worker_completes_jobs(url: str, client: redis.Redis) -> None:
     bullmq_jobs(url, 30)
     assert client.zcard("bull:jobs:completed") == 31
 
 
-@pytest.mark.slow
 @needs_bullmq
 @sizes(250, 5000)
 def test_bullmq_drains_cleans_and_obliterates_a_long_queue(
@@ -78,7 +74,6 @@ def test_bullmq_drains_cleans_and_obliterates_a_long_queue(
     assert client.keys("bull:*") == []
 
 
-@pytest.mark.slow
 @sizes(5000, 100_000)
 def test_mset_mget_and_del_take_many_keys(client: redis.Redis, count: int) -> None:
     values = {f"key:{number}": b"%d" % number for number in range(count)}

@@ -19,7 +19,7 @@ def client(url: str, request: pytest.FixtureRequest) -> Iterator[Redis]:
         yield connected
 
 
-@pytest.mark.slow
+@pytest.mark.smoke
 def test_a_transaction_spans_types_and_partitions(client: Redis) -> None:
     with client.pipeline() as pipeline:
         pipeline.set("text", "a", ex=3600).hset("hash", "f", 1).zadd("scores", {"m": 1.5})

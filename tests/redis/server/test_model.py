@@ -120,7 +120,6 @@ def outcomes(model: Model, requests: dict[int, Request]) -> list[Model]:
     return found
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(25))
 async def test_sharing_changes_no_reply_and_no_order(
     gateway: RedisGateway, kv: Any, seed: int

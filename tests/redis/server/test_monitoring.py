@@ -71,7 +71,6 @@ async def test_the_ttls_of_a_large_database_are_counted_only_if_the_section_is_n
         assert (await info(peer))["db0"] == f"keys=2000{expected}"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("section", ["", "keyspace"])
 async def test_old_ttl_figures_of_a_large_database_are_left_out(
     peer: Peer, kv: MemoryClient, section: str

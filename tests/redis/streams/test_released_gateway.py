@@ -49,7 +49,6 @@ def released_gateway(source: Path, cluster: LocalCluster) -> Iterator[int]:
             process.kill()
 
 
-@pytest.mark.slow
 async def test_the_release_refuses_a_stream_with_groups_and_deletes_nothing(
     source: Path, cluster: LocalCluster
 ) -> None:

@@ -60,7 +60,6 @@ def draw_entry(random: Random) -> bytes:
     return bytes(random.choices(b"ab", k=min(length, 9))).ljust(length, b".")
 
 
-@pytest.mark.slow
 @pytest.mark.usefixtures("tiny_pages")
 @pytest.mark.parametrize("seed", range(5))
 async def test_splices_by_position_match_a_list(seed: int) -> None:

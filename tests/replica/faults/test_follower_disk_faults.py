@@ -106,7 +106,6 @@ def test_leaders_stay_while_the_disks_of_their_followers_hang(
     assert {reply.status for reply in load.writes + load.reads} == {SectionStatus.OK}
 
 
-@pytest.mark.slow
 @LOADS
 @pytest.mark.parametrize("full", [1, 2])
 def test_leaders_stay_while_the_disks_of_their_followers_are_full(

@@ -126,7 +126,6 @@ def operate(world: World, register: Register, random: Random) -> None:
         register.reads.append((register.acknowledged, world.get(register.key, at=me)))
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(40))
 def test_acknowledged_writes_survive_faults_and_reads_are_linearizable(seed: int) -> None:
     random = Random(seed)
@@ -179,7 +178,6 @@ def test_acknowledged_writes_survive_faults_and_reads_are_linearizable(seed: int
         checker.at_end(world)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", range(10))
 def test_no_leader_is_deposed_while_a_majority_is_connected_and_its_disks_respond(
     seed: int,

@@ -157,7 +157,6 @@ def test_a_page_holds_at_least_one_entry_and_no_more_than_fit() -> None:
     assert len(log.entries(Index(1), Index(4), 299)) == 2
 
 
-@pytest.mark.slow
 @settings(max_examples=150)
 @given(st.data())
 def test_the_log_store_reads_and_recovers_like_the_in_memory_log(data: st.DataObject) -> None:

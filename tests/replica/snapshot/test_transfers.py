@@ -211,7 +211,6 @@ def test_a_snapshot_with_a_wrong_hash_is_not_installed() -> None:
     assert sum(generations(member)) > 0
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("cut", range(0, 40, 8))
 @pytest.mark.parametrize("who", ["receiver", "sender", "link"])
 def test_a_transfer_that_is_interrupted_at_any_chunk_restarts(who: str, cut: int) -> None:
@@ -239,7 +238,6 @@ def test_a_transfer_that_is_interrupted_at_any_chunk_restarts(who: str, cut: int
     scene.check_end()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("steps", range(0, 60, 4))
 def test_snapshot_installation_is_atomic_under_power_loss_at_any_step(steps: int) -> None:
     """`steps` counts the turns after the snapshot was completely received."""

@@ -163,7 +163,6 @@ def commit(stage: ClusterDriver, kv: AsyncClient[bytes], ticket: int, intent: in
 # Whole seeds
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", [0, 1])
 def test_a_seed_with_interrupted_recoveries_violates_no_invariant(seed: int) -> None:
     assert run_task(Task(seed, "recovery")).failure is None

@@ -139,7 +139,6 @@ def test_a_cancelled_snapshot_raises_the_cancellation_of_its_caller(
 Snapshots = Callable[[Program, list[dict[str, str]]], Coroutine[Any, Any, None]]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     ("take", "programs", "seconds"),
     [(snapshot_forever, 1, 4.0), (snapshot_forever, 4, 5.0), (pause_ignoring_cooldown, 1, 16.0)],

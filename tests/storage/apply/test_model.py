@@ -160,7 +160,6 @@ def played(seed, features, marked_from):
     return twins
 
 
-@pytest.mark.slow
 @settings(max_examples=EXAMPLES, phases=(Phase.reuse, Phase.generate))  # a seed does not shrink
 @given(
     seed=st.integers(0, 1 << 32),
@@ -171,7 +170,6 @@ def test_a_replica_matches_the_model(seed, features, marked_from):
     check_log(seed, features, marked_from)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("features", [{"ranges"}, {"counters", "TTLs", "fences"}, set(FEATURES)])
 def test_the_pieces_of_large_transactions_match_the_model(features):
     for seed in range(EXAMPLES // 8):

@@ -63,7 +63,6 @@ def counted(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Counted
         yield engine, skipped
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("backlog", [0, 3])
 @pytest.mark.parametrize("is_flushed", [False, True])
 @pytest.mark.parametrize("reverse", [False, True], ids=["queue", "stack"])

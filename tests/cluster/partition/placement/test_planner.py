@@ -255,7 +255,6 @@ def test_a_map_of_64_nodes_and_1024_partitions_is_cheap_to_decode() -> None:
     assert function_calls(lambda: decode_map(data)) < 150_000
 
 
-@pytest.mark.slow
 def test_64_nodes_with_1024_partitions_balance_after_a_join() -> None:
     cluster = settled(elastic(64, 1024))
     newcomer = cluster.join("newcomer")

@@ -244,7 +244,6 @@ def check_minority_leader_steps_down(cluster: Cluster) -> None:
     cluster.heal()
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("block", range(10))
 def test_safety_holds_under_an_adversary_and_the_group_stabilizes_afterwards(block: int) -> None:
     for seed in range(4 * block, 4 * block + 4):

@@ -124,7 +124,6 @@ def check(seed: int) -> None:
     cluster.run_until(lambda: cluster.all_applied(last), ticks_max=20)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("block", range(10))
 def test_committed_entries_survive_rapid_leader_changes(block: int) -> None:
     for seed in range(3 * block, 3 * block + 3):

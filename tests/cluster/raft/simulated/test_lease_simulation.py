@@ -87,7 +87,6 @@ def run_leases(seed: int) -> Cluster:
     return cluster
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("block", range(10))
 def test_no_lease_gives_a_stale_read(block: int) -> None:
     for seed in range(4 * block, 4 * block + 4):

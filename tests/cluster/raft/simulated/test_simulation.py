@@ -133,7 +133,6 @@ def check(seed: int) -> None:
     assert cluster.election_monitor.needless_elections == []
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("block", range(20))
 def test_safety_holds_under_faults_and_the_group_works_once_they_end(block: int) -> None:
     for seed in range(6 * block, 6 * block + 6):

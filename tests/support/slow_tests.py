@@ -1,0 +1,57 @@
+"""Decides which tests are `slow`, and so belong to `make test-slow` instead of `make test`.
+
+A test that starts processes is slow, unless it is marked `smoke`. Any other test is slow if
+`tests/slow.txt` lists its function. `make slow-list` writes that list from a timed run.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Iterable
+from pathlib import Path
+
+import pytest
+
+ROOT = Path(__file__).parents[2]
+LIST = ROOT / "tests/slow.txt"
+MEAN_S_MAX = 0.5
+"""A function is listed if its cases take longer on average, with their fixtures."""
+
+
+def _function_of(node_id: str) -> str:
+    return node_id.partition("[")[0]
+
+
+def _exists(function: str) -> bool:
+    path, *_, name = function.split("::")
+    return (ROOT / path).exists() and name in (ROOT / path).read_text()
+
+
+def mark_slow(items: Iterable[pytest.Item]) -> None:
+    """Adds the marker `slow` to the slow ones of `items`."""
+    listed = set(LIST.read_text().split())
+    for item in items:
+        marks = {mark.name for mark in item.iter_markers()}
+        if "smoke" not in marks and ("process" in marks or _function_of(item.nodeid) in listed):
+            item.add_marker("slow")
+
+
+class Recorder:
+    """A pytest plugin that updates the list. A test that does not run keeps its entry."""
+
+    def __init__(self) -> None:
+        self._seconds: defaultdict[str, float] = defaultdict(float)
+        self._passed: defaultdict[str, int] = defaultdict(int)
+
+    def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
+        function = _function_of(report.nodeid)
+        if "process" not in report.keywords:
+            self._seconds[function] += report.duration
+        if report.when == "call" and report.passed:
+            self._passed[function] += 1
+
+    def pytest_sessionfinish(self) -> None:
+        timed = {name: self._seconds[name] / cases for name, cases in self._passed.items()}
+        kept = [name for name in LIST.read_text().split() if name not in timed and _exists(name)]
+        slow = [name for name, mean_s in timed.items() if mean_s > MEAN_S_MAX]
+        LIST.write_text("".join(f"{name}\n" for name in sorted(kept + slow)))
