@@ -6,7 +6,7 @@ import json
 import subprocess
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import cache
 from pathlib import Path
@@ -21,6 +21,7 @@ from kvstore.archive.timeline import Period, Timeline
 from kvstore.backup.reader import BackupReader
 from kvstore.codec.record import record_value
 from tests.conftest import Command
+from tests.support.waiting import block_until
 
 TIMEOUT_S = 120
 
@@ -64,13 +65,6 @@ def at(cluster: LocalCluster) -> tuple[str, ...]:
     return f"--endpoints={cluster.endpoints}", f"--timeout={TIMEOUT_S}"
 
 
-def until(condition: Callable[[], object]) -> None:
-    deadline_s = time.monotonic() + TIMEOUT_S
-    while not condition():
-        assert time.monotonic() < deadline_s
-        time.sleep(0.1)
-
-
 def now_ms() -> int:
     return time.time_ns() // 1_000_000
 
@@ -82,7 +76,7 @@ def backing_up(location: Path | str, *flags: str, stderr=None) -> Iterator[subpr
     with subprocess.Popen([sys.executable, "-m", "kvstore", *words], stderr=stderr) as process:
         try:
             began_ms = now_ms()
-            until(lambda: process.poll() is not None or end_ms(location) > began_ms)
+            block_until(lambda: process.poll() is not None or end_ms(location) > began_ms)
             yield process
         finally:
             process.terminate()
@@ -122,7 +116,7 @@ def await_mark(location: Path | str, kv: Client) -> str:
     # A mark is taken before its time, but after the time of the mark before it.
     for _ in range(2):
         kv.put("tick", "")
-        until(lambda since_ms=began_ms: end_ms(location) > since_ms)
+        block_until(lambda since_ms=began_ms: end_ms(location) > since_ms)
         began_ms = end_ms(location)
     return format_time(began_ms)
 

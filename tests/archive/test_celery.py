@@ -10,8 +10,9 @@ from redis import Redis
 
 from kvstore.local.plan import HOST
 from kvstore.redis.tree.layout import PAGES
-from tests.archive.conftest import TIMEOUT_S, await_mark, backing_up, until
+from tests.archive.conftest import TIMEOUT_S, await_mark, backing_up
 from tests.redis.processes import gateway
+from tests.support.waiting import block_until
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
 
@@ -54,16 +55,16 @@ def test_one_restore_undoes_a_flushdb(command, clusters, source, at_source, tmp_
     ):
         try:
             assert app(port, "send").wait() == 0
-            until((tmp_path / "10.began").exists)
+            block_until((tmp_path / "10.began").exists)
             waiting, then = redis.lrange("celery", 0, -1), await_mark(folder, source)
             assert source.count(prefix=b"redis/0/" + PAGES) > 0
             redis.flushdb()
-            until(lambda: source.count(prefix=b"redis/0/" + PAGES) == 0)
+            block_until(lambda: source.count(prefix=b"redis/0/" + PAGES) == 0)
             flags = "--at", then, "--prefix=redis/0/", "--replace", "--yes"
             restored = command("restore", str(folder), *flags, *at_source)
             assert restored.code == 0, restored.err
             assert redis.lrange("celery", 0, -1) == waiting
             (tmp_path / "go").touch()
-            until(lambda: len(list(tmp_path.glob("*.began"))) == TASKS)
+            block_until(lambda: len(list(tmp_path.glob("*.began"))) == TASKS)
         finally:
             worker.kill()

@@ -42,9 +42,9 @@ from tests.archive.conftest import (
     spans_of,
     state_at,
     time_of,
-    until,
 )
 from tests.conftest import error_line
+from tests.support.waiting import block_until
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
 
@@ -115,7 +115,7 @@ def test_a_backup_continues_once_its_files_and_its_log_can_grow_again(
         _soft, hard = resource.prlimit(backup.pid, resource.RLIMIT_FSIZE)
         resource.prlimit(backup.pid, resource.RLIMIT_FSIZE, (100, hard))
         source.put("large", os.urandom(500_000))
-        until(lambda: metric(port, "failures_total") >= 4)
+        block_until(lambda: metric(port, "failures_total") >= 4)
         resource.prlimit(backup.pid, resource.RLIMIT_FSIZE, (hard, hard))
         await_mark(folder, source)
     assert state_at(folder, None, tmp_path / "state") == dict(source.scan())
@@ -144,16 +144,16 @@ def test_a_killed_restore_leaves_no_temporary_copy(tmp_path):
     environment = os.environ | {"TMPDIR": str(tmp_path)}
     with subprocess.Popen(line, stdin=subprocess.PIPE, env=environment) as restore:
         os.write(restore.stdin.fileno(), b"K")  # it then waits for the rest of the header
-        until(lambda: list(tmp_path.glob("*/standard-input")))
+        block_until(lambda: list(tmp_path.glob("*/standard-input")))
         restore.kill()
         restore.wait()
-    until(lambda: not os.listdir(tmp_path))
+    block_until(lambda: not os.listdir(tmp_path))
 
 
 def test_the_metrics_show_a_small_age_while_the_cluster_is_idle(at_source, folder):
     (port,) = free_ports(HOST, 1)
     with backing_up(folder, f"--metrics-listen={HOST}:{port}", *at_source):
-        until(lambda: metric(port, "base_age_seconds") > 2 > 1 > metric(port, "age_seconds"))
+        block_until(lambda: metric(port, "base_age_seconds") > 2 > 1 > metric(port, "age_seconds"))
         assert metric(port, "written_bytes_total") > 0
 
 
@@ -163,7 +163,7 @@ def test_old_files_go_and_every_listed_time_can_be_restored(
     source.put("first", "1")
     with backing_up(folder, "--keep=2s", *at_source):
         first = [*folder.glob("bases/*"), *increments_in(folder)]
-        until(lambda: source.increment("count") and not any(each.exists() for each in first))
+        block_until(lambda: source.increment("count") and not any(each.exists() for each in first))
     (period,) = spans_of(folder)
     assert period.end_ms - period.start_ms > 1000
     times = [period.start_ms, *map(time_of, increments_in(folder)), period.end_ms]
@@ -251,7 +251,7 @@ def test_a_recovery_leaves_a_gap_and_keeps_the_states_before_it(command, folder,
         await_mark(folder, kv)
         assert command("recover", "--rolled-back", "--yes", *at(cluster)).code == 0
         kv.put("key", "after")
-        until(lambda: len(spans_of(folder)) == 3)
+        block_until(lambda: len(spans_of(folder)) == 3)
         await_mark(folder, kv)
     before, gap, _after = spans_of(folder)
     assert gap.reason == Cause.RECOVERY.explanation
@@ -292,7 +292,7 @@ async def recording(cluster: LocalCluster, folder: Path, clock=now_ms):
 
 
 async def eventually(condition) -> None:
-    await asyncio.to_thread(until, condition)
+    await asyncio.to_thread(block_until, condition)
 
 
 @pytest.mark.parametrize("fault", ["is_full", "loses_replies"])
@@ -401,7 +401,7 @@ def test_the_backup_of_a_cluster_that_has_moved_warns_and_ages(command, folder, 
         backing_up(folder, *at(old), f"--metrics-listen={HOST}:{port}", stderr=stderr),
     ):
         assert command("switchover", *at(old), "--to", new.endpoints).code == 0
-        until(lambda: "no longer protects any key" in log.read_text())
+        block_until(lambda: "no longer protects any key" in log.read_text())
         warned_ms = now_ms()
-        until(lambda: metric(port, "age_seconds") > 3)
+        block_until(lambda: metric(port, "age_seconds") > 3)
         assert end_ms(folder) < warned_ms + 2000

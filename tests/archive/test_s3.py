@@ -19,8 +19,9 @@ from botocore.exceptions import BotoCoreError, ClientError
 from kvstore import Client
 from kvstore.archive import s3
 from kvstore.local.plan import HOST, free_ports
-from tests.archive.conftest import await_mark, backing_up, listed, state_at, until
+from tests.archive.conftest import await_mark, backing_up, listed, state_at
 from tests.conftest import error_line
+from tests.support.waiting import block_until
 
 PROGRAMS = Path(__file__).parents[2] / "build" / "programs" / "bin"
 WEED = shutil.which("weed") or shutil.which("weed", path=PROGRAMS)
@@ -64,7 +65,7 @@ class ObjectStore:
         ports = f"-port={self.port}", f"-port.grpc={self._grpc_port}", "-port.iceberg=0"
         files = "-config=users.json", "-localSocket=s3.sock"
         self._run("s3", f"-filer={self._filer}", f"-ip.bind={HOST}", *ports, *files)
-        until(self._is_listening)
+        block_until(self._is_listening)
 
     def kill_last(self) -> None:
         with self.processes.pop() as process:
@@ -110,7 +111,7 @@ def server(tmp_path_factory) -> Iterator[ObjectStore]:
             patch.setenv(name, value)
         try:
             store.start()
-            until(has_bucket)
+            block_until(has_bucket)
             yield store
         finally:
             while store.processes:
@@ -170,7 +171,7 @@ def test_a_continuous_backup_survives_an_outage_of_the_store_and_a_kill(
         assert "another kvstore backup writes" in second.err
         server.kill_last()
         source.put("during the outage", "1")
-        until(lambda: "increment failed" in log.read_text())
+        block_until(lambda: "increment failed" in log.read_text())
         server.start_s3()
         await_mark(url, source)
         backup.kill()
@@ -195,6 +196,6 @@ def test_old_objects_go(server, source, at_source, tmp_path):
     url = "s3://backups/short"
     with backing_up(url, "--keep=1s", *at_source), s3.S3Store(url) as store:
         first = [next(store.files("bases")).name, next(store.files("increments")).name]
-        until(lambda: source.increment("count") and not any(map(store.has, first)))
+        block_until(lambda: source.increment("count") and not any(map(store.has, first)))
         await_mark(url, source)
     assert state_at(url, None, tmp_path / "state") == dict(source.scan())

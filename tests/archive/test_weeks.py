@@ -14,7 +14,8 @@ from kvstore.archive.retention import Ages
 from kvstore.archive.store import DirectoryStore
 from kvstore.cli.backups.backup_jobs import write_backup
 from kvstore.errors import ConfigurationError
-from tests.archive.conftest import TIMEOUT_S, end_ms, now_ms, state_at, until
+from tests.archive.conftest import TIMEOUT_S, end_ms, now_ms, state_at
+from tests.support.waiting import block_until
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
 
@@ -48,13 +49,15 @@ async def test_each_day_gets_a_base_and_only_the_last_week_can_be_restored(
                         await kv.put("day", str(day))
                     old, offset_s = set(bases()) if day else set(), day * (DAY_S + 600)
                     since_ms = clock_ms()
-                    await asyncio.to_thread(until, lambda old=old: set(bases()) - old)
-                    await asyncio.to_thread(until, lambda at=since_ms: end_ms(folder) > at)
+                    await asyncio.to_thread(block_until, lambda old=old: set(bases()) - old)
+                    await asyncio.to_thread(block_until, lambda at=since_ms: end_ms(folder) > at)
                     states[day] = end_ms(folder), dict(source.scan())
                     assert day == 8 or len(bases()) == day + 1
                     # A base begins to age when the recorder first sees it.
-                    await asyncio.to_thread(until, lambda: len(ages._latest_s) == len(bases()))
-                await asyncio.to_thread(until, lambda: len(bases()) == 3)
+                    await asyncio.to_thread(
+                        block_until, lambda: len(ages._latest_s) == len(bases())
+                    )
+                await asyncio.to_thread(block_until, lambda: len(bases()) == 3)
             finally:
                 task.cancel()
                 await asyncio.wait([task])

@@ -37,6 +37,7 @@ from tests.client.fake_events import OnEvents, honest_events
 from tests.client.fake_sessions import FakeSessions
 from tests.client.fake_state import FakeState
 from tests.net.http2.support import grpcio_handler
+from tests.support.waiting import until
 
 CLUSTER_ID = "fake-cluster"
 READ_LEVELS = (kv_pb2.SECTION_KIND_READ_SESSION, kv_pb2.SECTION_KIND_READ_STALE)
@@ -48,13 +49,6 @@ Fault = Callable[
 """Handles a Batch call in place of the node."""
 Backup = Callable[["FakeNode", "FakePartition", Context], Coroutine[Any, Any, None]]
 """Handles a Backup call."""
-
-
-async def until(condition: Callable[[], bool], within_s: float = 10.0) -> None:
-    """Returns as soon as `condition` holds; fails the test if that takes more than `within_s`."""
-    async with asyncio.timeout(within_s):
-        while not condition():
-            await asyncio.sleep(0.001)
 
 
 def dispatcher_of(kv: AsyncClient) -> Dispatcher:

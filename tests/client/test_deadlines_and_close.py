@@ -17,7 +17,8 @@ from kvstore.errors import (
     ResourceExhausted,
 )
 from tests.client import fake_cluster as fake
-from tests.client.fake_cluster import FakeCluster, until
+from tests.client.fake_cluster import FakeCluster
+from tests.support.waiting import until
 
 # --- deadlines
 

@@ -18,7 +18,7 @@ from kvstore.client.transport.retry import BACKOFF_S_FIRST, BACKOFF_S_MAX, backo
 from kvstore.codec.byteslist import CodecError
 from kvstore.codec.command import decode_command
 from kvstore.codec.results import encode_results
-from tests.client.fake_cluster import until
+from tests.support.waiting import until
 
 
 class TestBackoff:

@@ -15,8 +15,9 @@ from opentelemetry.sdk.trace.sampling import ALWAYS_OFF
 
 from kvstore import AsyncClient, Client, ClientTraces, NotANumber, Put
 from kvstore.generated.kvstore.v1 import kv_pb2
-from tests.client.fake_cluster import FakeCluster, until
+from tests.client.fake_cluster import FakeCluster
 from tests.client.memory_world import CallFault, World
+from tests.support.waiting import until
 
 
 class Program:

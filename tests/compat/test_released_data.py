@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import json
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from hashlib import sha256
 from itertools import islice
@@ -19,15 +18,9 @@ from tests.compat import released
 from tests.compat.released import V0_2, V0_3, V0_4, Release, for_each_release, for_releases_since
 from tests.conftest import Command
 from tests.redis.processes import gateway
+from tests.support.waiting import block_until
 
 pytestmark = [pytest.mark.process, pytest.mark.usefixtures("cold_nodes")]
-
-
-def _wait_until(holds: Callable[[], bool]) -> None:
-    deadline_s = time.monotonic() + 60
-    while not holds():
-        assert time.monotonic() < deadline_s
-        time.sleep(0.05)
 
 
 def _no_replica_lags(kv: Client) -> bool:
@@ -49,8 +42,8 @@ def test_a_cluster_stored_by_a_release_serves_all_its_data(
         assert found == release.records()
         assert kv.get("after-n3") == b"n3 lacks this"
         assert kv.get("session/short") is None
-        _wait_until(lambda: _no_replica_lags(kv))
-        _wait_until(lambda: kv.status().level == LEVEL)
+        block_until(lambda: _no_replica_lags(kv))
+        block_until(lambda: kv.status().level == LEVEL)
         kv.put("after-n3", "n3 has this")
         assert kv.get("after-n3") == b"n3 has this"
 
@@ -153,9 +146,9 @@ def test_a_cluster_that_crashed_on_fenced_transactions_starts_again(tmp_path: Pa
     ):
         assert dict(kv.scan(prefix="{")) == {b"{%c}/present" % tag: b"x" for tag in b"abcdef"}
         assert {*kv.scan_keys(prefix="order/")} == {b"order/%d" % number for number in range(100)}
-        _wait_until(lambda: all(node.open_transactions == 0 for node in kv.status().nodes))
+        block_until(lambda: all(node.open_transactions == 0 for node in kv.status().nodes))
         kv.put_many({f"{{{tag}}}/former": "free again" for tag in "abcdef"})
-        _wait_until(lambda: {group.verdict for group in kv.scrub()} == {ScrubVerdict.AGREED})
+        block_until(lambda: {group.verdict for group in kv.scrub()} == {ScrubVerdict.AGREED})
         nodes = kv.status().nodes
         assert [(node.scrub_mismatches, node.rebuilds) for node in nodes] == [(0, 0)] * 3
 

@@ -11,9 +11,9 @@ from kvstore.client import AsyncClient
 from kvstore.dashboard import poller
 from kvstore.dashboard.observer import ClusterObserver
 from kvstore.dashboard.poller import Poller
-from tests.client.fake_cluster import until
 from tests.dashboard.canned import CannedClient
 from tests.dashboard.clusters import cluster_of
+from tests.support.waiting import until
 
 
 async def test_the_poller_idles_until_a_page_sends_a_request(

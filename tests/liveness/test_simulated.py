@@ -13,8 +13,8 @@ from kvstore.generated.kvstore.v1 import kv_pb2
 from kvstore.proof.simulation import cluster
 from kvstore.storage.state.sessions import SESSIONS_MAX
 from tests.liveness.table import CALLS, HOME, PLACES, TIMEOUT_S, Caller, violations
+from tests.simulation.clusters import PARTITIONS
 from tests.simulation.stage import a_stage, key_in
-from tests.simulation.test_smooth_moves import PARTITIONS
 
 AT_HOME = partition_of_hash(key_hash(HOME.encode()), PARTITIONS)
 AWAY, STUCK = (AT_HOME + 1) % PARTITIONS, (AT_HOME + 2) % PARTITIONS

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import subprocess
 import sys
-import time
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
@@ -36,14 +35,6 @@ def skip_without_hosts() -> None:
             reason = str(problem)
     if reason is not None:
         pytest.skip(f"needs network namespaces, and {reason} (see tests/install_programs.sh)")
-
-
-def until(condition: Callable[[], object], what: str, timeout_s: float = 60.0) -> None:
-    """Polls `condition`, and fails the test if it does not come true."""
-    deadline_s = time.monotonic() + timeout_s
-    while not condition():
-        assert time.monotonic() < deadline_s, f"timed out waiting until {what}"
-        time.sleep(0.1)
 
 
 class Hosts(HostNetwork):

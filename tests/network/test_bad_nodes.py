@@ -9,7 +9,8 @@ import pytest
 
 from kvstore import Client
 from kvstore.proof.chaos.hosts.filters import CUT, black_hole, loss
-from tests.network.hosts import KVSTORE, Hosts, until
+from tests.network.hosts import KVSTORE, Hosts
+from tests.support.waiting import block_until
 
 pytestmark = pytest.mark.process
 
@@ -37,7 +38,7 @@ def median_round_s(client: Client, rounds: int = 9) -> float:
 def test_leaders_leave_a_bad_node_and_the_status_names_it(hosts: Hosts, fault: str) -> None:
     cluster = hosts.cluster()
     with Client(cluster.endpoints) as client:
-        until(lambda: all(node.leads for node in client.status().nodes), "every node leads")
+        block_until(lambda: all(node.leads for node in client.status().nodes), "every node leads")
         FAULTS[fault](hosts)
         time.sleep(SETTLE_S)
         with_fault_s = median_round_s(client)
@@ -56,8 +57,10 @@ def test_a_node_that_only_the_operator_reaches_degrades_the_cluster(hosts: Hosts
     hosts.add_filter(CUT, [("n2", "n1"), ("n3", "n1")])
     command = (*KVSTORE, "--endpoints", cluster.endpoints)
     with Client(cluster.endpoints) as client:
-        until(lambda: client.status().is_healthy and client.status().is_degraded, "it is degraded")
-        until(lambda: client.status().badly_linked_nodes == ("n1",), "n1 is named")
+        block_until(
+            lambda: client.status().is_healthy and client.status().is_degraded, "it is degraded"
+        )
+        block_until(lambda: client.status().badly_linked_nodes == ("n1",), "n1 is named")
         shown = hosts.run("operator", *command, "status")
         assert shown.returncode == 0
         assert shown.stdout.splitlines()[0].endswith(": healthy, but degraded")
@@ -65,7 +68,9 @@ def test_a_node_that_only_the_operator_reaches_degrades_the_cluster(hosts: Hosts
         assert "n2 -> n1 has delivered nothing" in shown.stdout
         assert hosts.run("operator", *command, "status", "--check").returncode == 1
         hosts.heal()
-        until(lambda: client.status().is_healthy and not client.status().is_degraded, "it is well")
+        block_until(
+            lambda: client.status().is_healthy and not client.status().is_degraded, "it is well"
+        )
 
 
 def test_light_loss_never_makes_a_live_node_look_down(hosts: Hosts) -> None:

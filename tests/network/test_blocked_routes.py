@@ -14,7 +14,8 @@ from kvstore import Client
 from kvstore.local import LocalCluster
 from kvstore.proof.chaos.hosts.filters import CUT, RESET, PacketFilter, black_hole
 from kvstore.proof.chaos.mesh import CLIENTS, both_ways
-from tests.network.hosts import KVSTORE, Hosts, until
+from tests.network.hosts import KVSTORE, Hosts
+from tests.support.waiting import block_until
 
 pytestmark = pytest.mark.process
 
@@ -32,7 +33,7 @@ def write_and_read_all_keys(kv: Client) -> None:
 def start_cluster(hosts: Hosts, *, secure: bool = False) -> LocalCluster:
     cluster = hosts.cluster(3, partitions=6, secure=secure)
     with Client(cluster.endpoints, tls=cluster.tls) as kv:
-        until(lambda: all(node.leads for node in kv.status().nodes), "every node leads")
+        block_until(lambda: all(node.leads for node in kv.status().nodes), "every node leads")
     return cluster
 
 
@@ -56,7 +57,9 @@ def test_no_call_fails_when_the_route_to_a_leader_is_blocked(
         assert kv.status().is_healthy
 
         hosts.remove_filters()
-        until(lambda: kv.get_many(KEYS) and "directly again" in caplog.text, "the route is direct")
+        block_until(
+            lambda: kv.get_many(KEYS) and "directly again" in caplog.text, "the route is direct"
+        )
 
 
 def test_commands_work_through_a_relay_with_tls(hosts: Hosts, tmp_path: Path) -> None:

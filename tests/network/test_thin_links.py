@@ -22,7 +22,8 @@ import pytest
 from kvstore import Client, KVStoreError
 from kvstore.proof.chaos.hosts.filters import loss
 from kvstore.proof.chaos.hosts.host import Host
-from tests.network.hosts import KVSTORE, Hosts, until
+from tests.network.hosts import KVSTORE, Hosts
+from tests.support.waiting import block_until
 
 pytestmark = pytest.mark.process
 
@@ -121,7 +122,7 @@ class Job:
             seen.append(self._terms())
             return seen[-15:] == [seen[-1]] * 15
 
-        until(is_settled, "the leaders stay")
+        block_until(is_settled, "the leaders stay")
         return seen[-1]
 
     def _put(self, is_over: threading.Event) -> tuple[float, list[KVStoreError]]:
@@ -194,10 +195,10 @@ def continuous_backup(job: Job) -> None:
 
     archive = job.folder / "archive"
     with job.service("app", "backup", "--continuous", archive):
-        until(lambda: any(archive.glob("bases/*")), "there is a base")
+        block_until(lambda: any(archive.glob("bases/*")), "there is a base")
     job.kv.put_many(job.items)
     with job.measured([job.app]), job.service("app", "backup", "--continuous", archive):
-        until(lambda: stored_bytes() > job.size, "the increment is stored", ENOUGH_S)
+        block_until(lambda: stored_bytes() > job.size, "the increment is stored", within_s=ENOUGH_S)
 
 
 def mirror(job: Job, *, is_first_copy: bool = False) -> None:
@@ -208,10 +209,14 @@ def mirror(job: Job, *, is_first_copy: bool = False) -> None:
             with job.service("bn1", *words):
                 for key in ("data/copied", "data/followed"):
                     job.kv.put(key, "x")
-                    until(lambda key=key: copy.exists(key), "the mirror follows")
+                    block_until(lambda key=key: copy.exists(key), "the mirror follows")
         job.kv.put_many(job.items)
         with job.measured([job.hosts["bn1"]]), job.service("bn1", *words):
-            until(lambda: copy.count(prefix="data/0") == len(job.items), "all arrive", ENOUGH_S)
+            block_until(
+                lambda: copy.count(prefix="data/0") == len(job.items),
+                "all arrive",
+                within_s=ENOUGH_S,
+            )
 
 
 def first_copy(job: Job) -> None:
@@ -235,7 +240,7 @@ def join(job: Job) -> None:
             *("--data-dir", job.folder / "n4", "--join", job.cluster.endpoints),
             stderr=DEVNULL,
         )
-        until(has_joined, "the new node has its partitions", ENOUGH_S)
+        block_until(has_joined, "the new node has its partitions", within_s=ENOUGH_S)
 
 
 USUAL = (read, write, continuous_backup, mirror)
@@ -272,7 +277,7 @@ def test_a_replica_catches_up_over_a_distant_link_that_loses_packets(hosts: Host
         hosts.add_filter(loss(0.02), hosts.links_of("n3"))
         before, began_s = hosts["n3"].traffic().received, time.monotonic()
         cluster.start("n3", wait=False)
-        until(lambda: not lag(), "n3 has caught up", ENOUGH_S)
+        block_until(lambda: not lag(), "n3 has caught up", within_s=ENOUGH_S)
         overhead = (hosts["n3"].traffic().received - before) / 6e6
         print(f"{time.monotonic() - began_s:.0f} s, {overhead:.2f} times the bytes")  # noqa: T201
         assert 1 <= overhead <= 1.5

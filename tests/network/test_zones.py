@@ -12,8 +12,9 @@ import redis
 from kvstore import Client, Stale
 from kvstore.proof.chaos.mesh import CLIENTS
 from kvstore.security.certificates import create_certificates
-from tests.network.hosts import KVSTORE, Hosts, until
+from tests.network.hosts import KVSTORE, Hosts
 from tests.redis.processes import gateway
+from tests.support.waiting import block_until
 
 pytestmark = pytest.mark.process
 
@@ -93,7 +94,7 @@ def test_a_secure_cluster_with_round_trips_of_300_ms_serves_stale_reads_and_repl
             shape = kv.status().shape
             return shape.is_settled and "n4" in shape.nodes and shape.nodes["n4"].partitions > 0
 
-        until(has_joined, "n4 has joined", 120)
+        block_until(has_joined, "n4 has joined")
         tls = [f"--tls-{name}={getattr(cluster.tls, name)}" for name in ("ca", "cert", "key")]
         command = [*KVSTORE, f"--endpoints={cluster.endpoints}", *tls]
         drain = hosts.run(CLIENTS, *command, "node", "drain", "n2", "--wait")

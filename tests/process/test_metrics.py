@@ -7,8 +7,7 @@ import json
 import re
 import shutil
 import subprocess
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from http.client import HTTPConnection
 from pathlib import Path
 
@@ -18,6 +17,7 @@ from kvstore import AsyncClient, Client, LocalCluster
 from kvstore.metrics.catalogue import FAMILIES
 from tests.conftest import Command
 from tests.net.http2.support import unused_port
+from tests.support.waiting import block_until
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
 
@@ -51,14 +51,6 @@ class Monitor:
     def total(self, name: str) -> float:
         """The sum over all nodes."""
         return sum(self.metrics(node)[name] for node in NODES)
-
-
-def until(condition: Callable[[], bool]) -> None:
-    """Returns as soon as `condition` holds."""
-    deadline_s = time.monotonic() + 60
-    while not condition():
-        assert time.monotonic() < deadline_s
-        time.sleep(0.1)
 
 
 @pytest.fixture(scope="module")
@@ -110,9 +102,9 @@ def test_a_node_without_a_majority_is_alive_and_not_ready(monitor: Monitor) -> N
     for node in ("n2", "n3"):
         monitor.cluster.kill(node)
     try:
-        until(lambda: monitor.request("n1", "/readyz")[0] == 503)
-        until(lambda: monitor.metrics("n1")["kvstore_silent_nodes"] == 2)
-        until(lambda: monitor.metrics("n1")["kvstore_partitions_leaderless"] > 0)
+        block_until(lambda: monitor.request("n1", "/readyz")[0] == 503)
+        block_until(lambda: monitor.metrics("n1")["kvstore_silent_nodes"] == 2)
+        block_until(lambda: monitor.metrics("n1")["kvstore_partitions_leaderless"] > 0)
         assert monitor.request("n1", "/healthz")[0] == 200
     finally:
         for node in ("n2", "n3"):

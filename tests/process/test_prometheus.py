@@ -10,8 +10,7 @@ import json
 import re
 import shutil
 import subprocess
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
@@ -23,6 +22,7 @@ import pytest
 
 from kvstore import Client, LocalCluster
 from tests.net.http2.support import unused_port
+from tests.support.waiting import block_until
 
 pytestmark = [
     pytest.mark.process,
@@ -103,14 +103,6 @@ def server(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Server]:
         yield Server(cluster, targets, address)
 
 
-def until(condition: Callable[[], bool], what: str) -> None:
-    """Returns as soon as `condition` holds."""
-    deadline_s = time.monotonic() + 90
-    while not condition():
-        assert time.monotonic() < deadline_s, what
-        time.sleep(0.2)
-
-
 def queries() -> Iterator[tuple[str, str]]:
     """Yields the title and query of each dashboard panel, with Grafana's variables filled in."""
     for panel in json.loads((FILES / "grafana-dashboard.json").read_text())["panels"]:
@@ -121,13 +113,13 @@ def queries() -> Iterator[tuple[str, str]]:
 
 @pytest.mark.parametrize(("title", "query"), list(queries()))
 def test_each_dashboard_query_returns_data(server: Server, title: str, query: str) -> None:
-    until(lambda: bool((server.call_api("query", query=query) or {}).get("result")), title)
+    block_until(lambda: bool((server.call_api("query", query=query) or {}).get("result")), title)
 
 
 def test_alerts_fire_for_a_full_disk_and_a_killed_node(server: Server) -> None:
-    until(lambda: ("KvstoreDiskFull", "n3") in server.firing(), "the disk")
+    block_until(lambda: ("KvstoreDiskFull", "n3") in server.firing(), "the disk")
     assert "KvstoreNodeDown" not in {name for name, _node in server.firing()}
     server.cluster.kill("n2")
-    until(lambda: ("KvstoreNodeDown", "n2") in server.firing(), "the node")
+    block_until(lambda: ("KvstoreNodeDown", "n2") in server.firing(), "the node")
     assert ("KvstoreDiskFull", "n3") in server.firing()
     assert ("KvstoreNodeDown", "n1") not in server.firing()

@@ -19,7 +19,7 @@ from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 
 from kvstore import Client, ClientTraces, LocalCluster
 from tests.net.http2.support import unused_port
-from tests.process.test_metrics import until
+from tests.support.waiting import block_until
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
 
@@ -97,12 +97,12 @@ def test_the_trace_of_a_put_shows_its_stages_and_the_log_write_of_each_replica(
         Client(cluster.endpoints, traces=ClientTraces(provider), timeout_s=20) as kv,
     ):
         kv.put("greeting", "hello")
-        until(lambda: bool(collector.named("put") and collector.named("write")))
+        block_until(lambda: bool(collector.named("put") and collector.named("write")))
         (put,) = collector.named("put")
         write = collector.under(put)["write"]
-        until(lambda: {"wait", "commit", "apply", "answer"} <= collector.under(write).keys())
+        block_until(lambda: {"wait", "commit", "apply", "answer"} <= collector.under(write).keys())
         commit = collector.under(write)["commit"]
-        until(lambda: len(collector.under(commit)) == 4)
+        block_until(lambda: len(collector.under(commit)) == 4)
 
     stages = collector.under(write)
     assert within(write, put)
@@ -132,7 +132,7 @@ def serve_without_collector(endpoint: str, tmp_path: Path, monkeypatch: pytest.M
         with Client(cluster.endpoints, traces=traces, timeout_s=20) as kv:
             for number in range(500):
                 kv.put(f"key/{number}", "value")
-            until(lambda: "traces are lost" in cluster.logs("n1"))
+            block_until(lambda: "traces are lost" in cluster.logs("n1"))
             kv.put("last", "value")
         began_s = time.monotonic()
         cluster.stop("n1")

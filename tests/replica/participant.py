@@ -19,7 +19,7 @@ from kvstore.codec.steps import (
 from kvstore.codec.transaction import Operations, PartitionTransaction
 from kvstore.replica.requests import SectionStatus
 from tests.replica.world import LONG_TICKS, RAFT, RecordedReply, World
-from tests.storage.apply.test_changes import operations
+from tests.storage.apply.partition import operations
 
 GROUP = group_of(PartitionId(0))
 

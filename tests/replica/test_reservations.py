@@ -14,7 +14,7 @@ from kvstore.codec.transaction import KEYS_END, RangeCheck
 from kvstore.replica.reservations import RESERVED_S
 from tests.replica.participant import GROUP, Participant, command_of, prepare, resolve
 from tests.replica.world import TICK_MS, TICK_S, NetworkTap, value_of
-from tests.storage.apply.test_changes import K, change, get, increment, put, transaction
+from tests.storage.apply.partition import K, change, get, increment, put, transaction
 
 DONE, HELD = StepStatus.DONE, StepStatus.HELD
 

@@ -25,9 +25,10 @@ from kvstore.security.caller import Caller
 from kvstore.security.tls import Tls, TlsCredentials
 from kvstore.service.peer.peer_service import ROUNDS
 from kvstore.service.rpc import handshakes, listener
-from tests.net.http2.support import OPTIONS, path, until
+from tests.net.http2.support import OPTIONS, path
 from tests.service.local_server import LocalServer, link_of, open_raw_connection, read_until_closed
 from tests.support.certs import Certs
+from tests.support.waiting import until
 
 
 class IdentityServer(LocalServer):

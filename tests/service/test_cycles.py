@@ -20,9 +20,9 @@ from kvstore.net.http2.serving import ServerConnection
 from kvstore.service.kv.plain_watch import WatchCalls
 from kvstore.service.rpc.handlers import KV, service_methods
 from tests.client.fake_cluster import running
-from tests.net.http2.support import until
 from tests.service.local_server import LocalServer, link_of
 from tests.support.certs import Certs
+from tests.support.waiting import until
 
 KINDS = (ServerConnection, ServedCall, WatchRun, FeedSubscription, FeedSubscriber)
 

@@ -21,9 +21,10 @@ from kvstore.net.http2 import frames, serving
 from kvstore.net.http2.frames import FrameType
 from kvstore.net.status import CallFailed
 from kvstore.service import server
-from tests.net.http2.support import SETTINGS, frames_of, path, until
+from tests.net.http2.support import SETTINGS, frames_of, path
 from tests.service.local_server import LocalServer, link_of, open_raw_connection, read_until_closed
 from tests.support.ipv6 import needs_ipv6
+from tests.support.waiting import until
 
 SERVING = health_pb2.HealthCheckResponse.SERVING
 NOT_SERVING = health_pb2.HealthCheckResponse.NOT_SERVING

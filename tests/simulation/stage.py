@@ -24,7 +24,7 @@ from kvstore.proof.simulation.runtime.process_loop import unraisable_errors_igno
 from kvstore.proof.simulation.runtime.trace import RunTrace
 from kvstore.replica.replica import Replica
 from kvstore.security.login import NO_LOGIN, Login
-from tests.simulation.test_smooth_moves import PARTITIONS, a_cluster
+from tests.simulation.clusters import PARTITIONS, a_cluster
 
 T = TypeVar("T")
 

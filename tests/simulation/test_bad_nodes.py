@@ -10,8 +10,8 @@ import pytest
 from kvstore import KVStoreError
 from kvstore.client.admin.health import summarize_health
 from kvstore.proof.simulation.node import SimulatedNode
+from tests.simulation.clusters import PARTITIONS
 from tests.simulation.stage import Program, Stage, a_stage, key_in
-from tests.simulation.test_smooth_moves import PARTITIONS
 
 
 def leads(node: SimulatedNode) -> int:

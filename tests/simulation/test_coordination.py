@@ -9,7 +9,7 @@ from kvstore.client.lock.lock import Lock
 from kvstore.client.lock.registration import Registration
 from kvstore.codec.change import Fence
 from kvstore.proof.simulation.campaign import Task, run_task
-from tests.simulation.test_seeds import run_without_failure
+from tests.simulation.seeds import run_without_failure
 
 
 def fences_are_never_too_old(patch: pytest.MonkeyPatch) -> None:

@@ -24,9 +24,9 @@ from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.operations.arguments import TIMEOUT_S_MAX
 from kvstore.replica.reads.intent_reads import IntentReads
 from kvstore.replica.reads.write_pauses import WritePauses
+from tests.simulation.clusters import PARTITIONS
 from tests.simulation.stage import a_stage, replica_of
 from tests.simulation.test_mixed import WITHOUT_FAULTS, reports
-from tests.simulation.test_smooth_moves import PARTITIONS
 from tests.support.usage import ignores_usage_warnings
 
 PIECE_KEYS = 4

@@ -14,7 +14,7 @@ from kvstore.proof.simulation.faults.context import links_between
 from kvstore.proof.simulation.runtime.kernel import NS_PER_S, Kernel
 from kvstore.proof.simulation.runtime.machine import SimulatedMachine
 from kvstore.proof.simulation.runtime.trace import RunTrace
-from tests.simulation.test_smooth_moves import a_cluster
+from tests.simulation.clusters import a_cluster
 
 KEY = "key"
 

@@ -4,17 +4,11 @@ from __future__ import annotations
 
 import pytest
 
-from kvstore.proof.simulation.campaign import Task, run_task
-from kvstore.proof.simulation.runtime.trace import SeedReport
+from kvstore.proof.simulation.campaign import Task
+from tests.simulation.seeds import run_without_failure
 
 # Quick ones. test_profiles.py has more, and `make simulate` runs thousands.
 SEEDS = [("everything", 0), ("everything", 1), ("elastic", 1)]
-
-
-def run_without_failure(task: Task) -> SeedReport:
-    report = run_task(task)
-    assert report.failure is None, f"{report.failure.invariant}: {report.failure.detail}"
-    return report
 
 
 @pytest.mark.parametrize(("profile", "seed"), SEEDS)

@@ -12,6 +12,7 @@ from kvstore import KVStoreError, TransactionConflict
 from kvstore.client.txn import pieces
 from kvstore.codec.command import OperationKind
 from kvstore.control import intent_resolver
+from tests.simulation.clusters import PARTITIONS
 from tests.simulation.stage import _Gate, a_stage, key_in, replica_of
 from tests.simulation.test_large_transactions import (
     COMMIT,
@@ -26,7 +27,6 @@ from tests.simulation.test_large_transactions import (
     values,
     with_old_values,
 )
-from tests.simulation.test_smooth_moves import PARTITIONS
 
 
 @pytest.fixture

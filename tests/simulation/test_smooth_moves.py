@@ -6,61 +6,23 @@ Simulated processors are free, so this measures only how long nodes wait for eac
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
 from itertools import count
-from pathlib import Path
 from typing import Final
 
 import pytest
 
 from kvstore.client import AsyncClient
-from kvstore.node.settings.settings import NodeSettings
 from kvstore.proof.simulation.cluster import SimulatedCluster
-from kvstore.proof.simulation.config import PORT, ClientLoad, RunConfig, node_names
 from kvstore.proof.simulation.node import SimulatedNode
 from kvstore.proof.simulation.runtime.kernel import NS_PER_S, Kernel
 from kvstore.proof.simulation.runtime.machine import SimulatedMachine
-from kvstore.proof.simulation.runtime.network import NetworkConditions
 from kvstore.proof.simulation.runtime.trace import RunTrace
+from tests.simulation.clusters import PARTITIONS, a_cluster
 
-PARTITIONS = 4
-DISK_S = 0.002
 WRITE_S_MAX = 0.2
 """A third of the shortest election timeout. A write that meets the few milliseconds in which a
 leader hands over finds no leader, and backs off for up to about 0.1 s."""
 MOVED_S_MAX = 30.0
-
-
-def a_cluster(
-    kernel: Kernel, rates: Mapping[str, float] | None = None, nodes: int = 3, **more: object
-) -> SimulatedCluster:
-    """Returns `nodes` nodes with default settings, overridden by `more`, and these clock `rates`.
-
-    Their logs are compacted early, so that moves need snapshots.
-    """
-    names = node_names(nodes)
-    fields: dict[str, object] = {
-        name: field.default for name, field in NodeSettings.model_fields.items()
-    } | {
-        "initial_nodes": {name: f"{name}:{PORT}" for name in names},
-        "data_dir": Path("/data"),
-        "partitions": PARTITIONS,
-        "commit_log_segment_bytes": 1 << 14,
-        "commit_log_kept_segments": 0,
-        "disk_reserve_bytes": 0,
-        **more,
-    }
-    settings = {
-        name: NodeSettings.model_construct(
-            None, **fields | {"node_id": name, "listen": f"{name}:{PORT}"}
-        )
-        for name in names
-    }
-    no_load = ClientLoad(0, 0, 1, 1.0, 1.0, 0, 0.0, 0.0, 1)
-    shape = RunConfig(
-        len(names), settings, NetworkConditions(), DISK_S, no_load, 0.0, dict(rates or {})
-    )
-    return SimulatedCluster(kernel, shape, ())
 
 
 class Writer(SimulatedMachine):

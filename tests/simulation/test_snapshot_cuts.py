@@ -8,7 +8,7 @@ import pytest
 
 from kvstore.proof.simulation.campaign import Task
 from kvstore.proof.simulation.faults.snapshot_cuts import INTERRUPTION_KINDS
-from tests.simulation.test_seeds import run_without_failure
+from tests.simulation.seeds import run_without_failure
 
 
 @pytest.mark.chaos

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvstore.proof.simulation.campaign import Task
-from tests.simulation.test_seeds import run_without_failure
+from tests.simulation.seeds import run_without_failure
 
 SEEDS = {"blocked route": 2, "thin links": 7}
 

@@ -16,9 +16,9 @@ from kvstore import AsyncClient, Increment
 from kvstore.client.snapshot.views import SnapshotViews
 from kvstore.redis.server.gateway import GatewaySettings, RedisGateway
 from tests.redis.server.conftest import Peer
+from tests.simulation.clusters import PARTITIONS
 from tests.simulation.snapshots.steps import PAUSE, read_snapshot
 from tests.simulation.stage import Program, Stage, a_stage, key_in, replica_of
-from tests.simulation.test_smooth_moves import PARTITIONS
 
 ZONES = {"n1": "a", "n2": "b", "n3": "c"}
 ROUND_TRIP_S = 0.08

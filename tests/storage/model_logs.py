@@ -26,7 +26,7 @@ from kvstore.codec.transaction import (
     number_operand,
 )
 from tests.storage import model
-from tests.storage.apply.test_changes import operations
+from tests.storage.apply.partition import operations
 
 KEYS = [b"a", b"b", b"c", b"d"]
 LOCKS = [b"lock", b"lock", b"lock", b"other lock"]

@@ -24,8 +24,8 @@ from tests.client.fake_cluster import (
     FakeNode,
     FakePartition,
     honest_backup,
-    until,
 )
+from tests.support.waiting import until
 
 Chunks = list[admin_pb2.BackupChunk]
 

@@ -17,7 +17,8 @@ from kvstore.client.watch.feed import WAIT_MS
 from kvstore.errors import ClientClosed, InvalidArgument
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from tests.client.background import BackgroundCluster
-from tests.client.fake_cluster import Context, FakeCluster, FakeNode, cut_off, honest_events, until
+from tests.client.fake_cluster import Context, FakeCluster, FakeNode, cut_off, honest_events
+from tests.support.waiting import until
 
 SESSION = Consistency.SESSION
 

@@ -21,8 +21,9 @@ from kvstore.errors import (
     Unavailable,
 )
 from tests.client import fake_cluster as fake
-from tests.client.fake_cluster import CLUSTER_ID, FakeCluster, dispatcher_of, until
+from tests.client.fake_cluster import CLUSTER_ID, FakeCluster, dispatcher_of
 from tests.client.memory_world import CallFault, World
+from tests.support.waiting import until
 
 KEY = b"key"
 

@@ -22,7 +22,8 @@ from kvstore.errors import (
 )
 from kvstore.generated.kvstore.v1 import kv_pb2
 from tests.client import fake_cluster as fake
-from tests.client.fake_cluster import FakeCluster, until
+from tests.client.fake_cluster import FakeCluster
+from tests.support.waiting import until
 
 KEYS = [b"key-%03d" % number for number in range(400)]
 

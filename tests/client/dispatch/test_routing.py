@@ -17,7 +17,8 @@ from kvstore.errors import Unavailable
 from kvstore.generated.kvstore.v1 import kv_pb2, map_pb2
 from kvstore.net.wire.map import map_to_wire
 from tests.client import fake_cluster as fake
-from tests.client.fake_cluster import FakeCluster, Fault, dispatcher_of, until
+from tests.client.fake_cluster import FakeCluster, Fault, dispatcher_of
+from tests.support.waiting import until
 
 # --- the first map
 

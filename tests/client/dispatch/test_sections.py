@@ -14,7 +14,8 @@ from kvstore.codec.limits import Limits
 from kvstore.codec.record import Record
 from kvstore.errors import InvalidArgument, Outcome
 from tests.client.background import BackgroundCluster
-from tests.client.fake_cluster import FakeCluster, dispatcher_of, running, until
+from tests.client.fake_cluster import FakeCluster, dispatcher_of, running
+from tests.support.waiting import until
 
 
 async def test_get_returns_the_value_that_was_put(kv: AsyncClient) -> None:

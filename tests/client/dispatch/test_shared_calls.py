@@ -9,8 +9,9 @@ import pytest
 from kvstore.client import AsyncClient
 from kvstore.errors import OutcomeUnknown
 from tests.client import fake_cluster as fake
-from tests.client.fake_cluster import FakeCluster, until
+from tests.client.fake_cluster import FakeCluster
 from tests.support.turns import settled
+from tests.support.waiting import until
 
 
 @pytest.mark.usefixtures("patient")

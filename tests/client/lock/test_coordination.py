@@ -26,10 +26,11 @@ from kvstore.errors import (
 from kvstore.generated.kvstore.v1 import kv_pb2
 from tests.client import fake_cluster as fake
 from tests.client.background import BackgroundCluster
-from tests.client.fake_cluster import FakeCluster, until
+from tests.client.fake_cluster import FakeCluster
 from tests.client.lock.test_lock import expire
 from tests.client.lock.test_lock_queue import queue_entries
 from tests.support.usage import ignores_usage_warnings
+from tests.support.waiting import until
 
 NAME = "{jobs}leader"
 KEY = b"service/web/1"

@@ -25,8 +25,9 @@ from kvstore.errors import (
 from kvstore.generated.kvstore.v1 import kv_pb2
 from kvstore.system.boot_time import boot_time
 from tests.client import fake_cluster as fake
-from tests.client.fake_cluster import FakeCluster, until
+from tests.client.fake_cluster import FakeCluster
 from tests.support.usage import ignores_usage_warnings
+from tests.support.waiting import until
 
 NAME = b"nightly"
 

@@ -10,7 +10,8 @@ import pytest
 
 from kvstore import AsyncClient, ScanExpired
 from kvstore.client.scan.scan import KEEP_ALIVE_AFTER_S
-from tests.client.fake_cluster import FakeCluster, dispatcher_of, until
+from tests.client.fake_cluster import FakeCluster, dispatcher_of
+from tests.support.waiting import until
 
 KEYS = [b"%03d" % number for number in range(100)]
 IDLE_STEPS_MAX = 6

@@ -20,7 +20,8 @@ from kvstore.codec.scan import ViewAction
 from kvstore.errors import InvalidArgument, OutcomeUnknown, ScanExpired, Unavailable
 from kvstore.generated.kvstore.v1 import kv_pb2
 from tests.client import fake_cluster as fake
-from tests.client.fake_cluster import FakeCluster, dispatcher_of, until
+from tests.client.fake_cluster import FakeCluster, dispatcher_of
+from tests.support.waiting import until
 
 Entries = dict[bytes, bytes]
 

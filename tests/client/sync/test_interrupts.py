@@ -22,8 +22,9 @@ from kvstore.client.sync import handover
 from kvstore.client.sync.blocking_calls import WARM_UP_CALLS
 from tests.client import fake_cluster as fake
 from tests.client.background import BackgroundCluster
-from tests.client.fake_cluster import FakeCluster, until
+from tests.client.fake_cluster import FakeCluster
 from tests.support.usage import ignores_usage_warnings
+from tests.support.waiting import until
 
 pytestmark = [
     pytest.mark.filterwarnings("ignore:coroutine .* was never awaited"),

@@ -22,7 +22,8 @@ from kvstore.errors import (
 from kvstore.generated.kvstore.v1 import kv_pb2
 from kvstore.net.status import PUSHBACK_KEY, CallFailed, Code
 from tests.client import fake_cluster as fake
-from tests.client.fake_cluster import FakeCluster, FakeNode, until
+from tests.client.fake_cluster import FakeCluster, FakeNode
+from tests.support.waiting import until
 
 WRITE = kv_pb2.SECTION_KIND_WRITE
 DEFINITE = "definite"

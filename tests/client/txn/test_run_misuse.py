@@ -23,9 +23,10 @@ from kvstore.client import AsyncClient
 from kvstore.generated.kvstore.v1 import kv_pb2
 from tests.client import fake_cluster as fake
 from tests.client.background import BackgroundCluster
-from tests.client.fake_cluster import FakeCluster, until
+from tests.client.fake_cluster import FakeCluster
 from tests.client.memory_world import World
 from tests.support.usage import ignores_usage_warnings
+from tests.support.waiting import until
 
 
 @pytest.fixture

@@ -24,8 +24,9 @@ from kvstore.client.values import ByKey
 from kvstore.cluster.levels import LEVEL
 from kvstore.codec.tokens import decode_cursor, encode_cursor
 from kvstore.generated.kvstore.v1 import kv_pb2
-from tests.client.fake_cluster import every_section, until
+from tests.client.fake_cluster import every_section
 from tests.support.both_clients import run_program, with_both_clients
+from tests.support.waiting import until
 
 
 @pytest.fixture(params=with_both_clients.args[1])

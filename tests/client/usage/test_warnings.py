@@ -24,9 +24,9 @@ from kvstore import (
 )
 from kvstore.client.lock import campaign
 from kvstore.cluster.levels import LEVEL
-from tests.client.fake_cluster import until
 from tests.support.both_clients import run_program, with_both_clients
 from tests.support.usage import ignores_usage_warnings
+from tests.support.waiting import until
 
 TRAPS = []
 DATA = {b"{t}/a": b"1", b"{t}/b": b"2"}

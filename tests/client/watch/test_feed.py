@@ -17,8 +17,9 @@ from kvstore.client.watch import feed, poll
 from kvstore.client.watch.feeds import ClientFeeds
 from kvstore.client.watch.inbox import BYTES_MAX
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
-from tests.client.fake_cluster import FakeCluster, FakeNode, cut_off, until
+from tests.client.fake_cluster import FakeCluster, FakeNode, cut_off
 from tests.client.fake_events import RECORD_EVENTS, honest_events
+from tests.support.waiting import until
 
 
 def events_requests(cluster: FakeCluster) -> list[pb.EventsRequest]:

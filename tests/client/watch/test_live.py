@@ -14,10 +14,10 @@ from kvstore import (
     InvalidArgument,
     ResourceExhausted,
 )
-from tests.client.fake_cluster import until
 from tests.client.fake_events import honest_events
 from tests.client.lock.test_lock import expire
 from tests.support.both_clients import run_program, with_both_clients
+from tests.support.waiting import until
 
 
 def refuse_polls(cluster, code=grpc.StatusCode.UNAVAILABLE):

@@ -19,8 +19,9 @@ from kvstore.client.watch import initial_scan as snapshot
 from kvstore.client.watch.poll import WATCHES_DISABLED
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from tests.client.cache.test_near_cache import cached
-from tests.client.fake_cluster import FakeCluster, FakeNode, abort, until
+from tests.client.fake_cluster import FakeCluster, FakeNode, abort
 from tests.client.watch.test_feed import long_polls
+from tests.support.waiting import until
 
 KEY = b"{user}/ada"
 pytestmark = pytest.mark.timeout(60)

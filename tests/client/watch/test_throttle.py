@@ -13,9 +13,10 @@ from kvstore.client.watch.feed import WAIT_MS
 from kvstore.client.watch.feeds import ClientFeeds
 from kvstore.client.watch.poll import SUGGESTED_MS_MAX, TIMEOUT_MARGIN_S, PollThrottle
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
-from tests.client.fake_cluster import FakeCluster, FakeNode, dispatcher_of, until
+from tests.client.fake_cluster import FakeCluster, FakeNode, dispatcher_of
 from tests.client.fake_events import honest_events
 from tests.client.watch.test_feed import long_polls, values
+from tests.support.waiting import until
 
 SUGGESTED_MS = 30_000
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from typing import Any
 
@@ -34,13 +34,6 @@ SETTINGS = frames.settings(())
 GRPC = ((":method", "POST"), ("content-type", "application/grpc"))
 Frame = tuple[int, int, int, bytes]
 """Type, flags, stream, payload."""
-
-
-async def until(condition: Callable[[], object], within_s: float = 30) -> None:
-    async with asyncio.timeout(within_s):
-        while not condition():
-            await asyncio.sleep(0.002)
-    await asyncio.sleep(0)  # corked responses leave in the next turn of the event loop
 
 
 def with_prefix(message: bytes) -> bytes:

@@ -10,7 +10,8 @@ import pytest
 from kvstore.net.http2.calls import ClientConnection
 from kvstore.net.http2.dialer import Dialer
 from kvstore.net.status import CallFailed, Code
-from tests.net.http2.support import Service, grpcio_server, holds, path, until
+from tests.net.http2.support import Service, grpcio_server, holds, path
+from tests.support.waiting import until
 
 SIZES = (0, 1, 16 << 10, 1 << 20, 20 << 20)
 

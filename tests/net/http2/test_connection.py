@@ -22,9 +22,9 @@ from tests.net.http2.support import (
     of_kind,
     path,
     server_link,
-    until,
     with_prefix,
 )
+from tests.support.waiting import until
 
 
 async def test_the_client_preface_advertises_its_settings_and_the_direct_extension() -> None:

@@ -22,9 +22,9 @@ from tests.net.http2.support import (
     headers_frame,
     path,
     server_link,
-    until,
     with_prefix,
 )
+from tests.support.waiting import until
 
 
 def conversation() -> bytes:

@@ -12,9 +12,9 @@ from tests.net.http2.support import (
     Service,
     call_frames,
     server_link,
-    until,
     with_prefix,
 )
+from tests.support.waiting import until
 
 
 async def waiting_calls(count):

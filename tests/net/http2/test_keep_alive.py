@@ -18,9 +18,9 @@ from tests.net.http2.support import (
     headers_frame,
     path,
     server_link,
-    until,
     with_prefix,
 )
+from tests.support.waiting import until
 
 
 async def test_a_silent_peer_is_pinged_and_then_disconnected() -> None:

@@ -26,9 +26,9 @@ from tests.net.http2.support import (
     path,
     response_frames,
     server_link,
-    until,
     with_prefix,
 )
+from tests.support.waiting import until
 
 Header = tuple[str, str | bytes]
 

@@ -25,9 +25,9 @@ from tests.net.http2.support import (
     headers_frame,
     path,
     server_link,
-    until,
     with_prefix,
 )
+from tests.support.waiting import until
 
 SIZES = (0, 1, 16 << 10, 1 << 20, 20 << 20)
 Channel = Any

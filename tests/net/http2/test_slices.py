@@ -20,9 +20,9 @@ from tests.net.http2.support import (
     of_kind,
     path,
     server_link,
-    until,
     with_prefix,
 )
+from tests.support.waiting import until
 
 WIDE_OPEN = frames.settings(
     [(Setting.INITIAL_WINDOW_SIZE, 1 << 30), (Setting.MAX_FRAME_SIZE, frames.FRAME_BYTES_MAX)]

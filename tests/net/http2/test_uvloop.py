@@ -16,8 +16,9 @@ from kvstore.net.http2 import frames
 from kvstore.net.http2.calls import ClientConnection
 from kvstore.net.http2.frames import ErrorCode
 from kvstore.net.status import CallFailed, Code
-from tests.net.http2.support import SETTINGS, path, until
+from tests.net.http2.support import SETTINGS, path
 from tests.service.local_server import LocalServer, link_of, open_raw_connection
+from tests.support.waiting import until
 
 
 class ServerWithClient(LocalServer):

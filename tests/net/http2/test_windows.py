@@ -19,9 +19,9 @@ from tests.net.http2.support import (
     path,
     server_link,
     small_window,
-    until,
     with_prefix,
 )
+from tests.support.waiting import until
 
 
 async def test_blocked_data_is_sent_in_order_with_end_stream_on_the_last_frame() -> None:

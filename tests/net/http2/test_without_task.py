@@ -11,8 +11,9 @@ from kvstore.net.http2.frames import ErrorCode, FrameType
 from kvstore.net.http2.handler import Handler, PendingResponse
 from kvstore.net.http2.headers import decode
 from kvstore.net.status import CallFailed, Code
-from tests.net.http2.support import SETTINGS, call_frames, path, server_link, until, with_prefix
+from tests.net.http2.support import SETTINGS, call_frames, path, server_link, with_prefix
 from tests.support.turns import settled
+from tests.support.waiting import until
 
 
 class Service(PendingResponse):

@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-import asyncio
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator
 from pathlib import Path
 
 import pytest
@@ -13,6 +12,7 @@ from kvstore.client import AsyncClient
 from kvstore.client.admin.status import NodeStatus
 from kvstore.proof.chaos.local_target import LocalTarget
 from kvstore.proof.chaos.target import ClockMove, ClusterPart
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(120)]
 
@@ -28,12 +28,6 @@ async def target(tmp_path: Path) -> AsyncIterator[LocalTarget]:
         yield target
     finally:
         await target.close()
-
-
-async def until(condition: Callable[[], Awaitable[bool]]) -> None:
-    async with asyncio.timeout(WAIT_S):
-        while not await condition():
-            await asyncio.sleep(0.05)
 
 
 async def test_a_clock_jump_advances_timers_and_ttls_and_loses_no_other_data(
@@ -60,7 +54,7 @@ async def test_a_clock_jump_advances_timers_and_ttls_and_loses_no_other_data(
         assert await uptime_s("n2") > AHEAD_S
         assert await uptime_s("n3") < AHEAD_S
         # By the leader's clock the TTL has expired. Nothing else has changed.
-        await until(has_ended)
+        await until(has_ended, within_s=WAIT_S, every_s=0.05)
         assert await client.get(b"stays") == b"1"
         # The event loop's timers use the same clock, so the jump shows as loop lag.
         assert ((await status("n2")).loop_lag_ms_max or 0.0) > AHEAD_S * 1000 / 2
@@ -71,7 +65,7 @@ async def test_a_clock_jump_advances_timers_and_ttls_and_loses_no_other_data(
         async def has_gained() -> bool:
             return await uptime_s("n3") > 2 * (time.monotonic() - began_s)
 
-        await until(has_gained)
+        await until(has_gained, within_s=WAIT_S, every_s=0.05)
         assert AHEAD_S < await uptime_s("n2") < AHEAD_S + 2 * WAIT_S
         await client.put(b"stays", b"2")
         assert await client.get(b"stays", consistency="session") == b"2"

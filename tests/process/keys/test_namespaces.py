@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
-from collections.abc import Awaitable, Callable
 from pathlib import Path
 
 import pytest
@@ -16,6 +14,7 @@ from kvstore.proof.chaos.local_target import LocalTarget
 from kvstore.proof.chaos.mesh import both_ways
 from kvstore.proof.chaos.target import ClusterPart
 from kvstore.proof.chaos.watcher import HealthCheck
+from tests.support.waiting import until
 
 WAIT_S = 60.0
 
@@ -43,12 +42,6 @@ def _where_they_can_be_made() -> None:
         pytest.skip(f"network namespaces: {lacking}")
 
 
-async def until(condition: Callable[[], Awaitable[bool]]) -> None:
-    async with asyncio.timeout(WAIT_S):
-        while not await condition():
-            await asyncio.sleep(0.05)
-
-
 def own_names() -> list[str]:
     """Returns the namespaces and links that this process has created."""
     found = [*commands.namespaces(), *commands.links()]
@@ -72,7 +65,7 @@ async def test_an_isolated_leader_loses_its_leaderships_and_recovers_after_heali
                 leaders = {group.leader for group in (await client.status()).partitions}
                 return leaders <= {"n1", "n3"}
 
-            await until(is_led_by_others)
+            await until(is_led_by_others, within_s=WAIT_S, every_s=0.05)
             for number in range(20):
                 await client.put(b"key/%d" % number, b"2")
             await client.put(b"key", b"2")
@@ -85,12 +78,12 @@ async def test_an_isolated_leader_loses_its_leaderships_and_recovers_after_heali
                 except KVStoreError:
                     return False
 
-            await until(is_whole)
+            await until(is_whole, within_s=WAIT_S, every_s=0.05)
             assert await client.get(b"key") == b"2"
             # The recorded process must be the node itself, not its namespace wrapper.
             await target.kill("n1")
             await target.start("n1")
-            await until(is_whole)
+            await until(is_whole, within_s=WAIT_S, every_s=0.05)
     finally:
         await target.close()
     assert own_names() == []

@@ -23,6 +23,7 @@ from kvstore.replica.snapshot.receiver import SnapshotReceiver
 from kvstore.system.machine import COMPILED, installed_build
 from kvstore.system.real import SystemClock
 from tests.support.turns import settled
+from tests.support.waiting import until
 
 pytestmark = [
     pytest.mark.process,
@@ -63,9 +64,7 @@ class Cluster:
         self.nodes.append(await Node.start(settings, dependencies))
 
     async def until(self, condition: Callable[[], object]) -> None:
-        async with asyncio.timeout(SETTLED_S_MAX):
-            while not condition():
-                await asyncio.sleep(0.05)
+        await until(condition, within_s=SETTLED_S_MAX, every_s=0.05)
 
     @property
     def map(self) -> ClusterMap:

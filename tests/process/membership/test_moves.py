@@ -20,6 +20,7 @@ from kvstore.node.process import real_dependencies
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.system.real import SystemClock
 from tests.support.turns import settled
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
 
@@ -57,9 +58,7 @@ class Cluster:
         self.nodes[name] = await Node.start(self._settings[name], dependencies)
 
     async def until(self, condition: Callable[[], object]) -> None:
-        async with asyncio.timeout(TIMEOUT_S):
-            while not condition():
-                await asyncio.sleep(0.02)
+        await until(condition, within_s=TIMEOUT_S, every_s=0.02)
 
     @property
     def map(self) -> ClusterMap | None:

@@ -17,6 +17,7 @@ from kvstore.node.datadir.damage_mark import DAMAGED_NAME
 from kvstore.node.datadir.directory_layout import SET_ASIDE_FOLDER
 from tests.support.damage import last_batch
 from tests.support.registers import Workload
+from tests.support.waiting import until
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
 
@@ -34,19 +35,17 @@ async def replica_of(client: AsyncClient, node: str) -> int:
     return next(each.replica for each in status.nodes if each.node_id == node)
 
 
-async def until(condition: Callable[[], bool], within_s: float = 60.0) -> None:
-    async with asyncio.timeout(within_s):
-        while not condition():
-            await asyncio.sleep(0.1)
-
-
 async def all_incarnations_are_recorded(cluster: LocalCluster) -> None:
     """Waits until all nodes have persisted all incarnations.
 
     Until then, a wiped node cannot be detected (docs/operate/running-nodes.md).
     """
     logged = re.compile(r"incarnations are on stable storage.*\[1, 2, 3\]")
-    await until(lambda: all(logged.search(cluster.logs(node)) for node in cluster.node_ids))
+    await until(
+        lambda: all(logged.search(cluster.logs(node)) for node in cluster.node_ids),
+        within_s=60,
+        every_s=0.1,
+    )
 
 
 async def serves_without(cluster: LocalCluster, away: str, load: Workload) -> None:
@@ -165,7 +164,9 @@ async def test_a_damaged_node_rebuilds_itself_and_nothing_is_lost(
                 assert await client.get(key) == value
             logged = cluster.logs("n2")
             assert "this node's data are damaged and will not be used" in logged
-            await until(lambda: "a new incarnation begins" in cluster.logs("n2"))
+            await until(
+                lambda: "a new incarnation begins" in cluster.logs("n2"), within_s=60, every_s=0.1
+            )
             assert (data / SET_ASIDE_FOLDER / "log").exists()
             assert not (data / DAMAGED_NAME).exists()
             await asyncio.to_thread(cluster.wait_ready)

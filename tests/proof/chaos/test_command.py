@@ -8,8 +8,7 @@ import re
 import signal
 import subprocess
 import sys
-import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
@@ -20,6 +19,7 @@ from kvstore.local import LocalCluster
 from kvstore.local.processes import ProcessIdentity, ProcessState, state_of
 from kvstore.local.state import read_state
 from tests.conftest import Command
+from tests.support.waiting import block_until
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
 
@@ -30,13 +30,6 @@ def events(folder: Path) -> list[dict[str, Any]]:
     path = folder / "events.jsonl"
     lines = path.read_text().splitlines() if path.exists() else []
     return [json.loads(line) for line in lines if line.endswith("}")]
-
-
-def until(condition: Callable[[], bool]) -> None:
-    deadline_s = time.monotonic() + WAIT_S
-    while not condition():
-        assert time.monotonic() < deadline_s
-        time.sleep(0.05)
 
 
 def test_kills_pauses_and_network_partitions_violate_no_guarantee(
@@ -114,7 +107,7 @@ def chaos_run_with_fault(
     )
     try:
         # events.jsonl is written to the disk once a second: the fault may be over by then.
-        until(lambda: any(each["event"] == "fault-begins" for each in events(report)))
+        block_until(lambda: any(each["event"] == "fault-begins" for each in events(report)))
         nodes = read_state(report / "cluster").nodes.values()
         yield run, [node.process for node in nodes if node.process is not None]
     finally:
@@ -143,10 +136,10 @@ def test_a_second_ctrl_c_exits_at_once_and_leaves_no_node_running(tmp_path: Path
     with chaos_run_with_fault(report) as (run, nodes):
         run.send_signal(signal.SIGINT)
         # Wait until the first signal is delivered, because pending signals are merged.
-        until(lambda: _is_delivered(run, signal.SIGINT))
+        block_until(lambda: _is_delivered(run, signal.SIGINT))
         run.send_signal(signal.SIGINT)
         assert run.wait(WAIT_S) == 130
-        until(lambda: all(state_of(node) is ProcessState.DOWN for node in nodes))
+        block_until(lambda: all(state_of(node) is ProcessState.DOWN for node in nodes))
     assert not (report / "report.html").exists()
 
 

@@ -4,20 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 
 import pytest
 
 from kvstore.proof.chaos import proxy
 from kvstore.proof.chaos.mesh import CLIENTS, ProxyMesh
+from tests.support.waiting import until
 
 NODES = ("a", "b", "c")
-
-
-async def until(condition: Callable[[], bool]) -> None:
-    async with asyncio.timeout(20):
-        while not condition():
-            await asyncio.sleep(0.005)
 
 
 class Peer:

@@ -16,7 +16,7 @@ from kvstore.replica.reads.write_pauses import PAUSE_S_MAX
 from kvstore.replica.requests import ReadRequest, SectionStatus, SessionRead, StaleRead
 from tests.replica.participant import Participant, prepare
 from tests.replica.world import RAFT, TICK_S, stale_value_of, value_of
-from tests.storage.apply.test_changes import put
+from tests.storage.apply.partition import put
 from tests.storage.apply.test_pieces import piece
 
 PAGE = Scan(b"", None, limit=100, bytes_max=1 << 20)

@@ -16,7 +16,7 @@ from kvstore.replica.snapshot.reader import SnapshotChunkReader
 from kvstore.storage.engine.engine import Engine
 from kvstore.storage.engine.keys import replica_end, replica_prefix
 from kvstore.storage.engine.rocks_engine import RocksEngine
-from tests.storage.engine.test_engine import put_all
+from tests.storage.engine.contents import put_all
 
 GROUP = GroupId(7)
 CHUNK_BYTES = 64 << 10

@@ -20,7 +20,7 @@ from kvstore.replica.snapshot.writer import SnapshotChunkWriter
 from kvstore.storage.engine.engine import Engine
 from kvstore.storage.engine.keys import replica_end, replica_prefix
 from kvstore.storage.engine.rocks_engine import RocksEngine
-from tests.storage.engine.test_engine import put_all
+from tests.storage.engine.contents import put_all
 
 GROUP, STREAM = GroupId(7), 99
 SENT, RECEIVED = replica_prefix(GROUP, 0), replica_prefix(GROUP, 1)

@@ -22,7 +22,7 @@ from kvstore.replica.reads.read_server import KEYS_PER_READ, RESPONSE_BYTES_MAX
 from kvstore.service.kv.batch import BatchReply, response_of, submit_sections
 from kvstore.service.kv.kv_service import KVService
 from tests.replica.world import LONG_TICKS, TICK_MS, World
-from tests.service.kv.test_batches import context_of
+from tests.service.kv.contexts import context_of
 from tests.service.kv.test_quotas import Call
 
 LARGE = bytes(16 << 20)

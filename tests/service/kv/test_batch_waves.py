@@ -30,8 +30,8 @@ from kvstore.security.access import Access, Rights, Role, User
 from kvstore.service.kv.batch import BatchReply, submit_sections
 from kvstore.service.kv.batch_waves import WaveSubmitter
 from tests.replica.world import LONG_TICKS, World
+from tests.service.kv.contexts import ME, context_of
 from tests.service.kv.test_batch_response_size import keys_of
-from tests.service.kv.test_batches import ME, context_of
 
 WRITE, READ, SCAN = pb.SECTION_KIND_WRITE, pb.SECTION_KIND_READ, pb.SECTION_KIND_SCAN
 PAGE = encode_scan(Scan(b"", None, 0, 1000))

@@ -8,8 +8,7 @@ from typing import cast
 import pytest
 
 from kvstore.client import AsyncClient
-from kvstore.cluster.ids import NodeId, PartitionId, ReplicaId
-from kvstore.cluster.levels import LEVEL
+from kvstore.cluster.ids import PartitionId
 from kvstore.codec.byteslist import encode_list
 from kvstore.codec.command import OperationKind, encode_command
 from kvstore.codec.read_level import encode_level_read, split_bound, with_bound
@@ -17,29 +16,12 @@ from kvstore.codec.scan import Scan, ViewAction, decode_page, encode_scan
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.net.status import CallFailed, Code
 from kvstore.replica.admission import AdmissionLimits
-from kvstore.replica.log.times import TickTimes
 from kvstore.replica.requests import SectionStatus
 from kvstore.service.kv.batch import BatchReply, response_of, submit_sections
 from kvstore.service.kv.kv_service import KVService
-from kvstore.service.node_context import NodeContext
 from kvstore.service.rpc.handlers import Context, with_error_status
 from tests.replica.world import LONG_TICKS, World
-
-ME = ReplicaId(1)
-KEY = b"key"
-
-
-class Call:
-    """The parts of a gRPC context that the handlers use."""
-
-    def __init__(self, peer: str = "[::1]:1") -> None:
-        self._peer = peer
-
-    def peer(self) -> str:
-        return self._peer
-
-    def time_remaining(self) -> float:
-        return 30.0
+from tests.service.kv.contexts import KEY, ME, Call, context_of
 
 
 @pytest.fixture
@@ -48,24 +30,6 @@ def world() -> World:
     world = World(size=1)
     world.until(world.serves)
     return world
-
-
-def context_of(world: World) -> NodeContext:
-    return NodeContext(
-        host=world.members[ME].host,
-        node_id=NodeId("n1"),
-        me=ME,
-        version="1",
-        level=LEVEL,
-        uptime_s=lambda: 0.0,
-        log_bytes=lambda: 0,
-        tick_ms=50,
-        loop_lag=TickTimes(1),
-        round_times=TickTimes(1),
-        slowest_log_write_s=lambda: 0.0,
-        unfit_reason=lambda: "",
-        rebuilds=lambda: 0,
-    )
 
 
 def write_to(partition: PartitionId) -> pb.BatchRequest:

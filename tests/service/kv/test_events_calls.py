@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
 from typing import Any, cast
 
 import pytest
@@ -25,7 +24,8 @@ from kvstore.service.kv import events
 from kvstore.service.kv.kv_service import KVService
 from kvstore.service.rpc.handlers import Context
 from tests.replica.world import World
-from tests.service.kv.test_batches import KEY, ME, Call, context_of
+from tests.service.kv.contexts import KEY, ME, Call, context_of
+from tests.support.waiting import until
 
 OK = pb.PartitionEvents.STATUS_OK
 
@@ -71,12 +71,6 @@ class Node:
 @pytest.fixture
 def node() -> Node:
     return Node()
-
-
-async def until(condition: Callable[[], bool]) -> None:
-    async with asyncio.timeout(30):
-        while not condition():
-            await asyncio.sleep(0)
 
 
 async def test_a_call_waits_for_the_first_event(node: Node) -> None:

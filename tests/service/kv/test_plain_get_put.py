@@ -21,8 +21,8 @@ from kvstore.service.kv.plain_get_put import GetPutCalls
 from kvstore.service.kv.quotas import SMALL_BYTES, ResponseQuota
 from kvstore.service.rpc.handlers import KV, service_methods, with_begin_hooks
 from tests.client.fake_cluster import dispatcher_of, every_section, hang, running
-from tests.net.http2.support import until
 from tests.service.local_server import LocalServer, link_of
+from tests.support.waiting import until
 
 
 class CountedCalls(PlainCalls):

@@ -19,8 +19,9 @@ from kvstore.service.kv.plain_watch import WatchCalls
 from kvstore.service.kv.watch_quotas import UnreadMessages
 from kvstore.service.rpc.handlers import KV, service_methods
 from tests.client.fake_cluster import CLUSTER_ID, running
-from tests.net.http2.support import OPTIONS, until
+from tests.net.http2.support import OPTIONS
 from tests.service.local_server import LocalServer
+from tests.support.waiting import until
 
 PUT, DELETE = pb.KeyChange.KIND_PUT, pb.KeyChange.KIND_DELETE
 

@@ -20,8 +20,9 @@ from kvstore.service.auth.caller_context import CALLER_CONTEXT, CallerContext
 from kvstore.service.kv.batch import BatchReply
 from kvstore.service.kv.quotas import ResponseQuota
 from kvstore.service.rpc.handlers import Context, with_error_status
-from tests.net.http2.support import Service, call_frames, frames_of, server_link, until
+from tests.net.http2.support import Service, call_frames, frames_of, server_link
 from tests.service.local_server import LocalServer, link_of
+from tests.support.waiting import until
 
 MIB = 1 << 20
 

@@ -14,7 +14,7 @@ from kvstore.service.kv import plain_watch, watch_read_ahead
 from kvstore.service.kv.plain_watch import WatchCalls
 from kvstore.service.kv.quotas import SMALL_BYTES
 from tests.client.fake_cluster import running
-from tests.net.http2.support import until
+from tests.support.waiting import until
 
 MIB = 1 << 20
 KEYS = [b"%02d" % number for number in range(12)]

@@ -26,6 +26,7 @@ from kvstore.service.rpc.handlers import PEER as PEER_SERVICE
 from kvstore.service.rpc.handlers import service_methods
 from kvstore.service.server import NodeServer
 from kvstore.system.environment import GroupMessage
+from tests.support.waiting import until
 
 ME, PEER = ReplicaId(1), ReplicaId(2)
 HANDSHAKE = PeerHandshake("cluster", 17, 0, "127.0.0.1:1")
@@ -96,18 +97,21 @@ def numbered(number: int) -> GroupMessage:
     return GroupId(1), TimeoutNow(ME, PEER, Term(number))
 
 
-async def until(condition: Callable[[], bool], again: Callable[[], None] | None = None) -> None:
-    async with asyncio.timeout(20):
-        while not condition():
-            if again is not None:
-                again()
-            await asyncio.sleep(0.01)
+async def send_until(condition: Callable[[], bool], send: Callable[[], object]) -> None:
+    """Sends again and again, because a transport drops what it cannot deliver."""
+
+    def holds_or_send() -> bool:
+        if not (holds := condition()):
+            send()
+        return holds
+
+    await until(holds_or_send, every_s=0.01)
 
 
 async def test_messages_arrive_whole_and_in_order(
     receiver: Receiver, transport: PeerTransport
 ) -> None:
-    await until(lambda: receiver.rounds > 0, lambda: transport.send(PEER, ()))
+    await send_until(lambda: receiver.rounds > 0, lambda: transport.send(PEER, ()))
     sent = [numbered(number) for number in range(1, 500)]
     for first in range(0, len(sent), 7):
         transport.send(PEER, sent[first : first + 7])
@@ -128,7 +132,7 @@ async def test_a_peer_is_reached_by_the_route_that_is_given_for_its_address(
         peer_routes={elsewhere: receiver.address},
     )
     transport.set_peers({PEER: [elsewhere]})
-    await until(lambda: receiver.rounds > 0, lambda: transport.send(PEER, ()))
+    await send_until(lambda: receiver.rounds > 0, lambda: transport.send(PEER, ()))
     await transport.close()
 
 
@@ -163,11 +167,11 @@ async def test_the_traffic_to_a_peer_is_counted(
 async def test_the_transport_reconnects_to_a_restarted_peer(
     receiver: Receiver, transport: PeerTransport
 ) -> None:
-    await until(lambda: receiver.rounds > 0, lambda: transport.send(PEER, ()))
+    await send_until(lambda: receiver.rounds > 0, lambda: transport.send(PEER, ()))
     await receiver.stop()
     await receiver.start()
     before = receiver.rounds
-    await until(lambda: receiver.rounds > before + 1, lambda: transport.send(PEER, ()))
+    await send_until(lambda: receiver.rounds > before + 1, lambda: transport.send(PEER, ()))
     assert receiver.met == [ME] * 4  # once for each stream of each connection
 
 
@@ -176,10 +180,10 @@ async def test_a_rejected_handshake_is_retried(
 ) -> None:
     receiver.rejection = HandshakeRejection("another cluster")
     transport.send(PEER, [numbered(1)])
-    await until(lambda: receiver.refusals > 1, lambda: transport.send(PEER, [numbered(1)]))
+    await send_until(lambda: receiver.refusals > 1, lambda: transport.send(PEER, [numbered(1)]))
     assert receiver.messages == []
     receiver.rejection = None
-    await until(lambda: receiver.rounds > 0, lambda: transport.send(PEER, ()))
+    await send_until(lambda: receiver.rounds > 0, lambda: transport.send(PEER, ()))
 
 
 async def test_a_permanent_handshake_rejection_is_reported(receiver: Receiver) -> None:
@@ -188,7 +192,7 @@ async def test_a_permanent_handshake_rejection_is_reported(receiver: Receiver) -
     )
     reported: list[str] = []
     transport = transport_to(receiver.address, reported)
-    await until(lambda: bool(reported), lambda: transport.send(PEER, [numbered(1)]))
+    await send_until(lambda: bool(reported), lambda: transport.send(PEER, [numbered(1)]))
     assert reported[0] == "replica 1 is registered with another incarnation"
     assert receiver.messages == []
     await transport.close()
@@ -197,17 +201,17 @@ async def test_a_permanent_handshake_rejection_is_reported(receiver: Receiver) -
 async def test_an_open_stream_is_rejected_once_its_handshake_is_no_longer_valid(
     receiver: Receiver, transport: PeerTransport
 ) -> None:
-    await until(lambda: receiver.rounds > 0, lambda: transport.send(PEER, ()))
+    await send_until(lambda: receiver.rounds > 0, lambda: transport.send(PEER, ()))
     receiver.rejection = HandshakeRejection("replaced", is_permanent=True)
     receiver.version += 1
-    await until(lambda: receiver.refusals > 0, lambda: transport.send(PEER, [numbered(1)]))
+    await send_until(lambda: receiver.refusals > 0, lambda: transport.send(PEER, [numbered(1)]))
     assert receiver.messages == []
 
 
 async def test_links_follow_changes_of_the_peer_set(
     receiver: Receiver, transport: PeerTransport
 ) -> None:
-    await until(lambda: receiver.rounds > 0, lambda: transport.send(PEER, ()))
+    await send_until(lambda: receiver.rounds > 0, lambda: transport.send(PEER, ()))
     transport.set_peers({PEER: [receiver.address]})
     transport.send(PEER, [numbered(1)])
     await until(lambda: receiver.messages == [numbered(1)])
@@ -215,7 +219,7 @@ async def test_links_follow_changes_of_the_peer_set(
     transport.set_peers({})
     transport.send(PEER, [numbered(2)])  # dropped: the peer is unknown
     transport.set_peers({PEER: [receiver.address]})
-    await until(lambda: len(receiver.met) == 4, lambda: transport.send(PEER, ()))
+    await send_until(lambda: len(receiver.met) == 4, lambda: transport.send(PEER, ()))
     assert receiver.messages == [numbered(1)]
 
 
@@ -232,7 +236,7 @@ async def test_a_stream_that_the_peer_cancels_is_reopened() -> None:
     server = NodeServer(address)
     await server.start([service_methods(PEER_SERVICE, SimpleNamespace(rounds=rounds))])
     transport = transport_to(address)
-    await until(lambda: streams > 2, lambda: transport.send(PEER, [numbered(1)]))
+    await send_until(lambda: streams > 2, lambda: transport.send(PEER, [numbered(1)]))
     await transport.close()
     await server.stop(None)
 
@@ -240,7 +244,7 @@ async def test_a_stream_that_the_peer_cancels_is_reopened() -> None:
 async def test_messages_larger_than_a_round_are_sent_in_several(
     receiver: Receiver, transport: PeerTransport
 ) -> None:
-    await until(lambda: receiver.rounds > 0, lambda: transport.send(PEER, ()))
+    await send_until(lambda: receiver.rounds > 0, lambda: transport.send(PEER, ()))
     before = receiver.rounds
     size = 3 << 20
     for number in range(1, 6):
@@ -308,7 +312,9 @@ async def test_a_port_that_was_bound_but_never_served_is_released() -> None:
 async def test_a_large_message_is_reported_while_it_arrives(
     receiver: Receiver, transport: PeerTransport
 ) -> None:
-    await until(lambda: receiver.rounds == 2, lambda: receiver.rounds or transport.send(PEER, ()))
+    await send_until(
+        lambda: receiver.rounds == 2, lambda: receiver.rounds or transport.send(PEER, ())
+    )
     assert not receiver.arriving
     transport.send(PEER, [append_of(1 << 20)])
     await until(lambda: receiver.messages)

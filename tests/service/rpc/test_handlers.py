@@ -32,8 +32,8 @@ from kvstore.service.kv.plain_watch import WatchCalls
 from kvstore.service.kv.snapshots import SnapshotCalls
 from kvstore.service.peer.peer_service import PeerService
 from kvstore.service.rpc.handlers import ADMIN, KV, PEER, Context, time_left_s, with_error_status
-from tests.net.http2.support import until
 from tests.service.local_server import LocalServer, link_of
+from tests.support.waiting import until
 
 
 @pytest.mark.parametrize(
@@ -143,7 +143,7 @@ async def test_a_refused_request_is_freed_without_the_garbage_collector(
                 with pytest.raises((CallFailed, grpc.aio.AioRpcError)):
                     await call
             assert refusing.calls == 3
-            await until(lambda: not refusing.held, 5)
+            await until(lambda: not refusing.held, within_s=5)
         finally:
             gc.enable()
             await dialer.close()

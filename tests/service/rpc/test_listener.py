@@ -19,8 +19,9 @@ from kvstore.client.transport.retry import RetryVerdict, classify_error
 from kvstore.net.http2.dialer import Dialer
 from kvstore.net.status import CallFailed
 from kvstore.service.rpc import listener
-from tests.net.http2.support import path, until
+from tests.net.http2.support import path
 from tests.service.local_server import LocalServer, link_of
+from tests.support.waiting import until
 
 
 @pytest.fixture

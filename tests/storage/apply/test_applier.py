@@ -39,7 +39,7 @@ from tests.storage.commands import (
     log_entries,
     put,
 )
-from tests.storage.engine.test_engine import everything, put_all
+from tests.storage.engine.contents import everything, put_all
 
 GROUP = GroupId(1)
 GROUPS = [GroupId(1), GroupId(2), GroupId(300)]

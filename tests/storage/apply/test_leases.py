@@ -26,8 +26,8 @@ from kvstore.storage.apply import two_phase
 from kvstore.storage.state.partition_state import PartitionState
 from kvstore.storage.state.recovered import fast_forward_partition
 from tests.service.auth.test_key_checks import READ, allows
-from tests.storage.apply.test_changes import K, put
-from tests.storage.apply.test_two_phase import Participant, T, U
+from tests.storage.apply.participant import Participant, T, U
+from tests.storage.apply.partition import K, put
 
 RENEW, TIME_OUT = OperationKind.RENEW, OperationKind.TIME_OUT
 DONE, HELD, ABORTED = StepStatus.DONE, StepStatus.HELD, StepStatus.ABORTED

@@ -31,7 +31,7 @@ from kvstore.codec.watch.history import RetentionCommand, encode_retention
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
 from kvstore.storage.state.partition_state import PartitionState
 from tests.storage import model
-from tests.storage.apply.test_changes import operations
+from tests.storage.apply.partition import operations
 from tests.storage.apply.test_determinism import (
     GROUP,
     SESSIONS_MAX,

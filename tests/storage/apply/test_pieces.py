@@ -30,8 +30,8 @@ from kvstore.storage.state import intents
 from kvstore.storage.state.partition_state import PartitionState
 from kvstore.storage.state.recovered import fast_forward_partition
 from tests.service.auth.test_key_checks import BOTH, READ, allows
-from tests.storage.apply.test_changes import K, increment, operations, put
-from tests.storage.apply.test_two_phase import PRIMARY, Participant, T, U
+from tests.storage.apply.participant import PRIMARY, Participant, T, U
+from tests.storage.apply.partition import K, increment, operations, put
 
 PREPARE = OperationKind.PREPARE
 DONE, HELD, FULL = StepStatus.DONE, StepStatus.HELD, StepStatus.FULL

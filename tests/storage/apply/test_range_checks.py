@@ -13,8 +13,8 @@ from kvstore.codec.steps import Prepare, StepResult, StepStatus, decode_step_res
 from kvstore.codec.transaction import KEYS_END, Operations, PartitionTransaction, RangeCheck
 from kvstore.storage.apply import changes, range_checks, two_phase
 from kvstore.storage.state.partition_state import PartitionState
-from tests.storage.apply.test_changes import GROUP, K, Step, change, delete, expire, put
-from tests.storage.apply.test_two_phase import Participant, T, U
+from tests.storage.apply.participant import Participant, T, U
+from tests.storage.apply.partition import GROUP, K, Step, change, delete, expire, put
 
 DONE, CHANGED = StepStatus.DONE, StepStatus.CHANGED
 ALL = Scan(b"r/", b"r0", 0, 1 << 20)

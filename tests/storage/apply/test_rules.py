@@ -20,17 +20,8 @@ from kvstore.codec.transaction import Operations, PartitionTransaction
 from kvstore.storage.apply import changes
 from kvstore.storage.apply import two_phase as steps
 from kvstore.storage.state.intents import TxnStatuses
-from tests.storage.apply.test_changes import (
-    K,
-    Step,
-    change,
-    delete,
-    get,
-    increment,
-    operations,
-    put,
-)
-from tests.storage.apply.test_two_phase import Participant, T, U
+from tests.storage.apply.participant import Participant, T, U
+from tests.storage.apply.partition import K, Step, change, delete, get, increment, operations, put
 from tests.storage.commands import apply_commands
 
 LOCK = b"lock"

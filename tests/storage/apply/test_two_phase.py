@@ -6,31 +6,20 @@ from typing import Any
 
 import pytest
 
-from kvstore.codec.change import Action, ChangeStatus, Fence, decode_change_result
+from kvstore.codec.change import Action, ChangeStatus, Fence
 from kvstore.codec.command import OperationKind, RequestId, encode_command
 from kvstore.codec.record import decode_record
 from kvstore.codec.results import CommandOutcome, Refusal, decode_results
 from kvstore.codec.steps import (
-    Commit,
-    Prepare,
-    Resolve,
-    StepResult,
     StepStatus,
     TxnStatus,
     TxnStatusKind,
-    decode_step_result,
     decode_txn_status,
-    encode_abort,
-    encode_commit,
     encode_forget,
-    encode_prepare,
-    encode_resolve,
     public_txn_name,
 )
 from kvstore.codec.transaction import (
     Comparison,
-    Operations,
-    PartitionTransaction,
     Relation,
     Subject,
     number_operand,
@@ -39,77 +28,25 @@ from kvstore.codec.watch.events import decode_events
 from kvstore.codec.watch.history import RetentionCommand, encode_retention
 from kvstore.storage.apply import two_phase as steps
 from kvstore.storage.state.partition_state import PartitionState
-from tests.storage.apply.test_changes import (
+from tests.storage.apply.participant import Participant, T, U
+from tests.storage.apply.partition import (
     K,
-    Partition,
     Step,
     change,
     delete,
     expire,
     get,
     increment,
-    operations,
     put,
 )
 from tests.storage.commands import apply_commands
 
 STATUS = StepStatus
-T, U = b"T" * 16, b"U" * 16
-PRIMARY = b"home"
 
 
 def read(key: bytes, revision: int) -> Comparison:
     """Returns the comparison that `key` is still at the `revision` that a transaction read."""
     return Comparison(key, Subject.MOD_REVISION, Relation.EQUAL, number_operand(revision))
-
-
-class Participant(Partition):
-    """A partition that takes part in transactions over several."""
-
-    def __init__(self) -> None:
-        super().__init__()
-        self.do(put(K, b"old"))
-
-    def step(self, kind: OperationKind, argument: bytes, clock_ms: int | None = None) -> StepResult:
-        results = self.do((kind, K, argument), clock_ms=clock_ms)
-        assert results.extras is not None
-        assert results.extras[0] is not None
-        return decode_step_result(results.extras[0])
-
-    def prepare(
-        self,
-        *steps: Step,
-        name: bytes = T,
-        reads: tuple[Comparison, ...] = (),
-        clock_ms: int = 1000,
-    ) -> StepResult:
-        transaction = PartitionTransaction(reads, operations(*steps), Operations())
-        step = Prepare(name, 1000, PRIMARY, transaction)
-        return self.step(OperationKind.PREPARE, encode_prepare(step), clock_ms)
-
-    def commit(
-        self,
-        *steps: Step,
-        name: bytes = T,
-        ticket: int = 1 << 40,
-        reads: tuple[Comparison, ...] = (),
-        writes: int = 1,
-    ) -> StepResult:
-        transaction = PartitionTransaction(reads, operations(*steps), Operations())
-        step = Commit(name, ticket, writes, [7], [b"elsewhere"], transaction)
-        return self.step(OperationKind.COMMIT, encode_commit(step), 1000)
-
-    def resolve(self, intent: int, writes: int, name: bytes = T) -> StepResult:
-        return self.step(OperationKind.RESOLVE, encode_resolve(Resolve(name, intent, writes)))
-
-    def abort(self, name: bytes = T) -> StepResult:
-        return self.step(OperationKind.ABORT, encode_abort(name))
-
-    def status(self, *steps: Step) -> list[ChangeStatus | None]:
-        """Applies `steps` and returns their statuses; None stands for a successful put or
-        delete."""
-        extras = self.do(*steps).extras or [None] * len(steps)
-        return [None if extra is None else decode_change_result(extra).status for extra in extras]
 
 
 @pytest.fixture

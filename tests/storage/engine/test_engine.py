@@ -13,8 +13,7 @@ from kvstore.errors import InvariantViolation
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
 from kvstore.storage.engine.engine import Engine
 from kvstore.storage.engine.rocks_engine import RocksEngine
-
-HUGE = 1 << 40
+from tests.storage.engine.contents import HUGE, everything, put_all
 
 AWKWARD_KEYS = [
     b"",
@@ -36,19 +35,6 @@ changes = st.one_of(
     st.tuples(st.just("delete"), keys, st.just(b"")),
     st.tuples(st.just("range"), keys, keys),
 )
-
-
-def put_all(engine: Engine, pairs: dict[bytes, bytes]) -> None:
-    batch = engine.new_batch()
-    for key, value in pairs.items():
-        batch.put(key, value)
-    engine.write(batch)
-
-
-def everything(engine: Engine) -> dict[bytes, bytes]:
-    page = engine.scan(b"", None, limit=HUGE, bytes_max=HUGE)
-    assert not page.more
-    return dict(zip(page.keys, page.values, strict=True))
 
 
 def scan_keys(

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from kvstore.proof.simulation.runtime.memory_engine import MemoryEngine
-from tests.storage.engine.test_engine import everything, put_all
+from tests.storage.engine.contents import everything, put_all
 
 
 def test_a_crash_keeps_only_flushed_data() -> None:

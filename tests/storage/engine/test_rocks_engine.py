@@ -29,7 +29,7 @@ from kvstore.storage.engine.rocks_engine import BLOCK_CACHE_BYTES_DEFAULT, Rocks
 from kvstore.storage.engine.rocks_errors import operating_error
 from kvstore.storage.state.partition_state import PartitionState
 from tests.storage.commands import apply_commands
-from tests.storage.engine.test_engine import HUGE, everything, put_all
+from tests.storage.engine.contents import HUGE, everything, put_all
 from tests.support.limits import descriptors_left, limited
 
 PAIRS = {b"key-%06d" % number: os.urandom(100) for number in range(2000)}

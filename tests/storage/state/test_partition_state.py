@@ -17,7 +17,7 @@ from kvstore.storage.state.partition_state import PartitionState
 from kvstore.storage.state.partition_view import PAGE_BYTES_MAX, PAGE_KEYS_MAX
 from kvstore.storage.state.position import Generation, encode_generation
 from tests.storage.commands import keys
-from tests.storage.engine.test_engine import put_all
+from tests.storage.engine.contents import put_all
 
 GROUP = GroupId(5)
 U32_MAX = 2**32 - 1

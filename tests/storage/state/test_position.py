@@ -21,7 +21,7 @@ from kvstore.storage.state.position import (
     load_position,
     quarantine,
 )
-from tests.storage.engine.test_engine import put_all
+from tests.storage.engine.contents import put_all
 
 GROUP = GroupId(3)
 STATE = keyspace_prefix(GROUP, 0, Keyspace.STATE)

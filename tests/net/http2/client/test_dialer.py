@@ -16,15 +16,8 @@ from kvstore.net.http2.dialer import Dialer
 from kvstore.net.http2.frames import FrameType
 from kvstore.net.http2.serving import ServerConnection
 from kvstore.net.status import CallFailed
-from tests.net.http2.support import (
-    SETTINGS,
-    Service,
-    direct_server,
-    holds,
-    path,
-    until,
-    unused_port,
-)
+from tests.net.http2.support import SETTINGS, Service, direct_server, holds, path, unused_port
+from tests.support.waiting import until
 
 
 def dialer_to(

@@ -18,7 +18,8 @@ from kvstore.generated.kvstore.v1 import admin_pb2
 from kvstore.net.status import CallFailed, Code
 from kvstore.service.rpc.handlers import ADMIN, service_methods
 from kvstore.service.server import NodeServer
-from tests.net.http2.support import OPTIONS, grpcio_handler, until, unused_port
+from tests.net.http2.support import OPTIONS, grpcio_handler, unused_port
+from tests.support.waiting import until
 
 REQUEST = admin_pb2.StatusRequest()
 
