@@ -10,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from kvstore.cluster.levels import LEVEL
 from tests.kubernetes.namespace import (
     CHART,
     ROOT,
@@ -39,7 +40,7 @@ def released_chart(tmp_path: Path) -> Path:
     return tmp_path / "chart"
 
 
-def test_an_upgrade_under_load_loses_no_write_and_raises_the_level(released_chart: Path) -> None:
+def test_an_upgrade_under_load_loses_no_write_and_reaches_the_level(released_chart: Path) -> None:
     with temporary_namespace("RELEASED_IMAGE") as release:
 
         def level() -> int:
@@ -50,13 +51,12 @@ def test_an_upgrade_under_load_loses_no_write_and_raises_the_level(released_char
         release.wait_for_rollout()
         release.check_writes()
         assert release.redis("SET city Bremen") == ["+OK"]
-        level_before = level()
 
         release.helm("upgrade", **image_values(required("IMAGE")))
         release.wait_for_rollout()
         images = {pod["spec"]["containers"][0]["image"] for pod in release.pods().values()}
         assert images == {required("IMAGE")}
-        until(lambda: level() > level_before, "the feature level has risen")
+        until(lambda: level() == LEVEL, "the feature level is this release's")
         assert release.redis("STRLEN city") == [":6"]
         release.check_writes()
 
