@@ -1,4 +1,22 @@
-"""The connections of a client, one per address, and whether each is usable."""
+"""The connections of a client, one per address, and the route that each one takes.
+
+```
+                      an endpoint answers first
+   DirectRoute ─────────────────────────────────────▶ FallbackRoute
+     │    ▲    ◀─────────────────────────────────────    ▲    │
+     │    │       the node's address answers again       │    │
+     │    │                                              │    │
+     │    └─ the node's address ──┐  ┌─── an endpoint ───┘    │
+     │       carries full packets │  │    answers             │
+     └──────────────────────▶ RelayedRoute ◀──────────────────┘
+                     only a relay reaches the node
+```
+
+- While the route is not connected, `_choose_route` tries the node's address and the endpoints. If
+  none answers, the route is the direct one again.
+- A relay is sought beside that search, and when a connection falls silent.
+- Calls on a fallback route or a relayed one start `_retry_direct` every RETRY_DIRECT_S.
+"""
 
 from __future__ import annotations
 
@@ -52,6 +70,16 @@ def never_suspected(_address: str) -> bool:
     return False
 
 
+class DirectRoute:
+    """The route to the node's own address."""
+
+    def __init__(self, endpoint: str, channel: NodeChannel) -> None:
+        self.endpoint = endpoint
+        self.channel = channel
+        self.is_verified = False
+        """Whether the expected node was verified at this address. Needed for loopback only."""
+
+
 class NodeConnection:
     """The connection to one node, through a direct channel, a fallback route or a relay.
 
@@ -74,9 +102,8 @@ class NodeConnection:
         self._fallback_routes = fallback_routes
         self._direct = self._open_direct()
         self._relays = RelaySearch(address, relays, fallback_routes)
-        self._may_relay = self._direct.can_relay
-        self._fallback_route: FallbackRoute | None = None
-        """The fallback route or tunnel in use, or None for the direct channel."""
+        self._may_relay = self._direct.channel.can_relay
+        self._route: DirectRoute | FallbackRoute | RelayedRoute = self._direct
         self._route_search: asyncio.Task[None] | None = None
         self._relay_search: asyncio.Task[None] | None = None
         self._direct_retry: asyncio.Task[None] | None = None
@@ -84,41 +111,35 @@ class NodeConnection:
         self._tunnels: dict[NodeChannel, None] = {}
         self._is_closed = False
         self._retry_direct_at_s = 0.0
-        self._is_verified = False
-        """Whether the expected node was verified at this address. Needed for loopback only."""
 
     @property
     def advice(self) -> str:
         """A hint to append to the error message if the node cannot be reached."""
         if self._relays.refusal:
             return f"{self._failed_lookup}; {self._relays.refusal}"
-        if self.address in self._fallback_routes:
+        if self.address in self._fallback_routes.targets:
             return f"{self._failed_lookup}; no endpoint leads there either: give one that does"
         return self._failed_lookup
 
     @property
     def relay_channel(self) -> NodeChannel | None:
         """The channel on which this node can be asked to relay: one that is open, and no tunnel."""
-        route = self._fallback_route
-        if isinstance(route, RelayedRoute) or not self.is_ready():
-            return None
-        return self._direct if route is None else route.channel
+        is_usable = not isinstance(self._route, RelayedRoute) and self.is_ready()
+        return self._route.channel if is_usable else None
 
     @property
     def endpoint(self) -> str:
         """The address that reaches the node now: its own, or that of a fallback route."""
-        return self.address if self._fallback_route is None else self._fallback_route.endpoint
+        return self._route.endpoint
 
     def is_ready(self) -> bool:
-        """Returns whether a call would use an open connection. If not, starts connecting."""
+        """Returns whether a call would use an open connection, like `Channel.is_ready`."""
         return self._is_open() and not self._suspects(self.address)
 
     def is_down(self) -> bool:
         """Returns whether a connection attempt has just failed, or the node is suspected."""
-        is_lost = (
-            self._fallback_route is None and self._route_search is None and self._direct.is_down()
-        )
-        return is_lost or self._suspects(self.address)
+        is_settled = self._route is self._direct and self._route_search is None
+        return (is_settled and self._direct.channel.is_down()) or self._suspects(self.address)
 
     async def connected(self, timeout_s: float) -> bool:
         """Connects. Returns False as soon as an attempt fails, or after `timeout_s`."""
@@ -127,13 +148,12 @@ class NodeConnection:
         if self._has_other_routes:
             is_open = self._is_open() or await self._wait_for_route(timeout_s)
         else:
-            is_open = await self._direct.connected(timeout_s)
+            is_open = await self._direct.channel.connected(timeout_s)
         return is_open and not self._suspects(self.address)
 
     def peer_address(self) -> tuple[str, int] | None:
         """Returns the IP address and port of the route in use, or None if they are unknown."""
-        channel = self._direct if self._fallback_route is None else self._fallback_route.channel
-        return channel.peer_address()
+        return self._route.channel.peer_address()
 
     async def reachable_address(self, timeout_s: float) -> str:
         """Returns an address that reaches the node, for callers that open their own connection."""
@@ -148,29 +168,34 @@ class NodeConnection:
             for task in self._tasks:
                 task.cancel()
             await asyncio.wait(list(self._tasks))
-        for channel in (*self._tunnels, self._direct):
+        for channel in (*self._tunnels, self._direct.channel):
             await channel.close()
 
     def call(self, method: Method[Q, R], request: Q, timeout_s: float) -> Awaitable[R]:
         """Calls the node over whichever route reaches it. Raises CallFailed if the call fails."""
-        if self._has_other_routes and not self._is_open():
+        if not self._is_open() and self._has_other_routes:
             return self._reach_and_call(method, request, timeout_s)
-        return self._channel.call(method, request, timeout_s)
+        route = self._route
+        if isinstance(route, DirectRoute):
+            return route.channel.call(method, request, timeout_s)
+        self._start_direct_retry_if_due()
+        return route.call(method, request, timeout_s)
 
     async def _reach_and_call(self, method: Method[Q, R], request: Q, timeout_s: float) -> R:
         loop = asyncio.get_running_loop()
         end_s = loop.time() + timeout_s
-        if await self._wait_for_any_route(timeout_s):
-            channel = self._channel
-        elif self.address in self._fallback_routes:
+        is_open = await self._wait_for_any_route(timeout_s)
+        left_s = max(0.001, end_s - loop.time())
+        if is_open:
+            return await self.call(method, request, left_s)
+        if self.address in self._fallback_routes.targets:
             raise CallFailed(
                 Code.UNAVAILABLE,
                 f"no node answers at {self.address}{self._failed_lookup}, and no endpoint leads to"
                 " that node",
             )
-        else:
-            channel = self._direct  # which says why it fails, or is still connecting
-        return await channel.call(method, request, max(0.001, end_s - loop.time()))
+        # The direct channel says why it fails, or is still connecting.
+        return await self._direct.channel.call(method, request, left_s)
 
     def _start(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         task = asyncio.get_running_loop().create_task(work)
@@ -180,8 +205,8 @@ class NodeConnection:
 
     # --- direct and fallback routes
 
-    def _open_direct(self) -> NodeChannel:
-        return self._attached(adapted(self._open_channel(self.address)))
+    def _open_direct(self) -> DirectRoute:
+        return DirectRoute(self.address, self._attached(adapted(self._open_channel(self.address))))
 
     def _attached(self, channel: NodeChannel) -> NodeChannel:
         channel.attach(partial(self._on_silence, channel), self._fallback_routes.identities)
@@ -189,21 +214,14 @@ class NodeConnection:
 
     @property
     def _failed_lookup(self) -> str:
-        problem = self._direct.lookup_problem
+        problem = self._direct.channel.lookup_problem
         return f" ({problem})" if problem else ""
 
     @property
     def _has_other_routes(self) -> bool:
         # The address may have become an endpoint since the fallback route was found.
-        return not self._is_closed and (
-            self._may_relay
-            or self.address in self._fallback_routes
-            or self._fallback_route is not None
-        )
-
-    @property
-    def _channel(self) -> NodeChannel | FallbackRoute:
-        return self._direct if self._fallback_route is None else self._fallback_route
+        may_change = self._may_relay or self.address in self._fallback_routes.targets
+        return not self._is_closed and (may_change or self._route is not self._direct)
 
     @property
     def _may_be_wrong_host(self) -> bool:
@@ -212,18 +230,13 @@ class NodeConnection:
         If the user's endpoints differ from the addresses in the cluster map, the node may be on
         another machine, while its loopback address leads to the client's own machine.
         """
-        return self.address in self._fallback_routes and _LOOPBACK.match(self.address) is not None
+        return self.address in self._fallback_routes.targets and bool(_LOOPBACK.match(self.address))
 
     def _is_open(self) -> bool:
-        """Returns whether the route in use is connected. Periodically retries the direct route."""
-        if self._fallback_route is None:
-            return self._direct.is_ready() and (self._is_verified or not self._may_be_wrong_host)
-        loop = asyncio.get_running_loop()
-        if loop.time() >= self._retry_direct_at_s and not self._is_closed:
-            self._retry_direct_at_s = loop.time() + RETRY_DIRECT_S
-            if self._direct_retry is None or self._direct_retry.done():
-                self._direct_retry = self._start(self._retry_direct())
-        return self._fallback_route.is_ready()
+        route = self._route
+        if isinstance(route, DirectRoute):
+            return route.channel.is_ready() and (route.is_verified or not self._may_be_wrong_host)
+        return route.is_ready()
 
     async def _wait_for_route(self, timeout_s: float) -> bool:
         """Waits up to `timeout_s` for a route to the node, and returns whether one is open.
@@ -251,46 +264,53 @@ class NodeConnection:
         # Once fallback routes were needed, do not wait for a direct address again.
         head_start_s = 0.0 if self._fallback_routes.are_needed else HEAD_START_S
         attempts = [self._try_direct]
-        if self.address in self._fallback_routes:
+        if self.address in self._fallback_routes.targets:
             attempts.append(self._try_fallback)
         try:
             if not await any_succeeds(attempts, head_start_s):
-                self._use(None)
+                self._use(self._direct)
         finally:
             if self._route_search is asyncio.current_task():
                 self._route_search = None
 
-    def _use(self, route: FallbackRoute | None) -> None:
-        """Switches to `route`, or to the direct channel. A tunnel closes after its last call."""
-        before, self._fallback_route = self._fallback_route, route
+    def _use(self, route: DirectRoute | FallbackRoute) -> None:
+        """Switches to `route`. A tunnel closes after its last call."""
+        before, self._route = self._route, route
         self._retry_direct_at_s = asyncio.get_running_loop().time() + RETRY_DIRECT_S
         if isinstance(before, RelayedRoute):
             self._start(self._close_tunnel(before))
 
+    def _start_direct_retry_if_due(self) -> None:
+        now_s = asyncio.get_running_loop().time()
+        if now_s >= self._retry_direct_at_s and not self._is_closed:
+            self._retry_direct_at_s = now_s + RETRY_DIRECT_S
+            if self._direct_retry is None or self._direct_retry.done():
+                self._direct_retry = self._start(self._retry_direct())
+
     async def _retry_direct(self) -> None:
         """Leaves a fallback route or a tunnel, if a better route works again."""
-        if not isinstance(self._fallback_route, RelayedRoute):
+        channel = self._direct.channel
+        if not isinstance(self._route, RelayedRoute):
             await self._try_direct()
-        elif (
-            await carries_full_packets(self._direct, _CHECK_TIMEOUT_S) and await self._try_direct()
-        ):
+        elif await carries_full_packets(channel, _CHECK_TIMEOUT_S) and await self._try_direct():
             log.info("%s is reached directly again", self.address)
-        elif self.address in self._fallback_routes:
+        elif self.address in self._fallback_routes.targets:
             await self._try_fallback()
 
     async def _try_direct(self) -> bool:
         """Connects to the node's own address, and switches to it. Returns whether that worked."""
-        is_doubtful = self._fallback_routes.are_needed and self.address in self._fallback_routes
+        routes = self._fallback_routes
+        is_doubtful = routes.are_needed and self.address in routes.targets
         timeout_s = HEAD_START_S if is_doubtful else CONNECT_TIMEOUT_S
-        if not await self._direct.connected(timeout_s):
+        if not await self._direct.channel.connected(timeout_s):
             return False
         if self._may_be_wrong_host:
-            found = await self._fallback_routes.address_behind(self._direct)
-            self._is_verified = found == self.address
-            if not self._is_verified:
+            found = await routes.address_behind(self._direct.channel)
+            self._direct.is_verified = found == self.address
+            if not self._direct.is_verified:
                 return False
-        self._use(None)
-        self._fallback_routes.are_needed = False
+        self._use(self._direct)
+        routes.are_needed = False
         return True
 
     async def _try_fallback(self) -> bool:
@@ -307,9 +327,9 @@ class NodeConnection:
     async def _relay_unless_reached(self, route_search: asyncio.Task[None]) -> None:
         """Switches to a tunnel, unless `route_search` finds a route first."""
         await wait_unless_busy(route_search, RELAY_AFTER_S)
-        while self._direct.is_handshaking:
+        while self._direct.channel.is_handshaking:
             # The node or the client is busy, and a tunnel would add two more handshakes.
-            await self._direct.connected(CONNECT_TIMEOUT_S)
+            await self._direct.channel.connected(CONNECT_TIMEOUT_S)
         if (
             self._is_open()
             or self._suspects(self.address)
@@ -322,7 +342,7 @@ class NodeConnection:
         if self._route_search is not None:
             self._route_search.cancel()  # this wakes the callers that wait for a route
             self._route_search = None
-        self._use_tunnel(route, self._direct.problem or "it does not answer")
+        self._use_tunnel(route, self._direct.channel.problem or "it does not answer")
 
     def _on_silence(self, channel: NodeChannel, is_still_silent: Callable[[], bool]) -> None:
         if not self._is_closed and (self._relay_search is None or self._relay_search.done()):
@@ -335,8 +355,8 @@ class NodeConnection:
         loop = asyncio.get_running_loop()
         for _ in range(_SEARCHES_PER_SILENCE):
             await wait_unless_busy(loop.create_future(), RELAY_AFTER_S)
-            used, began_s = self._fallback_route, loop.time()
-            if not is_still_silent() or channel is not (used.channel if used else self._direct):
+            used, began_s = self._route, loop.time()
+            if not is_still_silent() or channel is not used.channel:
                 return
             route = await self._find_relay(used.relay_id if isinstance(used, RelayedRoute) else "")
             if route is not None or not channel.is_ready():
@@ -349,8 +369,8 @@ class NodeConnection:
             await self._close_tunnel(route)
             return
         self._use_tunnel(route, "its connection fell silent")
-        if channel is self._direct:
-            self._direct, self._is_verified = self._open_direct(), False
+        if channel is self._direct.channel:
+            self._direct = self._open_direct()
         await asyncio.shield(channel.close())  # its calls are repeated through the tunnel
 
     async def _find_relay(self, avoid: str = "") -> RelayedRoute | None:
@@ -406,7 +426,7 @@ class ConnectionPool:
 
     def may_need_fallback(self, address: str) -> bool:
         """Returns whether `address` may need a fallback route and has not been tried yet."""
-        return address in self.fallback_routes and address not in self._by_address
+        return address in self.fallback_routes.targets and address not in self._by_address
 
     async def keep_only(self, addresses: Collection[str]) -> None:
         """Closes the connections to all other addresses."""

@@ -126,7 +126,8 @@ class FallbackRoutes:
         self._cluster_id = ""
         self._addresses: dict[str, str] = {}
         """The addresses in the map, by node id."""
-        self._replaceable: frozenset[str] = frozenset()
+        self.targets: frozenset[str] = frozenset()
+        """The addresses in the map whose nodes may have a fallback route."""
         self._routes: dict[str, FallbackRoute] = {}
         """The open routes, by the node's address in the map."""
         self._lost: dict[str, Channel] = {}
@@ -139,10 +140,6 @@ class FallbackRoutes:
         self._is_closed = False
         self.are_needed = False
         """Whether the node reached most recently needed a fallback route."""
-
-    def __contains__(self, address: str) -> bool:
-        """Returns whether the node with the cluster map's `address` may have a fallback route."""
-        return address in self._replaceable
 
     def identities(self) -> list[int]:
         """Returns the identities that the nodes in the cluster map announce; none without a map."""
@@ -169,7 +166,7 @@ class FallbackRoutes:
         if _COMPOSE_FIRST.intersection(endpoints) and COMPOSE_ENDPOINTS[0] not in known:
             endpoints = dict.fromkeys((*endpoints, *COMPOSE_ENDPOINTS))
         self._endpoints = tuple(each for each in endpoints if each not in known)
-        self._replaceable = known if self._endpoints else frozenset()
+        self.targets = known if self._endpoints else frozenset()
 
     def open_route_to(self, address: str) -> FallbackRoute | None:
         """Returns the open route to the node with the cluster map's `address`, if one was found."""
