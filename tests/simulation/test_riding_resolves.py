@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from kvstore.client.dispatch.dispatcher import RIDE_S_MAX
+from kvstore.client.txn.riders import RIDE_S_MAX
 from tests.simulation.stage import a_stage, key_in
 from tests.simulation.test_large_transactions import (
     PREPARE,

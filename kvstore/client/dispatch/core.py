@@ -116,6 +116,7 @@ class ClientCore:
         self.cleanups: set[Task[None]] = set()
         """Tasks that outlive their call, and that `close` gives time to finish."""
         self._after_callers = after_callers
+        self.has_threads = after_callers is not None
         self._survives_forks = survives_forks
         self._is_inherited = False
         """True in a forked child whose connections belong to the parent."""

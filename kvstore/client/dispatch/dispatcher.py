@@ -16,7 +16,7 @@ import math
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from random import Random
-from typing import Any, Final
+from typing import Any, Final, Protocol
 
 from kvstore.client.consistency import Receipt, ReceiptFuture
 from kvstore.client.dispatch.deadlines import EXTEND_EVERY_S, DeadlineTimer, timeouts_until
@@ -50,7 +50,6 @@ from kvstore.client.transport.retry import (
 from kvstore.cluster import levels
 from kvstore.cluster.ids import PartitionId, ReplicaId
 from kvstore.cluster.partition.map import NodeInfo
-from kvstore.codec.command import OperationKind
 from kvstore.codec.routing import partition_for
 from kvstore.errors import ClientClosed, Unavailable
 from kvstore.generated.kvstore.v1 import map_pb2
@@ -60,11 +59,21 @@ LOCKED_RETRY_S_MIN: Final = 0.002
 LOCKED_RETRY_S_MAX: Final = 0.03
 """Bounds on the retry delay of a write whose key is locked by an intent, before 50% jitter. A
 leader keeps new readers away from such a key only briefly, so the write must be retried soon."""
-RIDE_S_MAX: Final = 0.01
-"""A resolve waits for the client's next write only if the last one came within this time."""
-_RESOLVE: Final = int(OperationKind.RESOLVE)
 _IDLE: Final = QueueState.IDLE
 """A cached enum member: every operation reads it, and enum lookups are slow."""
+
+
+class Riders(Protocol):
+    """Background writes that wait for another write to carry them (client/txn/riders.py)."""
+
+    waiting: dict[PartitionId, None]
+    """The partitions whose riders must not wait any longer once a caller reads there."""
+
+    def before_write(self, partition: PartitionId) -> None:
+        """Called before a caller's write to `partition` is queued."""
+
+    def hurry(self, partition: PartitionId) -> None:
+        """Sends the riders of `partition` now."""
 
 
 class Dispatcher:
@@ -122,15 +131,13 @@ class Dispatcher:
         """How often each write, identified by its future, has found its key locked by an intent."""
         self._paused: dict[WriteSection, asyncio.TimerHandle] = {}
         """Writes that wait for their keys to be unlocked, each with its retry timer."""
-        self._background: Outbox[WriteSection] | None = None
-        """The queues of background writes, once a resolve may ride on another write."""
-        self._riders: dict[PartitionId, None] = {}
-        """The partitions whose queued resolves go with the next write to their node."""
-        self._last_rider_s = 0.0
-        self._has_threads = after_callers is not None
-        """Whether callers also write from their own threads, past the dispatcher."""
-        self.expects_write = False
-        """Whether a write has followed the last resolve so soon that it could have carried it."""
+        self.riders: Riders | None = None
+        """None until the client has committed a transaction across partitions."""
+
+    @property
+    def background_writes(self) -> Outbox[WriteSection]:
+        """The queues of the writes that no caller waits for."""
+        return self._outbox(BackgroundWrites)
 
     @property
     def lanes(self) -> list[Lane]:
@@ -163,8 +170,8 @@ class Dispatcher:
         which log index, is appended to it.
         """
         queue = self.writes.queues[partition_for(key, self.partitions)]
-        if self._background is not None:
-            self._take_riders(queue.partition, self._background)
+        if self.riders is not None:
+            self.riders.before_write(queue.partition)
         future = self._enqueue(queue, key, len(argument), deadline_s, receipts)
         section = queue.section
         section.codes.append(code)
@@ -185,7 +192,7 @@ class Dispatcher:
         Such writes are sent together at the next multiple of `interval_s`, or at once if it is 0.
         The other arguments are as for `write`.
         """
-        queue = self._outbox(BackgroundWrites).queues[self.partition_of(key)]
+        queue = self.background_writes.queues[self.partition_of(key)]
         if interval_s:
             self._send_by(queue, self.loop.time() // interval_s * interval_s + interval_s)
         elif queue.state is QueueState.PARKED and not queue.failures:
@@ -205,55 +212,6 @@ class Dispatcher:
         queue.section.arguments.append(argument)
         return future
 
-    def let_resolves_ride(self, partition: PartitionId, *, to_node: bool) -> None:
-        """Lets the queued resolves of `partition` ride on this client's next write to it.
-
-        They share that write's log entry, and unlock their keys before it runs. With `to_node`, a
-        write to any partition of the same node takes them along, and a read of `partition` sends
-        them at once. Older leaders would reserve the keys of such a write, so this needs level 3.
-        """
-        if self.routing.map.level >= levels.LARGE_TRANSACTIONS:
-            self._background = self._outbox(BackgroundWrites)
-            if to_node:
-                self._riders[partition], self._last_rider_s = None, self.loop.time()
-
-    def hurry_resolves(self, partition: PartitionId) -> None:
-        """Sends the queued resolves of `partition` now, because a caller needs their keys."""
-        if self._background is not None:
-            queue = self._background.queues[partition]
-            is_waiting = queue.state is QueueState.PARKED and not queue.failures
-            if is_waiting and _RESOLVE in queue.section.codes:
-                self.resubmit(queue)
-
-    def _take_riders(self, partition: PartitionId, background: Outbox[WriteSection]) -> None:
-        """Moves queued resolves ahead of the write that is about to be queued for `partition`."""
-        self._move_resolves(background.queues[partition])
-        if not self._riders:
-            return
-        is_soon = self.loop.time() - self._last_rider_s <= RIDE_S_MAX
-        self.expects_write = is_soon and not self._has_threads
-        node = self.routing.presumed_leader(partition)
-        for other in list(self._riders):
-            source = background.queues[other]
-            if _RESOLVE not in source.section.codes or self.routing.presumed_leader(other) is node:
-                del self._riders[other]
-                self._move_resolves(source)
-
-    def _move_resolves(self, source: PartitionQueue[WriteSection]) -> None:
-        section = source.section
-        if _RESOLVE not in section.codes or source.failures:
-            return
-        source.section = BackgroundWrites()
-        source.outbox.cost_bytes -= section.cost_bytes()
-        if not source.has_pending:
-            source.unpark()
-            if source.lane is not None:
-                source.lane.remove_queue(source)
-        target = self.writes.queues[source.partition]
-        target.requeue(section)
-        if target.state is _IDLE and target.has_pending:
-            self._lane_for(target).add_queue(target)
-
     def resend_write(self, partition: PartitionId, section: WriteSection) -> None:
         """Resends a write that may have been applied, under its original request id."""
         queue = self.writes.queues[partition]
@@ -272,8 +230,8 @@ class Dispatcher:
     def read(self, key: bytes, deadline_s: float) -> asyncio.Future[bytes | None]:
         """Queues a linearizable read. The future yields the stored record, or None."""
         queue = self.reads.queues[partition_for(key, self.partitions)]
-        if queue.partition in self._riders:
-            self.hurry_resolves(queue.partition)
+        if self.riders is not None and queue.partition in self.riders.waiting:
+            self.riders.hurry(queue.partition)
         return self._enqueue(queue, key, 0, deadline_s)
 
     def query(
@@ -290,8 +248,8 @@ class Dispatcher:
         `kind` selects the consistency level, and defines what the future yields. `bound` is the
         freshness required: a minimum log index, or a maximum age for stale reads.
         """
-        if partition in self._riders:
-            self.hurry_resolves(partition)
+        if self.riders is not None and partition in self.riders.waiting:
+            self.riders.hurry(partition)
         floor = self.routing.floors[partition]
         if bound is None:
             bound = floor

@@ -71,9 +71,7 @@ async def transact_across_partitions(
             if not parts:
                 return TransactionResult(holds, [])
             check_limits(parts, dispatcher.routing.limits, len(prefix))
-            run = TwoPhaseCommit(
-                dispatcher, core.random, parts, deadline_s, core.cleanups, len(prefix)
-            )
+            run = TwoPhaseCommit(core, dispatcher, parts, deadline_s, len(prefix))
             try:
                 results = await run.commit(in_order=retries.is_ordered, receipts=receipts)
             except REJECTION_ERRORS:

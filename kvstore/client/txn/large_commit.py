@@ -74,9 +74,7 @@ class LargeCommit(TwoPhaseCommit):
             )
             for partition, part in parts.items()
         }
-        super().__init__(
-            dispatcher, core.random, named, deadline.end_s, core.cleanups, prefix_bytes
-        )
+        super().__init__(core, dispatcher, named, deadline.end_s, prefix_bytes)
         self._primary, self._others = primary, sorted(parts)
         self._core = core
         self._whole_parts = parts

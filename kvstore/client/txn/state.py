@@ -397,10 +397,7 @@ class TxnState:
             await self._commit_single_partition(part, dispatcher, deadline_s)
             return
         require_two_phase_commit(dispatcher)
-        core, prefix_bytes = self._core, len(self._prefix)
-        run = TwoPhaseCommit(
-            dispatcher, core.random, parts, deadline_s, core.cleanups, prefix_bytes
-        )
+        run = TwoPhaseCommit(self._core, dispatcher, parts, deadline_s, len(self._prefix))
         self._two_phase = run
         await run.commit(in_order=in_order)
 

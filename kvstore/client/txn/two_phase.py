@@ -14,15 +14,16 @@ import asyncio
 import contextlib
 from asyncio import Future, gather
 from collections.abc import Awaitable, Coroutine, Mapping, Sequence
-from random import Random
 from typing import Any, Final
 
 from kvstore.client.consistency import Receipt
+from kvstore.client.dispatch.core import ClientCore
 from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.outcomes import gather_outcomes
 from kvstore.client.transport.retry import closed_error
 from kvstore.client.txn.lease import TxnLease, ignore_result
 from kvstore.client.txn.parts import TxnPart, TxnParts, primary_of
+from kvstore.client.txn.riders import RidingResolves
 from kvstore.cluster import levels
 from kvstore.cluster.ids import PartitionId
 from kvstore.codec.byteslist import CodecError
@@ -75,24 +76,24 @@ class TwoPhaseCommit:
 
     def __init__(
         self,
+        core: ClientCore,
         dispatcher: Dispatcher,
-        random: Random,
         parts: TxnParts,
         deadline_s: float,
-        cleanups: set[asyncio.Task[None]],
         prefix_bytes: int = 0,
     ) -> None:
         """Prepares to commit `parts`, which must have passed `check_limits`.
 
-        Tasks that keep running after the transaction is decided are added to `cleanups`. Error
-        messages omit the first `prefix_bytes` bytes of each key.
+        Tasks that keep running after the transaction is decided are added to `core.cleanups`.
+        Error messages omit the first `prefix_bytes` bytes of each key.
         """
         self._dispatcher = dispatcher
         self._parts = parts
         self._deadline_s = deadline_s
-        self._cleanups = cleanups
+        self._cleanups = core.cleanups
+        self._riders = core.shared(RidingResolves, dispatcher, core.has_threads)
         self._prefix_bytes = prefix_bytes
-        self._id = random.randbytes(ID_BYTES)
+        self._id = core.random.randbytes(ID_BYTES)
         self._primary = primary_of(parts)
         self._others = sorted(parts.keys() - {self._primary})
         self._maybe_prepared: list[PartitionId] = []
@@ -140,7 +141,7 @@ class TwoPhaseCommit:
         """Sends the resolves that wait for a ride, because a caller waits for them."""
         if not self.intents_released.done() and not self._is_batching:
             for partition in self._maybe_prepared:
-                self._dispatcher.hurry_resolves(partition)
+                self._riders.hurry(partition)
 
     @property
     def _is_batching(self) -> bool:
@@ -325,13 +326,13 @@ class TwoPhaseCommit:
     async def _send_resolves(self, results: Mapping[PartitionId, StepResult], writes: int) -> None:
         """Resolves the intents of all prepared partitions. Raises KVStoreError if one is left."""
         resolves: list[Awaitable[Any]] = []
-        waits_for_ride = bool(results) and self._dispatcher.expects_write
+        waits_for_ride = bool(results) and self._riders.expects_write
         interval_s = _RESOLVE_EVERY_S if self._is_batching or waits_for_ride else 0.0
         for partition in self._maybe_prepared:
             number = results[partition].number if results else 0
             step = encode_resolve(Resolve(self._id, number, writes))
             resolves.append(self._send_cleanup(OperationKind.RESOLVE, partition, step, interval_s))
-            self._dispatcher.let_resolves_ride(partition, to_node=not self._is_batching)
+            self._riders.let_ride(partition, to_node=not self._is_batching)
         for partition, (revision, _) in zip(
             self._maybe_prepared, await gather(*resolves), strict=True
         ):
