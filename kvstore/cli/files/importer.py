@@ -18,7 +18,6 @@ from kvstore.redis.write_order import Step
 if TYPE_CHECKING:
     from kvstore.client import AsyncClient
 
-_ATTEMPTS_MAX: Final = 5
 _READ_AHEAD_BYTES: Final = 8 << 20
 """Enough for a batch of large values to keep several leaders busy."""
 _ROW_OVERHEAD_BYTES: Final = _READ_AHEAD_BYTES // 4096
@@ -79,8 +78,12 @@ class Importer:
         await gather_all(self._put(client, each) for each in by_ttl.values())
 
     async def _put(self, client: AsyncClient, rows: list[Row[bytes]]) -> None:
-        """Puts rows with distinct keys and the same TTL."""
-        for attempt in range(1, _ATTEMPTS_MAX + 1):
+        """Puts rows with distinct keys and the same TTL.
+
+        Puts of unknown outcome are retried, until a retry stores nothing.
+        """
+        is_retry = False
+        while rows:
             try:
                 values = {row.key: row.value for row in rows}
                 await client.put_many(values, ttl=rows[0].ttl_ms / 1000 or None)
@@ -96,14 +99,13 @@ class Importer:
                 failed = {rows[0].key: problem}
             self.done += len(rows) - len(failed)
             self._advance(self.done)
-            rows = [row for row in rows if row.key in failed]
+            is_stuck = is_retry and len(failed) == len(rows)
+            rows, is_retry = [row for row in rows if row.key in failed], True
             for row in rows:
                 reason = failed[row.key]
-                if attempt == _ATTEMPTS_MAX or not isinstance(reason, OutcomeUnknown):
+                if is_stuck or not isinstance(reason, OutcomeUnknown):
                     location = f"{self._origin} {row.line}, " if row.line else ""
                     raise type(reason)(f"{location}key {shortened(row.key)}: {reason}")
-            if not rows:
-                return
 
 
 class _ReadAhead:

@@ -18,13 +18,12 @@ if TYPE_CHECKING:
 
 
 class FakeClient:
-    """A fake client that records puts after a short delay. It rejects the value b"bad", and loses
-    the response for b"lost" `losses` times."""
+    """A fake client that records puts after a short delay. It rejects the value b"bad". A value
+    such as b"lost 2" loses the response to that many puts of its key."""
 
-    def __init__(self, losses: int = 0) -> None:
+    def __init__(self) -> None:
         self.puts: list[tuple[bytes, bytes, float | None]] = []
         self.has_put = threading.Event()
-        self._losses = losses
 
     async def put_many(self, items: Mapping[bytes, bytes], ttl: float | None = None) -> None:
         if b"bad" in items.values():
@@ -32,9 +31,13 @@ class FakeClient:
         await asyncio.sleep(0.001)
         self.puts += ((key, value, ttl) for key, value in items.items())
         self.has_put.set()
-        if b"lost" in items.values() and self._losses:
-            self._losses -= 1
-            failed = {k: OutcomeUnknown("no answer") for k, v in items.items() if v == b"lost"}
+        keys = [key for key, _value, _ttl in self.puts]
+        failed = {
+            key: OutcomeUnknown("no answer")
+            for key, value in items.items()
+            if value.startswith(b"lost ") and keys.count(key) <= int(value.split()[1])
+        }
+        if failed:
             raise BatchFailed("one was lost", failed=failed)
 
 
@@ -61,13 +64,22 @@ def test_an_error_names_the_line_and_all_earlier_rows_are_written() -> None:
     assert {key for key, _value, _ttl in store.puts} == {row.key for row in rows}
 
 
-def test_a_put_without_a_response_is_retried_a_limited_number_of_times() -> None:
-    rows = [Row(b"a", b"1"), Row(b"b", b"lost", 0, 2)]
-    store = FakeClient(losses=2)
-    assert run(store, rows).done == 2
-    assert [key for key, _value, _ttl in store.puts].count(b"b") == 3
+async def put_as_one_batch(store: FakeClient, rows: list[Row]) -> int:
+    importer = Importer(iter(()), lambda _done: None, "a, line")
+    await importer._put_all(cast("AsyncClient", store), rows)
+    return importer.done
+
+
+async def test_puts_without_a_response_are_retried_while_each_retry_stores_a_row() -> None:
+    rows = [Row(b"%d" % losses, b"lost %d" % losses) for losses in range(1, 8)]
+    assert await put_as_one_batch(FakeClient(), rows) == 7
+
+
+async def test_an_import_gives_up_once_a_retry_stores_nothing() -> None:
+    store = FakeClient()
     with pytest.raises(OutcomeUnknown, match="line 2, key b: no answer"):
-        run(FakeClient(losses=100), rows)
+        await put_as_one_batch(store, [Row(b"a", b"1"), Row(b"b", b"lost 100", 0, 2)])
+    assert [key for key, _value, _ttl in store.puts] == [b"a", b"b", b"b"]
 
 
 def test_a_row_is_written_without_waiting_for_the_next_one() -> None:
