@@ -122,11 +122,16 @@ class _Link:
         """The shortest round trip since this node started."""
         self.stalls: deque[float] = deque([0.0], maxlen=STALL_PERIODS)
         """The stalled seconds of each period, ending with the current one."""
+        self.uncut_periods = 0
         self.packets = (0, 0)
         self.losses: deque[bool] = deque([False], maxlen=STALL_PERIODS)
         """For each period, whether the connection to the peer retransmitted many packets."""
         self.is_retransmitting = False
         """Whether it did so in most periods."""
+
+    def is_losing(self, probe: LinkProbe) -> bool:
+        """Returns whether this node or the sender of `probe` retransmits many packets."""
+        return self.is_retransmitting or probe.is_retransmitting
 
 
 class LinkMeter:
@@ -200,6 +205,7 @@ class LinkMeter:
             if link.last is not None and is_outdated and self._contacts.is_alive(peer):
                 self._links[peer] = _Link()  # the peer has stopped probing, as after a downgrade
             own = self.figures(self.me, peer)
+            link.uncut_periods = 0 if own.is_cut else link.uncut_periods + 1
             is_far = own.round_trip_s > _NOTABLE_ROUND_TRIP_PERIODS * self.period_s
             if is_far or own.stalled_s or own.is_cut:
                 self._figures[peer] = own
@@ -254,8 +260,7 @@ class LinkMeter:
     def _stall_s_min(self, link: _Link, probe: LinkProbe) -> float:
         """Returns the shortest delay of `probe` that counts as a stall, given the traffic."""
         sent, received = probe.sent_bytes_per_s, self._received_bytes_per_s
-        is_losing = probe.is_retransmitting or link.is_retransmitting
-        if is_losing or max(sent, received) < BULK_BYTES_PER_S:
+        if link.is_losing(probe) or max(sent, received) < BULK_BYTES_PER_S:
             return 0.75 * self._interval_s
         return inf if min(sent, received) >= BULK_BYTES_PER_S else self.period_s
 
@@ -290,6 +295,11 @@ class LinkMeter:
         """Returns whether the link from the probed `peer` has stalled in the last few periods."""
         return any(list(self._links[peer].stalls)[-_RECENT_PERIODS:])
 
+    def is_losing(self, peer: ReplicaId) -> bool:
+        """Returns whether either end of the link to the probed `peer` retransmits many packets."""
+        link = self._links[peer]
+        return link.last is not None and link.is_losing(link.last)
+
     def last_probe(self, peer: ReplicaId) -> LinkProbe | None:
         """Returns the last probe from `peer`, or None if that peer sends none."""
         link = self._links.get(peer)
@@ -314,12 +324,13 @@ class LinkMeter:
 
     def count_cuts(self, voters: frozenset[MemberId]) -> dict[ReplicaId, int]:
         """Returns from how many of `voters` each of them is cut off. Omits the peers that send no
-        probes."""
+        probes, and those that have just come back, which others may still report as cut."""
         nodes = [replica_of(voter) for voter in voters]
         return {
             node: sum([self.is_cut(node, other) for other in nodes if other != node])
             for node in nodes
-            if node == self.me or self.last_probe(node) is not None
+            if node == self.me
+            or (self.last_probe(node) is not None and self._links[node].uncut_periods > CUT_PERIODS)
         }
 
     def bytes_per_s(self, node: ReplicaId) -> int:

@@ -17,7 +17,7 @@ from kvstore.cluster.membership import PeerContacts
 WAIT_PERIODS: Final = (0, 0, 0, 16, 32, 64, 128, 256)
 """How long a peer must be heard without a gap, by its number of relapses. A period is the minimum
 election timeout."""
-FORGIVE_PERIODS: Final = 200
+FORGIVE_PERIODS: Final = 50
 """Each such time after the wait takes one relapse off the record."""
 
 

@@ -28,6 +28,8 @@ from kvstore.replica.replica import Replica
 
 _OUTREACHED_ROUNDS: Final = 5
 """A peer's figures are older than this node's, so a dead voter at first looks like a cut link."""
+_DOUBLINGS_MAX: Final = 6
+"""That wait doubles each time a group comes back: nodes of release 0.5.0 return it at once."""
 
 
 class LeaderBalancer:
@@ -50,6 +52,8 @@ class LeaderBalancer:
         self._bootstrap_term = 0
         self._outreached: dict[GroupId, int] = {}
         """By group: for how many rounds of balancing another voter has reached more voters."""
+        self._handovers: dict[GroupId, int] = {}
+        """By group: how often this node has handed it over during the present cut."""
 
     @property
     def is_handing_over(self) -> bool:
@@ -112,7 +116,8 @@ class LeaderBalancer:
         """Transfers each group to its preferred leader, unless that node reaches fewer voters.
 
         A voter that is cut off from its leader gets no entries. So a group goes to any voter that
-        has for some time reached more voters than this node.
+        has for some time reached more voters than this node, unless the operator has gathered the
+        leaders.
         """
         host = self._host
         count_cuts = cache(host.links.count_cuts)
@@ -121,8 +126,11 @@ class LeaderBalancer:
         for group, replica in host.replicas.items():
             if not replica.is_leader:
                 continue
-            candidates, cuts = transfer_candidates(host, replica), count_cuts(replica.voters)
+            candidates = transfer_candidates(host, replica)
+            cuts = {} if cluster_map.gathered_on else count_cuts(replica.voters)
             own = cuts.get(self._me, 0)
+            if not own:
+                self._handovers.pop(group, None)
             ready = [
                 peer
                 for peer in candidates.caught_up(CAUGHT_UP_LAG_ENTRIES)
@@ -130,7 +138,9 @@ class LeaderBalancer:
             ]
             if better := [peer for peer in ready if cuts.get(peer, own) < own]:
                 self._outreached[group] = before.get(group, 0) + 1
-            if self._outreached.get(group, 0) >= _OUTREACHED_ROUNDS:
+            handovers = self._handovers.get(group, 0)
+            if self._outreached.get(group, 0) >= _OUTREACHED_ROUNDS << handovers:
+                self._handovers[group] = min(handovers + 1, _DOUBLINGS_MAX)
                 host.transfer_leadership(group, min(better, key=cuts.__getitem__))
             elif group != META_GROUP:
                 lags = {peer: candidates.lags[peer] for peer in ready}

@@ -3,7 +3,7 @@
 | fault | meaning |
 | --- | --- |
 | cut | nothing arrives (cluster/links.py) |
-| lossy | messages have often stalled, and still do |
+| lossy | messages keep stalling, and TCP retransmits many packets or one end is unfit |
 | flapping | the sender keeps going silent, and gets no leaderships back (cluster/relapses.py) |
 | slow | the round trip is far longer than between the other voters (cluster/fitness.py) |
 | stuck | a voter sends heartbeats, but stores none of the committed entries that it lacks |
@@ -75,7 +75,9 @@ class LinkMonitor:
         has_unfit_end = meter.is_unfit or (probe is not None and probe.is_unfit)
         periods_min = STALLED_PERIODS_MIN if has_unfit_end else _LOSSY_PERIODS_MIN
         stalled_periods = figures.stalled_s / meter.period_s
-        if stalled_periods >= periods_min and meter.has_just_stalled(peer):
+        # A link that is merely full stalls too.
+        is_faulty = has_unfit_end or meter.is_losing(peer)
+        if is_faulty and stalled_periods >= periods_min and meter.has_just_stalled(peer):
             return "lossy", f"stalls {min(1.0, stalled_periods / STALL_PERIODS):.0%} of the time"
         if self._host.relapses.must_wait(peer, within_periods=STALL_PERIODS):
             return "flapping", "keeps going silent"

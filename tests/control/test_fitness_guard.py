@@ -277,6 +277,7 @@ def all_faults(world: Network) -> set[tuple[str, str, str]]:
 
 def test_a_lossy_link_is_reported_although_it_makes_no_node_unfit(world: Network) -> None:
     world.lose_packets(lambda route: THREE not in route)
+    world.move_bulk(ONE, lambda route: 0 if THREE in route else 0.2)
     world.assert_all_stay_fit()
     assert all_faults(world) == {("n1", "n2", "lossy"), ("n2", "n1", "lossy")}
 

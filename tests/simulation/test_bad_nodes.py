@@ -118,3 +118,65 @@ def test_the_peers_of_a_badly_connected_node_keep_knowing_their_leaders() -> Non
         settled = terms(stage)
         stage.wait(15)
         assert terms(stage) == settled
+
+
+def cut_between(stage: Stage, one: SimulatedNode, other: SimulatedNode) -> None:
+    for link in permutations([one.name, other.name]):
+        stage.cluster.network.cut(*link)
+
+
+def test_a_pause_once_a_minute_delays_the_return_of_no_leader():
+    with a_stage() as stage:
+        victim = stage.leader(0)
+        for _ in range(4):
+            victim.pause()
+            stage.wait(2)
+            victim.resume()
+            stage.wait(3)
+            assert leads(victim)
+            stage.wait(55)
+
+
+def test_a_node_that_has_come_back_is_not_taken_for_cut_off():
+    with a_stage() as stage:
+        node, judge, third = stage.cluster.nodes
+        me, voters = node.host.links.me, judge.host.replicas[0].voters
+        stage.wait(4)
+        node.pause()
+        stage.wait(5)
+        node.resume()
+        stage.until(lambda: judge.host.contacts.is_alive(me))
+        assert judge.host.links.is_cut(me, third.host.links.me), "the third node's report is old"
+        assert not judge.host.links.count_cuts(voters).get(me)
+
+
+def test_gathered_leaders_stay_although_one_of_their_links_is_cut():
+    with a_stage() as stage:
+        operator, (chosen, _, far) = stage.program(), stage.cluster.nodes
+        operator.run(operator.kv.gather_leaders(chosen.name))
+        cut_between(stage, chosen, far)
+        stage.wait(20)
+        assert leads(chosen) == PARTITIONS
+
+
+def test_a_group_that_an_earlier_release_keeps_returning_is_handed_over_ever_more_rarely():
+    with a_stage() as stage:
+        one, bridge, other = stage.cluster.nodes
+        bridge.host.links.count_cuts = lambda voters: {}
+        cut_between(stage, one, other)
+        before = max(terms(stage))
+        stage.wait(90)
+        assert 2 <= max(terms(stage)) - before <= 10
+
+
+def test_links_that_are_only_full_are_not_reported_as_lossy():
+    with a_stage(commit_log_segment_bytes=8 << 20) as stage:
+        for node in stage.cluster.nodes:
+            stage.cluster.network.throttle(node.name, 125_000)
+        write_in_bulk(stage.program(), 1_600_000)
+        stage.wait(40)
+        links = [
+            link for node in stage.cluster.nodes for link in node.running._fitness_guard.links()
+        ]
+        assert any(link.stalled_share > 0.2 for link in links)
+        assert "lossy" not in [link.fault for link in links]
