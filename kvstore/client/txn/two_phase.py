@@ -61,11 +61,11 @@ Otherwise a distant client would lock its first keys for as many round trips as 
 """
 _FORGET_EVERY_S: Final = 0.25
 """How often primary partitions are told to forget finished transactions, in one batch."""
-_BATCH_RESOLVES_ABOVE: Final = 8
+_BATCH_RESOLVES_ABOVE = 8
 """With more open transactions than this, resolves are batched every _RESOLVE_EVERY_S. That saves
 calls and log entries, but keeps the keys locked for longer.
 """
-_RESOLVE_EVERY_S: Final = 0.01
+_RESOLVE_EVERY_S = 0.01
 _RESOLVE_TIMEOUT_S: Final = 5.0
 """The timeout for resolving intents after the decision. After that, the nodes take over."""
 _GET: Final = int(OperationKind.GET)

@@ -16,7 +16,7 @@ from typing import Any, Final, cast
 from kvstore.client.watch.change import Change
 from kvstore.cluster.ids import PartitionId
 
-BYTES_MAX: Final = 1 << 20
+BYTES_MAX = 1 << 20
 """Above this size the watch stops reading ahead. One response from a node may exceed it."""
 CHANGE_COST_BYTES: Final = 256
 """The overhead counted for each change, in addition to its key and value."""

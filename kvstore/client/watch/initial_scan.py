@@ -32,11 +32,11 @@ from kvstore.cluster.ids import PartitionId
 from kvstore.codec.scan import Page, Scan, encode_scan
 from kvstore.errors import ResourceExhausted, ScanExpired, Unavailable
 
-LEG_S: Final = 10.0
+LEG_S = 10.0
 """How long the scan reads from one set of revisions before it moves on to newer ones."""
 PAUSE_S: Final = 0.2
 """The delay before an interrupted initial scan continues."""
-SMALL_BYTES: Final = 1 << 20
+SMALL_BYTES = 1 << 20
 """A range below this size is read with one page per partition, and needs no snapshot."""
 
 Row = tuple[bytes, bytes]

@@ -20,7 +20,7 @@ from kvstore.client.watch import initial_scan as snapshot
 from kvstore.control import intent_resolver as open_transactions
 from kvstore.node.settings import memory
 from kvstore.replica.reads import read_gate
-from kvstore.replica.watch import feeds, recent_changes
+from kvstore.replica.watch import feed, feeds, recent_changes
 from kvstore.service.admin import admin_service
 from kvstore.storage.apply import two_phase as steps
 from kvstore.storage.state import history
@@ -30,7 +30,7 @@ _LOWERED_LIMITS: Final[tuple[tuple[ModuleType, str, tuple[Any, ...]], ...]] = (
     (inbox, "BYTES_MAX", (600, 2000)),
     (snapshot, "SMALL_BYTES", (1, 1000)),
     (snapshot, "LEG_S", (0.05, 0.5)),
-    (feeds, "READ_BYTES", (1, 400)),
+    (feed, "READ_BYTES", (1, 400)),
     (feeds, "FILTERED_READ_BYTES", (1, 400)),
     (history, "RECORDS_MAX", (1, 3)),
     (two_phase, "TIMEOUT_MS_MAX", (1, 100)),

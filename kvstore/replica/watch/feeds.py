@@ -26,8 +26,9 @@ from kvstore.replica.context import HostContext
 from kvstore.replica.disk.range_reads import RangeReads
 from kvstore.replica.part import HostPart
 from kvstore.replica.replica import Replica
+from kvstore.replica.watch import feed as partition_feed
 from kvstore.replica.watch.events_call import EventsCall, EventsResult, EventsStatus
-from kvstore.replica.watch.feed import READ_BYTES, CopyQuota, PartitionFeed
+from kvstore.replica.watch.feed import CopyQuota, PartitionFeed
 from kvstore.replica.watch.history import HistoryRetention
 from kvstore.replica.watch.key_ranges import PrefixIndex
 from kvstore.replica.watch.recent_changes import RecentChanges
@@ -173,7 +174,7 @@ class PartitionFeeds(HostPart):
         for group in call.after:
             self._catch_up(group)
         self._deliver()  # parked calls have all there is, and this one may join them
-        budget = READ_BYTES if call.is_unfiltered else FILTERED_READ_BYTES
+        budget = partition_feed.READ_BYTES if call.is_unfiltered else FILTERED_READ_BYTES
         until_s = self._engine.read_s + 2 * PAGE_S_MAX
         response: list[EventsResult | None] = []
         for group, after in call.after.items():
