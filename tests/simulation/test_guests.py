@@ -17,7 +17,13 @@ from kvstore.client.scan.scan import AsyncScan
 from kvstore.cluster.ids import PartitionId
 from kvstore.codec.change import Fence
 from kvstore.codec.read_level import encode_level_read
-from kvstore.proof.simulation.campaign import Task, run_task
+from kvstore.proof.simulation.faults import PROFILES
+from tests.simulation.seeds import (
+    first_failure,
+    has_one_node,
+    has_three_replicas,
+    only_workloads,
+)
 
 Plant = Callable[[pytest.MonkeyPatch], None]
 
@@ -63,28 +69,26 @@ def forged_tokens_are_accepted(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(tokens, "confirm_indexes", believe)
 
 
-def session_reads_omit_their_floor(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(SessionReads, "body", lambda section: encode_level_read(0, section.keys))
-
-
 @pytest.mark.parametrize(
-    ("plant", "profile", "seed", "invariant"),
+    ("plant", "workload", "invariant"),
     [
-        (conditions_by_revision_are_not_sent, "calm", 15, "what clients saw"),
-        (transactions_are_done_twice, "calm", 5, "what clients saw"),
-        (fences_are_never_too_old, "calm", 24, "what clients saw"),
-        (locks_outlive_a_pause, "calm", 24, "locks end"),
-        (pinned_scans_resume_on_current_data, "calm", 30, "what clients saw"),
-        (forged_tokens_are_accepted, "calm", 3, "tokens are taken"),
-        (session_reads_omit_their_floor, "network", 2, "levels of reads"),
+        (conditions_by_revision_are_not_sent, "revision", "what clients saw"),
+        (transactions_are_done_twice, "bank", "what clients saw"),
+        (fences_are_never_too_old, "lock", "what clients saw"),
+        (locks_outlive_a_pause, "lock", "locks end"),
+        (pinned_scans_resume_on_current_data, "bank", "what clients saw"),
+        (forged_tokens_are_accepted, "token", "tokens are taken"),
     ],
 )
 def test_a_bug_planted_in_the_client_library_is_found(
-    plant: Plant, profile: str, seed: int, invariant: str, monkeypatch: pytest.MonkeyPatch
+    plant: Plant, workload: str, invariant: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """`seed` finds the bug today. If the workload changes, one of the next seeds should."""
     plant(monkeypatch)
-    failures = (run_task(Task(each, profile)).failure for each in range(seed, seed + 20))
-    found = next((failure for failure in failures if failure is not None), None)
-    assert found is not None
-    assert found.invariant == invariant
+    only_workloads(monkeypatch, workload)
+    assert first_failure(PROFILES["calm"], has_one_node).invariant == invariant
+
+
+def test_session_reads_that_omit_their_floor_are_found(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(SessionReads, "body", lambda section: encode_level_read(0, section.keys))
+    only_workloads(monkeypatch, "token")
+    assert first_failure(PROFILES["network"], has_three_replicas).invariant == "levels of reads"

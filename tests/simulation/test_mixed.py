@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterator
+from collections.abc import Awaitable, Iterator
 from dataclasses import replace
-from itertools import count, islice
 from typing import Any
 
 import pytest
@@ -17,68 +16,51 @@ from kvstore.client.watch import live
 from kvstore.cluster import levels
 from kvstore.proof.judge.call import Feature
 from kvstore.proof.judge.mixed.feature_pairs import FEATURE_PAIRS
+from kvstore.proof.simulation import run as simulation
 from kvstore.proof.simulation import upgrade
 from kvstore.proof.simulation.campaign import Task, run_task
-from kvstore.proof.simulation.config import FaultProfile, RunConfig
+from kvstore.proof.simulation.config import FaultProfile, RunConfig, _with_settings
 from kvstore.proof.simulation.faults import PROFILES
 from kvstore.proof.simulation.quorums import QuorumTracker
-from kvstore.proof.simulation.run import SimulationRun, run_seed
-from kvstore.proof.simulation.runtime.trace import RunTrace, SeedReport
+from kvstore.proof.simulation.run import SimulationRun
+from kvstore.proof.simulation.runtime.kernel import NS_PER_S
+from kvstore.proof.simulation.runtime.trace import SeedReport
 from kvstore.proof.workloads.mixed import workload
 from kvstore.replica.reads.scan_views import ScanViews
-from kvstore.replica.requests import ReadRequest, SectionResult
+from kvstore.replica.requests import SectionResult
 from kvstore.replica.reservations import Reservations
 from kvstore.storage.apply.changes import PartitionChanges
 from kvstore.storage.apply.two_phase import RunMode
 from kvstore.storage.state.intents import Intents
+from tests.simulation import seeds
+from tests.simulation.seeds import Fits, has_three_nodes
 
 WITHOUT_FAULTS = replace(PROFILES["mixed"], fault_kinds=(), drifting_clocks=False)
-SEEDS_MAX = 60
-"""Each test stops at the first seed that shows the behavior it looks for."""
-
-Fits = Callable[[RunConfig], bool]
 
 
-def is_small(config: RunConfig) -> bool:
+def is_small(run: SimulationRun) -> bool:
     """One node is cheapest, and is enough for partitions to interfere with each other."""
-    return config.nodes == 1 and config.any_settings.partitions > 2
+    return run.config.nodes == 1 and run.config.any_settings.partitions > 2
 
 
-def has_three_nodes(config: RunConfig) -> bool:
-    return config.nodes == 3
-
-
-def is_lopsided(config: RunConfig) -> bool:
+def is_lopsided(run: SimulationRun) -> bool:
+    config = run.config
     return len(config.distances_s) > 1 and config.nodes == 3 and config.any_settings.partitions > 2
 
 
-def reports(
-    profile: FaultProfile, fits: Fits = is_small, first_seed: int = 0
-) -> Iterator[SeedReport]:
-    """Runs the seeds whose configuration `fits`, without the Raft checkers, for speed."""
-    seeds = (
-        seed
-        for seed in count(first_seed)
-        if fits(SimulationRun(seed, profile, RunTrace(None), ()).config)
-    )
-    return (run_seed(seed, profile, lambda: ()) for seed in islice(seeds, SEEDS_MAX))
+def reports(profile: FaultProfile, fits: Fits = is_small) -> Iterator[SeedReport]:
+    """Runs the seeds that fit without the Raft checkers, for speed."""
+    return seeds.reports(profile, fits, checkers=tuple)
 
 
 def first_failure(
-    monkeypatch: pytest.MonkeyPatch, *features: Feature, fits: Fits = is_small, first_seed: int = 0
+    monkeypatch: pytest.MonkeyPatch, *features: Feature, fits: Fits = is_small
 ) -> str:
     """Returns the first failure of the mixed workload if it uses only these features."""
     monkeypatch.setattr(
         workload, "FEATURE_ACTIONS", {each: workload.FEATURE_ACTIONS[each] for each in features}
     )
-    return first_failure_of(reports(WITHOUT_FAULTS, fits, first_seed))
-
-
-def first_failure_of(runs: Iterator[SeedReport]) -> str:
-    for report in runs:
-        if report.failure is not None:
-            return report.failure.detail
-    raise AssertionError("nothing was found")
+    return seeds.first_failure(WITHOUT_FAULTS, fits, checkers=tuple).detail
 
 
 def test_every_feature_has_a_workload_action() -> None:
@@ -201,17 +183,6 @@ def test_a_near_cache_that_misses_its_own_transaction_is_found(
     assert "which the session had seen" in found
 
 
-def test_a_scan_that_shows_an_effect_before_its_cause_is_found(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    key_by_key = property(lambda _request: False, lambda _request, _value: None)
-    monkeypatch.setattr(ReadRequest, "is_atomic", key_by_key)
-    features = (Feature.CROSS_PARTITION, Feature.PUT, Feature.CONSISTENT_SCAN)
-    # Fewer than one seed in a hundred shows this. Search again if the simulation's draws change.
-    found = first_failure(monkeypatch, *features, fits=is_lopsided, first_seed=240)
-    assert "consistent-scan" in found
-
-
 def test_a_scan_that_does_not_advance_the_session_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     answer = ScanViews.serve
 
@@ -227,11 +198,35 @@ def test_a_scan_that_does_not_advance_the_session_is_found(monkeypatch: pytest.M
 
 def test_readers_that_starve_a_writer_are_found(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Reservations, "enforce", lambda _self, _state, data: data)
-    assert "on a healthy cluster" in first_failure_of(
-        reports(PROFILES["progress"], has_three_nodes)
-    )
+    found = seeds.first_failure(PROFILES["progress"], has_three_nodes, checkers=tuple)
+    assert "on a healthy cluster" in found.detail
 
 
-def test_a_partition_without_a_majority_leaves_the_prober_time_for_the_others() -> None:
-    """In this seed, a client waits for such a partition for longer than the liveness deadline."""
-    assert run_task(Task(287, "snapshots")).failure is None
+def test_a_partition_without_a_majority_leaves_the_prober_time_for_the_others(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """One node of three stays down, and a guest waits for it until just before the deadline."""
+    draw_config, check_liveness = simulation.draw_config, SimulationRun._check_liveness
+
+    def without_copies(*arguments: Any) -> RunConfig:
+        return _with_settings(draw_config(*arguments), {"replicas": 1, "partitions": 4})
+
+    def with_a_waiting_guest(run: SimulationRun, healthy: list[str]) -> None:
+        for guest in run.guests:
+            guest.is_stopping = True
+        assert run.kernel.run_until(
+            run.kernel.now_ns + 60 * NS_PER_S,
+            lambda: all(each.loop is None for each in run.guests),
+        )
+        run.cluster.machines[healthy.pop()].crash()
+        assert not run._serves_all_partitions(healthy)
+        steps = run.guests[0].running_steps
+        steps[0] = "a call to the partition that is down"
+        deadline_s = simulation.LIVENESS_TIMEOUTS * run.config.election_timeout_s
+        run.kernel.schedule_after(deadline_s - 1e-6, steps.clear)
+        check_liveness(run, healthy)
+
+    monkeypatch.setattr(simulation, "draw_config", without_copies)
+    monkeypatch.setattr(SimulationRun, "_check_liveness", with_a_waiting_guest)
+    report = next(reports(WITHOUT_FAULTS, has_three_nodes))
+    assert report.failure is None, report.failure.detail

@@ -5,12 +5,17 @@ from __future__ import annotations
 import pytest
 
 from kvstore.proof.simulation.campaign import Task
-from tests.simulation.seeds import run_without_failure
+from kvstore.proof.simulation.faults import PROFILES
+from tests.simulation.seeds import (
+    has_three_nodes,
+    run_without_failure,
+    seeds_where,
+)
 
-SEEDS = {"blocked route": 2, "thin links": 7}
 
-
-@pytest.mark.parametrize("fault", SEEDS)
+@pytest.mark.parametrize("fault", ["blocked route", "thin links"])
 def test_every_key_is_served_while_a_fault_lasts(fault: str) -> None:
-    report = run_without_failure(Task(SEEDS[fault], "thin-links"))
-    assert fault in report.faults
+    seeds = seeds_where(
+        PROFILES["thin-links"], lambda run: has_three_nodes(run) and run._lasting.fault == fault
+    )
+    assert fault in run_without_failure(Task(next(seeds), "thin-links")).faults

@@ -6,15 +6,26 @@ from collections.abc import Callable
 
 import pytest
 
+from kvstore.client.txn import two_phase
 from kvstore.codec.steps import TxnStatus, TxnStatusKind
-from kvstore.proof.simulation.campaign import Task, run_task
-from kvstore.proof.simulation.clients import guest
+from kvstore.control import intent_resolver
+from kvstore.proof.simulation import limits
+from kvstore.proof.simulation.faults import PROFILES
+from kvstore.proof.simulation.run import SimulationRun
 from kvstore.replica.reads.intent_reads import IntentReads
 from kvstore.storage.state.intents import TxnStatuses
+from tests.simulation.seeds import (
+    first_failure,
+    only_workloads,
+)
 
 Plant = Callable[[pytest.MonkeyPatch], None]
 
 FOUND_BY = ("transactions read one moment", "what clients saw")
+
+
+def has_partitions(run: SimulationRun) -> bool:
+    return run.config.nodes <= 3 and run.config.any_settings.partitions > 2
 
 
 def reads_do_not_ask_the_primary(patch: pytest.MonkeyPatch) -> None:
@@ -37,29 +48,14 @@ def an_aborted_transaction_commits(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(TxnStatuses, "get", only_commits)
 
 
-@pytest.fixture
-def busy_with_transactions(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Limits the simulated clients to transactional workloads and watches."""
-    chosen = {name: guest.WORKLOADS[name] for name in ("lists", "transfers", "watch")}
-    monkeypatch.setattr(guest, "WORKLOADS", chosen)
-    monkeypatch.setattr(guest, "_WORKLOADS_MAX", 2)
-    monkeypatch.setattr(guest, "_WATCH_SHARE", 0.0)
-
-
-@pytest.mark.usefixtures("busy_with_transactions")
-@pytest.mark.parametrize(
-    ("plant", "profile", "seed"),
-    [
-        (reads_do_not_ask_the_primary, "calm", 0),
-        (an_aborted_transaction_commits, "everything", 127),
-    ],
-)
+@pytest.mark.parametrize("plant", [reads_do_not_ask_the_primary, an_aborted_transaction_commits])
 def test_a_bug_planted_in_cross_partition_transactions_is_found(
-    plant: Plant, profile: str, seed: int, monkeypatch: pytest.MonkeyPatch
+    plant: Plant, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """`seed` finds the bug today. If the workload changes, one of the next seeds should."""
     plant(monkeypatch)
-    failures = (run_task(Task(each, profile)).failure for each in range(seed, seed + 20))
-    found = next((failure for failure in failures if failure is not None), None)
-    assert found is not None
-    assert found.invariant in FOUND_BY
+    only_workloads(monkeypatch, "lists", "transfers")
+    # Nodes abort transactions whose clients are still working on them.
+    monkeypatch.setattr(limits, "_LOWERED_SHARE", 0.0)
+    monkeypatch.setattr(two_phase, "TIMEOUT_MS_MAX", 1)
+    monkeypatch.setattr(intent_resolver, "ABANDONED_AFTER_MS", 1)
+    assert first_failure(PROFILES["calm"], has_partitions).invariant in FOUND_BY

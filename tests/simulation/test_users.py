@@ -3,15 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import replace
 
 import pytest
 
-from kvstore.proof.simulation.campaign import Task, run_task
+from kvstore.proof.simulation.faults import PROFILES
 from kvstore.security.access import Access
 from kvstore.security.login import TOKEN_HEADER, USER_HEADER
 from kvstore.service.auth.caller_context import CallerContext
 from kvstore.service.auth.interceptor import AuthInterceptor
 from kvstore.service.rpc.handlers import Context
+from tests.simulation.seeds import (
+    first_failure,
+    has_one_node,
+)
 
 Plant = Callable[[pytest.MonkeyPatch], None]
 
@@ -22,7 +27,9 @@ def a_connection_keeps_its_initial_permissions(patch: pytest.MonkeyPatch) -> Non
 
     def caller_context_of(interceptor: AuthInterceptor, context: Context) -> CallerContext:
         shown = context.headers.get(TOKEN_HEADER), context.headers.get(USER_HEADER)
-        return context.caller_cache.get(shown) or look_up(interceptor, context)
+        # The other users connect before they exist, and would only be refused for ever.
+        remembered = context.caller_cache.get(shown) if shown[0] else None
+        return remembered or look_up(interceptor, context)
 
     patch.setattr(AuthInterceptor, "_caller_context_of", caller_context_of)
 
@@ -41,16 +48,11 @@ def a_revoked_token_still_counts(patch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize(
-    ("plant", "seed", "told"),
-    [
-        (a_connection_keeps_its_initial_permissions, 14, "was shut out, and"),
-        (a_revoked_token_still_counts, 14, "was shut out, and"),
-    ],
+    "plant", [a_connection_keeps_its_initial_permissions, a_revoked_token_still_counts]
 )
 def test_a_bug_planted_in_access_control_is_found(
-    plant: Plant, seed: int, told: str, monkeypatch: pytest.MonkeyPatch
+    plant: Plant, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """`seed` finds the bug today. If the workload changes, one of the next seeds should."""
     plant(monkeypatch)
-    failures = (run_task(Task(each, "users")).failure for each in range(seed, seed + 20))
-    assert any(failure is not None and told in failure.detail for failure in failures)
+    users_without_faults = replace(PROFILES["calm"], auth_share=1.0, upgrade_share=0.0)
+    assert "was shut out, and" in first_failure(users_without_faults, has_one_node).detail

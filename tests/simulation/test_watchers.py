@@ -10,12 +10,22 @@ from kvstore.client.watch.watch_run import WatchRun
 from kvstore.cluster.ids import Index
 from kvstore.codec.tokens import WatchCursor
 from kvstore.errors import HistoryGone
-from kvstore.proof.simulation.campaign import Task, run_task
+from kvstore.proof.simulation.faults import PROFILES
+from kvstore.proof.simulation.run import SimulationRun
 from kvstore.replica.replica import Replica
 from kvstore.replica.watch.events_call import EventsCall, EventsResult
 from kvstore.storage.state.history import ChangeHistory, HistoryPage
+from tests.simulation.seeds import (
+    first_failure,
+    has_one_node,
+    only_workloads,
+)
 
 Plant = Callable[[pytest.MonkeyPatch], None]
+
+
+def has_short_history(run: SimulationRun) -> bool:
+    return has_one_node(run) and run.config.any_settings.history_s == 2
 
 
 def a_cursor_stays_where_its_watch_began(patch: pytest.MonkeyPatch) -> None:
@@ -56,21 +66,17 @@ def progress_is_ahead_of_what_is_applied(patch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize(
-    ("plant", "seed"),
+    "plant",
     [
-        (a_cursor_stays_where_its_watch_began, 9),
-        (compacted_history_is_skipped_silently, 23),
-        (progress_is_ahead_of_what_is_applied, 19),
+        a_cursor_stays_where_its_watch_began,
+        compacted_history_is_skipped_silently,
+        progress_is_ahead_of_what_is_applied,
     ],
 )
-def test_a_bug_planted_in_watches_is_found(
-    plant: Plant, seed: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """`seed` finds the bug today. If the workload changes, one of the next seeds should."""
+def test_a_bug_planted_in_watches_is_found(plant: Plant, monkeypatch: pytest.MonkeyPatch) -> None:
     plant(monkeypatch)
-    failures = (run_task(Task(each, "calm")).failure for each in range(seed, seed + 20))
-    found = next((failure for failure in failures if failure is not None), None)
-    assert found is not None
+    only_workloads(monkeypatch, "watch", "register")
+    found = first_failure(PROFILES["calm"], has_short_history)
     reported = (found.invariant, found.detail)
     never_ends = reported[0] == "liveness" and "watch watch/" in reported[1]
     assert never_ends or (reported[0] == "what clients saw" and reported[1].startswith("stream: "))

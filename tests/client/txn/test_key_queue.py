@@ -38,6 +38,23 @@ async def test_transactions_get_their_turn_in_fifo_order() -> None:
     assert not queues
 
 
+async def test_waiters_wake_in_the_order_of_the_keys_so_that_a_seed_replays() -> None:
+    queues, keys = KeyQueues(), [b"%d" % number for number in range(20)]
+    first = KeyQueueTurn(queues)
+    await first.wait_for_turn(keys, later())
+    woken: list[bytes] = []
+
+    async def wait(key: bytes) -> None:
+        await KeyQueueTurn(queues).wait_for_turn([key], later())
+        woken.append(key)
+
+    waiting = asyncio.gather(*map(wait, keys))
+    await settled()
+    first.leave()
+    await waiting
+    assert woken == keys
+
+
 async def test_a_cancelled_waiter_is_skipped() -> None:
     queues = KeyQueues()
     first, second, third = KeyQueueTurn(queues), KeyQueueTurn(queues), KeyQueueTurn(queues)

@@ -5,16 +5,35 @@ from __future__ import annotations
 import pytest
 
 from kvstore.cluster.raft.role.replication import Replication
-from kvstore.proof.simulation.checkers import all_checkers
-from kvstore.proof.simulation.config import FaultProfile
-from kvstore.proof.simulation.run import run_seed
-from kvstore.proof.simulation.runtime.trace import SeedReport
+from kvstore.proof.judge.finding import Violation
 from kvstore.replica.admission import Admission
+from tests.simulation.seeds import (
+    check_runs_until_one_has,
+    has_three_replicas,
+)
+from tests.simulation.stage import a_stage, replica_of
 
 
-def run_with(kind: str, seed: int) -> SeedReport:
-    """A busy run with one kind of fault."""
-    return run_seed(seed, FaultProfile(kind, (kind,), busy_share=1.0), all_checkers)
+def write_while_follower_disks_are_full() -> None:
+    """A put from another client arrives in every tick, for longer than any election timeout."""
+    with a_stage(partitions=1) as stage:
+        programs = [stage.program() for _ in range(60)]
+        for program in programs:
+            program.run(program.kv.put("key", "old"))
+        stage.wait(5.0)  # the checker excuses elections soon after a node has started
+        leader = stage.leader(0)
+        term = replica_of(leader, 0).core.term
+        for follower in stage.others(leader):
+            follower.files.capacity_bytes = follower.files.used_bytes
+        puts = []
+        for program in programs * 2:
+            puts.append(program.start(program.kv.put("key", bytes(4096), timeout_s=0.5)))
+            stage.wait(0.025)
+        stage.until(lambda: all(put.done() for put in puts))
+        errors = [put.exception() for put in puts]
+        assert all(errors[10:]), "only the first puts may fit in the space that the logs have"
+        assert replica_of(leader, 0).is_leader
+        assert replica_of(leader, 0).core.term == term
 
 
 @pytest.fixture
@@ -38,17 +57,13 @@ def requests_in_place_of_heartbeats(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.mark.usefixtures("requests_in_place_of_heartbeats")
 def test_losing_leadership_because_follower_disks_are_full_is_found() -> None:
-    failure = run_with("full followers", 17).failure
-    assert failure is not None
-    assert failure.invariant == "leaders stay"
+    with pytest.raises(Violation, match="leaders stay"):
+        write_while_follower_disks_are_full()
 
 
 def test_leaders_keep_their_leadership_while_follower_disks_are_full() -> None:
-    report = run_with("full followers", 17)
-    assert report.failure is None, report.failure.detail
-    assert report.faults["full followers"] > 0
+    write_while_follower_disks_are_full()
 
 
 def test_killing_a_leader_is_not_reported_as_an_unnecessary_leader_change() -> None:
-    report = run_with("kill leader", 1)
-    assert report.failure is None, report.failure.detail
+    check_runs_until_one_has("kill leader", has_three_replicas, busy=True)

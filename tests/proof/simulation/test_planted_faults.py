@@ -12,8 +12,8 @@ from kvstore.cluster import scrub
 from kvstore.cluster.ids import GroupId, Index, ReplicaId, group_of
 from kvstore.cluster.raft.configuration import Configuration
 from kvstore.cluster.raft.messages import Entry
-from kvstore.proof.simulation.campaign import Task, run_task
 from kvstore.proof.simulation.checkers import Violation, all_checkers, states
+from kvstore.proof.simulation.faults import PROFILES
 from kvstore.proof.simulation.fingerprint import fingerprint
 from kvstore.proof.simulation.run import SimulationRun
 from kvstore.proof.simulation.runtime.disk import MemoryFile
@@ -25,20 +25,16 @@ from kvstore.replica.replica import Replica
 from kvstore.replica.requests import ReadRequest, SectionResult, SectionStatus
 from kvstore.replica.scrub import scrub_rounds
 from tests.replica.world import World
+from tests.simulation.seeds import Fits, first_failure, has_three_replicas, reports
 
 
-def failure_of(profile: str, *seeds: int) -> RunFailure:
-    """Returns the failure of the first of `seeds` that fails."""
-    for seed in seeds:
-        failure = run_task(Task(seed, profile)).failure
-        if failure is not None:
-            return failure
-    raise AssertionError("nothing was found")
+def failure_of(profile: str, fits: Fits = has_three_replicas) -> RunFailure:
+    return first_failure(PROFILES[profile], fits)
 
 
 def test_a_disk_that_does_not_sync_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(MemoryFile, "sync", lambda _file: None)
-    assert failure_of("crashes", 0, 1, 2)
+    assert failure_of("crashes")
 
 
 def test_reads_served_without_confirming_leadership_are_found(
@@ -53,7 +49,7 @@ def test_reads_served_without_confirming_leadership_are_found(
         host._scheduler.mark_dirty(replica)
 
     monkeypatch.setattr(Host, "read", read)
-    assert failure_of("pauses", *range(12, 32)).invariant in ("what clients saw", "levels of reads")
+    assert failure_of("pauses").invariant in ("what clients saw", "levels of reads")
 
 
 def test_acknowledging_a_write_whose_log_entry_was_overwritten_is_found(
@@ -97,13 +93,13 @@ def check_write_to_deposed_leader() -> None:
 
 def test_diverged_replicas_are_found(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(states, "fingerprint", lambda state: fingerprint(state) ^ id(state))
-    assert failure_of("calm", 3).invariant == "state machine safety"
+    assert failure_of("calm").invariant == "state machine safety"
 
 
 def test_operations_that_never_complete_are_found(monkeypatch: pytest.MonkeyPatch) -> None:
     """A leader that proposes nothing looks alive to its followers."""
     monkeypatch.setattr(Proposer, "propose", lambda _proposer: None)
-    assert failure_of("calm", 3).invariant == "liveness"
+    assert failure_of("calm").invariant == "liveness"
 
 
 def test_an_unhandled_error_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -111,7 +107,7 @@ def test_an_unhandled_error_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
         raise RuntimeError("planted")
 
     monkeypatch.setattr(Host, "tick", tick)
-    failure = failure_of("calm", 0)
+    failure = failure_of("calm")
     assert failure.invariant == "every error is handled"
     assert "planted" in failure.detail
 
@@ -147,7 +143,7 @@ def test_a_scrub_that_blames_the_majority_is_found(monkeypatch: pytest.MonkeyPat
         return replace(found, hash=right, suspects=tuple(set(hashes) - set(found.suspects)))
 
     monkeypatch.setattr(scrub_rounds, "compare_hashes", inverted)
-    assert failure_of("calm", 3).invariant == "nodes go on"
+    assert failure_of("calm").invariant == "nodes go on"
 
 
 @pytest.mark.usefixtures("damaged_follower")
@@ -157,9 +153,9 @@ def test_corruption_that_scrubs_miss_is_found(monkeypatch: pytest.MonkeyPatch) -
         "compare_hashes",
         lambda _c, hashes: scrub.HashComparison(scrub.Outcome.AGREED, 0),
     )
-    assert failure_of("calm", 3).invariant == "damage is found"
+    assert failure_of("calm").invariant == "damage is found"
 
 
 @pytest.mark.usefixtures("damaged_follower")
 def test_corruption_that_a_scrub_reports_violates_no_invariant() -> None:
-    assert run_task(Task(3, "calm")).failure is None
+    assert next(reports(PROFILES["calm"], has_three_replicas)).failure is None

@@ -7,8 +7,20 @@ import pytest
 from kvstore.cluster.partition import planner
 from kvstore.cluster.partition.moves import Move
 from kvstore.control import moves
-from kvstore.proof.simulation import run
-from tests.proof.simulation.test_planted_faults import failure_of
+from kvstore.proof.simulation import run as simulation
+from kvstore.proof.simulation.config import FaultProfile
+from kvstore.proof.simulation.faults import PROFILES
+from kvstore.proof.simulation.run import SimulationRun
+from kvstore.proof.simulation.runtime.kernel import NS_PER_S
+from tests.simulation.seeds import (
+    first_failure,
+    has_three_replicas,
+    reports,
+)
+
+
+def has_a_spare_node(run: SimulationRun) -> bool:
+    return run.config.any_settings.replicas < run.config.nodes <= 4
 
 
 def test_deleting_data_that_the_group_still_needs_is_found(
@@ -16,7 +28,9 @@ def test_deleting_data_that_the_group_still_needs_is_found(
 ) -> None:
     """The bug reports a move as finished before the group's configuration matches the map."""
     monkeypatch.setattr(moves, "_group_matches_map", lambda _replica, _info: True)
-    assert failure_of("elastic", *range(3, 8)).invariant == "let go before deleted"
+    assert (
+        first_failure(PROFILES["elastic"], has_three_replicas).invariant == "let go before deleted"
+    )
 
 
 def test_a_drain_that_stalls_without_reporting_a_reason_is_found(
@@ -25,6 +39,18 @@ def test_a_drain_that_stalls_without_reporting_a_reason_is_found(
     def nothing(*_arguments: object) -> tuple[Move, ...]:
         return ()
 
+    check_convergence = SimulationRun._check_convergence
+
+    def after_a_drain(run: SimulationRun, healthy: list[str]) -> None:
+        cluster = run.cluster
+        node = next(each for each in cluster.nodes if cluster.map.partitions_of(each.replica_id))
+        cluster.operator.drain(node)
+        run.kernel.run_until(run.kernel.now_ns + 5 * NS_PER_S)
+        check_convergence(run, healthy)
+
+    monkeypatch.setattr(SimulationRun, "_check_convergence", after_a_drain)
+    monkeypatch.setattr(simulation, "_CONVERGENCE_S_MAX", 30.0)  # waiting longer gains nothing
+    calm = FaultProfile("calm", (), elastic_share=1.0, upgrade_share=0.0)
+    assert next(reports(calm, has_a_spare_node)).failure is None
     monkeypatch.setattr(planner, "_moves_from", nothing)
-    monkeypatch.setattr(run, "_CONVERGENCE_S_MAX", 30.0)  # nothing is gained by waiting for longer
-    assert failure_of("elastic", *range(22, 26)).invariant == "rest"
+    assert next(reports(calm, has_a_spare_node)).failure.invariant == "rest"

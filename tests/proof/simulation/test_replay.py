@@ -14,7 +14,8 @@ import pytest
 from kvstore.proof.simulation.campaign import Task, run_task, run_traced
 from kvstore.proof.simulation.faults import PROFILES
 from kvstore.proof.simulation.faults.context import FAULT_KINDS
-from kvstore.proof.simulation.run import run_seed
+from kvstore.proof.simulation.run import SimulationRun, run_seed
+from tests.simulation.seeds import seeds_where
 from tools.same_traces import HASH_SEEDS, compare, start
 
 
@@ -39,7 +40,14 @@ def test_the_objects_of_a_run_are_freed_after_the_next_run() -> None:
 
 
 def test_a_seed_gives_the_same_trace_under_a_different_python_hash_seed() -> None:
-    seeds = range(720, 721)  # in this one, transactions take turns, and users get tokens
+    def has_users_transactions_and_watches(run: SimulationRun) -> bool:
+        workloads = {each.name for each in run._workloads}
+        config = run.config
+        is_cheap = config.nodes <= 3 and not config.is_elastic and not config.load.is_open_loop
+        return is_cheap and config.has_auth and workloads >= {"transfers", "watch"}
+
+    seed = next(seeds_where(PROFILES["everything"], has_users_transactions_and_watches))
+    seeds = range(seed, seed + 1)
     children = [start(sys.executable, each, "everything", seeds) for each in HASH_SEEDS]
     outputs = [child.communicate()[0] for child in children]
     assert [child.returncode for child in children] == [0, 0]

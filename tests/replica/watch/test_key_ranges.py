@@ -41,6 +41,11 @@ def test_the_prefix_index_finds_all_watchers_of_a_key(
     assert index.candidates(key) == []
 
 
+def test_prefixes_keep_the_order_of_their_ranges_so_that_a_seed_replays() -> None:
+    starts = [b"%02d" % number for number in range(20)]
+    assert list(WatchedRanges([(each, each + b"\0") for each in starts]).prefixes) == starts
+
+
 def test_range_prefix_is_the_common_prefix_of_a_range_up_to_64_bytes() -> None:
     assert range_prefix(b"user/12/", b"user/120") == b"user/12/"
     assert range_prefix(b"user/12", b"user/12\0") == b"user/12"
