@@ -109,7 +109,7 @@ chaos-zones: $(COMPILED_READY) ## Inject lasting faults into nine hosts in three
 	$(RUN_COMPILED) kvstore chaos --network namespaces --nodes 9 --zones 3 --round-trip 40ms --secure --redis --duration 20m
 
 chaos-network: $(READY_DEV) ## Run backups, restores, mirrors and scans over thin links between hosts (needs root)
-	$(BIN)/python -m pytest tests/network tests/simulation/test_bad_nodes.py -m chaos -s
+	$(BIN)/python -m pytest tests/network tests/liveness tests/simulation/test_bad_nodes.py -m chaos -s
 
 chaos-storage: $(READY_DEV) ## Kill nodes during log rotation and compaction, damage files, and check for data loss (an hour)
 	$(BIN)/python -m pytest tests/chaos/test_storage_rounds.py tests/chaos/test_damage_rounds.py \

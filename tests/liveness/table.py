@@ -1,7 +1,8 @@
 """The table of liveness: how long each kind of call may take while something is stuck.
 
 A cell gives the most seconds until the call succeeds, or after "fails", until it raises an error.
-Calls have a timeout of TIMEOUT_S. They use only the public API.
+Calls have a timeout of TIMEOUT_S. This module imports nothing else of the tests, because
+`program.py` also runs it with earlier releases.
 
 | column | fault |
 | --- | --- |
@@ -12,6 +13,7 @@ Calls have a timeout of TIMEOUT_S. They use only the public API.
 | disks | the disks of all nodes hang |
 | follower | a follower's link carries 20 kB/s |
 | partition | the call also has operations for a partition that never responds |
+| lookup | the connections break, and the name server is silent |
 """
 
 from __future__ import annotations
@@ -21,16 +23,16 @@ import asyncio
 from kvstore import AsyncClient, KVStoreError
 
 TABLE = """
-call         | connection | proxy | leader | disk | disks    | follower | partition
-get          | 2          | 1.5   | 2.5    | 0.5  | 0.5      | 0.5      | 1.5
-large get    | 2          | 1.5   | 2.5    | 0.5  | 0.5      | 0.5      | 1.5
-increment    | 2          | 1.5   | 2.5    | 6    | fails 11 | 0.5      | 1.5
-large put    | 2          | 1.5   | 2.5    | 6    | fails 11 | 0.5      | 2.5
-replica read | 4          | 3.5   | 2.5    | 0.5  | 0.5      | 2.5      | 1.5
-scan         | 4          | 2.5   | 2.5    | 0.5  | 0.5      | 0.5      | 1.5
-transaction  | 4          | 3.5   | 2.5    | 6    | fails 11 | 0.5      | 1.5
-watch        | 4          | 4     | 5.5    | 6    | fails 11 | 0.5      | 1.5
-bulk job     | 2          | 1.5   | 2.5    | 6    | fails 14 | 1        | 2.5
+call         | connection | proxy | leader | disk | disks    | follower | partition | lookup
+get          | 2          | 1.5   | 2.5    | 0.5  | 0.5      | 0.5      | 1.5       | 1
+large get    | 2          | 1.5   | 2.5    | 0.5  | 0.5      | 0.5      | 1.5       | 1
+increment    | 2          | 1.5   | 2.5    | 6    | fails 11 | 0.5      | 1.5       | 1
+large put    | 2          | 1.5   | 2.5    | 6    | fails 11 | 0.5      | 2.5       | 1
+replica read | 4          | 3.5   | 2.5    | 0.5  | 0.5      | 2.5      | 1.5       | 2
+scan         | 4          | 2.5   | 2.5    | 0.5  | 0.5      | 0.5      | 1.5       | 2
+transaction  | 4          | 3.5   | 2.5    | 6    | fails 11 | 0.5      | 1.5       | 2
+watch        | 4          | 4     | 5.5    | 6    | fails 11 | 0.5      | 1.5       | 2
+bulk job     | 2          | 1.5   | 2.5    | 6    | fails 14 | 1        | 2.5       | 1
 """
 TIMEOUT_S = 10
 LARGE = b"x" * 100_000
@@ -54,10 +56,11 @@ def violations(place: str, outcomes: dict[str, tuple[str, float]], slack_s: floa
 
 
 class Caller:
-    """Makes one kind of call, with a client of its own. `away` is a key of another partition."""
+    """Makes one kind of call, with an unused client. `away` is a key of another partition."""
 
     def __init__(self, kv: AsyncClient, call: str, away: str) -> None:
         self.kv, self._call, self._away = kv, call, away
+        kv._core.has_idle_timeout = call == "bulk job"  # as `kvstore import` sets it
         self._key, self._count = f"{HOME}{call}", 0
 
     async def prepare(self) -> None:
