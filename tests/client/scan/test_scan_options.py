@@ -16,11 +16,11 @@ from hypothesis import strategies as st
 from kvstore.client import AsyncClient
 from kvstore.client.scan import range_ops as sweeps
 from kvstore.client.scan import scan as scan_module
-from kvstore.codec.scan import ViewAction
+from kvstore.codec.scan import ViewAction, decode_page
 from kvstore.errors import InvalidArgument, OutcomeUnknown, ScanExpired, Unavailable
 from kvstore.generated.kvstore.v1 import kv_pb2
 from tests.client import fake_cluster as fake
-from tests.client.fake_cluster import FakeCluster, dispatcher_of
+from tests.client.fake_cluster import FakeCluster, FakePartition, dispatcher_of
 from tests.support.waiting import until
 
 Entries = dict[bytes, bytes]
@@ -70,6 +70,27 @@ async def test_a_reverse_scan_orders_keys_with_a_common_prefix_correctly(kv: Asy
     keys = [b"a", b"a\0", b"a\0\0", b"a\xff", b"a\xff\xff", b"ab", b"b", b"\xff"]
     await asyncio.gather(*(kv.put(key, "") for key in keys))
     assert await keys_of(kv.scan_keys(reverse=True)) == sorted(keys, reverse=True)
+
+
+@pytest.mark.parametrize("reverse", [False, True])
+async def test_no_page_repeats_the_last_key_of_the_one_before(
+    kv: AsyncClient, cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch, reverse: bool
+) -> None:
+    """The merge would hide the repetition, but a scan with one key per page would never end."""
+    keys = sorted(cluster.keys_of(0, 6), reverse=reverse)
+    await kv.put_many(dict.fromkeys(keys, ""))
+    cluster.page_keys_max = 2
+    sent: list[bytes] = []
+    scan = FakePartition.scan
+
+    def recorded(*arguments: Any) -> bytes | None:
+        page = scan(*arguments)
+        sent.extend(decode_page(page).keys)
+        return page
+
+    monkeypatch.setattr(FakePartition, "scan", recorded)
+    assert await keys_of(kv.scan_keys(reverse=reverse)) == keys
+    assert sent == keys
 
 
 async def test_reverse_is_true_or_false(kv: AsyncClient) -> None:
