@@ -105,7 +105,8 @@ class Importer:
                 reason = failed[row.key]
                 if is_stuck or not isinstance(reason, OutcomeUnknown):
                     location = f"{self._origin} {row.line}, " if row.line else ""
-                    raise type(reason)(f"{location}key {shortened(row.key)}: {reason}")
+                    advice = "; to wait longer, raise --timeout" if is_stuck else ""
+                    raise type(reason)(f"{location}key {shortened(row.key)}: {reason}{advice}")
 
 
 class _ReadAhead:
