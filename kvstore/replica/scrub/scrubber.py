@@ -43,6 +43,8 @@ VERDICT_POLL_TICKS: Final = 100
 """Ticks between requests for a verdict that is late."""
 SILENCE_TICKS_MAX: Final = 1000
 """A hash is dropped if the leader does not reply for this many ticks."""
+_USUAL_GROWTH_BYTES: Final = 128 << 20
+"""Segments of the commit log take this much disk space at times, with or without a scrub."""
 
 _log = structlog.get_logger("kvstore.scrub")
 
@@ -57,8 +59,8 @@ class ScrubPolicy:
     full_bytes_per_tick: int = 419_430
     """The read rate of requested scrubs."""
     speedup_ticks: int = 36_000
-    """The read rate of a scrub doubles after this many ticks, repeatedly, up to the full rate. A
-    scrub that has taken this long is abandoned if disk space is short."""
+    """The read rate of a scrub doubles after this many ticks, repeatedly, up to the full rate.
+    After this long, even a requested scrub is abandoned if disk space is short."""
 
 
 @dataclass(slots=True)
@@ -210,7 +212,9 @@ class Scrubber(HostPart):
         """
         space = self._shared.space
         is_long = job.age_ticks >= self._policy.speedup_ticks
-        return 2 * space.spare_bytes < job.spare_bytes or (is_long and space.is_short)
+        if space.is_short and (is_long or not job.at_full_pace):
+            return True
+        return job.spare_bytes - space.spare_bytes > max(space.spare_bytes, _USUAL_GROWTH_BYTES)
 
     def _report(self, group: GroupId, term: Term, index: Index, found: int | None) -> None:
         """Sends this replica's hash to the leader, unless the term has changed since the scrub

@@ -523,19 +523,29 @@ def test_a_long_scrub_is_given_up_only_if_disk_space_is_short(
     assert world.problems() == []
 
 
-@pytest.mark.parametrize(("spare_mb", "views"), [(600, 3), (400, 0)])
+@pytest.mark.parametrize(
+    ("before_mb", "spare_mb", "views"), [(1000, 600, 3), (1000, 400, 0), (100, 30, 3)]
+)
 def test_a_scrub_is_given_up_before_the_files_that_it_keeps_fill_the_disk(
-    monkeypatch, spare_mb, views
+    monkeypatch, before_mb, spare_mb, views
 ):
     world = a_world(policy=SLOW)
     make_it_large(world)
-    monkeypatch.setattr(SpaceMonitor, "spare_bytes", 1000 << 20)
+    monkeypatch.setattr(SpaceMonitor, "spare_bytes", before_mb << 20)
     leader(world).host.scrubber.rounds.request(GROUP)
     world.until(lambda: open_views(world) == 3)
     monkeypatch.setattr(SpaceMonitor, "spare_bytes", spare_mb << 20)
     world.tick()
     assert open_views(world) == views
     assert world.problems() == []
+
+
+def test_a_background_scrub_is_given_up_as_soon_as_disk_space_is_short(monkeypatch):
+    world = a_world(policy=ScrubPolicy(interval_ticks=20, bytes_per_tick=1))
+    make_it_large(world)
+    world.until(lambda: open_views(world) > 0, ticks=500)
+    monkeypatch.setattr(SpaceMonitor, "is_short", True)
+    world.until(lambda: open_views(world) == 0, ticks=2)
 
 
 def test_a_small_group_gets_all_hashes_while_its_followers_hash_a_large_one(monkeypatch):
