@@ -31,6 +31,7 @@ from kvstore.storage.state.partition_state import PartitionState
 from tests.storage.commands import apply_commands
 from tests.storage.engine.contents import HUGE, everything, put_all
 from tests.support.limits import descriptors_left, limited
+from tests.support.waiting import block_until
 
 PAIRS = {b"key-%06d" % number: os.urandom(100) for number in range(2000)}
 
@@ -65,10 +66,7 @@ def test_another_thread_deletes_the_files_that_a_closed_view_has_kept(folder):
     engine.compact(b"a", b"z")
     assert kept.exists()
     view.close()
-    deadline_s = time.monotonic() + 60
-    while kept.exists():
-        assert time.monotonic() < deadline_s
-        time.sleep(0.01)
+    block_until(lambda: not kept.exists(), "the file is deleted", within_s=60)
     engine.close()
     event = f'"table_file_deletion", "file_number": {int(kept.stem)}'
     (line,) = [each for each in (folder / "LOG").read_text().splitlines() if event in each]
