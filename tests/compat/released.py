@@ -72,7 +72,8 @@ V0_2: Final = Release("0.2.0", "6831d8e8", level=1)
 V0_3: Final = Release("0.3.0", "c03620b7", level=2)
 V0_4: Final = Release("0.4.0", "54ac6a30", level=3)
 V0_5: Final = Release("0.5.0", "f60bfaa5", level=4)
-RELEASES: Final = (V0_1, V0_2, V0_3, V0_4, V0_5)
+V0_6: Final = Release("0.6.0", "95fed051", level=4)
+RELEASES: Final = (V0_1, V0_2, V0_3, V0_4, V0_5, V0_6)
 
 
 def for_releases_since(first: Release) -> pytest.MarkDecorator:
