@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable, Collection, Iterable
 from typing import Any, Final, Protocol
 
 from kvstore.client.transport.fork import redirect_to_devnull, register_fork_handler
+from kvstore.client.transport.retry import RetryVerdict, classify_error
 from kvstore.generated.kvstore.v1 import admin_pb2, kv_pb2
 from kvstore.net.http2.calls import ClientConnection
 from kvstore.net.http2.connecting import unfinished_lookup
@@ -145,14 +146,13 @@ class DirectChannel:
     async def _call_with_token_renewal(
         self, method: Method[Q, R], request: Q, timeout_s: float
     ) -> R:
-        """Makes the call, and retries once if the token was refused and a newer one exists."""
+        """Makes the call, and retries once if a node refused the token and a newer one exists."""
         sent_headers = self._login.headers
         try:
             return await self._call(method, request, timeout_s)
         except CallFailed as error:
-            if error.code is not Code.UNAUTHENTICATED or not self._login.reload_after_refusal(
-                sent_headers
-            ):
+            is_refused = classify_error(error).verdict is RetryVerdict.STRANGER
+            if not (is_refused and self._login.reload_after_refusal(sent_headers)):
                 raise
         return await self._call(method, request, timeout_s)
 

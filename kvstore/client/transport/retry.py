@@ -128,7 +128,7 @@ def classify_error(error: BaseException, where: str = "") -> AttemptFailure:
     if not isinstance(error, CallFailed):
         return AttemptFailure(f"{at}{type(error).__name__}: {error}", RetryVerdict.UNKNOWN)
     code, trailers = error.code, error.trailers
-    if code is Code.UNIMPLEMENTED:
+    if code is Code.UNIMPLEMENTED and trailers.get(OUTCOME_KEY) != Outcome.UNKNOWN.value:
         detail = f"{at}{code.name}: {error.details} (is this a kvstore node?)"
         return AttemptFailure(detail, RetryVerdict.REFUSED)
     if trailers.get(OUTCOME_KEY) == Outcome.DEFINITE.value:

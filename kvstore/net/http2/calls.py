@@ -13,6 +13,7 @@ from kvstore.net.http2.error_statuses import (
     CallStatus,
     is_interim,
     non_grpc_status,
+    refusal_trailers,
     reset_status,
 )
 from kvstore.net.http2.frames import ErrorCode
@@ -128,17 +129,12 @@ class CallStream(Stream):
 
     def on_reset(self, code: int) -> None:
         """Ends the call with the status that corresponds to the reset `code`."""
-        self.end(reset_status(code))
+        self.end(reset_status(code, is_from_node=self._connection.is_peer_direct))
 
     def on_lost(self, reason: str) -> None:
         """Ends the call as UNAVAILABLE because the connection was lost. The peer may have read the
         request."""
         self.end((Code.UNAVAILABLE, reason, NO_TRAILERS))
-
-    def on_refused(self, reason: str) -> None:
-        """Ends the call as UNAVAILABLE, marked as safe to retry: the peer has not read the request,
-        and never will."""
-        self.end((Code.UNAVAILABLE, reason, NOT_READ_TRAILERS))
 
     def cancel(self) -> None:
         """Resets the stream without notifying the call's owner."""
@@ -463,7 +459,7 @@ class ClientConnection(Connection):
 
     def on_goaway(self, last: int, reason: str) -> None:
         """Stops new calls after a GOAWAY, and fails the calls with stream ids above `last`, which
-        the peer has not read."""
+        the peer will not answer."""
         self._is_going_away = True
         if reason.lower() in ("too_many_pings", "too many pings"):
             if len(_strict_peers) >= _STRICT_PEERS_MAX:
@@ -471,10 +467,11 @@ class ClientConnection(Connection):
             _strict_peers.add(self._authority)
         description = f"the peer ends the connection: {reason}" if reason else "the peer is ending"
         self.goaway_reason = reason or description
+        trailers = refusal_trailers(is_from_node=self.is_peer_direct)
         for number in [each for each in self.streams if each > last]:
             stream = self.remove_stream(number)
             if stream is not None:
-                cast("CallStream", stream).on_refused(description)
+                cast("CallStream", stream).end((Code.UNAVAILABLE, description, trailers))
 
     def on_closed(self, reason: str) -> None:
         """Fails `opened` if the connection closed before the peer's settings arrived."""

@@ -19,6 +19,7 @@ CallStatus = tuple[Code, str, Mapping[str, str]]
 
 NOT_READ_TRAILERS: Final[Mapping[str, str]] = {OUTCOME_KEY: Outcome.DEFINITE.value}
 """The trailers of a call whose request no handler has seen."""
+IN_DOUBT_TRAILERS: Final[Mapping[str, str]] = {OUTCOME_KEY: Outcome.UNKNOWN.value}
 
 # https://github.com/grpc/grpc/blob/master/doc/http-grpc-status-mapping.md; UNKNOWN for others.
 _HTTP_CODES: Final = {
@@ -31,11 +32,9 @@ _HTTP_CODES: Final = {
     503: Code.UNAVAILABLE,
     504: Code.UNAVAILABLE,
 }
-_NOT_FORWARDED: Final = frozenset(
-    (301, 302, 303, 307, 308, 400, 401, 403, 404, 405, 411, 413, 414, 415, 417, 421, 426, 429, 431)
-)
-"""A proxy returns these codes without forwarding the request. With other codes, a node may have
-read the request: a proxy also sends 502 and 503 if the node's response was lost."""
+_NOT_FORWARDED: Final = frozenset((411, 413, 414, 415, 417, 431))
+"""These codes reject the size or form of a request, so the proxy has not forwarded all of it. Any
+other may follow a lost response: nginx sends 302, 403 or 404, depending on its error page."""
 _RESET_CODES: Final = {
     ErrorCode.REFUSED_STREAM: Code.UNAVAILABLE,
     ErrorCode.CANCEL: Code.CANCELLED,
@@ -61,12 +60,28 @@ def non_grpc_status(headers: Mapping[str, str]) -> CallStatus | None:
     reason = (
         f"HTTP status {http_status or 'missing'} ({phrase}), from {server}: no node has answered"
     )
-    trailers = NOT_READ_TRAILERS if number in _NOT_FORWARDED else NO_TRAILERS
+    trailers = NOT_READ_TRAILERS if number in _NOT_FORWARDED else IN_DOUBT_TRAILERS
     return _HTTP_CODES.get(number, Code.UNKNOWN), reason, trailers
 
 
-def reset_status(code: int) -> CallStatus:
-    """Returns the status of a call whose stream was reset with `code` (RFC 9113, 7 and 8.7)."""
+def refusal_trailers(*, is_from_node: bool) -> Mapping[str, str]:
+    """Returns the trailers of a call that the peer has refused by REFUSED_STREAM or GOAWAY.
+
+    Both promise that the request was not processed (RFC 9113, 8.7), but only a node is believed:
+    HAProxy also refuses a stream when it loses the node that has the request.
+    """
+    return NOT_READ_TRAILERS if is_from_node else IN_DOUBT_TRAILERS
+
+
+def retry_trailers(headers: Mapping[str, str]) -> Mapping[str, str]:
+    """Returns the trailers that override a failure's outcome if the request `headers` mark a gRPC
+    library's retry, whose earlier attempt may have been applied."""
+    return IN_DOUBT_TRAILERS if "grpc-previous-rpc-attempts" in headers else NO_TRAILERS
+
+
+def reset_status(code: int, *, is_from_node: bool) -> CallStatus:
+    """Returns the status of a call whose stream was reset with `code` (RFC 9113, 7)."""
     status = _RESET_CODES.get(code, Code.INTERNAL)  # type: ignore[call-overload]
-    trailers = NOT_READ_TRAILERS if code == ErrorCode.REFUSED_STREAM else NO_TRAILERS
+    is_refused = code == ErrorCode.REFUSED_STREAM
+    trailers = refusal_trailers(is_from_node=is_from_node) if is_refused else NO_TRAILERS
     return status, f"the peer reset the stream, with code {code}", trailers

@@ -5,14 +5,14 @@ from __future__ import annotations
 from collections.abc import Mapping
 from http import HTTPStatus
 
-from kvstore.net.http2.error_statuses import NOT_READ_TRAILERS
+from kvstore.net.http2.error_statuses import NOT_READ_TRAILERS, retry_trailers
 from kvstore.net.http2.handler import Handler
 from kvstore.net.http2.headers import error_response, is_grpc
 from kvstore.net.status import NO_TRAILERS, NODE_KEY, OTHER_NODE, REASON_KEY, Code
 
 
 class RequestRejected(Exception):
-    """Refuses a request before any handler sees it. `response` is the header block to send."""
+    """Refuses a request before any handler sees it."""
 
     def __init__(
         self,
@@ -22,7 +22,12 @@ class RequestRejected(Exception):
         status: HTTPStatus = HTTPStatus.OK,
     ) -> None:
         super().__init__(reason)
-        self.response = error_response(code, reason, {**NOT_READ_TRAILERS, **more}.items(), status)
+        self._code, self._more, self._status = code, more, status
+
+    def response(self, headers: Mapping[str, str]) -> bytes:
+        """Returns the header block that answers the request with `headers`."""
+        trailers = {**NOT_READ_TRAILERS, **self._more, **retry_trailers(headers)}
+        return error_response(self._code, str(self), trailers.items(), self._status)
 
 
 def handler_for(headers: Mapping[str, str], methods: Mapping[str, Handler]) -> Handler:

@@ -12,15 +12,14 @@ from typing import Any, Final
 import structlog
 
 from kvstore.codec.limits import MESSAGE_BYTES_MAX
-from kvstore.errors import Outcome
 from kvstore.net.http2 import frames
-from kvstore.net.http2.error_statuses import NOT_READ_TRAILERS
+from kvstore.net.http2.error_statuses import IN_DOUBT_TRAILERS, NOT_READ_TRAILERS, retry_trailers
 from kvstore.net.http2.frames import ErrorCode, ProtocolViolation
 from kvstore.net.http2.handler import Handler, PendingResponse
 from kvstore.net.http2.headers import OK_TRAILERS, RESPONSE_BLOCK, HeadersTooLarge, error_trailers
 from kvstore.net.http2.server_end import ServerConnectionBase
 from kvstore.net.http2.stream import PREFIX_BYTES, Stream
-from kvstore.net.status import OUTCOME_KEY, CallFailed, Code
+from kvstore.net.status import CallFailed, Code
 from kvstore.security.caller import Caller
 
 DoneCallback = Callable[[Any], None]
@@ -28,7 +27,6 @@ DoneCallback = Callable[[Any], None]
 _GZIP_OR_ZLIB: Final = 32 + zlib.MAX_WBITS
 _ENCODINGS: Final = ("gzip", "deflate")
 _ACCEPTED: Final = {"grpc-accept-encoding": ",".join(("identity", *_ENCODINGS))}
-_UNKNOWN_OUTCOME_TRAILERS: Final = {OUTCOME_KEY: Outcome.UNKNOWN.value}
 _HEADERS: Final = int(frames.FrameType.HEADERS)
 _FIRST_HEADERS: Final = frames.END_HEADERS
 _LAST_HEADERS: Final = frames.END_HEADERS | frames.END_STREAM
@@ -64,6 +62,7 @@ class ServedCall(Stream):
         "_on_done",
         "_pending",
         "_reader",
+        "_timer",
         "headers",
         "task",
     )
@@ -104,6 +103,11 @@ class ServedCall(Stream):
         """The handler's task, or the future of `_pending`."""
         self._pending: PendingResponse | None = None
         self._on_done: list[DoneCallback] | None = None
+        self._timer: asyncio.TimerHandle | None = None
+        """Ends a streaming call at its deadline. Unary handlers keep their deadlines themselves."""
+        if timeout_s is not None and (handler.is_server_streaming or handler.is_client_streaming):
+            expired = CallFailed(Code.DEADLINE_EXCEEDED, "Deadline Exceeded")
+            self._timer = connection.loop.call_later(timeout_s, self.end, expired)
 
     # --- for handlers
 
@@ -330,7 +334,9 @@ class ServedCall(Stream):
         self._cancel_handler()
 
     def on_removed(self) -> None:
-        """Releases the capacity that was reserved for the request."""
+        """Releases the capacity that was reserved for the request, and the deadline's timer."""
+        if self._timer is not None:
+            self._timer.cancel()
         size, self._admitted_bytes = self._admitted_bytes, 0
         if size:
             self._connection.release(self._connection.peer, size)
@@ -496,8 +502,9 @@ class ServedCall(Stream):
     def _end_with_error(self, error: CallFailed) -> None:
         """Ends the call with a status, and sends no further response messages."""
         metadata = {
-            **(_UNKNOWN_OUTCOME_TRAILERS if self._is_started else NOT_READ_TRAILERS),
+            **(IN_DOUBT_TRAILERS if self._is_started else NOT_READ_TRAILERS),
             **error.trailers,
+            **retry_trailers(self.headers),
         }
         trailers = error_trailers(error.code, error.details, metadata.items())
         self._send_trailers(trailers if self._has_response_started else RESPONSE_BLOCK + trailers)

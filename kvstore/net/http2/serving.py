@@ -38,6 +38,9 @@ from kvstore.security.tls_contexts import peer_certificate_names
 _STREAMS_MAX: Final = 4096
 _HANDSHAKE_TIMEOUT_S: Final = 5.0
 """A client that has not sent its settings within this time is disconnected."""
+_STOPPING: Final = "the node is stopping"
+_STOP_PING: Final = b"stopping"
+_WARNING_S_MAX: Final = 0.25
 
 
 class ServerConnection(ServerConnectionBase):
@@ -77,6 +80,8 @@ class ServerConnection(ServerConnectionBase):
         self._last_stream_id = 0
         self._is_going_away = False
         self._drained: asyncio.Future[None] | None = None
+        self._warned: asyncio.Future[None] = self.loop.create_future()
+        """Done when the client has seen the first GOAWAY of `stop`, or has disconnected."""
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Registers the connection in `connections`, starts the handshake timeout and stores the
@@ -147,7 +152,9 @@ class ServerConnection(ServerConnectionBase):
         try:
             call = self._call_for(number, headers)
         except RequestRejected as refused:
-            self.outflow.write(frames.headers(number, refused.response, is_last=True))
+            response = refused.response({} if isinstance(headers, HeadersTooLarge) else headers)
+            reset = b"" if is_last else frames.reset_stream(number, ErrorCode.NO_ERROR)
+            self.outflow.write(frames.headers(number, response, is_last=True) + reset)
             if self._refusal:
                 self.close_if_idle()
             return
@@ -184,7 +191,7 @@ class ServerConnection(ServerConnectionBase):
 
     # --- closing
 
-    def go_away(self, reason: str = "the node is stopping") -> None:
+    def go_away(self, reason: str = _STOPPING) -> None:
         """Sends a GOAWAY, and refuses new calls from now on."""
         if not self.is_closed and not self._is_going_away:
             self._is_going_away = True
@@ -203,6 +210,12 @@ class ServerConnection(ServerConnectionBase):
 
     async def stop(self, grace_s: float | None) -> None:
         """Closes the connection, after giving the calls in flight up to `grace_s` to finish."""
+        if grace_s and not (self.is_peer_direct or self.is_closed or self._is_going_away):
+            # A proxy fails the calls that cross the final GOAWAY, so warn it a round trip earlier
+            # (RFC 9113, 6.8). kvstore's own clients retry such calls.
+            warning = frames.goaway(frames.STREAM_MAX, ErrorCode.NO_ERROR, _STOPPING)
+            self.outflow.write(warning + frames.frame(frames.FrameType.PING, 0, 0, _STOP_PING))
+            await asyncio.wait((self._warned,), timeout=min(grace_s, _WARNING_S_MAX))
         self.go_away()
         if self.streams and grace_s:
             self._drained = self.loop.create_future()
@@ -215,6 +228,11 @@ class ServerConnection(ServerConnectionBase):
             self.tasks.clear()
         self.disconnect("the node has stopped")
 
+    def _on_ping(self, flags: int, number: int, payload: bytes) -> None:
+        super()._on_ping(flags, number, payload)
+        if payload == _STOP_PING and not self._warned.done():
+            self._warned.set_result(None)
+
     def on_goaway(self, last: int, reason: str) -> None:
         """Ignores a client's GOAWAY: the client opens no more streams, and its calls in flight
         continue."""
@@ -222,8 +240,9 @@ class ServerConnection(ServerConnectionBase):
     def on_closed(self, reason: str) -> None:
         """Wakes `stop`, cancels the handshake timeout and removes the connection from
         `connections`."""
-        if self._drained is not None and not self._drained.done():
-            self._drained.set_result(None)
+        for waiter in (self._warned, self._drained):
+            if waiter is not None and not waiter.done():
+                waiter.set_result(None)
         if self._timeout is not None:
             self._timeout.cancel()
         self._connections.pop(self, None)

@@ -7,11 +7,12 @@ import pytest
 
 from kvstore.client.transport.retry import RetryVerdict, classify_error
 from kvstore.net.http2 import frames
-from kvstore.net.http2.frames import ErrorCode, FrameType
+from kvstore.net.http2.frames import ErrorCode, FrameType, Setting
 from kvstore.net.http2.headers import encode
 from kvstore.net.status import CallFailed, Code
 from tests.net.http2.support import client_link, data_frame, path, response_frames
 
+FROM_NODE = frames.settings([(Setting.DIRECT, 1)])
 PAGE = b"<html>\r\n<head><title>502 Bad Gateway</title></head>\r\n</html>\r\n"
 
 
@@ -37,14 +38,14 @@ async def failure_of(data: bytes) -> CallFailed:
 @pytest.mark.parametrize(
     ("status", "code", "verdict"),
     [
-        ("301", Code.UNKNOWN, RetryVerdict.REFUSED),
-        ("400", Code.INTERNAL, RetryVerdict.AGAIN),
-        ("401", Code.UNAUTHENTICATED, RetryVerdict.REFUSED),
-        ("403", Code.PERMISSION_DENIED, RetryVerdict.REFUSED),
-        ("404", Code.UNIMPLEMENTED, RetryVerdict.REFUSED),
+        ("301", Code.UNKNOWN, RetryVerdict.UNKNOWN),
+        ("400", Code.INTERNAL, RetryVerdict.UNKNOWN),
+        ("401", Code.UNAUTHENTICATED, RetryVerdict.UNKNOWN),
+        ("403", Code.PERMISSION_DENIED, RetryVerdict.UNKNOWN),
+        ("404", Code.UNIMPLEMENTED, RetryVerdict.UNKNOWN),
         ("408", Code.UNKNOWN, RetryVerdict.UNKNOWN),
         ("413", Code.UNKNOWN, RetryVerdict.REFUSED),
-        ("429", Code.UNAVAILABLE, RetryVerdict.AGAIN),
+        ("429", Code.UNAVAILABLE, RetryVerdict.UNKNOWN),
         ("500", Code.UNKNOWN, RetryVerdict.UNKNOWN),
         ("502", Code.UNAVAILABLE, RetryVerdict.UNKNOWN),
         ("503", Code.UNAVAILABLE, RetryVerdict.UNKNOWN),
@@ -81,20 +82,29 @@ async def test_an_informational_response_is_ignored() -> None:
 @pytest.mark.parametrize(
     ("said", "verdict"),
     [
-        (frames.reset_stream(1, ErrorCode.REFUSED_STREAM), RetryVerdict.AGAIN),
-        (frames.reset_stream(1, ErrorCode.CANCEL), RetryVerdict.UNKNOWN),
-        (frames.reset_stream(1, ErrorCode.INTERNAL_ERROR), RetryVerdict.UNKNOWN),
+        (FROM_NODE + frames.reset_stream(1, ErrorCode.REFUSED_STREAM), RetryVerdict.AGAIN),
+        (frames.reset_stream(1, ErrorCode.REFUSED_STREAM), RetryVerdict.UNKNOWN),
+        (FROM_NODE + frames.reset_stream(1, ErrorCode.CANCEL), RetryVerdict.UNKNOWN),
+        (FROM_NODE + frames.reset_stream(1, ErrorCode.INTERNAL_ERROR), RetryVerdict.UNKNOWN),
     ],
-    ids=["refused", "cancelled", "failed"],
+    ids=["refused-by-node", "refused-by-proxy", "cancelled", "failed"],
 )
-async def test_of_the_reset_codes_only_refused_stream_is_safe_to_retry(
+async def test_a_reset_is_definite_only_if_a_node_refused_the_stream(
     said: bytes, verdict: RetryVerdict
 ) -> None:
     assert classify_error(await failure_of(said), "n1").verdict is verdict
 
 
-async def test_only_calls_above_the_last_stream_id_of_a_goaway_are_safe_to_retry() -> None:
+@pytest.mark.parametrize(
+    ("settings", "above"),
+    [(FROM_NODE, RetryVerdict.AGAIN), (b"", RetryVerdict.UNKNOWN)],
+    ids=["node", "proxy"],
+)
+async def test_only_the_goaway_of_a_node_is_definite_for_calls_above_its_last_stream(
+    settings: bytes, above: RetryVerdict
+) -> None:
     client, _pipe = client_link()
+    client.data_received(settings)
     futures = [client.unary(path("Echo"), b"", None, bytes) for _ in range(2)]
     client.data_received(frames.goaway(1, ErrorCode.NO_ERROR, "stopping"))
     futures.append(client.unary(path("Echo"), b"", None, bytes))  # which is not sent at all
@@ -104,4 +114,4 @@ async def test_only_calls_above_the_last_stream_id_of_a_goaway_are_safe_to_retry
         with pytest.raises(CallFailed) as caught:
             await future
         verdicts.append(classify_error(caught.value, "n1").verdict)
-    assert verdicts == [RetryVerdict.UNKNOWN, RetryVerdict.AGAIN, RetryVerdict.AGAIN]
+    assert verdicts == [RetryVerdict.UNKNOWN, above, RetryVerdict.AGAIN]

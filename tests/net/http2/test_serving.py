@@ -11,22 +11,27 @@ import grpc.aio
 import pytest
 
 from kvstore.codec.limits import MESSAGE_BYTES_MAX
-from kvstore.net.http2 import server_end
+from kvstore.net.http2 import frames, server_end
 from kvstore.net.http2.connecting import connect
+from kvstore.net.http2.frames import ErrorCode, FrameType
 from kvstore.net.http2.handler import Handler
+from kvstore.net.http2.headers import decode
 from kvstore.net.http2.served_call import ServedCall
 from kvstore.net.http2.serving import ServerConnection
 from tests.net.http2.support import (
     OPTIONS,
     SETTINGS,
     Service,
+    call_frames,
     data_frame,
     direct_server,
     headers_frame,
+    of_kind,
     path,
     server_link,
     with_prefix,
 )
+from tests.support.turns import settled
 from tests.support.waiting import until
 
 SIZES = (0, 1, 16 << 10, 1 << 20, 20 << 20)
@@ -354,3 +359,51 @@ async def test_a_synchronous_grpcio_client_is_served(service: Service) -> None:
     assert large == bytes(3 << 20)
     assert counted == b"3 100003"
     assert code is grpc.StatusCode.FAILED_PRECONDITION
+
+
+@pytest.mark.parametrize("method", ["Missing", "Echo"])  # Echo fails for lack of a message
+@pytest.mark.parametrize(
+    ("more", "outcome"), [((), "definite"), ((("grpc-previous-rpc-attempts", "1"),), "unknown")]
+)
+async def test_the_retry_of_a_library_never_fails_as_definite(
+    service: Service, method: str, more: Any, outcome: str
+) -> None:
+    link, pipe = server_link(service)
+    link.data_received(SETTINGS + headers_frame(1, method, is_last=True, more=more))
+    await settled()
+    assert decode(pipe.take_frames()[-1][3])["kvstore-outcome"] == outcome
+
+
+async def test_an_early_rejection_tells_the_caller_to_stop_sending(service: Service) -> None:
+    link, pipe = server_link(service)
+    link.data_received(SETTINGS + headers_frame(1, "Missing"))
+    assert pipe.written.endswith(frames.reset_stream(1, ErrorCode.NO_ERROR))
+    link.data_received(data_frame(1, with_prefix(b"in transit"), is_last=True))
+    assert not link.is_closed
+
+
+@pytest.mark.parametrize("method", ["Endless", "Count"])
+async def test_a_stream_ends_at_its_deadline(service: Service, method: str) -> None:
+    link, pipe = server_link(service)
+    link.data_received(SETTINGS + headers_frame(1, method, more=(("grpc-timeout", "20m"),)))
+    link.data_received(data_frame(1, with_prefix(b""), is_last=method == "Endless"))
+    await until(lambda: not link.streams and not link.tasks)
+    assert decode(of_kind(pipe.take_frames(), FrameType.HEADERS)[-1][3])["grpc-status"] == "4"
+
+
+async def test_a_stopping_node_serves_the_calls_that_cross_its_first_goaway(
+    service: Service, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("kvstore.net.http2.serving._WARNING_S_MAX", 600)
+    link, pipe = server_link(service)
+    link.data_received(SETTINGS)
+    stopping = asyncio.create_task(link.stop(600))
+    await settled()
+    *_, warning, ping = pipe.take_frames()
+    assert frames.read_goaway(warning[3])[0] == frames.STREAM_MAX
+    link.data_received(call_frames(1, "Echo", b"crossed"))
+    link.data_received(frames.frame(FrameType.PING, frames.ACK, 0, ping[3]))
+    await stopping
+    sent = pipe.take_frames()
+    assert [frames.read_goaway(each[3])[0] for each in of_kind(sent, FrameType.GOAWAY)] == [1]
+    assert [each[3] for each in of_kind(sent, FrameType.DATA)] == [with_prefix(b"crossed")]
