@@ -15,6 +15,13 @@ from kvstore.cli.options import (
     warn_of_empty_variables,
 )
 from kvstore.cli.printing import OutputLost, write_line
+from kvstore.errors import (
+    OutcomeUnknown,
+    PermissionDenied,
+    ResourceExhausted,
+    Unauthenticated,
+    Unavailable,
+)
 
 _WITHOUT_CLIENT: Final = (SERVE_COMMAND, "local", "certs", "inspect", "simulate", "chaos", "verify")
 
@@ -48,6 +55,13 @@ def run(
         code: int | None = args.run(options, args)
     except BrokenPipeError as problem:  # the output file is a named pipe
         raise OutputLost(problem) from problem
+    except (Unavailable, ResourceExhausted, Unauthenticated, PermissionDenied) as problem:
+        if client_id is None:
+            raise
+        raise OutcomeUnknown(
+            f"the first attempt got no result, and the retry failed with {type(problem).__name__};"
+            " the write may have been applied"
+        ) from problem
     return code or ExitCode.DONE
 
 

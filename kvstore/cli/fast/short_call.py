@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from struct import error
 
 from xxhash import xxh3_64_intdigest
@@ -22,7 +22,7 @@ from kvstore.cli.fast import short_wire as wire
 from kvstore.cli.fast.short_wire import RecordTuple, SingleWrite, encode_list, field, fields, varint
 from kvstore.codec.tags import routing_key
 from kvstore.errors import condition_failed
-from kvstore.net.http2.blocking import BlockingConnection, Encrypt, NoResponse
+from kvstore.net.http2.blocking import REQUEST_BYTES_MAX, BlockingConnection, Encrypt, NoResponse
 
 TYPE_CHECKING = False  # see kvstore/cli/fast/run.py
 if TYPE_CHECKING:
@@ -43,6 +43,8 @@ _BATCH: Final = "/kvstore.v1.KV/Batch"
 _WRITE: Final = 1
 _READ: Final = 2
 _OK: Final = b"\x01"
+_REFUSED: Final = (b"\x02", b"\x03", b"\x04", b"\x05", b"\x0a")
+"""The section statuses of a write that was not applied (`SectionStatus` in kv.proto)."""
 
 HostPort = tuple[str, int]
 """A node's host and port."""
@@ -65,7 +67,11 @@ class NeedsFullClient(Exception):
     def __init__(self, reason: str, client_id: bytes | None = None) -> None:
         super().__init__(reason)
         self.client_id = client_id
-        """The client id under which a write may have been applied; None if nothing was sent."""
+        """The client id under which a write may have been applied; None if it was not."""
+
+
+class _Refused(NeedsFullClient):
+    """The request was not sent, or a node has said that it was not applied."""
 
 
 _FAILURES: Final = (
@@ -106,7 +112,17 @@ def write(seeds: SeedNodes, key: bytes, change: SingleWrite) -> tuple[int, Recor
             client_id = os.urandom(16)
             return _decode_write_result(key, client.write(partition, client_id, key, change))
     except _FAILURES as problem:
-        raise NeedsFullClient(str(problem), client_id) from problem
+        raise NeedsFullClient(str(problem), None if _is_definite(problem) else client_id) from None
+
+
+def _is_definite(problem: Exception) -> bool:
+    """Returns whether `problem` proves that a write was not applied."""
+    if isinstance(problem, NoResponse):
+        from kvstore.net.http2.headers import decode  # noqa: PLC0415 - slow to import
+
+        with suppress(ValueError):
+            return decode(problem.trailers).get("kvstore-outcome") == "definite"
+    return isinstance(problem, _Refused)
 
 
 def is_serving(seeds: SeedNodes) -> bool:
@@ -156,7 +172,7 @@ def _decode_write_result(key: bytes, result: bytes) -> tuple[int, RecordTuple | 
     if status == wire.CONDITION_FAILED:
         raise condition_failed(f"key {key!r}", number)
     if status not in (wire.DONE, wire.ABSENT):
-        raise NeedsFullClient("a transaction may hold the key")
+        raise _Refused("a transaction may hold the key")
     return revision, wire.decode_record(extra[wire.OPERATION_RESULT.size :]) if has_record else None
 
 
@@ -223,7 +239,7 @@ class _BlockingClient:
                 return result
             # The partition has evicted sessions, so retry as a session opened after the eviction.
             opened_after = wire.REFUSAL.unpack(result)[2]
-        raise NeedsFullClient("the partition does not take it")
+        raise _Refused("the partition does not take it")
 
     def _call_leader(self, partition: int, kind: int, body: bytes) -> bytes:
         """Sends one batch of operations to the partition's leader, and returns its result."""
@@ -237,11 +253,13 @@ class _BlockingClient:
                 field(5, body),
             )
         )
+        if len(request) >= REQUEST_BYTES_MAX:
+            raise _Refused("the request is too large")
         response = _call(
             self.connect_to_leader(partition), _BATCH, self._seeds.token, request, TIMEOUT_S
         )
-        if next(fields(response, 1)) != _OK:
-            raise NeedsFullClient("the node does not do it now")
+        if (status := next(fields(response, 1))) != _OK:
+            raise (_Refused if status in _REFUSED else NeedsFullClient)("the node gave no result")
         return next(fields(response, 2), b"")
 
     def _connect_to_seed(self) -> BlockingConnection:

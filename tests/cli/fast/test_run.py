@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from kvstore import Unavailable
 from kvstore.cli import run as words
 from kvstore.cli.fast import run as at_once
 from kvstore.cli.fast import short_call, short_wire
@@ -17,7 +18,8 @@ from kvstore.cli.fast.run import run_fast_path
 from kvstore.cli.fast.short_call import NeedsFullClient, SeedNodes
 from kvstore.codec import change, command, limits, record
 from kvstore.local import LocalCluster
-from kvstore.net.http2.blocking import BlockingConnection
+from kvstore.net.http2.blocking import BlockingConnection, NoResponse
+from kvstore.net.http2.headers import encode
 from tests.conftest import Command
 
 process = pytest.mark.process
@@ -110,6 +112,38 @@ def test_a_write_whose_response_is_lost_is_applied_once(
     assert at_cluster("put", key, "-", *options).code == 0
     found = json.loads(at_cluster("get", key, "--output", "json").out)
     assert (found["version"], found["value"]) == (1, "1")
+
+
+@process
+@pytest.mark.parametrize(
+    ("first", "said"),
+    [
+        (TimeoutError("lost"), "may have been applied"),
+        (NoResponse(encode([(":status", "502")])), "may have been applied"),
+        (short_wire.field(1, b"\x06"), "may have been applied"),
+        (NoResponse(encode([("kvstore-outcome", "definite")])), "nothing was applied"),
+        (short_wire.field(1, b"\x02"), "nothing was applied"),
+    ],
+    ids=["lost", "proxy", "leader-changed", "refused", "not-leader"],
+)
+def test_a_refused_retry_is_definite_only_if_the_first_attempt_was_refused_too(
+    at_cluster: Command, monkeypatch: pytest.MonkeyPatch, first: bytes | Exception, said: str
+) -> None:
+    call = BlockingConnection.call
+
+    def failing(self: Any, opening: bytes, message: bytes, timeout_s: float) -> bytes:
+        if short_call._BATCH.encode() not in opening:
+            return call(self, opening, message, timeout_s)
+        if isinstance(first, Exception):
+            raise first
+        return first
+
+    def refused(*_arguments: Any) -> None:
+        raise Unavailable("nothing was applied")
+
+    monkeypatch.setattr(BlockingConnection, "call", failing)
+    monkeypatch.setattr("kvstore.cli.options.Options.run", refused)
+    assert said in at_cluster("put", "at-once/doubt", "1").err
 
 
 @process
