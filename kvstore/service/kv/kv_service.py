@@ -64,7 +64,10 @@ class KVService:
         plain_quota = ResponseQuota(responses_bytes // 2)
         self._plain = PlainCalls(caller_client, plain_quota)
         self._get_put = GetPutCalls(caller_client, plain_quota)
-        self._watches = WatchCalls(caller_client, responses_bytes // 2, read_ahead_bytes)
+        election_s = this_node.host.config.election_ticks_max * self._tick_s
+        self._watches = WatchCalls(
+            caller_client, responses_bytes // 2, read_ahead_bytes, election_s
+        )
 
     def handler(self, *others: object) -> Methods:
         """Returns the service's methods for a server, including those that `others` handle."""

@@ -9,18 +9,20 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Final
 
 from kvstore.client import AsyncClient
 from kvstore.client.watch.change import Change, ChangeKind
-from kvstore.client.watch.watch import AsyncWatch
+from kvstore.client.watch.watch import AsyncWatch, run_of
 from kvstore.codec.limits import MESSAGE_BYTES_MAX
 from kvstore.errors import Unavailable
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.service.kv.per_turn_limiter import PerTurnLimiter
 from kvstore.service.kv.plain_messages import record_message
 from kvstore.service.kv.quotas import SMALL_BYTES, quota_owner
+from kvstore.service.kv.watch_outages import WatchOutages
 from kvstore.service.kv.watch_quotas import UnreadMessages, WatchLimiter
 from kvstore.service.kv.watch_read_ahead import ReadAhead, ReadAheadQuota
 from kvstore.service.rpc.handlers import Context, time_left_s
@@ -53,6 +55,16 @@ class _Stream:
     read_ahead: ReadAhead
     cursor: str = ""
     """The cursor of the last message that was sent; empty before the first."""
+    is_snapshot_complete: bool = False
+    """Whether the changes taken so far include the whole snapshot."""
+
+    def message(self, changes: list[Change[bytes]]) -> pb.WatchResponse:
+        """Returns the message with `changes`, which lead up to `cursor`."""
+        return pb.WatchResponse(
+            changes=map(_change_message, changes),
+            cursor=self.cursor,
+            snapshot_complete=self.is_snapshot_complete,
+        )
 
 
 class WatchCalls:
@@ -64,10 +76,13 @@ class WatchCalls:
         caller_client: Callable[[], AsyncClient],
         unread_bytes: int = MESSAGE_BYTES_MAX,
         read_ahead_bytes: int = MESSAGE_BYTES_MAX,
+        election_s: float = 0.0,
     ) -> None:
         """`caller_client` returns the client that acts for the current caller. `unread_bytes`
         limits the total size of the large messages that callers have not read yet, and
-        `read_ahead_bytes` that of the changes which wait behind these messages."""
+        `read_ahead_bytes` that of the changes which wait behind these messages. `election_s` is
+        the longest election timeout."""
+        self._outages = WatchOutages(election_s)
         self._read_ahead = ReadAheadQuota(read_ahead_bytes)
         self._unread = UnreadMessages(unread_bytes)
         self._caller_client = caller_client
@@ -93,6 +108,7 @@ class WatchCalls:
     async def stop(self) -> None:
         """Ends all watches at shutdown, so that their callers resume at other nodes."""
         self._is_stopping = True
+        self._outages.close()
         for watch in list(self._open):
             await watch.aclose()
 
@@ -125,13 +141,13 @@ class WatchCalls:
         self._open[watch] = None
         try:
             with stream.read_ahead.limiting(watch):
-                async with watch:
+                async with self._outages.guarding(self._caller_client(), watch, context), watch:
                     unread_bytes = await self._forward(watch, stream)
         finally:
             del self._open[watch]
         if unread_bytes is not None:
             with self._unread.stalled(stream.caller, unread_bytes):
-                await context.write(pb.WatchResponse(cursor=stream.cursor))  # blocks until read
+                await context.write(stream.message([]))  # blocks until read
 
     async def _forward(self, watch: AsyncWatch[bytes], stream: _Stream) -> int | None:
         """Sends the changes of `watch` to the caller.
@@ -139,10 +155,11 @@ class WatchCalls:
         Returns None when the watch is closed. If the caller stops reading, returns the size in
         bytes of the message that it has not read.
         """
-        read_ahead = stream.read_ahead
+        read_ahead, inbox = stream.read_ahead, run_of(watch).inbox
         changes: list[Change[bytes]] = []
         while not watch.is_closed:
             cursor, size = watch.cursor, sum(map(_size, changes))
+            stream.is_snapshot_complete = not watch.is_in_snapshot
             read_ahead.on_taken(changes, size)
             if size <= SMALL_BYTES:
                 is_read = await _send_changes(changes, cursor, stream)
@@ -156,7 +173,10 @@ class WatchCalls:
             changes = watch.there(CHANGES_MAX)
             if not changes:
                 read_ahead.on_idle()
-                changes = await watch.take(CHANGES_MAX, wait_s=PROGRESS_S)
+                with suppress(TimeoutError):
+                    async with asyncio.timeout(PROGRESS_S):
+                        await inbox.wait(or_scan_end=not stream.is_snapshot_complete)
+                changes = watch.there(CHANGES_MAX)
         return None
 
 
@@ -167,9 +187,7 @@ async def _send_changes(changes: list[Change[bytes]], cursor: str, stream: _Stre
     stream.cursor = cursor
     try:
         async with asyncio.timeout(SEND_TIMEOUT_S):
-            await stream.context.write(
-                pb.WatchResponse(changes=map(_change_message, changes), cursor=cursor)
-            )
+            await stream.context.write(stream.message(changes))
     except TimeoutError:
         return False
     if changes:

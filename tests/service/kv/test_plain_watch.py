@@ -14,11 +14,11 @@ import pytest
 from kvstore.client import AsyncClient
 from kvstore.codec.tokens import WatchCursor, encode_watch_cursor
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
-from kvstore.service.kv import plain_watch
+from kvstore.service.kv import plain_watch, watch_outages
 from kvstore.service.kv.plain_watch import WatchCalls
 from kvstore.service.kv.watch_quotas import UnreadMessages
 from kvstore.service.rpc.handlers import KV, service_methods
-from tests.client.fake_cluster import CLUSTER_ID, running
+from tests.client.fake_cluster import CLUSTER_ID, FakeCluster, running
 from tests.net.http2.support import OPTIONS
 from tests.service.local_server import LocalServer
 from tests.support.waiting import until
@@ -51,11 +51,12 @@ class Stream:
     def __init__(self, call: Any) -> None:
         self.call = call
         self.cursor = ""
+        self.is_loaded = False
 
     async def read(self) -> list[pb.KeyChange]:
         message = await self.call.read()
         assert isinstance(message, pb.WatchResponse)
-        self.cursor = message.cursor
+        self.cursor, self.is_loaded = message.cursor, message.snapshot_complete
         return list(message.changes)
 
     async def changes(self, count: int) -> list[pb.KeyChange]:
@@ -72,8 +73,14 @@ class Stream:
 
 
 @pytest.fixture
-async def node() -> AsyncIterator[Node]:
-    async with running() as cluster, AsyncClient(cluster.endpoints, random=Random(1)) as kv:
+async def fake() -> AsyncIterator[FakeCluster]:
+    async with running() as cluster:
+        yield cluster
+
+
+@pytest.fixture
+async def node(fake: FakeCluster) -> AsyncIterator[Node]:
+    async with AsyncClient(fake.endpoints, random=Random(1)) as kv:
         calls = WatchCalls(lambda: kv)
         # With a fixed window, gRPC buffers only a few MiB of a stream that is not being read.
         options = [*OPTIONS, ("grpc.http2.bdp_probe", 0)]
@@ -116,6 +123,58 @@ async def test_a_snapshot_comes_before_the_changes(node: Node) -> None:
     await node.kv.put("c", "new")
     (change,) = await stream.changes(1)
     assert (change.key, change.value, change.is_snapshot) == (b"c", b"", False)
+
+
+@pytest.mark.parametrize("count", [0, 3, 100])
+async def test_the_end_of_a_snapshot_is_marked_at_once_but_never_early(
+    node: Node, monkeypatch: pytest.MonkeyPatch, count: int
+) -> None:
+    monkeypatch.setattr(plain_watch, "PROGRESS_S", 3600)
+    monkeypatch.setattr(plain_watch, "SEND_TIMEOUT_S", 0.01)
+    for number in range(count):
+        await node.kv.put(str(number), bytes(100_000))
+    stream, found = await node.watch(snapshot=True), 0
+    if count == 100:  # the reader stalls
+        await until(lambda: not node.calls._open)
+    while not stream.is_loaded:
+        found += len(await stream.read())
+    assert found == count
+    assert (await node.watch(cursor=stream.cursor, snapshot=True)).is_loaded
+
+
+async def test_streams_end_and_are_refused_while_their_partitions_are_unreachable(
+    node: Node, fake: FakeCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(watch_outages, "CHECK_S", 0.01)
+    node.calls._outages._failover_s = 0.5
+    stream = await node.watch()
+    for each in fake.nodes.values():
+        await each.stop()
+    for _ in range(2):
+        code, why = await asyncio.wait_for(stream.end(), 30)
+        assert code is grpc.StatusCode.UNAVAILABLE
+        assert "cannot reach a watched partition" in why
+        stream.call = node._watch(pb.WatchRequest(cursor=stream.cursor))
+    stream.call.cancel()
+    for each in fake.nodes.values():
+        await each.start()
+    await until(lambda: not node.calls._outages._groups)
+    node.calls._outages._failover_s = 60
+    await node.kv.put("missed", "")
+    (change,) = await (await node.watch(cursor=stream.cursor)).changes(1)
+    assert change.key == b"missed"
+
+
+async def test_a_stream_that_lags_stays_open_while_its_partitions_respond(
+    node: Node, fake: FakeCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(watch_outages, "CHECK_S", 0.01)
+    monkeypatch.setattr(watch_outages.WatchRun, "is_current", False)
+    stream = await node.watch()
+    before = fake.calls
+    await until(lambda: fake.calls > before + 20)
+    await node.kv.put("a", "")
+    assert len(await stream.changes(1)) == 1
 
 
 async def test_the_cursor_of_an_idle_key_advances_with_progress_notifications(

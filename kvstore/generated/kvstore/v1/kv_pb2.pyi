@@ -554,12 +554,14 @@ class WatchRequest(_message.Message):
     def __init__(self, key: _Optional[bytes] = ..., start: _Optional[bytes] = ..., end: _Optional[bytes] = ..., prefix: _Optional[bytes] = ..., cursor: _Optional[str] = ..., previous: bool = ..., keys_only: bool = ..., snapshot: bool = ...) -> None: ...
 
 class WatchResponse(_message.Message):
-    __slots__ = ("changes", "cursor")
+    __slots__ = ("changes", "cursor", "snapshot_complete")
     CHANGES_FIELD_NUMBER: _ClassVar[int]
     CURSOR_FIELD_NUMBER: _ClassVar[int]
+    SNAPSHOT_COMPLETE_FIELD_NUMBER: _ClassVar[int]
     changes: _containers.RepeatedCompositeFieldContainer[KeyChange]
     cursor: str
-    def __init__(self, changes: _Optional[_Iterable[_Union[KeyChange, _Mapping]]] = ..., cursor: _Optional[str] = ...) -> None: ...
+    snapshot_complete: bool
+    def __init__(self, changes: _Optional[_Iterable[_Union[KeyChange, _Mapping]]] = ..., cursor: _Optional[str] = ..., snapshot_complete: bool = ...) -> None: ...
 
 class KeyChange(_message.Message):
     __slots__ = ("kind", "key", "value", "revision", "partition_id", "previous", "transaction_id", "transaction_writes", "is_snapshot")

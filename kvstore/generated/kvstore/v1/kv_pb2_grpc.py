@@ -205,8 +205,8 @@ class KVServicer(object):
 
     def Watch(self, request, context):
         """Streams changes as they happen. The stream ends when the caller cancels it, with OUT_OF_RANGE
-        if the requested changes are no longer in the history, or with UNAVAILABLE. After UNAVAILABLE,
-        resume from the last cursor at any node.
+        if the requested changes are no longer in the history, or with UNAVAILABLE if the node stops or
+        cannot reach a watched partition. After UNAVAILABLE, resume from the last cursor at another node.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
