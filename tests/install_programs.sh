@@ -1,10 +1,11 @@
 #!/usr/bin/env bash
-# Installs the programs without which some tests skip: Helm, SeaweedFS, Prometheus, nginx, Redis,
-# BullMQ, a browser, and the programs that build hosts from network namespaces.
+# Installs the programs without which some tests skip: Helm, SeaweedFS, Prometheus, nginx, HAProxy,
+# Redis, BullMQ, gRPC for Node.js and Go, a browser, and the programs that build hosts from network
+# namespaces.
 #
-# Helm and SeaweedFS come from conda-forge, through micromamba, and BullMQ from npm. They go into
-# build/programs and build/node. The others take root on a Debian. Where that is not possible or
-# does not work, the script says so, and why. It never fails, so nothing fails because of it.
+# Helm and SeaweedFS come from conda-forge, through micromamba, and Node.js packages from npm. They
+# go into build/programs and build/node. The others take root on a Debian. Where that is not possible
+# or does not work, the script says so, and why. It never fails, so nothing fails because of it.
 set -uo pipefail
 
 programs=$(cd "$(dirname "$0")/.." && pwd)/build/programs
@@ -26,22 +27,27 @@ from_conda_forge weed seaweedfs
 
 node=${programs%/*}/node
 if ! command -v npm >/dev/null; then
-    echo "SKIPPED: tests that need BullMQ: there is no npm to install it"
-elif [ ! -d "$node/node_modules/bullmq" ]; then
-    echo "-- installing BullMQ"
+    echo "SKIPPED: tests that need BullMQ or grpc-js: there is no npm to install it"
+elif [ ! -d "$node/node_modules/bullmq" ] || [ ! -d "$node/node_modules/@grpc/grpc-js" ]; then
+    echo "-- installing BullMQ and grpc-js"
     said=$(timeout 300 npm install --prefix "$node" --no-save --ignore-scripts --no-audit \
-        bullmq@6.9.0 ioredis@6.2.0 2>&1 </dev/null) ||
-        echo "SKIPPED: tests that need BullMQ: could not be installed: $(tail -n 1 <<<"$said")"
+        bullmq@6.9.0 ioredis@6.2.0 @grpc/grpc-js@1.14.7 @grpc/proto-loader@0.8.1 2>&1 </dev/null) ||
+        echo "SKIPPED: tests that need BullMQ or grpc-js: could not be installed: $(tail -n 1 <<<"$said")"
 fi
 
 missing=()
-for program in prometheus chromium nginx redis-server; do # Debian's packages have the same names
+# Debian's packages have the same names.
+for program in prometheus chromium nginx haproxy redis-server protoc-gen-go protoc-gen-go-grpc; do
     command -v "$program" >/dev/null || [ -x "/usr/sbin/$program" ] || missing+=("$program")
 done
-for pair in ip:iproute2 iptables:iptables vde_switch:vde-switch wirefilter:vde-wirefilter; do
+for pair in ip:iproute2 iptables:iptables vde_switch:vde-switch wirefilter:vde-wirefilter \
+    go:golang-go protoc:protobuf-compiler; do
     command -v "${pair%:*}" >/dev/null || missing+=("${pair#*:}")
 done
 [ -e /usr/lib/nginx/modules/ngx_stream_module.so ] || missing+=(libnginx-mod-stream)
+for library in grpc:golang-google-grpc-dev protobuf:golang-github-golang-protobuf-1-5-dev; do
+    [ -d "/usr/share/gocode/src/google.golang.org/${library%:*}" ] || missing+=("${library#*:}")
+done
 [ "${#missing[@]}" -gt 0 ] || exit 0
 
 give_up() {
