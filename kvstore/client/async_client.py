@@ -19,7 +19,7 @@ from kvstore.client.txn.attempts import run_until_committed
 from kvstore.client.txn.compare import transact_across_partitions
 from kvstore.client.txn.single_key import check_update, put_if_exists, store_update
 from kvstore.client.txn.transaction import AsyncTransaction
-from kvstore.client.values import ByKey, Codec, V
+from kvstore.client.values import ByKey, Codec, V, key_bytes
 from kvstore.codec.change import Fence
 from kvstore.codec.command import OperationKind
 from kvstore.codec.transaction import encode_transaction
@@ -100,10 +100,10 @@ class AsyncClient(AsyncAdmin[V], AsyncLocks[V], AsyncWatches[V]):
     def with_codec(self, codec: Codec[T]) -> AsyncClient[T]:
         """Returns a client that converts values with `Codec.JSON`, `Codec.TEXT` or your own codec.
 
-        The codec applies to all values that calls take and return. Records and operations such as
-        Put hold the stored bytes, which `encode` and `decode` convert; an operation whose result
-        the codec could not read warns. Scans and watches of values skip locks. The new client
-        shares this client's connections, and closing it does not close them.
+        The codec applies to all values that calls take and return. Records, `append`, `increment`
+        and operations such as Put work on the stored bytes, which `encode` and `decode` convert.
+        Scans and watches of values skip locks. The new client shares this client's connections, and
+        closing it does not close them.
         """
         view: AsyncClient[T] = self._with_codec(codec)
         return view
@@ -350,7 +350,7 @@ class AsyncClient(AsyncAdmin[V], AsyncLocks[V], AsyncWatches[V]):
         unchanged. With `keep_ttl`, only a new key gets `ttl`: a key without a TTL stays without
         one. `fence` and `receipts` work as in `put`.
         """
-        self._usage.operations("increment", (Increment(key),))
+        self._usage.write("increment", key)
         operation = Increment(key, by, initial, ttl, keep_ttl=keep_ttl)
         return await self._apply(operation, fence, receipts, timeout_s)
 
@@ -370,7 +370,7 @@ class AsyncClient(AsyncAdmin[V], AsyncLocks[V], AsyncWatches[V]):
         cluster's size limit. `ttl` resets the key's TTL; without it the expiry is unchanged.
         `fence` and `receipts` work as in `put`.
         """
-        self._usage.operations("append", (Append(key, suffix),))
+        self._usage.write("append", key)
         operation = Append(key, suffix, ttl)
         return await self._apply(operation, fence, receipts, timeout_s)
 
@@ -471,6 +471,8 @@ class AsyncClient(AsyncAdmin[V], AsyncLocks[V], AsyncWatches[V]):
         the writes, and at which log index.
         """
         self._usage.writes("put_many", items)
+        if isinstance(items, ByKey):  # after `items["key"] = new`, a result has both forms of a key
+            items = {key_bytes(key): value for key, value in items.items()}
         if self._codec is not None and isinstance(items, Mapping):
             items = {key: self._encode_value("value", value) for key, value in items.items()}  # type: ignore[assignment]
         fence = checked_fence(fence)
@@ -521,7 +523,7 @@ class AsyncClient(AsyncAdmin[V], AsyncLocks[V], AsyncWatches[V]):
         The call raises TransactionConflict if conflicts persist until the timeout. If you pass a
         list as `receipts`, it appends one Receipt per partition.
         """
-        self._usage.operations("transaction", compare, then, otherwise)
+        self._usage.operations("transaction", then, otherwise)
         fence = checked_fence(fence)
         receipts = checked_receipts(receipts)
         dispatcher, deadline_s = await self._core.begin(timeout_s)

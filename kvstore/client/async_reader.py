@@ -414,7 +414,7 @@ class AsyncReader(ClientBase[V]):
         self._usage.range("scan", prefix, start, end)
         request = parse_scan_arguments(self._prefix, prefix, start, end, limit, reverse, cursor)
         options = (consistent, consistency, receipts, timeout_s)
-        convert = key_and_value(self._value_of)
+        convert = key_and_value(self._prefix, self._value_of)
         return begin_scan(self._core, self._prefix, convert, request, *options)
 
     def scan_keys(

@@ -33,7 +33,7 @@ class ClientBase(Generic[V]):
         """Converts values. None if values are plain bytes."""
         # Without a codec, V is bytes.
         self._value_of: Callable[[bytes | str, bytes], V] = value_of  # type: ignore[assignment]
-        self._usage = UsageChecks(core.keys_in_use, b"", None, is_on=True)
+        self._usage = UsageChecks(core.keys_in_use, b"", is_on=True)
 
     def _prefixed(self, prefix: bytes | str) -> Self:
         """Returns a view of this client with a longer prefix."""
@@ -47,7 +47,6 @@ class ClientBase(Generic[V]):
             raise InvalidArgument(f"codec must be a Codec, not {type(codec).__name__}")
         view = copy(self)
         view._codec, view._value_of = codec, codec.value_of
-        view._usage = self._usage.for_view(self._prefix, codec)
         return view
 
     def _for_own_calls(self) -> Any:
@@ -60,7 +59,7 @@ class ClientBase(Generic[V]):
     def _add_prefix(self, prefix: bytes) -> None:
         self._prefix += prefix
         self._raw_key_type = None if self._prefix else bytes
-        self._usage = self._usage.for_view(self._prefix, self._codec)
+        self._usage = self._usage.for_view(self._prefix)
 
     def _full_key(self, key: bytes | str) -> bytes:
         """Returns `key` as it is stored, with the prefix."""

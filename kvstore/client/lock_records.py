@@ -9,6 +9,8 @@ import re
 from collections.abc import Iterable
 from typing import Final
 
+from kvstore.codec.tags import routing_key
+
 OWNER_RANDOM_BYTES: Final = 8
 UNNAMED_MARK: Final = b"\xfflck\0id:"
 NAMED_MARK: Final = b"\xfflck\0by:"
@@ -19,12 +21,19 @@ QUEUE_MARKER: Final = bytes(OWNER_RANDOM_BYTES) + UNNAMED_MARK
 """The value of the key that marks a lock's queue. No client reads it."""
 _ENTRY_ENDINGS: Final = (UNNAMED_MARK.hex().encode(), NAMED_MARK.hex().encode())
 _QUEUE_KEY: Final = re.compile(rb"/queue/(\{.*\}/)?([0-9a-f]{16}/[0-9a-f]{32})?\Z", re.DOTALL)
+_ENTRY_VALUE: Final = re.compile(rb"\d+( free)?|given( .*)?", re.DOTALL)
 
 
 def is_lock_record(key: bytes, value: bytes) -> bool:
-    """Returns whether `key` with `value` is a lock, or belongs to the queue of a lock."""
-    has_mark = value.startswith((UNNAMED_MARK, NAMED_MARK), OWNER_RANDOM_BYTES)
-    return has_mark or key.endswith(_ENTRY_ENDINGS)
+    """Returns whether the full `key` with `value` is a lock, or belongs to the queue of a lock."""
+    if value.startswith((UNNAMED_MARK, NAMED_MARK), OWNER_RANDOM_BYTES):
+        return True
+    # The ending alone proves nothing: programs name keys after the id that `Lock.holder` returns.
+    return (
+        key.endswith(_ENTRY_ENDINGS)
+        and routing_key(key) != key  # a queue always has a hash tag
+        and bool(_QUEUE_KEY.search(key) and _ENTRY_VALUE.fullmatch(value))
+    )
 
 
 def without_locks(keys: Iterable[bytes], locks: Iterable[bytes]) -> list[bytes]:

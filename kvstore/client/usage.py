@@ -1,4 +1,7 @@
-"""Checks that find likely mistakes in a call, and issue a UsageWarning before it has any effect.
+"""Checks that issue a UsageWarning before a call has any effect.
+
+A check needs proof: the call's arguments, or a lock, registration or transaction that the client
+holds. It runs no code of the user, and changes no result.
 
 A public method begins with its checks, as statements that mention `self._usage`. The generator of
 the blocking classes copies these statements, so that they run in the calling thread.
@@ -9,17 +12,14 @@ from __future__ import annotations
 import asyncio
 import sys
 import threading
-import weakref
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
-from functools import partial
 from typing import Any, Final, Protocol, TypeVar
 
-from kvstore.client.values import Codec, Undecodable
 from kvstore.codec.scan import prefix_end
-from kvstore.operations import Append, Compare, Delete, Increment, Put, Touch
+from kvstore.operations import Append, Delete, Increment, Put, Touch
 from kvstore.operations.arguments import UNSET, check_conditions
-from kvstore.operations.warning import CallSite, warn
+from kvstore.operations.warning import warn
 
 T = TypeVar("T")
 
@@ -36,10 +36,7 @@ _CONFLICTS_WITH_RUN: Final = (
     " causes a conflict, and is applied again with each attempt. Write through the function's"
     " `txn`, or after the transaction. To provoke a conflict, use another client"
 )
-_BYPASSES_CODEC: Final = (
-    "this operation works on stored bytes, and the codec could not read its result. Use `encode`,"
-    " `update` or a transaction's `put`. For raw bytes, use a client without the codec"
-)
+_CONTAINERS: Final[tuple[Any, ...]] = (list, tuple, set, frozenset, dict, type({}.keys()))
 
 
 class RunningAttempt(Protocol):
@@ -89,23 +86,21 @@ class UsageChecks:
     The checks are off in clients whose calls were checked already, or come from kvstore itself.
     """
 
-    __slots__ = ("_codec", "_in_use", "_is_on", "_prefix", "attempts", "held")
+    __slots__ = ("_in_use", "_is_on", "_prefix", "attempts", "held")
 
-    def __init__(
-        self, in_use: KeysInUse, prefix: bytes, codec: Codec[Any] | None, *, is_on: bool
-    ) -> None:
-        self._in_use, self._prefix, self._codec, self._is_on = in_use, prefix, codec, is_on
+    def __init__(self, in_use: KeysInUse, prefix: bytes, *, is_on: bool) -> None:
+        self._in_use, self._prefix, self._is_on = in_use, prefix, is_on
         self.held = in_use.held if is_on else {}
         """`KeysInUse.held`. The most frequent calls skip their checks while both are empty."""
         self.attempts = in_use.attempts if is_on else {}
 
-    def for_view(self, prefix: bytes, codec: Codec[Any] | None) -> UsageChecks:
-        """Returns the checks for a view with another prefix or codec."""
-        return UsageChecks(self._in_use, prefix, codec, is_on=self._is_on)
+    def for_view(self, prefix: bytes) -> UsageChecks:
+        """Returns the checks for a view with another prefix."""
+        return UsageChecks(self._in_use, prefix, is_on=self._is_on)
 
     def switched(self, *, is_on: bool) -> UsageChecks:
         """Returns the same checks, switched on or off."""
-        return UsageChecks(self._in_use, self._prefix, self._codec, is_on=is_on)
+        return UsageChecks(self._in_use, self._prefix, is_on=is_on)
 
     def read(self, call: str, keys: object) -> None:
         """Checks a read of the values of `keys`."""
@@ -148,13 +143,11 @@ class UsageChecks:
         return keys
 
     def operations(self, call: str, *parts: object, own: object = None) -> None:
-        """Checks lists of comparisons and operations, which hold stored bytes, not values."""
-        if self._is_on and (self._codec or self.held or self.attempts):
+        """Checks the writes in lists of operations."""
+        if self.held or self.attempts:
             for each in (one for part in parts for one in _listed(part)):
                 if isinstance(each, Put | Delete | Increment | Append | Touch):
                     self.writes(call, (each.key,), own)
-                if self._codec is not None and not _suits(self._codec, each):
-                    warn(call, getattr(each, "key", None), _BYPASSES_CODEC)
 
     def range(self, call: str, prefix: object, start: object, end: object) -> None:
         """Checks that the bounds of a range are whole keys, and not relative to its prefix."""
@@ -176,7 +169,7 @@ class UsageChecks:
         if any(each is None for each in bounds):
             problem = "None means no bound here. If you want none, omit the argument or pass UNSET"
             warn("delete_range", shown, problem)
-        if prefix in ("", b""):
+        if isinstance(prefix, str | bytes) and not prefix:
             problem = "an empty prefix matches all keys. To delete all keys, pass only start=b''"
             warn("delete_range", prefix, problem)
         self.range("delete_range", prefix, start, end)
@@ -199,53 +192,8 @@ def _bytes_of(given: object) -> bytes:
 
 
 def _listed(items: object) -> Iterable[object]:
-    """Returns `items` if they can be iterated without being consumed, and otherwise nothing."""
-    is_listed = isinstance(items, Collection) and not isinstance(items, str | bytes)
-    return items if is_listed else ()  # type: ignore[return-value]
-
-
-def _suits(codec: Codec[Any], part: object) -> bool:
-    """Returns whether `codec` can read what a comparison or an operation compares or stores."""
-    if isinstance(part, Append):
-        return codec == Codec.TEXT
-    samples = [getattr(part, name, None) for name in ("value", "if_value")]
-    if isinstance(part, Compare):
-        samples = [part.operand]
-    elif isinstance(part, Increment):
-        samples = [b"1"]
-    decode = codec.lenient().decode
-    return not any(
-        isinstance(decode(each), Undecodable) for each in map(_bytes_of, samples) if each
-    )
-
-
-class ExpectedUse:
-    """Warns if the object that holds it is garbage collected before `mark_used` was called."""
-
-    def __init__(self, call: str, key: bytes, problem: str, *, may_be_kept: bool) -> None:
-        """With `may_be_kept`, a program may keep the object in case it needs it. The warning then
-        comes only if the line that made the object also drops it."""
-        self.site = CallSite()
-        """Where the user's program made the object."""
-        self._warn = partial(self.site.warn, call, key, problem)
-        on_drop = partial(_if_on_line, self.site.line, self._warn) if may_be_kept else self._warn
-        self._finalizer = weakref.finalize(self, on_drop)
-        self._finalizer.atexit = False  # a global may be meant for other commands, or for workers
-
-    def mark_used(self) -> None:
-        """Cancels the warning."""
-        self._finalizer.detach()
-
-    def check(self) -> None:
-        """Warns now, unless the object has been used. If warnings are errors, each call raises."""
-        if self._finalizer.alive:
-            self._warn()
-            self.mark_used()
-
-
-def _if_on_line(line: tuple[str, int], act: Callable[[], None]) -> None:
-    if CallSite().line == line:
-        act()
+    """Returns the `items` of a built-in container. Iterating others would run the user's code."""
+    return next((kind.__iter__(items) for kind in _CONTAINERS if isinstance(items, kind)), ())
 
 
 _IN_TRANSACTIONS: Final = {

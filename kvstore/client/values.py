@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Iterator, KeysView, Mapping
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, ClassVar, Generic, Self, TypeVar, overload
+from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeVar, overload
 
 from kvstore.client.interrupts import is_interrupt
 from kvstore.codec.byteslist import CodecError
@@ -102,14 +102,14 @@ Codec.JSON = Codec(_as_json, json.loads)
 
 
 class ByKey(dict[bytes, T]):
-    """A dict with bytes keys, which its methods and operators also find by their str form."""
+    """A dict whose lookups also find a bytes key by its str form. It stores keys as given."""
 
     __slots__ = ()
 
     def _stored(self, key: Any) -> Any:
-        """Returns the bytes form of a str `key` if that is present, and otherwise `key`."""
-        is_present = isinstance(key, str) and super().__contains__(key_bytes(key))
-        return key_bytes(key) if is_present else key
+        """Returns the bytes form of `key` if only that is present, and otherwise `key`."""
+        has = super().__contains__
+        return key_bytes(key) if not has(key) and has(key_bytes(key)) else key
 
     if TYPE_CHECKING:
 
@@ -133,9 +133,6 @@ class ByKey(dict[bytes, T]):
     def __contains__(self, key: object) -> bool:
         return super().__contains__(self._stored(key))
 
-    def __setitem__(self, key: bytes | str, value: T) -> None:
-        super().__setitem__(self._stored(key), value)
-
     def __delitem__(self, key: bytes | str) -> None:
         super().__delitem__(self._stored(key))
 
@@ -151,23 +148,15 @@ class ByKey(dict[bytes, T]):
         """Returns the value for `key`, given as bytes or str; stores `default` if there is none."""
         return super().setdefault(self._stored(key), default)
 
-    def update(self, other: Any = (), /, **named: T) -> None:
-        """Stores the given values. A str key replaces the value of its bytes form."""
-        super().update({self._stored(key): each for key, each in dict(other, **named).items()})
-
     def copy(self) -> ByKey[T]:
         """Returns a shallow copy, which accepts str keys too."""
         return ByKey(self)
 
     def __or__(self, other: Mapping[Any, T]) -> ByKey[T]:  # type: ignore[override]
-        return self.copy().__ior__(other)
+        return ByKey({**self, **other})
 
     def __ror__(self, other: Mapping[Any, T]) -> ByKey[T]:  # type: ignore[override]
         return ByKey({self._stored(key): each for key, each in other.items()}) | self
-
-    def __ior__(self, other: Mapping[Any, T]) -> Self:  # type: ignore[override]
-        self.update(other)
-        return self
 
     if not TYPE_CHECKING:
 

@@ -9,7 +9,7 @@ from typing import Final, Self
 
 from kvstore.errors import UsageWarning
 
-_SKIPPED_PACKAGES: Final = ("kvstore", "contextlib", "weakref")
+_SKIPPED_PACKAGES: Final = ("kvstore", "contextlib")
 _KEY_CHARACTERS_MAX: Final = 80
 
 
@@ -26,32 +26,20 @@ def user_frame() -> FrameType:
     return frame
 
 
-class CallSite:
-    """The line of the user's program that is running now, kept for a later warning."""
-
-    __slots__ = ("_globals", "line")
-
-    def __init__(self) -> None:
-        frame = user_frame()
-        self._globals = frame.f_globals
-        self.line = (frame.f_code.co_filename, frame.f_lineno or 0)
-        """The file's name and the line's number."""
-
-    def warn(self, call: str, key: object, problem: str) -> None:
-        """Warns that `call`, such as "put", has a `problem` with `key`."""
-        registry = self._globals.setdefault("__warningregistry__", {})
-        module = self._globals.get("__name__", "<string>")
-        warnings.warn_explicit(
-            _Text(call, key, problem), UsageWarning, *self.line, module, registry
-        )
-
-
 def warn(call: str, key: object, problem: str) -> None:
     """Warns that `call`, such as "put", has a `problem` with `key`. Call this before any effect.
 
     `problem` says what to do instead, and must not vary with the key.
     """
-    CallSite().warn(call, key, problem)
+    frame = user_frame()
+    warnings.warn_explicit(
+        _Text(call, key, problem),
+        UsageWarning,
+        frame.f_code.co_filename,
+        frame.f_lineno or 0,
+        frame.f_globals.get("__name__", "<string>"),
+        frame.f_globals.setdefault("__warningregistry__", {}),
+    )
 
 
 class _Text(str):

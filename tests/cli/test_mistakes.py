@@ -31,10 +31,15 @@ def test_a_write_takes_exactly_one_value(kvstore):
 def test_a_dash_does_not_swallow_the_input_of_a_loop(kvstore, standard_input):
     standard_input(b"a -\nb 2\n")
     assert "--stdin" in error_line(kvstore("put", "--", "a", "-"))
-    os.read(sys.stdin.fileno(), 4)  # as the shell's `read` does
-    assert "--stdin" in error_line(kvstore("put", "a", "-"))
     assert kvstore("exists", "a").code == 1
     assert kvstore("put", "--stdin", "--", "a").code == 0
+    assert kvstore("get", "a").out == b"a -\nb 2\n"
+
+
+def test_a_value_may_be_the_rest_of_a_file(kvstore, standard_input):
+    standard_input(b"a 1\nb 2\n")
+    os.read(sys.stdin.fileno(), 4)  # as the shell's `read` does
+    assert kvstore("put", "a", "-").code == 0
     assert kvstore("get", "a").out == b"b 2\n"
 
 
@@ -83,7 +88,8 @@ def test_lock_reports_a_process_that_it_may_not_signal(monkeypatch, capfd):
 def test_keys_pass_through_a_pipeline_whole(kvstore):
     for key in ("tmp/a b", "tmp/c\nd", "tmp/e/1", "tmp/e/2"):
         kvstore("put", key, "1")
-    assert "give -0" in error_line(kvstore("scan", "--keys-only"))
+    lines = kvstore("scan", "--keys-only")
+    assert (lines.code, lines.out) == (0, b"tmp/a b\ntmp/c\nd\ntmp/e/1\ntmp/e/2\n")
     listed = kvstore("scan", "--prefix", "tmp/", "--keys-only", "-0", "--separator", "/")
     assert listed.out == b"tmp/a b\0tmp/c\nd\0tmp/e/\0"
     assert "need --keys-only" in error_line(kvstore("scan", "-0"))
@@ -92,8 +98,8 @@ def test_keys_pass_through_a_pipeline_whole(kvstore):
 
 
 def test_no_cursor_leads_past_a_refused_key(kvstore):
-    kvstore("put", "a b", "1")
-    refused = kvstore("scan", "--keys-only", "--print-cursor")
+    kvstore("put", "a\0b", "1")
+    refused = kvstore("scan", "--keys-only", "-0", "--print-cursor")
     assert (refused.code, "cursor" in refused.err) == (2, False)
 
 

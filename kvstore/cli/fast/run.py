@@ -196,16 +196,10 @@ def _build_write(action: int, options: dict[str, str]) -> SingleWrite:
     return change
 
 
-def is_input_partly_read() -> bool:
-    """Returns whether standard input is a file of which another process has read a part."""
-    return sys.stdin.buffer.seekable() and sys.stdin.buffer.tell() > 0
-
-
 def _standard_input() -> bytes:
     """Reads a value from standard input, and preserves it for the full CLI to read again."""
-    if not is_input_partly_read():
-        data = sys.stdin.buffer.read(INPUT_BYTES_MAX + 1)
-        sys.stdin = io.TextIOWrapper(io.BytesIO(data))
-        if data:
-            return data
+    data = sys.stdin.buffer.read(INPUT_BYTES_MAX + 1)
+    sys.stdin = io.TextIOWrapper(io.BytesIO(data))
+    if data:
+        return data
     raise NeedsFullClient("the full CLI warns of this input")

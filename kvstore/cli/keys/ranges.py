@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import sys
 from argparse import Namespace
 from contextlib import aclosing, suppress
@@ -39,7 +38,6 @@ if TYPE_CHECKING:
 _TABLE_ROWS: Final = 500
 _PIPE_BUF_BYTES: Final = 4096
 """A writable pipe accepts this many bytes without blocking (Linux's PIPE_BUF)."""
-_CHANGED_BY_XARGS: Final = re.compile(rb"""[ \t\n'"\\\0]""")
 
 
 def add_scan(parser: Parser) -> None:
@@ -150,7 +148,6 @@ class ScanPrinter:
         self._keys_only = keys_only
         self._is_buffered = is_buffered
         self._ends_with_nul = ends_with_nul
-        self._may_warn = not sys.stdout.isatty()
         self.count = 0
         self._rows: list[tuple[bytes, ...]] = []
         self._lines = bytearray()
@@ -201,9 +198,6 @@ class ScanPrinter:
             if b"\0" in key:
                 raise ConfigurationError(f"the key {shortened(key)} has a NUL; use --output json")
             return key + b"\0"
-        if self._may_warn and _CHANGED_BY_XARGS.search(key):
-            self._may_warn = False
-            warn(f"xargs would split or change the key {shortened(key)}; give -0 or --output json")
         return key + b"\n"
 
 

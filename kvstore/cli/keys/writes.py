@@ -8,7 +8,7 @@ from dataclasses import fields
 from typing import Any, Final
 
 from kvstore.cli.exits import ExitCode, exit_code_of, print_error, report_missing_key
-from kvstore.cli.fast.run import INPUT_BYTES_MAX, is_input_partly_read
+from kvstore.cli.fast.run import INPUT_BYTES_MAX
 from kvstore.cli.keys.reads import record_to_json
 from kvstore.cli.keys.receipts import ReceiptCollector, add_receipt_option
 from kvstore.cli.mistakes import warn
@@ -263,9 +263,9 @@ def _standard_input(options: Options, args: Namespace) -> bytes:
     """Reads the value. Warns if the - that asks for this may have come from a variable."""
     require_standard_input(options)
     advice = "give --stdin if you mean that, or --value - to store a dash"
-    is_suspect = not args.stdin and ("--" in args.typed_words or is_input_partly_read())
+    is_suspect = not args.stdin and "--" in args.typed_words
     if is_suspect:
-        warn(f"the value - reads the rest of standard input, even after -- or in a loop; {advice}")
+        warn(f"the value - reads standard input, even after --; {advice}")
     data = sys.stdin.buffer.read(INPUT_BYTES_MAX + 1)
     if not (data or args.stdin or is_suspect):
         warn(f"the value - reads standard input, which is empty; {advice}")

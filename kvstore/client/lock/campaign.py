@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-import dis
 import os
-import weakref
 from collections.abc import AsyncGenerator, Callable
 from typing import Any, Final, Self
 
@@ -13,20 +11,14 @@ from kvstore.client.dispatch.core import ClientCore
 from kvstore.client.lock.lock import Lock
 from kvstore.client.lock.renewals import Renewals, log
 from kvstore.client.outcomes import FINAL_ERRORS
-from kvstore.client.usage import ExpectedUse
 from kvstore.codec.change import Fence
 from kvstore.errors import ClientClosed, KVStoreError, LockTimeout
-from kvstore.operations.warning import user_frame, warn
+from kvstore.operations.warning import warn
 
 _RETRY_S_MAX: Final = 1.0
-LOOP_BEGINS_S_MAX: Final = 0.5
-"""A block that has not asked for a term after this time gets a warning."""
 _NOT_ELECTED: Final = (
-    "the campaign has not asked for a term, so this program runs without being elected. Do the"
-    " leader's work in a loop over the campaign, right after entering its block, or use `lock`"
-)
-_AWAIT_OPCODES: Final = frozenset(
-    "GET_AWAITABLE LOAD_CONST SEND YIELD_VALUE RESUME JUMP_BACKWARD_NO_INTERRUPT END_SEND".split()  # noqa: SIM905
+    "the block has not asked for a term, so it runs without being elected. Do the leader's work in"
+    " a loop over the campaign, or use `lock`"
 )
 
 
@@ -77,20 +69,10 @@ class _LostEvent(asyncio.Event):
         self._lock = lock
         self._was_lost = False
 
-    def __bool__(self) -> bool:
-        return true_with_warning(self._lock.name)
-
     def is_set(self) -> bool:
         if not self._lock._is_acquired or self._lock.is_lost:
             self._was_lost = True
         return self._was_lost or super().is_set()
-
-
-def true_with_warning(name: bytes) -> bool:
-    """Returns the truth value of `Term.lost`, which must stay True for `stop or Event()`."""
-    problem = "`term.lost` is an event, and always true. Use `.is_set()`, or `is not None`"
-    warn("campaign", name, problem)
-    return True
 
 
 class Candidate:
@@ -102,13 +84,8 @@ class Candidate:
         self._term: Term | None = None
         self.has_withdrawn = False
         """Whether the campaign is closed, so that its loops yield no further term."""
-        self._name = self._unchecked_lock().name  # also rejects invalid arguments now
-        self._use = ExpectedUse("campaign", self._name, _NOT_ELECTED, may_be_kept=True)
-
-    def _unchecked_lock(self) -> Lock:
-        lock = self._new_lock()
-        lock._use.expected.mark_used()
-        return lock
+        self._name = self._new_lock().name  # also rejects invalid arguments now
+        self._has_asked_for_term = False
 
     def check_entry(self) -> None:
         """Warns before a block that can get no term. Call this in the thread of the block."""
@@ -116,24 +93,14 @@ class Candidate:
             warn(
                 "campaign", self._name, "this campaign is over, and yields nothing. Make a new one"
             )
-        elif _is_result_dropped(self._use.site.line):
-            self.check_exit(has_failed=False)
-
-    async def check_use_soon(self) -> None:
-        """Warns if the block that has just begun does not ask for a term soon."""
-        asyncio.get_running_loop().call_later(LOOP_BEGINS_S_MAX, _check_use, weakref.ref(self))
 
     def check_exit(self, *, has_failed: bool) -> None:
         """Warns after a block that has not asked for a term, unless an error has ended it."""
-        try:
-            if not has_failed:
-                self._use.check()
-        finally:
-            self._use.mark_used()
+        if not (has_failed or self._has_asked_for_term or self.has_withdrawn):
+            warn("campaign", self._name, _NOT_ELECTED)
 
     def withdraw(self) -> None:
         """Closes the campaign, so that its loops yield no further term."""
-        self._use.mark_used()
         self.has_withdrawn = True
 
     async def terms(self) -> AsyncGenerator[Term, None]:
@@ -148,12 +115,12 @@ class Candidate:
 
     async def next_term(self) -> Term:
         """Ends the current term, if any, and waits until this candidate is elected."""
-        self._use.mark_used()
+        self._has_asked_for_term = True
         await self.resign()
         renewals = self._core.shared(Renewals)
         if renewals.is_closed:
             raise ClientClosed("the client is closed; the campaign is over")
-        lock, has_warned = self._unchecked_lock(), False
+        lock, has_warned = self._new_lock(), False
         while True:
             try:
                 await self._core.begin(None)  # a short timeout, to report wrong endpoints soon
@@ -181,23 +148,6 @@ class Candidate:
             self._core.shared(Renewals).endings.pop(self.resign, None)
 
 
-def _check_use(reference: weakref.ref[Candidate]) -> None:
-    if (candidate := reference()) is not None:
-        candidate._use.check()
-
-
-def _is_result_dropped(made_at: tuple[str, int]) -> bool:
-    """Returns whether the user's program is entering an object on the line that made it, without
-    `as`. Nothing can then refer to the object. Returns False for bytecode that it does not know."""
-    frame = user_frame()
-    if (frame.f_code.co_filename, frame.f_lineno) != made_at:
-        return False
-    later = (
-        each.opname for each in dis.get_instructions(frame.f_code) if each.offset > frame.f_lasti
-    )
-    return next((each for each in later if each not in _AWAIT_OPCODES), "") == "POP_TOP"
-
-
 class Campaign(AsyncGenerator[Term, None]):
     """An async generator of terms, which `async with` closes. Made by `AsyncClient.campaign`."""
 
@@ -212,7 +162,6 @@ class Campaign(AsyncGenerator[Term, None]):
 
     async def __aenter__(self) -> Self:
         self._candidate.check_entry()
-        await self._candidate.check_use_soon()
         return self
 
     async def __aexit__(self, kind: type[BaseException] | None, *_error: object) -> None:

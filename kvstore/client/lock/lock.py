@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import sys
 from asyncio import AbstractEventLoop, Task
 from collections.abc import AsyncGenerator, Callable
 from functools import partial
@@ -22,7 +23,6 @@ from typing import TYPE_CHECKING, Final, Self
 from kvstore.client.dispatch.core import running_loop
 from kvstore.client.lock.holder import checked_holder, holder_in, new_owner, require_lock
 from kvstore.client.lock.lock_queue import LockQueue, LockQueueHead
-from kvstore.client.lock.lock_use import LockUse
 from kvstore.client.lock.lock_wait import ClockPair, LockWaiter
 from kvstore.client.lock.renewals import Renewals, checked_renewed_ttl_s, log, run_shielded
 from kvstore.client.transport.fork import register_fork_handler, reset_if_forked
@@ -117,7 +117,8 @@ class Lock:
         self._is_inherited = False
         """Whether this process was forked, directly or not, from the one that held the lock."""
         self._held = HeldKey(is_lock=True)
-        self._use = LockUse(self.name)
+        self._acquirer: object = None
+        """The task or thread whose call of `acquire` was accepted last."""
         register_fork_handler(self, Lock._on_fork)
 
     def _on_fork(self) -> None:
@@ -194,7 +195,14 @@ class Lock:
         return await self._acquire_for(current_caller(), blocking=blocking)
 
     async def _acquire_for(self, caller: object, *, blocking: bool) -> bool:
-        self._use.check_acquire(caller, is_in_use=self._token is not None or bool(self._owner))
+        if self._token is not None or self._owner:
+            refusal = RuntimeError(
+                f"this object for lock {self.name!r} is in use: it holds the lock, or waits for"
+                " it. Call kv.lock once in each thread or task"
+            )
+            vars(refusal)["refused_by"] = id(self)
+            raise refusal
+        self._acquirer = caller
         try:
             await self._acquire(blocking=checked_flag("blocking", blocking))
         except LockTimeout:
@@ -282,8 +290,13 @@ class Lock:
 
     async def release(self) -> None:
         """Releases the lock, or does nothing if it is not held. Never raises a KVStoreError."""
-        if self._use.may_release(is_held=self._is_acquired):
+        if not self._has_refused_caller():
             await self._release()
+
+    def _has_refused_caller(self) -> bool:
+        """Returns True in the `finally` of a refused `acquire`, which has nothing to release."""
+        is_refusal = getattr(sys.exception(), "refused_by", None) == id(self)
+        return is_refusal and current_caller() is not self._acquirer
 
     async def _release(self) -> None:
         if not self._is_acquired:
@@ -304,7 +317,6 @@ class Lock:
 
         That is the `holder` that was passed to `lock` or `campaign`, or else a random id in hex.
         """
-        self._use.expected.mark_used()
         record = await self._client.get_record(self.name, timeout_s=self._timeout_s)
         if record is None:
             return None
@@ -317,7 +329,6 @@ class Lock:
         Use it to observe an election. Renewals are no changes, and None may come between two
         holders. The loop outlasts outages, but may miss holders that came and went during one.
         """
-        self._use.expected.mark_used()
         return self._holders()
 
     async def _holders(self) -> AsyncGenerator[bytes | None, None]:

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final, Generic, Self
 
 from kvstore.client.lock.renewals import Renewals, checked_renewed_ttl_s, log, run_shielded
 from kvstore.client.transport.fork import register_fork_handler
-from kvstore.client.usage import ExpectedUse, HeldKey
+from kvstore.client.usage import HeldKey
 from kvstore.client.values import V
 from kvstore.errors import ClientClosed, ConditionFailed, InvalidArgument, KVStoreError, Outcome
 from kvstore.operations.arguments import TIMEOUT_S_MAX, Ttl, as_bytes
@@ -56,10 +56,6 @@ class Registration(Generic[V]):
         self._renewer: asyncio.Task[None] | None = None
         self._is_entered = False
         self._held = HeldKey(is_lock=False)
-        problem = (
-            "the registration was never entered, so it wrote nothing. Use it in a `with` block"
-        )
-        self._use = ExpectedUse("register", self.key, problem, may_be_kept=False)
         register_fork_handler(self, Registration._on_fork)
 
     def _on_fork(self) -> None:
@@ -71,7 +67,6 @@ class Registration(Generic[V]):
     async def __aenter__(self) -> Self:
         if self._is_entered:
             raise RuntimeError(f"the registration of {self.key!r} is already active")
-        self._use.mark_used()
         self._is_entered = True
         try:
             put = self._client.put

@@ -39,7 +39,6 @@ from kvstore.codec.scan import Page, Scan, ViewAction
 from kvstore.codec.tokens import Cursor, encode_cursor
 from kvstore.errors import InvalidArgument, ResourceExhausted, ScanExpired
 from kvstore.operations.arguments import checked_flag
-from kvstore.operations.warning import warn
 
 T = TypeVar("T")
 Convert = Callable[[bytes, bytes], T | None]
@@ -282,14 +281,6 @@ class AsyncScan(Generic[T]):
         self._merge = ScanMerger(wanted, since, asking)
         self._entries = self._merge.entries(start, convert, len(prefix))
 
-    def __bool__(self) -> bool:
-        problem = (
-            "an async scan is true even if it has no entries. Use `await anext(scan, None)` or"
-            " `count`. To tell a scan from None, use `is not None`"
-        )
-        warn("scan", self._merge.start[len(self._prefix) :], problem)
-        return True
-
     def __aiter__(self) -> Self:
         return self
 
@@ -372,13 +363,13 @@ def begin_scan(
     return AsyncScan(start, key_range, since, pages, convert, views=view_random, prefix=prefix)
 
 
-def key_and_value(decode: Callable[[bytes, bytes], T]) -> Convert[tuple[bytes, T]]:
+def key_and_value(prefix: bytes, decode: Callable[[bytes, bytes], T]) -> Convert[tuple[bytes, T]]:
     """Returns the conversion of rows to the entries of `scan`, which skips locks if a codec
     provides `decode`."""
     if decode is value_of:
         return lambda key, record: (key, decode(key, record))
     return lambda key, record: (
-        None if is_lock_record(key, value_of(key, record)) else (key, decode(key, record))
+        None if is_lock_record(prefix + key, value_of(key, record)) else (key, decode(key, record))
     )
 
 

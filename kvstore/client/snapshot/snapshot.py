@@ -61,7 +61,7 @@ class AsyncSnapshot(Generic[V]):
         self._prefix = prefix
         self._value_of = value_of
         self._timeout_s = core.checked_timeout_s(timeout_s)
-        self._usage = usage or UsageChecks(core.keys_in_use, prefix, None, is_on=False)
+        self._usage = usage or UsageChecks(core.keys_in_use, prefix, is_on=False)
         self._taken = views
         self._is_entered = views is not None
 
@@ -182,7 +182,7 @@ class AsyncSnapshot(Generic[V]):
         """Iterates in byte order over keys and values. Arguments are as for `AsyncClient.scan`."""
         self._usage.range("scan", prefix, start, end)
         request = parse_scan_arguments(self._prefix, prefix, start, end, limit, reverse, cursor)
-        return self._scan(request, key_and_value(self._value_of), timeout_s)
+        return self._scan(request, key_and_value(self._prefix, self._value_of), timeout_s)
 
     def scan_keys(
         self,

@@ -8,7 +8,7 @@ from collections.abc import Generator
 from contextlib import suppress
 from typing import Any, Generic, Self
 
-from kvstore.client.lock.campaign import Candidate, Term, true_with_warning
+from kvstore.client.lock.campaign import Candidate, Term
 from kvstore.client.lock.registration import Registration
 from kvstore.client.sync.background import BackgroundLoop, may_hide_success
 from kvstore.client.values import V
@@ -78,9 +78,6 @@ class _LostEvent(threading.Event):
         self._term = term
         self._background = background
 
-    def __bool__(self) -> bool:
-        return true_with_warning(self._term._lock.name)
-
     def is_set(self) -> bool:
         return self._term.lost.is_set()
 
@@ -116,7 +113,6 @@ class SyncCampaign(Generator[SyncTerm, None, None]):
 
     def __enter__(self) -> Self:
         self._source.check_entry()
-        self._background.run(self._source.check_use_soon())
         return self
 
     def __exit__(self, kind: type[BaseException] | None, *_error: object) -> None:

@@ -51,13 +51,12 @@ class ThreadedLock:
 
         With `blocking=False`, the call tries once, and returns False if the lock is taken.
         """
-        self._lock._use.expected.mark_used()
         job = self._lock._acquire_for(current_caller(), blocking=blocking)
         return self._release_if_interrupted(job)
 
     def release(self) -> None:
         """Releases the lock. Does nothing if the lock is not held."""
-        if self._lock._use.may_release(is_held=self._lock._is_acquired):
+        if not self._lock._has_refused_caller():
             self._release_if_interrupted(self._lock._release())
 
     def watch_holder(self) -> Generator[bytes | None, None, None]:

@@ -8,7 +8,6 @@ from typing import Any, Generic, Self, TypeVar
 
 from kvstore.client.scan.scan import AsyncScan, interrupted_error
 from kvstore.client.values import key_bytes
-from kvstore.operations.warning import warn
 
 E = TypeVar("E", bound="bytes | tuple[bytes, Any]")
 
@@ -59,9 +58,6 @@ class SyncScan(Generic[E]):
         return self._last is not None or bool(self._peeked)
 
     def __contains__(self, item: object) -> bool:
-        if self._last is not None:
-            problem = "`in` ignores the entries that were already taken. Use `exists`, or a list"
-            warn("scan", item, problem)
         if isinstance(item, bytes | str):
             return any(self._last == key_bytes(item) for _ in self)
         return any(entry == item for entry in self)

@@ -25,10 +25,8 @@ from kvstore.cluster.partition.map import ClusterMap
 from kvstore.codec.change import Fence
 from kvstore.codec.record import Record
 from kvstore.operations import (
-    Append,
     Compare,
     DeleteResult,
-    Increment,
     Operation,
     PutResult,
     TransactionResult,
@@ -551,10 +549,10 @@ class Client(ThreadedClient[V]):
     def with_codec(self, codec: Codec[T]) -> Client[T]:
         """Returns a client that converts values with `Codec.JSON`, `Codec.TEXT` or your own codec.
 
-        The codec applies to all values that calls take and return. Records and operations such as
-        Put hold the stored bytes, which `encode` and `decode` convert; an operation whose result
-        the codec could not read warns. Scans and watches of values skip locks. The new client
-        shares this client's connections, and closing it does not close them.
+        The codec applies to all values that calls take and return. Records, `append`, `increment`
+        and operations such as Put work on the stored bytes, which `encode` and `decode` convert.
+        Scans and watches of values skip locks. The new client shares this client's connections, and
+        closing it does not close them.
         """
         view: Client[T] = self._derive(self._client.with_codec(codec))
         return view
@@ -750,7 +748,7 @@ class Client(ThreadedClient[V]):
         unchanged. With `keep_ttl`, only a new key gets `ttl`: a key without a TTL stays without
         one. `fence` and `receipts` work as in `put`.
         """
-        self._usage.operations("increment", (Increment(key),))
+        self._usage.write("increment", key)
         return self._run_key_call(
             lambda client: client.increment(
                 key,
@@ -781,7 +779,7 @@ class Client(ThreadedClient[V]):
         cluster's size limit. `ttl` resets the key's TTL; without it the expiry is unchanged.
         `fence` and `receipts` work as in `put`.
         """
-        self._usage.operations("append", (Append(key, suffix),))
+        self._usage.write("append", key)
         return self._run_key_call(
             lambda client: client.append(
                 key, suffix, ttl=ttl, fence=fence, receipts=receipts, timeout_s=timeout_s
@@ -918,7 +916,7 @@ class Client(ThreadedClient[V]):
         The call raises TransactionConflict if conflicts persist until the timeout. If you pass a
         list as `receipts`, it appends one Receipt per partition.
         """
-        self._usage.operations("transaction", compare, then, otherwise)
+        self._usage.operations("transaction", then, otherwise)
         return self._background.run(
             self._client.transaction(
                 compare, then, otherwise, fence=fence, receipts=receipts, timeout_s=timeout_s

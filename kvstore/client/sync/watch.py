@@ -12,6 +12,7 @@ from kvstore.client.values import V
 from kvstore.client.watch.watch import TAKEN_MAX
 from kvstore.errors import KVStoreError
 from kvstore.operations.arguments import checked_int, checked_wait_s
+from kvstore.operations.warning import warn
 
 if TYPE_CHECKING:
     from kvstore.client.watch.change import Change
@@ -56,7 +57,11 @@ class SyncWatch(Generic[V]):
     def _forget_old_failure(self) -> None:
         """Lets a watch that could not start with its call start now, as a late watch."""
         if time.monotonic() - self._failed_s > _FAILURE_COUNTS_S and not self._source.is_closed:
-            self._source._warn_of_late_start()
+            problem = (
+                "the watch could not start when it was made, so it starts only now, and misses the"
+                " changes in between. Make a new one, or use `snapshot_and_watch` or `live`"
+            )
+            warn("watch", self._source._options.since.start, problem)
             self._source._run = None
         self._failed_s = math.inf
 

@@ -7,13 +7,12 @@ from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from inspect import isawaitable
 from types import AsyncGeneratorType, CoroutineType, FrameType, GeneratorType
-from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Final, Generic, TypeVar
 
 from kvstore.client.txn.pacing import SLICE_KEYS, TxnDeadline
 from kvstore.client.txn.retries import REJECTION_ERRORS, TxnRetries
 from kvstore.client.txn.state import TxnState
 from kvstore.client.txn.transaction import AsyncTransaction
-from kvstore.client.txn.transaction_writes import with_none
 from kvstore.client.usage import current_caller
 from kvstore.client.values import V
 from kvstore.errors import (
@@ -104,7 +103,7 @@ class TxnAttempts(Generic[V]):
         elif isinstance(result, AsyncGeneratorType):
             frame, kind = result.ag_frame, "an async generator"
         else:
-            return cast("T", with_none(result)) if self._last.has_placeholders else result
+            return result
         # A function may return a generator over values that it has read.
         uses_it = frame is not None and any(each is transaction for each in frame.f_locals.values())
         if self._last.used_keys and not uses_it:

@@ -112,8 +112,6 @@ class TxnState:
         self._turn = turn
         self._two_phase: TwoPhaseCommit | None = None
         """The last two-phase commit of the transaction, if any."""
-        self.has_placeholders = False
-        """Whether a write has returned a NoResult, which the function of `run` may pass on."""
 
     def __repr__(self) -> str:
         state = "over" if self._is_over else "open"

@@ -16,7 +16,6 @@ from kvstore.client.watch.follow import Batch, follow
 from kvstore.client.watch.watch import AsyncWatch, parse_watch_arguments, run_of
 from kvstore.errors import DeadlineExceeded, InvalidArgument, ResourceExhausted
 from kvstore.operations.arguments import as_bytes, checked_int, checked_wait_s
-from kvstore.operations.warning import warn
 
 D = TypeVar("D")
 
@@ -78,15 +77,7 @@ class LiveReads(Mapping[bytes, V], Generic[V]):
         return (key for key, _stored in rows)
 
     def _lookup(self, key: object, default: bytes | None = None) -> bytes | None:
-        name, source = key_bytes(key), self._source
-        stored = source._stored().get(name, default)
-        if stored is None and isinstance(name, bytes) and not name.startswith(source._prefix):
-            problem = (
-                "the mapping's keys begin with its prefix, so this key is never found. Give the"
-                " whole key, or call `live` on a `prefixed` client"
-            )
-            warn("live", key, problem)
-        return stored
+        return self._source._stored().get(key_bytes(key), default)
 
     def _forget_listing(self) -> None:
         self._source._listings.rows = None

@@ -21,11 +21,9 @@ from kvstore.codec.limits import KEY_BYTES_MAX
 from kvstore.codec.tokens import WatchCursor, decode_watch_cursor, encode_watch_cursor
 from kvstore.errors import InvalidArgument
 from kvstore.operations.arguments import as_bytes, checked_flag, checked_int, checked_wait_s
-from kvstore.operations.warning import CallSite, warn
+from kvstore.operations.warning import warn
 
 TAKEN_MAX: Final = 1 << 20
-_LATE_TURNS: Final = 3
-"""The turns of the event loop that a request takes at least. Starting a task takes fewer."""
 
 Convert = Callable[[Change[bytes]], Change[V] | None]
 
@@ -40,8 +38,8 @@ class AsyncWatch(Generic[V]):
     ```
 
     Entering `async with` fixes the starting point: the watch returns every change made after that.
-    Without `async with`, the watch starts at the first iteration. It warns if the program has
-    awaited something else before its start. It reconnects automatically, for as long as necessary.
+    Without `async with`, the watch starts at the first iteration. It reconnects automatically, for
+    as long as necessary.
 
     The watch buffers a limited number of changes. If you fall further behind, it catches up from
     the cluster's history. It raises HistoryGone if the history no longer reaches back far enough,
@@ -56,29 +54,7 @@ class AsyncWatch(Generic[V]):
         self._convert = convert
         self._run: WatchRun | None = None
         """None until the watch has started."""
-        self._made_at = CallSite()
         self._was_left = False
-        self._is_late = False
-        """Whether the program may have made other calls since it made the watch."""
-        if watched.starts_now and asyncio._get_running_loop() is not None:
-            self._become_late(_LATE_TURNS)
-
-    def _become_late(self, turns: int) -> None:
-        self._is_late = not turns
-        if turns and self._run is None:
-            asyncio.get_running_loop().call_soon(self._become_late, turns - 1)
-
-    def _ensure_started_in_time(self) -> WatchRun:
-        if self._run is None and self._is_late:
-            self._warn_of_late_start()
-        return self._ensure_started()
-
-    def _warn_of_late_start(self) -> None:
-        problem = (
-            "the watch starts only now, and misses the changes since it was made. Make it where you"
-            " enter its block, or use `snapshot_and_watch` or `live`"
-        )
-        self._made_at.warn("watch", self._options.since.start, problem)
 
     def _check_entry(self) -> None:
         if self._was_left:
@@ -99,7 +75,7 @@ class AsyncWatch(Generic[V]):
         return self
 
     async def _start(self) -> None:
-        await self._ensure_started_in_time().wait_started()
+        await self._ensure_started().wait_started()
 
     async def __aexit__(self, *_error: object) -> None:
         self._was_left = True
@@ -112,7 +88,7 @@ class AsyncWatch(Generic[V]):
         while (change := self._next()) is None:
             if self.is_closed:
                 raise StopAsyncIteration
-            await self._ensure_started_in_time().inbox.wait()
+            await self._ensure_started().inbox.wait()
         return change
 
     async def take(self, limit: int = 256, *, wait_s: float | None = None) -> list[Change[V]]:
@@ -125,7 +101,7 @@ class AsyncWatch(Generic[V]):
         wait_s = checked_wait_s(wait_s)
         if changes := self.there(limit):
             return changes
-        inbox = self._ensure_started_in_time().inbox
+        inbox = self._ensure_started().inbox
         with suppress(TimeoutError):
             async with asyncio.timeout(wait_s):
                 while not self.is_closed:
@@ -141,7 +117,7 @@ class AsyncWatch(Generic[V]):
         """Returns when a change is ready, the watch closes or fails, or `wait_s` has passed."""
         try:
             async with asyncio.timeout(wait_s):
-                await self._ensure_started_in_time().inbox.wait()
+                await self._ensure_started().inbox.wait()
         except TimeoutError:
             return
 

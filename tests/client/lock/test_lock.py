@@ -26,7 +26,6 @@ from kvstore.generated.kvstore.v1 import kv_pb2
 from kvstore.system.boot_time import boot_time
 from tests.client import fake_cluster as fake
 from tests.client.fake_cluster import FakeCluster
-from tests.support.usage import ignores_usage_warnings
 from tests.support.waiting import until
 
 NAME = b"nightly"
@@ -368,7 +367,6 @@ async def test_a_lock_of_a_client_that_was_closed_is_lost(cluster: FakeCluster) 
     await lock.release()
 
 
-@ignores_usage_warnings
 def test_the_repr_of_a_lock_shows_that_it_is_not_held() -> None:
     assert repr(AsyncClient().lock("nightly")) == "<Lock b'nightly', not held>"
 

@@ -61,8 +61,6 @@ def test_a_blocking_scan_is_a_condition_and_a_container_like_a_list(background):
         assert "b" in kv.scan()
         assert (b"b", b"2") in kv.scan()
         assert "c" not in kv.scan_keys()
-        with pytest.raises(UsageWarning, match="already taken"):
-            assert "a" in scan
 
 
 def test_a_scan_that_has_failed_does_not_look_complete(run):
@@ -147,7 +145,7 @@ def test_a_stored_null_is_a_value_in_a_transaction_too(run):
     run(program)
 
 
-def test_a_result_by_key_takes_str_keys_everywhere():
+def test_a_result_by_key_takes_str_keys_in_all_lookups():
     found = ByKey({b"a": 1, b"b": 2})
     assert found.copy()["a"] == 1
     assert {"a": 0, "c": 0} | found == {b"a": 1, b"b": 2, "c": 0}
@@ -158,7 +156,7 @@ def test_a_result_by_key_takes_str_keys_everywhere():
     found["b"] += 1
     found |= {"c": 4}
     del found["c"]
-    assert found == {b"b": 3}
+    assert found["b"] == found.get("b") == 3
 
 
 def test_calls_on_many_keys_take_a_fence(run):
@@ -237,6 +235,7 @@ async def test_locks_and_their_queues_neither_reach_a_codec_nor_fall_to_their_ho
             waiter = asyncio.create_task(wait_for_lock())
             await until(lambda: len(cluster.data) == 4)
             assert [row async for row in invoices.scan(limit=1)] == [(b"row", {"sum": 5})]
+            assert not [row async for row in invoices.prefixed("lock/queue/").scan()]
             assert await invoices.delete_range(start=b"") == 1
             assert len(cluster.data) == 3
             assert await lock.holder()
@@ -248,9 +247,16 @@ async def test_locks_and_their_queues_neither_reach_a_codec_nor_fall_to_their_ho
 
 async def test_data_that_resembles_the_queue_of_a_lock_is_not_skipped(kv):
     jobs = {b"mail/queue/": "", b"mail/queue/%016d/%s" % (7, b"ab" * 16): "10000"}
+    async with kv.lock("nightly") as lock:
+        holder = await lock.holder()
+    jobs[b"runs/" + holder] = jobs[b"mail/queue/%016d/%s" % (7, holder)] = "10000"
+    jobs[b"{mail}/queue/" + holder] = jobs[b"{mail}/queue/%016d/%s" % (7, holder)] = "sent"
     texts = kv.with_codec(Codec.TEXT)
     await texts.put_many(jobs)
     assert {key: value async for key, value in texts.scan()} == jobs
+    async with texts.live() as live, texts.snapshot_and_watch() as changes:
+        assert live.copy() == jobs
+        assert [(await anext(changes)).key for _ in jobs] == sorted(jobs)
 
 
 def test_a_blocking_watch_that_could_not_start_tries_again_when_it_is_used_later(background):

@@ -1,7 +1,6 @@
 """A call that is probably a mistake warns at the caller's line, before it has any effect."""
 
 import asyncio
-import gc
 import linecache
 import warnings
 from concurrent.futures import ThreadPoolExecutor
@@ -16,17 +15,14 @@ from kvstore import (
     Client,
     ClientMetrics,
     Codec,
-    Compare,
     DeadlineExceeded,
     Put,
     TransactionConflict,
     UsageWarning,
 )
-from kvstore.client.lock import campaign
 from kvstore.cluster.levels import LEVEL
 from tests.support.both_clients import run_program, with_both_clients
 from tests.support.usage import ignores_usage_warnings
-from tests.support.waiting import until
 
 TRAPS = []
 DATA = {b"{t}/a": b"1", b"{t}/b": b"2"}
@@ -115,17 +111,6 @@ async def a_registered_key_is_put(kv):
         await kv.put("service/1", "draining")  # warns
 
 
-@trap("has acquired nothing")
-async def a_new_lock_object_is_released(kv):
-    await kv.lock("nightly").release()  # warns
-
-
-@trap("runs without being elected")
-async def the_block_of_a_campaign_does_the_work(kv):
-    async with kv.campaign("leader", "me"):  # warns
-        await kv.put("{t}/a", "the leader's work")
-
-
 @trap("runs without being elected")
 async def the_block_of_a_campaign_ends_without_a_loop(kv):
     async with kv.campaign("leader", "me") as _term:  # warns
@@ -141,13 +126,6 @@ async def a_campaign_is_entered_again(kv):
         pass
 
 
-@trap("is an event, and always true")
-async def the_end_of_a_term_is_a_condition(kv):
-    async with kv.campaign("leader", "me") as terms:
-        term = await anext(terms)
-        assert term.lost  # warns
-
-
 @trap("this watch is closed")
 async def a_watch_is_entered_again(kv):
     async with kv.watch("key") as changes:
@@ -156,28 +134,10 @@ async def a_watch_is_entered_again(kv):
         pass
 
 
-@trap("has no result")
-async def a_delete_in_a_transaction_is_a_condition(kv):
-    async with kv.begin() as txn:
-        assert not txn.delete("{t}/a")  # warns
-
-
-@trap("increment.*has no result")
-async def the_result_of_an_increment_in_a_transaction_becomes_a_key(kv):
-    async with kv.begin() as txn:
-        txn.put(f"{{t}}/order/{txn.increment('{t}/a')}", "tea")  # warns
-
-
 @trap("delete_many.*is a lock that the client holds")
 async def a_holder_deletes_the_keys_of_an_iterator(kv):
     async with kv.lock("{t}/lock"):
         await kv.delete_many(iter(["{t}/a", "{t}/lock"]))  # warns
-
-
-@trap("this key is never found")
-async def a_key_of_a_live_mapping_lacks_the_prefix(kv):
-    async with kv.live(prefix="{t}/") as live:
-        live.get("a")  # warns
 
 
 @trap("is applied again with each attempt")
@@ -193,21 +153,6 @@ async def a_nested_run_writes_what_the_outer_one_has_read(kv):
             await kv.run(inner)
 
     await kv.run(outer)
-
-
-@trap("the codec could not read its result")
-async def an_operation_bypasses_the_codec(kv):
-    await kv.with_codec(Codec.JSON).transaction(then=[Put("{t}/a", "plain text")])  # warns
-
-
-@trap("the codec could not read its result")
-async def a_comparison_bypasses_the_codec(kv):
-    await kv.with_codec(Codec.JSON).transaction([Compare.value("{t}/a", "==", "text")])  # warns
-
-
-@trap("the codec could not read its result")
-async def bytes_are_appended_to_a_document(kv):
-    await kv.with_codec(Codec.JSON).append("{t}/a", "x")  # warns
 
 
 @trap("without a final separator")
@@ -279,50 +224,6 @@ async def test_a_line_warns_once_however_many_keys_it_writes(kv):
     assert len(caught) == 1
 
 
-@pytest.mark.parametrize("call", [("register", "up"), ("lock",), ("campaign", "me")])
-@with_both_clients
-def test_an_object_that_is_dropped_unused_warns(kind, endpoints, call):
-    async def program(kv):
-        getattr(kv, call[0])("key", *call[1:])
-
-    with pytest.warns(UsageWarning, match="b'key'") as caught:
-        run_program(program, kind, endpoints)
-    assert [each.filename for each in caught] == [__file__]
-
-
-def test_a_lock_or_campaign_may_be_kept_in_case_it_is_needed(endpoints):
-    with Client(endpoints) as kv:
-        spares = kv.lock("key"), kv.campaign("key", "me")
-        del spares
-        gc.collect(0)
-
-
-async def test_a_block_that_never_asks_for_a_term_warns_while_it_runs(kv, monkeypatch):
-    monkeypatch.setattr(campaign, "LOOP_BEGINS_S_MAX", 0.01)
-    with pytest.warns(UsageWarning, match="without being elected") as caught:
-        async with kv.campaign("leader", "me") as _term:
-            await until(lambda: len(caught) > 0)
-    assert len(caught) == 1
-
-
-async def test_an_async_watch_warns_only_if_it_starts_late(kv):
-    prompt = kv.watch("key")
-    assert await asyncio.create_task(prompt.take(wait_s=0)) == []
-    await prompt.__aenter__()
-    late, complete = kv.watch("key"), kv.snapshot_and_watch("key")
-    await kv.put("key", "missed")
-    with pytest.raises(UsageWarning, match="starts only now"):
-        await late.take(wait_s=0.01)
-    with pytest.raises(UsageWarning, match="starts only now"):
-        await late.__aenter__()
-    assert (await anext(complete)).value == (await anext(prompt)).value == b"missed"
-
-
-async def test_an_async_scan_as_a_condition_warns(kv):
-    with pytest.warns(UsageWarning, match="true even if it has no entries"):
-        assert kv.scan(prefix="absent")
-
-
 def test_an_empty_variable_for_the_endpoints_warns(monkeypatch):
     monkeypatch.setenv("KVSTORE_ENDPOINTS", "")
     with pytest.raises(UsageWarning, match="the variable is empty"):
@@ -373,26 +274,6 @@ async def test_a_task_that_was_refused_a_shared_lock_object_cannot_release_it(kv
             await asyncio.create_task(intrude())
         lock.check()
         assert await lock.holder()
-
-
-async def test_releasing_the_lock_of_another_task_warns(kv):
-    async def intrude():
-        await lock.release()
-
-    lock = kv.lock("nightly")
-    await lock.acquire()
-    with pytest.raises(UsageWarning, match="another task or thread acquired"):
-        await asyncio.create_task(intrude())
-    lock.check()
-    await asyncio.shield(lock.release())
-    assert not await lock.holder()
-
-
-def test_a_thread_that_swallows_the_refusal_of_a_shared_lock_object_is_warned(endpoints):
-    with Client(endpoints) as kv, kv.lock("nightly") as lock, ThreadPoolExecutor(1) as pool:
-        assert isinstance(pool.submit(lock.acquire).exception(), RuntimeError)
-        assert isinstance(pool.submit(lock.release).exception(), UsageWarning)
-        lock.check()
 
 
 def test_another_thread_may_release_a_lock(endpoints):

@@ -5,7 +5,6 @@ each object that has the call: the client, a transaction, a view of one, and a s
 """
 
 import itertools
-from contextlib import nullcontext
 
 import pytest
 
@@ -207,18 +206,16 @@ def test_writes_respect_the_view(cluster, raw, kind, view, through):
     async def program(kv):
         for name, (write, expected) in WRITES.items():
             c = Cell(raw, view)
-            is_refused = name == "append" and c.codec is not None
-            with pytest.raises(UsageWarning, match="update") if is_refused else nullcontext():
-                if through == "client":
-                    if not has_call(kv, name):
+            if through == "client":
+                if not has_call(kv, name):
+                    continue
+                await write(c.of(kv), c)
+            else:
+                async with (c.of(kv) if through == "transaction" else kv).begin() as txn:
+                    if not has_call(txn, name):
                         continue
-                    await write(c.of(kv), c)
-                else:
-                    async with (c.of(kv) if through == "transaction" else kv).begin() as txn:
-                        if not has_call(txn, name):
-                            continue
-                        write(txn if through == "transaction" else c.of(txn), c)
-                assert c.has(c.new if name in ("increment", "append") else c.a) == expected, name
+                    write(txn if through == "transaction" else c.of(txn), c)
+            assert c.has(c.new if name in ("increment", "append") else c.a) == expected, name
             assert c.has(c.b) == b"[2]"
             assert bool(raw.ttl(c.stored(c.a))) is (name == "touch")
 

@@ -1,0 +1,147 @@
+"""Correct programs get plain values and no warning, however much they resemble a mistake."""
+
+import asyncio
+import gc
+import json
+from collections import UserList
+
+import pytest
+
+from kvstore import Client, Codec, Compare, Put
+from kvstore.cluster.levels import LEVEL
+from tests.support.both_clients import run_program, with_both_clients
+
+PROGRAMS = []
+
+
+def correct(program):
+    PROGRAMS.append(program)
+    return program
+
+
+@correct
+async def raw_bytes_never_reach_the_decoder(kv):
+    decoded = []
+    users = kv.with_codec(Codec(json.dumps, decoded.append))
+    await users.apply(Put("{t}token", "secret"))
+    await users.transaction([Compare.value("{t}token", "==", "secret")], [Put("{t}file", "raw")])
+    await users.append("{t}file", " bytes")
+    await users.increment("{t}uploads")
+    async with users.begin() as txn:
+        txn.do(Put("{t}token", "used", if_value="secret"))
+        txn.increment("{t}uploads")
+    assert not decoded
+    assert await kv.get("{t}file") == b"raw bytes"
+
+
+@correct
+async def a_collection_of_keys_is_iterated_once(kv):
+    iterations = []
+
+    class Query(UserList):
+        def __iter__(self):
+            iterations.append(self)
+            return super().__iter__()
+
+    async with kv.lock("nightly"):
+        await kv.get_many(Query(["a"]))
+    assert len(iterations) == 1
+
+
+@correct
+async def writes_in_a_transaction_return_none(kv):
+    async with kv.begin() as txn:
+        results = [txn.increment("a"), txn.append("a", "0"), txn.touch("a", 9), txn.delete("a")]
+    assert json.dumps(results) == "[null, null, null, null]"
+
+
+@correct
+async def the_keys_of_a_result_are_renamed(kv):
+    await kv.put_many({"a": "1", "b": "2", "c": "3"})
+    found = await kv.get_many(["a", "b", "c"])
+    found["a"] = found[b"a"]
+    found.update(b=found[b"b"])
+    found |= {"c": found[b"c"]}
+    del found[b"a"], found[b"b"], found[b"c"]
+    assert found == {"a": b"1", "b": b"2", "c": b"3"}
+
+
+@correct
+async def a_result_is_changed_and_stored_again(kv):
+    await kv.put("a", "1")
+    found = await kv.get_many(["a"])
+    found["a"] += b"0"
+    await kv.put_many(found)
+    assert await kv.get("a") == b"10"
+
+
+@correct
+async def objects_are_made_in_case_they_are_needed(kv):
+    for _ in range(2):
+        spares = kv.lock("job"), kv.campaign("job", "me"), kv.register("job", "up")
+    await spares[0].release()
+    del spares
+    gc.collect(0)
+    assert not await kv.exists("job")
+
+
+@correct
+async def two_watches_are_made_before_their_block(kv):
+    users, orders = kv.watch("user"), kv.watch("order")
+    async with users, orders:
+        await kv.put("order", "tea")
+        assert (await anext(orders)).value == b"tea"
+
+
+@correct
+async def optional_objects_are_told_from_none(kv):
+    async with kv.campaign("leader", "me") as terms:
+        term, scan = await anext(terms), kv.scan_keys()
+        assert (term.lost or None) is term.lost
+        assert (scan or None) is scan
+
+
+@correct
+async def a_live_mapping_is_asked_for_any_key(kv):
+    async with kv.live(prefix="flags/") as flags:
+        assert flags.get("limits/rate", 7) == 7
+
+
+@with_both_clients
+@pytest.mark.parametrize("program", PROGRAMS)
+def test_a_correct_program_runs_with_warnings_as_errors(kind, background, program):
+    background.cluster.level = LEVEL
+    run_program(program, kind, background.cluster.endpoints)
+
+
+def test_one_scan_is_searched_for_keys_in_order(background):
+    with Client(background.cluster.endpoints) as kv:
+        kv.put_many({"a": "", "b": ""})
+        scan = kv.scan_keys()
+        assert all(key in scan for key in (b"a", b"b"))
+
+
+async def test_a_candidate_may_prepare_before_its_loop(kv):
+    async with kv.campaign("leader", "me") as terms:
+        await asyncio.sleep(0.6)
+        assert not (await anext(terms)).lost.is_set()
+
+
+async def test_a_worker_releases_the_lock_that_its_dispatcher_acquired(kv):
+    async def work():
+        await lock.release()
+
+    lock = kv.lock("job")
+    await lock.acquire()
+    await asyncio.create_task(work())
+    assert not await lock.holder()
+
+
+async def test_a_holder_releases_its_lock_while_it_handles_the_refusal_of_a_worker(kv):
+    lock = kv.lock("job")
+    await lock.acquire()
+    try:
+        await asyncio.create_task(lock.acquire())
+    except RuntimeError:
+        await lock.release()
+    assert not await lock.holder()
