@@ -10,6 +10,9 @@ doubled, as far as the `HedgeBudget` allows:
 | any other read, or a small write | to the same node | not hedged |
 | a large write | if the node reports that it holds no write | not hedged |
 
+A read needs no budget to leave its replica, unless both replicas last responded slowly, as in an
+overload.
+
 A call makes *progress* if its bytes move, or if the leader reports that it is replicating. Only
 progress extends the timeouts of bulk jobs, and the leases of transactions.
 """
@@ -138,6 +141,8 @@ class HedgingLane(Lane):
         for lane, its_parts in self._hedge_targets(call, parts, quiet_s).items():
             # One call for each partition, so that a stuck partition holds up no other.
             count = its_parts[0][0].outbox.hedges.take(len(its_parts), now_s)
+            if lane is not self and not (self.was_slow and lane.was_slow):
+                count = max(count, 1)
             for number in range(count):
                 call.hedged_after_s = waited_s
                 lane.send_hedge(call, its_parts[number::count])

@@ -170,6 +170,8 @@ class Lane(ABC):
         """A moving average of the duration of calls."""
         self._fastest_s = 0.0
         """The duration of the fastest call that was served, or 0 before the first."""
+        self.was_slow = False
+        """Whether the latest response came slowly, which may mean that the node is overloaded."""
         self._early_timer: asyncio.TimerHandle | None = None
         self._overdue_timer: asyncio.TimerHandle | None = None
         self._connecting: asyncio.Task[None] | None = None
@@ -384,6 +386,7 @@ class Lane(ABC):
             )
             if error is None:
                 response, took_s = pending.result(), self._loop.time() - call.started_s
+                self.was_slow = took_s >= SLOW_S
                 is_fastest = not 0 < self._fastest_s <= took_s
                 if is_fastest and kv_pb2.SECTION_STATUS_OK in response.statuses:
                     self._fastest_s = took_s

@@ -234,7 +234,8 @@ def test_a_silent_attempt_does_not_time_out_a_scan_whose_page_arrives(before):
     world.check(test)
 
 
-def test_an_outage_that_is_over_leaves_a_hedge_for_a_hung_replica():
+@pytest.mark.parametrize("hung", [1, 2, 3])
+def test_reads_leave_a_hung_replica_although_an_outage_has_spent_the_budget(hung):
     world = ThinWorld()
 
     async def test(kv: AsyncClient) -> None:
@@ -242,8 +243,7 @@ def test_an_outage_that_is_over_leaves_a_hedge_for_a_hung_replica():
         for _ in range(4):
             with pytest.raises(Unavailable):
                 await kv.get("key", consistency="session")
-        world.paused = {2}
-        await asyncio.sleep(10)
+        world.paused = {hung}
         for _ in range(6):
             assert await kv.get("key", consistency="session") is None
             await asyncio.sleep(3)
