@@ -16,8 +16,8 @@ from kvstore.codec.tokens import WatchCursor
 from kvstore.errors import KVStoreError
 
 _BATCH_CHANGES_MAX: Final = 1024
-_PAUSE_S_MIN: Final = 0.05
-_PAUSE_S_MAX: Final = 5.0
+PAUSE_S_MIN: Final = 0.05
+PAUSE_S_MAX: Final = 5.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,7 +40,7 @@ async def follow(
     Loads all keys again if the cluster no longer has the next changes. Once it has yielded a batch,
     it raises only errors that waiting does not cure.
     """
-    has_begun, pause_s = False, _PAUSE_S_MIN
+    has_begun, pause_s = False, PAUSE_S_MIN
     while True:
         try:
             async with aclosing(
@@ -52,7 +52,7 @@ async def follow(
                     await inbox.wait(or_scan_end=not is_loaded)
                     changes = watch.there(_BATCH_CHANGES_MAX)
                     if is_loaded:
-                        pause_s = _PAUSE_S_MIN
+                        pause_s = PAUSE_S_MIN
                     has_begun, is_loaded = True, is_loaded or not watch.is_in_snapshot
                     yield Batch(changes, is_first, is_loaded, watch)
                     is_first = False
@@ -60,4 +60,4 @@ async def follow(
             if isinstance(problem, FINAL_ERRORS) or not has_begun:
                 raise
         await asyncio.sleep(core.random.uniform(0.5, 1.0) * pause_s)
-        pause_s = min(2 * pause_s, _PAUSE_S_MAX)
+        pause_s = min(2 * pause_s, PAUSE_S_MAX)

@@ -3,18 +3,25 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
 import threading
-from collections.abc import ItemsView, Iterator, Mapping, ValuesView
+from collections.abc import ItemsView, Iterator, KeysView, Mapping, ValuesView
 from contextlib import aclosing, suppress
 from typing import Any, Final, Generic, Self, TypeVar, cast, overload
 
 from kvstore.client.base import ClientBase
 from kvstore.client.lock_records import is_lock_record
 from kvstore.client.values import ByKey, V, key_bytes
-from kvstore.client.watch.follow import Batch, follow
+from kvstore.client.watch.follow import PAUSE_S_MAX, PAUSE_S_MIN, Batch, follow
 from kvstore.client.watch.watch import AsyncWatch, parse_watch_arguments, run_of
-from kvstore.errors import DeadlineExceeded, InvalidArgument, ResourceExhausted
+from kvstore.errors import (
+    ClientClosed,
+    DeadlineExceeded,
+    InvalidArgument,
+    KVStoreError,
+    ResourceExhausted,
+)
 from kvstore.operations.arguments import as_bytes, checked_int, checked_wait_s
 
 D = TypeVar("D")
@@ -22,6 +29,12 @@ D = TypeVar("D")
 LIVE_BYTES_MAX: Final = 64 << 20
 ENTRY_COST_BYTES: Final = 128
 """The memory that is counted for each key, apart from the key and its value."""
+REMOVED_KEPT_S: Final = 5.0
+_PAUSE_PER_LOAD: Final = 10
+"""A mapping above `bytes_max` pauses this many times as long as its last load took."""
+_LOAD_PAUSE_S_MAX: Final = 60.0
+
+log: Final = logging.getLogger("kvstore.client")
 
 
 class _Copy:
@@ -46,21 +59,65 @@ def _size_of(key: bytes, value: bytes | None) -> int:
     return 0 if value is None else ENTRY_COST_BYTES + len(key) + len(value)
 
 
+class _Removed:
+    """The values of the keys that were removed in the last seconds, in two generations."""
+
+    def __init__(self, bytes_max: int) -> None:
+        self._bytes_max = bytes_max
+        self._newer, self._older = _Copy(), _Copy()
+        self._timer: asyncio.TimerHandle | None = None
+
+    def add(self, key: bytes, value: bytes) -> None:
+        self._newer.set(key, value)
+        if self._timer is None or self._newer.size > self._bytes_max:
+            self._age()
+
+    def get(self, key: bytes) -> bytes | None:
+        value = self._newer.values.get(key)
+        return self._older.values.get(key) if value is None else value
+
+    def _age(self) -> None:
+        if self._timer is not None:
+            self._timer.cancel()
+        self._older, self._newer, self._timer = self._newer, _Copy(), None
+        if self._older.values:
+            self._timer = asyncio.get_running_loop().call_later(REMOVED_KEPT_S, self._age)
+
+
+class _Reader(threading.local):
+    """Lets a thread look up the keys that it is listing, even if they are deleted meanwhile."""
+
+    def __init__(self) -> None:
+        self.rows: dict[bytes, bytes] = {}
+        """The current row of each loop over the mapping."""
+        self.copying: tuple[bytes, int] | None = None
+        """`dict(live)` lists `keys()`, and then looks up each key. This is the first key (empty
+        once looked up), and the number of lookups to come. Any other read resets it."""
+
+
+class _Keys(KeysView[bytes]):
+    _mapping: LiveReads[Any]
+
+    def __iter__(self) -> Iterator[bytes]:
+        first, count = b"", 0
+        for key in self._mapping:
+            first, count = first or key, count + 1
+            yield key
+        self._mapping._source._reader.copying = (first, count) if count else None
+
+
 class LiveReads(Mapping[bytes, V], Generic[V]):
     """The reads of AsyncLive and SyncLive, which are safe in any thread."""
 
     _source: AsyncLive[V]
 
     def __getitem__(self, key: bytes | str) -> V:
-        # A key may be deleted between its listing and its lookup, as in `dict(live)`. So lookups
-        # that follow this thread's last listing key by key fall back on the listed values.
-        listed = getattr(self._source._listings, "rows", None)
-        default = None
-        if listed and listed[-1][0] is key:
-            default = listed.pop()[1]
-        elif listed:
-            listed.clear()
-        stored = self._lookup(key, default)
+        name, reader = key_bytes(key), self._source._reader
+        first, left = reader.copying or (b"", 0)
+        stored = self._source._stored().get(name, reader.rows.get(name))
+        if left and isinstance(key, bytes) and (not first or key is first):
+            reader.copying = (b"", left - 1)
+            stored = self._source._removed.get(key) if stored is None else stored
         if stored is None:
             raise KeyError(key)
         return cast("V", self._source._client._decode_value(key, stored))
@@ -72,15 +129,16 @@ class LiveReads(Mapping[bytes, V], Generic[V]):
         return len(self._source._stored())
 
     def __iter__(self) -> Iterator[bytes]:
-        rows = sorted(self._source._stored().copy().items())
-        self._source._listings.rows = rows[::-1]
-        return (key for key, _stored in rows)
+        listed, rows = self._source._stored().copy(), self._source._reader.rows
+        for key in sorted(listed):
+            rows[key] = listed[key]
+            try:
+                yield key
+            finally:
+                rows.pop(key, None)
 
-    def _lookup(self, key: object, default: bytes | None = None) -> bytes | None:
-        return self._source._stored().get(key_bytes(key), default)
-
-    def _forget_listing(self) -> None:
-        self._source._listings.rows = None
+    def _lookup(self, key: object) -> bytes | None:
+        return self._source._stored().get(key_bytes(key))
 
     @overload
     def get(self, key: bytes | str, /) -> V | None: ...
@@ -92,9 +150,24 @@ class LiveReads(Mapping[bytes, V], Generic[V]):
         return default if stored is None else self._source._client._decode_value(key, stored)
 
     def copy(self) -> ByKey[V]:
-        """Returns a dict of all keys and values as they are now, in the order of the keys."""
-        decode, rows = self._source._client._decode_value, self._source._stored().copy()
-        return ByKey({key: cast("V", decode(key, rows[key])) for key in sorted(rows)})
+        """Returns a dict of all keys and values as they are now, in the order of the keys.
+
+        Like `items` and `values`, it logs and omits the values that the codec cannot decode.
+        """
+        source, found, bad = self._source, ByKey[V](), list[bytes]()
+        for key, stored in sorted(source._stored().copy().items()):
+            try:
+                found[key] = cast("V", source._client._decode_value(key, stored))
+            except InvalidArgument:
+                bad.append(key)
+        if bad and bad != source._undecodable:
+            log.warning("`live` omits %d undecodable values, the first at key %r", len(bad), bad[0])
+        source._undecodable = bad
+        return found
+
+    def keys(self) -> KeysView[bytes]:
+        """Returns a view of the keys."""
+        return _Keys(self)
 
     def items(self) -> ItemsView[bytes, V]:
         """Returns the keys and values as they are now."""
@@ -135,45 +208,49 @@ class AsyncLive(LiveReads[V]):
     do not change.
 
     The mapping learns of writes a moment after they are acknowledged, even of this client's, and
-    may show only a part of a transaction. It drops expired keys, outlasts outages, and reloads if
-    it has missed changes. If it cannot go on, as above `bytes_max` or after a permission was
-    revoked, every read raises that error.
+    may show only a part of a transaction, above all without a hash tag. It drops expired keys,
+    outlasts outages, and reloads if it has missed changes. While it cannot follow the keys, as
+    above `bytes_max` or without permission, every read raises that error. The mapping keeps trying,
+    and works again when the problem is gone.
     """
 
     def __init__(
         self, client: ClientBase[V], prefix: bytes | str, bytes_max: int, timeout_s: float | None
     ) -> None:
         self._source, self._client, self._prefix = self, client, as_bytes("prefix", prefix)
-        self._listings = threading.local()
+        self._reader = _Reader()
         self._since = parse_watch_arguments(
             client._prefix, None, self._prefix, None, None, None, snapshot=True
         )
         self._bytes_max = checked_int("bytes_max", bytes_max, 1, 1 << 62)
         self._timeout_s = client._core.checked_timeout_s(timeout_s)
-        self._copy: _Copy | None = None
-        """None outside the block."""
+        self._copy: _Copy | Exception | None = None
+        """What reads return or raise, in one attribute for all threads. None outside the block."""
+        self._removed = _Removed(self._bytes_max)
+        self._undecodable: list[bytes] = []
         self._loading: _Copy | None = None
         """The next copy, while all keys are being loaded."""
         self._watch: AsyncWatch[bytes] | None = None
         """The watch that keeps `_copy` up to date, if any."""
         self._task: asyncio.Task[None] | None = None
-        self._problem: Exception | None = None
         self._version = self._reported = 0
         self._has_news = asyncio.Event()
         self._pid = os.getpid()
 
     def __repr__(self) -> str:
-        state = "not loaded" if self._copy is None else f"{len(self._copy.values)} keys"
+        state = (
+            f"{len(copy.values)} keys" if isinstance(copy := self._copy, _Copy) else "not loaded"
+        )
         return f"<AsyncLive {self._since.start!r}, {state}>"
 
     async def __aenter__(self) -> Self:
         if self._task is not None:
             raise InvalidArgument("the mapping is in use already; call `live` again for another")
-        self._problem, self._pid, self._has_news = None, os.getpid(), asyncio.Event()
+        self._pid, self._has_news = os.getpid(), asyncio.Event()
         self._task = asyncio.create_task(self._follow())
         try:
             await self._has_news.wait()  # starting the watch has its own timeout
-            while self._copy is None and self._problem is None:
+            while self._copy is None:
                 async with asyncio.timeout(self._timeout_s):
                     await self._has_news.wait()
             self._stored()
@@ -202,8 +279,8 @@ class AsyncLive(LiveReads[V]):
         `version` `since`. Pass `since` if several tasks or threads wait. Returns False after
         `wait_s`.
         """
+        await asyncio.sleep(0)  # a loop that catches the error below must not block the recovery
         self._stored()
-        self._forget_listing()
         known = self._reported if since is None else checked_int("since", since, 0, self._version)
         with suppress(TimeoutError):
             async with asyncio.timeout(checked_wait_s(wait_s)):
@@ -215,10 +292,10 @@ class AsyncLive(LiveReads[V]):
         return self._version != known
 
     def _stored(self) -> dict[bytes, bytes]:
-        """Returns the stored values by key. Raises if they are no longer being followed."""
-        copy = self._copy
-        if self._problem is not None:
-            raise self._problem.with_traceback(None)
+        """Returns the stored values by key. Raises if they are not being followed."""
+        copy, self._reader.copying = self._copy, None
+        if isinstance(copy, Exception):
+            raise copy.with_traceback(None)
         if copy is None:
             raise InvalidArgument("the mapping is not loaded: read it inside its `with` block")
         if self._pid != os.getpid():
@@ -228,17 +305,26 @@ class AsyncLive(LiveReads[V]):
         return copy.values
 
     async def _follow(self) -> None:
-        try:
-            async with aclosing(
-                follow(self._client._core, self._since, self._timeout_s)
-            ) as batches:
-                async for batch in batches:
-                    self._apply(batch)
-                    self._wake_waiters()
-        except Exception as problem:  # passed on to the readers
-            self._problem = problem
-            self._copy = self._loading = self._watch = None
-            self._wake_waiters()
+        core, now_s, pause_s = self._client._core, asyncio.get_running_loop().time, PAUSE_S_MIN
+        while True:
+            began_s = now_s()
+            try:
+                async with aclosing(follow(core, self._since, self._timeout_s)) as batches:
+                    async for batch in batches:
+                        self._apply(batch)
+                        self._wake_waiters()
+            except Exception as problem:  # passed on to the readers
+                if isinstance(self._copy, _Copy) and now_s() - began_s > PAUSE_S_MAX:
+                    pause_s = PAUSE_S_MIN
+                elif isinstance(problem, ResourceExhausted) and isinstance(self._copy, Exception):
+                    load_s = now_s() - began_s
+                    pause_s = max(pause_s, min(_PAUSE_PER_LOAD * load_s, _LOAD_PAUSE_S_MAX))
+                self._copy, self._loading, self._watch = problem, None, None
+                self._wake_waiters()
+                if isinstance(problem, ClientClosed) or not isinstance(problem, KVStoreError):
+                    return
+            await asyncio.sleep(core.random.uniform(0.5, 1.0) * pause_s)
+            pause_s = min(2 * pause_s, PAUSE_S_MAX)
 
     def _apply(self, batch: Batch) -> None:
         if batch.is_first:
@@ -247,9 +333,12 @@ class AsyncLive(LiveReads[V]):
         prefix_bytes, has_codec = len(self._client._prefix), self._client._codec is not None
         has_changed = False
         for change in batch.changes:
-            value = change.value
-            is_lock = has_codec and value is not None and is_lock_record(change.key, value)
-            has_changed |= target.set(change.key[prefix_bytes:], None if is_lock else value)
+            key, value = change.key[prefix_bytes:], change.value
+            if has_codec and value is not None and is_lock_record(change.key, value):
+                value = None
+            if value is None and key in target.values:
+                self._removed.add(key, target.values[key])
+            has_changed |= target.set(key, value)
         if target.size > self._bytes_max:
             raise ResourceExhausted(
                 f"the keys of {self._since.start!r} need more than {self._bytes_max} bytes; follow"
@@ -258,8 +347,12 @@ class AsyncLive(LiveReads[V]):
         if self._loading is None:
             self._version += has_changed
         elif batch.is_loaded:
-            before, self._copy, self._loading, self._watch = self._copy, target, None, batch.watch
-            self._version += before is None or before.values != target.values
+            before = self._copy.values if isinstance(self._copy, _Copy) else None
+            for key, stored in (before or {}).items():
+                if key not in target.values:
+                    self._removed.add(key, stored)
+            self._copy, self._loading, self._watch = target, None, batch.watch
+            self._version += before != target.values
 
     def _wake_waiters(self) -> None:
         self._has_news.set()

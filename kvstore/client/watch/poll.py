@@ -305,6 +305,8 @@ class EventPoller:
             previous=self._previous,
             wait_ms=self.throttle.wait_ms(wait_ms) if is_throttled else wait_ms,
         )
+        if any(map(sources.is_failing, positions)):
+            request.wait_ms = 0  # only a response shows that the failure is over
         method = self._throttled_method if is_throttled else self._method
         timeout_s = self.throttle.timeout_s(wait_ms, is_throttled=is_throttled)
         asked_s = self._dispatcher.loop.time()

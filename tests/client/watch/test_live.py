@@ -2,7 +2,8 @@
 
 import asyncio
 import os
-from contextlib import AsyncExitStack, aclosing
+import tracemalloc
+from contextlib import AsyncExitStack, aclosing, suppress
 
 import grpc
 import pytest
@@ -12,17 +13,23 @@ from kvstore import (
     ClientClosed,
     Codec,
     InvalidArgument,
+    KVStoreError,
+    PermissionDenied,
     ResourceExhausted,
+    Unauthenticated,
 )
+from kvstore.client.watch import feed
+from kvstore.client.watch import live as live_module
+from kvstore.net import status
 from tests.client.fake_events import honest_events
 from tests.client.lock.test_lock import expire
 from tests.support.both_clients import run_program, with_both_clients
 from tests.support.waiting import until
 
 
-def refuse_polls(cluster, code=grpc.StatusCode.UNAVAILABLE):
+def refuse_polls(cluster, code=grpc.StatusCode.UNAVAILABLE, trailers=()):
     async def refuse(_node, _request, context):
-        await context.abort(code, "as told")
+        await context.abort(code, "as told", trailers)
 
     for node in cluster.nodes.values():
         node.on_events = refuse if code else honest_events
@@ -129,24 +136,95 @@ async def test_a_mapping_ends_with_its_client(kv):
         assert not live.is_current
 
 
-async def test_a_bad_value_spoils_only_its_own_key(kv):
+async def test_a_bad_value_spoils_only_its_own_key(kv, caplog):
     await kv.put_many({"bad": "{", "good": "1"})
     async with kv.with_codec(Codec.JSON).live() as live:
         assert live["good"] == 1
         with pytest.raises(InvalidArgument, match="not stored by this codec"):
             live["bad"]
+        assert (list(live.values()), dict(live.items())) == ([1], {b"good": 1})
+        assert caplog.text.count("at key b'bad'") == 1
 
 
 async def test_a_key_that_is_deleted_during_an_iteration_can_still_be_looked_up(kv):
     await kv.put_many({"a": "1", "b": "2"})
     async with kv.live() as live:
-        keys = list(live)
+        keys = list(live.keys())  # as `dict(live)` does
         await kv.delete("b")
-        await until(lambda: len(live) == 1)
+        await until(lambda: live.version == 2)
         assert [live[key] for key in keys] == [b"1", b"2"]
         assert keys[1] not in live
         with pytest.raises(KeyError):
             live[keys[1]]
+
+
+async def test_a_loop_can_look_up_its_current_key_after_a_delete(kv):
+    await kv.put_many({"a": "1", "b": "1"})
+    async with kv.live() as live:
+        for key in live:
+            await kv.delete(key)
+            await live.wait_for_change()
+            assert live[key] == b"1"
+        with pytest.raises(KeyError):
+            live[key]
+
+
+@pytest.mark.parametrize("listing", [iter, lambda live: live.keys()], ids=["mapping", "keys"])
+async def test_a_listing_leaves_nothing_behind(kv, listing, monkeypatch):
+    monkeypatch.setattr(live_module, "REMOVED_KEPT_S", 0.1)
+    await kv.put_many({f"key/{number}": "x" for number in range(2000)})
+    async with kv.live() as live:
+        tracemalloc.start()
+        first = min(listing(live))
+        traces = tracemalloc.take_snapshot().traces
+        tracemalloc.stop()
+        assert sum(x.size for x in traces if x.traceback[0].filename == live_module.__file__) < 4000
+        await kv.delete(first)
+        await until(lambda: first not in live)
+        with pytest.raises(KeyError):
+            live[first]
+        await until(lambda: live._removed.get(first) is None)
+
+
+async def test_a_mapping_works_again_once_its_keys_fit(kv):
+    await kv.put("small", "1")
+    async with kv.live(bytes_max=1000) as live:
+        await kv.put("large", bytes(1000))
+        with pytest.raises(ResourceExhausted):
+            await live.wait_for_change()
+        await kv.delete("large")
+        while True:
+            with suppress(KVStoreError):
+                assert await live.wait_for_change()
+                break
+        assert dict(live) == {b"small": b"1"}
+
+
+@pytest.mark.parametrize(
+    ("code", "reason", "error"),
+    [
+        (grpc.StatusCode.PERMISSION_DENIED, status.PERMISSION_DENIED_REASON, PermissionDenied),
+        (grpc.StatusCode.UNAUTHENTICATED, status.UNAUTHENTICATED_REASON, Unauthenticated),
+    ],
+)
+async def test_a_mapping_works_again_once_it_is_admitted_again(kv, cluster, code, reason, error):
+    async with kv.live() as live:
+        refuse_polls(cluster, code, ((status.OUTCOME_KEY, "definite"), (status.REASON_KEY, reason)))
+        with pytest.raises(error):
+            await live.wait_for_change()
+        await kv.put("flag", "on")
+        refuse_polls(cluster, None)
+        await until(lambda: live.is_current)
+        assert live["flag"] == b"on"
+
+
+async def test_a_mapping_is_current_as_soon_as_a_node_responds_again(kv, cluster, monkeypatch):
+    monkeypatch.setattr(feed, "WAIT_MS", 600_000)
+    async with kv.live() as live:
+        refuse_polls(cluster)
+        await until(lambda: not live.is_current)
+        refuse_polls(cluster, None)
+        await until(lambda: live.is_current)
 
 
 def test_a_forked_child_cannot_read_the_frozen_mapping_of_its_parent(background, monkeypatch):
