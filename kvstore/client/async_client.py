@@ -242,6 +242,7 @@ class AsyncClient(AsyncAdmin[V], AsyncLocks[V], AsyncWatches[V]):
         function: Callable[[V | None], V | str | Awaitable[V | str]],
         *,
         ttl: Ttl | None = None,
+        keep_ttl: bool = True,
         fence: Fence | None = None,
         timeout_s: float | None = None,
     ) -> V:
@@ -254,14 +255,16 @@ class AsyncClient(AsyncAdmin[V], AsyncLocks[V], AsyncWatches[V]):
         `function` gets None if the key does not exist, and must not return None. If another client
         writes the key meanwhile, `function` runs again, so it should have no side effects. If it
         raises an error, nothing is written. An existing key keeps its expiry, and a new key gets
-        `ttl`. `fence`, `timeout_s` and conflicts work as in `run`.
+        `ttl`; with `keep_ttl=False`, each call sets the TTL as `put` does. `fence`, `timeout_s` and
+        conflicts work as in `run`.
         """
         self._usage.write("update", key)
-        check_update(key, function, ttl)
+        check_update(key, function, ttl, keep_ttl)
 
         async def attempt(txn: AsyncTransaction[V]) -> V:
             value = function(await txn._get(key))
-            return store_update(txn, key, await value if isawaitable(value) else value, ttl)
+            new = await value if isawaitable(value) else value
+            return store_update(txn, key, new, ttl, keep_ttl=keep_ttl)
 
         return await run_until_committed(self, attempt, checked_fence(fence), timeout_s)
 

@@ -47,6 +47,10 @@ LOCK_TTL_S: Final = 10.0
 """The default TTL of a lock."""
 _CALL_S_MIN: Final = 0.001
 _CLOSED: Final = "the client is closed; the lock was not acquired"
+_IN_USE: Final = (
+    "this object for lock {!r} is in use: it holds the lock, or waits for it. Call kv.lock once in"
+    " each thread or task"
+)
 _KEY_IS_GONE: Final = "its key has expired, or was changed by others"
 
 
@@ -196,12 +200,7 @@ class Lock:
 
     async def _acquire_for(self, caller: object, *, blocking: bool) -> bool:
         if self._token is not None or self._owner:
-            refusal = RuntimeError(
-                f"this object for lock {self.name!r} is in use: it holds the lock, or waits for"
-                " it. Call kv.lock once in each thread or task"
-            )
-            vars(refusal)["refused_by"] = id(self)
-            raise refusal
+            raise RuntimeError(_IN_USE.format(self.name))
         self._acquirer = caller
         try:
             await self._acquire(blocking=checked_flag("blocking", blocking))
@@ -295,7 +294,8 @@ class Lock:
 
     def _has_refused_caller(self) -> bool:
         """Returns True in the `finally` of a refused `acquire`, which has nothing to release."""
-        is_refusal = getattr(sys.exception(), "refused_by", None) == id(self)
+        error = sys.exception()
+        is_refusal = type(error) is RuntimeError and error.args == (_IN_USE.format(self.name),)
         return is_refusal and current_caller() is not self._acquirer
 
     async def _release(self) -> None:

@@ -188,6 +188,7 @@ class ThreadedClient(Generic[V]):
         function: Callable[[V | None], V | str],
         *,
         ttl: Ttl | None = None,
+        keep_ttl: bool = True,
         fence: Fence | None = None,
         timeout_s: float | None = None,
     ) -> V:
@@ -195,15 +196,15 @@ class ThreadedClient(Generic[V]):
 
         `function` gets None if the key does not exist, and must not return None. If another client
         writes the key meanwhile, `function` runs again, in this thread, so it should have no side
-        effects. An existing key keeps its expiry, and a new key gets `ttl`. `fence`, `timeout_s`
-        and conflicts work as in `run`.
+        effects. An existing key keeps its expiry, and a new key gets `ttl`; with `keep_ttl=False`,
+        each call sets the TTL as `put` does. `fence`, `timeout_s` and conflicts work as in `run`.
         """
         self._usage.write("update", key)
-        check_update(key, function, ttl)
+        check_update(key, function, ttl, keep_ttl)
 
         def attempt(txn: Transaction[V]) -> V:
             old = self._background.run(txn._source._get(key))
-            return store_update(txn, key, function(old), ttl)
+            return store_update(txn, key, function(old), ttl, keep_ttl=keep_ttl)
 
         return self._run(attempt, fence, timeout_s)
 

@@ -17,7 +17,6 @@ from kvstore.client.usage import current_caller
 from kvstore.client.values import V
 from kvstore.errors import (
     ClientClosed,
-    DeadlineExceeded,
     InvalidArgument,
     KVStoreError,
     OutcomeUnknown,
@@ -49,9 +48,10 @@ class TxnAttempts(Generic[V]):
         self._fence = fence
         self._timeout_s = client._core.checked_timeout_s(timeout_s)
         self._deadline = TxnDeadline(timeout_s, self._timeout_s)
-        self._retries = TxnRetries(client._core)
+        self._retries = TxnRetries(client._core, self._timeout_s)
         self._keys: dict[bytes, None] = {}
         """The keys that earlier attempts read or wrote."""
+        self._conflicting_key: bytes | None = None
 
     async def begin_next(self) -> AsyncTransaction[V]:
         """Begins the next attempt."""
@@ -117,6 +117,8 @@ class TxnAttempts(Generic[V]):
 
     async def commit(self) -> bool:
         """Commits the last attempt. Returns False after a conflict: the caller should retry."""
+        if self._last.has_writes:
+            self._give_up_if_crowded_out()  # a commit that times out has an unknown outcome
         try:
             await self._last.commit_attempt(in_order=self._retries.is_ordered)
         except REJECTION_ERRORS as refused:
@@ -126,7 +128,8 @@ class TxnAttempts(Generic[V]):
         except TransactionConflict as conflict:
             await self._back_off(conflict)
             return False
-        except DeadlineExceeded as timeout:
+        except Unavailable as timeout:
+            self._give_up_if_crowded_out(timeout)
             self._note_conflicts(timeout)
             raise
         self.close()
@@ -139,6 +142,8 @@ class TxnAttempts(Generic[V]):
         returns True if they were inconsistent. If the reads cannot be validated, or there is no
         time for a retry, raises an error whose cause is `problem`.
         """
+        if isinstance(problem, Unavailable):
+            self._give_up_if_crowded_out(problem)
         if isinstance(problem, Unavailable | OutcomeUnknown | ClientClosed):
             self._note_conflicts(problem)
             return False  # inconsistent reads cannot cause these errors
@@ -155,10 +160,19 @@ class TxnAttempts(Generic[V]):
 
     async def _back_off(self, conflict: TransactionConflict) -> None:
         self._keys.update(dict.fromkeys(self._last.used_keys[:SLICE_KEYS]))  # enough to queue by
+        self._conflicting_key = conflict.key
         try:
             await self._retries.back_off(conflict, self._deadline.end_s)
         except TransactionConflict as last:
             raise TransactionConflict(f"{last}. {_OUTSIDE}", last.key) from None
+
+    def _give_up_if_crowded_out(self, cause: Exception | None = None) -> None:
+        if self._retries.is_crowded_out(self._deadline.end_s):
+            raise TransactionConflict(
+                f"none of {self._retries.attempts} attempts committed in time: contention for its"
+                f" keys took most of the transaction's timeout; nothing was applied. {_OUTSIDE}",
+                self._conflicting_key,
+            ) from cause
 
     def _note_conflicts(self, problem: Exception) -> None:
         """Says so if `problem` ends a retry, since conflicts may have used up the timeout."""

@@ -56,7 +56,7 @@ async def transact_across_partitions(
     """
     dispatcher = (await core.begin(None))[0]
     require_two_phase_commit(dispatcher)
-    retries, run = TxnRetries(core), None
+    retries, run = TxnRetries(core, deadline_s - dispatcher.loop.time()), None
     keys = dict.fromkeys(transaction.keys())
     try:
         while True:

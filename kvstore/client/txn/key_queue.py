@@ -38,10 +38,12 @@ class KeyQueues(dict[bytes, KeyQueue]):
 class KeyQueueTurn:
     """One transaction's place in the per-key queues in which a client's transactions take turns."""
 
-    __slots__ = ("_keys", "_moved", "_queues", "attempt_s", "waited_until_s")
+    __slots__ = ("_keys", "_moved", "_queues", "attempt_s", "spare_s", "waited_until_s")
 
-    def __init__(self, queues: KeyQueues) -> None:
+    def __init__(self, queues: KeyQueues, spare_s: float = 0.0) -> None:
         self._queues = queues
+        self.spare_s = spare_s
+        """How long before the deadline an attempt should end, in case its commit is slow."""
         self._keys: dict[bytes, None] = {}
         """The keys that the transaction is queued for.
 
@@ -79,7 +81,9 @@ class KeyQueueTurn:
         has_turn = False
         loop = asyncio.get_running_loop()
         until_s = deadline_s - max(
-            _RESERVE_SHARE * (deadline_s - loop.time()), 1.5 * self.attempt_s
+            _RESERVE_SHARE * (deadline_s - loop.time()),
+            1.5 * self.attempt_s,
+            self.attempt_s + self.spare_s,
         )
         try:
             while (blocking := self._blocking_queue()) is not None:

@@ -23,13 +23,18 @@ _PARALLEL_ATTEMPTS_MAX: Final = 3
 _BACKOFF_S_MIN: Final = 0.002
 """The minimum backoff before a retry, before jitter."""
 _BACKOFF_S_MAX: Final = 0.25
+_SPARE_SHARE: Final = 1 / 10
+_SPARE_S_MAX: Final = 0.2
 
 
 class TxnRetries:
     """Counts and paces the attempts of one transaction, and decides when to give up."""
 
-    def __init__(self, core: ClientCore) -> None:
-        self.turn = KeyQueueTurn(core.shared(KeyQueues))
+    def __init__(self, core: ClientCore, timeout_s: float) -> None:
+        self._timeout_s = timeout_s
+        self.turn = KeyQueueTurn(
+            core.shared(KeyQueues), min(_SPARE_SHARE * timeout_s, _SPARE_S_MAX)
+        )
         """The transaction's place among the client's other transactions on the same keys."""
         self.attempts = 0
         self._random = core.random
@@ -45,6 +50,16 @@ class TxnRetries:
         """Whether so many attempts have failed that partitions should prepare one at a time."""
         return self.attempts > _PARALLEL_ATTEMPTS_MAX
 
+    @property
+    def _working_since_s(self) -> float:
+        return max(self._began_s, self.turn.waited_until_s)
+
+    def is_crowded_out(self, deadline_s: float) -> bool:
+        """Returns whether the deadline is at hand, and contention has taken most of the timeout."""
+        left_s = deadline_s - asyncio.get_running_loop().time()
+        has_begun_late = deadline_s - self._working_since_s < self._timeout_s / 2
+        return has_begun_late and left_s < self.turn.spare_s
+
     async def back_off(self, conflict: TransactionConflict, deadline_s: float) -> None:
         """Backs off before the next attempt, if the conflict was with another client.
 
@@ -52,10 +67,10 @@ class TxnRetries:
         Giving up is better than timing out, which would leave the outcome unknown.
         """
         now_s = asyncio.get_running_loop().time()
-        took_s = now_s - max(self._began_s, self.turn.waited_until_s)
+        took_s = now_s - self._working_since_s
         self.turn.attempt_s = min(took_s, self.turn.attempt_s or took_s)
         wait_s = self._backoff_s(took_s) if self.turn else 0.0
-        if now_s + wait_s + self.turn.attempt_s >= deadline_s:
+        if now_s + wait_s + self.turn.attempt_s + self.turn.spare_s >= deadline_s:
             message = f"none of {self.attempts} attempts committed in time; the last: {conflict}"
             raise TransactionConflict(message, conflict.key) from None
         await asyncio.sleep(wait_s)

@@ -17,15 +17,16 @@ from kvstore.codec.record import Record
 from kvstore.codec.transaction import encode_transaction
 from kvstore.errors import InvalidArgument, condition_failed
 from kvstore.operations import Compare, Get, Operation, Put, PutResult
-from kvstore.operations.arguments import Ttl, as_bytes, checked_fence, checked_ttl_ms
+from kvstore.operations.arguments import Ttl, as_bytes, checked_fence, checked_flag, checked_ttl_ms
 from kvstore.operations.operation import check_operation_bytes, to_mutation
 from kvstore.operations.transaction import checked_transaction, transaction_result
 
 
-def check_update(key: object, function: object, ttl: object) -> None:
+def check_update(key: object, function: object, ttl: object, keep_ttl: object) -> None:
     """Raises InvalidArgument for an invalid argument of `update`, before its function runs."""
     as_bytes("key", key)
     checked_ttl_ms(ttl)
+    checked_flag("keep_ttl", keep_ttl)
     if not callable(function):
         raise InvalidArgument(
             f"function is {function!r}; it must take the old value and return the new one. To"
@@ -33,7 +34,9 @@ def check_update(key: object, function: object, ttl: object) -> None:
         )
 
 
-def store_update(txn: TransactionWrites[V], key: bytes | str, value: Any, ttl: Ttl | None) -> V:
+def store_update(
+    txn: TransactionWrites[V], key: bytes | str, value: Any, ttl: Ttl | None, *, keep_ttl: bool
+) -> V:
     """Writes the `value` that the function of `update` has returned, and returns the result."""
     if value is None:
         raise InvalidArgument(
@@ -45,7 +48,7 @@ def store_update(txn: TransactionWrites[V], key: bytes | str, value: Any, ttl: T
             value.close()  # or Python would warn that it was never awaited
         raise InvalidArgument("`Client.update` takes a plain function; nothing was changed")
     data = txn._client._encode_value("value", value)
-    txn._add(Put(key, data, ttl, keep_ttl=True))
+    txn._add(Put(key, data, ttl, keep_ttl=keep_ttl))
     return cast("V", data if txn._client._codec is None else value)
 
 

@@ -441,6 +441,11 @@ class TxnState:
             await self.wait_until_applied()
 
     @property
+    def has_writes(self) -> bool:
+        """Whether the attempt has buffered a write."""
+        return bool(self._writes)
+
+    @property
     def used_keys(self) -> list[bytes]:
         """The keys that the attempt has read or will write, and its ranges' start keys."""
         deleted = [start for start, _end in self._writes.deleted_ranges]

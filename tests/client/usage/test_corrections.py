@@ -198,6 +198,10 @@ def test_update_stores_and_returns_the_result_of_its_function(run):
         assert await carts.update("cart", lambda old: [old], ttl=500) == [None]
         assert await carts.update("cart", lambda old: [*old, "tea"], ttl=5) == [None, "tea"]
         assert await kv.ttl("cart") > 400
+        await carts.update("cart", list, ttl=900, keep_ttl=False)
+        assert await kv.ttl("cart") > 800
+        await carts.update("cart", list, keep_ttl=False)
+        assert await kv.ttl("cart") is None
         with pytest.raises(InvalidArgument, match="returned None"):
             await carts.update("cart", lambda old: old.append("in place"))
         with pytest.raises(ZeroDivisionError):
