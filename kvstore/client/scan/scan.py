@@ -281,6 +281,10 @@ class AsyncScan(Generic[T]):
         self._merge = ScanMerger(wanted, since, asking)
         self._entries = self._merge.entries(start, convert, len(prefix))
 
+    def __bool__(self) -> bool:
+        """Returns True, even without entries: finding out needs `await anext(scan, None)`."""
+        return True
+
     def __aiter__(self) -> Self:
         return self
 
