@@ -116,13 +116,13 @@ class DatabaseCopier:
         for each in keys:
             try:
                 if each.type_name == b"string":
-                    store.check_size(each.length)
+                    await store.check_size(each.length)
                     stored: bytes | None = pack_value(ValueType.STRING, each.value)
                 elif each.type_name in KINDS:
                     stored = encoded.get(each.name)
                 else:
                     raise RedisError(f"the gateway lacks the type {each.type_name.decode()}")
-                store.check_size(len(stored or b""))
+                await store.check_size(len(stored or b""))
                 store.key(self._database, each.name)  # checks its length
                 fitting.append((each, stored))
             except RedisError as problem:

@@ -109,7 +109,8 @@ class GatewayTarget:
                 tree = collection.trees[index]
                 await tree.splice(len(tree), len(tree), entries)
             stored = pack_value(spool.kind, collection.save())
-            self.store.check_size(len(stored))
+            await self.store.check_size(collection.largest_page_bytes, "element")
+            await self.store.check_size(len(stored))
             txn.buffer.write(key, stored, STAGING_TTL_MS)
 
         written = 0

@@ -43,7 +43,8 @@ async def save(txn: RedisTransaction, changed: RedisCollection) -> None:
     """
     collection = changed.collection
     payload = collection.save()
+    await txn.store.check_size(collection.largest_page_bytes, "element")
     if len(changed) or changed.KIND is ValueType.STREAM:
-        txn.put(changed.key, changed.KIND, payload, KEEP_TTL if collection.exists else None)
+        await txn.put(changed.key, changed.KIND, payload, KEEP_TTL if collection.exists else None)
     elif await txn.lookup(changed.key) is not None:
         txn.delete(changed.key)

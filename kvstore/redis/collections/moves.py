@@ -27,7 +27,7 @@ async def _rename(txn: RedisTransaction, source: bytes, target: bytes, *, replac
         txn.buffer.pages.rename(
             value.payload, root_location(txn, source), root_location(txn, target)
         )
-    txn.put(target, value.kind, value.payload, await txn.ttl_ms(source))
+    await txn.put(target, value.kind, value.payload, await txn.ttl_ms(source))
     txn.delete(source)
     notify(txn, "rename_from", source)
     notify(txn, "rename_to", target)
@@ -61,7 +61,7 @@ async def _copy(
         )
     if database != txn.database:
         await notify_if_new(target_txn, target)
-    target_txn.put(target, value.kind, payload, await txn.ttl_ms(source))
+    await target_txn.put(target, value.kind, payload, await txn.ttl_ms(source))
     return 1
 
 

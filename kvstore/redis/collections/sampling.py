@@ -8,7 +8,7 @@ from typing import Final, NamedTuple, TypeVar
 
 from kvstore.redis.core.glob import compile_glob
 from kvstore.redis.core.numbers import INT_MAX, INT_MIN, parse_int
-from kvstore.redis.core.replies import RedisError, syntax_error
+from kvstore.redis.core.replies import LimitExceeded, RedisError, syntax_error
 from kvstore.redis.structures.maps import Item, MapCollection
 
 T = TypeVar("T")
@@ -77,7 +77,7 @@ async def sample(
     if size >= 0 or not collection:
         positions = random.sample(everything, min(abs(size), len(collection)))
     elif -size > REPEATED_SAMPLES_MAX:
-        raise RedisError(
+        raise LimitExceeded(
             f"ERR value is out of range, the count is at least -{REPEATED_SAMPLES_MAX}"
         )
     else:

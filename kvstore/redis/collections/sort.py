@@ -14,7 +14,7 @@ from kvstore.redis.collections.saving import save_change
 from kvstore.redis.core.command import CommandFlag, CommandGroup
 from kvstore.redis.core.layout import ValueType
 from kvstore.redis.core.numbers import parse_float, parse_int
-from kvstore.redis.core.replies import RedisError, Reply, syntax_error
+from kvstore.redis.core.replies import LimitExceeded, Reply, syntax_error
 from kvstore.redis.core.transaction import RedisTransaction
 from kvstore.redis.notifications.events import notify_if_new
 from kvstore.redis.structures.maps import RedisHash, RedisSet
@@ -103,7 +103,7 @@ async def _look_up(
 
 def _check_lookups(patterns: list[bytes], members: list[bytes]) -> None:
     if patterns != [b"#"] and len(patterns) * len(members) > LOOKUPS_MAX:
-        raise RedisError(f"ERR SORT would look up more than {LOOKUPS_MAX} values")
+        raise LimitExceeded(f"ERR SORT would look up more than {LOOKUPS_MAX} values")
 
 
 async def _sorted(txn: RedisTransaction, members: list[bytes], options: _Options) -> list[bytes]:

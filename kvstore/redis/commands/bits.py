@@ -48,8 +48,8 @@ def _write_bits(value: bytearray, offset: int, width: int, number: int) -> None:
     value[first:end] = changed.to_bytes(end - first)
 
 
-def _zero_padded(txn: RedisTransaction, value: bytes | None, bits: int) -> bytearray:
-    txn.store.check_size((bits + 7) // 8)
+async def _zero_padded(txn: RedisTransaction, value: bytes | None, bits: int) -> bytearray:
+    await txn.store.check_size((bits + 7) // 8)
     return bytearray((value or b"").ljust((bits + 7) // 8, b"\0"))
 
 
@@ -65,11 +65,11 @@ async def _setbit(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     if bit not in (b"0", b"1"):
         raise RedisError(_BAD_BIT)
     old = await txn.get(key, ValueType.STRING)
-    value = _zero_padded(txn, old, offset + 1)
+    value = await _zero_padded(txn, old, offset + 1)
     previous = _read_bits(value, offset, 1)
     _write_bits(value, offset, 1, int(bit))
     if bytes(value) != old:
-        txn.put(key, ValueType.STRING, bytes(value))
+        await txn.put(key, ValueType.STRING, bytes(value))
         notify(txn, "setbit", key)
     return previous
 
@@ -138,7 +138,7 @@ async def _bitop(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     else:
         result = reduce(_OPERATORS[operation], numbers)
     if length:
-        txn.put(target, ValueType.STRING, result.to_bytes(length, "little"), None)
+        await txn.put(target, ValueType.STRING, result.to_bytes(length, "little"), None)
         notify(txn, "set", target)
     elif await txn.lookup(target) is not None:
         txn.delete(target)
@@ -206,10 +206,10 @@ async def _bitfield(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     key, fields = arguments[0], list(_parse_fields(arguments[1:]))
     old = await txn.get(key, ValueType.STRING)
     ends = [each.offset + each.width for each in fields if each.action != b"GET"]
-    value = _zero_padded(txn, old, max(ends, default=0))
+    value = await _zero_padded(txn, old, max(ends, default=0))
     replies = [each.run(value) for each in fields]
     if ends and bytes(value) != old:
-        txn.put(key, ValueType.STRING, bytes(value))
+        await txn.put(key, ValueType.STRING, bytes(value))
         notify(txn, "setbit", key)
     return replies
 

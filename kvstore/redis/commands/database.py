@@ -14,7 +14,7 @@ from kvstore.redis.core.cursors import parse_cursor
 from kvstore.redis.core.glob import compile_glob, literal_prefix
 from kvstore.redis.core.layout import DATABASES, unpack_value
 from kvstore.redis.core.numbers import parse_database, parse_int
-from kvstore.redis.core.replies import OK, RedisError, Reply, syntax_error
+from kvstore.redis.core.replies import OK, LimitExceeded, Reply, syntax_error
 from kvstore.redis.core.transaction import RedisTransaction
 
 group: Final = CommandGroup[RedisTransaction]("database")
@@ -58,7 +58,7 @@ async def _matching_keys(txn: RedisTransaction, pattern: bytes) -> list[bytes]:
         names, first = await _scan_page(txn, _PAGE_KEYS_MAX, prefix, first)
         found += filter(matches, names)
         if len(found) > KEYS_MAX:
-            raise RedisError(f"ERR more than {KEYS_MAX} keys match; use SCAN")
+            raise LimitExceeded(f"ERR more than {KEYS_MAX} keys match; use SCAN")
     return found
 
 

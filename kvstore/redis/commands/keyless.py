@@ -43,7 +43,7 @@ async def _publish(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     if event is not None and event.database not in txn.store.public_databases:
         key, message = new_event_key(txn.store, event.database), event.encode()
         await txn.buffer.read(key)  # only the database's readers may count its subscribers
-    txn.store.check_size(len(message))
+    await txn.store.check_size(len(message))
     txn.buffer.messages.append((key, message))
     return txn.store.count_subscribers(channel)
 

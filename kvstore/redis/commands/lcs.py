@@ -7,7 +7,7 @@ from typing import Final
 from kvstore.redis.core.command import TWO_KEYS, CommandFlag, CommandGroup
 from kvstore.redis.core.layout import ValueType
 from kvstore.redis.core.numbers import parse_int
-from kvstore.redis.core.replies import RedisError, Reply, syntax_error
+from kvstore.redis.core.replies import LimitExceeded, RedisError, Reply, syntax_error
 from kvstore.redis.core.transaction import RedisTransaction
 
 group: Final = CommandGroup[RedisTransaction]("string")
@@ -77,7 +77,7 @@ async def _lcs(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     if {b"IDX", b"LEN"} <= options:
         raise RedisError("ERR If you want both the length and indexes, please just use IDX.")
     if max(len(first), len(second)) > LENGTH_MAX:
-        raise RedisError(f"ERR String too long for LCS: the limit is {LENGTH_MAX} bytes")
+        raise LimitExceeded(f"ERR String too long for LCS: the limit is {LENGTH_MAX} bytes")
     positions = _common_positions(first, second)
     if b"IDX" in options:
         matches = _matches(positions, length_min, with_length=b"WITHMATCHLEN" in options)

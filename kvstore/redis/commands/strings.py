@@ -83,17 +83,17 @@ async def _set(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
         exists = await txn.lookup(key) is not None
         if options.condition == (b"NX" if exists else b"XX"):
             return previous
-    _write(txn, key, value, ttl_ms)
+    await _write(txn, key, value, ttl_ms)
     return previous if options.returns_previous else OK
 
 
-def _write(txn: RedisTransaction, key: bytes, value: bytes, ttl_ms: TtlMs) -> None:
+async def _write(txn: RedisTransaction, key: bytes, value: bytes, ttl_ms: TtlMs) -> None:
     """Sets `key`, or deletes it if the TTL has already ended."""
     if isinstance(ttl_ms, int) and ttl_ms <= 0:
         txn.delete(key)
         notify(txn, "del", key)
         return
-    txn.put(key, ValueType.STRING, value, ttl_ms)
+    await txn.put(key, ValueType.STRING, value, ttl_ms)
     notify(txn, "set", key)
     if isinstance(ttl_ms, int):
         notify(txn, "expire", key)
@@ -108,7 +108,7 @@ async def _set_with_ttl(
     command: str, unit: bytes, txn: RedisTransaction, arguments: list[bytes]
 ) -> Reply:
     key, time, value = arguments
-    _write(txn, key, value, SetOptions(expiry=unit, time=time).ttl_ms(command, txn.now_ms))
+    await _write(txn, key, value, SetOptions(expiry=unit, time=time).ttl_ms(command, txn.now_ms))
     return OK
 
 
@@ -155,7 +155,7 @@ async def _mset(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     if len(arguments) % 2:
         raise wrong_arity("mset")
     for count, (key, value) in enumerate(zip(arguments[::2], arguments[1::2], strict=True), 1):
-        txn.put(key, ValueType.STRING, value, None)
+        await txn.put(key, ValueType.STRING, value, None)
         if not count % KEYS_PER_TURN:
             await asyncio.sleep(0)
     notify(txn, "set", *arguments[::2])
@@ -182,7 +182,7 @@ async def _strlen(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
 async def _append(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     key, suffix = arguments
     value = (await txn.get(key, ValueType.STRING) or b"") + suffix
-    txn.put(key, ValueType.STRING, value)
+    await txn.put(key, ValueType.STRING, value)
     notify(txn, "append", key)
     return len(value)
 
@@ -211,9 +211,9 @@ async def _setrange(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
         raise RedisError("ERR offset is out of range")
     value = await txn.get(key, ValueType.STRING) or b""
     if piece:
-        txn.store.check_size(offset + len(piece))
+        await txn.store.check_size(offset + len(piece))
         value = value[:offset].ljust(offset, b"\0") + piece + value[offset + len(piece) :]
-        txn.put(key, ValueType.STRING, value)
+        await txn.put(key, ValueType.STRING, value)
         notify(txn, "setrange", key)
     return len(value)
 
@@ -221,7 +221,7 @@ async def _setrange(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
 async def _increment(txn: RedisTransaction, key: bytes, increment: int) -> int:
     value = await txn.get(key, ValueType.STRING)
     number = add_ints(0 if value is None else parse_int(value), increment)
-    txn.put(key, ValueType.STRING, b"%d" % number)
+    await txn.put(key, ValueType.STRING, b"%d" % number)
     notify(txn, "incrby", key)
     return number
 
@@ -255,6 +255,6 @@ async def _incrbyfloat(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     value = await txn.get(key, ValueType.STRING)
     number = Fraction(0) if value is None else parse_long_double(value)
     total = add_long_doubles(number, parse_long_double(increment))
-    txn.put(key, ValueType.STRING, total)
+    await txn.put(key, ValueType.STRING, total)
     notify(txn, "incrbyfloat", key)
     return total

@@ -80,9 +80,7 @@ class TransactionBuffer:
         self.now_ms = time.time_ns() // 1_000_000
         self.reads = TransactionReads(store, timeout_s, snapshot, may_predict)
         self.writes: dict[bytes, BufferedWrite] = {}
-        self.pages = PageBuffer(
-            self.reads, store.page_cache, store.value_bytes_max, ahead or PagesAhead(store.client)
-        )
+        self.pages = PageBuffer(self.reads, store.page_cache, ahead or PagesAhead(store.client))
         self.messages: list[tuple[bytes, bytes]] = []
         """The stored keys of channels, each with a message to publish."""
         self.hits = 0
@@ -102,6 +100,8 @@ class TransactionBuffer:
         self._compacted_bytes = 0
         self._steps = 0
         self._commands = 0
+        self.is_shared = False
+        """Whether the commands come from several requests, so that their number says nothing."""
 
     def begin_job(self, touched: dict[bytes, None]) -> None:
         """Begins the commands of one connection. The keys that they use are added to `touched`."""
@@ -229,12 +229,14 @@ class TransactionBuffer:
 
         Notices when the transaction has become large, frees memory, and lets other connections run.
         """
-        if len(self._undo) + len(self.messages) >= LARGE_KEYS_MIN:
+        self._commands += 1
+        if len(self._undo) + len(self.messages) >= LARGE_KEYS_MIN or (
+            self._commands >= LARGE_KEYS_MIN and not self.is_shared
+        ):
             self.reads.is_large = True
         size = self.written_bytes + self.pages.budget.page_bytes
         if size >= LARGE_BYTES_MIN + self._compacted_bytes * 9 // 8:
             self._compact(savepoint)
-        self._commands += 1
         if not self._commands % _COMMANDS_PER_TURN:
             await asyncio.sleep(0)
 

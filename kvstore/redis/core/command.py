@@ -9,7 +9,7 @@ from typing import Any, Final, Generic, TypeVar
 
 from kvstore.redis.core.replies import RedisError, Reply, decode_text, wrong_arity
 from kvstore.redis.core.transaction import RedisTransaction
-from kvstore.redis.tree.errors import CollectionError
+from kvstore.redis.tree.errors import UnreadableCollection
 
 C = TypeVar("C")
 """The context in which a command's function runs: a RedisTransaction, or a connection."""
@@ -79,7 +79,7 @@ class CommandCall:
             if CommandFlag.NO_PREFETCH not in self.command.flags and len(keys := self.keys) > 1:
                 await txn.prefetch(keys)
             return await self.command.function(txn, self.arguments)
-        except (RedisError, CollectionError) as error:
+        except (RedisError, UnreadableCollection) as error:
             txn.buffer.roll_back(savepoint)
             return error if isinstance(error, RedisError) else RedisError(f"ERR {error}")
 

@@ -6,7 +6,7 @@ import re
 from collections.abc import Callable
 from typing import Final
 
-from kvstore.redis.core.replies import RedisError
+from kvstore.redis.core.replies import LimitExceeded
 
 PATTERN_BYTES_MAX: Final = 4096
 
@@ -20,7 +20,7 @@ def compile_glob(pattern: bytes) -> Callable[[bytes], object]:
     Matching never backtracks over a `*`, so no pattern takes exponential time.
     """
     if len(pattern) > PATTERN_BYTES_MAX:
-        raise RedisError(f"ERR the pattern is longer than {PATTERN_BYTES_MAX} bytes")
+        raise LimitExceeded(f"ERR the pattern is longer than {PATTERN_BYTES_MAX} bytes")
     pieces = [b""]
     for token in _TOKEN.finditer(pattern):
         if token[0] == b"*":

@@ -18,7 +18,7 @@ LONG_TIMEOUT_S: Final = 60.0
 """The least timeout for each request of a large transaction, and for its retries."""
 LARGE_KEYS_MIN: Final = 2048
 LARGE_BYTES_MIN: Final = 4 << 20
-"""A transaction is large if it has read or written this many keys or bytes."""
+"""A transaction is large with this many keys or commands, or with this many bytes."""
 KEYS_PER_TURN: Final = 1024
 """Loops over many keys let other connections run after this many."""
 VALUE_BYTES_MAX: Final = 1 << 30

@@ -29,6 +29,13 @@ class RedisError(Exception):
     """
 
 
+class LimitExceeded(RedisError):
+    """A command has exceeded a limit that Redis does not have.
+
+    Programs do not expect such a command to fail, so the enclosing MULTI or script is undone too.
+    """
+
+
 class NullArray(Enum):
     """The type of `NULL_ARRAY`."""
 
@@ -107,6 +114,16 @@ def encode(reply: Reply, protocol: int) -> bytes:
     if isinstance(reply, RedisError):
         return _encode_line(b"-", str(reply))
     return _encode_resp3(reply) if protocol == 3 else _encode_resp2(reply)
+
+
+def check_reply_size(reply: Reply, protocol: int) -> None:
+    """Raises LimitExceeded if `reply` is too large to send. Call it before the commit."""
+    try:
+        encode(reply, protocol)
+    except RedisError:
+        raise LimitExceeded(
+            f"ERR the reply would exceed {REPLY_BYTES_MAX >> 20} MiB; nothing was applied"
+        ) from None
 
 
 def _encode_line(kind: bytes, line: str) -> bytes:

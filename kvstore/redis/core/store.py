@@ -12,7 +12,7 @@ from kvstore.redis.core.cursors import CursorStore
 from kvstore.redis.core.layout import DATABASES, KeyLayout
 from kvstore.redis.core.optional_writes import OptionalWrites
 from kvstore.redis.core.recent import RecentValues
-from kvstore.redis.core.replies import RedisError
+from kvstore.redis.core.replies import LimitExceeded
 from kvstore.redis.core.sweep_plan import DatabasePlan
 from kvstore.redis.tree.cache import PageCache
 
@@ -38,6 +38,7 @@ class UserStore:
         self.client = client
         self.layout = layout
         self.value_bytes_max = value_bytes_max
+        """The last known limit. It may have risen since, so only `check_size` refuses values."""
         self.count_subscribers = count_subscribers
         """Returns how many of this gateway's subscriptions match a channel."""
         self.number = next(_NUMBERS)
@@ -63,7 +64,7 @@ class UserStore:
         """What a script passes instead of a connection to commands such as INFO."""
 
     def key(self, database: int, name: bytes) -> bytes:
-        """Returns the cluster key for the Redis key `name`. Raises RedisError if it is too long."""
+        """Returns the cluster key for the Redis key `name`. Raises LimitExceeded if too long."""
         return check_key_length(self.layout.key(database, name))
 
     def count_holders(self, scripts: Iterable[bytes], change: int) -> None:
@@ -72,19 +73,24 @@ class UserStore:
             if holders := self.held_scripts.pop(sha1, 0) + change:
                 self.held_scripts[sha1] = holders
 
-    def check_size(self, size: int) -> None:
-        """Raises RedisError if the cluster would refuse a value of `size` bytes."""
-        if size > self.value_bytes_max:
-            raise RedisError(
-                f"ERR string exceeds maximum allowed size ({self.value_bytes_max} bytes, the "
-                "cluster's --value-bytes-max)"
+    async def check_size(self, size: int, what: str = "string") -> None:
+        """Raises LimitExceeded if the cluster would refuse a value of `size` bytes."""
+        if size > self.value_bytes_max and size > await self.refresh_value_limit():
+            raise LimitExceeded(
+                f"ERR {what} exceeds maximum allowed size ({self.value_bytes_max} bytes); raise the"
+                " limit with `kvstore configure --value-bytes-max`"
             )
+
+    async def refresh_value_limit(self) -> int:
+        """Asks the cluster for its limit on the size of a value, and returns the limit."""
+        self.value_bytes_max = (await self.client.cluster_map()).settings.value_bytes_max
+        return self.value_bytes_max
 
 
 def check_key_length(key: bytes) -> bytes:
-    """Returns the cluster key `key` unchanged. Raises RedisError if it is too long."""
+    """Returns the cluster key `key` unchanged. Raises LimitExceeded if it is too long."""
     if len(key) > KEY_BYTES_MAX:
-        raise RedisError(
+        raise LimitExceeded(
             f"ERR the name has {len(key)} bytes with the gateway's prefix; the limit is "
             f"{KEY_BYTES_MAX}"
         )

@@ -131,12 +131,14 @@ class RedisTransaction:
         """
         return await self.buffer.ttl_ms(self.stored_key(key))
 
-    def put(self, key: bytes, kind: ValueType, payload: bytes, ttl_ms: TtlMs = KEEP_TTL) -> None:
+    async def put(
+        self, key: bytes, kind: ValueType, payload: bytes, ttl_ms: TtlMs = KEEP_TTL
+    ) -> None:
         """Sets `key` to a value of type `kind`. To keep the key's TTL, the transaction must have
         read the key.
         """
         stored = pack_value(kind, payload)
-        self.store.check_size(len(stored))
+        await self.store.check_size(len(stored))
         self.buffer.write(self.stored_key(key), stored, ttl_ms)
 
     def delete(self, key: bytes) -> None:

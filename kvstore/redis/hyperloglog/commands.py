@@ -33,7 +33,7 @@ async def _pfadd(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
             work = 0
             await asyncio.sleep(0)
     if has_changed:
-        txn.put(key, ValueType.STRING, counter.encode())
+        await txn.put(key, ValueType.STRING, counter.encode())
         notify(txn, "pfadd", key)
     return int(has_changed)
 
@@ -67,6 +67,6 @@ async def _pfcount(txn: RedisTransaction, keys: list[bytes]) -> Reply:
 
 @group.command("PFMERGE", -2, CommandFlag.WRITE, ALL_KEYS)
 async def _pfmerge(txn: RedisTransaction, keys: list[bytes]) -> Reply:
-    txn.put(keys[0], ValueType.STRING, (await _union(txn, keys)).encode())
+    await txn.put(keys[0], ValueType.STRING, (await _union(txn, keys)).encode())
     notify(txn, "pfadd", keys[0])
     return OK

@@ -48,7 +48,7 @@ class ScriptCommands:
     async def _eval(
         self, txn: RedisTransaction, arguments: list[bytes], *, may_write: bool
     ) -> Reply:
-        txn.store.check_size(len(arguments[0]))
+        await txn.store.check_size(len(arguments[0]))
         keys, rest = _split_keys_and_argv(arguments)
         script = LuaScript.parse(arguments[0])
         reply = await self._run(txn, script, keys, rest, may_write=may_write)
@@ -87,7 +87,7 @@ class ScriptCommands:
         return await run_with_trials(txn.buffer, run)
 
     async def _load(self, txn: RedisTransaction, arguments: list[bytes]) -> Reply:
-        txn.store.check_size(len(arguments[0]))
+        await txn.store.check_size(len(arguments[0]))
         script = LuaScript.parse(arguments[0])
         async with self.pool.borrow_worker(txn.store) as worker:
             await check_syntax(worker, script)

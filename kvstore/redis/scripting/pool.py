@@ -19,7 +19,7 @@ from typing import Any, Final, Self
 from weakref import WeakKeyDictionary
 
 from kvstore import AsyncClient
-from kvstore.redis.core.replies import RedisError
+from kvstore.redis.core.replies import LimitExceeded, RedisError
 from kvstore.redis.core.store import UserStore
 from kvstore.redis.scripting import limits, messages
 
@@ -35,7 +35,7 @@ class ScriptKilled(RedisError):
 
 def script_stopped_error(reason: str) -> RedisError:
     """Returns the error for a script that was not allowed to finish."""
-    return RedisError(f"ERR the script was stopped, and has no effect: {reason}")
+    return LimitExceeded(f"ERR the script was stopped, and has no effect: {reason}")
 
 
 class ScriptWorker:
@@ -72,7 +72,7 @@ class ScriptWorker:
                 start_new_session=True,  # Ctrl-C is for the gateway, which lets scripts finish
             )
         except OSError as problem:
-            raise RedisError(f"TRYAGAIN cannot start a process for scripts: {problem}") from None
+            raise LimitExceeded(f"TRYAGAIN cannot start a process for scripts: {problem}") from None
         return cls(process)
 
     @property
@@ -186,7 +186,7 @@ class ScriptWorkerPool:
         except TimeoutError:
             if not waiting.expired():
                 raise
-            raise RedisError("TRYAGAIN all of this gateway's script workers are busy") from None
+            raise LimitExceeded("TRYAGAIN all of this gateway's script workers are busy") from None
 
     async def _take_or_start_worker(self) -> ScriptWorker:
         while self._idle:

@@ -7,7 +7,7 @@ from typing import Final
 import structlog
 
 from kvstore.redis.core.command import CommandCall, CommandFlag, CommandTable
-from kvstore.redis.core.replies import RedisError, Reply, decode_text
+from kvstore.redis.core.replies import LimitExceeded, RedisError, Reply, decode_text
 from kvstore.redis.core.transaction import RedisTransaction
 from kvstore.redis.scripting import limits
 from kvstore.redis.scripting.conversions import from_script, to_script
@@ -57,7 +57,7 @@ class ScriptRun:
 
         A script error becomes the reply, and the script's writes are kept.
 
-        Raises RedisError if the script does not compile or is stopped.
+        Raises RedisError if the script does not compile, exceeds a limit or is stopped.
         """
         sha1 = decode_text(self._script.sha1)
         worker.send(self._script.body, keys, arguments)
@@ -91,6 +91,8 @@ class ScriptRun:
                 return error
         buffer = self._txn.buffer
         reply = await call.run(self._txn)
+        if isinstance(reply, LimitExceeded):
+            raise reply
         await buffer.end_command(self._savepoint)
         self._published_bytes += sum(len(each) for _, each in buffer.messages[self._messages :])
         self._messages = len(buffer.messages)

@@ -10,7 +10,7 @@ import asyncio
 from collections.abc import Iterable
 
 from kvstore.redis.core.buffer import Savepoint, TransactionBuffer
-from kvstore.redis.core.replies import NULL_ARRAY
+from kvstore.redis.core.replies import NULL_ARRAY, LimitExceeded, Reply, check_reply_size
 from kvstore.redis.core.transaction import CommandBlocked, RedisTransaction
 from kvstore.redis.server.blocking import BlockedCommand, BlockedCommands, JobBlocked
 from kvstore.redis.server.job import (
@@ -105,6 +105,7 @@ class Attempt:
         if not self.batch.is_shared:
             await self._run_job(self.batch.jobs[0])
             return
+        self.buffer.is_shared = True
         self._pipelines_until_s = asyncio.get_running_loop().time() + shared_s / 2
         timeout = asyncio.timeout(shared_s)
         try:
@@ -178,29 +179,50 @@ class Attempt:
         txn.must_block = job.must_block
         if work.stream_ends:
             txn.stream_ends = dict(work.stream_ends)
-        replies = []
-        for call in work.calls:
-            before = buffer.savepoint() if work.is_pipeline else savepoint
-            try:
-                replies.append(await call.run(txn))
-            except CommandBlocked as blocked:
-                buffer.roll_back(savepoint)
-                waiter = BlockedCommand(job, blocked, txn.stream_ends)
-                self._new_waiters[waiter] = job
-                if job.must_block:  # no watch reports that a key is writable again
-                    self.unserved_keys += waiter.keys
-                return JobBlocked(waiter)
-            if (self._waiters or self._new_waiters) and (
-                work.is_pipeline or len(replies) == len(work.calls)
-            ):
-                await self._serve(job, buffer.written_since(before))
-            await buffer.end_command(savepoint)
-            if buffer.reads.is_large and self.batch.is_shared:
-                raise TooSlowToShare
-            if work.is_pipeline and asyncio.get_running_loop().time() > self._pipelines_until_s:
-                break
+        try:
+            replies = await self._run_calls(job, txn, savepoint)
+            if work.is_multi and buffer.savepoint() != savepoint:
+                check_reply_size(replies, work.protocol)
+        except CommandBlocked as blocked:
+            buffer.roll_back(savepoint)
+            waiter = BlockedCommand(job, blocked, txn.stream_ends)
+            self._new_waiters[waiter] = job
+            if job.must_block:  # no watch reports that a key is writable again
+                self.unserved_keys += waiter.keys
+            return JobBlocked(waiter)
+        except LimitExceeded as refusal:
+            if work.is_pipeline:  # it may have served blocked commands, so the attempt must end
+                raise
+            buffer.roll_back(savepoint)
+            return refusal
+        if (self._waiters or self._new_waiters) and not work.is_pipeline:
+            await self._serve(job, buffer.written_since(savepoint))
+            await self._end_command(savepoint)
         is_xread = work.may_block and work.calls[0].command.name == "XREAD"
         return JobReplies(replies, txn.database, txn.stream_ends if is_xread else {})
+
+    async def _run_calls(
+        self, job: CommandJob, txn: RedisTransaction, savepoint: Savepoint
+    ) -> list[Reply]:
+        work, buffer = job.work, self.buffer
+        replies: list[Reply] = []
+        for call in work.calls:
+            before = buffer.savepoint() if work.is_pipeline else savepoint
+            reply = await call.run(txn)
+            if work.is_multi and isinstance(reply, LimitExceeded):
+                raise reply
+            replies.append(reply)
+            if work.is_pipeline and (self._waiters or self._new_waiters):
+                await self._serve(job, buffer.written_since(before))
+            await self._end_command(savepoint)
+            if work.is_pipeline and asyncio.get_running_loop().time() > self._pipelines_until_s:
+                break
+        return replies
+
+    async def _end_command(self, savepoint: Savepoint) -> None:
+        await self.buffer.end_command(savepoint)
+        if self.buffer.reads.is_large and self.batch.is_shared:
+            raise TooSlowToShare
 
     async def _has_watched_changed(self, job: CommandJob) -> bool:
         buffer = self.buffer

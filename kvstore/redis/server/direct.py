@@ -45,7 +45,7 @@ async def run_direct(store: UserStore, key: bytes, call: CommandCall) -> Reply:
         unit = arguments[2].upper()
         ttl_ms = parse_ttl_ms("set", unit, arguments[3], now_ms, must_be_positive=True)
     stored = pack_value(ValueType.STRING, arguments[1])
-    store.check_size(len(stored))
+    await store.check_size(len(stored))
     try:
         await store.client.put(key, stored, ttl=ttl_s(ttl_ms))
     finally:  # a put that fails may still have taken effect

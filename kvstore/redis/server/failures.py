@@ -19,7 +19,7 @@ from kvstore import (
     Unavailable,
 )
 from kvstore.redis.core.replies import RedisError
-from kvstore.redis.tree.errors import AttemptFailed, CollectionError
+from kvstore.redis.tree.errors import AttemptFailed, UnreadableCollection
 
 _log: Final = structlog.get_logger("kvstore.redis")
 
@@ -40,7 +40,7 @@ def error_reply(problem: Exception) -> RedisError:
     """Returns the reply to a command that failed with `problem`."""
     if isinstance(problem, RedisError):
         return problem
-    if isinstance(problem, AttemptFailed | CollectionError):
+    if isinstance(problem, AttemptFailed | UnreadableCollection):
         return RedisError(f"ERR {problem}")
     if not isinstance(problem, KVStoreError):
         _log.error("a command failed unexpectedly", exc_info=problem)

@@ -40,6 +40,7 @@ class JobRequest(NamedTuple):
     """The ids that `$` stands for in XREAD, by stored key, if not the streams' last ids."""
     is_abandoned: Callable[[], bool] = _never
     """For a blocking command, whether its client has left, so that it must not pop anything."""
+    is_multi: bool = False
 
 
 class JobReplies(NamedTuple):
@@ -115,7 +116,7 @@ class CommandJob:
             self._add_call(call)
             if knows_database:
                 self._add_keys(call, store.layout)
-        if self.size >= LARGE_BYTES_MIN or len(self.keys) >= LARGE_KEYS_MIN:
+        if self.size >= LARGE_BYTES_MIN or max(len(self.keys), len(work.calls)) >= LARGE_KEYS_MIN:
             self.is_large = self.runs_alone = True
 
     def _add_call(self, call: CommandCall) -> None:

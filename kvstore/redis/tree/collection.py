@@ -47,6 +47,8 @@ class StoredCollection:
         self.exists = payload is not None
         self._id = root.id
         self.metadata = root.metadata
+        self.largest_page_bytes = 0
+        """The size of the largest page that `save` has written. The caller must check it."""
         read = partial(pages.read, location.database, root.id)
         self.trees = [
             CountedTree(node, length, read, pages.budget)
@@ -64,6 +66,8 @@ class StoredCollection:
             tree_written, tree_deleted = tree.finalize()
             written |= tree_written
             deleted += tree_deleted
+        for page in written.values():
+            self.largest_page_bytes = max(self.largest_page_bytes, len(page.data))
         root = CollectionRoot(b"", self.metadata, [tree.root for tree in self.trees])
         if len(self.trees) > VERSION_1_TREES_MAX and not any(map(len, self.trees[1:])):
             del root.nodes[1:]  # a stream without groups keeps version 1

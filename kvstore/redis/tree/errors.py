@@ -3,16 +3,8 @@
 from __future__ import annotations
 
 
-class CollectionError(Exception):
-    """A command on a collection has failed. The transaction's other commands are unaffected."""
-
-
-class UnreadableCollection(CollectionError):
+class UnreadableCollection(Exception):
     """A collection's stored root is malformed, or a newer release wrote it."""
-
-
-class ElementTooLarge(CollectionError):
-    """An element of a collection exceeds the cluster's limit on the size of a value."""
 
 
 class AttemptFailed(Exception):

@@ -13,7 +13,7 @@ from kvstore.redis.tree.ahead import PagesAhead
 from kvstore.redis.tree.budget import WorkBudget
 from kvstore.redis.tree.cache import PageCache, TreePage
 from kvstore.redis.tree.changes import CollectionChanges, CollectionEdit
-from kvstore.redis.tree.errors import ElementTooLarge, StalePage
+from kvstore.redis.tree.errors import StalePage
 from kvstore.redis.tree.layout import RootLocation
 from kvstore.redis.tree.node import TreeNode, decode_node
 from kvstore.redis.tree.root import decode_root
@@ -56,14 +56,11 @@ class PageBuffer:
     node holds the checksums of its children.
     """
 
-    def __init__(
-        self, source: PageSource, cache: PageCache, value_bytes_max: int, ahead: PagesAhead
-    ) -> None:
+    def __init__(self, source: PageSource, cache: PageCache, ahead: PagesAhead) -> None:
         self._source = source
         self.ahead = ahead
         self._new_ids: set[bytes] = set()
         self.cache = cache
-        self._value_bytes_max = value_bytes_max
         self._loaded: dict[tuple[bytes, int], TreePage] = {}
         """The pages that were read or written, by key and checksum."""
         self._stored: set[tuple[bytes, int]] = set()
@@ -123,14 +120,7 @@ class PageBuffer:
         return collection_id
 
     def write(self, edit: CollectionEdit) -> None:
-        """Buffers one command's page changes. Raises ElementTooLarge if a page exceeds the
-        cluster's limit on the size of a value.
-        """
-        if any(len(page.data) > self._value_bytes_max for page in edit.written.values()):
-            raise ElementTooLarge(
-                f"element exceeds maximum allowed size ({self._value_bytes_max} bytes with its "
-                "header, the cluster's --value-bytes-max)"
-            )
+        """Buffers the page changes of `edit`."""
         for number, page in edit.written.items():
             self._add_loaded(layout.page_key(edit.location.database, edit.id, number), page)
         self.edits.append(edit)

@@ -44,7 +44,7 @@ class MemoryCollection:
 
     def open(self) -> StoredCollection:
         return StoredCollection(
-            PageBuffer(self, self.cache, 1 << 20, PagesAhead(self)),
+            PageBuffer(self, self.cache, PagesAhead(self)),
             ROOT_LOCATION,
             self.root,
             self.separators,
@@ -52,7 +52,7 @@ class MemoryCollection:
 
     @asynccontextmanager
     async def changing(self) -> AsyncIterator[StoredCollection]:
-        pages = PageBuffer(self, self.cache, 1 << 20, PagesAhead(self))
+        pages = PageBuffer(self, self.cache, PagesAhead(self))
         collection = StoredCollection(pages, ROOT_LOCATION, self.root, self.separators)
         yield collection
         self.root = collection.save()

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Final
 
+from kvstore import Unavailable
 from kvstore.redis.core.command import NO_KEYS, CommandFlag, CommandGroup
 from kvstore.redis.core.glob import compile_glob
 from kvstore.redis.core.layout import DATABASES
@@ -49,6 +51,9 @@ _IGNORED_SETTINGS: Final = {
 async def _config_get(session: RedisSession, patterns: list[bytes]) -> Reply:
     user, ignored = session.user, _IGNORED_SETTINGS | session.user.ignored_settings
     matchers = [compile_glob(pattern.lower()) for pattern in patterns]
+    if any(matches(b"proto-max-bulk-len") for matches in matchers):
+        with suppress(Unavailable):
+            await user.store.refresh_value_limit()
     settings = {
         **_FIXED_SETTINGS,
         **ignored,
