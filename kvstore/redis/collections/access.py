@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from typing import TypeVar
 
-from kvstore.redis.core.buffer import KEEP_TTL
 from kvstore.redis.core.layout import ValueType
 from kvstore.redis.core.transaction import RedisTransaction
 from kvstore.redis.structures.structure import RedisCollection
@@ -22,6 +21,9 @@ def root_location(txn: RedisTransaction, key: bytes) -> RootLocation:
 
 async def load(txn: RedisTransaction, key: bytes, structure: type[S]) -> S:
     """Returns the collection under `key`, which is empty if the key is absent."""
+    unsaved = txn.unsaved.get(key)
+    if unsaved is not None and unsaved[0] is structure.KIND:
+        return structure(key, unsaved[1])
     return _open(txn, key, structure, await txn.get(key, structure.KIND))
 
 
@@ -42,9 +44,11 @@ async def save(txn: RedisTransaction, changed: RedisCollection) -> None:
     a stream. The collection must not be used afterwards.
     """
     collection = changed.collection
-    payload = collection.save()
-    await txn.store.check_size(collection.largest_page_bytes, "element")
-    if len(changed) or changed.KIND is ValueType.STREAM:
-        await txn.put(changed.key, changed.KIND, payload, KEEP_TTL if collection.exists else None)
-    elif await txn.lookup(changed.key) is not None:
-        txn.delete(changed.key)
+    if txn.defers_saves and collection.exists:  # so the buffer knows every key and its type
+        txn.unsaved[changed.key] = changed.KIND, collection
+    elif len(changed) or changed.KIND is ValueType.STREAM:
+        await txn.put_collection(changed.key, changed.KIND, collection)
+    else:
+        collection.save()  # deletes the pages
+        if await txn.lookup(changed.key) is not None:
+            txn.delete(changed.key)

@@ -27,25 +27,25 @@ async def _set_fields(txn: RedisTransaction, arguments: list[bytes], command: st
     return added
 
 
-@group.command("HSET", -4, CommandFlag.WRITE)
+@group.command("HSET", -4, CommandFlag.WRITE | CommandFlag.ADDS)
 async def _hset(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     return await _set_fields(txn, arguments, "HSET")
 
 
-@group.command("HMSET", -4, CommandFlag.WRITE)
+@group.command("HMSET", -4, CommandFlag.WRITE | CommandFlag.ADDS)
 async def _hmset(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     await _set_fields(txn, arguments, "HMSET")
     return OK
 
 
-@group.command("HSETNX", 4, CommandFlag.WRITE)
+@group.command("HSETNX", 4, CommandFlag.WRITE | CommandFlag.ADDS)
 async def _hsetnx(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     if await _get(txn, arguments) is not None:
         return 0
     return await _set_fields(txn, arguments, "HSETNX")
 
 
-@group.command("HINCRBY", 4, CommandFlag.WRITE)
+@group.command("HINCRBY", 4, CommandFlag.WRITE | CommandFlag.ADDS)
 async def _hincrby(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     key, field, increment = arguments[0], arguments[1], parse_int(arguments[2])
     fields = await load(txn, key, RedisHash)

@@ -39,7 +39,7 @@ def _in_reply_order(members: Collection[bytes]) -> list[bytes]:
         return list(members)
 
 
-@group.command("SADD", -3, CommandFlag.WRITE)
+@group.command("SADD", -3, CommandFlag.WRITE | CommandFlag.ADDS)
 async def _sadd(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     members = await load(txn, arguments[0], RedisSet)
     if added := await members.add_all(arguments[1:]):

@@ -68,7 +68,9 @@ def _new_score(options: set[bytes], old: float | None, score: float) -> float | 
     return None if is_refused else score
 
 
-@group.command("ZADD", -4, CommandFlag.WRITE, difference="A score of -0 is stored as 0.")
+@group.command(
+    "ZADD", -4, CommandFlag.WRITE | CommandFlag.ADDS, difference="A score of -0 is stored as 0."
+)
 async def _zadd(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     return await add_members(txn, arguments[0], *_parse_add(arguments[1:]))
 
@@ -97,7 +99,7 @@ async def add_members(
     return changed if b"CH" in options else len(members) - before
 
 
-@group.command("ZINCRBY", 4, CommandFlag.WRITE)
+@group.command("ZINCRBY", 4, CommandFlag.WRITE | CommandFlag.ADDS)
 async def _zincrby(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     return await _zadd(txn, [arguments[0], b"INCR", *arguments[1:]])
 

@@ -114,7 +114,9 @@ def _parse_new_id(data: bytes) -> tuple[int, int] | None:
     return parse_id(data), parse_id(data)
 
 
-@group.command("XADD", -5, difference=f"`*` uses the gateway's clock. {_TRIM_DIFFERENCE}")
+@group.command(
+    "XADD", -5, CommandFlag.ADDS, difference=f"`*` uses the gateway's clock. {_TRIM_DIFFERENCE}"
+)
 async def _xadd(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
     options = _TrimOptions()
     words = options.parse(arguments[1:], is_add=True)

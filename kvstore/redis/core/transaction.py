@@ -15,6 +15,7 @@ from kvstore.redis.core.buffer import KEEP_TTL, TransactionBuffer, TtlMs
 from kvstore.redis.core.layout import ValueType, pack_value, unpack_value
 from kvstore.redis.core.reads import KEYS_PER_TURN
 from kvstore.redis.core.replies import NULL_ARRAY, Reply, wrong_type
+from kvstore.redis.tree.collection import StoredCollection
 
 
 class TypedValue(NamedTuple):
@@ -76,6 +77,10 @@ class RedisTransaction:
         """Whether a blocking command must find nothing to pop, because its keys are read-only."""
         self.stream_ends: dict[bytes, int] = {}
         """The last ids of streams, by stored key. They carry `$` from one XREAD to the next."""
+        self.defers_saves = False
+        """Whether the running command leaves its collection in `unsaved` instead of encoding it."""
+        self.unsaved: dict[bytes, tuple[ValueType, StoredCollection]] = {}
+        """The open collections whose changes are not in the buffer yet, by Redis key."""
 
     @property
     def notified(self) -> bytes:
@@ -140,6 +145,18 @@ class RedisTransaction:
         stored = pack_value(kind, payload)
         await self.store.check_size(len(stored))
         self.buffer.write(self.stored_key(key), stored, ttl_ms)
+
+    async def put_collection(self, key: bytes, kind: ValueType, changed: StoredCollection) -> None:
+        """Encodes a changed collection, and writes it to `key`."""
+        payload = changed.save()
+        await self.store.check_size(changed.largest_page_bytes, "element")
+        await self.put(key, kind, payload, KEEP_TTL if changed.exists else None)
+
+    async def save_deferred(self) -> None:
+        """Writes the collections in `unsaved` to their keys."""
+        for key, (kind, changed) in self.unsaved.items():
+            await self.put_collection(key, kind, changed)
+        self.unsaved.clear()
 
     def delete(self, key: bytes) -> None:
         """Deletes `key`, if it exists."""

@@ -8,8 +8,10 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterable
+from typing import Final
 
 from kvstore.redis.core.buffer import Savepoint, TransactionBuffer
+from kvstore.redis.core.command import CommandCall, CommandFlag
 from kvstore.redis.core.replies import NULL_ARRAY, LimitExceeded, Reply, check_reply_size
 from kvstore.redis.core.transaction import CommandBlocked, RedisTransaction
 from kvstore.redis.server.blocking import BlockedCommand, BlockedCommands, JobBlocked
@@ -21,6 +23,9 @@ from kvstore.redis.server.job import (
     WatchedKeyChanged,
 )
 from kvstore.redis.server.limits import SHARED_BYTES_MAX, SHARED_CALLS_MAX
+
+_UNSAVED_MAX: Final = 64
+"""The most collections that the commands of a job keep open."""
 
 
 class KeysInUse(Exception):
@@ -207,17 +212,32 @@ class Attempt:
         work, buffer = job.work, self.buffer
         replies: list[Reply] = []
         for call in work.calls:
+            txn.defers_saves = self._may_defer_save(job, call)
+            if txn.unsaved and (not txn.defers_saves or len(txn.unsaved) >= _UNSAVED_MAX):
+                await txn.save_deferred()
             before = buffer.savepoint() if work.is_pipeline else savepoint
             reply = await call.run(txn)
             if work.is_multi and isinstance(reply, LimitExceeded):
                 raise reply
             replies.append(reply)
-            if work.is_pipeline and (self._waiters or self._new_waiters):
+            if work.is_pipeline and not txn.defers_saves and (self._waiters or self._new_waiters):
                 await self._serve(job, buffer.written_since(before))
             await self._end_command(savepoint)
             if work.is_pipeline and asyncio.get_running_loop().time() > self._pipelines_until_s:
                 break
+        if txn.unsaved:
+            await txn.save_deferred()
+            await self._end_command(savepoint)
         return replies
+
+    def _may_defer_save(self, job: CommandJob, call: CommandCall) -> bool:
+        """Returns whether `call` may leave its collection open for the job's next commands."""
+        work = job.work
+        if len(work.calls) == 1 or CommandFlag.ADDS not in call.command.flags:
+            return False
+        return work.is_multi or not self._has_waiters(
+            self.buffer.store.layout.key(work.database, call.arguments[0])
+        )
 
     async def _end_command(self, savepoint: Savepoint) -> None:
         await self.buffer.end_command(savepoint)

@@ -19,7 +19,7 @@ from kvstore.redis.tree.root import decode_root
 
 
 class CollectionEdit(NamedTuple):
-    """The changes that one command has made to the pages of a collection."""
+    """The changes that one save has made to the pages of a collection."""
 
     id: bytes
     old_location: RootLocation | None

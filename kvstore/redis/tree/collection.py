@@ -1,4 +1,4 @@
-"""Opens the B+ trees of a Redis collection for one command, and saves their changes."""
+"""Opens the B+ trees of a Redis collection, and saves their changes."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from kvstore.redis.tree.tree import CountedTree
 
 
 class StoredCollection:
-    """The B+ trees that store one Redis collection, opened for one command.
+    """The B+ trees that store one Redis collection.
 
     Changes are private until `save`, so a failed command has no effect.
     """

@@ -175,8 +175,15 @@ class CountedTree:
             if high - low == count and not entries:
                 await self._delete_below(node, index)
             else:
-                child = (await self._child(node, index)).copy_range()
+                child = self._changed.get(node.pages[index])
+                if child is None:
+                    child = (await self._child(node, index)).copy_range()
                 await self._splice(child, low, high, entries)
+                if first == last and not shrinks and child.weight <= PAGE_BYTES:
+                    self._changed[node.pages[index]] = child
+                    node.entries[index] = child.entries[0][: self._separator_bytes]
+                    node.counts[index] = child.count
+                    return
                 combined.extend(child)
             offset, entries = offset + count, ()
         if shrinks and 0 < combined.weight < _MERGE_BELOW:
