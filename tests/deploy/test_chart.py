@@ -181,6 +181,20 @@ def test_all_pods_are_restricted_and_only_nodes_and_admins_get_the_key(
     assert with_key == {"StatefulSet/kvstore", *admins}
 
 
+@pytest.mark.parametrize("workload", ["StatefulSet/kvstore", "Deployment/kvstore-redis"])
+def test_nodes_and_gateways_are_spread_and_evicted_one_at_a_time(
+    everything: Manifests, workload: str
+) -> None:
+    spec = everything[workload]["spec"]
+    constraints = spec["template"]["spec"]["topologySpreadConstraints"]
+    assert {each["topologyKey"]: each["labelSelector"] for each in constraints} == {
+        "topology.kubernetes.io/zone": spec["selector"],
+        "kubernetes.io/hostname": spec["selector"],
+    }
+    budget = everything[f"PodDisruptionBudget/{workload.partition('/')[2]}"]
+    assert budget["spec"] == {"maxUnavailable": 1, "selector": spec["selector"]}
+
+
 def test_services_select_only_their_own_pods(everything: Manifests) -> None:
     def selected_by(service: str) -> set[str]:
         selector = everything[f"Service/{service}"]["spec"]["selector"].items()

@@ -19,7 +19,7 @@ from kvstore.local.plan import HOST, free_ports
 from kvstore.node.settings.settings_sources import load_settings
 
 FOLDER = Path(__file__).parents[2] / "deploy" / "systemd"
-UNITS = ["kvstore.service", "kvstore@.service", "kvstore-mirror.service", "kvstore-backup.service"]
+UNITS = sorted(unit.name for unit in FOLDER.glob("*.service"))
 
 needs_systemd = pytest.mark.skipif(not shutil.which("systemd-analyze"), reason="needs systemd")
 
@@ -70,13 +70,14 @@ def test_the_boot_does_not_wait_for_a_majority_and_the_shutdown_stops_the_node(
 
 
 @pytest.mark.process
-@pytest.mark.parametrize("name", ["", "-mirror", "-backup"])
+@pytest.mark.parametrize("name", ["", "-mirror", "-backup", "-redis"])
 def test_a_service_whose_address_is_not_up_yet_is_restarted(name: str, tmp_path: Path) -> None:
     late = "203.0.113.7:7001"
     source, target = (f"{HOST}:{port}" for port in free_ports(HOST, 2))
     arguments = {
         "": f"serve --node-id=n1 --listen={late} --initial-nodes=n1={late} --data-dir=data",
         "-mirror": f"mirror --endpoints={source} --to={target} --metrics-listen={late}",
+        "-redis": f"redis --endpoints={source} --listen={late}",
         "-backup": f"backup --endpoints={source} --continuous backups --metrics-listen={late}",
     }
     command = [sys.executable, "-m", "kvstore", *arguments[name].split()]
@@ -105,7 +106,7 @@ def test_a_mirror_is_restarted_unless_it_was_refused_or_superseded() -> None:
     assert final == {ExitCode.USAGE, ExitCode.REFUSED, ExitCode.CONDITION}
 
 
-@pytest.mark.parametrize(("name", "port"), [("mirror", 7011), ("backup", 7012)])
+@pytest.mark.parametrize(("name", "port"), [("redis", 7010), ("mirror", 7011), ("backup", 7012)])
 def test_the_command_of_a_service_accepts_the_example_options(name: str, port: int) -> None:
     unit = assignments(f"kvstore-{name}.service")
     line = Template(unit["ExecStart"]).substitute(assignments(Path(unit["EnvironmentFile"]).name))

@@ -48,6 +48,7 @@ service:
   annotations: {}
 clusterDomain: cluster.local
 
+# The nodes and the Redis gateways are each spread, and each have a disruption budget.
 # ScheduleAnyway prefers different zones and machines. DoNotSchedule insists on them.
 spread:
   zones: ScheduleAnyway

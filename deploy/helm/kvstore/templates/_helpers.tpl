@@ -226,3 +226,16 @@ spec:
 {{- define "kvstore.shellWord" -}}
 '{{ replace "'" "'\\''" . }}'
 {{- end }}
+
+{{/* Spreads the pods of a component over zones and machines. Takes (list $ COMPONENT). */}}
+{{- define "kvstore.spread" -}}
+{{- $spread := (first .).Values.spread -}}
+topologySpreadConstraints:
+  {{- range $key, $rule := dict "topology.kubernetes.io/zone" $spread.zones "kubernetes.io/hostname" $spread.machines }}
+  - topologyKey: {{ $key }}
+    maxSkew: 1
+    whenUnsatisfiable: {{ $rule }}
+    labelSelector:
+      matchLabels: {{- include "kvstore.selector" $ | nindent 8 }}
+  {{- end }}
+{{- end }}

@@ -13,6 +13,7 @@ spec:
     metadata: {{- include "kvstore.podMetadata" (append $redis .Values.redis) | nindent 6 }}
     spec:
       {{- include "kvstore.pod" . | nindent 6 }}
+      {{- include "kvstore.spread" $redis | nindent 6 }}
       containers:
         - name: redis
           {{- include "kvstore.container" . | nindent 10 }}
@@ -70,4 +71,16 @@ spec:
   ports:
     - {name: redis, port: {{ .Values.redis.port }}, targetPort: redis}
     - {name: metrics, port: 7010, targetPort: metrics}
+{{- if .Values.podDisruptionBudget.enabled }}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: {{ include "kvstore.name" . }}-redis
+  labels: {{- include "kvstore.labels" $redis | nindent 4 }}
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {{- include "kvstore.selector" $redis | nindent 6 }}
+{{- end }}
 {{- end }}

@@ -23,14 +23,7 @@ spec:
       priorityClassName: {{ . | quote }}
       {{- end }}
       terminationGracePeriodSeconds: 60
-      topologySpreadConstraints:
-        {{- range $key, $rule := dict "topology.kubernetes.io/zone" .Values.spread.zones "kubernetes.io/hostname" .Values.spread.machines }}
-        - topologyKey: {{ $key }}
-          maxSkew: 1
-          whenUnsatisfiable: {{ $rule }}
-          labelSelector:
-            matchLabels: {{- include "kvstore.selector" $node | nindent 14 }}
-        {{- end }}
+      {{- include "kvstore.spread" $node | nindent 6 }}
       containers:
         - name: kvstore
           {{- include "kvstore.container" . | nindent 10 }}
