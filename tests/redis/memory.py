@@ -7,7 +7,16 @@ from collections.abc import AsyncIterator, Iterable
 from types import SimpleNamespace
 from typing import Any, Self
 
-from kvstore import UNSET, Change, ChangeKind, ConditionFailed, Record, TransactionConflict, Unset
+from kvstore import (
+    UNSET,
+    Change,
+    ChangeKind,
+    ConditionFailed,
+    Record,
+    TransactionConflict,
+    Unavailable,
+    Unset,
+)
 from kvstore.codec.routing import partition_for
 
 VALUE_BYTES_MAX = 1 << 20
@@ -28,6 +37,9 @@ class MemoryClient:
         """What the next read of a transaction sees, as from a leader that has been replaced."""
         self.watches: list[MemoryWatch] = []
         self.recovery_index = 0
+        self.value_bytes_max = VALUE_BYTES_MAX
+        self.is_down = False
+        """Whether every request times out."""
         self.snapshots = 0
         self.round_trips = 0
 
@@ -65,6 +77,9 @@ class MemoryClient:
     async def round_trip(self, *, writes: bool = False) -> None:
         self.round_trips += 1
         await asyncio.sleep(self.latency_s)
+        if self.is_down:
+            await asyncio.sleep(5)
+            raise Unavailable("no majority")
         if writes and self.failures:
             raise self.failures.pop(0)
 
@@ -72,7 +87,7 @@ class MemoryClient:
         pass
 
     async def cluster_map(self) -> Any:
-        settings = SimpleNamespace(value_bytes_max=VALUE_BYTES_MAX)
+        settings = SimpleNamespace(value_bytes_max=self.value_bytes_max)
         return SimpleNamespace(settings=settings, recovery_index=self.recovery_index)
 
     async def get(self, key: bytes, **_options: Any) -> bytes | None:

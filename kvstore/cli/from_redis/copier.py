@@ -117,6 +117,8 @@ class DatabaseCopier:
             try:
                 if each.type_name == b"string":
                     await store.check_size(each.length)
+                    if each.value is None:
+                        raise RedisError("the limit on values has just risen; import again")
                     stored: bytes | None = pack_value(ValueType.STRING, each.value)
                 elif each.type_name in KINDS:
                     stored = encoded.get(each.name)

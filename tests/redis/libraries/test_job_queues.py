@@ -81,3 +81,24 @@ def test_mset_mget_and_del_take_many_keys(client: redis.Redis, count: int) -> No
     assert client.mget([*values, "absent"]) == [*values.values(), None]
     assert client.delete(*values, "absent") == count
     assert client.delete(*values) == 0
+
+
+@sizes(2500, 100_000)
+@pytest.mark.parametrize(
+    ("command", "size"),
+    [
+        ("RPUSH a {0}", "LLEN a"),
+        ("HSET a {0} v", "HLEN a"),
+        ("ZADD a {0} {0}", "ZCARD a"),
+        ("XADD a * f {0}", "XLEN a"),
+        ("INCR a{0}", "DBSIZE"),
+    ],
+)
+def test_a_multi_takes_many_commands(
+    client: redis.Redis, command: str, size: str, count: int
+) -> None:
+    block = client.pipeline()
+    for number in range(count):
+        block.execute_command(*command.format(number).split())
+    assert len(block.execute()) == count
+    assert client.execute_command(*size.split()) == count
