@@ -40,11 +40,11 @@ def connect(port: int) -> redis.Redis:
 def attempt(request: Callable[[], Any]) -> tuple[OpOutcome, Any]:
     try:
         return OpOutcome.OK, request()
+    except (redis.BusyLoadingError, redis.exceptions.TryAgainError):
+        return OpOutcome.FAIL, None
     except (redis.ConnectionError, redis.TimeoutError):
         time.sleep(0.2)
         return OpOutcome.UNKNOWN, None
-    except redis.exceptions.TryAgainError:
-        return OpOutcome.FAIL, None
     except redis.ResponseError as error:
         if "UNKNOWN" not in str(error):
             raise

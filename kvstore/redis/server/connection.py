@@ -14,6 +14,7 @@ from kvstore.redis.core.command import CommandCall, CommandFlag
 from kvstore.redis.core.replies import PushMessage, RedisError, Reply
 from kvstore.redis.server import limits
 from kvstore.redis.server.execution import can_share_transaction, run_command, run_pipelined
+from kvstore.redis.server.failures import OutageReply
 from kvstore.redis.server.parser import ProtocolError, RequestParser
 from kvstore.redis.server.session import GatewayState, RedisSession
 
@@ -42,6 +43,8 @@ class RedisConnection(asyncio.Protocol):
         self._parser = RequestParser()
         self._counted_bytes = 0
         """This connection's share of `GatewayState.input_bytes`."""
+        self._follows_others = False
+        """Whether the current command, or its MULTI, arrived before the previous reply."""
         self._deferred_request: CommandCall | RedisError | None = None
         """A parsed request that could not share the transaction of the previous requests."""
         self._loop = asyncio.get_running_loop()
@@ -176,6 +179,8 @@ class RedisConnection(asyncio.Protocol):
                 if session.stream_ends is stream_ends:
                     session.stream_ends = None
                 session.is_pipelining = bool(self._parser)
+                if session.queued is None:
+                    self._follows_others = bool(self._parser) or self._deferred_request is not None
                 await self._send(replies)
                 served += 1
                 if not served % _REQUESTS_PER_TURN:
@@ -241,10 +246,19 @@ class RedisConnection(asyncio.Protocol):
         session.active_s = time.monotonic()
         if len(calls) == 1:
             replies = [await run_command(session, request)]
+            if isinstance(reply := replies[0], OutageReply) and self._is_sent_alone():
+                replies = [reply.as_loading()]
         else:
             replies = await run_pipelined(session, calls)
         self._record_duration(calls, is_blocking)
         return replies
+
+    def _is_sent_alone(self) -> bool:
+        """Returns whether the current command, or its MULTI, is not part of a longer pipeline.
+
+        After LOADING, redis-py resends a whole pipeline, with the commands that have succeeded.
+        """
+        return not (self._follows_others or self._parser or self._deferred_request is not None)
 
     def _record_duration(self, calls: list[CommandCall], is_blocking: bool) -> None:
         session, statistics = self._session, self._shared.statistics

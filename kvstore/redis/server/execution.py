@@ -11,7 +11,7 @@ from kvstore.redis.core.command import CommandCall, CommandFlag
 from kvstore.redis.core.replies import RedisError, Reply
 from kvstore.redis.server.blocking import BlockedCommand, JobBlocked
 from kvstore.redis.server.direct import is_direct, run_direct
-from kvstore.redis.server.failures import error_reply, is_outcome_unknown
+from kvstore.redis.server.failures import error_reply, is_outage, is_outcome_unknown
 from kvstore.redis.server.job import JobReplies, JobRequest, JobResult, TooSlowToShare
 from kvstore.redis.server.limits import QUEUED_MAX, REQUEST_BYTES_MAX
 from kvstore.redis.server.session import MultiQueue, RedisSession
@@ -109,18 +109,30 @@ async def _run_in_transaction(session: RedisSession, call: CommandCall) -> Reply
     if ends is not None and ends.still_hold(is_pipelined=session.is_pipelining):
         work = work._replace(stream_ends=ends.ids)
     if CommandFlag.BLOCKING in call.command.flags:
-        clock = asyncio.get_running_loop().time
-        late_s = clock() + _HALF_CLOSE_S
-        work = work._replace(is_abandoned=lambda: session.has_input_ended and clock() > late_s)
-    result = await user.scheduler.submit(work)
-    if isinstance(result, JobBlocked):
-        result = await _wait_blocked(session, result.waiter)
+        result = await _run_blocking(session, work)
+    else:
+        result = await user.scheduler.submit(work)
     if isinstance(result, Exception):
         return error_reply(result)
     session.database = result.database
     if result.stream_ends:
         session.stream_ends = StreamEnds(result.stream_ends, user.scheduler)
     return result.replies[0]
+
+
+async def _run_blocking(session: RedisSession, work: JobRequest) -> JobResult:
+    scheduler, clock = session.user.scheduler, asyncio.get_running_loop().time
+    began_s = clock()
+    late_s = began_s + _HALF_CLOSE_S
+    work = work._replace(is_abandoned=lambda: session.has_input_ended and clock() > late_s)
+    result = await scheduler.submit(work)
+    if isinstance(result, JobBlocked):
+        return await _wait_blocked(session, result.waiter)
+    if is_outage(result) and (waiter := await scheduler.block_unread(work)) is not None:
+        if waiter.timeout_s is not None:
+            waiter.timeout_s -= clock() - began_s
+        return await _wait_blocked(session, waiter)
+    return result
 
 
 async def _wait_blocked(session: RedisSession, waiter: BlockedCommand) -> JobResult:

@@ -24,6 +24,19 @@ from kvstore.redis.tree.errors import AttemptFailed, UnreadableCollection
 _log: Final = structlog.get_logger("kvstore.redis")
 
 
+class OutageReply(RedisError):
+    """The TRYAGAIN reply to a command for which the cluster was unavailable."""
+
+    def as_loading(self) -> RedisError:
+        """Returns the reply of a Redis that is restarting, which libraries know to wait out."""
+        return RedisError(f"LOADING {self}")
+
+
+def is_outage(problem: object) -> bool:
+    """Returns whether nothing was applied, because the cluster did not answer in time."""
+    return isinstance(problem, Unavailable) and is_temporary(problem)
+
+
 def is_temporary(problem: Exception) -> bool:
     """Returns whether nothing was applied, and the same request may succeed later."""
     return isinstance(
@@ -47,6 +60,8 @@ def error_reply(problem: Exception) -> RedisError:
         return RedisError(f"ERR internal error; see the gateway's log: {type(problem).__name__}")
     if is_outcome_unknown(problem):
         code = "UNKNOWN the command may or may not have taken effect:"
+    elif is_outage(problem):
+        return OutageReply(f"TRYAGAIN {problem}")
     elif is_temporary(problem):
         code = "TRYAGAIN"
     elif isinstance(problem, Unauthenticated):

@@ -31,8 +31,9 @@ from kvstore import (
 from kvstore.redis.core.buffer import TransactionBuffer
 from kvstore.redis.core.reads import LONG_TIMEOUT_S, key_changed_error
 from kvstore.redis.core.store import UserStore
+from kvstore.redis.core.transaction import CommandBlocked, RedisTransaction
 from kvstore.redis.server.attempt import Attempt, JobBatch, KeysInUse
-from kvstore.redis.server.blocking import RETRY_S, BlockedCommands
+from kvstore.redis.server.blocking import RETRY_S, BlockedCommand, BlockedCommands
 from kvstore.redis.server.failures import is_outcome_unknown, is_temporary
 from kvstore.redis.server.job import CommandJob, JobReplies, JobRequest, JobResult, TooSlowToShare
 from kvstore.redis.server.statistics import GatewayStatistics
@@ -92,6 +93,28 @@ class JobScheduler:
         job = CommandJob(work, self._store, self._loop)
         self._admit([job])
         return job.result
+
+    async def block_unread(self, work: JobRequest) -> BlockedCommand | None:
+        """Lets a blocking command whose keys could not be read wait as if they were empty.
+
+        Returns None if the command cannot wait, such as an XREAD that must first resolve `$`.
+        """
+        (call,) = work.calls
+        if call.command.name == "XREAD" and b"$" in call.arguments:
+            return None
+        buffer = TransactionBuffer(self._store, 0.0)
+        buffer.begin_trial(0)
+        txn = RedisTransaction(buffer, work.database, work.protocol, may_block=True)
+        txn.must_block = True
+        try:
+            await call.run(txn)
+        except CommandBlocked as blocked:
+            waiter = BlockedCommand(CommandJob(work, self._store, self._loop), blocked, {})
+            self.waiters.add(waiter)
+            for key in waiter.keys:
+                self._wake(key)
+            return waiter
+        return None
 
     async def aclose(self) -> None:
         """Drops the waiting jobs, and cancels the running transactions and the watches."""
@@ -182,7 +205,8 @@ class JobScheduler:
                 others.append(job)
             else:
                 problem = "earlier commands on the same keys did not end in time"
-                self._finish(job, Unavailable(f"{problem}; nothing was applied"))
+                error = TransactionConflict if job.conflicts else Unavailable
+                self._finish(job, error(f"{problem}; nothing was applied"))
         return others
 
     def _has_time(self, job: CommandJob) -> bool:

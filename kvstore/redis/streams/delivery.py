@@ -113,13 +113,13 @@ async def _xreadgroup(txn: RedisTransaction, arguments: list[bytes]) -> Reply:
             read.limit = _LIMIT_AFTER_BLOCKING
     found: list[tuple[bytes, Reply]] = []
     for key, word in zip(read.keys, read.ids, strict=True):
+        if txn.must_block and read.block_ms is not None and word == b">":
+            continue
         consumers = await load_group(txn, key, read.group, " in XREADGROUP with GROUP option")
         after_id = _parse_position(word)
         if after_id != _NEW_ENTRIES:
             entries = await _deliver_again(consumers, read, after_id, txn.now_ms)
-        elif (txn.must_block and read.block_ms is not None) or not (
-            entries := await _deliver_new(consumers, read, txn.now_ms)
-        ):
+        elif not (entries := await _deliver_new(consumers, read, txn.now_ms)):
             continue
         if await consumers.touch_consumer(read.consumer, txn.now_ms):
             notify(txn, "xgroup-createconsumer", key)

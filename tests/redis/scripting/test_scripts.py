@@ -66,7 +66,7 @@ async def test_pcall_cannot_hide_a_failure_of_the_cluster(
     script = "redis.call('set', 'k', 1) pcall(redis.call, 'get', 'other') return 1"
     with monkeypatch.context() as patch:
         patch.setattr(kv, "get_many_records", unavailable)
-        assert await peer("EVAL", script, 0) == "-TRYAGAIN no leader"
+        assert await peer("EVAL", script, 0) == "-LOADING TRYAGAIN no leader"
     assert await peer("GET k") is None
     assert await peer("EVAL", "return 7", 0) == 7
 
@@ -276,3 +276,15 @@ async def test_a_script_that_reads_a_busy_undeclared_key_ends_and_fails_no_neigh
     replies = await asyncio.gather(peer("EVAL", script, 1, "total"), Peer(gateway)("INCR total"))
     counting.cancel()
     assert sorted(replies) == [1, 2]
+
+
+@pytest.mark.parametrize("call", ["call", "pcall"])
+async def test_a_value_over_the_limit_undoes_the_script_and_its_multi(
+    peer: Peer, call: str
+) -> None:
+    script = f"redis.call('INCR', 'a'); redis.{call}('HSET', 'h', 'f', string.rep('x', 2e6))"
+    assert "exceeds maximum allowed size" in await peer("EVAL", script, 0)
+    await peer.pipeline("MULTI", "INCR b")
+    await peer("EVAL", script, 0)
+    assert "exceeds maximum allowed size" in await peer("EXEC")
+    assert await peer("EXISTS a b h") == 0

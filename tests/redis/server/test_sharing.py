@@ -69,7 +69,7 @@ async def test_commands_that_wait_for_a_key_end_within_two_timeouts(
     kv.get_many_records = unavailable
     began_s, request = now_s(), ["MULTI", *["RPUSH jobs a"] * 200, "EXEC"]
     replies = await asyncio.gather(*(Peer(gateway).pipeline(*request) for _ in range(6)))
-    assert {each[-1][:9] for each in replies} == {"-TRYAGAIN"}
+    assert {each[-1][:17] for each in replies} == {"-LOADING TRYAGAIN"}
     assert now_s() - began_s <= 10
 
 
@@ -100,7 +100,7 @@ async def test_a_partition_without_a_leader_fails_only_the_commands_that_need_it
     await peer("PING")
     kv.get_many_records = read_or_time_out
     replies = await asyncio.gather(Peer(gateway)("RENAME a away"), Peer(gateway)("INCR a"))
-    assert replies == ["-TRYAGAIN no leader", 1]
+    assert replies == ["-LOADING TRYAGAIN no leader", 1]
 
 
 @pytest.mark.parametrize("keys", [2, 5000])
@@ -336,7 +336,7 @@ async def test_in_an_outage_only_the_first_write_skips_its_read(peer: Peer, kv: 
     await peer("MSET a 1 b 1")
     kv.failures = [OutcomeUnknown("late")] * 2
     kv.get_many_records = AsyncMock(side_effect=Unavailable("no leader"))
-    assert [(await peer("INCR", key))[:8] for key in "ab"] == ["-UNKNOWN", "-TRYAGAI"]
+    assert [(await peer("INCR", key))[:8] for key in "ab"] == ["-UNKNOWN", "-LOADING"]
 
 
 async def test_gateways_that_alternate_on_keys_stop_predicting(

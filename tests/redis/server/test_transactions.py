@@ -143,7 +143,7 @@ async def test_a_late_command_gets_no_read_from_before_its_arrival(
 async def test_a_command_that_outlasts_the_timeout_is_not_committed(peer: Peer, kv: Any) -> None:
     await peer("PING")
     kv.latency_s = 6
-    assert (await peer("INCR a")).startswith("-TRYAGAIN")
+    assert (await peer("INCR a")).startswith("-LOADING TRYAGAIN")
     assert not kv.records
 
 
@@ -215,7 +215,7 @@ async def test_gateways_take_turns_on_a_busy_key(
 @pytest.mark.parametrize(
     ("failure", "reply"),
     [
-        (Unavailable("no leader"), "-TRYAGAIN no leader"),
+        (Unavailable("no leader"), "-LOADING TRYAGAIN no leader"),
         (OutcomeUnknown("late"), "-UNKNOWN the command may or may not have taken effect: late"),
     ],
 )
