@@ -42,7 +42,7 @@ BASE ?= main
 MUTANTS ?=
 
 .DEFAULT_GOAL := help
-.PHONY: help environment demo test test-all test-changed test-slow test-tools slow-list chaos chaos-redis chaos-docker chaos-zones chaos-network chaos-storage simulate mutants soak wheel test-compiled test-wheel test-wheel-built test-upgrade test-installation test-kubernetes check format proto docs site release clean
+.PHONY: help environment demo test test-all test-changed test-slow test-tools slow-list chaos chaos-redis chaos-docker chaos-zones chaos-network chaos-operator chaos-storage simulate mutants soak wheel test-compiled test-wheel test-wheel-built test-upgrade test-installation test-kubernetes check format proto docs site release clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z%-]+:.*## / {printf "make %-14s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -101,6 +101,9 @@ chaos: $(READY_DEV) ## Inject all kinds of faults into real clusters while they 
 chaos-redis: $(READY_DEV) ## Kill nodes and Redis gateways under MULTI, scripts, queues and Celery (5 minutes)
 	$(BIN)/python -m pytest tests/chaos/test_redis_rounds.py tests/chaos/test_redis_groups.py \
 		tests/redis/streams tests/redis/libraries -m chaos -s
+
+chaos-operator: $(READY_DEV) ## Simulate an operator who edits flags and mixes up volumes, in 200 seeds (5 minutes)
+	$(PYTEST) --numprocesses $(JOBS) tests/simulation/careless/test_careless_operator.py -m ''
 
 chaos-docker: $(READY) ## Inject faults into a cluster of containers and check the history (2 minutes; needs Docker; CHAOS=)
 	$(BIN)/kvstore chaos --compose docker-compose.yml $(CHAOS)

@@ -20,6 +20,14 @@ RECOVERED_TWICE = "the cluster was recovered twice, and has split"
 """The start of the message that reports two running clusters with the same id."""
 LOST_NODES_SERVE = "nodes that were declared lost run as a second cluster"
 """The start of the warning of a recovered cluster whose lost nodes have gone on without it."""
+FOUNDED_BY_MISTAKE = "this cluster was founded by mistake"
+"""The start of the message of a cluster whose initial nodes include another cluster's node."""
+STARTING = "this node is still starting"
+"""The message with which a node refuses calls on keys until it has looked for a second cluster."""
+REPLACED = "has replaced replica"
+"""Part of the message that refuses a node whose replica id the cluster has given up."""
+NO_INODES = "its file system has no free inodes (df -i)"
+"""Part of the message of a node that cannot create files, although its disk may have space."""
 UNKNOWN_TO_RECOVERY = "was recovered by nodes that did not know this one"
 """The end of the message that refuses a node whose data may be newer than the cluster's."""
 
@@ -34,6 +42,11 @@ class InvariantViolation(Exception):
 class AcknowledgedEntriesLost(InvariantViolation):
     """The disk lost entries that this replica had acknowledged, as the state of its peers shows.
     The replica must not continue under the same id."""
+
+
+class CommittedEntriesDiffer(InvariantViolation):
+    """A leader lacks entries that this replica has committed. That happens if a majority of the
+    replicas were put back to older copies of their data."""
 
 
 class ProposalRefused(Exception):

@@ -11,6 +11,7 @@
 |       |          | large transactions are prepared in pieces                              |
 | 4     | 0.5.0    | clients renew the locks of transactions that take long to commit;      |
 |       |          | leaders can be gathered in a zone                                      |
+| 5     | 0.7.0    | the number of replicas and the limit on values can change              |
 
 Each node announces the level of its release to its peers. The cluster's own level is recorded in
 the cluster map (`ClusterMap.level`). Nothing is stored or sent that a node of that level cannot
@@ -36,7 +37,9 @@ LARGE_TRANSACTIONS: Final = 3
 """From this level on, a transaction may be prepared in pieces (codec/steps.py)."""
 SLOW_LINKS: Final = 4
 """From this level on, a client may renew the locks of its transaction (codec/steps.py)."""
-LEVEL: Final = SLOW_LINKS
+CHANGING_SETTINGS: Final = 5
+"""From this level on, `kvstore configure` may change the settings in the cluster map."""
+LEVEL: Final = CHANGING_SETTINGS
 """The highest level that this release supports."""
 
 

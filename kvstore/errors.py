@@ -262,6 +262,10 @@ class ConfigurationError(KVStoreError):
     """The node cannot start as configured. The message says why, and what to do."""
 
 
+class CannotStartYet(ConfigurationError):
+    """The node cannot start for a reason that time may heal, such as a busy port."""
+
+
 class IncarnationEnded(KVStoreError):
     """The node's data were lost or replaced, so its former identity (incarnation) has ended.
 

@@ -246,6 +246,13 @@ class ClusterMap:
         return self.meta_voters or self.members
 
     @property
+    def unstarted_nodes(self) -> tuple[NodeInfo, ...]:
+        """The initial nodes that have never taken part, and so keep the feature level at 0."""
+        if self.level or not any(node.incarnation for node in self.nodes):
+            return ()  # releases before 0.7.0 send no incarnations to clients
+        return tuple([node for node in self.nodes if not node.incarnation])
+
+    @property
     def lineage(self) -> Lineage:
         """The known recoveries of the cluster, including a last one that has no id."""
         if self.recoveries or not self.recovery_index:
@@ -267,6 +274,14 @@ class ClusterMap:
         if partition < 0:
             raise IndexError(f"partition {partition}")
         return self.partitions[partition].replicas
+
+
+def upgrade_advice(cluster_map: ClusterMap | None) -> str:
+    """Returns what an operator must do for the cluster's feature level to rise."""
+    if cluster_map is None or not cluster_map.unstarted_nodes:
+        return "finish the upgrade first, with all nodes running"
+    names = ", ".join([node.node_id for node in cluster_map.unstarted_nodes])
+    return f"start {names}, because the release of a node that has never run is unknown"
 
 
 def _check_number(name: str, number: int, lowest: int, highest: int) -> None:

@@ -12,7 +12,7 @@ from dataclasses import dataclass, replace
 from typing import Any, Final
 
 from kvstore.cluster.ids import PartitionId, ReplicaId
-from kvstore.cluster.levels import SLOW_LINKS
+from kvstore.cluster.levels import CHANGING_SETTINGS, SLOW_LINKS
 from kvstore.cluster.partition.effects import Effect, MetaResult, changed, refused, unchanged
 from kvstore.cluster.partition.map import ClusterMap, InvalidMap, PartitionInfo
 from kvstore.cluster.partition.moves import (
@@ -48,6 +48,7 @@ __all__ = [
     "AddNode",
     "BootstrapCluster",
     "CancelMove",
+    "ChangeSettings",
     "DescribeNode",
     "Effect",
     "EndMove",
@@ -115,6 +116,14 @@ class PauseBalance:
     is_paused: bool
 
 
+@dataclass(frozen=True, slots=True)
+class ChangeSettings:
+    """Sets the number of replicas, and raises the limit on values. Needs feature level 5."""
+
+    replication_factor: int
+    value_bytes_max: int
+
+
 MetaCommand = (
     BootstrapCluster
     | SetPreferredLeaders
@@ -132,6 +141,7 @@ MetaCommand = (
     | EndMove
     | SetMetaVoters
     | PauseBalance
+    | ChangeSettings
 )
 
 
@@ -221,6 +231,23 @@ def _pause_balance(state: ClusterMap, command: PauseBalance) -> MetaResult:
     return changed(state, is_paused=command.is_paused)
 
 
+def _change_settings(state: ClusterMap, command: ChangeSettings) -> MetaResult:
+    if state.level < CHANGING_SETTINGS:
+        return refused(state, _NEEDS_UPGRADE)
+    before, replicas, size = state.settings, command.replication_factor, command.value_bytes_max
+    settings = replace(before, replication_factor=replicas, value_bytes_max=size)
+    if settings == before:
+        return unchanged(state, "nothing changes")
+    if size < before.value_bytes_max:
+        reason = f"the limit on values is {before.value_bytes_max} bytes, and can only rise"
+        return refused(state, f"{reason}: larger values than {size} bytes may be stored")
+    nodes = sum([not node.is_draining for node in state.nodes])
+    if replicas != before.replication_factor and replicas > nodes:
+        reason = f"{replicas} replicas of each partition need {replicas} nodes"
+        return refused(state, f"{reason}, and {nodes} can take data: add nodes first")
+    return changed(state, settings=settings)
+
+
 _NEEDS_UPGRADE: Final = "this needs newer releases of kvstore on every node of the cluster"
 _AT_ANY_LEVEL: Final = (SetPreferredLeaders, RecordIncarnations, ReplaceReplica, RaiseLevel)
 """The commands that release 0.1.0 knows, plus RaiseLevel, which enables the others."""
@@ -230,6 +257,7 @@ _APPLY: Final[Mapping[type[MetaCommand], Callable[[ClusterMap, Any], MetaResult]
     RaiseLevel: _raise_level,
     SetMetaVoters: _set_meta_voters,
     PauseBalance: _pause_balance,
+    ChangeSettings: _change_settings,
     RecordIncarnations: record_incarnations,
     RecordAddresses: record_addresses,
     AddNode: add_node,

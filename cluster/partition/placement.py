@@ -93,6 +93,17 @@ def initial_map(
     )
 
 
+def count_founders(cluster_map: ClusterMap) -> int:
+    """Returns how many nodes founded the cluster. Their replica ids are 1 to that number.
+
+    Every founder got a partition, unless there were too few replicas to go round. The result is
+    then exact only until the meta group's voters change, after which the group records them itself.
+    """
+    placed = [founder for info in cluster_map.partitions for founder in info.founders]
+    highest = max(placed)
+    return highest if highest < len(placed) else max(highest, len(cluster_map.voters))
+
+
 def members_of(replicas: Sequence[ReplicaId]) -> tuple[MemberId, ...]:
     """Returns the member ids of `replicas` as original members of a group."""
     return tuple(member_of(replica, 0) for replica in replicas)

@@ -18,12 +18,13 @@ The priorities are:
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 
-from kvstore.cluster.ids import GroupId, ReplicaId, replica_of
+from kvstore.cluster.ids import GroupId, MemberId, ReplicaId, replica_of
 from kvstore.cluster.partition.balance import balancing_moves, choose_target
-from kvstore.cluster.partition.map import ClusterMap, NodeInfo
+from kvstore.cluster.partition.map import ClusterMap, NodeInfo, PartitionInfo
 from kvstore.cluster.partition.meta import DescribeNode, MetaCommand
 from kvstore.cluster.partition.meta_voters import next_voter_change
 from kvstore.cluster.partition.moves import NO_MEMBER, CancelMove, Move
@@ -142,17 +143,35 @@ def _cancel_stuck_moves(planner: PlannerState) -> Iterator[CancelMove]:
 
 
 def _remove_surplus_replicas(planner: PlannerState) -> Iterator[Move]:
-    """Shrinks groups to the replication factor. Prefers to remove a member on a draining or dead
-    node, and then the member on the node that is furthest above its share."""
-    leaving = {
-        node.replica for node in planner.map.nodes if node.is_draining or node in planner.dead
-    }
+    """Shrinks groups to the replication factor, by one member at a time."""
     for info in planner.map.partitions:
         if len(info.members) > planner.map.settings.replication_factor:
-            old = max(info.replicas, key=lambda each: (each in leaving, planner.excess(each)))
-            member = info.members[info.replicas.index(old)]
+            member = _least_needed_member(planner, info)
             if planner.can_move(info, member):
                 yield planner.plan_move(info, member, WHOLE_CLUSTER)
+
+
+def _least_needed_member(planner: PlannerState, info: PartitionInfo) -> MemberId:
+    """Returns the member that a partition with too many should lose.
+
+    An unreachable or lagging member goes first, so that the others keep a live majority. Then come
+    a member on a draining node, one in a crowded zone, and one on a node above its share.
+    """
+    group = planner.group_report(info)
+    zones = Counter(planner.zones[replica] for replica in info.replicas)
+
+    def dispensability(member: MemberId) -> tuple[bool, bool, bool, int, float]:
+        replica = replica_of(member)
+        node = planner.map.replica(replica)
+        return (
+            node in planner.silent,
+            group is not None and member not in group.ready,
+            node is not None and node.is_draining,
+            zones[planner.zones[replica]],
+            planner.excess(replica),
+        )
+
+    return max(info.members, key=dispensability)
 
 
 def _moves_from(node: NodeInfo, planner: PlannerState) -> Iterator[Move]:

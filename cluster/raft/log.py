@@ -21,7 +21,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Sequence
 
-from kvstore.cluster.errors import InvariantViolation
+from kvstore.cluster.errors import CommittedEntriesDiffer, InvariantViolation
 from kvstore.cluster.ids import Index, Term
 from kvstore.cluster.raft.configuration import Configuration
 from kvstore.cluster.raft.configuration_format import encode_configuration
@@ -189,7 +189,9 @@ class RaftLog:
     def _truncate(self, first: int) -> None:
         """Truncates the log from `first` on. The next `Ready` overwrites any stored entries."""
         if first <= self.commit:
-            raise InvariantViolation(f"cut at {first}, but all up to {self.commit} is committed")
+            raise CommittedEntriesDiffer(
+                f"cut at {first}, but all up to {self.commit} is committed"
+            )
         keep = first - 1
         if first >= self._offset:
             del self._unstable[first - self._offset :]

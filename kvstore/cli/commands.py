@@ -59,6 +59,10 @@ COMMANDS: Final[dict[str, tuple[str, str]]] = {
         "admin.node",
         "Remove a drained node, or one that will not come back.",
     ),
+    "configure": (
+        "admin.configure",
+        "Show the cluster's settings, or change them while it serves.",
+    ),
     "rebalance": ("", "Show, pause and resume the rebalancing of partitions."),
     "rebalance status": (
         "admin.nodes",
@@ -155,7 +159,7 @@ HELP_SECTIONS: Final = {
     "keep a standby": "mirror promote switchover",
     "run servers": "local serve redis",
     "observe a cluster": "status health top dashboard hot nodes locate explain",
-    "maintain a cluster": "node rebalance leaders scrub inspect recover",
+    "maintain a cluster": "configure node rebalance leaders scrub inspect recover",
     "security": "user role certs",
     "measure and test": "bench chaos simulate verify",
 }

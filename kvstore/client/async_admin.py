@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from kvstore.client.base import ClientBase
 from kvstore.client.values import V
 from kvstore.cluster.ids import META_GROUP, GroupId, PartitionId, group_of
-from kvstore.cluster.partition.map import ClusterMap
+from kvstore.cluster.partition.map import ClusterMap, ClusterSettings
 from kvstore.errors import InvalidArgument
 from kvstore.operations.arguments import as_bytes
 
@@ -46,8 +46,8 @@ class AsyncAdmin(ClientBase[V]):
 
         dispatcher, deadline_s = await self._core.begin_with_fresh_map(timeout_s)
         remaining_s = max(0.001, deadline_s - dispatcher.loop.time())
-        cluster_map = dispatcher.routing.map
-        return await fetch_status(dispatcher.connections, cluster_map, remaining_s)
+        cluster_map, endpoints = dispatcher.routing.map, self._core.endpoints
+        return await fetch_status(dispatcher.connections, cluster_map, remaining_s, endpoints)
 
     async def hot_keys(
         self, by: HotBy = "reads", *, limit: int = 10, timeout_s: float | None = None
@@ -166,6 +166,28 @@ class AsyncAdmin(ClientBase[V]):
         newest_map = partial(self.cluster_map, timeout_s=timeout_s)
         run = ReshapeCall(dispatcher.connections, newest_map, deadline_s)
         return await run.run(change, node_id, dry_run=dry_run)
+
+    async def configure(
+        self,
+        *,
+        replicas: int | None = None,
+        value_bytes_max: int | None = None,
+        timeout_s: float | None = None,
+    ) -> ClusterSettings:
+        """Changes the given settings of the cluster, and returns all its settings.
+
+        `value_bytes_max` can only rise. Partitions gain or lose `replicas` after the call has
+        returned, and `status().shape` shows the progress. The call raises InvalidArgument if the
+        change is not possible.
+        """
+        from kvstore.client.admin.reshaping import ConfigureCall  # noqa: PLC0415 - loaded when it is called
+
+        dispatcher, deadline_s = await self._core.begin_with_fresh_map(timeout_s)
+        if replicas is None and value_bytes_max is None:
+            return dispatcher.routing.map.settings
+        newest_map = partial(self.cluster_map, timeout_s=timeout_s)
+        call = ConfigureCall(dispatcher.connections, newest_map, deadline_s)
+        return await call.run(replicas, value_bytes_max)
 
     async def _place_leaders(self, node_id: str, timeout_s: float | None) -> LeaderPlacement:
         from kvstore.client.admin.leaders import PreferLeadersCall  # noqa: PLC0415 - loaded when it is called

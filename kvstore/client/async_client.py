@@ -11,7 +11,7 @@ from kvstore.client.async_locks import AsyncLocks
 from kvstore.client.async_watches import AsyncWatches
 from kvstore.client.base import unset_if_none
 from kvstore.client.consistency import Receipt, checked_receipts
-from kvstore.client.dispatch.levels import require_versioned_rules
+from kvstore.client.dispatch.levels import fresh_limits, require_versioned_rules, within_limits
 from kvstore.client.dispatch.many import delete_each, put_each
 from kvstore.client.scan.range_ops import DeleteProgress, delete_keys
 from kvstore.client.scan.ranges import parse_deleted_range
@@ -22,6 +22,7 @@ from kvstore.client.txn.transaction import AsyncTransaction
 from kvstore.client.values import ByKey, Codec, V, key_bytes
 from kvstore.codec.change import Fence
 from kvstore.codec.command import OperationKind
+from kvstore.codec.limits import Limits
 from kvstore.codec.transaction import encode_transaction
 from kvstore.errors import InvalidArgument
 from kvstore.operations import (
@@ -217,7 +218,8 @@ class AsyncClient(AsyncAdmin[V], AsyncLocks[V], AsyncWatches[V]):
             dispatcher, deadline_s = calls.begin_nowait(timeout_s) or await calls.begin(timeout_s)
             limits = dispatcher.routing.limits
             limits.check_key(full_key)
-            limits.check_value(data)
+            if len(data) > limits.value_bytes_max:
+                (await fresh_limits(dispatcher, deadline_s)).check_value(data)
             if receipts is not None:
                 checked_receipts(receipts)
             revision: int = await dispatcher.write(_PUT, full_key, data, deadline_s, receipts)
@@ -445,13 +447,17 @@ class AsyncClient(AsyncAdmin[V], AsyncLocks[V], AsyncWatches[V]):
         receipts = checked_receipts(receipts)
         calls = self._key_calls
         dispatcher, deadline_s = calls.begin_nowait(timeout_s) or await calls.begin(timeout_s)
-        kind, argument = encode_mutation(key, change, dispatcher.routing.limits)
-        if change.keeps_ttl:
-            await require_versioned_rules(dispatcher, deadline_s, "keep_ttl")
-        pending = dispatcher.write(kind, key, argument, deadline_s, receipts)
-        result: int | tuple[int, bytes] = await pending
-        revision, extra = (result, None) if isinstance(result, int) else result
-        return result_of(operation, revision, extra)
+
+        async def write(limits: Limits) -> R:
+            kind, argument = encode_mutation(key, change, limits)
+            if change.keeps_ttl:
+                await require_versioned_rules(dispatcher, deadline_s, "keep_ttl")
+            pending = dispatcher.write(kind, key, argument, deadline_s, receipts)
+            result: int | tuple[int, bytes] = await pending
+            revision, extra = (result, None) if isinstance(result, int) else result
+            return result_of(operation, revision, extra)
+
+        return await within_limits(dispatcher, deadline_s, write)
 
     # --- several keys
 
@@ -530,20 +536,23 @@ class AsyncClient(AsyncAdmin[V], AsyncLocks[V], AsyncWatches[V]):
         fence = checked_fence(fence)
         receipts = checked_receipts(receipts)
         dispatcher, deadline_s = await self._core.begin(timeout_s)
-        limits = dispatcher.routing.limits
-        transaction = checked_transaction(self._prefix, compare, then, otherwise, fence, limits)
-        branches = (tuple(then), tuple(otherwise))
-        if any(getattr(each, "keep_ttl", False) for branch in branches for each in branch):
-            await require_versioned_rules(dispatcher, deadline_s, "keep_ttl")
-        partitions = {dispatcher.partition_of(key) for key in transaction.keys()}  # noqa: SIM118 - not a dict
-        if len(partitions) > 1:
-            return await transact_across_partitions(
-                self._core, self._prefix, transaction, branches, deadline_s, receipts
-            )
-        key, argument = next(transaction.keys()), encode_transaction(transaction)
-        check_operation_bytes(key, argument, limits)
-        _, result = await dispatcher.write(_TRANSACTION, key, argument, deadline_s, receipts)
-        return transaction_result(key, result, *branches)
+
+        async def write(limits: Limits) -> TransactionResult:
+            transaction = checked_transaction(self._prefix, compare, then, otherwise, fence, limits)
+            branches = (tuple(then), tuple(otherwise))
+            if any(getattr(each, "keep_ttl", False) for branch in branches for each in branch):
+                await require_versioned_rules(dispatcher, deadline_s, "keep_ttl")
+            partitions = {dispatcher.partition_of(key) for key in transaction.keys()}  # noqa: SIM118 - not a dict
+            if len(partitions) > 1:
+                return await transact_across_partitions(
+                    self._core, self._prefix, transaction, branches, deadline_s, receipts
+                )
+            key, argument = next(transaction.keys()), encode_transaction(transaction)
+            check_operation_bytes(key, argument, limits)
+            _, result = await dispatcher.write(_TRANSACTION, key, argument, deadline_s, receipts)
+            return transaction_result(key, result, *branches)
+
+        return await within_limits(dispatcher, deadline_s, write)
 
     async def run(
         self,

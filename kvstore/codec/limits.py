@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from kvstore.cluster.levels import LARGE_TRANSACTIONS, LEVEL, VERSIONED_RULES
+from kvstore.cluster.partition.map import ClusterMap, upgrade_advice
 from kvstore.errors import InvalidArgument, Unavailable
 
 KEY_BYTES_MAX: Final = 4096
@@ -13,12 +14,19 @@ RANGE_BOUND_BYTES_MAX: Final = 2 * KEY_BYTES_MAX
 """The size limit of the start, end or prefix of a scan."""
 VALUE_BYTES_MAX_DEFAULT: Final = 1 << 20
 VALUE_BYTES_MAX_CEILING: Final = 16 << 20
+RAISE_LIMIT: Final = "`kvstore configure --value-bytes-max` raises the limit, up to 16MiB"
+"""The advice in every refusal of a large value."""
 _BATCH_BYTES_MIN: Final = 4 << 20
 _CALL_BYTES: Final = 12 << 20
 MESSAGE_BYTES_MAX: Final = 64 << 20
 """The maximum gRPC message size, large enough for the largest batch and its framing."""
 SECTION_OPERATIONS_MAX: Final = 16_384
 """The limit on the keys that one section reads, and on a command's weight (codec/weight.py)."""
+
+
+def is_value_too_large(problem: BaseException | None) -> bool:
+    """Returns whether `problem` is a refusal that a higher limit on values would have avoided."""
+    return isinstance(problem, InvalidArgument) and RAISE_LIMIT in str(problem)
 
 
 def check_scan_bound(name: str, bound: bytes) -> None:
@@ -29,13 +37,14 @@ def check_scan_bound(name: str, bound: bytes) -> None:
         )
 
 
-def check_versioned_rules(level: int, feature: str) -> None:
+def check_versioned_rules(level: int, feature: str, cluster_map: ClusterMap | None = None) -> None:
     """Raises Unavailable if the cluster's feature `level` is below that of release 0.3.0.
 
-    The message says that `feature` needs the upgrade to be finished.
+    The message names `feature`, and the nodes of `cluster_map` that have never started.
     """
     if level < VERSIONED_RULES:
-        raise Unavailable(f"{feature} needs release 0.3.0 on all nodes: finish the upgrade first")
+        advice = upgrade_advice(cluster_map)
+        raise Unavailable(f"{feature} needs release 0.3.0 on all nodes: {advice}")
 
 
 def check_large_transactions(level: int) -> None:
@@ -78,9 +87,9 @@ class Limits:
                 f"key has {len(key)} bytes; the limit is 1 to {self.key_bytes_max}"
             )
 
-    def check_value(self, value: bytes) -> None:
+    def check_value(self, value: bytes, name: str = "value") -> None:
         """Raises InvalidArgument when `value` has more than value_bytes_max bytes."""
         if len(value) > self.value_bytes_max:
             raise InvalidArgument(
-                f"value has {len(value)} bytes; the limit is {self.value_bytes_max}"
+                f"{name} has {len(value)} bytes; the limit is {self.value_bytes_max}; {RAISE_LIMIT}"
             )

@@ -48,6 +48,7 @@ from kvstore.cluster.partition.meta import (
     AddNode,
     BootstrapCluster,
     CancelMove,
+    ChangeSettings,
     DescribeNode,
     EndMove,
     GatherLeaders,
@@ -338,6 +339,10 @@ _COMMANDS: Final[Mapping[str, tuple[Callable[..., MetaCommand], Mapping[str, _Re
     "end_move": (EndMove, dict.fromkeys(("partition", "old", "new", "cancelled_at"), _NUMBER)),
     "set_meta_voters": (SetMetaVoters, {"voters": _replicas}),
     "pause_balance": (PauseBalance, {"is_paused": _FLAG}),
+    "change_settings": (
+        ChangeSettings,
+        {"replication_factor": _NUMBER, "value_bytes_max": _NUMBER},
+    ),
 }
 """The class and the field readers of each kind of command, except bootstrap_cluster."""
 _KINDS: Final = {make: kind for kind, (make, _) in _COMMANDS.items()}

@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 from collections.abc import Sequence
 
+from kvstore.commitlog.file_names import segment_name
 from kvstore.commitlog.log_format import (
     GROUP_MAX,
     KIND_MAX,
@@ -255,6 +256,14 @@ class CommitLog:
             return
         except OSError as problem:
             raise self._fail(problem) from problem
+
+    def missing_segment(self, files: FileSystem) -> str:
+        """Returns the path of a segment that another program has deleted, or "". Call this in the
+        appending thread. Raises OSError if a check fails."""
+        paths = {each: self._store.path(segment_name(each)) for each in self._store.headers}
+        if self._writer is not None and self._writer.is_deleted():  # a copy may have its name
+            return paths[self._store.last]
+        return next((path for path in paths.values() if not files.exists(path)), "")
 
     def preallocate(self) -> None:
         """Preallocates a file for the next segment once the active segment is half full.

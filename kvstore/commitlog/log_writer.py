@@ -101,6 +101,10 @@ class SegmentWriter:
             self._file.pwritev((data,), offset)
         self._file.sync()
 
+    def is_deleted(self) -> bool:
+        """Returns whether the segment's file has no name left."""
+        return self._file.is_deleted()
+
     def truncate(self) -> None:
         """Truncates the segment after its last batch, so that no further batch fits.
 

@@ -1,4 +1,4 @@
-"""Monitors the disk for lack of space and for hangs.
+"""Monitors the disk for lack of space, deleted files and hangs.
 
 A node that is short of space refuses puts, and a node with a hung disk cannot persist them. In both
 cases other nodes should lead its groups (fitness_guard.py). While its disk hangs, the node wins no
@@ -9,6 +9,7 @@ the log thread, so that a hung disk does not block the event loop.
 from __future__ import annotations
 
 from collections.abc import Callable
+from dataclasses import dataclass
 from typing import Final
 
 import structlog
@@ -32,6 +33,17 @@ _ENGINE_REFUSED_TICKS: Final = 20
 _log = structlog.get_logger("kvstore.node")
 
 
+@dataclass(frozen=True, slots=True)
+class DiskMeasurement:
+    """The state of the data directory and its disk."""
+
+    free_bytes: int = 0
+    log_has_space: bool = True
+    lacks_inodes: bool = False
+    missing_file: str = ""
+    """A file of the node that another program has deleted. If set, nothing else was measured."""
+
+
 class DiskGuard:
     """Tracks the disk's space and responsiveness."""
 
@@ -41,19 +53,18 @@ class DiskGuard:
         *,
         log: CommitLog,
         log_worker: Worker,
-        free_bytes: Callable[[], int],
+        measure: Callable[[], DiskMeasurement],
         expedite_compaction: Callable[[], None],
     ) -> None:
         """Creates a guard for the disk of `host`.
 
-        `free_bytes` measures the free space, and runs in the log thread. `expedite_compaction`
-        requests an early compaction.
+        `measure` runs in the log thread. `expedite_compaction` requests an early compaction.
         """
         self._expedite_compaction = expedite_compaction
         self._host = host
         self._log = log
         self._log_worker = log_worker
-        self._free_bytes = free_bytes
+        self._measure = measure
         self._watch = DiskWatch(DiskTimeout.from_election_timeout(host.config.election_ticks_max))
         self._is_measuring = False
         self._last_states = (Space.ENOUGH, DiskState.HEALTHY)
@@ -89,7 +100,7 @@ class DiskGuard:
         host.space.record_refusal(self._refused_by(), self._log.shortage, is_stall=is_stall)
         if host.ticks % _MEASURE_TICKS == 0 and not self._is_measuring:
             self._is_measuring = True
-            self._log_worker.submit(self._measure_space, self._on_measured)
+            self._log_worker.submit(self._measure, self._on_measured)
         self._react_to_changes()
         is_short = host.space.space is Space.SHORT or host.space.is_full
         if is_short and host.ticks % _FLUSH_TICKS == 0:
@@ -100,19 +111,18 @@ class DiskGuard:
             return "the commit log"
         return "the engine" if self._host.applies.refused_ticks >= _ENGINE_REFUSED_TICKS else None
 
-    def _measure_space(self) -> tuple[int, bool]:
-        self._log.preallocate()
-        return self._free_bytes(), self._log.has_space
-
-    def _on_measured(self, outcome: tuple[int, bool] | BaseException) -> None:
+    def _on_measured(self, outcome: DiskMeasurement | BaseException) -> None:
         self._is_measuring = False
         if isinstance(outcome, OSError) and classify_error(outcome) is not FileErrorKind.DAMAGE:
             return
         if isinstance(outcome, BaseException):
             self._host.fail(outcome)
             return
-        free_bytes, log_has_space = outcome
-        self._host.space.record_measurement(free_bytes, log_has_space=log_has_space)
+        space = self._host.space
+        space.record_missing_file(outcome.missing_file)
+        if not outcome.missing_file:
+            space.lacks_inodes = outcome.lacks_inodes
+            space.record_measurement(outcome.free_bytes, log_has_space=outcome.log_has_space)
 
     def _react_to_changes(self) -> None:
         """Logs changes of the disk's space and health, and refuses waiting writes when space

@@ -47,7 +47,7 @@ from kvstore.client.admin.increments import Increments, Mark
 from kvstore.client.admin.positions import Position, SourceWentBack
 from kvstore.client.admin.revisions import raise_revisions
 from kvstore.cluster.levels import READ_ONLY_PREFIXES, VERSIONED_RULES
-from kvstore.cluster.partition.map import ClusterMap
+from kvstore.cluster.partition.map import ClusterMap, upgrade_advice
 from kvstore.cluster.revisions import revision_floor
 from kvstore.mirror.claims import Diverged, find_upstream, refusal, require_unused, state_to_resume
 from kvstore.mirror.guard import Guard
@@ -183,9 +183,9 @@ class Mirror:
         source_id, target_id = await require_distinct(source, target.client)
         with label_errors("target"):
             # Below that level, deleting an absent key does not fence out an earlier mirror.
-            level = (await target.client.cluster_map()).level
+            level = (cluster := await target.client.cluster_map()).level
             if level < VERSIONED_RULES:
-                raise InvalidArgument("finish the upgrade of all its nodes to 0.3.0")
+                raise InvalidArgument(f"all its nodes must run 0.3.0: {upgrade_advice(cluster)}")
             if level < READ_ONLY_PREFIXES and self._is_read_only:
                 raise InvalidArgument("--read-only needs release 0.4.0 on all its nodes")
         with label_errors("source"):  # change nothing in the target if the keys cannot be read

@@ -40,6 +40,7 @@ from kvstore.client.admin.access import UserManager
 from kvstore.client.admin.positions import Position
 from kvstore.client.admin.read_only import ReadOnlyPrefix, change_read_only, read_only_prefixes
 from kvstore.cluster.levels import READ_ONLY_PREFIXES
+from kvstore.cluster.partition.map import upgrade_advice
 from kvstore.codec.text import prefix_option
 from kvstore.mirror.mirror import Confirm, Mirror
 from kvstore.mirror.overlaps import require_no_wider_mirror
@@ -263,8 +264,8 @@ class Switchover:
         with label_errors("target"):
             self._endpoints = ",".join(e.address for e in (await self._target.cluster_map()).nodes)
         with label_errors("source"):
-            if (await self._source.cluster_map()).level < READ_ONLY_PREFIXES:
-                raise InvalidArgument("finish the upgrade of all its nodes to 0.4.0")
+            if (cluster := await self._source.cluster_map()).level < READ_ONLY_PREFIXES:
+                raise InvalidArgument(f"all its nodes must run 0.4.0: {upgrade_advice(cluster)}")
             await self._require_write_permission()
 
     async def _require_free(self, entries: list[ReadOnlyPrefix]) -> None:

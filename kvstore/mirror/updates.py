@@ -14,6 +14,7 @@ from kvstore.bulk.writer import BATCH_BYTES, BATCH_KEYS
 from kvstore.client.admin.increments import Entry, Mark
 from kvstore.client.scan.scan_part import stage_s
 from kvstore.cluster.partition.map import ClusterMap
+from kvstore.codec.limits import RAISE_LIMIT
 from kvstore.mirror.claims import Diverged, require_no_loop
 from kvstore.mirror.sides import label_errors, labelled
 from kvstore.mirror.state import decode_state
@@ -42,7 +43,7 @@ class MarkUpdates:
         async with aclosing(labelled("source", self._mark.changes(more_keys))) as changes:
             async for entries in changes:
                 yield [
-                    self._update(each)
+                    await self._update(each)
                     for each in entries
                     if self._is_mirrored(each)
                     and (self.copy_from is None or each.key < self.copy_from)
@@ -63,7 +64,7 @@ class MarkUpdates:
                 until_s = until_s or now_s() + stage_s(COPY_S_PER_MARK, now_s() - began_s)
                 entry = original or Entry(key, 0, None)
                 if self._is_mirrored(entry) and self._differs(entry, copy and copy[1]):
-                    batch.append(self._update(entry))
+                    batch.append(await self._update(entry))
                     size += batch[-1].size
                 if len(batch) >= BATCH_KEYS or size >= BATCH_BYTES:
                     yield batch
@@ -110,16 +111,20 @@ class MarkUpdates:
             _require_no_half_increment(entry.key, value)
         return False
 
-    def _update(self, entry: Entry) -> Update:
+    async def _update(self, entry: Entry) -> Update:
         """Returns the update for `entry`. No increment is stored that the target cannot apply."""
         key, record, limits = entry.key, entry.record, self._cluster.settings
         if record is None:
             return Row(key, None)
+        if len(record.value) > limits.value_bytes_max:  # the limit may have risen
+            with label_errors("target"):
+                self._cluster = await self._target.client.cluster_map()
+            limits = self._cluster.settings
         if len(key) > limits.key_bytes_max or len(record.value) > limits.value_bytes_max:
             raise InvalidArgument(
                 f"target: key {key[:100]!r}: it has {len(key)} bytes and its value"
                 f" {len(record.value)}; the limits are {limits.key_bytes_max} and"
-                f" {limits.value_bytes_max} (--value-bytes-max of the first start)"
+                f" {limits.value_bytes_max}; at the target, {RAISE_LIMIT}"
             )
         return Row(key, record.value, record.expiry_ms)
 

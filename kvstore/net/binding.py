@@ -8,7 +8,7 @@ from asyncio.trsock import TransportSocket
 from contextlib import suppress
 from typing import Final
 
-from kvstore.errors import ConfigurationError, Unavailable
+from kvstore.errors import CannotStartYet, ConfigurationError, Unavailable
 
 _BACKLOG: Final = 1024
 _PORT_MAX: Final = 65_535
@@ -43,7 +43,8 @@ def bind(listen: str, flag: str = "--listen") -> socket.socket:
                 f"cannot listen on {listen}: this machine does not have that address, or not yet;"
                 f" try again, or choose another with {flag}"
             ) from problem
-        raise ConfigurationError(
+        is_busy = isinstance(problem, OSError) and problem.errno == errno.EADDRINUSE
+        raise (CannotStartYet if is_busy else ConfigurationError)(
             f"cannot listen on {listen}: the port is in use or not allowed; stop what uses it or"
             f" choose another with {flag}"
         ) from problem

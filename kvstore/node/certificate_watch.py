@@ -11,11 +11,12 @@ from typing import Final
 
 import structlog
 
-from kvstore.errors import ConfigurationError
+from kvstore.errors import CannotStartYet, ConfigurationError
 from kvstore.security.certificates import read_node_name
 from kvstore.security.chain import CertificateExpiry, chain_expiries, self_handshake_error
 from kvstore.security.tls import Tls, TlsCredentials, VersionMin
 from kvstore.security.tls_contexts import Path
+from kvstore.security.tls_errors import OWN_EXPIRED, OWN_NOT_YET_VALID
 
 CHECK_INTERVAL_S: Final = 10.0
 _BAD_CHECKS_BEFORE_LOG: Final = 2
@@ -63,7 +64,10 @@ class CertificateMonitor:
         if self._name is not None and name not in (self._name, self._node_id):
             raise ConfigurationError(f"{cert} is the certificate of node {name}, not {self._name}")
         if defect := self_handshake_error(client_context, server_context):
-            raise ConfigurationError(f"the certificate in {cert} is not usable: {defect}")
+            # Early in a boot, the clock may be wrong in either direction.
+            is_untimely = defect in (OWN_EXPIRED, OWN_NOT_YET_VALID)
+            error = CannotStartYet if is_untimely else ConfigurationError
+            raise error(f"the certificate in {cert} is not usable: {defect}")
         self._name, self._expiries = name, chain_expiries(cert, self._files.ca)
         self._notices_logged.clear()
         self._log_expiries()

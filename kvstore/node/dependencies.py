@@ -54,6 +54,10 @@ class PeerLinks(Protocol):
         """Implements `Transport.is_sending`."""
         ...
 
+    def limit_memory(self, memory_bytes: int) -> None:
+        """Sets the limit on the unsent messages to all peers together."""
+        ...
+
     def packets(self, to: ReplicaId) -> tuple[int, int]:
         """Returns how many packets the connection to `to` has sent, and how many of them were
         retransmissions; zeros if that is unknown."""

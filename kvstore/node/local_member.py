@@ -1,34 +1,45 @@
 """Determines a node's membership in its cluster: its replica id, data id and peers.
 
-The data id (incarnation) is random, and changes when the data are lost. All three normally come
-from the data directory, or from the settings at the first start. A node whose data are lost or
-damaged first asks the cluster for a new replica id.
+The data id (incarnation) is random, and changes when the data are lost. All three come from the
+data directory. The settings decide only until the cluster is founded. A node whose data are
+lost or damaged first asks the cluster for a new replica id.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
 import structlog
 
-from kvstore.cluster.errors import UNKNOWN_TO_RECOVERY
-from kvstore.cluster.ids import MemberId, NodeId, ReplicaId, member_of
+from kvstore.cluster.errors import REPLACED, UNKNOWN_TO_RECOVERY
+from kvstore.cluster.ids import META_GROUP, MemberId, NodeId, ReplicaId, member_of
 from kvstore.cluster.levels import ELASTIC, READ_ONLY_PREFIXES
 from kvstore.cluster.partition.map import ClusterMap
-from kvstore.cluster.partition.placement import natural_order
+from kvstore.cluster.partition.meta import BootstrapCluster
+from kvstore.cluster.partition.placement import count_founders, natural_order
+from kvstore.codec.byteslist import CodecError
+from kvstore.codec.meta import decode_meta_command
 from kvstore.errors import ConfigurationError, IncarnationEnded
 from kvstore.node.datadir.data_directory import DataDirectory
 from kvstore.node.datadir.rebuilds import check_rebuilds
 from kvstore.node.dependencies import NodeDependencies
 from kvstore.node.joining import join_cluster
 from kvstore.node.settings.settings import NodeSettings
+from kvstore.node.storage import NodeStorage
+from kvstore.replica.log.log_store import LogStore, entries_after
 from kvstore.service.admin.join_client import Origin
 from kvstore.service.admin.rejoin import RejoinQuery, request_rejoin
+from kvstore.storage.apply.meta_machine import MetaStateMachine
 
 _log: Final = structlog.get_logger("kvstore.node")
+
+
+class ReplicaReplaced(IncarnationEnded):
+    """The cluster has knowingly removed or replaced the replica to which the node's data belong."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,11 +48,9 @@ class LocalMember:
 
     me: ReplicaId
     founders: frozenset[ReplicaId]
-    """The replicas that founded the cluster."""
+    """The replicas that founded the cluster; empty for a node that joined later."""
     addresses: Mapping[ReplicaId, str]
     """The addresses of all nodes, including this one, as far as they are known without a map."""
-    has_data: bool
-    """Whether this replica has run before, so that a commit log must exist."""
 
     def initial_voters(
         self, founders: Collection[ReplicaId], me: MemberId | None = None
@@ -62,14 +71,13 @@ def must_rejoin(settings: NodeSettings, directory: DataDirectory) -> bool:
     return directory.damage is not None or (settings.rejoin and directory.cluster_id is None)
 
 
-async def find_local_member(
+async def join_if_needed(
     settings: NodeSettings, directory: DataDirectory, dependencies: NodeDependencies
-) -> LocalMember:
-    """Returns this node's membership, waiting for the cluster if the node must join or rejoin.
+) -> None:
+    """Waits for the cluster to assign a replica id, if this node must join or rejoin.
 
-    Raises ConfigurationError if the cluster refuses, or if the directory belongs to another node.
+    Raises ConfigurationError if the cluster refuses.
     """
-    has_data = directory.damage is None and directory.cluster_id is not None
     if directory.damage is not None:
         await _replace_damaged_data(settings, directory, dependencies)
     elif must_rejoin(settings, directory):
@@ -77,52 +85,59 @@ async def find_local_member(
         await _rejoin_with_empty_data(settings, directory, dependencies, query, "its data are lost")
     elif settings.rejoin:
         _log.info("rejoin is ignored: this node has its data")
-    elif settings.join and not (settings.auto_join and directory.founders):
+    elif settings.join and not (settings.auto_join and directory.cluster_id):
         await join_cluster(settings, directory, dependencies)
-    return _member_of_directory(settings, directory, has_data=has_data)
 
 
-def _member_of_directory(
-    settings: NodeSettings, directory: DataDirectory, *, has_data: bool
+def stored_map(storage: NodeStorage) -> ClusterMap | None:
+    """Returns the oldest cluster map in the node's data, or None if there is none yet.
+
+    Call this before the meta group's replica is created.
+    """
+    log = storage.replica_factory.replayed.log_of(META_GROUP)
+    log.reader = storage.log
+    return first_logged_map(log) or MetaStateMachine(storage.engine).map
+
+
+def first_logged_map(log: LogStore) -> ClusterMap | None:
+    """Returns the map that founded the cluster, if the meta group's `log` has it."""
+    for entries in entries_after(log, 0) if log.first_index() == 1 else ():
+        for entry in entries:
+            with suppress(CodecError):  # an entry of Raft, or of a scrub
+                if isinstance(command := decode_meta_command(entry.data), BootstrapCluster):
+                    return command.map
+    return None
+
+
+def find_local_member(
+    settings: NodeSettings, directory: DataDirectory, cluster_map: ClusterMap | None
 ) -> LocalMember:
-    """Returns the membership that the directory records, or else the one that the settings give.
+    """Returns the membership that the node's data record, in `directory` or in their `cluster_map`.
+    The settings decide only for a node that has not stored any map.
 
     The founders are the first voters of the meta group. If they followed a later change of the
     settings, nodes would disagree on what a majority is.
     """
     names = sorted(map(NodeId, settings.initial_nodes), key=natural_order)
-    initial = {
-        ReplicaId(number): settings.initial_nodes[name] for number, name in enumerate(names, 1)
-    }
-    founders = frozenset(map(ReplicaId, range(1, (directory.founders or len(initial)) + 1)))
-    me = directory.replica_id
-    if me is not None and directory.members is not None:
-        return LocalMember(me, founders - {me}, dict(directory.members), has_data)
-    initial = {replica: address for replica, address in initial.items() if replica in founders}
-    if me is not None and directory.founders and settings.auto_join:
-        if len(names) != len(founders):
-            _log.warning("initial-nodes has changed: the founders stay", founders=len(founders))
-        return LocalMember(me, founders, {**initial, me: settings.advertised_address}, has_data)
-    if settings.join:
-        raise ConfigurationError(
-            f"the data directory {settings.data_dir} belongs to one of the cluster's initial nodes:"
-            " start it with the initial-nodes that it was first started with, and not with join"
-        )
-    configured_id = ReplicaId(names.index(NodeId(settings.node_id)) + 1)
-    me = me or configured_id
-    if me != configured_id:
-        raise ConfigurationError(
-            f"the data directory {settings.data_dir} belongs to replica {me}, but initial-nodes"
-            f" makes this node replica {configured_id}: start it with the initial-nodes that it"
-            " was first started with"
-        )
-    return LocalMember(me, founders, initial, has_data)
+    listed = {name: ReplicaId(number) for number, name in enumerate(names, 1)}
+    nodes = () if cluster_map is None else cluster_map.nodes
+    replicas = listed | {node.node_id: node.replica for node in nodes}
+    me = directory.replica_id or replicas[directory.node_id]
+    if directory.members is not None:
+        return LocalMember(me, frozenset(), dict(directory.members))
+    count = directory.founders or (count_founders(cluster_map) if cluster_map else len(names))
+    founders = frozenset(map(ReplicaId, range(1, count + 1)))
+    addresses = {listed[name]: settings.initial_nodes[name] for name in names}
+    for node in nodes:
+        addresses[node.replica] = settings.initial_nodes.get(node.node_id, node.address)
+    addresses = {replica: at for replica, at in addresses.items() if replica in founders}
+    return LocalMember(me, founders, addresses | {me: settings.advertised_address})
 
 
 def record_cluster(
     settings: NodeSettings, directory: DataDirectory, cluster_map: ClusterMap
 ) -> None:
-    """Saves the cluster's feature level, recoveries, peers and founders in the IDENTITY file.
+    """Saves the cluster's feature level, recoveries and peers in the IDENTITY file.
 
     With this copy, the node can start even if its cluster map is damaged. The addresses in
     its settings are not enough, because those nodes may all have moved or left.
@@ -132,11 +147,6 @@ def record_cluster(
         peers = {node.address for node in cluster_map.nodes if node.node_id != settings.node_id}
     lineage = cluster_map.lineage if cluster_map.level >= READ_ONLY_PREFIXES else ()
     directory.record_cluster(cluster_map.level, peers.difference(settings.other_addresses), lineage)
-    if settings.auto_join and directory.members is None and not directory.founders:
-        count = len(settings.initial_nodes)
-        # An older release did not record the count, so the settings may already have changed.
-        if count == max(max(each.founders) for each in cluster_map.partitions):
-            directory.record_founders(count)
 
 
 def incarnation_ended_error(
@@ -154,6 +164,8 @@ def incarnation_ended_error(
     else:
         advice = f"the data in {folder} are no longer usable. Move them away, and start with"
         advice += " --rejoin to replace them, or with --join if the node was removed"
+        if REPLACED in reason:
+            return ReplicaReplaced(f"{reason}: {advice}")
     return IncarnationEnded(f"{reason}: {advice}")
 
 

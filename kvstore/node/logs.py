@@ -2,13 +2,80 @@
 
 from __future__ import annotations
 
+import atexit
 import contextlib
+import io
+import os
+import stat
 import sys
-from typing import Any, TextIO, cast
+from threading import Condition, Thread
+from typing import Any, Final, TextIO, cast
 
 import structlog
 
 from kvstore.security.redaction import redacted
+
+_QUEUED_BYTES_MAX: Final = 1 << 20
+_DRAIN_S: Final = 2.0
+
+
+class QueuedStream(io.TextIOBase):
+    """Writes to a pipe, socket or terminal in a thread, so that a stalled reader blocks nobody.
+
+    While a megabyte is waiting, further lines are dropped, and their number is logged later.
+    """
+
+    def __init__(self, descriptor: int) -> None:
+        self._descriptor = descriptor
+        self._queued = bytearray()
+        self._dropped = 0
+        self._changed = Condition()
+        Thread(target=self._run, name="kvstore-stderr", daemon=True).start()
+
+    def fileno(self) -> int:
+        """Returns the file descriptor."""
+        return self._descriptor
+
+    def write(self, text: str) -> int:
+        """Queues or drops `text`, and returns its length."""
+        with self._changed:
+            if len(self._queued) < _QUEUED_BYTES_MAX:
+                self._queued += text.encode(errors="backslashreplace")
+                self._changed.notify_all()
+            else:
+                self._dropped += text.count("\n")
+        return len(text)
+
+    def drain(self) -> None:
+        """Waits briefly until everything is written."""
+        with self._changed:
+            self._changed.wait_for(lambda: not self._queued, _DRAIN_S)
+
+    def _run(self) -> None:
+        while True:
+            with self._changed:
+                self._changed.wait_for(lambda: self._queued)
+                data = bytes(self._queued)
+            written = len(data)
+            with contextlib.suppress(OSError):
+                written = os.write(self._descriptor, data)
+            with self._changed:
+                del self._queued[:written]
+                dropped = 0 if self._queued else self._dropped
+                self._dropped -= dropped
+                self._changed.notify_all()
+            if dropped:
+                structlog.get_logger().warning("log lines were dropped", lines=dropped)
+
+
+def _unblock_stderr() -> None:
+    """Queues all writes to standard error, unless it is a file. A file has no reader that could
+    stall, and keeps the last lines before a crash."""
+    if sys.stderr is sys.__stderr__ and sys.__stderr__ is not None:
+        descriptor = sys.__stderr__.fileno()
+        if not stat.S_ISREG(os.fstat(descriptor).st_mode):
+            stream = sys.stderr = QueuedStream(descriptor)
+            atexit.register(stream.drain)
 
 
 class BestEffortStream:
@@ -43,6 +110,7 @@ def _sanitize_line(_logger: object, _level: str, line: Any) -> str:
 
 def configure_logging(level: str, *, as_json: bool) -> None:
     """Logs events of `level` and above: as key=value pairs, or as one JSON object a line."""
+    _unblock_stderr()
     renderer = (
         structlog.processors.JSONRenderer()
         if as_json
@@ -59,7 +127,7 @@ def configure_logging(level: str, *, as_json: bool) -> None:
             _sanitize_line,
         ],
         wrapper_class=structlog.make_filtering_bound_logger(level),
-        logger_factory=structlog.PrintLoggerFactory(
+        logger_factory=structlog.WriteLoggerFactory(
             file=cast("TextIO", BestEffortStream(sys.stderr))
         ),
         cache_logger_on_first_use=True,

@@ -17,6 +17,8 @@ from kvstore.cluster.errors import REJOINING, AcknowledgedEntriesLost
 from kvstore.cluster.ids import META_GROUP, NodeId, ReplicaId, member_of
 from kvstore.cluster.membership import PeerContacts
 from kvstore.cluster.partition.map import ClusterMap
+from kvstore.cluster.partition.placement import count_founders
+from kvstore.codec.limits import Limits
 from kvstore.commitlog.commit_log import CommitLog
 from kvstore.control.compactor import Compactor
 from kvstore.control.disk_guard import DiskGuard
@@ -25,19 +27,27 @@ from kvstore.control.leader_balancer import LeaderBalancer
 from kvstore.control.membership import MembershipReconciler
 from kvstore.control.moves import MoveTracker
 from kvstore.control.node_recorder import NodeRecorder
-from kvstore.errors import ConfigurationError, CorruptionError
+from kvstore.errors import ConfigurationError, CorruptionError, KVStoreError
 from kvstore.metrics.sources import MetricSources
-from kvstore.node.cluster_checks import check_not_cloned, has_moved, ignored_settings_warnings
+from kvstore.node.checks.cluster_checks import (
+    check_not_cloned,
+    has_moved,
+    ignored_settings_warnings,
+)
+from kvstore.node.checks.former_peers import FormerPeers
+from kvstore.node.checks.founding import FoundingCheck
 from kvstore.node.datadir.rebuilds import RebuildResetTimer
 from kvstore.node.dependencies import NodeDependencies
-from kvstore.node.former_peers import FormerPeers
 from kvstore.node.inheritance import SecurityInheritance
 from kvstore.node.local_member import (
     LocalMember,
     find_local_member,
+    first_logged_map,
     incarnation_ended_error,
+    join_if_needed,
     must_rejoin,
     record_cluster,
+    stored_map,
 )
 from kvstore.node.older_peers import LegacyAuthProbe
 from kvstore.node.peers import IncarnationFlusher, NeighborUpdater, Peers
@@ -57,7 +67,7 @@ from kvstore.replica.space import SpaceMonitor
 from kvstore.replica.traces import RequestTracer
 from kvstore.replica.watch.history import HistoryLimits
 from kvstore.service.node_context import NodeContext
-from kvstore.service.rpc.refusing import refusing_handlers
+from kvstore.service.rpc.refusing import KeyCallGate, refusing_handlers
 from kvstore.storage.apply.meta_machine import MetaStateMachine
 
 _DRAIN_S_MAX: Final = 2.0
@@ -68,6 +78,10 @@ _IDENTITY_RETRY_TICKS: Final = 32
 _TIMES_WINDOW_MS: Final = 60_000
 
 _log = structlog.get_logger("kvstore.node")
+
+
+class OtherFounders(KVStoreError):
+    """The cluster was founded with other initial nodes than this node's, which must restart."""
 
 
 class _PeriodicJob(Protocol):
@@ -122,10 +136,13 @@ class Node:
         await finish_recovery(settings, dependencies, inheritance.requirements)
         try:
             node._open_directory()
-            node._local_member = await node._find_local_member()
-            if not node._local_member.has_data and node._directory.members is not None:
-                await inheritance.query_new_peers(node._local_member.addresses.values())
-            node._storage.open(node._raft, must_exist=node._local_member.has_data)
+            directory = node._directory
+            has_data = directory.damage is None and directory.cluster_id is not None
+            await node._join_if_needed()
+            if not has_data and directory.members is not None:
+                await inheritance.query_new_peers(directory.members.values())
+            node._storage.open(node._raft, must_exist=has_data)
+            node._local_member = find_local_member(settings, directory, stored_map(node._storage))
             await node._wait_out_old_leases()
             node._start_host()
             node._apply_security_requirements(inheritance)
@@ -162,20 +179,19 @@ class Node:
         # Release the port on close: the node may restart within this process.
         self._async_cleanup.push_async_callback(self._server.stop, None)
 
-    async def _find_local_member(self) -> LocalMember:
-        """Returns the node's replica id and peers, first joining or rejoining the cluster if
-        needed.
+    async def _join_if_needed(self) -> None:
+        """Joins or rejoins the cluster, if the node must.
 
         While it waits to rejoin, the node refuses all RPCs with a message that says so.
         """
         settings, directory, dependencies = self._settings, self._directory, self._dependencies
         if not (dependencies.has_real_peers and must_rejoin(settings, directory)):
-            return await find_local_member(settings, directory, dependencies)
+            await join_if_needed(settings, directory, dependencies)
+            return
         await self._server.start(refusing_handlers(lambda: REJOINING))
-        member = await find_local_member(settings, directory, dependencies)
+        await join_if_needed(settings, directory, dependencies)
         await self._server.stop(None)
         self._bind()
-        return member
 
     async def _wait_out_old_leases(self) -> None:
         """Waits until the leader leases that this node granted before its restart expire.
@@ -233,12 +249,14 @@ class Node:
             self.host, self._peers, self._local_member, self._settings, self._dependencies
         )
         self._async_cleanup.push_async_callback(self._former_peers.close)
+        self._founding = FoundingCheck(self.host, self._settings, self._dependencies.open_channel)
+        self._cleanup.callback(self._founding.close)
         self._compactor = self._make_compactor()
         self._disk_guard = DiskGuard(
             self.host,
             log=self._storage.log,
             log_worker=self._log_worker,
-            free_bytes=self._storage.free_bytes,
+            measure=self._storage.measure,
             expedite_compaction=self._compactor.expedite,
         )
         self._fitness_guard = FitnessGuard(
@@ -294,9 +312,11 @@ class Node:
             addresses=self._peers.addresses,
             warnings=lambda: [
                 *self._former_peers.warnings(),
+                *self._founding.warnings(),
                 *self._dependencies.warnings(),
                 *self._legacy_auth_probe.warnings(),
             ],
+            is_founded_by_mistake=lambda: bool(self._founding.warnings()),
             machine=self._dependencies.machine,
             zone=explicit.get("zone"),
             weight=explicit.get("weight"),
@@ -320,7 +340,8 @@ class Node:
             self._directory,
             self._async_cleanup,
         )
-        await self._server.start([*map(self._former_peers.guard, self._services.methods)])
+        gate = KeyCallGate(self._former_peers, self._founding)
+        await self._server.start([*map(gate.guard, self._services.methods)])
         self._jobs = self._periodic_jobs()
         self._next_tick_s = self._loop.time()
         self._tick()
@@ -339,6 +360,7 @@ class Node:
             self._services.planning,
             self._address_search,
             self._former_peers,
+            self._founding,
             self._services.copy_ages,
             self._compactor,
             self._disk_guard,
@@ -445,9 +467,12 @@ class Node:
             self._on_incarnation_ended(rejection)
             return
         self._warn_of_ignored_settings(cluster_map)
+        self._fit_buffers(Limits(cluster_map.settings.value_bytes_max))
         self._incarnation_flusher.on_map(cluster_map)
         self._directory.record_identity(cluster_map.cluster_id, self._local_member.me)
         record_cluster(self._settings, self._directory, cluster_map)
+        if self._local_member.founders and not self._directory.founders:
+            self._record_founders(cluster_map)
         to_replay = self._replica_manager.open_replicas(cluster_map)
         _log.info(
             "map applied",
@@ -457,12 +482,34 @@ class Node:
             entries_to_replay=to_replay,
         )
 
+    def _fit_buffers(self, limits: Limits) -> None:
+        """Makes room for the largest log entry in the buffers that small requests keep in use.
+
+        The other buffers count only large messages, and take one of any size.
+        """
+        if limits.batch_bytes_max > self._settings.limits.batch_bytes_max:
+            memory = memory_plan(self._settings, limits)
+            pending = max(memory.pending_bytes, 2 * limits.batch_bytes_max)
+            self.host.admission.limits = AdmissionLimits(
+                self._settings.pending_requests_max, pending
+            )
+            self._peers.links.limit_memory(memory.peers_bytes)
+
+    def _record_founders(self, cluster_map: ClusterMap) -> None:
+        """Records how many nodes founded the cluster. Restarts an initial node that came late, and
+        took another number from its settings."""
+        count = count_founders(first_logged_map(self.host.replicas[META_GROUP].log) or cluster_map)
+        self._directory.record_founders(count)
+        if self._directory.founders not in (0, len(self._local_member.founders)):
+            self.host.fail(OtherFounders(f"its cluster was founded by {count} nodes"))
+
     def _warn_of_ignored_settings(self, cluster_map: ClusterMap) -> None:
         """Logs which of this node's settings the cluster overrides. Runs once, for the
         first map."""
         if not self._has_compared_settings:
             self._has_compared_settings = True
-            for reason in ignored_settings_warnings(self._settings, cluster_map):
+            founders = len(self._local_member.founders)
+            for reason in ignored_settings_warnings(self._settings, cluster_map, founders):
                 _log.warning("a setting is ignored", reason=reason)
 
     def _on_failure(self, problem: BaseException) -> None:
@@ -523,7 +570,7 @@ class Node:
                 await self._next_tick()
             await self._services.kv_service.stop_watching()
             await self._server.stop(_CALLS_GRACE_S)
-            if not self.failed.done():
+            if not (self.failed.done() or self.host.space.missing_file):
                 await self._storage.flush()
         finally:
             await self._close()

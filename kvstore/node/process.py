@@ -15,21 +15,17 @@ from typing import TYPE_CHECKING, Final, Literal
 import structlog
 
 from kvstore.client.transport.channel import DirectChannel
-from kvstore.errors import ConfigurationError, CorruptionError
+from kvstore.errors import CorruptionError, KVStoreError
 from kvstore.metrics.endpoint import MonitoringEndpoint
 from kvstore.metrics.process import memory_bytes
 from kvstore.net.http2.traffic import TRAFFIC
-from kvstore.node.cluster_checks import check_no_other_cluster, has_cluster
 from kvstore.node.datadir.privacy import make_private
 from kvstore.node.dependencies import NodeDependencies
-from kvstore.node.inheritance import StricterPeer
+from kvstore.node.lifecycle import PLANNED_RESTARTS, RESTARTS_IN_PROCESS, exit_error, start_node
 from kvstore.node.logs import configure_logging
 from kvstore.node.node import Node
-from kvstore.node.own_address import with_advertised_address
-from kvstore.node.recovery.service import NodeFrozen
 from kvstore.node.settings.memory import fit_memory, memory_plan
 from kvstore.node.settings.settings import NodeSettings
-from kvstore.node.supervised.auto_join import join_if_removed, resolve_auto_join
 from kvstore.node.supervised.systemd import SystemdNotifier
 from kvstore.replica.disk.prefetch import READER_THREADS
 from kvstore.security.login import NO_LOGIN, Login, forwarding_login
@@ -38,7 +34,7 @@ from kvstore.service.catch_up import STARTING, watch_catch_up
 from kvstore.service.peer.peer_transport import PEERS_BYTES_DEFAULT, PeerTransport
 from kvstore.service.server import REQUESTS_BYTES_MAX, NodeServer
 from kvstore.spelling.misspelt import unknown_variables
-from kvstore.storage.engine.engine import PAGE_S_MAX, Engine, EngineStopped
+from kvstore.storage.engine.engine import PAGE_S_MAX, Engine
 from kvstore.storage.engine.rocks_engine import RocksEngine
 from kvstore.system.cgroup import memory_limit_bytes
 from kvstore.system.collector import limit_gc_pauses, tune_for_serving
@@ -174,47 +170,18 @@ def _reload(certificates: CertificateMonitor | None) -> None:
         certificates.check_files()
 
 
-async def _start_node(settings: NodeSettings, dependencies: NodeDependencies) -> Node:
-    """Starts a node, after deciding whether it founds, joins or rejoins its cluster. Then makes its
-    data directory private, and confirms its address.
-    """
-    if settings.auto_join:
-        settings = await resolve_auto_join(settings, dependencies)
-    elif not settings.rejoin and not has_cluster(settings, dependencies.files):
-        await check_no_other_cluster(settings, dependencies.open_channel)
-    settings = await with_advertised_address(settings)
-    try:
-        node = await Node.start(settings, dependencies)
-    except ConfigurationError:
-        if (
-            not settings.auto_join
-            or (joining := await join_if_removed(settings, dependencies)) is None
-        ):
-            raise
-        node = await Node.start(joining, dependencies)
-    if changed := make_private(settings.data_dir):
-        _log.info("the data directory is closed to other users from now on", files=changed)
-    try:
-        await node.confirm_address()
-    except BaseException:
-        await node.abandon()
-        raise
-    return node
-
-
 async def _run_node_once(
     settings: NodeSettings,
     dependencies: NodeDependencies,
     stop_requested: asyncio.Task[Literal[True]],
     endpoint: MonitoringEndpoint | None,
 ) -> int | None:
-    """Runs the node until it fails or `stop_requested` completes, and returns the exit code.
+    """Runs the node until `stop_requested` completes, and returns the exit code.
 
-    Returns None if the node should restart: its data were marked as damaged, its engine must be
-    reopened, it must adopt stricter TLS or authentication requirements, or a recovery has frozen
-    it.
+    Returns None after a failure that a restart in this process mends. Raises the
+    errors of a failed start, and those of `exit_error`.
     """
-    starting = asyncio.ensure_future(_start_node(settings, dependencies))
+    starting = asyncio.ensure_future(start_node(settings, dependencies))
     await asyncio.wait((stop_requested, starting), return_when=asyncio.FIRST_COMPLETED)
     if not starting.done():
         # The start may be waiting for the cluster to admit the node.
@@ -226,6 +193,8 @@ async def _run_node_once(
     except CorruptionError as problem:
         _log.critical("the node's data are damaged", reason=str(problem))
         return None
+    if changed := make_private(settings.data_dir):
+        _log.info("the data directory is closed to other users from now on", files=changed)
     _log.info(
         "serving", node=settings.node_id, listen=settings.listen, memory_bytes=settings.memory_bytes
     )
@@ -239,15 +208,19 @@ async def _run_node_once(
         gc_task.cancel()
     if node.failed.done():
         failure = node.failed.result()
-        if isinstance(failure, (StricterPeer, NodeFrozen)):
+        if isinstance(failure, PLANNED_RESTARTS):
             _log.warning("the node starts again", reason=str(failure))
         else:
-            _log.critical("the node stops itself", reason=str(failure), exc_info=failure)
+            is_bug = not (
+                isinstance(failure, (KVStoreError, OSError)) or exit_error(failure, settings)
+            )
+            _log.critical("the node stops itself", reason=str(failure), exc_info=is_bug and failure)
         await node.abandon()
-        should_restart = isinstance(
-            failure, (CorruptionError, EngineStopped, StricterPeer, NodeFrozen)
-        )
-        return None if should_restart else EXIT_FAILED
+        if isinstance(failure, RESTARTS_IN_PROCESS):
+            return None
+        if error := exit_error(failure, settings):
+            raise error
+        return EXIT_FAILED
     _log.info("stopping", node=settings.node_id)
     notifier.report_stopping()
     await node.stop()
@@ -289,19 +262,21 @@ def run(
 ) -> int:
     """Runs a node in its own event loop, and returns the exit code.
 
-    Raises ConfigurationError, or Unavailable if the machine lacks the address to listen on. Logs
-    other operational errors.
+    Raises ConfigurationError if the node needs an operator, and Unavailable if a later start may
+    succeed. Logs other operational errors.
     """
     os.umask(0o077)  # RocksDB keeps creating files, world-readable by default
     configure_logging(settings.log_level, as_json=settings.log_json)
     for reason in unknown_variables(os.environ, NodeSettings.model_fields):
         _log.warning("a variable is not known", reason=reason)
-    certificates = _open_certificate_monitor(settings)
     spans = _open_span_exporter(settings, clock)
     try:
+        certificates = _open_certificate_monitor(settings)
         with asyncio.Runner(loop_factory=new_loop) as runner:
             return runner.run(serve(settings, clock, certificates, spans, new_engine))
-    except OSError as problem:
+    except (KVStoreError, OSError) as problem:
+        if error := exit_error(problem, settings):
+            raise error from None
         _log.critical("the node cannot start", reason=str(problem))
         return EXIT_FAILED
     finally:

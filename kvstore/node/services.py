@@ -28,6 +28,7 @@ from kvstore.node.settings.settings import NodeSettings
 from kvstore.service.admin.access_service import AccessService
 from kvstore.service.admin.admin_service import AdminService
 from kvstore.service.admin.backup_service import BackupService
+from kvstore.service.admin.configure_service import ConfigureService
 from kvstore.service.admin.joining import JoinService
 from kvstore.service.admin.move_ends import MoveEndReporter
 from kvstore.service.admin.reports import StatusReports
@@ -161,7 +162,10 @@ class Services:
         access = AccessService(this_node, admin.meta_calls, self._feature_levels)
         revisions = RevisionService(this_node, self._dependencies.clock.wall_ms)
         metrics = MetricsCalls(self._sources)
-        return admin.handler(joining, reshaping, self.move_ends, access, revisions, metrics)
+        configure = ConfigureService(this_node, admin.meta_calls)
+        return admin.handler(
+            joining, reshaping, configure, self.move_ends, access, revisions, metrics
+        )
 
     def _feature_levels(self) -> dict[ReplicaId, int]:
         """Returns the feature levels that nodes have announced."""
@@ -185,8 +189,8 @@ class Services:
 
     def _new_client(self, open_channel: OpenChannel) -> AsyncClient:
         settings, cluster_map = self._settings, self._this_node.host.meta.map
-        # After a recovery, the settings may name nodes of another part of the cluster.
-        others = () if cluster_map and cluster_map.recovery_index else settings.other_addresses
+        # The settings may name nodes of another cluster, or of another part after a recovery.
+        others = () if cluster_map else settings.other_addresses
         addresses = dict.fromkeys([settings.advertised_address, *others])
         client = AsyncClient(
             list(addresses)[:ENDPOINTS_MAX],

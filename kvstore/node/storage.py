@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import posixpath
 from contextlib import ExitStack
 from functools import partial
 from typing import Final
@@ -14,9 +15,12 @@ from kvstore.cluster.ids import NodeId
 from kvstore.cluster.raft.config import RaftConfig
 from kvstore.commitlog.commit_log import CommitLog
 from kvstore.commitlog.options import CommitLogOptions
+from kvstore.control.disk_guard import DiskMeasurement
 from kvstore.errors import CorruptionError, ResourceExhausted
 from kvstore.node.datadir.ballast import Ballast
 from kvstore.node.datadir.data_directory import DataDirectory
+from kvstore.node.datadir.directory_layout import ENGINE_FOLDER
+from kvstore.node.datadir.identity import IDENTITY_NAME
 from kvstore.node.dependencies import NodeDependencies
 from kvstore.node.settings.memory import memory_plan
 from kvstore.node.settings.settings import LOG_BATCH_BYTES_MAX, NodeSettings
@@ -83,6 +87,9 @@ class NodeStorage:
         self.engine = dependencies.open_engine(self.directory.engine_folder)
         self._cleanup.callback(self.engine.close)
         self._ballast.restore()
+        names = (IDENTITY_NAME, ENGINE_FOLDER, f"{ENGINE_FOLDER}/CURRENT")
+        paths = (posixpath.join(self.directory.path, name) for name in names)
+        self._permanent_files = [path for path in paths if dependencies.files.exists(path)]
         self._log_recovery_report()
         self.replica_factory = ReplicaFactory(
             config=raft,
@@ -110,18 +117,29 @@ class NodeStorage:
                 bytes_cut=report.cut.bytes_cut,
             )
 
-    def free_bytes(self) -> int:
-        """Returns the free disk space. Runs on the commit log's worker thread.
+    def measure(self) -> DiskMeasurement:
+        """Looks for deleted files, and measures the free space. Runs on the commit log's thread.
 
-        If there is room, first recreates the ballast file, which reserves disk space for the
-        node's next start.
+        If there is room, first creates the log's next segment and the ballast file, which reserves
+        disk space for the node's next start.
         """
+        if missing := self._missing_file():
+            return DiskMeasurement(missing_file=missing)
+        self.log.preallocate()
         files, path = self._dependencies.files, self.directory.path
         free = files.free_bytes(path)
         if not self._ballast.is_fully_reserved and free > self._settings.disk_reserve_bytes:
             self._ballast.restore()
             free = files.free_bytes(path)
-        return free
+        return DiskMeasurement(free, self.log.has_space, files.lacks_inodes(path))
+
+    def _missing_file(self) -> str:
+        """Returns a file that the next start needs and that is provably gone, or ""."""
+        files = self._dependencies.files
+        with contextlib.suppress(OSError):  # a check that fails proves nothing
+            gone = (path for path in self._permanent_files if not files.exists(path))
+            return next(gone, "") or self.log.missing_segment(files)
+        return ""
 
     async def flush(self) -> None:
         """Flushes the engine, so that the next start has little to replay. Ignores a full disk."""

@@ -26,7 +26,7 @@ from kvstore.codec.change import (
     unpack_append,
 )
 from kvstore.codec.command import OperationKind
-from kvstore.codec.limits import Limits
+from kvstore.codec.limits import RAISE_LIMIT, Limits
 from kvstore.codec.record import Record, decode_record
 from kvstore.errors import (
     CounterOverflow,
@@ -272,10 +272,10 @@ def encode_mutation(key: bytes, change: Mutation, limits: Limits) -> tuple[Opera
         limits.check_value(operand)
     elif change.action is Action.APPEND:
         suffix = unpack_append(operand)[1]
-        _check_size("suffix", suffix, 0, limits.value_bytes_max)
+        limits.check_value(suffix, "suffix")
         change = replace(change, operand=append_operand(limits.value_bytes_max, suffix))
     if change.if_value is not None:
-        _check_size("if_value", change.if_value, 0, limits.value_bytes_max)
+        limits.check_value(change.if_value, "if_value")
     check_fence(change.fence, limits)
     if change.action in _SHORT_FORMS and change == Mutation(change.action, operand):
         return _SHORT_FORMS[change.action], operand
@@ -286,13 +286,10 @@ def encode_mutation(key: bytes, change: Mutation, limits: Limits) -> tuple[Opera
 
 def check_fence(fence: Fence | None, limits: Limits) -> None:
     """Raises InvalidArgument if the lock's name is empty or longer than the key size limit."""
-    if fence is not None:
-        _check_size("fence's lock", fence.lock, 1, limits.key_bytes_max)
-
-
-def _check_size(name: str, data: bytes, minimum: int, maximum: int) -> None:
-    if not minimum <= len(data) <= maximum:
-        raise InvalidArgument(f"{name} has {len(data)} bytes; the limit is {minimum} to {maximum}")
+    if fence is not None and not 1 <= len(fence.lock) <= limits.key_bytes_max:
+        raise InvalidArgument(
+            f"fence's lock has {len(fence.lock)} bytes; the limit is 1 to {limits.key_bytes_max}"
+        )
 
 
 def operation_bytes_max(limits: Limits) -> int:
@@ -374,7 +371,7 @@ def rejection_error(what: str, result: ChangeResult) -> KVStoreError:
         case ChangeStatus.TOO_LARGE:
             return InvalidArgument(
                 f"{what}: the value would have {number} bytes, more than the cluster's limit for "
-                "values; nothing was changed"
+                f"values; nothing was changed; {RAISE_LIMIT}"
             )
         case _:
             return ResourceExhausted(

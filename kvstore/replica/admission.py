@@ -84,7 +84,7 @@ class Admission:
         self.me: Final = me
         """The id of this node's replicas."""
         self._contacts = contacts
-        self.limits: Final = limits
+        self.limits = limits
         self._silence_ticks_max = config.election_ticks_min
         self._majority_within_ticks = 2 * config.heartbeat_ticks + 2
         """A majority counts as reachable if it was heard from within this many ticks."""

@@ -9,13 +9,15 @@
 Votes, log bounds, entries in flight and engine flushes need space too, so a node refuses new writes
 before the disk is full. At SHORT, a leader accepts only deletes and other writes that shrink the
 data, and keys still expire. At NONE, a leader accepts no writes, and a follower accepts no entries;
-its leader resends them later. Reads and elections continue.
+its leader resends them later. Reads and elections continue. A node whose files were deleted is at
+NONE too, because its open files may hold the last copy of the data.
 """
 
 from __future__ import annotations
 
 from enum import IntEnum, unique
 
+from kvstore.cluster.errors import NO_INODES
 from kvstore.replica.deletes import ReadRecords, frees_space
 
 
@@ -45,6 +47,9 @@ class SpaceMonitor:
         self._is_stall = False
         self.free_bytes: int | None = None
         """The last measurement; None before the first."""
+        self.lacks_inodes = False
+        self.missing_file = ""
+        """A file of the node that another program has deleted; empty if there is none."""
         self.space = Space.ENOUGH
         """Which writes the free space currently allows."""
 
@@ -52,6 +57,11 @@ class SpaceMonitor:
         """Records the free disk space. `log_has_space` means that the log's next segment fits."""
         self.free_bytes = free_bytes
         self._log_has_space = log_has_space
+        self._update()
+
+    def record_missing_file(self, path: str) -> None:
+        """Records that the file at `path` is gone or, if `path` is empty, that none is."""
+        self.missing_file = path
         self._update()
 
     def record_refusal(self, by: str | None, shortage: str = "", *, is_stall: bool = False) -> None:
@@ -85,9 +95,9 @@ class SpaceMonitor:
 
     @property
     def lacks_space(self) -> bool:
-        """Whether writes are refused for another reason than a write stall."""
+        """Whether writes are refused for another reason than a write stall or a deleted file."""
         is_only_stalled = self._refused_by is not None and self._is_stall and not self.is_short
-        return self.space is not Space.ENOUGH and not is_only_stalled
+        return self.space is not Space.ENOUGH and not is_only_stalled and not self.missing_file
 
     @property
     def is_full(self) -> bool:
@@ -101,11 +111,21 @@ class SpaceMonitor:
         Flushing is allowed until only a quarter of the reserved space is left, because a flush
         lets the commit log release segments.
         """
+        if self.missing_file:
+            return False
         return self.free_bytes is None or self.free_bytes >= self._reserve_bytes // 4
 
     @property
     def reason(self) -> str:
         """The error message: why space is short, where, and what to do."""
+        if self.missing_file:
+            return (
+                f"{self._where} takes no writes: {self.missing_file} was deleted or moved. Run"
+                " `kvstore backup` before you stop any node. Then restart this one with --rejoin"
+                " or, if most nodes have lost files, restore the backup into a new cluster"
+            )
+        if self.lacks_inodes:
+            return f"{self._where} takes no writes: {NO_INODES}; remove files there; reads go on"
         if self.space is Space.NONE and not self.lacks_space:
             return (
                 f"{self._where} cannot keep up: writes are refused until the engine's flushes and"
@@ -131,7 +151,7 @@ class SpaceMonitor:
     def _update(self) -> None:
         free, reserve = self.free_bytes, self._reserve_bytes
         enough = reserve if self.space is Space.ENOUGH else reserve + reserve // 4
-        if self._refused_by is not None or self.is_full:
+        if self._refused_by is not None or self.is_full or self.missing_file:
             self.space = Space.NONE
         elif not self._log_has_space or (free is not None and free < enough):
             self.space = Space.SHORT

@@ -56,9 +56,9 @@ class ReplayedLogs:
         elif not record.payload:
             pass  # an empty record left by the end of a member epoch
         elif record.kind == RecordKind.ENTRIES:
-            self._log_of(group).recover(record.payload, position)
+            self.log_of(group).recover(record.payload, position)
         elif record.kind == RecordKind.BOUNDS:
-            self._log_of(group).recover_bounds(decode_bounds(record.payload))
+            self.log_of(group).recover_bounds(decode_bounds(record.payload))
         elif record.kind == RecordKind.HARD_STATE:
             self._hard_states[group] = decode_hard_state(record.payload)
         else:
@@ -99,7 +99,7 @@ class ReplayedLogs:
 
         Raises CorruptionError if the beginning of the log is missing.
         """
-        log = self._log_of(group)
+        log = self.log_of(group)
         try:
             log.end_recovery()
         except CorruptionError as problem:
@@ -115,7 +115,8 @@ class ReplayedLogs:
         firsts = [log.first_segment for log in self._logs.values()]
         return min((first for first in firsts if first is not None), default=None)
 
-    def _log_of(self, group: GroupId) -> LogStore:
+    def log_of(self, group: GroupId) -> LogStore:
+        """Returns the log of a group that no replica has claimed yet."""
         log = self._logs.get(group)
         if log is None:
             log = self._logs[group] = LogStore(self._cache_bytes)

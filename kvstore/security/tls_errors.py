@@ -42,6 +42,8 @@ _ALERT_MESSAGES: Final = {
     "TLS 1.2 only with --tls-version-min 1.2",
 }
 """Messages for the TLS alerts that a node sends, by the suffix of their OpenSSL names."""
+OWN_EXPIRED: Final = f"it has expired, or a CA certificate of its chain has: {_RENEW}"
+OWN_NOT_YET_VALID: Final = "it is not valid yet: check the clock of this machine"
 
 
 def describe_tls_error(problem: ssl.SSLError, *, is_server: bool) -> str:
@@ -63,9 +65,9 @@ def describe_own_certificate_error(problem: ssl.SSLError, *, is_server: bool) ->
     if not isinstance(problem, ssl.SSLCertVerificationError):
         return f"TLS fails with it: {(problem.reason or 'unknown').replace('_', ' ').lower()}"
     if problem.verify_code == _EXPIRED:
-        return f"it has expired, or a CA certificate of its chain has: {_RENEW}"
+        return OWN_EXPIRED
     if problem.verify_code == _NOT_YET_VALID:
-        return "it is not valid yet: check the clock of this machine"
+        return OWN_NOT_YET_VALID
     if problem.verify_code == _OTHER_PURPOSE:
         return NO_CLIENT_AUTH if is_server else "its extended key usage lacks serverAuth"
     return (

@@ -46,6 +46,8 @@ class NodeContext:
     """Returns the links from this node's peers, and its faulty links to them."""
     is_disk_stuck: Callable[[], bool] = bool
     """Returns whether a write to the commit log hangs."""
+    is_founded_by_mistake: Callable[[], bool] = lambda: False
+    """Returns whether an initial node of this cluster belongs to another."""
     machine: str = ""
     """An id that all nodes of this machine share; empty if unknown."""
     zone: str | None = None

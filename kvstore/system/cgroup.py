@@ -12,10 +12,17 @@ _UNLIMITED: Final = 1 << 60
 
 def memory_limit_bytes(root: Path = Path("/")) -> int | None:
     """Returns the lowest memory limit of this process's cgroup and its ancestors; None if there is
-    no limit, or it cannot be read. `root` contains the directories proc and sys."""
-    texts = [_read(file).strip() for file in _limit_files(root)]
-    limits = [int(text) for text in texts if text.isdecimal()]
-    return min((limit for limit in limits if limit < _UNLIMITED), default=None)
+    no limit, or it cannot be read. `root` contains the directories proc and sys.
+
+    The running instances of kvstore@.service get equal shares of their slice's limit.
+    """
+    texts = {file: _read(file).strip() for file in _limit_files(root)}
+    limits = [
+        int(text) // max(1, len([*file.parent.glob("kvstore@*.service")]))
+        for file, text in texts.items()
+        if text.isdecimal() and int(text) < _UNLIMITED
+    ]
+    return min(limits, default=None)
 
 
 def _limit_files(root: Path) -> Iterator[Path]:

@@ -78,6 +78,9 @@ class File(Protocol):
     def size(self) -> int:
         """Returns the size in bytes."""
 
+    def is_deleted(self) -> bool:
+        """Returns whether the file has no name left, so that closing it loses its content."""
+
     def close(self) -> None:
         """Closes the file."""
 
@@ -120,6 +123,9 @@ class FileSystem(Protocol):
 
     def free_bytes(self, path: str) -> int:
         """Returns the space available to this user on the file system that holds `path`."""
+
+    def lacks_inodes(self, path: str) -> bool:
+        """Returns whether the file system that holds `path` has no inode left for a new file."""
 
     def lock(self, path: str, holder: bytes) -> FileLock:
         """Locks the file at `path` exclusively, creating it if necessary.

@@ -50,8 +50,6 @@ _KINDS: Final = {
     errno.EIO: FileErrorKind.DAMAGE,
     errno.EROFS: FileErrorKind.DAMAGE,
 }
-NO_SPACE_ERRNOS: Final = frozenset(n for n, kind in _KINDS.items() if kind is FileErrorKind.SPACE)
-"""The error numbers of FileErrorKind.SPACE."""
 _REMEDIES: Final = {
     errno.EDQUOT: "raise the quota of the node's user, or remove files of that user",
     errno.EFBIG: "raise the limit of file sizes (ulimit -f, or LimitFSIZE= of the service)",

@@ -44,7 +44,8 @@ def installed_build() -> str:
 def machine_id(boot_id: Path = Path("/proc/sys/kernel/random/boot_id")) -> str:
     """Returns an id that all processes and containers of a machine share until it reboots.
 
-    The id is empty if the kernel has no boot id.
+    The id is empty if the kernel has no boot id. LXC gives each container a boot id of its own,
+    so different ids do not prove different machines.
     """
     import hashlib  # noqa: PLC0415 - slow to import, and only nodes need it
 

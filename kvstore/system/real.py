@@ -147,6 +147,10 @@ class SystemFile:
         """Returns the size in bytes."""
         return os.fstat(self._descriptor).st_size
 
+    def is_deleted(self) -> bool:
+        """Returns whether the file has no name left."""
+        return os.fstat(self._descriptor).st_nlink == 0
+
     def close(self) -> None:
         """Closes the file. A second call does nothing, since the descriptor may be reused."""
         descriptor, self._descriptor = self._descriptor, -1
@@ -250,6 +254,11 @@ class SystemFileSystem:
         found = os.statvfs(path)
         # some file systems report only one
         return found.f_bavail * (found.f_frsize or found.f_bsize)
+
+    def lacks_inodes(self, path: str) -> bool:
+        """Returns whether the file system that holds `path` counts inodes, and has none left."""
+        found = os.statvfs(path)
+        return found.f_files > 0 and found.f_favail == 0
 
     def lock(self, path: str, holder: bytes) -> FileLock:
         """Locks the file at `path` and writes `holder` to it. Raises BlockingIOError if held."""

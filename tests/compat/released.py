@@ -57,7 +57,7 @@ class Release:
     def cluster(self, folder: Path, name: str = "cluster") -> Iterator[LocalCluster]:
         """Unpacks a stored local cluster below `folder`, and runs it with today's code."""
         self.unpack(name, folder)
-        with _ports_reserved(), LocalCluster(data_dir=folder / "c") as cluster:
+        with ports_reserved(), LocalCluster(data_dir=folder / "c") as cluster:
             yield cluster
 
     def unpack_backup(self, folder: Path) -> Path:
@@ -86,7 +86,7 @@ for_each_release: Final = for_releases_since(V0_1)
 
 
 @contextmanager
-def _ports_reserved() -> Iterator[None]:
+def ports_reserved() -> Iterator[None]:
     """All stored clusters use the same ports, so parallel tests take turns."""
     path = Path(tempfile.gettempdir()) / f"kvstore-tests-port-{PORTS[0]}.lock"
     with open(os.open(path, os.O_RDONLY | os.O_CREAT, 0o644)) as lock:

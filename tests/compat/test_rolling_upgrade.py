@@ -221,6 +221,8 @@ async def test_a_rolling_upgrade_under_load_loses_nothing(
                 status = await kv.status()
                 assert status.level == RELEASE.level
                 await _only_features_of_the_release_work(kv, cluster.endpoints)
+                with pytest.raises(InvalidArgument, match=f"{node} (runs|does not respond)"):
+                    await kv.configure(replicas=1)
                 assert status.older_nodes == (cluster.node_ids[place:] if place else ())
                 await asyncio.to_thread(getattr(cluster, how), node)
                 await all_advance()
@@ -230,6 +232,8 @@ async def test_a_rolling_upgrade_under_load_loses_nothing(
                 await _replicas_agree(kv)
             await _level_reaches(kv, LEVEL)
             assert {node.version for node in (await kv.status()).nodes} == {version("kvstore")}
+            await kv.configure(value_bytes_max=8 << 20)
+            await kv.put("large", bytes(4 << 20))
             async with kv.watch("watched") as changes:
                 await kv.put("watched", "by all")
                 assert (await anext(aiter(changes))).value == b"by all"

@@ -17,8 +17,12 @@ from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.generated.kvstore.v1 import map_pb2
 from kvstore.net.methods import Method
 from kvstore.net.status import CallFailed, Code
-from kvstore.node import cluster_checks
-from kvstore.node.cluster_checks import check_not_cloned, has_moved, ignored_settings_warnings
+from kvstore.node.checks import cluster_checks
+from kvstore.node.checks.cluster_checks import (
+    check_not_cloned,
+    has_moved,
+    ignored_settings_warnings,
+)
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.node.settings.settings_sources import load_settings
 from tests.cluster.partition.maps import map_of
@@ -43,9 +47,9 @@ def settings(**given: object) -> NodeSettings:
     [
         ({}, []),
         ({"partitions": 16, "replicas": 3}, []),
-        ({"partitions": 32}, ["partitions is 32, and the cluster keeps the 16 of its first start"]),
-        ({"value_bytes_max": 5}, ["value-bytes-max is 5, and the cluster keeps the 1048576"]),
-        ({"replicas": 1}, ["replicas is 1, and the cluster keeps the 3 of its first start"]),
+        ({"partitions": 32}, ["partitions is 32, and the cluster keeps its 16"]),
+        ({"value_bytes_max": 5}, ["value-bytes-max is 5, and the cluster keeps its 1048576"]),
+        ({"replicas": 1}, ["replicas is 1, and the cluster keeps its 3"]),
         ({"initial_nodes": f"{NODES},n4=10.0.0.4:7400"}, ["initial-nodes names n4, and the"]),
         ({"initial_nodes": NODES.rpartition(",")[0]}, ["initial-nodes leaves out n3, and the"]),
         (

@@ -21,7 +21,7 @@ from kvstore.net.status import CallFailed, Code
 from kvstore.node import own_address
 from kvstore.node.datadir.data_directory import DataDirectory
 from kvstore.node.dependencies import NodeDependencies
-from kvstore.node.local_member import LocalMember, find_local_member
+from kvstore.node.local_member import LocalMember, find_local_member, join_if_needed
 from kvstore.node.own_address import local_address, with_advertised_address
 from kvstore.node.settings.settings_sources import load_settings
 from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
@@ -59,9 +59,8 @@ class JoinScenario:
             level=LEVEL, open_channel=lambda _address: cast("Channel", self), random=Random(1)
         )
         try:
-            return await find_local_member(
-                self.settings, directory, cast("NodeDependencies", dependencies)
-            )
+            await join_if_needed(self.settings, directory, cast("NodeDependencies", dependencies))
+            return find_local_member(self.settings, directory, None)
         finally:
             directory.close()
 
@@ -82,13 +81,13 @@ class JoinScenario:
 
 async def test_a_joining_node_keeps_its_assigned_replica_id_after_a_restart() -> None:
     node = JoinScenario(zone="cellar", weight=2)
-    assert await node.start() == LocalMember(ReplicaId(4), frozenset(), MEMBERS, has_data=False)
+    assert await node.start() == LocalMember(ReplicaId(4), frozenset(), MEMBERS)
     (request,) = node.requests
     assert request.life
     assert (request.node_id, request.address, request.zone, request.weight, request.level) == (
         ("n4", "d:1", "cellar", 2, LEVEL)
     )
-    assert await node.start() == LocalMember(ReplicaId(4), frozenset(), MEMBERS, has_data=True)
+    assert await node.start() == LocalMember(ReplicaId(4), frozenset(), MEMBERS)
     assert len(node.requests) == 1
 
 
@@ -112,9 +111,10 @@ async def test_a_data_directory_of_another_cluster_is_refused() -> None:
         await node.start()
 
 
-async def test_a_founder_cannot_start_with_join() -> None:
-    with pytest.raises(ConfigurationError, match="belongs to one of the cluster's initial nodes"):
-        await JoinScenario().start(lambda data: data.record_identity("the cluster", ReplicaId(1)))
+async def test_a_founder_that_starts_with_join_keeps_its_replica_id() -> None:
+    node = JoinScenario()
+    member = await node.start(lambda data: data.record_identity("the cluster", ReplicaId(1)))
+    assert (member.me, node.requests) == (1, [])
 
 
 async def test_a_node_cannot_join_through_its_own_address() -> None:

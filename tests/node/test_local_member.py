@@ -22,6 +22,7 @@ from kvstore.node.local_member import (
     LocalMember,
     find_local_member,
     incarnation_ended_error,
+    join_if_needed,
     record_cluster,
 )
 from kvstore.node.settings.settings import NodeSettings
@@ -64,6 +65,7 @@ class Start:
         )
         self.files = MemoryFileSystem()
         self.others = Nodes()
+        self.stored_map = None
         self._random = Random(2)  # shared, so that incarnations differ
 
     def respond_with(self, answer: Responder) -> None:
@@ -74,11 +76,10 @@ class Start:
         return DataDirectory.open(PATH, N2, self.files, 1, self._random)
 
     async def find_member(self, directory: DataDirectory) -> LocalMember:
-        """Runs `find_local_member` with only the dependencies that it may use."""
+        """Finds the membership, with only the dependencies that joining may use."""
         dependencies = SimpleNamespace(level=LEVEL, open_channel=self.others.open, random=Random(1))
-        return await find_local_member(
-            self.settings, directory, cast("NodeDependencies", dependencies)
-        )
+        await join_if_needed(self.settings, directory, cast("NodeDependencies", dependencies))
+        return find_local_member(self.settings, directory, self.stored_map)
 
     async def local_member(self) -> LocalMember:
         directory = self.open()
@@ -104,29 +105,15 @@ async def test_a_first_start_assigns_replica_ids_in_the_natural_order_of_names()
         me=ReplicaId(2),
         founders=ids(1, 2, 3),
         addresses={ReplicaId(1): "a:1", ReplicaId(2): "b:1", ReplicaId(3): "c:1"},
-        has_data=False,
     )
     assert start.others.requests == []
 
 
-async def test_a_node_with_a_recorded_identity_is_expected_to_have_data() -> None:
-    start = Start()
-    start.record_identity(2)
-    local_member = await start.local_member()
-    assert (local_member.me, local_member.has_data) == (2, True)
-    assert start.others.requests == []
-
-
-async def test_a_directory_whose_replica_id_contradicts_the_settings_is_refused() -> None:
+async def test_the_recorded_replica_id_overrides_the_position_in_the_list() -> None:
     start = Start()
     start.record_identity(3)
-    with pytest.raises(ConfigurationError) as failure:
-        await start.local_member()
-    assert str(failure.value) == (
-        "the data directory /data/n2 belongs to replica 3, but initial-nodes makes this node"
-        " replica 2:"
-        " start it with the initial-nodes that it was first started with"
-    )
+    assert (await start.local_member()).me == 3
+    assert start.others.requests == []
 
 
 async def test_a_joined_node_uses_its_recorded_replica_id_and_members() -> None:
@@ -135,9 +122,7 @@ async def test_a_joined_node_uses_its_recorded_replica_id_and_members() -> None:
     directory = start.open()
     directory.begin_incarnation("the cluster", ReplicaId(4), MEMBERS)
     directory.close()
-    assert await start.local_member() == LocalMember(
-        ReplicaId(4), ids(1, 2, 3), MEMBERS, has_data=True
-    )
+    assert await start.local_member() == LocalMember(ReplicaId(4), ids(), MEMBERS)
 
 
 def supervised(nodes: str, **changes: object) -> NodeSettings:
@@ -158,21 +143,12 @@ async def test_a_founder_keeps_its_voters_when_the_initial_nodes_change(
 ) -> None:
     start = Start()
     start.record_identity(2)
-    directory = start.open()
-    record_cluster(supervised("n1=a,n2=b,n3=c"), directory, map_of())
-    directory.close()
+    start.stored_map = map_of()
     start.settings = changed
     member = await start.local_member()
     assert (member.me, member.initial_voters(member.founders)) == (2, ids(1, 2, 3))
     assert member.addresses[member.me] == "b:1"
     assert start.others.requests == []
-
-
-@pytest.mark.parametrize("nodes", ["n1=a,n2=b", "n1=a,n2=b,n3=c,n4=d"], ids=["fewer", "more"])
-def test_initial_nodes_that_do_not_fit_the_map_are_not_recorded_as_the_founders(nodes: str) -> None:
-    directory = Start().open()
-    record_cluster(supervised(nodes), directory, map_of())
-    assert directory.founders == 0
 
 
 async def test_a_joined_node_does_not_become_a_founder_when_the_initial_nodes_grow() -> None:
@@ -188,14 +164,14 @@ async def test_rejoin_is_ignored_if_the_node_has_data() -> None:
     start = Start(rejoin=True)
     start.record_identity(2)
     local_member = await start.local_member()
-    assert (local_member.me, local_member.has_data) == (2, True)
+    assert local_member.me == 2
     assert start.others.requests == []
 
 
 def test_only_a_founder_starts_with_the_founders_as_voters() -> None:
-    founder = LocalMember(ReplicaId(2), ids(1, 2, 3), {}, has_data=False)
+    founder = LocalMember(ReplicaId(2), ids(1, 2, 3), {})
     assert founder.initial_voters(ids(1, 2)) == ids(1, 2)
-    later = LocalMember(ReplicaId(4), ids(1, 2, 3), {}, has_data=False)
+    later = LocalMember(ReplicaId(4), ids(1, 2, 3), {})
     assert later.initial_voters(ids(1, 2, 3)) == ids()
 
 
@@ -208,7 +184,7 @@ async def test_a_wiped_node_rejoins_with_the_replica_id_that_the_cluster_assigns
     directory = start.open()
     incarnation = directory.incarnation
     local_member = await start.find_member(directory)
-    assert local_member == LocalMember(ReplicaId(4), ids(1, 2, 3), MEMBERS, has_data=False)
+    assert local_member == LocalMember(ReplicaId(4), ids(), MEMBERS)
     assert directory.incarnation == incarnation, "it keeps the incarnation that it requested"
     ((asked, request),) = start.others.requests
     assert asked != start.settings.advertised_address, "it does not ask itself"
@@ -239,7 +215,7 @@ async def test_a_damaged_node_sets_its_data_aside_and_begins_a_new_incarnation()
     incarnation, damage = directory.incarnation, directory.damage
     assert damage is not None
     local_member = await start.find_member(directory)
-    assert local_member == LocalMember(ReplicaId(4), ids(1, 2, 3), MEMBERS, has_data=False)
+    assert local_member == LocalMember(ReplicaId(4), ids(), MEMBERS)
     ((_, request),) = start.others.requests
     assert request == pb.RejoinRequest(
         node_id=N2,

@@ -14,7 +14,7 @@ from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
-from kvstore.errors import ConfigurationError
+from kvstore.errors import CannotStartYet, ConfigurationError
 from kvstore.node.certificate_watch import CertificateMonitor
 from kvstore.security import tls
 from kvstore.security.tls import Tls, TlsCredentials
@@ -79,8 +79,10 @@ UNUSABLE = {
 def test_a_node_does_not_start_with_an_unusable_certificate(
     tmp_path: Path, defect: str, version: Any
 ) -> None:
-    with pytest.raises(ConfigurationError, match=defect):
+    with pytest.raises(ConfigurationError, match=defect) as refusal:
         CertificateMonitor(write(tmp_path, [ROOT], UNUSABLE[defect]()), version, "n1")
+    may_be_the_clock = defect in ("has expired", "is not valid yet")
+    assert isinstance(refusal.value, CannotStartYet) == may_be_the_clock
 
 
 @pytest.mark.parametrize("defect", [*UNUSABLE, "is the certificate of node n2"])

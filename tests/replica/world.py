@@ -39,7 +39,7 @@ from kvstore.codec.routing import key_hash
 from kvstore.commitlog.commit_log import CommitLog
 from kvstore.commitlog.options import CommitLogOptions
 from kvstore.control.compactor import CompactionPolicy, Compactor
-from kvstore.control.disk_guard import DiskGuard
+from kvstore.control.disk_guard import DiskGuard, DiskMeasurement
 from kvstore.control.fitness_guard import FitnessGuard
 from kvstore.control.leader_balancer import LeaderBalancer
 from kvstore.node.local_member import LocalMember
@@ -215,9 +215,7 @@ class Member:
             space=SpaceMonitor(world.disk_reserve_bytes, f"the disk of n{me}"),
             hooks=HostHooks(self._call_soon, world.clock_of(me), self._on_map, self._on_failure),
         )
-        local_member = MovedLocalMember(
-            me, frozenset(world.members_ids), {}, False, world.member_epochs
-        )
+        local_member = MovedLocalMember(me, frozenset(world.members_ids), {}, world.member_epochs)
         self.replica_manager = ReplicaManager(self.host, local_member, self.replica_factory, engine)
         self.leader_balancer = LeaderBalancer(self.host, me, world.first_map)
         self.compactor = Compactor(
@@ -233,7 +231,7 @@ class Member:
             self.host,
             log=log,
             log_worker=self.worker,
-            free_bytes=partial(files.free_bytes, "log"),
+            measure=partial(_measure_disk, files, log),
             expedite_compaction=self.compactor.expedite,
         )
         self.fitness_guard = FitnessGuard(
@@ -503,3 +501,8 @@ def value_of(reply: RecordedReply) -> bytes | None:
     assert reply.response.status is SectionStatus.OK
     records, _end = decode_optional_list(reply.response.result)
     return None if records[0] is None else record_value(records[0])
+
+
+def _measure_disk(files, log):
+    log.preallocate()
+    return DiskMeasurement(files.free_bytes("log"), log.has_space)

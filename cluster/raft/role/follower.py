@@ -6,8 +6,8 @@ replicas the state that precedes its log.
 
 from __future__ import annotations
 
-from kvstore.cluster.errors import AcknowledgedEntriesLost, InvariantViolation
-from kvstore.cluster.ids import Index, MemberId
+from kvstore.cluster.errors import AcknowledgedEntriesLost, CommittedEntriesDiffer
+from kvstore.cluster.ids import Index, MemberId, Term
 from kvstore.cluster.raft.messages import (
     AppendRequest,
     AppendResponse,
@@ -61,15 +61,26 @@ class Follower:
         log = self._state.log
         index = request.prev_index
         if index < log.first_index() - 1:
+            self._check_committed(index, request.prev_term)
             return True
         if log.matches(index, request.prev_term):
             return True
         if index <= log.commit:
-            raise InvariantViolation(
+            raise CommittedEntriesDiffer(
                 f"replica {request.sender} leads term {request.term} with term "
                 f"{request.prev_term} at {index}, where term {log.term(index)} is committed"
             )
         return False
+
+    def _check_committed(self, index: Index, term: Term) -> None:
+        """Raises CommittedEntriesDiffer if the leader's `term` at a committed `index`, which may be
+        compacted, is later than any that is committed here."""
+        log = self._state.log
+        if term > log.term(log.commit):
+            raise CommittedEntriesDiffer(
+                f"the leader has term {term} at {index}, but term {log.term(log.commit)} is"
+                f" committed at {log.commit}"
+            )
 
     def _accept(self, leader: MemberId, index: Index) -> None:
         state = self._state
@@ -122,6 +133,7 @@ class Follower:
             # second leader.
             return
         if index <= log.commit:
+            self._check_committed(index, snapshot.term)
             self._accept(request.sender, log.commit)
             return
         if log.matches(index, snapshot.term):

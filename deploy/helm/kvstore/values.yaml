@@ -16,7 +16,7 @@ image:
 # The number of nodes, at least `founders`. Lowering it with `helm upgrade` drains the nodes first.
 replicaCount: 3
 
-# These three are fixed at the first installation.
+# These three apply at the first installation. Later, `kvstore configure` changes the replicas.
 # The first so many pods found the cluster.
 founders: 3
 partitions: 16
@@ -24,7 +24,7 @@ partitions: 16
 replicationFactor: 3
 
 # Any other setting of a node (docs/operate/running-nodes.md), such as `log_json: true`, or
-# `value_bytes_max: 4Mi`, which is fixed at the first installation too.
+# `value_bytes_max: 4Mi`, which only `kvstore configure` raises after the first installation.
 settings: {}
 # More variables for the nodes, such as OTEL_EXPORTER_OTLP_ENDPOINT.
 extraEnv: []

@@ -155,6 +155,8 @@ def _notes(status: ClusterStatus) -> Iterator[str]:
         yield f"security: {security.summary}"
     for sentence in security.warnings:
         yield f"note: {sentence}"
+    if status.foreign_endpoints:
+        yield f"note: {status.split}"
     if degraded := describe_degraded_links(status):
         yield f"note: degraded: {degraded}: {describe_faulty_links(status)}"
     for node in status.nodes:

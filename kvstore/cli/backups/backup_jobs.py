@@ -32,6 +32,7 @@ from kvstore.client.admin.backup import (
     snapshot_events,
 )
 from kvstore.cluster.levels import VERSIONED_RULES
+from kvstore.cluster.partition.map import upgrade_advice
 from kvstore.codec.backup import SectionEnd, SectionStart
 from kvstore.errors import ConfigurationError, KVStoreError, PermissionDenied, Unavailable
 from kvstore.security.access import Access
@@ -42,7 +43,7 @@ _Written = tuple[BackupHeader, BackupFooter, int]
 
 _NOT_UPGRADED: Final = (
     "this backup has no users and roles, and shows each partition at its own moment, so it may hold"
-    " half of a transaction: finish the upgrade of all nodes to 0.3.0, and back up again"
+    " half of a transaction. A complete backup needs release 0.3.0 on all nodes"
 )
 
 
@@ -178,7 +179,7 @@ async def write_backup(
     settings = cluster.settings
     is_upgraded = cluster.level >= VERSIONED_RULES
     if not is_upgraded:
-        print_message(_NOT_UPGRADED)
+        print_message(f"{_NOT_UPGRADED}: {upgrade_advice(cluster)}")
     users = await _export_users(client) if is_upgraded else None
     header = BackupHeader(
         cluster.cluster_id,

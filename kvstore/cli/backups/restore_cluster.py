@@ -19,6 +19,7 @@ from kvstore.client import AsyncClient
 from kvstore.client.admin.access import UserManager
 from kvstore.client.admin.revisions import jump_revisions
 from kvstore.cluster.levels import VERSIONED_RULES
+from kvstore.cluster.partition.map import upgrade_advice
 from kvstore.errors import InvalidArgument, KVStoreError, PermissionDenied
 from kvstore.security.access import Access
 
@@ -106,5 +107,5 @@ def _warn_of_clashes(kind: str, saved: Mapping[str, object], own: Mapping[str, o
 
 
 async def _require_upgrade(client: AsyncClient) -> None:
-    if (await client.cluster_map()).level < VERSIONED_RULES:
-        raise InvalidArgument("finish the upgrade of all nodes to 0.3.0")
+    if (cluster := await client.cluster_map()).level < VERSIONED_RULES:
+        raise InvalidArgument(f"all nodes must run release 0.3.0: {upgrade_advice(cluster)}")

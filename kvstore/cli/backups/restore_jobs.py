@@ -38,6 +38,7 @@ from kvstore.cli.progress import progress
 from kvstore.cli.service import abort_on_sigterm
 from kvstore.client import AsyncClient
 from kvstore.cluster.partition.map import ClusterSettings
+from kvstore.codec.limits import RAISE_LIMIT
 from kvstore.codec.record import decode_record
 from kvstore.codec.text import to_json
 from kvstore.errors import ConfigurationError, CorruptionError, InvalidArgument, PermissionDenied
@@ -273,7 +274,7 @@ def _check_limits(row: Row[bytes], settings: ClusterSettings) -> None:
         key, size = f"the value of {key}", len(row.value)
         if size <= settings.value_bytes_max:
             return
-        limit = f"{settings.value_bytes_max} (--value-bytes-max of its first start)"
+        limit = f"{settings.value_bytes_max}; {RAISE_LIMIT}"
     raise InvalidArgument(f"{key} has {size} bytes; the cluster's limit is {limit}")
 
 

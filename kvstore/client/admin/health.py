@@ -10,7 +10,7 @@ from statistics import mode
 from typing import TYPE_CHECKING, Final
 
 from kvstore.client.admin.security import security_of
-from kvstore.cluster.errors import FROZEN_ADVICE, RECOVERED_TWICE
+from kvstore.cluster.errors import FROZEN_ADVICE, NO_INODES, RECOVERED_TWICE
 from kvstore.cluster.ids import NodeId
 from kvstore.codec.text import prefix_option, to_cell
 
@@ -79,7 +79,7 @@ def summarize_health(
 
 
 def _summarize_recovery(status: ClusterStatus) -> HealthSummary | None:
-    """Summarizes a state that `kvstore recover` has left and that needs an operator, if any."""
+    """Summarizes a split cluster or an unfinished recovery, if there is one."""
     if status.split:
         advice = f"{status.split[0].upper()}{status.split[1:]}."
         state = "was recovered twice" if RECOVERED_TWICE in status.split else "has split"
@@ -357,7 +357,9 @@ def _link_warnings(status: ClusterStatus) -> Iterator[str]:
 def _disk_warnings(status: ClusterStatus) -> Iterator[str]:
     """Yields a sentence for each node whose disk is full or that is unfit to lead."""
     for node in status.nodes:
-        if node.short_of_space:
+        if NO_INODES in (node.unfit_reason or ""):
+            yield f"{node.node_id} takes no writes: {NO_INODES}"
+        elif node.short_of_space:
             yield f"The disk of {node.node_id} is full, and it takes no writes"
         elif node.unfit_reason and node.node_id in status.badly_linked_nodes:
             yield f"{node.node_id} hands its leaderships to the other nodes."

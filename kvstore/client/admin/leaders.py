@@ -102,6 +102,8 @@ class AdminCall:
         the version (epoch) on which it is based.
         """
         responses: list[R] = []
+        if hasattr(request, "cluster_id"):  # a node may run on the data of another cluster
+            request.cluster_id = cluster_map.cluster_id
 
         async def attempt(node: NodeInfo) -> bool:
             response = await self._call_node(node, method, request, self._left_s())

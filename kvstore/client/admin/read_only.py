@@ -21,7 +21,7 @@ from kvstore.client.base import ClientBase
 from kvstore.client.outcomes import gather_outcomes
 from kvstore.client.transport.retry import AttemptFailure
 from kvstore.cluster.levels import READ_ONLY_PREFIXES
-from kvstore.cluster.partition.map import ClusterMap
+from kvstore.cluster.partition.map import ClusterMap, upgrade_advice
 from kvstore.codec.read_only import REASON_BYTES_MAX, ReadOnlyPrefix
 from kvstore.errors import InvalidArgument
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
@@ -76,9 +76,8 @@ async def set_read_only(
     """
     request = _request(ReadOnlyPrefix(prefix, owner, reason))
     if not (await _run(client, _Progress(request))).versions:
-        raise InvalidArgument(
-            "a read-only prefix needs release 0.4.0 on all nodes: finish the upgrade first"
-        )
+        advice = upgrade_advice((await client._core.begin(None))[0].routing.map)
+        raise InvalidArgument(f"a read-only prefix needs release 0.4.0 on all nodes: {advice}")
 
 
 async def lift_read_only(client: ClientBase[Any], prefix: bytes) -> None:

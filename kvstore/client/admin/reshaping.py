@@ -1,18 +1,33 @@
-"""Asks the cluster to drain or remove nodes, or to pause rebalancing."""
+"""Asks the cluster to drain or remove nodes, to pause rebalancing, or to change its settings."""
 
 from __future__ import annotations
 
+import asyncio
+from contextlib import suppress
 from functools import partial
 from typing import Final, Literal, get_args
 
-from kvstore.client.admin.leaders import AdminCall
+from kvstore.client.admin.leaders import POLL_S, AdminCall
+from kvstore.client.admin.status import fetch_status
+from kvstore.client.transport.channel import GET_MAP
 from kvstore.cluster.ids import NodeId
-from kvstore.cluster.partition.map import ClusterMap
+from kvstore.cluster.levels import CHANGING_SETTINGS
+from kvstore.cluster.partition.map import (
+    REPLICATION_FACTOR_MAX,
+    ClusterMap,
+    ClusterSettings,
+    NodeInfo,
+)
+from kvstore.codec.limits import VALUE_BYTES_MAX_CEILING
 from kvstore.errors import InvalidArgument
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.net.methods import Method
+from kvstore.net.wire.map import map_from_wire
 
 RESHAPE: Final = Method(pb.ReshapeRequest, pb.ReshapeResponse)
+CONFIGURE: Final = Method(pb.ConfigureRequest, pb.ConfigureResponse)
+_SPREAD_S: Final = 1.0
+"""How long a change of settings waits for nodes that have not learned of it."""
 
 ShapeChange = Literal["drain", "undrain", "remove", "remove-dead", "pause", "resume"]
 
@@ -44,3 +59,53 @@ class ReshapeCall(AdminCall):
             if response is None or not response.HasField("newest_epoch"):
                 return None if response is None else response.is_done
             request.seen_epoch = response.newest_epoch  # the map changes whenever a partition moves
+
+
+class ConfigureCall(AdminCall):
+    """One request to change the cluster's settings."""
+
+    async def run(self, replicas: int | None, value_bytes_max: int | None) -> ClusterSettings:
+        """Changes the settings that are not None, and returns all settings."""
+        for name, value, highest in (
+            ("replicas", replicas, REPLICATION_FACTOR_MAX),
+            ("value_bytes_max", value_bytes_max, VALUE_BYTES_MAX_CEILING),
+        ):
+            if value is not None and not (type(value) is int and 1 <= value <= highest):
+                raise InvalidArgument(f"{name} is {value!r}; it must be an int from 1 to {highest}")
+        request = pb.ConfigureRequest(replication_factor=replicas, value_bytes_max=value_bytes_max)
+        changed = await self._retry_until_response(partial(self._send, request))
+        # Clients ask any node for the limit on values, so all should know it before this returns.
+        with suppress(TimeoutError):
+            async with asyncio.timeout(min(_SPREAD_S, self._left_s())):
+                await asyncio.gather(*(self._wait_for(node, changed) for node in changed.nodes))
+        return changed.settings
+
+    async def _send(
+        self, request: pb.ConfigureRequest, cluster_map: ClusterMap
+    ) -> ClusterMap | None:
+        """Sends `request` to any node. Returns the resulting map, or None to retry."""
+        if cluster_map.level < CHANGING_SETTINGS:
+            status = await fetch_status(self._connections, cluster_map, self._left_s())
+            if behind := [each for each in status.nodes if (each.level or 0) < CHANGING_SETTINGS]:
+                states = [
+                    f"{n.node_id} " + (f"runs {n.version}" if n.version else "does not respond")
+                    for n in behind
+                ]
+                raise InvalidArgument(
+                    f"settings can change once all nodes run release 0.7.0 or later, but"
+                    f" {', '.join(states)}; nothing was changed"
+                )
+            return None  # the level is about to rise
+        request.seen_epoch = cluster_map.epoch
+        while response := await self._call_any_node(CONFIGURE, request, cluster_map):
+            if not response.is_outdated:
+                return map_from_wire(response.map)
+            request.seen_epoch = response.map.epoch
+        return None
+
+    async def _wait_for(self, node: NodeInfo, changed: ClusterMap) -> None:
+        """Waits until `node` has the map `changed`, or does not respond."""
+        while found := await self._call_node(node, GET_MAP, pb.GetMapRequest(), _SPREAD_S):
+            if found.map.epoch >= changed.epoch:
+                return
+            await asyncio.sleep(POLL_S)

@@ -7,13 +7,20 @@ import re
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, fields, replace
+from itertools import compress
 from typing import Final
 
 from kvstore.client.admin.hot_keys import HotSpot, find_hot_spots
-from kvstore.client.transport.channel import STATUS
+from kvstore.client.transport.channel import GET_MAP, STATUS
 from kvstore.client.transport.connection import ConnectionPool
 from kvstore.client.transport.retry import classify_error
-from kvstore.cluster.errors import FROZEN, LOST_NODES_SERVE, RECOVERED_TWICE, REJOINING
+from kvstore.cluster.errors import (
+    FOUNDED_BY_MISTAKE,
+    FROZEN,
+    LOST_NODES_SERVE,
+    RECOVERED_TWICE,
+    REJOINING,
+)
 from kvstore.cluster.ids import (
     META_GROUP,
     GroupId,
@@ -228,6 +235,8 @@ class ClusterStatus:
     `prefix`, `owner` and `reason`."""
     links: tuple[LinkStatus, ...] = ()
     """The links between running nodes that hold a partition together, in each direction."""
+    foreign_endpoints: tuple[str, ...] = ()
+    """The client's endpoints that are not in the cluster map, and lead to another cluster."""
 
     @property
     def badly_linked_nodes(self) -> tuple[NodeId, ...]:
@@ -268,11 +277,16 @@ class ClusterStatus:
 
     @property
     def split(self) -> str | None:
-        """A node's report that another part of the cluster runs with different data, if any."""
+        """A report that a second cluster, with different data, runs beside this one, if any."""
+        starts = (RECOVERED_TWICE, LOST_NODES_SERVE, FOUNDED_BY_MISTAKE)
         warnings = (each for node in self.nodes for each in node.warnings or ())
-        return next(
-            (each for each in warnings if each.startswith((RECOVERED_TWICE, LOST_NODES_SERVE))),
-            None,
+        report = next((each for each in warnings if each.startswith(starts)), None)
+        if report or not self.foreign_endpoints:
+            return report
+        foreign = ",".join(self.foreign_endpoints)
+        return (
+            f"the endpoints lead to two clusters: look at the other with `kvstore status"
+            f" --endpoints {foreign}`, and give clients the endpoints of only one"
         )
 
     @property
@@ -311,10 +325,19 @@ class ClusterStatus:
 
 
 async def fetch_status(
-    connections: ConnectionPool, cluster_map: ClusterMap, timeout_s: float
+    connections: ConnectionPool,
+    cluster_map: ClusterMap,
+    timeout_s: float,
+    endpoints: Sequence[str] = (),
 ) -> ClusterStatus:
-    """Collects the status of every node. Unreachable nodes are reported, and raise no error."""
-    responses, heard = await _ask_nodes(connections, cluster_map.nodes, timeout_s)
+    """Collects the status of every node. Unreachable nodes are reported, and raise no error.
+
+    Also finds out which of the `endpoints` lead to another cluster.
+    """
+    (responses, heard), foreign = await asyncio.gather(
+        _ask_nodes(connections, cluster_map, timeout_s),
+        _foreign_endpoints(connections, cluster_map, endpoints, min(timeout_s, STATUS_TIMEOUT_S)),
+    )
     nodes = tuple(
         _node_status(node, responses[node.node_id], is_heard=node.node_id in heard)
         for node in cluster_map.nodes
@@ -326,6 +349,11 @@ async def fetch_status(
     groups = list(_group_statuses(cluster_map, members, leaders, received))
     hot_spots = await find_hot_spots(connections, cluster_map, groups[1:], STATUS_TIMEOUT_S)
     meta, *partitions = _with_silent_leaders(groups, nodes, received)
+    if shape := _shape(cluster_map, leaders, received):  # a client's map does not say who votes
+        learners = {name for name, node in shape.nodes.items() if not node.votes}
+        meta = replace(
+            meta, pending_voters=tuple(each for each in meta.pending_voters if each not in learners)
+        )
     level = max((response.cluster_level for response in received), default=0)
     return ClusterStatus(
         cluster_map.cluster_id,
@@ -334,19 +362,39 @@ async def fetch_status(
         meta,
         tuple(partitions),
         level,
-        _shape(cluster_map, leaders, received),
+        shape,
         hot_spots,
         _slow_nodes(nodes, received),
         is_recovered=cluster_map.recovery_index > 0,
         read_only=tuple(prefixes_from_wire(each for one in received for each in one.read_only)),
         links=_links(nodes, received),
+        foreign_endpoints=foreign,
     )
 
 
+async def _foreign_endpoints(
+    connections: ConnectionPool, own: ClusterMap, endpoints: Sequence[str], timeout_s: float
+) -> tuple[str, ...]:
+    """Returns the `endpoints` outside the map `own` at which another cluster responds."""
+
+    async def is_foreign(address: str) -> bool:
+        try:
+            found = await connections.to(address).call(
+                GET_MAP, admin_pb2.GetMapRequest(), timeout_s
+            )
+        except CallFailed:
+            return False
+        return found.map.cluster_id != own.cluster_id
+
+    unlisted = sorted({*endpoints} - {node.address for node in own.nodes})
+    return tuple(compress(unlisted, await asyncio.gather(*map(is_foreign, unlisted))))
+
+
 async def _ask_nodes(
-    connections: ConnectionPool, nodes: Sequence[NodeInfo], timeout_s: float
+    connections: ConnectionPool, cluster_map: ClusterMap, timeout_s: float
 ) -> tuple[_Responses, set[NodeId]]:
-    """Returns the responses of `nodes`, and the late nodes that the others still hear from."""
+    """Returns the responses of all nodes, and the late nodes that the others still hear from."""
+    nodes, cluster_id = cluster_map.nodes, cluster_map.cluster_id
     clock = asyncio.get_running_loop().time
     end_s = clock() + timeout_s
     responses: _Responses = {}
@@ -354,7 +402,8 @@ async def _ask_nodes(
 
     async def ask_one(node: NodeInfo, within_s: float) -> None:
         began_s = clock()
-        responses[node.node_id] = found = await _fetch_node_status(connections, node, within_s)
+        found = await _fetch_node_status(connections, cluster_id, node, within_s)
+        responses[node.node_id] = found
         if isinstance(found, str) and clock() - began_s > _HEARD_WITHIN_S:
             late.add(node.node_id)
 
@@ -485,7 +534,7 @@ def _shape(
 
 
 async def _fetch_node_status(
-    connections: ConnectionPool, node: NodeInfo, timeout_s: float
+    connections: ConnectionPool, cluster_id: str, node: NodeInfo, timeout_s: float
 ) -> admin_pb2.StatusResponse | str:
     """Returns the status response of `node`, or the reason why there is none."""
     connection = connections.to(node.address)
@@ -493,6 +542,8 @@ async def _fetch_node_status(
         response = await connection.call(STATUS, admin_pb2.StatusRequest(), timeout_s)
     except CallFailed as error:
         return classify_error(error).detail
+    if response.cluster_id not in ("", cluster_id):
+        return f"the node at {node.address} has the data of another cluster, {response.cluster_id}"
     if response.replica_id != node.replica:
         return f"the node at {node.address} is replica {response.replica_id}, not {node.replica}"
     return response

@@ -14,7 +14,7 @@ from typing import Any, Final
 from kvstore.client.consistency import Receipt, checked_receipts
 from kvstore.client.dispatch.core import ClientCore
 from kvstore.client.dispatch.key_calls import ReadCache
-from kvstore.client.dispatch.levels import require_versioned_rules
+from kvstore.client.dispatch.levels import fresh_limits, require_versioned_rules
 from kvstore.client.dispatch.outbox import OUTBOX_BYTES_MAX
 from kvstore.client.dispatch.read_sections import ReceiptReads, read_section_for
 from kvstore.client.dispatch.sections import OPERATION_COST_BYTES
@@ -133,7 +133,9 @@ async def put_each(
     limits = dispatcher.routing.limits
     for key, value in pairs.items():
         limits.check_key(key)
-        limits.check_value(value)
+        if len(value) > limits.value_bytes_max:
+            limits = await fresh_limits(dispatcher, deadline_s)
+            limits.check_value(value)
     check_fence(fence, limits)
     if keeps_ttl:
         await require_versioned_rules(dispatcher, deadline_s, "keep_ttl")

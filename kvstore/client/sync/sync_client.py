@@ -21,7 +21,7 @@ from kvstore.client.sync.watch import SyncWatch
 from kvstore.client.values import ByKey, Codec, V
 from kvstore.client.watch.live import LIVE_BYTES_MAX
 from kvstore.client.watch.wait_for import Until
-from kvstore.cluster.partition.map import ClusterMap
+from kvstore.cluster.partition.map import ClusterMap, ClusterSettings
 from kvstore.codec.change import Fence
 from kvstore.codec.record import Record
 from kvstore.operations import (
@@ -1121,6 +1121,26 @@ class Client(ThreadedClient[V]):
         """
         return self._background.run(
             self._client.reshape(change, node_id, dry_run=dry_run, timeout_s=timeout_s), timeout_s
+        )
+
+    def configure(
+        self,
+        *,
+        replicas: int | None = None,
+        value_bytes_max: int | None = None,
+        timeout_s: float | None = None,
+    ) -> ClusterSettings:
+        """Changes the given settings of the cluster, and returns all its settings.
+
+        `value_bytes_max` can only rise. Partitions gain or lose `replicas` after the call has
+        returned, and `status().shape` shows the progress. The call raises InvalidArgument if the
+        change is not possible.
+        """
+        return self._background.run(
+            self._client.configure(
+                replicas=replicas, value_bytes_max=value_bytes_max, timeout_s=timeout_s
+            ),
+            timeout_s,
         )
 
 

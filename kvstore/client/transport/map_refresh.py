@@ -11,6 +11,7 @@ from typing import Final
 from kvstore.client.transport.channel import GET_MAP
 from kvstore.client.transport.connection import ConnectionPool
 from kvstore.client.transport.retry import BACKOFF_S_MAX, RetryVerdict, backoff_s, classify_error
+from kvstore.cluster.errors import FOUNDED_BY_MISTAKE
 from kvstore.cluster.partition.map import InvalidMap
 from kvstore.errors import KVStoreError, Unavailable
 from kvstore.generated.kvstore.v1 import admin_pb2, map_pb2
@@ -124,7 +125,7 @@ class MapRefresher:
             if failure.verdict in (RetryVerdict.STRANGER, RetryVerdict.DENIED):
                 self.refusal = failure.error()
         else:
-            problem = await self._find_split(address, response.map) or self._adopt(response.map)
+            problem = await self._find_split(address, response) or self._adopt(response.map)
         if problem is not None:
             self.problems[address] = problem
             return False
@@ -133,12 +134,18 @@ class MapRefresher:
         self._interval_s = max(INTERVAL_S_MIN, len(response.map.partitions) / _PARTITIONS_PER_S)
         return True
 
-    async def _find_split(self, source: str, message: map_pb2.ClusterMap) -> str | None:
-        """Returns an error message if the endpoints lead to separately recovered clusters.
+    async def _find_split(self, source: str, response: admin_pb2.GetMapResponse) -> str | None:
+        """Returns an error message if the endpoints lead to separately recovered clusters, or if
+        they offer an alternative to a cluster that was founded by mistake.
 
         Only a client's first map is checked, which came from the address `source`. Which endpoint
         responds first would otherwise decide which data the client sees.
         """
+        message = response.map
+        if response.is_founded_by_mistake and not self._has_map:
+            maps = await asyncio.gather(*map(self._try_fetch, self._addresses()))
+            if any(each and each.cluster_id != message.cluster_id for each in maps):
+                return FOUNDED_BY_MISTAKE
         if self._has_map or not message.recovery_index:
             return None
         try:

@@ -147,6 +147,9 @@ class TxnAttempts(Generic[V]):
         if isinstance(problem, Unavailable | OutcomeUnknown | ClientClosed):
             self._note_conflicts(problem)
             return False  # inconsistent reads cannot cause these errors
+        if await self._last.has_limit_risen(problem):
+            self._last.end()
+            return True
         try:
             try:
                 await self._last.confirm_reads(in_order=self._retries.is_ordered)

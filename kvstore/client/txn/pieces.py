@@ -10,6 +10,7 @@ from kvstore.client.dispatch.dispatcher import Dispatcher
 from kvstore.client.txn.pacing import in_turns
 from kvstore.client.txn.parts import TxnPart, TxnParts, check_limit, check_limits
 from kvstore.cluster.levels import LARGE_TRANSACTIONS, SLOW_LINKS
+from kvstore.cluster.partition.map import upgrade_advice
 from kvstore.codec.steps import LARGE_BYTES_MAX, LARGE_KEYS_MAX, PIECES_MAX
 from kvstore.codec.transaction import OPERATIONS_MAX, RANGES_MAX, Comparison
 from kvstore.errors import InvalidArgument
@@ -73,7 +74,7 @@ async def is_large(
         if dispatcher.routing.map.level < LARGE_TRANSACTIONS:
             await dispatcher.refresh(deadline_s)  # the upgrade may have finished since the last map
         if dispatcher.routing.map.level < LARGE_TRANSACTIONS:
-            advice = "or finish the upgrade: larger ones need release 0.4.0 on all nodes"
+            advice = f"or {upgrade_advice(dispatcher.routing.map)}: larger ones need release 0.4.0"
             raise InvalidArgument(f"{refusal}, {advice}") from None
         if size.writes:  # a transaction that only reads sends no pieces
             _check_large_limits(size)

@@ -8,7 +8,7 @@ from typing import Any, cast
 
 from kvstore.client.base import ClientBase
 from kvstore.client.consistency import Receipt, checked_receipts
-from kvstore.client.dispatch.levels import require_versioned_rules
+from kvstore.client.dispatch.levels import fresh_limits, require_versioned_rules
 from kvstore.client.txn.transaction_writes import TransactionWrites
 from kvstore.client.values import V
 from kvstore.codec.change import Fence
@@ -68,6 +68,8 @@ async def put_if_exists(
         then = [Get(put.key), replace(put, return_previous=False)]
     dispatcher, deadline_s = await client._key_calls.begin(timeout_s)
     key, limits = client._full_key(put.key), dispatcher.routing.limits
+    if max(len(change.operand), len(change.if_value or b"")) > limits.value_bytes_max:
+        limits = await fresh_limits(dispatcher, deadline_s)
     exists, fence = [Compare.exists(put.key)], checked_fence(fence)
     argument = encode_transaction(
         checked_transaction(client._prefix, exists, then, (), fence, limits)

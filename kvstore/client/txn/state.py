@@ -8,7 +8,7 @@ from itertools import chain, starmap
 from typing import TYPE_CHECKING, Any, Final
 
 from kvstore.client.dispatch.core import ClientCore, DispatcherAndDeadline
-from kvstore.client.dispatch.levels import require_versioned_rules
+from kvstore.client.dispatch.levels import fresh_limits, require_versioned_rules
 from kvstore.client.lock_records import is_lock_record, without_locks
 from kvstore.client.scan.ranges import ScanRange
 from kvstore.client.txn.compare import (
@@ -44,6 +44,7 @@ from kvstore.client.txn.write_buffer import WriteBuffer
 from kvstore.cluster.ids import PartitionId
 from kvstore.codec.change import decode_change_result
 from kvstore.codec.command import OperationKind
+from kvstore.codec.limits import is_value_too_large
 from kvstore.codec.record import Record
 from kvstore.codec.transaction import (
     KEYS_END,
@@ -125,6 +126,13 @@ class TxnState:
                 "the transaction has begun already; call `kv.begin()` again for another one"
             )
         self._dispatcher, self._deadline.end_s = await self._core.begin(self._timeout_s)
+        self._first_limits = self._dispatcher.routing.limits
+
+    async def has_limit_risen(self, problem: BaseException | None) -> bool:
+        """Returns whether `problem` refuses a value under a limit that has since risen."""
+        if self._dispatcher is None or not is_value_too_large(problem):
+            return False
+        return await fresh_limits(self._dispatcher, self._deadline.end_s) != self._first_limits
 
     def end(self) -> TwoPhaseCommit | None:
         """Refuses further reads and writes, and returns the two-phase commit, if any."""

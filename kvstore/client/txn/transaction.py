@@ -56,10 +56,12 @@ class AsyncTransaction(TransactionWrites[V]):
         await self._state.begin()
         return self
 
-    async def __aexit__(self, kind: type[BaseException] | None, *_error: object) -> None:
+    async def __aexit__(self, kind: type[BaseException] | None, *error: Any) -> None:
         if kind is None:
             await self.commit()
         self._state.end()
+        if kind is InvalidArgument and await self._state.has_limit_risen(error[0]):
+            error[0].add_note("The limit has risen meanwhile: run the transaction again.")
 
     def prefixed(self, prefix: bytes | str) -> Self:
         """Returns a view of the same transaction that prepends `prefix` to every key."""

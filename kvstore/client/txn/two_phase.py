@@ -26,6 +26,7 @@ from kvstore.client.txn.parts import TxnPart, TxnParts, primary_of
 from kvstore.client.txn.riders import RidingResolves
 from kvstore.cluster import levels
 from kvstore.cluster.ids import PartitionId
+from kvstore.cluster.partition.map import upgrade_advice
 from kvstore.codec.byteslist import CodecError
 from kvstore.codec.change import ChangeStatus, decode_change_result
 from kvstore.codec.command import OperationKind
@@ -342,9 +343,10 @@ class TwoPhaseCommit:
 def require_two_phase_commit(dispatcher: Dispatcher) -> None:
     """Raises Unavailable while any node's release lacks cross-partition transactions."""
     if dispatcher.routing.map.level < levels.ELASTIC:
+        dispatcher.refresher.request()  # the level may have risen since the last map
         raise Unavailable(
-            "some nodes run an earlier release, which has only single-partition transactions: "
-            "upgrade them first"
+            "nodes of an earlier release have only single-partition transactions: "
+            + upgrade_advice(dispatcher.routing.map)
         )
 
 

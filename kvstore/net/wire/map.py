@@ -46,6 +46,7 @@ def map_to_wire(
                 address=address_of[node.replica]
                 if owner_of[address_of[node.replica]] == node.replica
                 else placeholder_address(node.replica),
+                life=0 if cluster_map.level else node.incarnation,
             )
             for node in cluster_map.nodes
         ],
@@ -64,6 +65,7 @@ def map_to_wire(
         level=cluster_map.level,
         recovery_index=cluster_map.recovery_index,
         recoveries=lineage_to_wire(cluster_map.recoveries),
+        replication_factor=cluster_map.settings.replication_factor,
         next_replica_id=cluster_map.next_replica,
     )
 
@@ -71,7 +73,7 @@ def map_to_wire(
 def map_from_wire(message: map_pb2.ClusterMap) -> ClusterMap:
     """Decodes the cluster map in `message`. Raises InvalidMap if it is inconsistent."""
     nodes = tuple(
-        NodeInfo(ReplicaId(node.replica_id), NodeId(node.node_id), node.address)
+        NodeInfo(ReplicaId(node.replica_id), NodeId(node.node_id), node.address, node.life)
         for node in message.nodes
     )
     partitions = tuple(
@@ -83,7 +85,8 @@ def map_from_wire(message: map_pb2.ClusterMap) -> ClusterMap:
     )
     settings = ClusterSettings(
         partitions=len(partitions),
-        replication_factor=max((len(partition.replicas) for partition in partitions), default=1),
+        replication_factor=message.replication_factor
+        or max((len(partition.replicas) for partition in partitions), default=1),
         key_bytes_max=message.key_bytes_max,
         value_bytes_max=message.value_bytes_max,
     )

@@ -81,7 +81,7 @@ class DataDirectory:
                     # The file's writer may have crashed before it synced the directory.
                     files.sync_folder(path)
                 elif not isinstance(found, LostIdentity):
-                    identity = replace(identity, incarnation=_new_incarnation(random))
+                    identity = replace(identity, incarnation=new_incarnation(random))
                     write_file(files, path, IDENTITY_NAME, encode_identity(identity))
                 directory = cls(files, path, lock, identity, random)
                 directory._read_damage()
@@ -214,10 +214,13 @@ class DataDirectory:
         self._write_identity_unless_full(replace(self._identity, requirements=requirements))
 
     def _write_identity_unless_full(self, identity: Identity) -> None:
-        """Writes `identity` to the IDENTITY file if it has changed. Does nothing on a full disk."""
+        """Writes `identity` to the IDENTITY file if it has changed. Does nothing on a full disk,
+        or if the file was deleted, which the node reports as it does for any other file."""
         if identity == self._identity:
             return
         try:
+            if not self._files.exists(posixpath.join(self.path, IDENTITY_NAME)):
+                return
             write_file(self._files, self.path, IDENTITY_NAME, encode_identity(identity))
         except OSError as problem:
             if classify_error(problem) is FileErrorKind.SPACE:
@@ -233,7 +236,7 @@ class DataDirectory:
         ConfigurationError if the write fails.
         """
         if self._damage is None:
-            damage = DamageMark(reason, _new_incarnation(self._random))
+            damage = DamageMark(reason, new_incarnation(self._random))
             try:
                 self._write_damage(damage)
             except OSError as problem:
@@ -356,5 +359,6 @@ class DataDirectory:
         self._lock.release()
 
 
-def _new_incarnation(random: Random) -> int:
+def new_incarnation(random: Random) -> int:
+    """Returns a random, nonzero id for a node's data."""
     return random.getrandbits(64) or 1

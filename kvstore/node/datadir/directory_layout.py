@@ -20,7 +20,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from kvstore.cluster.ids import NodeId
-from kvstore.errors import ConfigurationError
+from kvstore.errors import CannotStartYet, ConfigurationError
 from kvstore.node.datadir.ballast import BALLAST_NAME
 from kvstore.node.datadir.checksummed_file import TEMP_SUFFIX, DamagedFile, read_file
 from kvstore.node.datadir.damage_mark import DAMAGED_NAME
@@ -33,7 +33,7 @@ from kvstore.node.datadir.identity import (
 )
 from kvstore.node.datadir.recovery_mark import RECOVERY_NAME
 from kvstore.system.environment import FileLock, FileSystem
-from kvstore.system.file_errors import FileErrorKind, classify_error
+from kvstore.system.file_errors import FileErrorKind, advice_for, classify_error
 
 LOCK_NAME: Final = "LOCK"
 LOG_FOLDER: Final = "log"
@@ -125,7 +125,7 @@ def lock_directory(files: FileSystem, path: str, process_id: int) -> FileLock:
     try:
         return files.lock(lock_path, f"{process_id}\n".encode())
     except BlockingIOError as problem:
-        raise ConfigurationError(
+        raise CannotStartYet(
             f"the data directory {path} is in use by process {lock_holder(files, path)}: stop that"
             " process first, or name another directory"
         ) from problem
@@ -135,12 +135,12 @@ def unusable_directory_error(path: str, problem: OSError) -> ConfigurationError:
     """Returns the error, with advice, for a directory that cannot be read or written."""
     reason = problem.strerror or str(problem)
     failed_path = problem.filename or path
-    if classify_error(problem) is FileErrorKind.SPACE:
-        return ConfigurationError(
-            f"the data directory {path} cannot be used ({failed_path}: {reason}): free some space"
-            " on its disk and start again"
-        )
+    message = f"the data directory {path} cannot be used ({failed_path}: {reason})"
+    kind = classify_error(problem)
+    if kind is FileErrorKind.SPACE:
+        return CannotStartYet(f"{message}: free some space or inodes on its disk and start again")
+    if kind is not FileErrorKind.DAMAGE:
+        return CannotStartYet(f"{message}{advice_for(problem)}")
     return ConfigurationError(
-        f"the data directory {path} cannot be used ({failed_path}: {reason}): make it a directory"
-        " that this user may read and write, on a disk that works"
+        f"{message}: make it a directory that this user may read and write, on a disk that works"
     )

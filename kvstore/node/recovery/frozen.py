@@ -31,14 +31,20 @@ from kvstore.node.datadir.recovery_mark import (
     remove_recovery_mark,
 )
 from kvstore.node.dependencies import NodeDependencies, Server
-from kvstore.node.local_member import LocalMember, find_local_member, incarnation_ended_error
+from kvstore.node.local_member import (
+    LocalMember,
+    find_local_member,
+    incarnation_ended_error,
+    stored_map,
+)
 from kvstore.node.policies import raft_config
 from kvstore.node.recovery.copies import CopyReader
-from kvstore.node.recovery.logged_meta import LoggedMetaState, entries_after
+from kvstore.node.recovery.logged_meta import LoggedMetaState
 from kvstore.node.recovery.rewrite import RecoveryRewrite
 from kvstore.node.recovery.service import RecoveryService
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.node.storage import NodeStorage
+from kvstore.replica.log.log_store import entries_after
 from kvstore.replica.replica import Replica
 from kvstore.security.requirements import SecurityRequirements
 from kvstore.service.rpc.handlers import ADMIN, KV, PEER, Context, Methods, service_methods
@@ -108,8 +114,8 @@ class _FrozenNode:
         if mark.plan:
             return
         settings, dependencies = self.settings, self.dependencies
-        local_member = await find_local_member(settings, storage.directory, dependencies)
         storage.open(raft_config(settings), must_exist=True)
+        local_member = find_local_member(settings, storage.directory, stored_map(storage))
         meta = MetaStateMachine(storage.engine)
         replicas = _apply_logs(storage, local_member, meta)
         storage.engine.flush()

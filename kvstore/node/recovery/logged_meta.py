@@ -6,17 +6,10 @@ what it had flushed, and has no leader to tell it what else was committed.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from typing import Final
-
-from kvstore.cluster.ids import Index
 from kvstore.cluster.partition.map import ClusterMap
-from kvstore.cluster.raft.messages import Entry
-from kvstore.replica.log.log_store import LogStore
+from kvstore.replica.log.log_store import LogStore, entries_after
 from kvstore.security.access import Access
 from kvstore.storage.apply.meta_machine import MetaStateMachine
-
-_READ_BYTES: Final = 1 << 20
 
 
 class LoggedMetaState:
@@ -52,12 +45,3 @@ class LoggedMetaState:
             batches = () if is_installing else entries_after(self._log, applied)
             self._cached = self._meta.preview(entry for batch in batches for entry in batch)
         return self._cached
-
-
-def entries_after(log: LogStore, index: int) -> Iterator[list[Entry]]:
-    """Yields all entries of `log` after `index`, about a megabyte at a time."""
-    first, end = index + 1, Index(log.last_index() + 1)
-    while first < end:
-        entries = list(log.entries(Index(first), end, _READ_BYTES))
-        yield entries
-        first += len(entries)

@@ -15,7 +15,7 @@ from typing import Final
 
 import structlog
 
-from kvstore.codec.limits import MESSAGE_BYTES_MAX
+from kvstore.codec.limits import MESSAGE_BYTES_MAX, Limits
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.node.settings.settings_fields import MEMORY_BYTES_DEFAULT, MEMORY_BYTES_MIN
 
@@ -63,10 +63,11 @@ class MemoryPlan:
         return _GROUPS_PLANNED * self.log_cache_bytes
 
 
-def memory_plan(settings: NodeSettings) -> MemoryPlan:
-    """Returns the buffer sizes for `settings`. An explicit `pending_bytes_max` takes precedence."""
+def memory_plan(settings: NodeSettings, limits: Limits | None = None) -> MemoryPlan:
+    """Returns the buffer sizes for `settings`, and for the cluster's `limits` if they differ from
+    those of the settings. An explicit `pending_bytes_max` takes precedence."""
     total = settings.memory_bytes or MEMORY_BYTES_DEFAULT
-    pending, limits = settings.pending_bytes_max, settings.limits
+    pending, limits = settings.pending_bytes_max, limits or settings.limits
     if "pending_bytes_max" not in settings.model_fields_set:
         pending = max(min(pending, total // 16), 2 * limits.batch_bytes_max)
     return MemoryPlan(

@@ -145,14 +145,14 @@ class SettingsFields(BaseModel):
         3,
         ge=1,
         le=7,
-        description="Copies of each partition: up to 7, at most one per node. Fixed at the first "
-        "start.",
+        description="Copies of each partition: up to 7, at most one per node. After the first "
+        "start, use `kvstore configure`.",
     )
     value_bytes_max: Size = Field(
         VALUE_BYTES_MAX_DEFAULT,
         ge=1,
         le=VALUE_BYTES_MAX_CEILING,
-        description="Largest value, up to 16MiB. Fixed at the first start.",
+        description="Largest value, up to 16MiB. After the first start, use `kvstore configure`.",
     )
 
     tick_ms: int = Field(50, ge=5, le=1000, description="Resolution of all timers.")

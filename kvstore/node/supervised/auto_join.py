@@ -4,6 +4,7 @@
 | --- | --- | --- |
 | has data | lists the node, or does not respond | starts with its data |
 | has data | has knowingly removed the node | sets its data aside, and joins |
+| has data | has replaced these data with others | sets its data aside, and rejoins |
 | has data | is older than the node's data, or never knew it | starts with its data |
 | is empty | lists the node | rejoins, as with `--rejoin` |
 | is empty | does not list the node | joins, as with `--join` |
@@ -29,7 +30,7 @@ from kvstore.codec.byteslist import CodecError
 from kvstore.errors import ConfigurationError, CorruptionError
 from kvstore.generated.kvstore.v1 import map_pb2
 from kvstore.net.wire.map import map_from_wire
-from kvstore.node.datadir.data_directory import DataDirectory
+from kvstore.node.datadir.data_directory import DataDirectory, new_incarnation
 from kvstore.node.datadir.directory_layout import (
     LOG_FOLDER,
     LostIdentity,
@@ -43,10 +44,10 @@ from kvstore.node.settings.settings import NodeSettings
 from kvstore.node.supervised.discovery import discover, newest_map
 from kvstore.service.admin.join_client import Origin
 from kvstore.service.admin.joining import JoiningNode, request_join
+from kvstore.service.admin.rejoin import RejoinQuery, request_rejoin
 from kvstore.storage.apply.meta_machine import MetaStateMachine
 
 _READMISSION_TIMEOUT_S: Final = 10.0
-_INCARNATION_MAX: Final = (1 << 64) - 1
 
 _log: Final = structlog.get_logger("kvstore.node")
 
@@ -103,8 +104,8 @@ async def _resolve_with_data(
 ) -> NodeSettings:
     """Returns the settings with which to start a node that has data.
 
-    These are normally the settings for an ordinary restart. If the cluster has removed the
-    node but now admits it again, they are the settings for joining the cluster.
+    These are normally the settings for an ordinary restart. If the cluster has removed or replaced
+    the node but now admits it again, they are the settings for joining or rejoining.
     """
     cluster_map = await newest_map(
         dict.fromkeys((*settings.other_addresses, *identity.peers)), dependencies.open_channel
@@ -113,6 +114,9 @@ async def _resolve_with_data(
         joining = await with_advertised_address(
             _with_join(settings, _other_addresses(settings, cluster_map))
         )
+        successor = removing.node(identity.node_id)
+        is_replaced = successor is not None and successor.replica > (identity.replica_id or 0)
+        joining = joining.model_copy(update={"rejoin": is_replaced})
         if await _join_again(joining, removing, dependencies):
             return joining
     return _member_settings(settings)
@@ -135,7 +139,7 @@ def _map_if_removed(message: map_pb2.ClusterMap, identity: Identity) -> ClusterM
 async def _join_again(
     settings: NodeSettings, removing: ClusterMap, dependencies: NodeDependencies
 ) -> bool:
-    """Asks the cluster to admit this removed node as a new node. Returns whether it did.
+    """Asks the cluster to admit this removed or replaced node anew. Returns whether it did.
 
     `removing` is the map that showed the removal. The old data are set aside only after the
     cluster has agreed, and has assigned a later replica id than the node had.
@@ -148,24 +152,29 @@ async def _join_again(
         own = _stored_map(directory, dependencies)
         if own and (describe_split(own, removing) or not continues(removing.lineage, own.lineage)):
             return False
-        # Not random, so that a start after a crash repeats the same request.
-        incarnation = directory.incarnation % _INCARNATION_MAX + 1
-        address = settings.advertised_address
-        newcomer = JoiningNode(node_id, incarnation, address, settings.zone, settings.weight)
+        incarnation = new_incarnation(dependencies.random)
         origin = Origin(directory.cluster_id, directory.lineage)
+        route = settings.join, dependencies.open_channel, dependencies.random, origin
         try:
             async with asyncio.timeout(_READMISSION_TIMEOUT_S):
-                admission = await request_join(
-                    newcomer, settings.join, dependencies.open_channel, dependencies.random, origin
-                )
-        except (ConfigurationError, TimeoutError):
+                if settings.rejoin:
+                    query = RejoinQuery(node_id, None, 0, incarnation, dependencies.level)
+                    admission = await request_rejoin(query, *route)
+                else:
+                    place = settings.advertised_address, settings.zone, settings.weight
+                    newcomer = JoiningNode(node_id, incarnation, *place)
+                    admission = await request_join(newcomer, *route)
+        except (ConfigurationError, TimeoutError) as problem:
+            if settings.rejoin and isinstance(problem, ConfigurationError):
+                raise
             return False
         if admission.replica <= (directory.replica_id or 0):
             return False
         lineage = own.lineage if own else directory.lineage
         has_missed = all(each.index != removing.recovery_index for each in lineage)
         directory.start_over(incarnation, removing.recovery_index if has_missed else 0)
-    _log.warning("this node was removed: it has set its old data aside, and joins as a new node")
+    fate = "replaced" if settings.rejoin else "removed"
+    _log.warning(f"this node was {fate}: it has set its old data aside, and joins as a new node")
     return True
 
 

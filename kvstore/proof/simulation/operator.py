@@ -58,6 +58,19 @@ class SimulatedOperator(SimulatedMachine):
         """Does what `kvstore rebalance resume` does."""
         self._spawn(lambda client: self._request_change(client, "resume"))
 
+    def configure(self, replicas: int, value_bytes_max: int) -> None:
+        """Does what `kvstore configure` does, once."""
+
+        async def configure(client: AsyncClient) -> None:
+            try:
+                await client.configure(replicas=replicas, value_bytes_max=value_bytes_max)
+            except KVStoreError as problem:
+                self.log("not configured", str(problem))
+            else:
+                self.record("configure", replicas, value_bytes_max)
+
+        self._spawn(configure)
+
     def drain(self, node: SimulatedNode) -> None:
         """Does what `kvstore node drain` does."""
         self._drains[node.name] += 1

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from bisect import bisect_right
 from collections import deque
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import Final, Protocol
 
 from kvstore.cluster.ids import Index, Term
@@ -294,3 +294,12 @@ class LogStore:
         self._runs.drop_through(through)
         while self._cache and self._cache[0].index <= through:
             self.cached_bytes -= len(self._cache.popleft().data)
+
+
+def entries_after(log: LogStore, index: int) -> Iterator[list[Entry]]:
+    """Yields all entries of `log` after `index`, about a megabyte at a time."""
+    first, end = index + 1, Index(log.last_index() + 1)
+    while first < end:
+        entries = list(log.entries(Index(first), end, 1 << 20))
+        yield entries
+        first += len(entries)

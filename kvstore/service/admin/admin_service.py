@@ -150,7 +150,10 @@ class AdminService:
         if cluster_map is None:
             raise Unavailable("the cluster is still starting")
         voters = cluster_map.voters if request.with_current_addresses else ()
-        return pb.GetMapResponse(map=message, meta_voter_ids=voters)
+        is_mistake = self._this_node.is_founded_by_mistake()
+        return pb.GetMapResponse(
+            map=message, meta_voter_ids=voters, is_founded_by_mistake=is_mistake
+        )
 
     async def scrub(self, request: pb.ScrubRequest, _context: Context) -> pb.ScrubResponse:
         """Reports scrub progress of the groups that this node leads, and starts scrubs if asked."""

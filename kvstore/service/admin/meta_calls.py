@@ -74,7 +74,9 @@ class MetaCalls:
         `request` must have a field `is_passed_on`. Raises Unavailable if no node can decide now,
         and OutcomeUnknown if the decision may still take effect.
         """
-        host = self._this_node.host
+        host, wanted = self._this_node.host, getattr(request, "cluster_id", "")
+        if host.meta.map is not None and wanted not in ("", own := host.meta.map.cluster_id):
+            raise Unavailable(f"this node belongs to cluster {own}, not {wanted}")
         if not host.replicas[META_GROUP].is_leader:
             return await self._forward_to_leader(method, request)
         try:

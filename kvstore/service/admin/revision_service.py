@@ -12,6 +12,7 @@ from collections.abc import Callable
 from typing import Final
 
 from kvstore.cluster.ids import group_of
+from kvstore.cluster.partition.map import upgrade_advice
 from kvstore.codec.command import OPERATIONS, Floors, OperationKind, encode_command, encode_floors
 from kvstore.errors import InvalidArgument, PermissionDenied, ResourceExhausted, Unavailable
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
@@ -63,7 +64,8 @@ class RevisionService:
             raise Unavailable("the cluster is still starting")
         if self._this_node.cluster_level < OPERATIONS[OperationKind.RAISE_FLOORS].level:
             raise permanent_refusal(
-                "revisions cannot be raised until all nodes run 0.3.0: finish the upgrade"
+                "revisions cannot be raised until all nodes run 0.3.0: "
+                + upgrade_advice(self._this_node.host.meta.map)
             )
         if request.floor > FLOOR_MAX:
             raise InvalidArgument(f"floor is {request.floor}; the limit is {FLOOR_MAX}")

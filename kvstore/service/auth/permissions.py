@@ -56,6 +56,7 @@ REQUIRED_CALLERS: Final[Mapping[str, RequiredCaller]] = {
     "/kvstore.v1.Admin/HotKeys": RequiredCaller.READ_ALL,
     "/kvstore.v1.Admin/Scrub": RequiredCaller.ADMIN,
     "/kvstore.v1.Admin/Reshape": RequiredCaller.ADMIN,
+    "/kvstore.v1.Admin/Configure": RequiredCaller.ADMIN,
     "/kvstore.v1.Admin/PreferLeaders": RequiredCaller.ADMIN,
     "/kvstore.v1.Admin/GetAccess": RequiredCaller.ADMIN,
     "/kvstore.v1.Admin/ChangeAccess": RequiredCaller.ADMIN,

@@ -10,7 +10,7 @@ from typing import Final
 from kvstore.client.dispatch.traced import SPAN_BYTES, TRACED_MAX
 from kvstore.cluster.ids import Index, PartitionId, group_of
 from kvstore.codec.byteslist import CodecError
-from kvstore.codec.limits import MESSAGE_BYTES_MAX, Limits, check_scan_bound
+from kvstore.codec.limits import MESSAGE_BYTES_MAX, Limits, check_scan_bound, is_value_too_large
 from kvstore.codec.read_level import decode_level_read, split_bound
 from kvstore.codec.scan import Scan, ViewAction, decode_scan
 from kvstore.errors import InvalidArgument, Unavailable
@@ -165,7 +165,7 @@ def submit_sections(
                 requests.append(read)
                 submit_read(host, partition, read, expires_in_ticks)
         except (InvalidArgument, CodecError, OperationsDenied, Unavailable) as problem:
-            reply.settle(slot, error_result(host, problem))
+            reply.settle(slot, error_result(host, problem, request.map_epoch > this_node.epoch))
     return requests
 
 
@@ -229,13 +229,15 @@ def submit_read(
         host.read(group_of(partition), read, expires_in_ticks)
 
 
-def error_result(host: Host, problem: Exception) -> SectionResult:
-    """Returns the result for a per-partition request whose validation raised `problem`."""
+def error_result(host: Host, problem: Exception, has_older_map: bool) -> SectionResult:
+    """Returns the result for a per-partition request whose validation raised `problem`.
+
+    If this node `has_older_map` than the client, its limit on values may be about to rise.
+    """
     if isinstance(problem, OperationsDenied):
         return _denial_result(host, problem)
-    status = (
-        SectionStatus.UNAVAILABLE if isinstance(problem, Unavailable) else SectionStatus.INVALID
-    )
+    may_pass = isinstance(problem, Unavailable) or (has_older_map and is_value_too_large(problem))
+    status = SectionStatus.UNAVAILABLE if may_pass else SectionStatus.INVALID
     return SectionResult(status, detail=str(problem))
 
 

@@ -86,11 +86,14 @@ class WaveSubmitter:
         reply: BatchReply,
         ticks_left: Callable[[], int],
         rights: Rights | None,
+        map_epoch: int = 0,
     ) -> None:
-        """`ticks_left` returns the time until the call expires. `rights` of None allow all keys."""
+        """`ticks_left` returns the time until the call expires. `rights` of None allow all keys.
+        `map_epoch` is that of the client's map."""
         self._this_node = this_node
         self._host = this_node.host
         self._limits = this_node.limits
+        self._has_older_map = map_epoch > this_node.epoch
         self._partition_count = this_node.partitions
         self._reply = reply
         self._ticks_left = ticks_left
@@ -133,7 +136,7 @@ class WaveSubmitter:
                 else:
                     on_submitted([await self._submit_read(slot, partition, kind, body)])
             except (InvalidArgument, CodecError, OperationsDenied, Unavailable) as problem:
-                self.settle(slot, error_result(self._host, problem))
+                self.settle(slot, error_result(self._host, problem, self._has_older_map))
                 # Finding the fault may have cost as much as a whole section.
                 await self._yield_if_due(len(body) // _REFUSED_BYTES_PER_WEIGHT + 1)
 

@@ -11,6 +11,7 @@ from typing import Final
 from kvstore.client.watch.poll import WATCHES_DISABLED
 from kvstore.cluster import levels
 from kvstore.cluster.ids import GroupId, PartitionId, group_of
+from kvstore.cluster.partition.map import upgrade_advice
 from kvstore.codec.key_ranges import KeyRange
 from kvstore.codec.limits import KEY_BYTES_MAX
 from kvstore.errors import InvalidArgument, ResourceExhausted, Unavailable
@@ -126,7 +127,8 @@ def _require_history(this_node: NodeContext) -> None:
     if not this_node.host.keeps_history:
         reason = "the nodes keep no changes: start them with a history-s other than 0"
     elif this_node.partitions and this_node.cluster_level < levels.ELASTIC:
-        reason = "some nodes run an older release, which keeps no changes: upgrade all of them"
+        advice = upgrade_advice(this_node.host.meta.map)
+        reason = f"nodes of an older release keep no changes: {advice}"
     else:
         return
     raise CallRefused(Code.FAILED_PRECONDITION, f"{WATCHES_DISABLED}; {reason}")

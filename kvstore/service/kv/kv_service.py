@@ -125,7 +125,11 @@ class KVService:
             else:
                 ticks_left = partial(self._ticks_until, call.began_s + time_left_s(context))
                 waves = WaveSubmitter(
-                    self._this_node, call.reply, ticks_left, current_restricted_rights()
+                    self._this_node,
+                    call.reply,
+                    ticks_left,
+                    current_restricted_rights(),
+                    request.map_epoch,
                 )
                 await waves.submit(request, call.on_submitted)
             await call.future

@@ -47,7 +47,9 @@ class SnapshotCalls:
     async def snapshot(self, request: pb.SnapshotRequest, context: Context) -> pb.SnapshotResponse:
         """Performs one step of a cluster snapshot, such as pausing or resuming writes."""
         require_cluster(self._this_node.cluster_id, request.cluster_id)
-        check_versioned_rules(self._this_node.cluster_level, "a snapshot")
+        check_versioned_rules(
+            self._this_node.cluster_level, "a snapshot", self._this_node.host.meta.map
+        )
         user, left_s = current_user(), time_left_s(context)
         match request.step:
             case pb.SNAPSHOT_STEP_TAKE:

@@ -31,6 +31,7 @@ from kvstore.codec.command import (
     decode_command,
 )
 from kvstore.codec.limits import (
+    RAISE_LIMIT,
     SECTION_OPERATIONS_MAX,
     Limits,
     check_large_transactions,
@@ -79,7 +80,8 @@ def decode_client_command(body: bytes, limits: Limits) -> Command:
     """Decodes a command, and checks its size and its header."""
     if len(body) > limits.batch_bytes_max:
         raise InvalidArgument(
-            f"a partition's section has {len(body)} bytes; the limit is {limits.batch_bytes_max}"
+            f"a partition's section has {len(body)} bytes; the limit is {limits.batch_bytes_max};"
+            f" {RAISE_LIMIT}"
         )
     command = decode_command(body, SECTION_OPERATIONS_MAX)
     if not command.keys:
@@ -222,7 +224,7 @@ def _check_change(change: Mutation, limits: Limits) -> bool:
         if bytes_max > limits.value_bytes_max:
             raise InvalidArgument(
                 f"an append may make a value of {bytes_max} bytes; "
-                f"the limit is {limits.value_bytes_max}"
+                f"the limit is {limits.value_bytes_max}; {RAISE_LIMIT}"
             )
     if change.keeps_ttl:
         check_versioned_rules(limits.level, "keep_ttl")

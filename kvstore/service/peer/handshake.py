@@ -26,7 +26,7 @@ from hashlib import sha256
 from typing import Final
 
 from kvstore.cluster.addresses import AddressBook
-from kvstore.cluster.errors import UNKNOWN_TO_RECOVERY
+from kvstore.cluster.errors import REPLACED, UNKNOWN_TO_RECOVERY
 from kvstore.cluster.ids import ReplicaId
 from kvstore.cluster.levels import ELASTIC
 from kvstore.cluster.lineage import was_skipped
@@ -39,6 +39,11 @@ _INITIAL_PREFIX: Final = "initial-"
 def has_joined_cluster(handshake: PeerHandshake) -> bool:
     """Returns whether the sender of `handshake` belongs to a cluster that has formed."""
     return not handshake.cluster.startswith(_INITIAL_PREFIX)
+
+
+def _initial_cluster_id(nodes: Mapping[str, str]) -> str:
+    """Returns the id that the initial `nodes` use until they have founded their cluster."""
+    return _INITIAL_PREFIX + sha256(repr(sorted(nodes.items())).encode()).hexdigest()[:32]
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,14 +92,16 @@ class PeerHandshakes:
         self._own: dict[ReplicaId, PeerHandshake] = {}
         self.version = 0
         """Increases whenever accepted streams must be checked again."""
-        nodes = repr(sorted(initial_nodes.items()))
-        self._initial_cluster_id = _INITIAL_PREFIX + sha256(nodes.encode()).hexdigest()[:32]
+        self._initial_cluster_id = self._mapped_cluster_id = _initial_cluster_id(initial_nodes)
         self.by_replica: Final[dict[ReplicaId, PeerHandshake]] = {me: self.handshake_for(me)}
         """The latest accepted handshake of each peer, and this node's own, by replica id."""
 
     def update_map(self, cluster_map: ClusterMap) -> None:
         """Switches to a new cluster map, and has all accepted streams checked against it."""
         self._map = cluster_map
+        # An initial node that starts late has the original list, whatever this node's settings say.
+        nodes = {str(node.node_id): node.address for node in cluster_map.nodes}
+        self._mapped_cluster_id = _initial_cluster_id(nodes)
         self.rebuild_own()
         self.version += 1
 
@@ -136,9 +143,8 @@ class PeerHandshakes:
         known = self._cluster_id()
         has_cluster_id = has_joined_cluster(handshake)
         # A node without a cluster id trusts a peer that has one: it may be the last to learn it.
-        if handshake.cluster not in (known, self._initial_cluster_id) and not (
-            has_cluster_id and not known
-        ):
+        own_ids = (known, self._initial_cluster_id, self._mapped_cluster_id)
+        if handshake.cluster not in own_ids and not (has_cluster_id and not known):
             return HandshakeRejection(
                 f"this node belongs to another cluster than the sender's, {handshake.cluster}"
             )
@@ -210,7 +216,7 @@ class PeerHandshakes:
         ):
             return HandshakeRejection(f"replica {self._me} has missed a recovery of the cluster")
         if cluster_map.has_replaced(sender):
-            message = f"cluster {cluster_map.cluster_id} has replaced replica {sender} by another"
+            message = f"cluster {cluster_map.cluster_id} {REPLACED} {sender} by another"
             if was_skipped(cluster_map.recoveries, sender):
                 message = f"cluster {cluster_map.cluster_id} {UNKNOWN_TO_RECOVERY}"
             return HandshakeRejection(message, is_permanent=True)

@@ -282,6 +282,10 @@ class PeerTransport:
         stream = self._streams.get(to)
         return stream is not None and stream.queue.holds(group)
 
+    def limit_memory(self, memory_bytes: int) -> None:
+        """Sets the limit on the unsent messages to all peers together."""
+        self._memory_bytes = memory_bytes
+
     def packets(self, to: ReplicaId) -> tuple[int, int]:
         """Returns the packets that the connection to `to` has sent and retransmitted."""
         stream = self._streams.get(to)

@@ -9,7 +9,13 @@ from typing import Final
 
 import structlog
 
-from kvstore.errors import ConfigurationError, CorruptionError, KVStoreError, ResourceExhausted
+from kvstore.errors import (
+    CannotStartYet,
+    ConfigurationError,
+    CorruptionError,
+    KVStoreError,
+    ResourceExhausted,
+)
 from kvstore.storage.engine.engine import WriteStall
 from kvstore.system.file_errors import advice_for, errno_in, retryable_error
 from kvstore.system.real import SystemFileSystem
@@ -102,4 +108,6 @@ def opening_error(path: str, problem: Exception) -> KVStoreError:
             f"the engine in {path} is damaged; this node's data must be rebuilt from its peers: "
             f"{message}"
         )
-    return ConfigurationError(f"the engine in {path} cannot be opened: {message}")
+    may_pass = retryable_error(OSError(errno_in(message), message), path) is not None
+    error = CannotStartYet if may_pass else ConfigurationError
+    return error(f"the engine in {path} cannot be opened: {message}")

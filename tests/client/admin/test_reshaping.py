@@ -104,7 +104,11 @@ def test_a_reshape_request_goes_to_the_next_node_if_one_is_unavailable() -> None
     nodes = Nodes(failing(Code.UNAVAILABLE, "no leader"), done(is_done=False))
     assert nodes.remove() is False
     expected = pb.ReshapeRequest(
-        change=pb.CHANGE_REMOVE, node_id="n2", replica_id=2, seen_epoch=map_of(3).epoch
+        change=pb.CHANGE_REMOVE,
+        node_id="n2",
+        replica_id=2,
+        seen_epoch=map_of(3).epoch,
+        cluster_id="c-1",
     )
     assert nodes.requests == [expected, expected]
 

@@ -17,6 +17,7 @@ from kvstore.cluster.partition.meta import (
     AddNode,
     BootstrapCluster,
     CancelMove,
+    ChangeSettings,
     DescribeNode,
     EndMove,
     GatherLeaders,
@@ -153,6 +154,10 @@ LATER_COMMANDS: list[tuple[MetaCommand, bytes]] = [
         b'{"format":1,"kind":"set_meta_voters","voters":[1,4]}',
     ),
     (PauseBalance(True), b'{"format":1,"is_paused":true,"kind":"pause_balance"}'),
+    (
+        ChangeSettings(5, 9),
+        b'{"format":1,"kind":"change_settings","replication_factor":5,"value_bytes_max":9}',
+    ),
     (GatherLeaders({}, "a"), b'{"format":1,"kind":"gather_leaders","leaders":[],"name":"a"}'),
 ]
 """The commands that were added at feature level 1 or later, with their encodings."""

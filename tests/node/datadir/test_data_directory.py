@@ -290,7 +290,7 @@ def test_a_directory_of_another_node_is_refused() -> None:
 
 def test_a_directory_of_a_newer_format_is_refused() -> None:
     files = made(replace(NEW, level=LEVEL + 1))
-    assert_refused(files, "has format 7, and this release knows only 6: start")
+    assert_refused(files, "has format 8, and this release knows only 7: start")
 
 
 def test_the_format_rises_with_the_clusters_level() -> None:
@@ -439,7 +439,11 @@ def test_a_file_system_error_while_opening_is_a_configuration_error(
     # The pid in the lock file is informational, so ENOSPC while writing it is ignored.
     is_of_lock = (operation, error) == ("write", errno.ENOSPC)
     files.fail(operation, error, after=1 if is_of_lock else 0)
-    what = "free some space on its disk" if error == errno.ENOSPC else "make it a directory that"
+    what = (
+        "free some space or inodes on its disk"
+        if error == errno.ENOSPC
+        else "make it a directory that"
+    )
     with pytest.raises(ConfigurationError, match=rf"cannot be used .*: {what}"):
         opened(files)
     opened(files).close()
@@ -463,7 +467,9 @@ def test_marking_damage_on_a_full_disk_without_ballast_asks_for_space() -> None:
     directory = opened(files)
     files.fail("write", errno.ENOSPC)
     files.fail("write", errno.ENOSPC)
-    with pytest.raises(ConfigurationError, match="free some space on its disk and start again"):
+    with pytest.raises(
+        ConfigurationError, match="free some space or inodes on its disk and start again"
+    ):
         directory.mark_damaged("a table is damaged")
     assert directory.damage is None
 

@@ -123,6 +123,15 @@ def test_the_default_fits_the_limit_and_an_excess_is_logged(
         ("4:memory:/", {"memory/memory.limit_in_bytes": "9223372036854771712"}, None),
         ("nonsense", {}, None),
         (None, {}, None),
+        (
+            "0::/nodes.slice/kvstore@n1.service",
+            {
+                "nodes.slice/memory.max": "2000",
+                "nodes.slice/kvstore@n1.service/memory.max": "max",
+                "nodes.slice/kvstore@n2.service/memory.max": "max",
+            },
+            1000,
+        ),
     ],
 )
 def test_the_limit_is_the_lowest_of_the_cgroup_and_its_ancestors(

@@ -1,4 +1,4 @@
-"""A node that cannot start prints a one-line error, exits with code 2 and changes no files."""
+"""A node that cannot start prints a one-line error, exits with code 2 or 3, and changes no file."""
 
 from __future__ import annotations
 
@@ -52,10 +52,10 @@ def contents(folder: Path) -> dict[str, bytes | None]:
     }
 
 
-def assert_refused(data_dir: Path, message: str, **start: str) -> None:
+def assert_refused(data_dir: Path, message: str, expected: int = 2, **start: str) -> None:
     before = contents(data_dir.parent)
     code, err = serve(data_dir, **start)
-    assert code == 2, err
+    assert code == expected, err
     assert len(err.splitlines()) == 1, err
     assert message in err
     assert contents(data_dir.parent) == before
@@ -78,7 +78,7 @@ def stopped_node(ended: Path, tmp_path: Path) -> Path:
 def test_a_node_refuses_to_start_on_a_busy_port(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         address = f"127.0.0.1:{taken.getsockname()[1]}"
-        assert_refused(tmp_path / "data", f"cannot listen on {address}", address=address)
+        assert_refused(tmp_path / "data", f"cannot listen on {address}", 3, address=address)
 
 
 def test_a_node_refuses_a_data_directory_that_another_process_uses(
@@ -87,7 +87,7 @@ def test_a_node_refuses_a_data_directory_that_another_process_uses(
     data_dir = running.data_dir / "n1" / "data"
     assert data_dir.is_dir()
     code, err = serve(data_dir)
-    assert (code, len(err.splitlines())) == (2, 1)
+    assert (code, len(err.splitlines())) == (3, 1)
     assert "in use by process" in err
     assert running.status()[0].serving
 

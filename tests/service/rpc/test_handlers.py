@@ -19,6 +19,7 @@ from kvstore.net.status import CallFailed
 from kvstore.service.admin.access_service import AccessService
 from kvstore.service.admin.admin_service import AdminService
 from kvstore.service.admin.backup_service import BackupService
+from kvstore.service.admin.configure_service import ConfigureService
 from kvstore.service.admin.joining import JoinService
 from kvstore.service.admin.move_ends import MoveEndReporter
 from kvstore.service.admin.read_only_service import ReadOnlyService
@@ -47,6 +48,7 @@ from tests.support.waiting import until
                 RejoinService,
                 JoinService,
                 ReshapeService,
+                ConfigureService,
                 MoveEndReporter,
                 BackupService,
                 RevisionService,

@@ -169,14 +169,16 @@ class User(_message.Message):
     def __init__(self, name: _Optional[str] = ..., roles: _Optional[_Iterable[str]] = ..., token_ids: _Optional[_Iterable[str]] = ..., token_hashes: _Optional[_Iterable[bytes]] = ...) -> None: ...
 
 class GetAccessRequest(_message.Message):
-    __slots__ = ("is_passed_on", "omit_prefixes", "with_token_hashes")
+    __slots__ = ("is_passed_on", "omit_prefixes", "with_token_hashes", "cluster_id")
     IS_PASSED_ON_FIELD_NUMBER: _ClassVar[int]
     OMIT_PREFIXES_FIELD_NUMBER: _ClassVar[int]
     WITH_TOKEN_HASHES_FIELD_NUMBER: _ClassVar[int]
+    CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     is_passed_on: bool
     omit_prefixes: bool
     with_token_hashes: bool
-    def __init__(self, is_passed_on: bool = ..., omit_prefixes: bool = ..., with_token_hashes: bool = ...) -> None: ...
+    cluster_id: str
+    def __init__(self, is_passed_on: bool = ..., omit_prefixes: bool = ..., with_token_hashes: bool = ..., cluster_id: _Optional[str] = ...) -> None: ...
 
 class GetAccessResponse(_message.Message):
     __slots__ = ("epoch", "roles", "users")
@@ -209,7 +211,7 @@ class UserToken(_message.Message):
     def __init__(self, user: _Optional[str] = ..., token_id: _Optional[str] = ..., token_hash: _Optional[bytes] = ..., revoke_others: bool = ...) -> None: ...
 
 class ChangeAccessRequest(_message.Message):
-    __slots__ = ("is_passed_on", "add_user", "remove_user", "grant", "revoke", "add_token", "revoke_token", "set_role", "remove_role", "restore_user", "seen_epoch")
+    __slots__ = ("is_passed_on", "add_user", "remove_user", "grant", "revoke", "add_token", "revoke_token", "set_role", "remove_role", "restore_user", "seen_epoch", "cluster_id")
     IS_PASSED_ON_FIELD_NUMBER: _ClassVar[int]
     ADD_USER_FIELD_NUMBER: _ClassVar[int]
     REMOVE_USER_FIELD_NUMBER: _ClassVar[int]
@@ -221,6 +223,7 @@ class ChangeAccessRequest(_message.Message):
     REMOVE_ROLE_FIELD_NUMBER: _ClassVar[int]
     RESTORE_USER_FIELD_NUMBER: _ClassVar[int]
     SEEN_EPOCH_FIELD_NUMBER: _ClassVar[int]
+    CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     is_passed_on: bool
     add_user: str
     remove_user: str
@@ -232,7 +235,8 @@ class ChangeAccessRequest(_message.Message):
     remove_role: str
     restore_user: User
     seen_epoch: int
-    def __init__(self, is_passed_on: bool = ..., add_user: _Optional[str] = ..., remove_user: _Optional[str] = ..., grant: _Optional[_Union[UserRole, _Mapping]] = ..., revoke: _Optional[_Union[UserRole, _Mapping]] = ..., add_token: _Optional[_Union[UserToken, _Mapping]] = ..., revoke_token: _Optional[_Union[UserToken, _Mapping]] = ..., set_role: _Optional[_Union[Role, _Mapping]] = ..., remove_role: _Optional[str] = ..., restore_user: _Optional[_Union[User, _Mapping]] = ..., seen_epoch: _Optional[int] = ...) -> None: ...
+    cluster_id: str
+    def __init__(self, is_passed_on: bool = ..., add_user: _Optional[str] = ..., remove_user: _Optional[str] = ..., grant: _Optional[_Union[UserRole, _Mapping]] = ..., revoke: _Optional[_Union[UserRole, _Mapping]] = ..., add_token: _Optional[_Union[UserToken, _Mapping]] = ..., revoke_token: _Optional[_Union[UserToken, _Mapping]] = ..., set_role: _Optional[_Union[Role, _Mapping]] = ..., remove_role: _Optional[str] = ..., restore_user: _Optional[_Union[User, _Mapping]] = ..., seen_epoch: _Optional[int] = ..., cluster_id: _Optional[str] = ...) -> None: ...
 
 class ChangeAccessResponse(_message.Message):
     __slots__ = ("epoch", "is_outdated")
@@ -322,21 +326,45 @@ class JoinResponse(_message.Message):
     map: _map_pb2.ClusterMap
     def __init__(self, replica_id: _Optional[int] = ..., map: _Optional[_Union[_map_pb2.ClusterMap, _Mapping]] = ...) -> None: ...
 
+class ConfigureRequest(_message.Message):
+    __slots__ = ("replication_factor", "value_bytes_max", "seen_epoch", "is_passed_on", "cluster_id")
+    REPLICATION_FACTOR_FIELD_NUMBER: _ClassVar[int]
+    VALUE_BYTES_MAX_FIELD_NUMBER: _ClassVar[int]
+    SEEN_EPOCH_FIELD_NUMBER: _ClassVar[int]
+    IS_PASSED_ON_FIELD_NUMBER: _ClassVar[int]
+    CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
+    replication_factor: int
+    value_bytes_max: int
+    seen_epoch: int
+    is_passed_on: bool
+    cluster_id: str
+    def __init__(self, replication_factor: _Optional[int] = ..., value_bytes_max: _Optional[int] = ..., seen_epoch: _Optional[int] = ..., is_passed_on: bool = ..., cluster_id: _Optional[str] = ...) -> None: ...
+
+class ConfigureResponse(_message.Message):
+    __slots__ = ("map", "is_outdated")
+    MAP_FIELD_NUMBER: _ClassVar[int]
+    IS_OUTDATED_FIELD_NUMBER: _ClassVar[int]
+    map: _map_pb2.ClusterMap
+    is_outdated: bool
+    def __init__(self, map: _Optional[_Union[_map_pb2.ClusterMap, _Mapping]] = ..., is_outdated: bool = ...) -> None: ...
+
 class ReshapeRequest(_message.Message):
-    __slots__ = ("change", "node_id", "replica_id", "is_dry_run", "is_passed_on", "seen_epoch")
+    __slots__ = ("change", "node_id", "replica_id", "is_dry_run", "is_passed_on", "seen_epoch", "cluster_id")
     CHANGE_FIELD_NUMBER: _ClassVar[int]
     NODE_ID_FIELD_NUMBER: _ClassVar[int]
     REPLICA_ID_FIELD_NUMBER: _ClassVar[int]
     IS_DRY_RUN_FIELD_NUMBER: _ClassVar[int]
     IS_PASSED_ON_FIELD_NUMBER: _ClassVar[int]
     SEEN_EPOCH_FIELD_NUMBER: _ClassVar[int]
+    CLUSTER_ID_FIELD_NUMBER: _ClassVar[int]
     change: Change
     node_id: str
     replica_id: int
     is_dry_run: bool
     is_passed_on: bool
     seen_epoch: int
-    def __init__(self, change: _Optional[_Union[Change, str]] = ..., node_id: _Optional[str] = ..., replica_id: _Optional[int] = ..., is_dry_run: bool = ..., is_passed_on: bool = ..., seen_epoch: _Optional[int] = ...) -> None: ...
+    cluster_id: str
+    def __init__(self, change: _Optional[_Union[Change, str]] = ..., node_id: _Optional[str] = ..., replica_id: _Optional[int] = ..., is_dry_run: bool = ..., is_passed_on: bool = ..., seen_epoch: _Optional[int] = ..., cluster_id: _Optional[str] = ...) -> None: ...
 
 class ReshapeResponse(_message.Message):
     __slots__ = ("is_done", "newest_epoch")
@@ -547,12 +575,14 @@ class GetMapRequest(_message.Message):
     def __init__(self, with_current_addresses: bool = ...) -> None: ...
 
 class GetMapResponse(_message.Message):
-    __slots__ = ("map", "meta_voter_ids")
+    __slots__ = ("map", "meta_voter_ids", "is_founded_by_mistake")
     MAP_FIELD_NUMBER: _ClassVar[int]
     META_VOTER_IDS_FIELD_NUMBER: _ClassVar[int]
+    IS_FOUNDED_BY_MISTAKE_FIELD_NUMBER: _ClassVar[int]
     map: _map_pb2.ClusterMap
     meta_voter_ids: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, map: _Optional[_Union[_map_pb2.ClusterMap, _Mapping]] = ..., meta_voter_ids: _Optional[_Iterable[int]] = ...) -> None: ...
+    is_founded_by_mistake: bool
+    def __init__(self, map: _Optional[_Union[_map_pb2.ClusterMap, _Mapping]] = ..., meta_voter_ids: _Optional[_Iterable[int]] = ..., is_founded_by_mistake: bool = ...) -> None: ...
 
 class BackupRequest(_message.Message):
     __slots__ = ("cluster_id", "partition_id", "snapshot_id")

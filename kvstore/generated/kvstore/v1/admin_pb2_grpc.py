@@ -79,6 +79,11 @@ class AdminStub(object):
                 request_serializer=kvstore_dot_v1_dot_admin__pb2.ReshapeRequest.SerializeToString,
                 response_deserializer=kvstore_dot_v1_dot_admin__pb2.ReshapeResponse.FromString,
                 _registered_method=True)
+        self.Configure = channel.unary_unary(
+                '/kvstore.v1.Admin/Configure',
+                request_serializer=kvstore_dot_v1_dot_admin__pb2.ConfigureRequest.SerializeToString,
+                response_deserializer=kvstore_dot_v1_dot_admin__pb2.ConfigureResponse.FromString,
+                _registered_method=True)
         self.PreferLeaders = channel.unary_unary(
                 '/kvstore.v1.Admin/PreferLeaders',
                 request_serializer=kvstore_dot_v1_dot_admin__pb2.PreferLeadersRequest.SerializeToString,
@@ -188,6 +193,14 @@ class AdminServicer(object):
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def Configure(self, request, context):
+        """Changes the number of replicas, or raises the limit on values. Any node accepts the call, and
+        retries are safe. Needs feature level 5. INVALID_ARGUMENT: the change is not possible.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
     def PreferLeaders(self, request, context):
         """Sets the preferred leaders. Leadership moves within one or two election timeouts. Send it to
         the meta leader. Retries are safe.
@@ -280,6 +293,11 @@ def add_AdminServicer_to_server(servicer, server):
                     servicer.Reshape,
                     request_deserializer=kvstore_dot_v1_dot_admin__pb2.ReshapeRequest.FromString,
                     response_serializer=kvstore_dot_v1_dot_admin__pb2.ReshapeResponse.SerializeToString,
+            ),
+            'Configure': grpc.unary_unary_rpc_method_handler(
+                    servicer.Configure,
+                    request_deserializer=kvstore_dot_v1_dot_admin__pb2.ConfigureRequest.FromString,
+                    response_serializer=kvstore_dot_v1_dot_admin__pb2.ConfigureResponse.SerializeToString,
             ),
             'PreferLeaders': grpc.unary_unary_rpc_method_handler(
                     servicer.PreferLeaders,
@@ -555,6 +573,33 @@ class Admin(object):
             '/kvstore.v1.Admin/Reshape',
             kvstore_dot_v1_dot_admin__pb2.ReshapeRequest.SerializeToString,
             kvstore_dot_v1_dot_admin__pb2.ReshapeResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def Configure(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/kvstore.v1.Admin/Configure',
+            kvstore_dot_v1_dot_admin__pb2.ConfigureRequest.SerializeToString,
+            kvstore_dot_v1_dot_admin__pb2.ConfigureResponse.FromString,
             options,
             channel_credentials,
             insecure,

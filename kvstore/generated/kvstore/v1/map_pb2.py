@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x14kvstore/v1/map.proto\x12\nkvstore.v1\"<\n\x04Node\x12\x12\n\nreplica_id\x18\x01 \x01(\x04\x12\x0f\n\x07node_id\x18\x02 \x01(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x03 \x01(\t\"Q\n\tPartition\x12\x14\n\x0cpartition_id\x18\x01 \x01(\r\x12\x13\n\x0breplica_ids\x18\x02 \x03(\x04\x12\x19\n\x11leader_replica_id\x18\x03 \x01(\x04\"M\n\x0eRecoveryRecord\x12\r\n\x05index\x18\x01 \x01(\x04\x12\n\n\x02id\x18\x02 \x01(\x06\x12 \n\x18\x66irst_skipped_replica_id\x18\x03 \x01(\x04\"\xb4\x02\n\nClusterMap\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\r\n\x05\x65poch\x18\x02 \x01(\x04\x12\x1f\n\x05nodes\x18\x03 \x03(\x0b\x32\x10.kvstore.v1.Node\x12)\n\npartitions\x18\x04 \x03(\x0b\x32\x15.kvstore.v1.Partition\x12\x15\n\rkey_bytes_max\x18\x05 \x01(\r\x12\x17\n\x0fvalue_bytes_max\x18\x06 \x01(\r\x12\x17\n\x0f\x62\x61tch_bytes_max\x18\x07 \x01(\r\x12\r\n\x05level\x18\x08 \x01(\r\x12\x16\n\x0erecovery_index\x18\t \x01(\x04\x12.\n\nrecoveries\x18\n \x03(\x0b\x32\x1a.kvstore.v1.RecoveryRecord\x12\x17\n\x0fnext_replica_id\x18\x0b \x01(\x04\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x14kvstore/v1/map.proto\x12\nkvstore.v1\"J\n\x04Node\x12\x12\n\nreplica_id\x18\x01 \x01(\x04\x12\x0f\n\x07node_id\x18\x02 \x01(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x03 \x01(\t\x12\x0c\n\x04life\x18\x04 \x01(\x06\"Q\n\tPartition\x12\x14\n\x0cpartition_id\x18\x01 \x01(\r\x12\x13\n\x0breplica_ids\x18\x02 \x03(\x04\x12\x19\n\x11leader_replica_id\x18\x03 \x01(\x04\"M\n\x0eRecoveryRecord\x12\r\n\x05index\x18\x01 \x01(\x04\x12\n\n\x02id\x18\x02 \x01(\x06\x12 \n\x18\x66irst_skipped_replica_id\x18\x03 \x01(\x04\"\xd0\x02\n\nClusterMap\x12\x12\n\ncluster_id\x18\x01 \x01(\t\x12\r\n\x05\x65poch\x18\x02 \x01(\x04\x12\x1f\n\x05nodes\x18\x03 \x03(\x0b\x32\x10.kvstore.v1.Node\x12)\n\npartitions\x18\x04 \x03(\x0b\x32\x15.kvstore.v1.Partition\x12\x15\n\rkey_bytes_max\x18\x05 \x01(\r\x12\x17\n\x0fvalue_bytes_max\x18\x06 \x01(\r\x12\x17\n\x0f\x62\x61tch_bytes_max\x18\x07 \x01(\r\x12\r\n\x05level\x18\x08 \x01(\r\x12\x16\n\x0erecovery_index\x18\t \x01(\x04\x12.\n\nrecoveries\x18\n \x03(\x0b\x32\x1a.kvstore.v1.RecoveryRecord\x12\x17\n\x0fnext_replica_id\x18\x0b \x01(\x04\x12\x1a\n\x12replication_factor\x18\x0c \x01(\rb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -32,11 +32,11 @@ _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'kvstore.v1.map_pb2', _globa
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_NODE']._serialized_start=36
-  _globals['_NODE']._serialized_end=96
-  _globals['_PARTITION']._serialized_start=98
-  _globals['_PARTITION']._serialized_end=179
-  _globals['_RECOVERYRECORD']._serialized_start=181
-  _globals['_RECOVERYRECORD']._serialized_end=258
-  _globals['_CLUSTERMAP']._serialized_start=261
-  _globals['_CLUSTERMAP']._serialized_end=569
+  _globals['_NODE']._serialized_end=110
+  _globals['_PARTITION']._serialized_start=112
+  _globals['_PARTITION']._serialized_end=193
+  _globals['_RECOVERYRECORD']._serialized_start=195
+  _globals['_RECOVERYRECORD']._serialized_end=272
+  _globals['_CLUSTERMAP']._serialized_start=275
+  _globals['_CLUSTERMAP']._serialized_end=611
 # @@protoc_insertion_point(module_scope)

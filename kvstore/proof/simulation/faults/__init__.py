@@ -84,7 +84,7 @@ PROFILES: Final = {
         ),
         FaultProfile(
             "mixed",
-            (*_BASIC_KINDS, *_kinds_of("moves")),
+            (*_BASIC_KINDS, *_kinds_of("moves"), "configure"),
             noisy_network=True,
             drifting_clocks=True,
             guests=GuestWorkloads.MIXED,

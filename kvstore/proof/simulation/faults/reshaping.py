@@ -1,9 +1,10 @@
-"""Nodes join and leave. These changes are not faults, but must succeed while faults occur."""
+"""Nodes join and leave, and settings change. These are not faults, but must succeed among them."""
 
 from __future__ import annotations
 
 from typing import Final
 
+from kvstore.codec.limits import VALUE_BYTES_MAX_CEILING
 from kvstore.proof.simulation.faults.context import FaultContext, Undo, fault, no_undo
 from kvstore.proof.simulation.node import SimulatedNode
 from kvstore.proof.simulation.runtime.machine import MachineState
@@ -87,6 +88,22 @@ def pause_balance(context: FaultContext) -> Undo | None:
     operator = context.cluster.operator
     operator.pause_balance()
     return operator.resume_balance
+
+
+@fault("configure", "settings", weight=3.0)
+def configure(context: FaultContext) -> Undo | None:
+    """Changes the number of replicas, and raises the limit on values, which appends carry."""
+    cluster, node = context.cluster, _random_member(context)
+    if node is None or cluster.map is None:
+        return None
+    settings = cluster.map.settings
+    # Other faults rely on a partition that tolerates one failure continuing to do so.
+    fewest = min(3, settings.replication_factor)
+    replicas = context.random.randint(fewest, max(fewest, min(5, len(cluster.map.nodes))))
+    size = min(2 * settings.value_bytes_max, VALUE_BYTES_MAX_CEILING)
+    cluster.operator.configure(replicas, size)
+    _maybe_schedule_crash(context, node)
+    return no_undo
 
 
 def _maybe_schedule_crash(context: FaultContext, node: SimulatedNode) -> None:

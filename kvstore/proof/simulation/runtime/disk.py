@@ -226,6 +226,10 @@ class MemoryFileSystem:
             return _UNBOUNDED_BYTES
         return max(0, self.capacity_bytes - self.used_bytes)
 
+    def lacks_inodes(self, path: str) -> bool:
+        """Returns False: the number of files has no limit."""
+        return False
+
     def lock(self, path: str, holder: bytes) -> MemoryLock:
         """Locks a file and writes `holder` into it. Raises OSError if it is already locked."""
         if not self.exists(path):
@@ -430,6 +434,11 @@ class MemoryFile:
     def size(self) -> int:
         """Returns the size of the file."""
         return len(self._node.content)
+
+    def is_deleted(self) -> bool:
+        """Returns whether the file has no name left."""
+        folders = self._files._folders.values()
+        return not any(node is self._node for each in folders for node in each.names.values())
 
     def close(self) -> None:
         """Closes the file without syncing it."""

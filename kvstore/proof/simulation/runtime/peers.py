@@ -137,6 +137,9 @@ class SimulatedLinks:
         """Returns whether bulk data of `group` still wait for the link to `to`."""
         return any(each.to == to and each.queue.holds(group) for each in self._connections.values())
 
+    def limit_memory(self, memory_bytes: int) -> None:
+        """Does nothing: simulated links have no common limit."""
+
     def packets(self, to: ReplicaId) -> tuple[int, int]:
         """Returns the packets that the link to `to` has sent and retransmitted."""
         for connection in self._connections.values():

@@ -15,21 +15,17 @@ the time when it joined.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable
-from dataclasses import replace
-from functools import partial
 from itertools import islice
-from typing import Any, Final
+from typing import Final
 
 import structlog
 
 from kvstore.client.transport.channel import GET_MAP, call_once
+from kvstore.cluster.errors import STARTING
 from kvstore.cluster.ids import META_GROUP, ReplicaId
 from kvstore.cluster.partition.map import ClusterMap, InvalidMap
 from kvstore.cluster.recovery import describe_rival, describe_split
-from kvstore.errors import Unavailable
 from kvstore.generated.kvstore.v1 import admin_pb2
-from kvstore.net.http2.handler import Handler
 from kvstore.net.status import CallFailed
 from kvstore.net.wire.map import map_from_wire
 from kvstore.node.dependencies import NodeDependencies, PeerLinks
@@ -38,14 +34,12 @@ from kvstore.node.peers import Peers
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.node.supervised.discovery import SEARCHING
 from kvstore.replica.host import Host
-from kvstore.service.rpc.handlers import KV, Context, Methods, as_status
 
 _INTERVAL_MS: Final = 1000
 _TIMEOUT_S: Final = 1.0
 _ADDRESSES_MAX: Final = 16
 _WITHOUT_DATA: Final = (SEARCHING, "the cluster is still starting")
 """The messages with which a node that belongs to no cluster refuses to send a map."""
-_SNAPSHOT: Final = f"/{KV.full_name}/Snapshot"
 
 _log: Final = structlog.get_logger("kvstore.node")
 
@@ -73,8 +67,8 @@ class FormerPeers:
         self._called: dict[ReplicaId, tuple[str]] = {}
         self._split: str | None = None
         self._rival: str | None = None
-        self._is_checked = host.meta.map is None or not host.meta.map.recovery_index
-        """Whether the node may serve: a recovered node first looks for another part."""
+        self.refusal = STARTING if host.meta.map and host.meta.map.recovery_index else ""
+        """Why this node refuses calls on keys. A recovered node first looks for another part."""
 
     def tick(self) -> None:
         """Starts a check if one is due, and sends keep-alives to the nodes that it calls."""
@@ -88,28 +82,12 @@ class FormerPeers:
             if addresses or self._called or self.warnings():
                 self._task = asyncio.create_task(self._check(cluster_map, addresses))
             else:
-                self._is_checked = True
+                self.refusal = ""
 
     def warnings(self) -> list[str]:
         """Returns the warning for the node's status, if the cluster has split."""
         warning = self._split or self._rival
         return [warning] if warning else []
-
-    def guard(self, methods: Methods) -> Methods:
-        """Returns `methods`, with the calls on keys refused while the cluster is split.
-
-        Snapshots are exempt, so that each part can be backed up.
-        """
-        return {
-            path: replace(
-                handler,
-                serve=partial(self._serve, handler),
-                begin=handler.begin and partial(self._begin, handler.begin),
-            )
-            if path.startswith(f"/{KV.full_name}/") and path != _SNAPSHOT
-            else handler
-            for path, handler in methods.items()
-        }
 
     async def close(self) -> None:
         """Cancels the check in progress, and closes all connections."""
@@ -117,17 +95,6 @@ class FormerPeers:
             self._task.cancel()
         if self._links is not None:
             await self._links.close()
-
-    def _begin(self, begin: Any, request: Any, context: Context) -> Any:
-        return begin(request, context) if self._is_checked and not self._split else None
-
-    def _serve(self, handler: Handler, request: Any, context: Context) -> Awaitable[Any]:
-        if self._is_checked and not self._split:
-            return handler.serve(request, context)
-        return self._refuse()
-
-    async def _refuse(self) -> None:
-        raise as_status(Unavailable(self._split or "this node is still starting"))
 
     def _addresses_to_watch(self, cluster_map: ClusterMap) -> dict[ReplicaId, str]:
         has_leader = self._host.replicas[META_GROUP].leader is not None
@@ -152,7 +119,7 @@ class FormerPeers:
             _log.critical("the node refuses clients", reason=split)
         elif self._split and not split:
             _log.warning("the other part of the cluster no longer responds: the node serves again")
-        self._split, self._rival, self._is_checked = split, rival, True
+        self._split, self._rival, self.refusal = split, rival, split or ""
         self._call(
             {
                 replica: (address,)

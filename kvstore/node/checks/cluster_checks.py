@@ -1,6 +1,6 @@
 """Checks a node's settings against the cluster that already exists.
 
-The cluster map keeps the settings of the cluster's first start. Conflicting settings are ignored,
+The cluster map has the settings of the whole cluster. A node's conflicting settings are ignored,
 with a warning. A node refuses to start if a copy of its data is in use elsewhere, or if it is new
 and the map does not list it.
 """
@@ -34,9 +34,11 @@ _PAUSES_S: Final = (0.0, 0.5, 1.0)
 node is slow."""
 
 
-def ignored_settings_warnings(settings: NodeSettings, cluster_map: ClusterMap) -> Iterator[str]:
+def ignored_settings_warnings(
+    settings: NodeSettings, cluster_map: ClusterMap, founders: int = 0
+) -> Iterator[str]:
     """Yields a warning for each explicit setting that is ignored because the cluster map has
-    another value.
+    another value. `founders` is the number of nodes that founded the cluster, if known.
     """
     cluster_settings = cluster_map.settings
     for name, value in (
@@ -46,15 +48,20 @@ def ignored_settings_warnings(settings: NodeSettings, cluster_map: ClusterMap) -
     ):
         configured = getattr(settings, name)
         if name in settings.model_fields_set and configured != value:
-            yield (
-                f"{name.replace('_', '-')} is {configured}, and the cluster keeps the {value} of"
-                " its first start"
-            )
+            advice = "" if name == "partitions" else ": `kvstore configure` changes that"
+            flag = name.replace("_", "-")
+            yield (f"{flag} is {configured}, and the cluster keeps its {value}{advice}")
     count = len(cluster_map.nodes)
     if "replicas" in settings.model_fields_set and too_many_replicas_warning(
         settings.replicas, count
     ):
         yield too_many_replicas_warning(settings.replicas, count)
+    if founders and len(settings.initial_nodes) not in (0, founders):
+        yield (
+            f"initial-nodes names {len(settings.initial_nodes)} nodes, and the cluster keeps the"
+            f" {founders} that founded it: add nodes with --join, and remove them with"
+            " `kvstore node remove`"
+        )
     for name, address in settings.initial_nodes.items():
         node = cluster_map.node(NodeId(name))
         if node is None:
@@ -66,7 +73,7 @@ def ignored_settings_warnings(settings: NodeSettings, cluster_map: ClusterMap) -
                 f" reaches it at {node.address}"
             )
     for node in cluster_map.nodes:
-        if node.node_id not in settings.initial_nodes and not cluster_map.level:
+        if not (node.node_id in settings.initial_nodes or settings.join or cluster_map.level):
             yield f"initial-nodes leaves out {node.node_id}, and the cluster has that node"
 
 

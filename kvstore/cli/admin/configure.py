@@ -1,0 +1,74 @@
+"""The command `configure`."""
+
+from __future__ import annotations
+
+import sys
+from argparse import ArgumentTypeError, Namespace
+
+from kvstore.cli.options import Options, Output
+from kvstore.cli.parser import Parser, integer
+from kvstore.cli.printing import print_message, reporting_applied_write, write_json, write_line
+from kvstore.errors import ConfigurationError
+from kvstore.spelling.values import parse_size
+
+
+def add_configure(parser: Parser) -> None:
+    """Show the cluster's settings, or change them while it serves.
+
+    Partitions gain or lose replicas in the background. Running clients and Redis gateways use a
+    raised limit on values at once. The number of partitions cannot change.
+
+    examples:
+      kvstore configure
+      kvstore configure --replicas 5
+      kvstore configure --value-bytes-max 8MiB
+    """
+    parser.option(
+        "--replicas N", "Copies of each partition: up to 7, at most one per node.", integer(1)
+    )
+    parser.option("--value-bytes-max N", "Largest value, up to 16MiB. It can only rise.", _size)
+    parser.switch("--yes", "Do not ask before lowering the number of replicas.")
+    parser.set_defaults(run=_configure)
+
+
+def _size(text: str) -> int:
+    try:
+        return parse_size(text)
+    except ValueError as problem:
+        raise ArgumentTypeError(str(problem)) from None
+
+
+def _configure(options: Options, args: Namespace) -> None:
+    replicas, size = args.replicas, args.value_bytes_max
+    if replicas is not None and not args.yes:
+        before = options.run(lambda client: client.configure()).replication_factor
+        if replicas < before:
+            _confirm_lowering(before, replicas)
+    settings = options.run(lambda client: client.configure(replicas=replicas, value_bytes_max=size))
+    record = {
+        "partitions": settings.partitions,
+        "replicas": settings.replication_factor,
+        "key_bytes_max": settings.key_bytes_max,
+        "value_bytes_max": settings.value_bytes_max,
+    }
+    with reporting_applied_write():
+        if options.output is Output.JSON:
+            write_json(record)
+        else:
+            for name, value in record.items():
+                write_line(f"{name.replace('_', '-')} {value}")
+    if replicas is not None:
+        print_message("`kvstore rebalance status` shows when all partitions have these replicas")
+
+
+def _confirm_lowering(before: int, replicas: int) -> None:
+    """Raises ConfigurationError unless the operator agrees to fewer replicas."""
+    effect = (
+        f"going from {before} replicas to {replicas} deletes copies of the data, and each partition"
+        f" then survives the loss of {(replicas - 1) // 2 or 'none'} of its nodes"
+    )
+    if not sys.stdin.isatty():
+        raise ConfigurationError(f"nothing was changed: {effect}. Give --yes to do that")
+    print_message(f"{effect}. Type yes to do that:")
+    if sys.stdin.readline().strip().lower() != "yes":
+        raise ConfigurationError("nothing was changed")

@@ -1,0 +1,1 @@
+"""Checks that keep copied data and wrong settings from splitting a cluster."""

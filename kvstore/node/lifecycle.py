@@ -1,0 +1,89 @@
+"""Starts a node, and decides what follows when it cannot start or continue."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from kvstore.cluster.errors import CommittedEntriesDiffer
+from kvstore.errors import (
+    CannotStartYet,
+    ConfigurationError,
+    CorruptionError,
+    IncarnationEnded,
+    KVStoreError,
+    ResourceExhausted,
+    Unavailable,
+)
+from kvstore.node.checks.cluster_checks import check_no_other_cluster, has_cluster
+from kvstore.node.datadir.directory_layout import unusable_directory_error
+from kvstore.node.dependencies import NodeDependencies
+from kvstore.node.inheritance import StricterPeer
+from kvstore.node.local_member import ReplicaReplaced
+from kvstore.node.node import Node, OtherFounders
+from kvstore.node.own_address import with_advertised_address
+from kvstore.node.recovery.service import NodeFrozen
+from kvstore.node.settings.settings import NodeSettings
+from kvstore.node.supervised.auto_join import join_if_removed, resolve_auto_join
+from kvstore.storage.engine.engine import EngineStopped
+from kvstore.system.file_errors import FileErrorKind, classify_error
+
+PLANNED_RESTARTS: Final = (StricterPeer, NodeFrozen, OtherFounders)
+RESTARTS_IN_PROCESS: Final = (CorruptionError, EngineStopped, *PLANNED_RESTARTS)
+"""The failures after which the node starts again at once, without exiting."""
+_WRONG_PATHS: Final = (PermissionError, NotADirectoryError, IsADirectoryError)
+
+
+async def start_node(settings: NodeSettings, dependencies: NodeDependencies) -> Node:
+    """Starts a node, after deciding whether it founds, joins or rejoins its cluster, and confirms
+    its address."""
+    if settings.auto_join:
+        settings = await resolve_auto_join(settings, dependencies)
+    elif not settings.rejoin and not has_cluster(settings, dependencies.files):
+        await check_no_other_cluster(settings, dependencies.open_channel)
+    settings = await with_advertised_address(settings)
+    try:
+        node = await Node.start(settings, dependencies)
+    except ConfigurationError:
+        if (
+            not settings.auto_join
+            or (joining := await join_if_removed(settings, dependencies)) is None
+        ):
+            raise
+        node = await Node.start(joining, dependencies)
+    try:
+        await node.confirm_address()
+    except BaseException:
+        await node.abandon()
+        raise
+    return node
+
+
+def exit_error(problem: BaseException, settings: NodeSettings) -> KVStoreError | None:
+    """Returns the error with which the process exits after `problem`, and so its exit code.
+
+    | error | code | cause |
+    | --- | --- | --- |
+    | ConfigurationError | 2 | only an operator can remove it, and the message says how |
+    | Unavailable | 3 | time may heal it, so a supervisor should restart the node |
+    | None | 70 | a failing disk, or a bug |
+    """
+    folder = settings.data_dir
+    if isinstance(problem, OSError) and (
+        isinstance(problem, _WRONG_PATHS) or classify_error(problem) is not FileErrorKind.DAMAGE
+    ):
+        problem = unusable_directory_error(str(folder), problem)
+    match problem:
+        case CannotStartYet() | ResourceExhausted() | Unavailable():
+            return Unavailable(str(problem))
+        case ReplicaReplaced() if settings.auto_join:
+            return Unavailable(f"{problem}. With --auto-join, the next start does that")
+        case ConfigurationError() | IncarnationEnded():
+            return ConfigurationError(str(problem))
+        case CommittedEntriesDiffer():
+            return ConfigurationError(
+                f"the data in {folder} have committed writes that the other nodes lack ({problem}),"
+                " as happens when those nodes were rolled back to older volumes. Keep this"
+                " directory, start the node on an empty one with --rejoin, and then run"
+                " `kvstore recover --rolled-back`"
+            )
+    return None

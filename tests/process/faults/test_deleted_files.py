@@ -1,0 +1,44 @@
+"""Another program deletes files of running nodes, whose open files may be the last copy."""
+
+from __future__ import annotations
+
+import shutil
+
+import pytest
+
+from kvstore import Client, LocalCluster, ResourceExhausted
+from tests.support.waiting import block_until
+
+pytestmark = pytest.mark.process
+
+
+def empty_engine(data):
+    for file in (data / "engine").iterdir():
+        file.unlink()
+
+
+def replace_by_copy(data):
+    copy = shutil.copytree(data, data.with_name("copy"))
+    shutil.rmtree(data)
+    copy.rename(data)
+
+
+def test_the_nodes_refuse_writes_and_a_backup_saves_everything(command, tmp_path):
+    with LocalCluster(3, partitions=2) as cluster, Client(cluster.endpoints, timeout_s=30) as kv:
+        at = "--endpoints", cluster.endpoints, "--timeout", "30"
+        kv.put_many({f"key/{number}": "value" for number in range(100)})
+        assert command("status", "--wait", *at).code == 0
+        for node, delete in (("n1", shutil.rmtree), ("n2", empty_engine), ("n3", replace_by_copy)):
+            delete(cluster.data_dir / node / "data")
+        block_until(lambda: all("deleted" in (n.unfit_reason or "") for n in kv.status().nodes))
+
+        checked = command("status", "--check", *at)
+        assert (checked.code, "kvstore backup" in checked.err) == (1, True)
+        with pytest.raises(ResourceExhausted, match="was deleted"):
+            kv.put("key/0", "lost", timeout_s=5)
+        assert kv.get("key/0") == b"value"
+        saved = command("backup", str(tmp_path / "backup"), *at)
+        assert "100 records" in saved.out.decode() + saved.err
+        for node in cluster.node_ids:
+            cluster.stop(node)
+            assert "Traceback" not in cluster.logs(node)

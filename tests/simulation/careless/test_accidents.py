@@ -1,0 +1,226 @@
+"""Single accidents of an operator, and what the nodes say about them."""
+
+from __future__ import annotations
+
+import errno
+from dataclasses import replace
+from random import Random
+
+import pytest
+
+from kvstore import KVStoreError, Put, Unavailable
+from kvstore.cli.admin.status_summary import problems
+from kvstore.client.admin.access import UserManager
+from kvstore.client.admin.read_only import set_read_only
+from kvstore.cluster.ids import META_GROUP
+from kvstore.node.datadir.identity import decode_identity, encode_identity
+from kvstore.proof.simulation.backups import simulated_backups
+from kvstore.proof.simulation.runtime.disk import MemoryFileSystem
+from tests.simulation.careless import mistakes
+from tests.simulation.careless.site import a_site, edit, list_of
+from tests.simulation.stage import key_in
+
+
+def run_under_load(site):
+    site.start()
+    site.start_clients()
+    site.until(lambda: site.keys and site.users)
+    return site.machines
+
+
+def complaints(program):
+    return "; ".join(problems(program.run(program.kv.status())))
+
+
+def client_of(site, *machines):
+    program = site.program()
+    program.kv = type(program.kv)(
+        [*list_of(*machines).values()], random=Random(1), open_channel=program._open
+    )
+    return program
+
+
+def meta_voters(machine):
+    return set(machine.host.replicas[META_GROUP].voters)
+
+
+@pytest.mark.parametrize("partitions", [1, 4])
+@pytest.mark.parametrize("has_recorded_founders", [True, False])
+def test_one_node_of_five_commits_nothing_whatever_its_list_says(partitions, has_recorded_founders):
+    with a_site(nodes=5, partitions=partitions) as site:
+        first, *_ = run_under_load(site)
+        for machine in site.machines:
+            machine.crash()
+        if not has_recorded_founders:
+            identity = decode_identity(first.files.contents("/data/IDENTITY"))
+            first.files.replace("/data/IDENTITY", encode_identity(replace(identity, founders=0)))
+        edit(first, initial_nodes=list_of(first))
+        first.start()
+        with pytest.raises(Unavailable):
+            site.admin.run(UserManager(site.admin.kv).add("alone"))
+        assert meta_voters(first) == {1, 2, 3, 4, 5}
+        assert any("keeps the 5 that founded it" in line.get("reason", "") for line in site.log)
+
+
+def test_a_late_initial_node_takes_part_although_the_others_now_use_join():
+    with a_site() as site:
+        *early, late = site.machines
+        site.start(*early)
+        site.wait(4.0)
+        for machine in early:
+            site.stop(machine)
+            edit(machine, initial_nodes={}, join=(late.original_address,))
+        run_under_load(site)
+        assert meta_voters(late) == {1, 2, 3}
+
+
+async def take_snapshot(kv):
+    async with kv.snapshot():
+        pass
+
+
+async def watch(kv):
+    async with kv.watch("key") as changes:
+        await anext(aiter(changes))
+
+
+def test_features_that_wait_for_an_initial_node_name_it():
+    with a_site() as site:
+        site.start(*site.machines[:2])
+        site.wait(4.0)
+        program = site.program()
+        for call in (
+            lambda kv: kv.update("key", lambda _: "x"),
+            lambda kv: kv.transaction(then=[Put(key_in(0), "x"), Put(key_in(1), "x")]),
+            lambda kv: set_read_only(kv, b"a", owner=b"", reason="a test"),
+            lambda kv: UserManager(kv).add("ada"),
+            lambda kv: kv.configure(replicas=1),
+            take_snapshot,
+            watch,
+        ):
+            with pytest.raises(KVStoreError, match=r"(start|from:|but) n3") as refusal:
+                program.run(call(program.kv))
+            assert "upgrade" not in str(refusal.value)
+
+
+def test_a_cluster_founded_by_mistake_refuses_keys_until_the_stranger_takes_part():
+    with a_site() as site:
+        stranger, *others = site.machines
+        site.start(*others)
+        program = client_of(site, *others)
+        program.run(program.kv.put(key_in(0), "kept"))
+        edit(stranger, initial_nodes=list_of(stranger))
+        stranger.start()
+        site.wait(4.0)
+        assert "founded by mistake: its initial node n1" in complaints(program)
+        both = site.program()
+        assert "two clusters" in both.run(both.kv.status()).split
+
+        stranger.wipe("as advised")
+        with pytest.raises(Unavailable, match="--join n1:"):
+            program.run(program.kv.get(key_in(0)))
+
+        async def back_up(kv):
+            return [event async for event in kv.backup(0)]
+
+        backup = client_of(site, *others)
+        with simulated_backups(site.cluster, [backup]):
+            assert "kept" in repr(backup.run(back_up(backup.kv)))
+
+        edit(stranger, initial_nodes=list_of(*site.machines))
+        run_under_load(site)
+        assert program.run(program.kv.get(key_in(0))) == b"kept"
+
+
+def test_a_member_on_foreign_data_neither_stops_its_cluster_nor_takes_its_users():
+    with a_site() as site:
+        first, *_ = run_under_load(site)
+        site.stop(first)
+        own = first.files, first.engine
+        mistakes.mount_foreign_volume(site, first, Random(1), nodes=1)
+        first.start()
+        count = len(site.users)
+        site.until(lambda: len(site.users) > count + 5)
+        assert "another cluster" in site.admin.run(site.admin.kv.status()).nodes[0].problem
+        site.stop(first)
+        first.files, first.engine = own
+        first.start()
+        site.heal()
+        site.assert_nothing_is_lost()
+
+
+def test_a_node_with_auto_join_replaces_outdated_data_each_time_they_come_back():
+    with a_site(auto_join=True) as site:
+        *_, last = run_under_load(site)
+        site.stop(last)
+        files, engine, replicas = last.files, last.engine, []
+        for volume in (MemoryFileSystem(), files.copy(), files.copy()):
+            site.stop(last)
+            last.files, last.engine = volume, engine.after_crash()
+            last.start()
+            site.until(lambda: last.running)
+            site.heal()
+            replicas.append(last.replica_id)
+        assert replicas == [4, 5, 6]
+        assert last.files.exists("/data/set-aside/log")
+        assert not last.settings.rejoin, "the node needed no operator"
+        site.assert_nothing_is_lost()
+
+
+@pytest.mark.parametrize("later_writes", [5, 300], ids=["in its log", "compacted"])
+def test_the_only_node_that_was_not_rolled_back_keeps_its_data_and_says_why(later_writes):
+    with a_site(auto_join=True, partitions=1) as site:
+        site.start()
+        program, (*older, newest) = site.program(timeout_s=30), site.machines
+        program.run(program.kv.put("key", "first"))
+        volumes = [(each.files.copy(), each.engine.after_crash()) for each in older]
+        for _ in range(later_writes):
+            program.run(program.kv.put("key", "later" * 100))
+        site.wait(5.0)
+        for machine, volume in zip(older, volumes, strict=True):
+            machine.kill()
+            machine.files, machine.engine = volume
+            machine.files.restart()
+        site.stop(newest)
+        site.start(*older)
+        program = site.program(timeout_s=30)
+        program.run(program.kv.put("key", "after the rollback"))
+        newest.start()
+        site.until(lambda: newest.process.advice)
+        assert "recover --rolled-back" in newest.process.advice
+        assert not newest.files.exists("/data/DAMAGED")
+        assert all(machine.running for machine in older)
+
+
+def test_a_node_takes_writes_again_when_its_moved_directory_is_back():
+    with a_site(nodes=1) as site:
+        [only] = run_under_load(site)
+        only.files.rename("/data", "/elsewhere")
+        site.wait(2.0)
+        assert "was deleted or moved" in complaints(site.admin)
+        only.files.rename("/elsewhere", "/data")
+        site.heal()
+        site.admin.run(site.admin.kv.put("key", "value"))
+
+
+def test_a_check_for_deleted_files_that_fails_stops_nothing():
+    def fail(path):
+        raise OSError(errno.ESTALE, "Stale file handle", path)
+
+    with a_site(nodes=1) as site:
+        [only] = run_under_load(site)
+        only.files.exists = fail
+        site.wait(3.0)
+        assert complaints(site.admin) == ""
+
+
+def test_a_lack_of_inodes_is_not_reported_as_a_full_disk():
+    with a_site(nodes=1) as site:
+        [only] = run_under_load(site)
+        only.files.lacks_inodes = lambda _path: True
+        for _ in range(10_000):
+            only.files.fail("create", errno.ENOSPC)
+        site.until(lambda: only.host.space.lacks_space)
+        assert complaints(site.admin).startswith(
+            "n1 takes no writes: its file system has no free inodes"
+        )
