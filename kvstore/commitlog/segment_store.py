@@ -28,7 +28,7 @@ from kvstore.commitlog.recovery import RecoveredLog
 from kvstore.commitlog.segment_files import size_of
 from kvstore.errors import InvariantViolation, ResourceExhausted
 from kvstore.system.environment import FileSystem
-from kvstore.system.file_errors import retryable_error
+from kvstore.system.file_errors import Shortage, retryable_error
 
 _SHORT_SEGMENT_BYTES: Final = 64 << 10
 """The space after the first batch in a short segment, which is used when disk space is low."""
@@ -174,7 +174,8 @@ class SegmentStore:
         for number in gone:
             size = self._sizes.pop(number)
             self.bytes_on_disk -= size
-            self._recycle(self.path(segment_name(number)), size)
+            with contextlib.suppress(FileNotFoundError):
+                self._recycle(self.path(segment_name(number)), size)
 
     # Startup
 
@@ -285,6 +286,8 @@ class SegmentStore:
         except OSError as problem:
             with contextlib.suppress(OSError):
                 self._files.remove(path)
+            if isinstance(problem, FileNotFoundError):  # the open segments may be the last copy
+                raise Shortage(f"{path} was deleted or moved") from problem
             refused = retryable_error(problem, f"a log segment of {size} bytes in {self._folder}")
             if refused is None:
                 raise

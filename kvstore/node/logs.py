@@ -71,9 +71,9 @@ class QueuedStream(io.TextIOBase):
 def _unblock_stderr() -> None:
     """Queues all writes to standard error, unless it is a file. A file has no reader that could
     stall, and keeps the last lines before a crash."""
-    if sys.stderr is sys.__stderr__ and sys.__stderr__ is not None:
-        descriptor = sys.__stderr__.fileno()
-        if not stat.S_ISREG(os.fstat(descriptor).st_mode):
+    with contextlib.suppress(OSError):  # a stream in memory has no descriptor
+        descriptor = sys.stderr.fileno()
+        if not (isinstance(sys.stderr, QueuedStream) or stat.S_ISREG(os.fstat(descriptor).st_mode)):
             stream = sys.stderr = QueuedStream(descriptor)
             atexit.register(stream.drain)
 

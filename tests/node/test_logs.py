@@ -7,8 +7,10 @@ import sys
 
 PROGRAM = """
 import logging, sys, structlog
+from kvstore.cli.printing import prepare_streams
 from kvstore.node.logs import configure_logging
 
+prepare_streams()
 configure_logging("info", as_json=False)
 for number in range(3000):
     structlog.get_logger().info("x" * 1000, number=number)

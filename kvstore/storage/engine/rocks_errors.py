@@ -17,7 +17,7 @@ from kvstore.errors import (
     ResourceExhausted,
 )
 from kvstore.storage.engine.engine import WriteStall
-from kvstore.system.file_errors import advice_for, errno_in, retryable_error
+from kvstore.system.file_errors import Shortage, advice_for, errno_in, retryable_error
 from kvstore.system.real import SystemFileSystem
 
 _RECOVERS_FROM: Final = frozenset({0, errno.ENOSPC})
@@ -83,6 +83,8 @@ def operating_error(path: str, message: str) -> KVStoreError | OSError:
         return ResourceExhausted(f"the disk under {path} is full: {message}")
     if "Write stall" in message:
         return WriteStall(f"the engine in {path} cannot keep up: {message}")
+    if "No such file" in message and "for appending" in message:  # open files may be the last copy
+        return Shortage(f"{path} was deleted or moved")
     if "Corruption" in message:
         return CorruptionError(f"the engine in {path} is damaged: {message}")
     problem = OSError(errno_in(message) or errno.EIO, message)

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import shutil
+from contextlib import closing
 
 import pytest
 
 from kvstore import Client, LocalCluster, ResourceExhausted
+from kvstore.storage.engine.rocks_engine import RocksEngine
 from tests.support.waiting import block_until
 
 pytestmark = pytest.mark.process
@@ -42,3 +44,14 @@ def test_the_nodes_refuse_writes_and_a_backup_saves_everything(command, tmp_path
         for node in cluster.node_ids:
             cluster.stop(node)
             assert "Traceback" not in cluster.logs(node)
+
+
+def test_an_engine_whose_directory_is_gone_refuses_to_flush_and_keeps_its_records(tmp_path):
+    with closing(RocksEngine(str(tmp_path / "engine"))) as engine:
+        batch = engine.new_batch()
+        batch.put(b"key", b"value")
+        engine.write(batch)
+        shutil.rmtree(tmp_path / "engine")
+        with pytest.raises(ResourceExhausted, match="was deleted"):
+            engine.flush()
+        assert engine.get_many([b"key"]) == [b"value"]

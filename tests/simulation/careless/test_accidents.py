@@ -203,6 +203,15 @@ def test_a_node_takes_writes_again_when_its_moved_directory_is_back():
         site.admin.run(site.admin.kv.put("key", "value"))
 
 
+def test_a_node_that_needs_a_new_segment_in_a_deleted_directory_keeps_serving_reads():
+    with a_site(nodes=1) as site:
+        [only], admin = run_under_load(site), site.admin
+        only.files.remove_folder("/data")
+        with pytest.raises(KVStoreError):
+            admin.run(admin.kv.put("larger than a segment", bytes(1 << 16)))
+        assert admin.run(admin.kv.get("name-0")) == b"name-0"
+
+
 def test_a_check_for_deleted_files_that_fails_stops_nothing():
     def fail(path):
         raise OSError(errno.ESTALE, "Stale file handle", path)
