@@ -42,7 +42,7 @@ BASE ?= main
 MUTANTS ?=
 
 .DEFAULT_GOAL := help
-.PHONY: help environment demo test test-all test-changed test-slow test-tools slow-list chaos chaos-redis chaos-docker chaos-zones chaos-network chaos-operator chaos-storage simulate mutants soak wheel test-compiled test-wheel test-wheel-built test-upgrade test-installation test-kubernetes check format proto docs site release clean
+.PHONY: help environment demo test test-all test-changed test-slow test-tools slow-list chaos chaos-proxies chaos-redis chaos-docker chaos-zones chaos-network chaos-operator chaos-storage simulate mutants soak wheel test-compiled test-wheel test-wheel-built test-upgrade test-installation test-kubernetes check format proto docs site release clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z%-]+:.*## / {printf "make %-14s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -97,6 +97,9 @@ chaos: $(READY_DEV) ## Inject all kinds of faults into real clusters while they 
 		tests/chaos/test_near_cache_rounds.py tests/chaos/test_backup_rounds.py \
 		tests/chaos/test_hundred_nodes.py tests/simulation/test_snapshot_cuts.py \
 		tests/archive tests/mirror -m chaos -s
+
+chaos-proxies: $(READY_DEV) ## Inject faults under clients in Python, Node.js and Go, directly and behind nginx and HAProxy (10 minutes)
+	$(BIN)/python -m pytest tests/proxies -m chaos -s
 
 chaos-redis: $(READY_DEV) ## Kill nodes and Redis gateways under MULTI, scripts, queues and Celery (5 minutes)
 	$(BIN)/python -m pytest tests/chaos/test_redis_rounds.py tests/chaos/test_redis_groups.py \

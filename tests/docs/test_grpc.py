@@ -1,4 +1,4 @@
-"""The programs of docs/use/grpc.md work. Its nginx runs in tests/process/test_proxies.py."""
+"""The programs of docs/use/grpc.md work. tests/proxies runs its recipes and configurations."""
 
 from __future__ import annotations
 
@@ -57,13 +57,3 @@ def test_the_grpcurl_examples_work(cluster: LocalCluster) -> None:
             assert any('"value": "QWRh"' in line for line in watching.stdout or ())
         finally:
             watching.kill()
-
-
-@pytest.mark.process
-def test_the_node_js_example_works(cluster: LocalCluster, tmp_path: Path) -> None:
-    probe = ("node", "-e", "require('@grpc/grpc-js'); require('@grpc/proto-loader')")
-    if not shutil.which("node") or subprocess.call(probe, stderr=subprocess.DEVNULL):
-        pytest.skip("needs Node.js, with @grpc/grpc-js and @grpc/proto-loader in NODE_PATH")
-    program = tmp_path / "example.js"
-    program.write_text(at(cluster, block("js")))
-    assert output_of("node", program, include_directory()) == "user/1 Ada\n"

@@ -1,0 +1,1 @@
+"""Clients in Python, Node.js and Go under faults, directly and behind proxies."""

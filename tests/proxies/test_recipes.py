@@ -1,0 +1,61 @@
+"""The recipes of examples/grpc, in the cases that random faults seldom reach."""
+
+from __future__ import annotations
+
+import json
+from contextlib import AsyncExitStack
+from itertools import permutations
+from pathlib import Path
+
+import pytest
+
+from kvstore import HistoryGone
+from tests.proxies.programs import LANGUAGES, program
+from tests.proxies.rig import NODES, running
+from tests.support.waiting import until
+
+pytestmark = pytest.mark.process
+
+
+async def test_a_former_holder_is_fenced_before_the_new_holder_has_written(tmp_path: Path) -> None:
+    async with (
+        running(tmp_path, "haproxy-tcp") as rig,
+        program("node", rig.endpoints) as node,
+        program("go", rig.endpoints) as go,
+    ):
+        for former, current in permutations((node, go)):
+            assert await former.run("lock {a}lock") == "ok"
+            assert await current.run("lock {a}lock") == "ok"  # once the TTL has ended
+            assert await former.run("put {a}data late") == "fenced"
+            assert await former.run("unlock") == "ok"
+            assert await current.run("put {a}data right") == "ok"
+            assert await current.run("unlock") == "ok"
+
+
+async def test_a_follower_publishes_only_whole_copies_even_after_a_lost_history(
+    tmp_path: Path,
+) -> None:
+    values = {f"{{a}}config/{number}": "on" for number in range(2500)}  # several messages
+    async with running(tmp_path, "nginx", "--history-s", "2") as rig, AsyncExitStack() as stack:
+        kv = rig.judge
+        await kv.put_many(values)
+        followers = [
+            await stack.enter_async_context(program(each, rig.endpoints)) for each in LANGUAGES
+        ]
+        for follower in followers:
+            assert json.loads(await follower.run("follow {a}config/")) == values
+        async with kv.watch(prefix="{a}config/") as watch:
+            cursor = watch.cursor
+
+        async def is_history_lost() -> bool:
+            try:
+                async with kv.watch(cursor=cursor):
+                    return False
+            except HistoryGone:
+                return True
+
+        with rig.hidden(*NODES):
+            await kv.delete(values.popitem()[0])
+            await until(is_history_lost, within_s=120, every_s=0.3)
+        for follower in followers:
+            assert json.loads(await follower.read()) == values
