@@ -45,6 +45,7 @@ class Load:
         self.invoices: list[int] = []
         self.fenced = 0
         self.slowest_s = 0.0
+        self.follower_delays_s: list[float] = []
         self.followers: dict[str, Callable[[], dict[str, str]]] = {}
 
     @property

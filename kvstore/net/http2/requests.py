@@ -22,12 +22,12 @@ class RequestRejected(Exception):
         status: HTTPStatus = HTTPStatus.OK,
     ) -> None:
         super().__init__(reason)
-        self._code, self._more, self._status = code, more, status
+        self._code, self._reason, self._more, self._status = code, reason, more, status
 
     def response(self, headers: Mapping[str, str]) -> bytes:
         """Returns the header block that answers the request with `headers`."""
         trailers = {**NOT_READ_TRAILERS, **self._more, **retry_trailers(headers)}
-        return error_response(self._code, str(self), trailers.items(), self._status)
+        return error_response(self._code, self._reason, trailers.items(), self._status)
 
 
 def handler_for(headers: Mapping[str, str], methods: Mapping[str, Handler]) -> Handler:

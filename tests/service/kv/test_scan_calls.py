@@ -14,9 +14,10 @@ import pytest
 from kvstore.client import AsyncClient
 from kvstore.codec.tokens import Cursor, encode_cursor
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
-from kvstore.service.kv.kv_service import KVService
-from kvstore.service.node_context import NodeContext
+from kvstore.service.kv.plain_calls import PlainCalls
+from kvstore.service.kv.quotas import ResponseQuota
 from kvstore.service.rpc import handlers
+from kvstore.service.rpc.handlers import KV, service_methods
 from tests.client.fake_cluster import CLUSTER_ID, FakeCluster, running
 from tests.net.http2.support import grpcio_handler
 
@@ -66,8 +67,8 @@ class PlainClient:
 async def plain() -> AsyncIterator[PlainClient]:
     async with running() as cluster, AsyncClient(cluster.endpoints, random=Random(1)) as router:
         server = grpc.aio.server(options=[("grpc.so_reuseport", 0)])
-        service = KVService(cast("NodeContext", None), lambda: router, tick_ms=50)
-        server.add_generic_rpc_handlers((grpcio_handler(service.handler()),))
+        service = PlainCalls(lambda: router, ResponseQuota(32 << 20))
+        server.add_generic_rpc_handlers((grpcio_handler(service_methods(KV, service)),))
         port = server.add_insecure_port("127.0.0.1:0")
         await server.start()
         try:
