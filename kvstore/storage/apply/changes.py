@@ -59,6 +59,7 @@ from kvstore.codec.transaction import (
 from kvstore.codec.watch.events import events_of_command
 from kvstore.codec.watch.history import decode_retention
 from kvstore.codec.weight import postponed_result
+from kvstore.storage.apply.header_cache import rounded_size
 from kvstore.storage.apply.journal import EventJournal
 from kvstore.storage.apply.overlay import Overlay
 from kvstore.storage.apply.range_checks import KEY_COST_BYTES, RangeChecker
@@ -173,6 +174,8 @@ class PartitionChanges:
         changed: list[bytes] = []
         for key, before, after in self._records.changes():
             changed.append(key)
+            if growth := rounded_size(after) - rounded_size(before):
+                batch.count_growth(growth, growth if before and after else 0)
             if after is None:
                 batch.delete(state.data_prefix + key, len(before or b""))
             else:

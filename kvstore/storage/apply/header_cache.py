@@ -30,6 +30,14 @@ _ENTRY_BYTES: Final = 144
 # The size is stored as its bit length.
 _SHORT_VERSION_MAX: Final = (1 << 19) - 1
 _U64_MAX: Final = (1 << 64) - 1
+SIZE_MASK: Final = 62
+SIZES: Final = [3 << (bits >> 1) >> 2 for bits in range(SIZE_MASK + 1)]
+"""The approximate size of a record, by `header & SIZE_MASK`."""
+
+
+def rounded_size(record: bytes | None) -> int:
+    """Returns the size that the packed header of `record` would give; 0 for None."""
+    return 0 if record is None else SIZES[len(record).bit_length() << 1]
 
 
 def pack_header(version: int, create_revision: int, expiry_ms: int, size: int) -> PackedHeader:
@@ -45,7 +53,7 @@ def unpack_header(header: PackedHeader) -> tuple[int, int, int, int]:
 
     The size is between 0.75 and 1.5 times the record's.
     """
-    size = 3 << (header >> 1 & 31) >> 2
+    size = SIZES[header & SIZE_MASK]
     if not header & 1:
         return header >> 6 & _SHORT_VERSION_MAX, header >> 25, 0, size
     return header >> 6 & _U64_MAX, header >> 70 & _U64_MAX, header >> 134, size

@@ -10,7 +10,14 @@ from kvstore.codec.command import BODY_AT, Command, OperationKind
 from kvstore.codec.record import HEADER, HEADER_BYTES, RECORD_FORMAT
 from kvstore.codec.results import REVISIONS_AT, encode_results
 from kvstore.codec.watch.events import events_of_command
-from kvstore.storage.apply.header_cache import ABSENT, PackedHeader, header_after_put, unpack_header
+from kvstore.storage.apply.header_cache import (
+    ABSENT,
+    SIZE_MASK,
+    SIZES,
+    PackedHeader,
+    header_after_put,
+    unpack_header,
+)
 from kvstore.storage.engine.engine import WriteBatch
 from kvstore.storage.state.expiry import expiry_key
 from kvstore.storage.state.partition_state import PartitionState
@@ -66,13 +73,18 @@ class SimpleWrites:
         put, delete, pack = self._batch.put, self._batch.delete, HEADER.pack
         headers, revision, kinds = self._headers, self.revision, command.kinds
         revisions: list[int] = []
+        added = resized = 0
         for position, key in enumerate(self._engine_keys[index - self._state.applied_index - 1]):
             kind, value = kinds[position], command.arguments[position]
             if kind == _PUT:
                 revision += 1
-                version, create_revision, expiry_ms, headers[key] = header_after_put(
-                    headers[key], revision, HEADER_BYTES + len(value)
-                )
+                old, size = headers[key], HEADER_BYTES + len(value)
+                version, create_revision, expiry_ms, new = header_after_put(old, revision, size)
+                headers[key] = new
+                if old:
+                    resized += SIZES[new & SIZE_MASK] - SIZES[old & SIZE_MASK]
+                else:
+                    added += SIZES[new & SIZE_MASK]
                 put(key, pack(RECORD_FORMAT, version, create_revision, revision, 0) + value)
                 revisions.append(revision)
             else:
@@ -87,9 +99,12 @@ class SimpleWrites:
                 revision += 1
                 headers[key] = ABSENT
                 delete(key, size)
+                added -= size
                 revisions.append(revision)
             if expiry_ms:
                 delete(expiry_key(self._state.expiries.prefix, expiry_ms, command.keys[position]))
+        if added or resized:
+            self._batch.count_growth(added + resized, resized)
         self.revision = revision
         return encode_results(revisions)
 

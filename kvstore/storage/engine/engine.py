@@ -84,6 +84,12 @@ class WriteBatch(Protocol):
         uses it to decide whether reclaiming the space is worth a compaction.
         """
 
+    def count_growth(self, total: int, by_overwrites: int, /) -> None:
+        """Notes by about how many bytes the batch grows the live data; negative if they shrink.
+
+        `by_overwrites` is the part of `total` that comes from replacing existing values.
+        """
+
     def __len__(self) -> int:
         """Returns the number of changes."""
 

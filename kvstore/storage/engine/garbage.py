@@ -3,6 +3,9 @@
 RocksDB compacts only when new data arrive, so deletes alone free no space. This module chooses
 what to compact, and `reclaimer.py` runs the compactions. Deletes are counted per file of the
 deepest level, because those files hold most of the data and cover disjoint key ranges.
+
+Overwrites bring new data, so they are left to RocksDB, unless they shrink the live data by a third.
+Then a *sweep* compacts all files, in key order.
 """
 
 from __future__ import annotations
@@ -10,6 +13,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from itertools import pairwise
 from math import ceil, inf
 from operator import itemgetter
 from typing import Final
@@ -24,6 +28,10 @@ TOMBSTONE_BYTES: Final = 64
 """The assumed size of a deleted key together with its tombstone."""
 NEEDED_BYTES_MIN: Final = 4096
 """Deleted values of less than a disk block do not justify a compaction, even on a full disk."""
+SWEEP_BYTES_MIN: Final = 8 << 20
+"""Overwrites that free less than this cause no sweep."""
+KEYS_END: Final = b"\xff"
+"""All keys of the engine are below this one."""
 _UNKNOWN_RANGE_SHARE: Final = 4
 """A deleted range of unknown size is assumed to fill 1/4 of each file that it covers in part."""
 
@@ -70,6 +78,26 @@ class PendingDeletes:
         )
 
 
+class Shrinkage:
+    """How far overwrites have brought the live data below their peak, in bytes.
+
+    Growth cancels shrinkage, so values of varying sizes add up to nothing, and so do new values
+    that are soon replaced by small ones.
+    """
+
+    def __init__(self, size: int) -> None:
+        self.size = self._below_peak = size
+        self.lowest = 0
+        """The lowest `size` since the caller last set this attribute."""
+
+    def add(self, growth: int, by_overwrites: int) -> None:
+        """Counts one write, with the arguments of `WriteBatch.count_growth`."""
+        if growth or by_overwrites:
+            self._below_peak = max(0, self._below_peak - growth)
+            self.size = min(self._below_peak, max(0, self.size - by_overwrites))
+            self.lowest = min(self.lowest, self.size)
+
+
 _NO_FILE: Final = TableFile(0, b"", b"", size=0, entries=0, tombstones=0, written_s=inf)
 
 
@@ -79,8 +107,8 @@ class GarbageTracker:
     Keeps at most one range for each table file.
     """
 
-    def __init__(self, files: Sequence[TableFile]) -> None:
-        """Starts with the tombstones that an earlier process has left in `files`."""
+    def __init__(self, files: Sequence[TableFile], saved: Sequence[PendingDeletes] = ()) -> None:
+        """Starts with an earlier process's `saved` deletes, or its tombstones if they are more."""
         self._files: list[TableFile] = []
         self._firsts: list[bytes] = []
         self._deletes: dict[int, PendingDeletes] = {}
@@ -97,6 +125,32 @@ class GarbageTracker:
                 self.add(
                     PendingDeletes(file.first, file.last + b"\0", file.tombstones, value_bytes)
                 )
+        guessed, self._deletes = self._deletes, {}
+        for deletes in saved:
+            self.add(deletes)
+        for position, guess in guessed.items():
+            known = self._deletes.get(position, guess)
+            larger = guess if guess.freed_bytes > known.freed_bytes else known
+            both = guess.merged(known)
+            self._deletes[position] = replace(larger, start=both.start, end=both.end)
+
+    @property
+    def pending(self) -> list[PendingDeletes]:
+        """The deletes that await a compaction."""
+        return list(self._deletes.values())
+
+    def is_sweep_profitable(self, freed_bytes: int) -> bool:
+        """Whether `freed_bytes` are a third of the data. Level 0 may hold many copies of them."""
+        return 3 * freed_bytes >= sum([file.size for file in self._files if file.level])
+
+    def next_of_sweep(self, start: bytes, bytes_max: int) -> PendingDeletes:
+        """Returns a range from `start` with about `bytes_max` of files, and at least one file."""
+        files = [file for file in self._files if file.level and file.last >= start]
+        for file, following in pairwise(files):
+            bytes_max -= file.size
+            if following.size > bytes_max:
+                return PendingDeletes(start, file.last + b"\0", 0, 0)
+        return PendingDeletes(start, KEYS_END, 0, 0)
 
     def set_files(self, files: Sequence[TableFile]) -> None:
         """Updates the list of the engine's files, as after a flush or a compaction.

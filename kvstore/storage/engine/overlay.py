@@ -34,6 +34,9 @@ class _Batch:
         self.changes.append((start, None, end))
         self._bytes += len(start) + len(end)
 
+    def count_growth(self, total: int, by_overwrites: int, /) -> None:
+        """Does nothing, because this engine has no files to compact."""
+
     def __len__(self) -> int:
         return len(self.changes)
 

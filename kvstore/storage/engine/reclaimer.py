@@ -1,4 +1,4 @@
-"""Reclaims the disk space of deleted keys, by compactions in a background thread.
+"""Reclaims the disk space of deleted and shrunken values, by compactions in a background thread.
 
 Compaction changes no key or value, so each node decides alone. The work is bounded in three ways:
 
@@ -14,13 +14,22 @@ import shutil
 import time
 from collections import deque
 from collections.abc import Callable, Iterable
-from threading import Event, Thread
+from contextlib import suppress
+from threading import Event, Lock, Thread
 from typing import Final, Protocol
 
 import structlog
 
 from kvstore.errors import KVStoreError
-from kvstore.storage.engine.garbage import GarbageTracker, PendingDeletes, TableFile
+from kvstore.storage.engine.garbage import (
+    KEYS_END,
+    SWEEP_BYTES_MIN,
+    GarbageTracker,
+    PendingDeletes,
+    Shrinkage,
+    TableFile,
+)
+from kvstore.storage.engine.garbage_file import load_garbage, save_garbage
 
 CHECK_INTERVAL_S: Final = 5.0
 """The minimum time between checks for work."""
@@ -32,7 +41,10 @@ SPARE_TIME_PAUSE_S: Final = 10.0
 """The minimum time before a step in spare time, counted from the last step."""
 FILE_AGE_S_MAX: Final = 29 * 86_400.0
 """Older files are rewritten, so that even the smallest garbage is gone within 30 days."""
+SHRUNK_S_MIN: Final = 15.0
+"""A sweep begins only if the live data have stayed small for this long."""
 
+_UNSAVED_BYTES_MAX: Final = 1 << 20
 _COUNT_S: Final = 1.0
 """The interval at which deletes are counted, even during pauses."""
 _COUNTED_AT_ONCE: Final = 2048
@@ -74,10 +86,12 @@ class Reclaimer:
         engine: Compactable,
         free_bytes: Callable[[], int],
         reserve_bytes: int,
+        folder: str,
+        *,
         monotonic_s: Callable[[], float] = time.monotonic,
         wall_s: Callable[[], float] = time.time,
     ) -> None:
-        """Creates a reclaimer for `engine`.
+        """Creates a reclaimer for `engine`, which saves its estimates in `folder`.
 
         `free_bytes` returns the free space on the disk. The node keeps at least `reserve_bytes`
         of the disk free.
@@ -87,7 +101,18 @@ class Reclaimer:
         self._reserve_bytes = reserve_bytes
         self._monotonic_s = monotonic_s
         self._wall_s = wall_s
-        self._garbage = GarbageTracker(engine.table_files())
+        self._folder = folder
+        deletes, shrunk, swept = load_garbage(folder)
+        self._garbage = GarbageTracker(engine.table_files(), deletes)
+        self.shrinkage = Shrinkage(shrunk)
+        self._swept = swept
+        """The key at which the sweep continues; KEYS_END if there is no sweep."""
+        self._sweep_check_s = monotonic_s()
+        self._running: PendingDeletes | None = None
+        self._saved_bytes: int | None = shrunk + sum([each.freed_bytes for each in deletes])
+        """The total of the saved estimates; None if a compaction has outdated them."""
+        self._lock = Lock()
+        """Guards the estimates, because any thread may call `save`."""
         # The writer's thread appends to these two, and the reclaimer's thread empties them.
         self._keys: deque[tuple[bytes, int | None]] = deque(maxlen=_WAITING_MAX)
         self._ranges: deque[DeletedRange] = deque(maxlen=_WAITING_MAX)
@@ -120,6 +145,18 @@ class Reclaimer:
         self._stopping.set()
         interrupt()
         self._thread.join()
+        self.save()
+
+    def save(self) -> None:
+        """Counts the latest deletes, and saves the estimates if they have changed much."""
+        with self._lock, suppress(KVStoreError, OSError):  # an estimate must not fail a flush
+            self._count()
+            deletes = self._garbage.pending + ([self._running] if self._running else [])
+            shrunk = self.shrinkage.size
+            total = shrunk + sum([each.freed_bytes for each in deletes])
+            if self._saved_bytes is None or abs(total - self._saved_bytes) > _UNSAVED_BYTES_MAX:
+                save_garbage(self._folder, deletes, shrunk, self._swept)
+                self._saved_bytes = total
 
     def _run(self) -> None:
         while not self._stopping.wait(min(_COUNT_S, self._step_due_s - self._monotonic_s())):
@@ -127,8 +164,8 @@ class Reclaimer:
 
     def work(self) -> None:
         """Counts the latest deletes, and compacts one range if any is due."""
+        self.save()
         try:
-            self._count()
             if self._monotonic_s() >= self._step_due_s:
                 pause_s = self._step()
                 self._step_due_s = self._monotonic_s() + pause_s
@@ -155,19 +192,26 @@ class Reclaimer:
     def _step(self) -> float:
         """Compacts one range if any is due, and returns the seconds to pause afterwards."""
         began_s = self._monotonic_s()
-        deletes = self._take_due(began_s)
+        with self._lock:
+            deletes = self._running = self._take_due(began_s)
         if deletes is None:
             worked_s, self._worked_s = self._worked_s, 0.0
             return min(PAUSE_S_MAX, max(CHECK_INTERVAL_S, worked_s * _PAUSE_RATIO))
         try:
             self._engine.compact(deletes.start, deletes.end)
         except (KVStoreError, OSError):
-            self._garbage.add(deletes)
+            with self._lock:
+                self._running = None
+                if deletes.freed_bytes:
+                    self._garbage.add(deletes)
             if self._is_worth_reopening():
                 self._engine.request_reopen()
             raise
-        self._deleted_bytes = 0
-        self._garbage.set_files(self._engine.table_files())
+        with self._lock:
+            self._deleted_bytes, self._running, self._saved_bytes = 0, None, None
+            if deletes.start <= self._swept < deletes.end:
+                self._swept = deletes.end
+            self._garbage.set_files(self._engine.table_files())
         now_s = self._monotonic_s()
         took_s = now_s - began_s
         self._worked_s += took_s
@@ -190,9 +234,23 @@ class Reclaimer:
             return None  # a compaction writes new files before it removes the old ones
         needs_space = free < 2 * self._reserve_bytes
         deletes = self._garbage.take_profitable(min(STEP_BYTES, free // 2), needs_space=needs_space)
+        if deletes is None and self._should_sweep(now_s):
+            return self._garbage.next_of_sweep(self._swept, min(STEP_BYTES, free // 2))
         if deletes is None and not needs_space and now_s >= self._spare_time_from_s:
             return self._garbage.take_for_spare_time(self._wall_s() - FILE_AGE_S_MAX)
         return deletes
+
+    def _should_sweep(self, now_s: float) -> bool:
+        """Begins a sweep if one is due, and returns whether one is under way."""
+        if self._swept == KEYS_END and now_s >= self._sweep_check_s:
+            self._sweep_check_s = now_s + SHRUNK_S_MIN
+            freed, self.shrinkage.lowest = self.shrinkage.lowest, self.shrinkage.size
+            if freed >= SWEEP_BYTES_MIN:
+                self._garbage.set_files(self._engine.table_files())
+                if self._garbage.is_sweep_profitable(freed):
+                    self._swept, self.shrinkage = b"", Shrinkage(0)
+                    self._deleted_bytes += freed
+        return self._swept != KEYS_END
 
 
 def free_bytes_at(path: str) -> int:

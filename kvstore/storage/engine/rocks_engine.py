@@ -116,13 +116,12 @@ _MANIFEST_BYTES_MAX: Final = 16 << 20
 class RocksBatch:
     """Implements `WriteBatch`. `put` is the native method where possible, as this is a hot path."""
 
-    __slots__ = ("deleted_keys", "deleted_ranges", "deleted_sizes", "native", "put", "put_keys")
-
     def __init__(self, *, lists_puts: bool) -> None:
         self.native = native = NativeBatch(raw_mode=True)
         self.deleted_keys: list[bytes] = []
         self.deleted_sizes: list[int | None] = []
         self.deleted_ranges: list[DeletedRange] = []
+        self.growth = self.growth_by_overwrites = 0
         self.put_keys: list[bytes] | None = None
         """The keys that were put, if the batch `lists_puts`."""
         self.put: Callable[[bytes, bytes], None] = native.put
@@ -142,6 +141,11 @@ class RocksBatch:
             raise ValueError(f"range {start!r} to {end!r} ends before it starts")
         self.native.delete_range(start, end)
         self.deleted_ranges.append((start, end, size))
+
+    def count_growth(self, total: int, by_overwrites: int, /) -> None:
+        """Implements `WriteBatch.count_growth`."""
+        self.growth += total
+        self.growth_by_overwrites += by_overwrites
 
     def __len__(self) -> int:
         return len(self.native)
@@ -273,7 +277,7 @@ class RocksEngine:
         """The keys that were deleted since the last `_find_tombstones`."""
         self._reclaimer: Reclaimer | None = None
         if reserve_bytes is not None:
-            self._reclaimer = Reclaimer(self, partial(free_bytes_at, path), reserve_bytes)
+            self._reclaimer = Reclaimer(self, partial(free_bytes_at, path), reserve_bytes, path)
             self._reclaimer.start()
 
     def get_many(self, keys: list[bytes]) -> list[bytes | None]:
@@ -396,6 +400,7 @@ class RocksEngine:
             raise self._write_error(problem) from problem
         if self._reclaimer is not None:
             self._reclaimer.record_deletes(batch.deleted_keys, batch.deleted_sizes, ranges)
+            self._reclaimer.shrinkage.add(batch.growth, batch.growth_by_overwrites)
         self._deleted += batch.deleted_keys
         if len(self._deleted) >= _DELETED_MAX:
             self._find_tombstones()
@@ -427,6 +432,8 @@ class RocksEngine:
 
     def flush(self) -> None:
         """Makes all earlier writes durable. Raises EngineStopped after `request_reopen`."""
+        if self._reclaimer is not None and not self._closed:
+            self._reclaimer.save()  # no replay will count the flushed deletes again
         try:
             self._database.flush()
         except Exception as problem:

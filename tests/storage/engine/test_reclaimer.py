@@ -49,8 +49,9 @@ class ReclaimerDriver:
             engine,
             lambda: self.free_bytes,
             RESERVE_BYTES,
-            lambda: self.now_s,
-            lambda: wall_s + self.now_s,
+            os.devnull,  # nothing can be saved there
+            monotonic_s=lambda: self.now_s,
+            wall_s=lambda: wall_s + self.now_s,
         )
 
     def run(self, seconds: float, step_s: float = 1) -> None:

@@ -36,6 +36,9 @@ class MemoryBatch:
             raise ValueError(f"range {start!r} to {end!r} ends before it starts")
         self.changes.append((start, end, None))
 
+    def count_growth(self, total: int, by_overwrites: int, /) -> None:
+        """Does nothing, because this engine has no files to compact."""
+
     def __len__(self) -> int:
         return len(self.changes)
 
