@@ -483,7 +483,7 @@ FAMILIES: Final[dict[str, tuple[MetricFamily, ...]]] = {
         MetricFamily(
             "kvstore_scrubs_total",
             MetricKind.COUNTER,
-            "Completed scrubs.",
+            "Completed scrubs. Stands still while a replica here has missed its last scrub.",
             lambda sources: sources.this_node.host.scrubber.finished,
             alert_when="It does not change for days, unless `--scrub-bytes-per-s` is 0.",
         ),

@@ -99,7 +99,11 @@ class Scrubber(HostPart):
         self.rounds: Final = ScrubRounds(shared, interval_ticks, self._on_verdict)
         self.records: Final[dict[GroupId, ScrubRecord]] = {}
         self.finished = 0
-        """The number of finished scrubs that this node knows of."""
+        """The number of finished scrubs. It stands still while any group is `_unchecked`, or else
+        the scrubs of small groups would hide that a large one is never hashed."""
+        self._finished_tick: int | None = None
+        self._unchecked: set[GroupId] = set()
+        """The groups whose latest scrub lacks the hash of this node's replica."""
         self.mismatches = 0
         """The number of finished scrubs that found a mismatch."""
 
@@ -115,9 +119,8 @@ class Scrubber(HostPart):
 
     @property
     def ticks_since_last(self) -> int | None:
-        """Ticks since the last finished scrub that this node knows of; None if there is none."""
-        last = max((record.tick for record in self.records.values()), default=None)
-        return None if last is None else self._ticks - last
+        """Ticks since the last scrub that `finished` counts; None if there is none."""
+        return None if self._finished_tick is None else self._ticks - self._finished_tick
 
     def age_ticks(self, record: ScrubRecord) -> int:
         """Returns the ticks since the scrub of `record` ended."""
@@ -133,6 +136,7 @@ class Scrubber(HostPart):
         self._drop(group)
         self._last_at_start.pop(group, None)
         self.records.pop(group, None)
+        self._unchecked.discard(group)
         self.rounds.drop(group)
 
     def on_applied(self, replica: Replica, entry: Entry) -> None:
@@ -195,6 +199,7 @@ class Scrubber(HostPart):
             job.age_ticks += 1
             if job.hash is None and self._is_space_needed(job):
                 _log.warning("scrub given up: disk space is running out", of=_group_name(group))
+                self._unchecked.add(group)
                 self._drop(group)
                 self.rounds.skip_own_hash(group)
         self._allowance.renew()
@@ -262,13 +267,14 @@ class Scrubber(HostPart):
             self._drop(group)
         if reply.outcome is Outcome.FORGOTTEN:
             return
-        self._record(group, reply.term, reply.index, reply.outcome)
+        is_hashed = own is not None and own.hash is not None
+        self._record(group, reply.term, reply.index, reply.outcome, is_hashed)
         if own is not None and reply.is_suspect and reply.outcome is Outcome.DIVERGED:
             self._on_diverged(group, reply.index, own.hash, reply.hash)
 
     def _on_verdict(self, replica: Replica, result: ScrubResult) -> None:
         group, found = replica.group, result.verdict
-        self._record(group, result.term, result.index, found.outcome)
+        self._record(group, result.term, result.index, found.outcome, replica.me in result.hashes)
         self._drop(group)
         details = {
             "of": _group_name(group),
@@ -282,12 +288,19 @@ class Scrubber(HostPart):
         if found.outcome is Outcome.DIVERGED and replica.me in found.suspects:
             self._on_diverged(group, result.index, result.hashes[replica.me], found.hash)
 
-    def _record(self, group: GroupId, term: Term, index: Index, outcome: Outcome) -> None:
+    def _record(
+        self, group: GroupId, term: Term, index: Index, outcome: Outcome, is_hashed: bool
+    ) -> None:
         last = self.records.get(group)
         if last is not None and (last.term, last.index) >= (term, index):
             return
         self.records[group] = ScrubRecord(term, index, outcome, self._ticks)
-        self.finished += 1
+        if is_hashed:
+            self._unchecked.discard(group)
+        else:
+            self._unchecked.add(group)
+        if outcome.is_mismatch or not self._unchecked:
+            self.finished, self._finished_tick = self.finished + 1, self._ticks
         self.mismatches += outcome.is_mismatch
         self.rounds.schedule_next(group)
 

@@ -540,6 +540,26 @@ def test_a_scrub_is_given_up_before_the_files_that_it_keeps_fill_the_disk(
     assert world.problems() == []
 
 
+@pytest.mark.parametrize("size", [1, 3])
+def test_no_scrub_counts_as_completed_until_an_abandoned_one_is_repeated(monkeypatch, size):
+    def reported() -> set[tuple[int, bool]]:
+        scrubbers = [member.host.scrubber for member in world.nodes]
+        return {(each.finished, each.ticks_since_last is not None) for each in scrubbers}
+
+    monkeypatch.setattr(scrub_rounds, "GRACE_TICKS", 5)
+    world = a_world(
+        size, ScrubPolicy(bytes_per_tick=0, full_bytes_per_tick=10_000, speedup_ticks=2)
+    )
+    make_it_large(world)
+    monkeypatch.setattr(SpaceMonitor, "is_short", True)
+    assert not scrub(world).hashes
+    monkeypatch.setattr(SpaceMonitor, "is_short", False)
+    assert scrub(world, META_GROUP).verdict.outcome is Outcome.AGREED
+    assert reported() == {(0, False)}
+    scrub(world)
+    assert reported() == {(1, True)}
+
+
 def test_a_background_scrub_is_given_up_as_soon_as_disk_space_is_short(monkeypatch):
     world = a_world(policy=ScrubPolicy(interval_ticks=20, bytes_per_tick=1))
     make_it_large(world)
