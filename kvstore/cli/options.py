@@ -34,6 +34,7 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 DEFAULT_TIMEOUT_S: Final = 5.0
+TRANSFER_TIMEOUT_S: Final = 30.0
 TIMEOUT_S_MAX: Final = 3600.0
 
 
@@ -56,7 +57,8 @@ _SHARED_OPTIONS: Final[dict[str, dict[str, Any]]] = {
         "metavar": "TIME",
         "type": duration(TIMEOUT_S_MAX),
         "help": "How long to try each operation: 5, 500ms, 2m. "
-        f"[KVSTORE_TIMEOUT; default: {DEFAULT_TIMEOUT_S:g}]",
+        f"[KVSTORE_TIMEOUT; default: {DEFAULT_TIMEOUT_S:g}, or {TRANSFER_TIMEOUT_S:g} for "
+        "imports, exports and restores]",
     },
     "--output": {
         "metavar": "|".join(Output),
@@ -188,8 +190,19 @@ class Options:
         return client
 
     def run_bulk(self, work: Callable[[AsyncClient], Awaitable[T]]) -> T:
-        """Runs a bulk job, such as a restore, as `run` does. --timeout limits only its silence."""
+        """Runs a bulk job, such as a mirror, as `run` does. --timeout limits only its silence."""
         return replace(self, is_bulk=True).run(work)
+
+    def run_transfer(self, work: Callable[[AsyncClient], Awaitable[T]]) -> T:
+        """Runs a bulk job that a timeout would end. Once connected, it has a longer default."""
+
+        async def connect_and_work(client: AsyncClient) -> T:
+            await client.cluster_map(timeout_s=DEFAULT_TIMEOUT_S)
+            return await work(client)
+
+        if self.timeout_s is not None:
+            return self.run_bulk(work)
+        return replace(self, timeout_s=TRANSFER_TIMEOUT_S).run_bulk(connect_and_work)
 
     def run(self, work: Callable[[AsyncClient], Awaitable[T]]) -> T:
         """Runs the async function `work` with a client, and returns its result.

@@ -129,7 +129,7 @@ def _restore_missing(options: Options, file: Path, args: Namespace) -> int:
         _saving_replaced() as save,
         progress(reader.size_bytes, label="restoring") as advance,
     ):
-        counts = options.run_bulk(
+        counts = options.run_transfer(
             lambda client: Repair(client, cluster, args.missing_in, marks, save).run(
                 backup_rows(reader), lambda done: advance(reader.position_bytes, done)
             )
@@ -148,8 +148,8 @@ def _restore(options: Options, source: Source, args: Namespace) -> int:
     with BackupReader.open(file) as reader:  # refuse a foreign file before asking the cluster
         settings = options.run(lambda client: _check_cluster(client, reader.header, args))
     reader, contents = check_backup(file, settings)
-    put, found = options.run_bulk(lambda client: _load_rows(client, source, reader, args))
-    options.run_bulk(_finish_standby)
+    put, found = options.run_transfer(lambda client: _load_rows(client, source, reader, args))
+    options.run_transfer(_finish_standby)
     # Restore users last, so that their applications never see a partial restore.
     added = options.run(lambda client: try_restore_users(client, reader.users))
     records, contents_hash = contents.records, hex_hash(contents.hash)

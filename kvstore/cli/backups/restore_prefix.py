@@ -32,12 +32,14 @@ def restore_prefix(options: Options, source: Source, args: Namespace) -> int:
         ):
             replacement.load(reader, lambda done: advance(reader.position_bytes, done))
         with progress(None, label="comparing") as advance:
-            plan = options.run_bulk(lambda client: replacement.plan(client, partial(advance, 0)))
+            plan = options.run_transfer(
+                lambda client: replacement.plan(client, partial(advance, 0))
+            )
         if args.replace and not _is_confirmed(plan, prefix, args):
             print_message("nothing was changed")
             return ExitCode.NO
         try:
-            done = options.run_bulk(lambda client: _replace(client, replacement, reader))
+            done = options.run_transfer(lambda client: _replace(client, replacement, reader))
         except BaseException:
             if replacement.has_begun:
                 again = f"kvstore restore {source.arguments}{prefix_option(prefix)} --replace"

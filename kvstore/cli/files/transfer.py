@@ -199,7 +199,7 @@ def _import_file(options: Options, args: Namespace) -> None:
         with progress(file.size_bytes, label="importing") as advance:
             importer = Importer(rows, lambda done: advance(file.position_bytes, done), origin)
             try:
-                options.run_bulk(importer.run)
+                options.run_transfer(importer.run)
             except (KVStoreError, OSError, KeyboardInterrupt):
                 if importer.done:
                     print_message(f"{importer.done} records had been put when the import ended")
@@ -231,7 +231,7 @@ def _export(options: Options, args: Namespace) -> None:
             advance(0, exporter.done)
 
         exporter = Exporter(args.prefix, write)
-        options.run_bulk(lambda client: exporter.run(client, requires_snapshot=args.snapshot))
+        options.run_transfer(lambda client: exporter.run(client, requires_snapshot=args.snapshot))
     count = exporter.done
     took, seconds = describe_speed(count, time.monotonic() - started_s)
     line = f"exported {count} records {took}"

@@ -36,7 +36,7 @@ def import_redis(options: Options, address: RedisAddress, prefix: bytes, mode: M
     tally, verify = job.tally, mode is Mode.VERIFY
     try:
         with abort_on_sigterm():
-            options.run_bulk(job.run)
+            options.run_transfer(job.run)
     except sqlite3.OperationalError as problem:
         raise ConfigurationError(
             f"a large collection could not be sorted: {problem}; set TMPDIR to a place with room"
