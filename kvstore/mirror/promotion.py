@@ -7,7 +7,7 @@ from collections.abc import Container
 from contextlib import aclosing, closing, suppress
 from typing import Final
 
-from kvstore import AsyncClient, InvalidArgument, Record, Unavailable
+from kvstore import AsyncClient, InvalidArgument, Record, ResourceExhausted, Unavailable
 from kvstore.bulk.rows import STATE_KEY_SUFFIX
 from kvstore.client.admin.read_only import (
     Check,
@@ -32,6 +32,9 @@ _MAY_BE_LIVE: Final = (
     " programs away from one of them"
 )
 _MAY_BE_HALF_RESTORED: Final = "the keys may be half restored"
+_HAS_MOVED: Final = (
+    "a switchover had moved the source's keys, and this cluster lacks the writes since"
+)
 _SPARED_MAX: Final = 100_000
 """How many keys with stray writes a promotion keeps out of the last increment."""
 
@@ -81,17 +84,36 @@ async def promote(
     A switchover gives `require_decision`. It runs before the claim, which then succeeds only if the
     standby's state has not changed.
     """
-    target = await _claim(client, prefix, force=force, require_decision=require_decision)
-    if force and target.state.is_former_source:
-        warn(_MAY_BE_LIVE)
-    if force and target.state.may_be_half_restored:
-        warn(_MAY_BE_HALF_RESTORED)
-    if target.state.has_source_moved:
-        warn("a switchover had moved the source's keys, and this cluster lacks the writes since")
-    strays = set() if require_decision else await _find_strays(target, warn)
-    await _finish_increment(target, force=force, spared=strays)
-    await _end_mirroring(target, warn, refuse_older_tokens=refuse_older_tokens)
+    try:
+        target = await _claim(client, prefix, force=force, require_decision=require_decision)
+        if force and target.state.is_former_source:
+            warn(_MAY_BE_LIVE)
+        if force and target.state.may_be_half_restored:
+            warn(_MAY_BE_HALF_RESTORED)
+        if target.state.has_source_moved:
+            warn(_HAS_MOVED)
+        strays = set() if require_decision else await _find_strays(target, warn)
+        await _finish_increment(target, force=force, spared=strays)
+        await _end_mirroring(target, warn, refuse_older_tokens=refuse_older_tokens)
+    except ResourceExhausted as problem:
+        if require_decision is None:
+            if force:
+                await _allow_deletes(client, prefix, problem)
+            advice = "Deletes are allowed now" if force else "--force allows deletes"
+            warn(f"not promoted yet: if a disk is full, free space and repeat this. {advice}")
+        raise
     return target.state
+
+
+async def _allow_deletes(client: AsyncClient, prefix: bytes, problem: Exception) -> None:
+    """Lifts the read-only state of a standby. Raises `problem` if a mirror may still rely on it."""
+
+    async def check() -> None:
+        state = await load_state(client, prefix)
+        if state is None or (state.is_protected and not state.is_promoting):
+            raise problem
+
+    await change_read_only(client, ReadOnlyPrefix(prefix), check, lift=True)
 
 
 async def _end_mirroring(target: MirrorTarget, warn: Warn, *, refuse_older_tokens: bool) -> None:
@@ -186,7 +208,10 @@ async def _claim(
         if not (force or state.is_promoting):
             _require_promotable(state)
         chunks = state.stored_chunks if state.has_whole_increment else 0
-        return state.changed(owner=secrets.token_hex(16), is_promoting=True, stored_chunks=chunks)
+        if state.is_promoting:  # the earlier attempt may have lifted the read-only state
+            state = state.changed(is_protected=False)
+        # The owner is shorter than a mirror's, because a full disk accepts a put that shrinks.
+        return state.changed(owner=secrets.token_hex(12), is_promoting=True, stored_chunks=chunks)
 
     await target.claim(choose)
     return target

@@ -12,7 +12,16 @@ from typing import Any
 
 import pytest
 
-from kvstore import Change, Fence, Fenced, InvalidArgument, KVStoreError, Put
+from kvstore import (
+    Change,
+    Fence,
+    Fenced,
+    InvalidArgument,
+    KVStoreError,
+    Put,
+    ReadOnly,
+    ResourceExhausted,
+)
 from kvstore.bulk import writer
 from kvstore.bulk.rows import STATE_KEY_SUFFIX
 from kvstore.mirror import mirror as mirror_module
@@ -22,16 +31,18 @@ from kvstore.mirror.promotion import finish_restored_standby, promote
 from kvstore.proof.workloads.mixed import MixedWorkload
 from kvstore.proof.workloads.session import OperationJournal, WorkloadSession
 from kvstore.redis.server.gateway import GatewaySettings, RedisGateway
+from kvstore.replica.deletes import frees_space
+from kvstore.replica.space import SpaceMonitor
 from tests.mirror.sites import Sites, a_site, crash, numbered, start, two_sites
 from tests.redis.server.conftest import Peer
 
 OLD, NEW = numbered(20, b"old"), numbered(20, b"new")
 
 
-def kill_in_increment(sites: Sites, *, is_whole: bool) -> None:
+def kill_in_increment(sites: Sites, *, is_whole: bool, read_only: bool = False) -> None:
     """Leaves B at OLD, with NEW half stored or half applied."""
     sites.run(sites.kv.a.put_many(OLD))
-    mirror = sites.mirror()
+    mirror = sites.mirror(read_only=read_only)
     mirror.catch_up()
     sites.run(sites.kv.a.transaction(then=[Put(*each) for each in NEW.items()]))
     apply, seen = mirror.b.apply, []
@@ -58,6 +69,28 @@ def test_promote_finishes_a_whole_increment_and_drops_an_incomplete_one(
     kill_in_increment(sites, is_whole=is_whole)
     sites.promote(sites.kv.b)
     assert sites.contents(sites.kv.b, reserved=True) == result
+
+
+@pytest.mark.usefixtures("small_batches")
+@pytest.mark.parametrize("plain_attempts", [0, 2])
+def test_force_allows_deletes_in_a_full_standby_and_the_promotion_keeps_them(
+    sites: Sites, plain_attempts: int
+) -> None:
+    kill_in_increment(sites, is_whole=True, read_only=True)
+    kv, (*_, written, deleted) = sites.kv.b, NEW
+    with pytest.MonkeyPatch.context() as full:
+        full.setattr(SpaceMonitor, "accepts", lambda _self, *write: frees_space(*write))
+        for force in [False] * plain_attempts + [True]:
+            with pytest.raises(ReadOnly):
+                sites.run(kv.delete(deleted))
+            with pytest.raises(ResourceExhausted):
+                sites.promote(kv, force=force)
+        assert "Deletes are allowed now" in sites.kv.warnings[-1]
+        sites.run(kv.delete(deleted))
+    sites.run(kv.put(written, b"stray"))
+    sites.promote(kv)
+    kept = {key: value for key, value in NEW.items() if key != deleted}
+    assert sites.contents(kv, reserved=True) == kept | {written: b"stray"}
 
 
 @pytest.mark.usefixtures("small_batches")
