@@ -22,9 +22,8 @@ class Diverged(InvalidArgument):
         super().__init__(
             f"{reason}. The target may have the last copy of some writes, so the mirror has"
             " stopped; --verify lists the differences. To continue with the target's keys, run"
-            " `kvstore promote` there, and mirror in the other direction. To continue with the"
-            " source's keys, back up the target, and give --overwrite. If both have new writes,"
-            ' stop the target\'s writers, and merge as in "Fail back" (docs/operate/standby.md)'
+            ' `kvstore promote` there, and follow "Fail back" in docs/operate/standby.md. To'
+            " continue with the source's keys, back up the target, and give --overwrite"
         )
         self.reason = reason
         self.keys = tuple(key[:100] for key in keys)

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.docs.application import Application
 from tests.docs.console import Operator
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
@@ -22,6 +23,9 @@ def test_the_backup_commands_work_as_documented(tmp_path: Path) -> None:
             "export KVSTORE_ENDPOINTS=10.0.0.1:7001 KVSTORE_TLS_CA=certs/ca.pem"
             " KVSTORE_TOKEN_FILE=ada.token && kvstore put greeting hello && kvstore put other key"
         )
+        application = Application(operator, "10.0.0.1:7001", "certs")
+        application.work("saved")
+        saved = application.state()
         operator.follow("Back up")
 
         operator.stop("n1", signal.SIGKILL)
@@ -29,3 +33,4 @@ def test_the_backup_commands_work_as_documented(tmp_path: Path) -> None:
         operator.serve_securely("n1", "10.0.0.1:7001", "certs")
         operator.follow("All data are lost")
         operator.follow("All data are lost")
+        assert application.state() == saved

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.docs.application import Application
 from tests.docs.console import Operator
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
@@ -22,9 +23,20 @@ def test_a_mistake_is_undone_as_documented(tmp_path: Path) -> None:
             "export KVSTORE_ENDPOINTS=10.0.0.1:7001 KVSTORE_TLS_CA=certs/ca.pem"
             " KVSTORE_TOKEN_FILE=ada.token && kvstore put greeting hello"
         )
+        inside, outside = (Application(operator, "10.0.0.1:7001", "certs", p) for p in ("a/", "b/"))
+        inside.work("early")
+        early = inside.state()
         try:
             operator.follow("Back up continuously")
             operator.follow("Undo a mistake")
+
+            inside.work("mistake")
+            outside.work("later")
+            mistaken, later = inside.state(), outside.state()
+            operator.type("kvstore backup mistake.backup")
+            for backup, state in (('archive --at "$before"', early), ("mistake.backup", mistaken)):
+                operator.type(f"kvstore restore {backup} --prefix a/ --replace --yes")
+                assert (inside.state(), outside.state()) == (state, later)
         finally:
             with suppress(FileNotFoundError, ProcessLookupError):
                 os.kill(int((tmp_path / "backup.pid").read_text()), signal.SIGKILL)

@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.docs.application import Application
 from tests.docs.console import Operator
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
@@ -29,6 +30,9 @@ def test_the_commands_recover_from_a_lost_majority_and_from_a_rollback(tmp_path:
         operator.type("until kvstore scrub; do sleep 0.2; done")  # n1 has all partitions
         operator.stop("n3", signal.SIGKILL)
         operator.type("kvstore put greeting hello")  # which therefore reaches n1
+        application = Application(operator, "10.0.0.1:7001")
+        application.work("kept")
+        kept = application.state()
         operator.stop("n2", signal.SIGKILL)
         operator.type("until kvstore status | grep 'majority is missing'; do sleep 0.2; done")
         for _block in range(4):
@@ -40,6 +44,7 @@ def test_the_commands_recover_from_a_lost_majority_and_from_a_rollback(tmp_path:
         for node in nodes:
             shutil.copytree(tmp_path / node, tmp_path / "copies" / node)
             operator.restart(node)
+        application.work("lost")
         lost_revision = int(operator.type("kvstore put greeting lost").split()[-1])
         for node in nodes:
             operator.stop(node, signal.SIGKILL)
@@ -51,4 +56,5 @@ def test_the_commands_recover_from_a_lost_majority_and_from_a_rollback(tmp_path:
 
         assert operator.type("kvstore get greeting").strip() == "hello"
         assert int(operator.type("kvstore put greeting again").split()[-1]) > lost_revision
+        assert application.state() == kept
         assert not {LOST, ROLLED_BACK} & operator.unread.keys()

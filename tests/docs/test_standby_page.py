@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import os
 import signal
 from contextlib import closing, suppress
@@ -9,6 +10,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.docs.application import Application
 from tests.docs.console import Operator
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(900)]
@@ -19,6 +21,21 @@ def follow_runbook(operator: Operator, heading: str) -> None:
         operator.follow(heading)
 
 
+def list_lost_writes(operator: Operator, expected: set[tuple[str, str]]) -> None:
+    """Follows that runbook, and checks the listed changes of logins."""
+    operator.follow("List the lost writes")
+    count = "$(grep -c login/ lost.jsonl)"
+    try:
+        operator.type(
+            f"until [[ {count} -ge {len(expected)} || -s watch.log ]]; do sleep 0.2; done"
+        )
+    finally:
+        operator.type("cat watch.log && kill $(cat watch.pid)")
+    lines = (operator.folder / "lost.jsonl").read_text().splitlines()
+    rows = [json.loads(line) for line in lines if "login/" in line]
+    assert {(row["kind"], row["key"]) for row in rows} == expected
+
+
 def test_the_runbooks_work_as_documented(tmp_path: Path) -> None:
     with closing(Operator("operate/standby.md", tmp_path)) as operator:
         operator.serve_securely("n1", "10.0.0.1:7001", "main")
@@ -26,27 +43,59 @@ def test_the_runbooks_work_as_documented(tmp_path: Path) -> None:
         operator.add_admin("n1", "10.0.0.1:7001", "main")
         operator.follow("Set it up")
         operator.type("kvstore put greeting hello $main && kvstore put other key $main")
+        main = Application(operator, "10.0.0.1:7001", "main")
+        standby = Application(operator, "10.0.1.1:7001", "standby")
+        main.work("mirrored")
         try:
             follow_runbook(operator, "Set it up")
             assert "is a standby of" in operator.type("kvstore put a b $standby", exit_code=5)
             follow_runbook(operator, "Rehearse")
 
-            operator.type("kill -9 $(cat mirror.pid) && kvstore put unmirrored write $main")
+            operator.type("kill -9 $(cat mirror.pid)")
+            main.work("lost")
             operator.stop("n1", signal.SIGKILL)
             follow_runbook(operator, "The site is lost")
+            standby.work("promoted")
+            acknowledged = standby.state()
             operator.restart("n1")
+            list_lost_writes(
+                operator,
+                {("delete", "login/by/mirrored"), ("put", "login/by/lost"), ("put", "login/last")},
+            )
             follow_runbook(operator, "Fail back")
+            assert main.state() == standby.state() == acknowledged
 
             operator.serve_securely("n3", "10.0.2.1:7001", "new", 4)
             follow_runbook(operator, "A planned move")
-            assert operator.type("kvstore scan $new").splitlines() == [
-                "greeting\thello again",
-                "moved\tyes",
-                "other\tkey",
-                "rehearsal\tpassed",
-                "unmirrored\twrite",
-            ]
+            assert Application(operator, "10.0.2.1:7001", "new").state() == acknowledged
+            assert standby.state() == acknowledged
+            for key, value in (("greeting", "hello again"), ("rehearsal", "passed")):
+                assert operator.type(f"kvstore get {key} $new").strip() == value
             assert not operator.unread
+        finally:
+            with suppress(FileNotFoundError, ProcessLookupError):
+                os.kill(int((tmp_path / "mirror.pid").read_text()), signal.SIGKILL)
+
+
+def test_a_failback_keeps_the_writes_of_programs_that_failed_over_early(tmp_path: Path) -> None:
+    with closing(Operator("operate/standby.md", tmp_path)) as operator:
+        operator.serve_securely("n1", "10.0.0.1:7001", "main")
+        operator.serve_securely("n2", "10.0.1.1:7001", "standby")
+        operator.add_admin("n1", "10.0.0.1:7001", "main")
+        main = Application(operator, "10.0.0.1:7001", "main")
+        standby = Application(operator, "10.0.1.1:7001", "standby")
+        main.work("mirrored")
+        steps = operator.unread["Set it up"]
+        steps[-1] = steps[-1].replace(" --read-only", "")
+        try:
+            follow_runbook(operator, "Set it up")
+            standby.work("stray")
+            acknowledged = standby.state()
+            operator.type("until grep 'Fail back' mirror.log; do sleep 0.2; done")
+            main.work("lost")
+            assert "differs from it" in operator.type("kvstore promote $standby")
+            follow_runbook(operator, "Fail back")
+            assert main.state() == standby.state() == acknowledged
         finally:
             with suppress(FileNotFoundError, ProcessLookupError):
                 os.kill(int((tmp_path / "mirror.pid").read_text()), signal.SIGKILL)

@@ -17,7 +17,9 @@ from kvstore.cli.service import abort_on_sigterm
 from kvstore.cli.standby.overwrite import confirm_overwrite
 from kvstore.client import AsyncClient
 from kvstore.client.admin.read_only import ReadOnlyPrefix, read_only_prefixes
+from kvstore.codec.scan import prefix_end
 from kvstore.codec.text import to_shell_word
+from kvstore.codec.tokens import WatchCursor, encode_watch_cursor
 from kvstore.errors import InvalidArgument, PermissionDenied
 from kvstore.mirror.mirror import Mirror
 from kvstore.mirror.ownership import Role
@@ -46,15 +48,14 @@ async def run_promote(client: AsyncClient, options: Options, args: Namespace) ->
     with abort_on_sigterm():
         if others and await overrule(client, prefix, warn_once):
             with reporting_applied_write():
-                options.show(
-                    {"source": None, "complete_until": None}, "the keys are writable again"
-                )
+                result = {"source": None, "complete_until": None}
+                options.show(result, "the keys are writable again", {"cursor": None})
             return ExitCode.DONE
         refuse = not args.accept_old_fences
         state = await promote(
             client, prefix, warn_once, force=args.force, refuse_older_tokens=refuse
         )
-    _show_promotion(state, options)
+    _show_promotion(state, prefix, options)
     return ExitCode.DONE
 
 
@@ -70,8 +71,11 @@ async def _describe_other_prefixes(
     return "the cluster is no standby, or was promoted already: check --endpoints"
 
 
-def _show_promotion(state: MirrorState, options: Options) -> None:
-    until = None
+def _show_promotion(state: MirrorState, prefix: bytes, options: Options) -> None:
+    until = cursor = None
+    if state.mark:
+        mark = WatchCursor(state.source, prefix, prefix_end(prefix), revisions=state.mark)
+        cursor = encode_watch_cursor(mark)
     line = f"promoted: the cluster has an incomplete copy of cluster {state.source}"
     if state.mark is not None and state.strays:
         line = (
@@ -83,7 +87,10 @@ def _show_promotion(state: MirrorState, options: Options) -> None:
         until = utc_time(state.complete_ms)
         line = f"promoted: the cluster has every write of cluster {state.source} before {until}"
     with reporting_applied_write():
-        options.show({"source": state.source, "complete_until": until}, line)
+        options.show({"source": state.source, "complete_until": until}, line, {"cursor": cursor})
+        if cursor is not None:
+            sys.stdout.flush()
+            print_message(f"to list the source's later writes: kvstore watch --cursor {cursor}")
 
 
 async def run_switchover(
