@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+from argparse import Namespace
 from collections.abc import Callable
 from contextlib import closing, suppress
 from functools import partial
 from itertools import count
 from random import Random
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -24,6 +26,7 @@ from kvstore import (
 )
 from kvstore.bulk import writer
 from kvstore.bulk.rows import STATE_KEY_SUFFIX
+from kvstore.cli.standby.switch_jobs import run_promote
 from kvstore.mirror import mirror as mirror_module
 from kvstore.mirror import stored_increment, updates
 from kvstore.mirror.mirror import Mirror
@@ -303,3 +306,27 @@ def test_source_and_mirror_die_together_at_a_random_moment(
         assert found.items() <= wanted.items()
         assert wanted.keys() - found.keys() <= load.keys_with_ttl(mark)
         assert sites.run(b.put("lock", "holder")) > max(each.revision for each in load.changes)
+
+
+@pytest.mark.parametrize("prefix", [b"", b"app/", b"{app}/"])
+def test_the_cursor_of_a_promotion_lists_the_lost_writes_after_a_long_outage(prefix: bytes) -> None:
+    async def lost(cursor: str) -> set[tuple[bytes, bytes | None]]:
+        found: set[tuple[bytes, bytes | None]] = set()
+        async with sites.kv.a.watch(cursor=cursor) as changes:
+            while some := await changes.take(100, wait_s=5):
+                found.update((each.key, each.value) for each in some)
+        return found
+
+    with two_sites(a={"history_s": 60}) as sites:
+        sites.run(sites.kv.a.put_many(numbered(20, prefix=prefix)))
+        sites.mirror_once(prefix)
+        sites.run(sites.kv.a.put(prefix + b"0001", b"lost", ttl=3600))
+        sites.run(sites.kv.a.delete(prefix + b"0002"))
+        crash(sites.a)
+        options, args = Mock(), Namespace(prefix=prefix, force=False, accept_old_fences=False)
+        sites.run(run_promote(sites.kv.b, options, args))
+        sites.wait(200)
+        start(sites.a)
+        sites.wait(20)
+        listed = sites.run(lost(options.show.call_args.args[2]["cursor"]))
+        assert listed == {(prefix + b"0001", b"lost"), (prefix + b"0002", None)}
