@@ -35,8 +35,6 @@ _MAY_BE_HALF_RESTORED: Final = "the keys may be half restored"
 _HAS_MOVED: Final = (
     "a switchover had moved the source's keys, and this cluster lacks the writes since"
 )
-_SPARED_MAX: Final = 100_000
-"""How many keys with stray writes a promotion keeps out of the last increment."""
 
 
 async def overrule(client: AsyncClient, prefix: bytes, warn: Warn) -> bool:
@@ -142,7 +140,6 @@ async def _find_strays(target: MirrorTarget, warn: Warn) -> set[bytes]:
     state, keys = target.state, set[bytes]()
     if state.checked is None:
         return keys
-    keys_max = _SPARED_MAX if state.has_whole_increment else STRAYS_NAMED
     with closing(StrayChanges(target, StoredIncrement(target), lambda _message: None)) as changes:
         try:
             await changes.start(state.checked)
@@ -153,7 +150,7 @@ async def _find_strays(target: MirrorTarget, warn: Warn) -> set[bytes]:
             async with aclosing(changes.find()) as found:
                 async for key, _record in found:
                     keys.add(key)
-                    if len(keys) == keys_max:
+                    if len(keys) == STRAYS_NAMED and not state.has_whole_increment:
                         break
         if changes.has_gap and not (keys or state.strays or state.is_protected):
             warn("the history no longer shows whether other clients have deleted keys here")
