@@ -30,6 +30,7 @@ BENCHMARKS: Final = {
     "redis-collections": ("redis_collections", "Redis collections with a million members"),
     "redis-import": ("redis.importing", "an import from Redis, compared with one from a file"),
     "redis-large": ("redis.large", "Redis commands of 100,000 keys, and the garbage of hashes"),
+    "redis-pipelines": ("redis.pipelines", "the Redis gateway's CPU time beside another release"),
     "restart": ("restart", "a restart after a crash, with many small entries in the log"),
     "scaling": ("scaling", "the cost of many partitions, many keys and large values"),
     "scraping": ("monitoring.scraping", "the duration of a scrape of metrics"),

@@ -17,10 +17,12 @@ _READY_S: Final = 60.0
 
 
 @contextmanager
-def gateways(endpoints: str, count: int, *flags: str) -> Iterator[list[str]]:
-    """Yields the addresses of `count` gateways."""
+def gateways(
+    endpoints: str, count: int, *flags: str, python: str = sys.executable
+) -> Iterator[list[str]]:
+    """Yields the addresses of `count` gateways of the kvstore that `python` has installed."""
     ports = free_ports(HOST, count)
-    command = [sys.executable, "-m", "kvstore", "redis", f"--endpoints={endpoints}", *flags]
+    command = [python, "-P", "-m", "kvstore", "redis", f"--endpoints={endpoints}", *flags]
     with _running([[*command, f"--listen={HOST}:{port}"] for port in ports]):
         for port in ports:
             _wait_for(port, b"role:master")
