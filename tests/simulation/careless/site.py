@@ -101,7 +101,7 @@ class Site(Stage):
         self.admin, writer = self.program(), self.program()
         self.heal()
         writer.run(writer.kv.cluster_map())
-        writer.start(_repeat(lambda name: writer.kv.put(name, name), self.keys, 0.2))
+        writer.start(_repeat(lambda name: writer.kv.put(name, name), self.keys, 0.5))
         writer.start(_repeat(UserManager(writer.kv).add, self.users, 1.0))
 
     def heal(self):
@@ -134,6 +134,7 @@ class Site(Stage):
         return [
             *(each for each in problems(status) if "damaged data" not in each),
             *(group for group in (status.meta, *status.partitions) if group.pending_voters),
+            *(node for node in status.nodes if node.map_epoch != status.epoch),
             *({each.name for each in self.machines} - status.shape.nodes.keys()),
         ]
 

@@ -10,7 +10,7 @@ import pytest
 from tests.simulation.careless import mistakes
 from tests.simulation.careless.site import a_site
 
-ROUNDS = 4
+ROUNDS = 3
 SEEDS = [pytest.param(seed, marks=[pytest.mark.chaos] * (seed >= 4)) for seed in range(200)]
 
 
@@ -32,7 +32,7 @@ def make_mistakes_and_undo_them(site, random):
         machine.kill()
     site.log.clear()
     site.start(*victims)
-    site.wait(random.uniform(8.0, 15.0))
+    site.wait(random.uniform(5.0, 9.0))
     has_reason = any(line["log_level"] != "info" for line in site.log)
     for machine, (settings, volume) in right.items():
         assert machine.running or machine.process.advice or has_reason

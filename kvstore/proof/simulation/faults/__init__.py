@@ -87,6 +87,7 @@ PROFILES: Final = {
             (*_BASIC_KINDS, *_kinds_of("moves"), "configure"),
             noisy_network=True,
             drifting_clocks=True,
+            required_kinds=("configure",),
             guests=GuestWorkloads.MIXED,
             upgrade_share=0.0,
         ),
