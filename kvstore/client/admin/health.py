@@ -10,7 +10,7 @@ from statistics import mode
 from typing import TYPE_CHECKING, Final
 
 from kvstore.client.admin.security import security_of
-from kvstore.cluster.errors import FROZEN_ADVICE, NO_INODES, RECOVERED_TWICE
+from kvstore.cluster.errors import FOREIGN_DATA, FROZEN_ADVICE, NO_INODES, RECOVERED_TWICE
 from kvstore.cluster.ids import NodeId
 from kvstore.codec.text import prefix_option, to_cell
 
@@ -84,6 +84,10 @@ def _summarize_recovery(status: ClusterStatus) -> HealthSummary | None:
         advice = f"{status.split[0].upper()}{status.split[1:]}."
         state = "was recovered twice" if RECOVERED_TWICE in status.split else "has split"
         return HealthSummary(Severity.TROUBLE, f"The cluster {state}", (advice,))
+    for node in status.nodes:
+        if node.problem and FOREIGN_DATA in node.problem:
+            more = (f"T{node.problem[1:]}.", "Until then, new clients may use the wrong cluster.")
+            return HealthSummary(Severity.TROUBLE, f"{node.node_id} {FOREIGN_DATA}", more)
     if frozen := status.frozen_nodes:
         sentence = f"{_format_names(frozen)} {'is' if len(frozen) == 1 else 'are'} frozen"
         advice = f"They wait for `kvstore recover` to finish: {FROZEN_ADVICE}."

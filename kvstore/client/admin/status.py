@@ -15,6 +15,7 @@ from kvstore.client.transport.channel import GET_MAP, STATUS
 from kvstore.client.transport.connection import ConnectionPool
 from kvstore.client.transport.retry import classify_error
 from kvstore.cluster.errors import (
+    FOREIGN_DATA,
     FOUNDED_BY_MISTAKE,
     FROZEN,
     LOST_NODES_SERVE,
@@ -543,7 +544,10 @@ async def _fetch_node_status(
     except CallFailed as error:
         return classify_error(error).detail
     if response.cluster_id not in ("", cluster_id):
-        return f"the node at {node.address} has the data of another cluster, {response.cluster_id}"
+        return (
+            f"the node at {node.address} {FOREIGN_DATA}, {response.cluster_id}. Keep those data,"
+            f" and start {node.node_id} on its own directory, or on an empty one with --rejoin"
+        )
     if response.replica_id != node.replica:
         return f"the node at {node.address} is replica {response.replica_id}, not {node.replica}"
     return response

@@ -105,13 +105,15 @@ class Site(Stage):
         writer.start(_repeat(UserManager(writer.kv).add, self.users, 1.0))
 
     def heal(self):
-        """Follows the advice of nodes that exit, until all nodes serve and have caught up."""
+        """Follows the advice of exits and of the status, until all nodes have caught up."""
         end_s = self.cluster.now_s + HEALS_WITHIN_S
         while wrong := self.admin.run(self._problems()):
             assert self.cluster.now_s < end_s, (wrong, self.log[-10:])
             for machine in self.machines:
                 if machine.process.advice:
                     self._follow(machine.process.advice, machine)
+                elif f"start {machine.name} on its own directory, or on an empty" in str(wrong):
+                    self._follow("Move them away, and start with --rejoin", machine)
             self.wait(1.0)
 
     def _follow(self, advice, machine):
