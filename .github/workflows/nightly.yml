@@ -18,6 +18,7 @@ jobs:
           - compiled
           - mutants
           - chaos
+          - chaos-operator
           - chaos-proxies
           - chaos-redis
           - chaos-docker
