@@ -13,7 +13,7 @@ from typing import Final, Protocol
 import structlog
 
 from kvstore.cluster.errors import ProposalRefused
-from kvstore.cluster.ids import META_GROUP, GroupId, MemberId, ReplicaId
+from kvstore.cluster.ids import META_GROUP, GroupId, MemberId, ReplicaId, replica_of
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.cluster.partition.planner import Plan, plan
 from kvstore.cluster.partition.planner_state import (
@@ -27,6 +27,7 @@ from kvstore.control.leader_balancer import applied_map
 from kvstore.control.membership import reachable_lags
 from kvstore.replica.host import Host
 from kvstore.replica.replica import Replica
+from kvstore.replica.space import Space
 
 _BUSY_PAUSE_S: Final = 1.0
 _WAITING_PAUSE_S: Final = 5.0
@@ -136,6 +137,12 @@ class Rebalancer:
 
 
 def ready_members(host: Host, replica: Replica) -> set[MemberId]:
-    """Returns the reachable, caught-up members of the group that `replica` leads."""
+    """Returns the members of the group that `replica` leads which are reachable, have caught up,
+    and can store further entries."""
     lag_max = host.config.promotion_lag_max
-    return {member for member, lag in reachable_lags(host, replica).items() if lag <= lag_max}
+    ready = {
+        member
+        for member, lag in reachable_lags(host, replica).items()
+        if lag <= lag_max and host.contacts.accepts_entries(replica_of(member))
+    }
+    return ready - {replica.me} if host.space.space is Space.NONE else ready

@@ -49,8 +49,13 @@ async def join_cluster(
 async def _check_same_cluster(
     settings: NodeSettings, directory: DataDirectory, open_channel: OpenChannel
 ) -> None:
-    """Raises ConfigurationError if a node in the settings belongs to a different cluster."""
-    addresses = settings.other_addresses
+    """Raises ConfigurationError if a node in the settings belongs to a different cluster.
+
+    Nodes of this node's own cluster are exempt: such a node has itself started on the wrong data,
+    and must not keep a healthy majority from starting.
+    """
+    own = {*(directory.members or {}).values(), *directory.peers}
+    addresses = [address for address in settings.other_addresses if address not in own]
     responses = await try_call_nodes(open_channel, addresses, GET_MAP, pb.GetMapRequest())
     for address, response in zip(addresses, responses, strict=True):
         if response is not None and response.map.cluster_id != directory.cluster_id:

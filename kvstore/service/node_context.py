@@ -47,7 +47,9 @@ class NodeContext:
     is_disk_stuck: Callable[[], bool] = bool
     """Returns whether a write to the commit log hangs."""
     is_founded_by_mistake: Callable[[], bool] = lambda: False
-    """Returns whether an initial node of this cluster belongs to another."""
+    """Returns whether this cluster came from an attempt to grow another one."""
+    unknown_initial_nodes: Callable[[], Sequence[str]] = tuple
+    """Returns the names in this node's `initial_nodes` that its cluster lacks."""
     machine: str = ""
     """An id that all nodes of this machine share; empty if unknown."""
     zone: str | None = None

@@ -106,9 +106,16 @@ async def test_a_data_directory_of_another_cluster_is_refused() -> None:
     await node.start()
     node.cluster_id = "another"
     with pytest.raises(
-        ConfigurationError, match="belongs to cluster the cluster, and a:1 to cluster another"
+        ConfigurationError, match="belongs to cluster the cluster, and b:1 to cluster another"
     ):
         await node.start()
+
+
+async def test_a_member_on_other_data_does_not_keep_a_joined_node_from_starting() -> None:
+    node = JoinScenario(join="a:1")
+    await node.start()
+    node.cluster_id = "another"
+    assert (await node.start()).me == 4
 
 
 async def test_a_founder_that_starts_with_join_keeps_its_replica_id() -> None:

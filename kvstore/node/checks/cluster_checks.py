@@ -195,7 +195,7 @@ def has_cluster(settings: NodeSettings, files: FileSystem) -> bool:
 
 async def check_no_other_cluster(settings: NodeSettings, open_channel: OpenChannel) -> None:
     """Raises ConfigurationError if another initial node belongs to a cluster that does not list
-    this new node.
+    this new node, or that is still waiting for its initial nodes and has other ones.
 
     Otherwise, if the settings named one old node and two new ones, the new ones would be a majority
     and would found a second cluster. Clients that know all three nodes would then write to either
@@ -212,4 +212,10 @@ async def check_no_other_cluster(settings: NodeSettings, open_channel: OpenChann
                 f" {settings.node_id} (it"
                 f" has {', '.join(known)}): to join it, start this node with"
                 f" --join {settings.initial_nodes[name]} in place of --initial-nodes"
+            )
+        if response and known and not response.map.level and {*known} != {*settings.initial_nodes}:
+            first = ",".join(f"{node.node_id}={node.address}" for node in response.map.nodes)
+            raise ConfigurationError(
+                f"the cluster of {name} was founded with another list, and waits for this node:"
+                f" start it with --initial-nodes {first}"
             )

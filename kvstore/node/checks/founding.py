@@ -14,7 +14,7 @@ import structlog
 
 from kvstore.client.transport.channel import STATUS, OpenChannel, try_call_nodes
 from kvstore.cluster.errors import FOUNDED_BY_MISTAKE, STARTING
-from kvstore.cluster.ids import META_GROUP
+from kvstore.cluster.ids import META_GROUP, NodeId
 from kvstore.cluster.partition.map import ClusterMap, NodeInfo
 from kvstore.errors import ConfigurationError
 from kvstore.generated.kvstore.v1 import admin_pb2
@@ -36,9 +36,10 @@ class FoundingCheck:
         self._open_channel = open_channel
         self._interval_ticks = max(1, _INTERVAL_MS // settings.tick_ms)
         self._task: asyncio.Task[None] | None = None
-        self._stranger: NodeInfo | None = None
-        """An initial node that has responded from another cluster. It is remembered until it takes
-        part, so that clients do not come here while it restarts."""
+        self.older_node: NodeInfo | None = None
+        """An initial node from another cluster that lists this node too, and so was meant to grow.
+        It is remembered until it takes part, so that clients do not come here while it restarts.
+        A node with another list may itself be the mistake, and counts only while it responds."""
         self.refusal = STARTING if host.meta.map and host.meta.map.unstarted_nodes else ""
         """Why this node refuses calls on keys; empty if it serves them."""
 
@@ -57,7 +58,12 @@ class FoundingCheck:
 
     def warnings(self) -> list[str]:
         """Returns the warning for the node's status, if its cluster was founded by mistake."""
-        return [self.refusal] if self._stranger else []
+        return [self.refusal] if self.refusal.startswith(FOUNDED_BY_MISTAKE) else []
+
+    def unknown_initial_nodes(self) -> list[str]:
+        """Returns the names in this node's `initial_nodes` that its cluster lacks."""
+        own = self._host.meta.map
+        return [name for name in self._settings.initial_nodes if own and not own.node(NodeId(name))]
 
     def close(self) -> None:
         """Cancels the check in progress."""
@@ -73,17 +79,20 @@ class FoundingCheck:
 
     async def _check(self, own: ClusterMap) -> None:
         nodes = own.unstarted_nodes
-        if self._stranger in nodes:
+        if self.older_node in nodes:
             return
         addresses, request = [node.address for node in nodes], admin_pb2.StatusRequest()
         responses = await try_call_nodes(self._open_channel, addresses, STATUS, request)
-        self._stranger, self.refusal = None, ""
+        logged, self.older_node, self.refusal = self.refusal, None, ""
         for node, status in zip(nodes, responses, strict=True):
             if status is None or status.node_id != node.node_id:
                 continue
             if status.cluster_id not in ("", own.cluster_id):
-                self._stranger, self.refusal = node, _describe(own, node, status.cluster_id)
-                _log.critical("the node refuses clients", reason=self.refusal)
+                if self._settings.node_id in status.unknown_initial_nodes:
+                    self.older_node = node
+                self.refusal = _describe(own, node, status.cluster_id)
+                if self.refusal != logged:
+                    _log.critical("the node refuses clients", reason=self.refusal)
                 return
 
 
@@ -91,7 +100,7 @@ def _describe(own: ClusterMap, stranger: NodeInfo, cluster_id: str) -> str:
     name, address = stranger.node_id, stranger.address
     names = ", ".join(node.node_id for node in own.nodes if node.incarnation)
     return (
-        f"{FOUNDED_BY_MISTAKE}: its initial node {name} at {address} belongs to cluster"
+        f"{FOUNDED_BY_MISTAKE}: the initial node {name} at {address} belongs to cluster"
         f" {cluster_id}. To keep the data of {name}, back up {names} through their own endpoints,"
         f" stop them, and start them with empty directories and --join {address}. To keep the"
         f" data of {names} instead, start {name} with an empty directory and their --initial-nodes"

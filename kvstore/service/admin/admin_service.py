@@ -132,6 +132,7 @@ class AdminService:
             data_bytes=self._data_bytes(),
             shape=self._shape(),
             warnings=this_node.warnings(),
+            unknown_initial_nodes=this_node.unknown_initial_nodes(),
             machine=this_node.machine,
             zone=this_node.zone,
             weight=this_node.weight,

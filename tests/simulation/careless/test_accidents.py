@@ -74,6 +74,15 @@ def test_a_late_initial_node_takes_part_although_the_others_now_use_join():
         assert meta_voters(late) == {1, 2, 3}
 
 
+def test_a_late_initial_node_with_another_list_is_told_the_right_one():
+    with a_site() as site:
+        first, second, late = site.machines
+        edit(late, initial_nodes=list_of(first, late))
+        site.start(late, first, second)
+        site.until(lambda: late.process.advice)
+        assert late.process.advice.endswith("--initial-nodes n1=n1:7001,n2=n2:7001,n3=n3:7001")
+
+
 async def take_snapshot(kv):
     async with kv.snapshot():
         pass
@@ -112,7 +121,13 @@ def test_a_cluster_founded_by_mistake_refuses_keys_until_the_stranger_takes_part
         edit(stranger, initial_nodes=list_of(stranger))
         stranger.start()
         site.wait(4.0)
-        assert "founded by mistake: its initial node n1" in complaints(program)
+        assert "founded by mistake: the initial node n1" in complaints(program)
+        site.stop(stranger)
+        assert program.run(program.kv.get(key_in(0))), "n1 may have been the mistake"
+
+        edit(stranger, initial_nodes=list_of(*site.machines))
+        stranger.start()
+        site.wait(4.0)
         both = site.program()
         assert "two clusters" in both.run(both.kv.status()).split
 
@@ -127,7 +142,6 @@ def test_a_cluster_founded_by_mistake_refuses_keys_until_the_stranger_takes_part
         with simulated_backups(site.cluster, [backup]):
             assert "kept" in repr(backup.run(back_up(backup.kv)))
 
-        edit(stranger, initial_nodes=list_of(*site.machines))
         run_under_load(site)
         assert program.run(program.kv.get(key_in(0))) == b"kept"
 

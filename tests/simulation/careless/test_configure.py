@@ -32,6 +32,17 @@ def test_lowering_to_one_replica_keeps_none_on_a_node_that_is_down(down):
         site.assert_nothing_is_lost()
 
 
+def test_lowering_keeps_no_replica_on_an_idle_node_that_cannot_store_entries():
+    with a_site() as site:
+        site.start()
+        site.admin = site.program()
+        site.heal()
+        site.machines[0].files.remove_folder("/data")
+        site.wait(5.0)
+        change_replicas(site, 1)
+        assert not site.cluster.map.partitions_of(1)
+
+
 def test_lowering_keeps_a_replica_in_each_zone():
     with a_site(nodes=5, replicas=5) as site:
         for machine, zone in zip(site.machines, "abccc", strict=True):
