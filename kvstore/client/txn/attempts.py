@@ -170,7 +170,9 @@ class TxnAttempts(Generic[V]):
             raise TransactionConflict(f"{last}. {_OUTSIDE}", last.key) from None
 
     def _give_up_if_crowded_out(self, cause: Exception | None = None) -> None:
-        if self._retries.is_crowded_out(self._deadline.end_s):
+        # If a request had enough time and still failed, the cause is an outage.
+        request_s = self._deadline.requested_s if cause else asyncio.get_running_loop().time()
+        if self._retries.is_crowded_out(request_s, self._deadline.end_s):
             raise TransactionConflict(
                 f"none of {self._retries.attempts} attempts committed in time: contention for its"
                 f" keys took most of the transaction's timeout; nothing was applied. {_OUTSIDE}",

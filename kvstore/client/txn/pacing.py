@@ -35,13 +35,15 @@ class TxnDeadline:
     transaction, and then also limits each request, so that a dead cluster is noticed as early.
     """
 
-    __slots__ = ("_allowance_s", "_default_s", "end_s")
+    __slots__ = ("_allowance_s", "_default_s", "end_s", "requested_s")
 
     def __init__(self, timeout_s: float | None, default_s: float) -> None:
         self._default_s = default_s if timeout_s is None else None
         self._allowance_s = 0.0
         self.end_s = 0.0
         """When the transaction must end, on the event loop's clock. Set by each attempt."""
+        self.requested_s = 0.0
+        """When the transaction sent its latest request."""
 
     @property
     def is_fixed(self) -> bool:
@@ -57,6 +59,7 @@ class TxnDeadline:
 
     def of_request(self, loop: asyncio.AbstractEventLoop) -> float:
         """Returns the deadline of a request that the transaction sends now."""
+        self.requested_s = loop.time()
         if self._default_s is None or not self._allowance_s:
             return self.end_s
         return min(self.end_s, loop.time() + self._default_s)

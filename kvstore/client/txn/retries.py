@@ -54,11 +54,10 @@ class TxnRetries:
     def _working_since_s(self) -> float:
         return max(self._began_s, self.turn.waited_until_s)
 
-    def is_crowded_out(self, deadline_s: float) -> bool:
-        """Returns whether the deadline is at hand, and contention has taken most of the timeout."""
-        left_s = deadline_s - asyncio.get_running_loop().time()
+    def is_crowded_out(self, request_s: float, deadline_s: float) -> bool:
+        """Returns whether contention has left too little time for a request at `request_s`."""
         has_begun_late = deadline_s - self._working_since_s < self._timeout_s / 2
-        return has_begun_late and left_s < self.turn.spare_s
+        return has_begun_late and deadline_s - request_s < self.turn.spare_s
 
     async def back_off(self, conflict: TransactionConflict, deadline_s: float) -> None:
         """Backs off before the next attempt, if the conflict was with another client.

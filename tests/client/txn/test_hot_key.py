@@ -64,3 +64,24 @@ def test_an_outage_is_not_called_a_conflict():
             await kv.run(lambda txn: txn.get("key"))
 
     world.check(test)
+
+
+@pytest.mark.parametrize("timeout_s", [0.5, 2, 5])
+def test_calls_that_queue_for_a_key_during_an_outage_report_the_outage(timeout_s):
+    world, calls_before = ThinWorld(), 20
+
+    async def slowly(old):
+        await asyncio.sleep(0.15)
+        return (old or b"") + b"x"
+
+    async def test(kv):
+        async def request(number):
+            await asyncio.sleep(number / 10)
+            if number == calls_before:
+                world.paused.update(world.cluster.nodes)
+            await kv.update("key", slowly, timeout_s=timeout_s)
+
+        errors = await asyncio.gather(*map(request, range(100)), return_exceptions=True)
+        assert all(isinstance(each, Unavailable) for each in errors[calls_before:])
+
+    world.check(test)
