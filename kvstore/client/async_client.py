@@ -19,7 +19,7 @@ from kvstore.client.txn.attempts import run_until_committed
 from kvstore.client.txn.compare import transact_across_partitions
 from kvstore.client.txn.single_key import check_update, put_if_exists, store_update
 from kvstore.client.txn.transaction import AsyncTransaction
-from kvstore.client.values import ByKey, Codec, V, key_bytes
+from kvstore.client.values import ByKey, Codec, V
 from kvstore.codec.change import Fence
 from kvstore.codec.command import OperationKind
 from kvstore.codec.limits import Limits
@@ -480,8 +480,6 @@ class AsyncClient(AsyncAdmin[V], AsyncLocks[V], AsyncWatches[V]):
         the writes, and at which log index.
         """
         self._usage.writes("put_many", items)
-        if isinstance(items, ByKey):  # after `items["key"] = new`, a result has both forms of a key
-            items = {key_bytes(key): value for key, value in items.items()}
         if self._codec is not None and isinstance(items, Mapping):
             items = {key: self._encode_value("value", value) for key, value in items.items()}  # type: ignore[assignment]
         fence = checked_fence(fence)

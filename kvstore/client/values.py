@@ -5,7 +5,8 @@ from __future__ import annotations
 import json
 from collections.abc import Callable, Iterator, KeysView, Mapping
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, Any, ClassVar, Generic, TypeVar, overload
+from functools import cached_property
+from typing import TYPE_CHECKING, Any, ClassVar, Generic, Self, TypeVar, cast, overload
 
 from kvstore.client.interrupts import is_interrupt
 from kvstore.codec.byteslist import CodecError
@@ -102,14 +103,20 @@ Codec.JSON = Codec(_as_json, json.loads)
 
 
 class ByKey(dict[bytes, T]):
-    """A dict whose lookups also find a bytes key by its str form. It stores keys as given."""
+    """A dict with bytes keys, which its methods and operators also find by their str form.
 
-    __slots__ = ()
+    Assigning to the str form and then deleting the bytes form renames a key.
+    """
+
+    @cached_property
+    def _assigned(self) -> dict[object, str]:
+        """The str forms that were assigned to, by their bytes keys."""
+        return {}
 
     def _stored(self, key: Any) -> Any:
-        """Returns the bytes form of `key` if only that is present, and otherwise `key`."""
-        has = super().__contains__
-        return key_bytes(key) if not has(key) and has(key_bytes(key)) else key
+        """Returns the bytes form of a str `key` if that is present, and otherwise `key`."""
+        is_present = isinstance(key, str) and super().__contains__(key_bytes(key))
+        return key_bytes(key) if is_present else key
 
     if TYPE_CHECKING:
 
@@ -133,8 +140,14 @@ class ByKey(dict[bytes, T]):
     def __contains__(self, key: object) -> bool:
         return super().__contains__(self._stored(key))
 
+    def __setitem__(self, key: bytes | str, value: T) -> None:
+        stored = self._stored(key)
+        if isinstance(key, str) and stored is not key:
+            self._assigned[stored] = key
+        super().__setitem__(stored, value)
+
     def __delitem__(self, key: bytes | str) -> None:
-        super().__delitem__(self._stored(key))
+        self.pop(key)
 
     @overload
     def pop(self, key: bytes | str, /) -> T: ...
@@ -142,21 +155,36 @@ class ByKey(dict[bytes, T]):
     def pop(self, key: bytes | str, default: D, /) -> T | D: ...
     def pop(self, key: object, *default: object) -> object:
         """Removes `key`, given as bytes or str, and returns its value or `default`."""
-        return super().pop(self._stored(key), *default)
+        stored = self._stored(key)
+        name = self._assigned.pop(stored, None)
+        if name is not None and isinstance(key, bytes) and key in self:
+            super().__setitem__(cast("bytes", name), self[stored])
+        return super().pop(stored, *default)
 
     def setdefault(self, key: bytes | str, default: Any = None, /) -> T:
         """Returns the value for `key`, given as bytes or str; stores `default` if there is none."""
         return super().setdefault(self._stored(key), default)
 
+    def update(self, other: Any = (), /, **named: T) -> None:
+        """Stores the given values. A str key replaces the value of its bytes form."""
+        for key, value in dict(other, **named).items():
+            self[key] = value
+
     def copy(self) -> ByKey[T]:
         """Returns a shallow copy, which accepts str keys too."""
         return ByKey(self)
 
+    __copy__ = copy
+
     def __or__(self, other: Mapping[Any, T]) -> ByKey[T]:  # type: ignore[override]
-        return ByKey({**self, **other})
+        return ByKey(self.copy().__ior__(other))
 
     def __ror__(self, other: Mapping[Any, T]) -> ByKey[T]:  # type: ignore[override]
         return ByKey({self._stored(key): each for key, each in other.items()}) | self
+
+    def __ior__(self, other: Mapping[Any, T]) -> Self:  # type: ignore[override]
+        self.update(other)
+        return self
 
     if not TYPE_CHECKING:
 

@@ -145,7 +145,7 @@ def test_a_stored_null_is_a_value_in_a_transaction_too(run):
     run(program)
 
 
-def test_a_result_by_key_takes_str_keys_in_all_lookups():
+def test_a_result_by_key_takes_str_keys_everywhere():
     found = ByKey({b"a": 1, b"b": 2})
     assert found.copy()["a"] == 1
     assert {"a": 0, "c": 0} | found == {b"a": 1, b"b": 2, "c": 0}
@@ -156,7 +156,9 @@ def test_a_result_by_key_takes_str_keys_in_all_lookups():
     found["b"] += 1
     found |= {"c": 4}
     del found["c"]
-    assert found["b"] == found.get("b") == 3
+    assert found == {b"b": 3}
+    del found["b"]
+    assert not found
 
 
 def test_calls_on_many_keys_take_a_fence(run):
