@@ -6,7 +6,7 @@ import asyncio
 import logging
 import os
 import threading
-from collections.abc import ItemsView, Iterator, KeysView, Mapping, ValuesView
+from collections.abc import ItemsView, Iterator, Mapping, ValuesView
 from contextlib import aclosing, suppress
 from typing import Any, Final, Generic, Self, TypeVar, cast, overload
 
@@ -64,23 +64,27 @@ class _Removed:
 
     def __init__(self, bytes_max: int) -> None:
         self._bytes_max = bytes_max
-        self._newer, self._older = _Copy(), _Copy()
+        self._newer: dict[bytes, tuple[bytes, int]] = {}
+        self._older: dict[bytes, tuple[bytes, int]] = {}
+        self._newer_bytes = 0
         self._timer: asyncio.TimerHandle | None = None
 
-    def add(self, key: bytes, value: bytes) -> None:
-        self._newer.set(key, value)
-        if self._timer is None or self._newer.size > self._bytes_max:
+    def add(self, key: bytes, value: bytes, last_version: int) -> None:
+        self._newer[key] = value, last_version
+        self._newer_bytes += _size_of(key, value)
+        if self._timer is None or self._newer_bytes > self._bytes_max:
             self._age()
 
-    def get(self, key: bytes) -> bytes | None:
-        value = self._newer.values.get(key)
-        return self._older.values.get(key) if value is None else value
+    def get(self, key: bytes, version: int) -> bytes | None:
+        """Returns the last value of `key`, unless it was removed before the mapping's `version`."""
+        value, last_version = self._newer.get(key) or self._older.get(key) or (None, 0)
+        return value if last_version >= version else None
 
     def _age(self) -> None:
         if self._timer is not None:
             self._timer.cancel()
-        self._older, self._newer, self._timer = self._newer, _Copy(), None
-        if self._older.values:
+        self._older, self._newer, self._newer_bytes, self._timer = self._newer, {}, 0, None
+        if self._older:
             self._timer = asyncio.get_running_loop().call_later(REMOVED_KEPT_S, self._age)
 
 
@@ -90,20 +94,9 @@ class _Reader(threading.local):
     def __init__(self) -> None:
         self.rows: dict[bytes, bytes] = {}
         """The current row of each loop over the mapping."""
-        self.copying: tuple[bytes, int] | None = None
-        """`dict(live)` lists `keys()`, and then looks up each key. This is the first key (empty
-        once looked up), and the number of lookups to come. Any other read resets it."""
-
-
-class _Keys(KeysView[bytes]):
-    _mapping: LiveReads[Any]
-
-    def __iter__(self) -> Iterator[bytes]:
-        first, count = b"", 0
-        for key in self._mapping:
-            first, count = first or key, count + 1
-            yield key
-        self._mapping._source._reader.copying = (first, count) if count else None
+        self.copying: tuple[int, bytes, bool] | None = None
+        """`dict(live)` lists the keys, and then looks them up in order. This is the listed version,
+        the key reached, and whether that was looked up. Any other read resets it."""
 
 
 class LiveReads(Mapping[bytes, V], Generic[V]):
@@ -113,11 +106,13 @@ class LiveReads(Mapping[bytes, V], Generic[V]):
 
     def __getitem__(self, key: bytes | str) -> V:
         name, reader = key_bytes(key), self._source._reader
-        first, left = reader.copying or (b"", 0)
+        copying = reader.copying
         stored = self._source._stored().get(name, reader.rows.get(name))
-        if left and isinstance(key, bytes) and (not first or key is first):
-            reader.copying = (b"", left - 1)
-            stored = self._source._removed.get(key) if stored is None else stored
+        if copying is not None and isinstance(key, bytes):
+            version, reached, was_looked_up = copying
+            if (key > reached) if was_looked_up else (key is reached):
+                reader.copying = (version, key, True)
+                stored = self._source._removed.get(key, version) if stored is None else stored
         if stored is None:
             raise KeyError(key)
         return cast("V", self._source._client._decode_value(key, stored))
@@ -129,6 +124,7 @@ class LiveReads(Mapping[bytes, V], Generic[V]):
         return len(self._source._stored())
 
     def __iter__(self) -> Iterator[bytes]:
+        version = self.version
         listed, rows = self._source._stored().copy(), self._source._reader.rows
         for key in sorted(listed):
             rows[key] = listed[key]
@@ -136,6 +132,7 @@ class LiveReads(Mapping[bytes, V], Generic[V]):
                 yield key
             finally:
                 rows.pop(key, None)
+        self._source._reader.copying = (version, min(listed), False) if listed else None
 
     def _lookup(self, key: object) -> bytes | None:
         return self._source._stored().get(key_bytes(key))
@@ -164,10 +161,6 @@ class LiveReads(Mapping[bytes, V], Generic[V]):
             log.warning("`live` omits %d undecodable values, the first at key %r", len(bad), bad[0])
         source._undecodable = bad
         return found
-
-    def keys(self) -> KeysView[bytes]:
-        """Returns a view of the keys."""
-        return _Keys(self)
 
     def items(self) -> ItemsView[bytes, V]:
         """Returns the keys and values as they are now."""
@@ -337,7 +330,7 @@ class AsyncLive(LiveReads[V]):
             if has_codec and value is not None and is_lock_record(change.key, value):
                 value = None
             if value is None and key in target.values:
-                self._removed.add(key, target.values[key])
+                self._removed.add(key, target.values[key], self._version)
             has_changed |= target.set(key, value)
         if target.size > self._bytes_max:
             raise ResourceExhausted(
@@ -350,7 +343,7 @@ class AsyncLive(LiveReads[V]):
             before = self._copy.values if isinstance(self._copy, _Copy) else None
             for key, stored in (before or {}).items():
                 if key not in target.values:
-                    self._removed.add(key, stored)
+                    self._removed.add(key, stored, self._version)
             self._copy, self._loading, self._watch = target, None, batch.watch
             self._version += before != target.values
 

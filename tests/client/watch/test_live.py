@@ -146,10 +146,21 @@ async def test_a_bad_value_spoils_only_its_own_key(kv, caplog):
         assert caplog.text.count("at key b'bad'") == 1
 
 
-async def test_a_key_that_is_deleted_during_an_iteration_can_still_be_looked_up(kv):
+async def test_a_listing_does_not_bring_back_a_key_that_was_deleted_before(kv):
+    await kv.put_many({"a": "1", "b": "2", "c": "3"})
+    async with kv.live() as live:
+        await kv.delete("b")
+        await live.wait_for_change()
+        assert live[min(live.keys())] == b"1"
+        with pytest.raises(KeyError):
+            live[b"b"]
+
+
+@pytest.mark.parametrize("listing", [sorted, lambda live: live.keys()], ids=["sorted", "keys"])
+async def test_a_key_that_is_deleted_during_an_iteration_can_still_be_looked_up(kv, listing):
     await kv.put_many({"a": "1", "b": "2"})
     async with kv.live() as live:
-        keys = list(live.keys())  # as `dict(live)` does
+        keys = list(listing(live))
         await kv.delete("b")
         await until(lambda: live.version == 2)
         assert [live[key] for key in keys] == [b"1", b"2"]
@@ -183,7 +194,7 @@ async def test_a_listing_leaves_nothing_behind(kv, listing, monkeypatch):
         await until(lambda: first not in live)
         with pytest.raises(KeyError):
             live[first]
-        await until(lambda: live._removed.get(first) is None)
+        await until(lambda: live._removed.get(first, 0) is None)
 
 
 async def test_a_mapping_works_again_once_its_keys_fit(kv):
