@@ -89,10 +89,13 @@ class Shrinkage:
         self.size = self._below_peak = size
         self.lowest = 0
         """The lowest `size` since the caller last set this attribute."""
+        self.growth = 0
+        """The net growth of the live data since the last sweep."""
 
     def add(self, growth: int, by_overwrites: int) -> None:
         """Counts one write, with the arguments of `WriteBatch.count_growth`."""
         if growth or by_overwrites:
+            self.growth += growth
             self._below_peak = max(0, self._below_peak - growth)
             self.size = min(self._below_peak, max(0, self.size - by_overwrites))
             self.lowest = min(self.lowest, self.size)
@@ -115,6 +118,8 @@ class GarbageTracker:
         """The pending deletes, by the position of their file in `_files`."""
         self._all_bytes = self._all_values = 0
         """Totals over the files of all levels."""
+        self._swept_bytes = 0
+        """The lowest `_all_bytes` since the last sweep began; 0 before the first."""
         self._top_bytes = 0
         """The size of the first level below level 0, or of level 0 if there is no other. Compacting
         any range merges the latest flushes into that level, and they may overlap all of it."""
@@ -139,9 +144,19 @@ class GarbageTracker:
         """The deletes that await a compaction."""
         return list(self._deletes.values())
 
-    def is_sweep_profitable(self, freed_bytes: int) -> bool:
-        """Whether `freed_bytes` are a third of the data. Level 0 may hold many copies of them."""
-        return 3 * freed_bytes >= sum([file.size for file in self._files if file.level])
+    def begin_sweep(self, freed_bytes: int, growth: int) -> bool:
+        """Returns whether a sweep would pay, and if so, records that one begins.
+
+        `freed_bytes` must be a third of the data, not counting the copies in level 0. But values
+        that grow and shrink in turn may never reach a file. So the growth of the files since the
+        last sweep, and the `growth` of the live data, must also allow that half is garbage.
+        """
+        data_bytes = sum([file.size for file in self._files if file.level])
+        garbage_bytes_max = self._all_bytes - self._swept_bytes + max(0, -growth)
+        if 3 * freed_bytes < data_bytes or 2 * garbage_bytes_max < self._all_bytes:
+            return False
+        self._swept_bytes = self._all_bytes
+        return True
 
     def next_of_sweep(self, start: bytes, bytes_max: int) -> PendingDeletes:
         """Returns a range from `start` with about `bytes_max` of files, and at least one file."""
@@ -159,6 +174,7 @@ class GarbageTracker:
         """
         files = _with_entries(files)
         self._all_bytes = sum([file.size for file in files])
+        self._swept_bytes = min(self._swept_bytes, self._all_bytes)
         self._all_values = sum([file.entries - file.tombstones for file in files])
         top = min([file.level for file in files if file.level], default=0)
         self._top_bytes = sum([file.size for file in files if file.level == top])

@@ -211,6 +211,7 @@ class Reclaimer:
             self._deleted_bytes, self._running, self._saved_bytes = 0, None, None
             if deletes.start <= self._swept < deletes.end:
                 self._swept = deletes.end
+                self.shrinkage.growth = min(0, self.shrinkage.growth)  # new data are in the files
             self._garbage.set_files(self._engine.table_files())
         now_s = self._monotonic_s()
         took_s = now_s - began_s
@@ -247,7 +248,7 @@ class Reclaimer:
             freed, self.shrinkage.lowest = self.shrinkage.lowest, self.shrinkage.size
             if freed >= SWEEP_BYTES_MIN:
                 self._garbage.set_files(self._engine.table_files())
-                if self._garbage.is_sweep_profitable(freed):
+                if self._garbage.begin_sweep(freed, self.shrinkage.growth):
                     self._swept, self.shrinkage = b"", Shrinkage(0)
                     self._deleted_bytes += freed
         return self._swept != KEYS_END

@@ -159,6 +159,35 @@ def test_steady_overwrites_are_left_to_rocksdb(node: Node, load: str) -> None:
     assert node.compactions == 0
 
 
+def test_values_that_grow_and_shrink_in_turn_do_not_keep_rewriting_the_others(node: Node) -> None:
+    random, (hot, *cold) = Random(1), GROUPS[:7]
+    for group in cold:
+        node.apply(group, [put(key, a_value(random)) for key in LARGE])
+    node.engine.flush()
+    for turn in range(5):
+        node.compactions = 0
+        node.apply(hot, [put(key, bytes(300_000)) for key in LARGE])
+        lose(node, hot, "overwritten", LARGE)
+        node.wait(60)
+        assert turn == 0 or node.compactions == 0
+    for group in cold:
+        lose(node, group, "overwritten", LARGE[4:])
+    node.wait(120)
+    assert node.engine.int_property("live-sst-files-size") <= 3 * node.live_bytes()
+
+
+def test_space_comes_back_each_time_that_the_values_shrink(node: Node) -> None:
+    random = Random(1)
+    for _ in range(3):
+        for group in GROUPS[:4]:
+            node.apply(group, [put(key, a_value(random)) for key in LARGE])
+        node.engine.flush()
+        for group in GROUPS[:4]:
+            lose(node, group, "overwritten", LARGE[4:])
+        node.wait(120)
+        assert node.engine.int_property("live-sst-files-size") <= 3 * node.live_bytes()
+
+
 def test_an_hour_of_locks_writes_nothing(node: Node) -> None:
     node.apply(GROUPS[0], [put(key, Random(key).randbytes(VALUE_BYTES_MAX)) for key in LARGE])
     node.engine.flush()
