@@ -24,7 +24,7 @@ from tests.proxies.programs import LANGUAGES
 from tests.proxies.rig import NODES, SETUPS, Rig, running
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.timeout(900)]  # includes compiling grpc-go
 
 
 def others(node: str) -> list[str]:
@@ -40,10 +40,10 @@ async def surviving_watch(rig: Rig, node: str) -> AsyncIterator[None]:
         yield
         began_s = time.monotonic()
         await rig.judge.count(prefix="survivor")
+        await rig.judge.put(f"survivor{TAG}", "")
         if (took_s := time.monotonic() - began_s) > FAILOVER_S_MIN - 1:
             print(f"{rig.setup}: a failover of {took_s:.1f} s is an outage, and may end a Watch")
             return
-        await rig.judge.put(f"survivor{TAG}", "")
         while not (await stream.read()).changes:
             pass
 

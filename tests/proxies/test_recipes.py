@@ -14,7 +14,7 @@ from tests.proxies.programs import LANGUAGES, program
 from tests.proxies.rig import NODES, running
 from tests.support.waiting import until
 
-pytestmark = pytest.mark.process
+pytestmark = [pytest.mark.process, pytest.mark.timeout(900)]  # includes compiling grpc-go
 
 
 async def test_a_former_holder_is_fenced_before_the_new_holder_has_written(tmp_path: Path) -> None:
