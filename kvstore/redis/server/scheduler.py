@@ -205,8 +205,7 @@ class JobScheduler:
                 others.append(job)
             else:
                 problem = "earlier commands on the same keys did not end in time"
-                error = TransactionConflict if job.conflicts else Unavailable
-                self._finish(job, error(f"{problem}; nothing was applied"))
+                self._finish(job, _timeout_error(job, f"{problem}; nothing was applied"))
         return others
 
     def _has_time(self, job: CommandJob) -> bool:
@@ -392,9 +391,11 @@ class JobScheduler:
                 job.conflict_key = key
             if self._has_time(job) and not (is_stuck and job.work.is_pipeline):
                 to_retry.append(job)
+            elif job.work.is_pipeline:  # its halves run again
+                self._finish(job, conflict)
             else:
                 problem = f"{job.attempts} attempts conflicted with other clients: {conflict}"
-                self._finish(job, TransactionConflict(problem))
+                self._finish(job, _timeout_error(job, problem))
         self._forget_old_conflicts()
         for each in batch.keys if key is None else [key]:
             self._contended_until_s.pop(each, None)
@@ -454,6 +455,15 @@ class JobScheduler:
         now_s, until_s = self._loop.time(), self._contended_until_s
         while until_s and until_s[oldest := next(iter(until_s))] <= now_s:
             del until_s[oldest]
+
+
+def _timeout_error(job: CommandJob, problem: str) -> KVStoreError:
+    """Returns the error for a job that has no time for another attempt.
+
+    A single conflict is not to blame: an attempt that has waited through an outage often meets one.
+    """
+    is_contended = job.conflicts >= _SEPARATE_AFTER_CONFLICTS
+    return TransactionConflict(problem) if is_contended else Unavailable(problem)
 
 
 def _in_retry_order(to_retry: list[CommandJob], waiting: list[CommandJob]) -> list[CommandJob]:

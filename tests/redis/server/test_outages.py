@@ -6,7 +6,8 @@ import asyncio
 
 import pytest
 
-from tests.redis.memory import MemoryClient
+from kvstore import TransactionConflict
+from tests.redis.memory import MemoryClient, MemoryTransaction
 from tests.redis.server.conftest import Peer
 from tests.redis.server.test_read_only_waits import POPS
 
@@ -68,3 +69,20 @@ async def test_other_commands_get_the_reply_of_a_restarting_redis(
 async def test_a_pipeline_gets_no_reply_that_makes_libraries_resend_it(peer: Peer) -> None:
     replies = await peer.pipeline("INCR a", "SELECT 1", "INCR a")
     assert replies == ["-TRYAGAIN no majority", "OK", "-TRYAGAIN no majority"]
+
+
+@pytest.mark.parametrize(
+    ("command", "start"), [("BLMOVE list other LEFT LEFT 0", "b'b'"), ("LPOP list", "-LOADING")]
+)
+async def test_a_single_conflict_at_the_end_of_an_outage_counts_as_part_of_the_outage(
+    peer: Peer, kv: MemoryClient, monkeypatch: pytest.MonkeyPatch, command: str, start: str
+) -> None:
+    async def conflict_late(_txn: MemoryTransaction, **_options: object) -> None:
+        monkeypatch.undo()
+        await asyncio.sleep(9)
+        raise TransactionConflict("the key has changed")
+
+    kv.is_down = False
+    assert await peer("LPOP list") == b"a"
+    monkeypatch.setattr(MemoryTransaction, "commit", conflict_late)
+    assert str(await peer(command)).startswith(start)
