@@ -44,7 +44,8 @@ class RedisConnection(asyncio.Protocol):
         self._counted_bytes = 0
         """This connection's share of `GatewayState.input_bytes`."""
         self._follows_others = False
-        """Whether the current command, or its MULTI, arrived before the previous reply."""
+        """Whether the current command, or its MULTI, may continue a pipeline: it arrived before
+        the previous reply, or follows pipelined commands, perhaps in a delayed TCP segment."""
         self._deferred_request: CommandCall | RedisError | None = None
         """A parsed request that could not share the transaction of the previous requests."""
         self._loop = asyncio.get_running_loop()
@@ -180,7 +181,7 @@ class RedisConnection(asyncio.Protocol):
                     session.stream_ends = None
                 session.is_pipelining = bool(self._parser)
                 if session.queued is None:
-                    self._follows_others = bool(self._parser) or self._deferred_request is not None
+                    self._follows_others = len(replies) > 1 or self._has_more_input()
                 await self._send(replies)
                 served += 1
                 if not served % _REQUESTS_PER_TURN:
@@ -258,7 +259,10 @@ class RedisConnection(asyncio.Protocol):
 
         After LOADING, redis-py resends a whole pipeline, with the commands that have succeeded.
         """
-        return not (self._follows_others or self._parser or self._deferred_request is not None)
+        return not (self._follows_others or self._has_more_input())
+
+    def _has_more_input(self) -> bool:
+        return bool(self._parser) or self._deferred_request is not None
 
     def _record_duration(self, calls: list[CommandCall], is_blocking: bool) -> None:
         session, statistics = self._session, self._shared.statistics

@@ -86,3 +86,13 @@ async def test_a_single_conflict_at_the_end_of_an_outage_counts_as_part_of_the_o
     assert await peer("LPOP list") == b"a"
     monkeypatch.setattr(MemoryTransaction, "commit", conflict_late)
     assert str(await peer(command)).startswith(start)
+
+
+async def test_the_delayed_end_of_a_pipeline_does_not_make_libraries_resend_it(
+    peer: Peer, kv: MemoryClient
+) -> None:
+    kv.is_down = False
+    assert await peer.pipeline("INCR a", "INCR a") == [1, 2]
+    kv.is_down = True
+    assert await peer("GET a") == "-TRYAGAIN no majority"
+    assert await peer("GET a") == "-LOADING TRYAGAIN no majority"
