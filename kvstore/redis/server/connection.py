@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import time
 from contextlib import suppress
 from typing import Final, cast
@@ -23,6 +24,8 @@ _HTTP_WORDS: Final = (b"POST", b"HOST:")
 
 A web page can make a browser send commands to a local port in the body of such a request.
 """
+_PIPELINE_GAP_S: Final = 1.0
+"""How far apart the commands of one pipeline may arrive, as after lost packets."""
 _SCRIPT_CALLS: Final = frozenset({"EVAL", "EVAL_RO", "EVALSHA", "EVALSHA_RO"})
 _REQUESTS_PER_TURN: Final = 256
 _SENDING_BYTES_MIN: Final = 64 << 10
@@ -44,6 +47,7 @@ class RedisConnection(asyncio.Protocol):
         self._counted_bytes = 0
         """This connection's share of `GatewayState.input_bytes`."""
         self._follows_others = False
+        self._wrote_s = -math.inf
         """Whether the current command, or its MULTI, may continue a pipeline: it arrived before
         the previous reply, or follows pipelined commands, perhaps in a delayed TCP segment."""
         self._deferred_request: CommandCall | RedisError | None = None
@@ -246,20 +250,28 @@ class RedisConnection(asyncio.Protocol):
         session.last_command = calls[-1].command.name
         session.active_s = time.monotonic()
         if len(calls) == 1:
-            replies = [await run_command(session, request)]
-            if isinstance(reply := replies[0], OutageReply) and self._is_sent_alone():
-                replies = [reply.as_loading()]
+            replies = [await self._run_single(request)]
         else:
             replies = await run_pipelined(session, calls)
         self._record_duration(calls, is_blocking)
         return replies
 
-    def _is_sent_alone(self) -> bool:
-        """Returns whether the current command, or its MULTI, is not part of a longer pipeline.
+    async def _run_single(self, call: CommandCall) -> Reply:
+        """Runs one command. In an outage, replies LOADING unless it may be part of a pipeline.
 
         After LOADING, redis-py resends a whole pipeline, with the commands that have succeeded.
+        The commands of a pipeline may arrive one by one, so a recent write counts as its start.
         """
-        return not (self._follows_others or self._has_more_input())
+        command, follows_write = call.command, self._loop.time() - self._wrote_s < _PIPELINE_GAP_S
+        reply = await run_command(self._session, call)
+        if isinstance(reply, OutageReply):
+            is_alone = not (follows_write or self._follows_others or self._has_more_input())
+            return reply.as_loading() if is_alone else reply
+        is_write = CommandFlag.WRITE in command.flags or command.name in _SCRIPT_CALLS
+        # A worker's blocking command that has timed out has written nothing.
+        if is_write and self._session.queued is None and CommandFlag.BLOCKING not in command.flags:
+            self._wrote_s = self._loop.time()
+        return reply
 
     def _has_more_input(self) -> bool:
         return bool(self._parser) or self._deferred_request is not None

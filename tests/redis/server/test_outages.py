@@ -18,6 +18,7 @@ READ = ("XREAD BLOCK {s}000 STREAMS log 0", [[b"log", [[b"1-0", [b"f", b"v"]]]]]
 async def outage(peer: Peer, kv: MemoryClient) -> None:
     await peer.pipeline("RPUSH list a b", "ZADD sorted 1 a", "XADD log 1 f v")
     await peer("XGROUP CREATE log g 0")
+    await asyncio.sleep(2)
     kv.is_down = True
 
 
@@ -84,6 +85,7 @@ async def test_a_single_conflict_at_the_end_of_an_outage_counts_as_part_of_the_o
 
     kv.is_down = False
     assert await peer("LPOP list") == b"a"
+    await asyncio.sleep(2)
     monkeypatch.setattr(MemoryTransaction, "commit", conflict_late)
     assert str(await peer(command)).startswith(start)
 
@@ -95,4 +97,15 @@ async def test_the_delayed_end_of_a_pipeline_does_not_make_libraries_resend_it(
     assert await peer.pipeline("INCR a", "INCR a") == [1, 2]
     kv.is_down = True
     assert await peer("GET a") == "-TRYAGAIN no majority"
+    assert await peer("GET a") == "-LOADING TRYAGAIN no majority"
+
+
+async def test_a_command_right_after_a_write_may_be_the_rest_of_a_pipeline(
+    peer: Peer, kv: MemoryClient
+) -> None:
+    kv.is_down = False
+    assert await peer("INCR a") == 1
+    kv.is_down = True
+    assert await peer("GET a") == "-TRYAGAIN no majority"
+    await asyncio.sleep(2)
     assert await peer("GET a") == "-LOADING TRYAGAIN no majority"

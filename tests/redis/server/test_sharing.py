@@ -336,7 +336,7 @@ async def test_in_an_outage_only_the_first_write_skips_its_read(peer: Peer, kv: 
     await peer("MSET a 1 b 1")
     kv.failures = [OutcomeUnknown("late")] * 2
     kv.get_many_records = AsyncMock(side_effect=Unavailable("no leader"))
-    assert [(await peer("INCR", key))[:8] for key in "ab"] == ["-UNKNOWN", "-LOADING"]
+    assert [(await peer("INCR", key)).split()[0] for key in "ab"] == ["-UNKNOWN", "-TRYAGAIN"]
 
 
 async def test_gateways_that_alternate_on_keys_stop_predicting(
