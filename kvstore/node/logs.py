@@ -6,6 +6,7 @@ import atexit
 import contextlib
 import io
 import os
+import select
 import stat
 import sys
 from threading import Condition, Thread
@@ -58,6 +59,7 @@ class QueuedStream(io.TextIOBase):
                 data = bytes(self._queued)
             written = len(data)
             with contextlib.suppress(OSError):
+                select.select((), (self._descriptor,), ())  # the descriptor may be non-blocking
                 written = os.write(self._descriptor, data)
             with self._changed:
                 del self._queued[:written]

@@ -121,8 +121,8 @@ class SpaceMonitor:
         if self.missing_file:
             return (
                 f"{self._where} takes no writes: {self.missing_file} was deleted or moved. Run"
-                " `kvstore backup` before you stop any node. Then restart this one with --rejoin"
-                " or, if most nodes have lost files, restore the backup into a new cluster"
+                " `kvstore backup --per-partition` before you stop any node. Then restart this one"
+                " with --rejoin or, if most nodes have lost files, restore into a new cluster"
             )
         if self.lacks_inodes:
             return f"{self._where} takes no writes: {NO_INODES}; remove files there; reads go on"

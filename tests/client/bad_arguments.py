@@ -59,7 +59,7 @@ BAD_REVISIONS: Final = (
 )
 BAD_VALUES: Final = (
     (5, "if_value must be bytes or str, not int"),
-    (TOO_LARGE, "if_value has 1048577 bytes; the limit is 0 to 1048576"),
+    (TOO_LARGE, "if_value has 1048577 bytes; the limit is 1048576"),
 )
 BAD_FENCES: Final = (
     (("lock", 1), "fence must be a Fence, not tuple"),
@@ -181,7 +181,7 @@ CASES: Final[list[Case]] = [
     ("put", (K, TOO_LARGE), {"ttl": 5}, "value has 1048577 bytes; the limit is 1048576"),
     ("put", (K, "v"), {"if_absent": True, "if_revision": 1}, "if_absent cannot be combined"),
     ("put", (K, "v"), {"if_absent": True, "if_value": "x"}, "if_absent cannot be combined"),
-    ("append", (K, TOO_LARGE), {}, "suffix has 1048577 bytes; the limit is 0 to 1048576"),
+    ("append", (K, TOO_LARGE), {}, "suffix has 1048577 bytes; the limit is 1048576"),
     ("append", (K, 5), {}, "suffix must be bytes or str, not int"),
     *(("get_many", ([K, key],), {}, message) for key, message in BAD_KEYS),
     *(("get_many_records", ([K, key],), {}, message) for key, message in BAD_KEYS),

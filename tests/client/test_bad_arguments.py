@@ -25,6 +25,7 @@ EXEMPT_METHODS = {
         "gather_leaders",
         "spread_leaders",
         "reshape",
+        "configure",
     ),  # covered by their own tests
     # These have no invalid arguments to test.
     *("token", "index_of", "aclose", "close", "status", "cluster_map", "near_cache_status"),

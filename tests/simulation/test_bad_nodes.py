@@ -171,6 +171,8 @@ def test_a_group_that_an_earlier_release_keeps_returning_is_handed_over_ever_mor
 
 def test_links_that_are_only_full_are_not_reported_as_lossy():
     with a_stage(commit_log_segment_bytes=8 << 20) as stage:
+        # Links that fill this suddenly may cost an election, which is not this test's subject.
+        stage.cluster.step_downs.on_step_down = lambda *_: None
         for node in stage.cluster.nodes:
             stage.cluster.network.throttle(node.name, 125_000)
         write_in_bulk(stage.program(), 1_600_000)

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import sys
-from argparse import ArgumentTypeError, Namespace
+from argparse import Namespace
 
 from kvstore.cli.options import Options, Output
-from kvstore.cli.parser import Parser, integer
+from kvstore.cli.parser import Parser, bounded, integer
 from kvstore.cli.printing import print_message, reporting_applied_write, write_json, write_line
 from kvstore.errors import ConfigurationError
 from kvstore.spelling.values import parse_size
@@ -16,7 +16,8 @@ def add_configure(parser: Parser) -> None:
     """Show the cluster's settings, or change them while it serves.
 
     Partitions gain or lose replicas in the background. Running clients and Redis gateways use a
-    raised limit on values at once. The number of partitions cannot change.
+    raised limit on values at once. Large values need memory: with values of 16MiB, give each node
+    at least 1GiB. The number of partitions cannot change.
 
     examples:
       kvstore configure
@@ -26,16 +27,10 @@ def add_configure(parser: Parser) -> None:
     parser.option(
         "--replicas N", "Copies of each partition: up to 7, at most one per node.", integer(1)
     )
-    parser.option("--value-bytes-max N", "Largest value, up to 16MiB. It can only rise.", _size)
+    size = bounded(1, None, parse_size, "a size such as 8MiB")
+    parser.option("--value-bytes-max N", "Largest value, up to 16MiB. It can only rise.", size)
     parser.switch("--yes", "Do not ask before lowering the number of replicas.")
     parser.set_defaults(run=_configure)
-
-
-def _size(text: str) -> int:
-    try:
-        return parse_size(text)
-    except ValueError as problem:
-        raise ArgumentTypeError(str(problem)) from None
 
 
 def _configure(options: Options, args: Namespace) -> None:

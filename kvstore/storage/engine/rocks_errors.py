@@ -110,6 +110,7 @@ def opening_error(path: str, problem: Exception) -> KVStoreError:
             f"the engine in {path} is damaged; this node's data must be rebuilt from its peers: "
             f"{message}"
         )
-    may_pass = retryable_error(OSError(errno_in(message), message), path) is not None
-    error = CannotStartYet if may_pass else ConfigurationError
-    return error(f"the engine in {path} cannot be opened: {message}")
+    failure = f"the engine in {path} cannot be opened: {message}"
+    if retryable_error(OSError(errno_in(message), message), path):
+        return CannotStartYet(f"{failure}; check the free space, inodes and file descriptors")
+    return ConfigurationError(f"{failure}; check the disk, and that this user owns all files")

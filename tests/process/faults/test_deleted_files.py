@@ -39,7 +39,7 @@ def test_the_nodes_refuse_writes_and_a_backup_saves_everything(command, tmp_path
         with pytest.raises(ResourceExhausted, match="was deleted"):
             kv.put("key/0", "lost", timeout_s=5)
         assert kv.get("key/0") == b"value"
-        saved = command("backup", str(tmp_path / "backup"), *at)
+        saved = command("backup", "--per-partition", str(tmp_path / "backup"), *at)
         assert "100 records" in saved.out.decode() + saved.err
         for node in cluster.node_ids:
             cluster.stop(node)

@@ -11,7 +11,7 @@ from tests.simulation.careless import mistakes
 from tests.simulation.careless.site import a_site
 
 ROUNDS = 3
-SEEDS = [pytest.param(seed, marks=[pytest.mark.chaos] * (seed >= 4)) for seed in range(200)]
+SEEDS = [pytest.param(seed, marks=[pytest.mark.chaos] * (seed >= 4)) for seed in range(204)]
 
 
 def make_mistakes_and_undo_them(site, random):
