@@ -138,6 +138,12 @@ class LaunchPlan:
                 (f"settings of {node_id}", self._settings_of(node_id), stored_node_settings)
             )
         for name, requested, stored in pairs:
+            if requested not in (None, stored) and name in ("replicas", "value_bytes_max"):
+                flag = name.replace("_", "-")
+                raise ConfigurationError(
+                    f"the cluster in {folder} was created with {flag} {stored}, not {requested}:"
+                    f" leave that out, and use `kvstore configure --{flag} {requested}`"
+                )
             if requested is not None and requested != stored:
                 raise ConfigurationError(
                     f"the cluster in {folder} has {name} {stored}, not {requested}: leave {name}"

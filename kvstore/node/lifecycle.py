@@ -14,7 +14,7 @@ from kvstore.errors import (
     ResourceExhausted,
     Unavailable,
 )
-from kvstore.node.checks.cluster_checks import check_no_other_cluster, has_cluster
+from kvstore.node.checks.cluster_checks import check_listed_cluster
 from kvstore.node.datadir.directory_layout import unusable_directory_error
 from kvstore.node.dependencies import NodeDependencies
 from kvstore.node.inheritance import StricterPeer
@@ -36,10 +36,9 @@ _WRONG_PATHS: Final = (PermissionError, NotADirectoryError, IsADirectoryError)
 async def start_node(settings: NodeSettings, dependencies: NodeDependencies) -> Node:
     """Starts a node, after deciding whether it founds, joins or rejoins its cluster, and confirms
     its address."""
+    await check_listed_cluster(settings, dependencies.files, dependencies.open_channel)
     if settings.auto_join:
         settings = await resolve_auto_join(settings, dependencies)
-    elif not settings.rejoin and not has_cluster(settings, dependencies.files):
-        await check_no_other_cluster(settings, dependencies.open_channel)
     settings = await with_advertised_address(settings)
     try:
         node = await Node.start(settings, dependencies)

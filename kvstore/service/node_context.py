@@ -16,6 +16,15 @@ from kvstore.security.requirements import SecurityRequirements
 from kvstore.service.load import LoadTracker
 
 
+def is_unused(host: Host) -> bool:
+    """Returns whether the cluster still waits for an initial node, and `host` has no writes."""
+    if host.meta.map is None or not host.meta.map.unstarted_nodes:
+        return False
+    return not any(
+        each.state is not None and each.state.revision for each in host.replicas.values()
+    )
+
+
 @dataclass(frozen=True, slots=True)
 class NodeContext:
     """What the services know of their node: its identity, host, cluster map, leaders and health."""
@@ -47,9 +56,7 @@ class NodeContext:
     is_disk_stuck: Callable[[], bool] = bool
     """Returns whether a write to the commit log hangs."""
     is_founded_by_mistake: Callable[[], bool] = lambda: False
-    """Returns whether this cluster came from an attempt to grow another one."""
-    unknown_initial_nodes: Callable[[], Sequence[str]] = tuple
-    """Returns the names in this node's `initial_nodes` that its cluster lacks."""
+    """Returns whether an initial node of this cluster belongs to another."""
     machine: str = ""
     """An id that all nodes of this machine share; empty if unknown."""
     zone: str | None = None

@@ -157,7 +157,7 @@ def test_invalid_cluster_options_are_refused_and_create_no_cluster(
     [
         (("--nodes", "5"), "nodes 3, not 5"),
         (("--partitions", "8"), "partitions 16, not 8"),
-        (("--replicas", "1"), "replicas 3, not 1"),
+        (("--replicas", "1"), "replicas 3, not 1: leave that out, and use `kvstore configure"),
         (("--base-port", "7001"), "base-port"),
     ],
 )

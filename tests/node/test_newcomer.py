@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from random import Random
 from typing import Any, cast
 
@@ -13,7 +14,7 @@ from kvstore.errors import ConfigurationError
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.generated.kvstore.v1 import map_pb2
 from kvstore.net.status import CallFailed, Code
-from kvstore.node.checks.cluster_checks import check_no_other_cluster, has_cluster
+from kvstore.node.checks.cluster_checks import check_listed_cluster, check_no_other_cluster
 from kvstore.node.datadir.data_directory import DataDirectory
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.node.settings.settings_sources import load_settings
@@ -69,10 +70,11 @@ async def test_a_node_may_not_start_if_the_cluster_was_founded_without_it() -> N
         await check(a=["n1"])
 
 
-def test_a_node_has_a_cluster_only_once_its_identity_is_recorded() -> None:
+async def test_a_node_counts_as_new_until_its_identity_is_recorded() -> None:
     files = MemoryFileSystem()
-    assert not has_cluster(settings(), files)
+    start = partial(check_listed_cluster, settings(), files, lambda _: _FakeChannel(["n1"]))
     directory = DataDirectory.open("/data", N2, files, 1, Random(1))
-    assert not has_cluster(settings(), files)
+    with pytest.raises(ConfigurationError, match="founded without n2"):
+        await start()
     directory.record_identity("the cluster", ReplicaId(2))
-    assert has_cluster(settings(), files)
+    await start()

@@ -136,13 +136,13 @@ class MapRefresher:
 
     async def _find_split(self, source: str, response: admin_pb2.GetMapResponse) -> str | None:
         """Returns an error message if the endpoints lead to separately recovered clusters, or if
-        they offer an alternative to a cluster that was founded by mistake.
+        they offer an alternative to an empty cluster that was founded by mistake.
 
         Only a client's first map is checked, which came from the address `source`. Which endpoint
         responds first would otherwise decide which data the client sees.
         """
         message = response.map
-        if response.is_founded_by_mistake and not self._has_map:
+        if response.is_founded_by_mistake and response.is_unused and not self._has_map:
             maps = await asyncio.gather(*map(self._try_fetch, self._addresses()))
             if any(each and each.cluster_id != message.cluster_id for each in maps):
                 return FOUNDED_BY_MISTAKE

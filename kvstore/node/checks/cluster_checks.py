@@ -8,8 +8,8 @@ and the map does not list it.
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Callable, Iterator
-from contextlib import suppress
 from typing import Final
 
 from kvstore.client.transport.channel import (
@@ -24,7 +24,7 @@ from kvstore.cluster.levels import ELASTIC
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.errors import ConfigurationError, KVStoreError
 from kvstore.generated.kvstore.v1 import admin_pb2
-from kvstore.node.datadir.identity import read_identity
+from kvstore.node.datadir.identity import Identity, read_identity
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.node.settings.settings_fields import too_many_replicas_warning
 from kvstore.system.environment import FileSystem
@@ -181,16 +181,47 @@ def _check_same_process(
         )
 
 
-def has_cluster(settings: NodeSettings, files: FileSystem) -> bool:
-    """Returns whether the data directory records a cluster id.
-
-    Also returns True if the directory is unreadable. That error is reported later, when the
-    node opens the directory.
-    """
-    with suppress(KVStoreError, OSError):
+async def check_listed_cluster(
+    settings: NodeSettings, files: FileSystem, open_channel: OpenChannel
+) -> None:
+    """Raises ConfigurationError if the nodes in `initial_nodes` run a cluster that this node must
+    not start beside."""
+    try:
         identity = read_identity(files, str(settings.data_dir))
-        return identity is not None and identity.cluster_id is not None
-    return True
+    except (KVStoreError, OSError):
+        return  # reported when the node opens the directory
+    if identity is not None and identity.cluster_id is not None:
+        await _check_not_foreign(settings, identity, open_channel)
+    elif not (settings.auto_join or settings.rejoin):
+        await check_no_other_cluster(settings, open_channel)
+
+
+async def _check_not_foreign(
+    settings: NodeSettings, identity: Identity, open_channel: OpenChannel
+) -> None:
+    """Raises ConfigurationError if most initial nodes know this node, but in another cluster.
+
+    A cluster that is still waiting for this node may itself be the mistake (founding.py). It counts
+    only if it has data, and expects this node under another replica id.
+    """
+    others = [at for name, at in settings.initial_nodes.items() if name != settings.node_id]
+    responses = await try_call_nodes(open_channel, others, GET_MAP, admin_pb2.GetMapRequest())
+    claims = Counter(
+        each.map.cluster_id
+        for each in responses
+        if each is not None and each.map.cluster_id != identity.cluster_id
+        for node in each.map.nodes
+        if node.node_id == settings.node_id
+        and (each.map.level or not (each.is_unused or node.replica_id == identity.replica_id))
+    )
+    for cluster_id, count in claims.items():
+        if 2 * count > len(settings.initial_nodes):
+            raise ConfigurationError(
+                f"the data in {settings.data_dir} belong to cluster {identity.cluster_id}, but most"
+                f" initial nodes run cluster {cluster_id}. If these data are the right ones, stop"
+                " those nodes, and add them with empty directories and --join. Otherwise, keep the"
+                " data. Move them away, and start on this node's own volume, or with --rejoin"
+            )
 
 
 async def check_no_other_cluster(settings: NodeSettings, open_channel: OpenChannel) -> None:

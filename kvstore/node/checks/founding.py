@@ -14,13 +14,14 @@ import structlog
 
 from kvstore.client.transport.channel import STATUS, OpenChannel, try_call_nodes
 from kvstore.cluster.errors import FOUNDED_BY_MISTAKE, STARTING
-from kvstore.cluster.ids import META_GROUP, NodeId
+from kvstore.cluster.ids import META_GROUP
 from kvstore.cluster.partition.map import ClusterMap, NodeInfo
 from kvstore.errors import ConfigurationError
 from kvstore.generated.kvstore.v1 import admin_pb2
 from kvstore.node.checks.cluster_checks import check_no_other_cluster
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.replica.host import Host
+from kvstore.service.node_context import is_unused
 
 _INTERVAL_MS: Final = 1000
 
@@ -36,10 +37,8 @@ class FoundingCheck:
         self._open_channel = open_channel
         self._interval_ticks = max(1, _INTERVAL_MS // settings.tick_ms)
         self._task: asyncio.Task[None] | None = None
-        self.older_node: NodeInfo | None = None
-        """An initial node from another cluster that lists this node too, and so was meant to grow.
-        It is remembered until it takes part, so that clients do not come here while it restarts.
-        A node with another list may itself be the mistake, and counts only while it responds."""
+        self._stranger: NodeInfo | None = None
+        """An initial node that has responded from another cluster."""
         self.refusal = STARTING if host.meta.map and host.meta.map.unstarted_nodes else ""
         """Why this node refuses calls on keys; empty if it serves them."""
 
@@ -58,12 +57,7 @@ class FoundingCheck:
 
     def warnings(self) -> list[str]:
         """Returns the warning for the node's status, if its cluster was founded by mistake."""
-        return [self.refusal] if self.refusal.startswith(FOUNDED_BY_MISTAKE) else []
-
-    def unknown_initial_nodes(self) -> list[str]:
-        """Returns the names in this node's `initial_nodes` that its cluster lacks."""
-        own = self._host.meta.map
-        return [name for name in self._settings.initial_nodes if own and not own.node(NodeId(name))]
+        return [self.refusal] if self._stranger else []
 
     def close(self) -> None:
         """Cancels the check in progress."""
@@ -79,18 +73,18 @@ class FoundingCheck:
 
     async def _check(self, own: ClusterMap) -> None:
         nodes = own.unstarted_nodes
-        if self.older_node in nodes:
+        # An empty cluster keeps refusing, so that clients do not come here while the stranger
+        # restarts. For a cluster with data, the stranger may be the mistake.
+        if self._stranger in nodes and is_unused(self._host):
             return
         addresses, request = [node.address for node in nodes], admin_pb2.StatusRequest()
         responses = await try_call_nodes(self._open_channel, addresses, STATUS, request)
-        logged, self.older_node, self.refusal = self.refusal, None, ""
+        logged, self._stranger, self.refusal = self.refusal, None, ""
         for node, status in zip(nodes, responses, strict=True):
             if status is None or status.node_id != node.node_id:
                 continue
             if status.cluster_id not in ("", own.cluster_id):
-                if self._settings.node_id in status.unknown_initial_nodes:
-                    self.older_node = node
-                self.refusal = _describe(own, node, status.cluster_id)
+                self._stranger, self.refusal = node, _describe(own, node, status.cluster_id)
                 if self.refusal != logged:
                     _log.critical("the node refuses clients", reason=self.refusal)
                 return

@@ -47,9 +47,10 @@ class RedisConnection(asyncio.Protocol):
         self._counted_bytes = 0
         """This connection's share of `GatewayState.input_bytes`."""
         self._follows_others = False
-        self._wrote_s = -math.inf
         """Whether the current command, or its MULTI, may continue a pipeline: it arrived before
         the previous reply, or follows pipelined commands, perhaps in a delayed TCP segment."""
+        self._wrote_s = -math.inf
+        """When a write last ran on its own, on the event loop's clock."""
         self._deferred_request: CommandCall | RedisError | None = None
         """A parsed request that could not share the transaction of the previous requests."""
         self._loop = asyncio.get_running_loop()

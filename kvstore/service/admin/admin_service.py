@@ -29,7 +29,7 @@ from kvstore.replica.scrub.scrub_rounds import ScrubResult
 from kvstore.service.admin.meta_calls import MetaCalls
 from kvstore.service.admin.read_only_service import ReadOnlyService, led_states, visible_prefixes
 from kvstore.service.admin.rejoin import RejoinService
-from kvstore.service.node_context import NodeContext
+from kvstore.service.node_context import NodeContext, is_unused
 from kvstore.service.rpc.handlers import ADMIN, Context, Methods, service_methods
 from kvstore.system.machine import installed_build
 
@@ -132,7 +132,6 @@ class AdminService:
             data_bytes=self._data_bytes(),
             shape=self._shape(),
             warnings=this_node.warnings(),
-            unknown_initial_nodes=this_node.unknown_initial_nodes(),
             machine=this_node.machine,
             zone=this_node.zone,
             weight=this_node.weight,
@@ -151,9 +150,11 @@ class AdminService:
         if cluster_map is None:
             raise Unavailable("the cluster is still starting")
         voters = cluster_map.voters if request.with_current_addresses else ()
-        is_mistake = self._this_node.is_founded_by_mistake()
         return pb.GetMapResponse(
-            map=message, meta_voter_ids=voters, is_founded_by_mistake=is_mistake
+            map=message,
+            meta_voter_ids=voters,
+            is_founded_by_mistake=self._this_node.is_founded_by_mistake(),
+            is_unused=is_unused(self._this_node.host),
         )
 
     async def scrub(self, request: pb.ScrubRequest, _context: Context) -> pb.ScrubResponse:

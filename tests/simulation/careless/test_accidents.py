@@ -112,38 +112,52 @@ def test_features_that_wait_for_an_initial_node_name_it():
             assert "upgrade" not in str(refusal.value)
 
 
-def test_a_cluster_founded_by_mistake_refuses_keys_until_the_stranger_takes_part():
+def found_beside(site, stranger, *keys):
+    """Lets the other nodes store `keys`, and `stranger` found a cluster of its own."""
+    others = [each for each in site.machines if each is not stranger]
+    site.start(*others)
+    program = client_of(site, *others)
+    program.run(program.kv.put_many(dict.fromkeys(keys, "kept")))
+    edit(stranger, initial_nodes=list_of(stranger))
+    stranger.start()
+    site.wait(4.0)
+    assert f"founded by mistake: the initial node {stranger.name}" in complaints(program)
+    edit(stranger, initial_nodes=list_of(*site.machines))
+    return program
+
+
+def test_an_empty_second_cluster_refuses_keys_until_the_stranger_takes_part():
     with a_site() as site:
-        stranger, *others = site.machines
-        site.start(*others)
-        program = client_of(site, *others)
-        program.run(program.kv.put(key_in(0), "kept"))
-        edit(stranger, initial_nodes=list_of(stranger))
-        stranger.start()
-        site.wait(4.0)
-        assert "founded by mistake: the initial node n1" in complaints(program)
+        stranger, both = site.machines[2], site.program()
+        program = found_beside(site, stranger)
         site.stop(stranger)
-        assert program.run(program.kv.get(key_in(0))), "n1 may have been the mistake"
-
-        edit(stranger, initial_nodes=list_of(*site.machines))
+        with pytest.raises(Unavailable, match="--join n3:"):
+            program.run(program.kv.put("key", "value"))
         stranger.start()
-        site.wait(4.0)
-        both = site.program()
-        assert "two clusters" in both.run(both.kv.status()).split
-
+        site.until(lambda: stranger.running)
+        assert "lead to two clusters" in both.run(both.kv.status()).split
         stranger.wipe("as advised")
-        with pytest.raises(Unavailable, match="--join n1:"):
-            program.run(program.kv.get(key_in(0)))
-
-        async def back_up(kv):
-            return [event async for event in kv.backup(0)]
-
-        backup = client_of(site, *others)
-        with simulated_backups(site.cluster, [backup]):
-            assert "kept" in repr(backup.run(back_up(backup.kv)))
-
         run_under_load(site)
+        program.run(program.kv.put("key", "value"))
+
+
+def test_a_cluster_with_data_refuses_keys_only_while_the_stranger_runs_and_can_be_backed_up():
+    async def back_up(kv):
+        return [event async for event in kv.backup(0)]
+
+    with a_site() as site:
+        stranger = site.machines[2]
+        program = found_beside(site, stranger, key_in(0))
+        with pytest.raises(Unavailable, match="founded by mistake"):
+            program.run(program.kv.get(key_in(0)))
+        with simulated_backups(site.cluster, [program]):
+            assert "kept" in repr(program.run(back_up(program.kv)))
+        site.stop(stranger)
+        stranger.start()
+        site.until(lambda: "most initial nodes run cluster" in stranger.process.advice)
         assert program.run(program.kv.get(key_in(0))) == b"kept"
+        site.admin = program
+        site.heal()
 
 
 def test_a_member_on_foreign_data_neither_stops_its_cluster_nor_takes_its_users():
@@ -152,6 +166,9 @@ def test_a_member_on_foreign_data_neither_stops_its_cluster_nor_takes_its_users(
         site.stop(first)
         own = first.files, first.engine
         mistakes.mount_foreign_volume(site, first, Random(1), nodes=1)
+        first.start()
+        site.until(lambda: "most initial nodes run cluster" in first.process.advice)
+        edit(first, initial_nodes=list_of(first))
         first.start()
         count = len(site.users)
         site.until(lambda: len(site.users) > count + 5)
