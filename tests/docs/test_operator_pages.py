@@ -49,7 +49,7 @@ def test_the_commands_of_the_operating_page_work_as_documented(tmp_path: Path) -
         operator.start_like("n1", "n3")
         operator.type("export KVSTORE_ENDPOINTS=10.0.0.1:7001,10.0.0.2:7001,10.0.0.3:7001")
         operator.type("kvstore put greeting hello")
-        for heading in ("Grow", "Grow", "Zones and weights", "Shrink"):
+        for heading in ("Grow", "Grow", "Change settings", "Zones and weights", "Shrink"):
             operator.follow(heading)
         operator.follow("Shrink", exit_code=5)
         operator.follow("Upgrade")

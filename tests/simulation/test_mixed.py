@@ -92,7 +92,7 @@ def test_a_mixed_seed_violates_no_invariant_and_is_deterministic(profile: str) -
     assert first.hash == second.hash
 
 
-@pytest.mark.parametrize("path", [(0, 1, 2, levels.LEVEL), tuple(range(2, levels.LEVEL + 1))])
+@pytest.mark.parametrize("path", [(0, 1, 2, levels.LEVEL), (2, 3, levels.LEVEL)])
 def test_an_upgrade_goes_through_the_feature_levels(
     monkeypatch: pytest.MonkeyPatch, path: tuple[int, ...]
 ) -> None:

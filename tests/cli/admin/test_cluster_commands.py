@@ -135,7 +135,10 @@ def test_tables_escape_control_codes_and_ignore_markup(at_cluster: Command) -> N
 def test_a_value_beyond_the_limit_is_refused(at_cluster: Command, tmp_path: Path) -> None:
     finished = at_cluster("put", "limits/value", "x" * ((1 << 20) + 1))
     assert finished.code == 5
-    assert error_line(finished) == "value has 1048577 bytes; the limit is 1048576"
+    assert error_line(finished) == (
+        "value has 1048577 bytes; the limit is 1048576;"
+        " `kvstore configure --value-bytes-max` raises the limit, up to 16MiB"
+    )
     assert at_cluster("get", "x" * 5000).code == 5
 
 

@@ -271,7 +271,8 @@ async def test_before_the_upgrade_is_finished_both_commands_work_and_warn(
     finally:
         for name in list(cluster.nodes):
             await cluster.stop(name)
-    assert "half of a transaction: finish the upgrade" in backed_up.err
+    assert "half of a transaction" in backed_up.err
+    assert "finish the upgrade" in backed_up.err
     assert "fencing tokens start again" in restored.err
     with BackupReader.open(Path(path)) as reader:
         assert reader.header.format_version == 1

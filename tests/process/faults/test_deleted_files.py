@@ -14,14 +14,18 @@ from tests.support.waiting import block_until
 pytestmark = pytest.mark.process
 
 
+def remove(folder):
+    shutil.rmtree(folder, ignore_errors=True)  # RocksDB deletes files of its own meanwhile
+
+
 def empty_engine(data):
     for file in (data / "engine").iterdir():
-        file.unlink()
+        file.unlink(missing_ok=True)
 
 
 def replace_by_copy(data):
     copy = shutil.copytree(data, data.with_name("copy"))
-    shutil.rmtree(data)
+    remove(data)
     copy.rename(data)
 
 
@@ -30,7 +34,7 @@ def test_the_nodes_refuse_writes_and_a_backup_saves_everything(command, tmp_path
         at = "--endpoints", cluster.endpoints, "--timeout", "30"
         kv.put_many({f"key/{number}": "value" for number in range(100)})
         assert command("status", "--wait", *at).code == 0
-        for node, delete in (("n1", shutil.rmtree), ("n2", empty_engine), ("n3", replace_by_copy)):
+        for node, delete in (("n1", remove), ("n2", empty_engine), ("n3", replace_by_copy)):
             delete(cluster.data_dir / node / "data")
         block_until(lambda: all("deleted" in (n.unfit_reason or "") for n in kv.status().nodes))
 
@@ -51,7 +55,7 @@ def test_an_engine_whose_directory_is_gone_refuses_to_flush_and_keeps_its_record
         batch = engine.new_batch()
         batch.put(b"key", b"value")
         engine.write(batch)
-        shutil.rmtree(tmp_path / "engine")
+        remove(tmp_path / "engine")
         with pytest.raises(ResourceExhausted, match="was deleted"):
             engine.flush()
         assert engine.get_many([b"key"]) == [b"value"]

@@ -17,6 +17,7 @@ pytestmark = pytest.mark.process
 VIEWS = {"prefix": ("{p}/", None), "codec": ("", Codec.JSON), "both": ("{p}/", Codec.JSON)}
 WITHOUT_KEYS = {
     *("aclose", "close", "cluster_map", "from_env", "from_url", "gather_leaders", "merge_token"),
+    "configure",
     *("near_cache_status", "node_metrics", "reshape", "scrub", "spread_leaders", "status", "token"),
     *("unpin", "changed", "commit", "wait_until_applied", "revisions"),
 }
