@@ -38,7 +38,8 @@ async def test_nodes_and_clients_reconnect_while_dns_is_down(
             await cluster.start(name, auth="off")
         async with cluster.client() as kv:
             await asyncio.gather(*(kv.put(key, "before") for key in keys))
-            await kv.status()
+            async with cluster.client() as later:  # connections before the founding learn no ids
+                await later.status()
             is_down = True
             for name in cluster.addresses:  # this breaks every connection
                 await cluster.stop(name)
