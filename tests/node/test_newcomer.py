@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
 from functools import partial
 from random import Random
 from typing import Any, cast
@@ -78,3 +79,20 @@ async def test_a_node_counts_as_new_until_its_identity_is_recorded() -> None:
         await start()
     directory.record_identity("the cluster", ReplicaId(2))
     await start()
+
+
+@pytest.mark.parametrize(("address", "is_refused"), [("b:1", True), ("elsewhere:1", False)])
+async def test_another_cluster_keeps_a_node_from_starting_only_if_it_expects_it_at_this_address(
+    address: str, is_refused: bool
+) -> None:
+    class Other(_FakeChannel):
+        async def call(self, *_asked: Any) -> pb.GetMapResponse:
+            nodes = [map_pb2.Node(node_id=N2, address=address)]
+            return pb.GetMapResponse(
+                map=map_pb2.ClusterMap(cluster_id="other", level=1, nodes=nodes)
+            )
+
+    files = MemoryFileSystem()
+    DataDirectory.open("/data", N2, files, 1, Random(1)).record_identity("own", ReplicaId(2))
+    with pytest.raises(ConfigurationError, match="back up") if is_refused else nullcontext():
+        await check_listed_cluster(settings(), files, lambda _: Other(None))

@@ -211,16 +211,17 @@ async def _check_not_foreign(
         for each in responses
         if each is not None and each.map.cluster_id != identity.cluster_id
         for node in each.map.nodes
-        if node.node_id == settings.node_id
+        if (node.node_id, node.address) == (settings.node_id, settings.advertised_address)
         and (each.map.level or not (each.is_unused or node.replica_id == identity.replica_id))
     )
     for cluster_id, count in claims.items():
         if 2 * count > len(settings.initial_nodes):
             raise ConfigurationError(
                 f"the data in {settings.data_dir} belong to cluster {identity.cluster_id}, but most"
-                f" initial nodes run cluster {cluster_id}. If these data are the right ones, stop"
-                " those nodes, and add them with empty directories and --join. Otherwise, keep the"
-                " data. Move them away, and start on this node's own volume, or with --rejoin"
+                f" initial nodes run cluster {cluster_id}. If these data are the right ones, back"
+                " up that cluster, stop its nodes, and add them with empty directories and --join."
+                " Otherwise, keep the data. Move them away, and start on this node's own volume, or"
+                " with --rejoin"
             )
 
 

@@ -95,7 +95,8 @@ def _describe(own: ClusterMap, stranger: NodeInfo, cluster_id: str) -> str:
     names = ", ".join(node.node_id for node in own.nodes if node.incarnation)
     return (
         f"{FOUNDED_BY_MISTAKE}: the initial node {name} at {address} belongs to cluster"
-        f" {cluster_id}. To keep the data of {name}, back up {names} through their own endpoints,"
-        f" stop them, and start them with empty directories and --join {address}. To keep the"
-        f" data of {names} instead, start {name} with an empty directory and their --initial-nodes"
+        f" {cluster_id}. Back up both clusters, each through its own endpoints. To go on with the"
+        f" data of {name}, restart {names} with empty directories and --join {address}. To go on"
+        f" with the data of {names}, restart {name} with an empty directory and their"
+        " --initial-nodes"
     )
