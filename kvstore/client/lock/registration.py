@@ -7,6 +7,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING, Final, Generic, Self
 
+from kvstore.client.dispatch.levels import fresh_limits
 from kvstore.client.lock.renewals import Renewals, checked_renewed_ttl_s, log, run_shielded
 from kvstore.client.transport.fork import register_fork_handler
 from kvstore.client.usage import HeldKey
@@ -94,6 +95,9 @@ class Registration(Generic[V]):
         async with self._updating:
             if not self._is_entered:
                 raise InvalidArgument(f"{self.key!r} is not registered: update it inside `with`")
+            dispatcher, deadline_s = await self._client._core.begin(timeout_s)
+            if len(data) > dispatcher.routing.limits.value_bytes_max:  # renewals must not see it
+                (await fresh_limits(dispatcher, deadline_s)).check_value(data)
             before = self._values
             self._values = [*before[1 - _VALUES_MAX :], data]
             try:
