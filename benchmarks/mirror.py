@@ -34,9 +34,9 @@ from benchmarks.support.report import markdown_table, write_report
 from kvstore import AsyncClient, LocalCluster, ReadOnly
 from kvstore.client.admin.increments import Increments
 from kvstore.client.transport.channel import DirectChannel
-from kvstore.mirror.compare import compare
-from kvstore.mirror.mirror import MARK_INTERVAL_S, Mirror
-from kvstore.mirror.switchover import Switchover
+from kvstore.datatools.mirror.compare import compare
+from kvstore.datatools.mirror.mirror import MARK_INTERVAL_S, Mirror
+from kvstore.datatools.mirror.switchover import Switchover
 
 _PROBE_EVERY_S = 0.1
 

@@ -14,7 +14,7 @@ from typing import Final
 
 from kvstore.cli.commands import COMMANDS, parser_of, subcommands
 from kvstore.cli.exits import ExitCode
-from kvstore.cli.printing import write_line
+from kvstore.console.printing import write_line
 from kvstore.errors import ConfigurationError
 from kvstore.system.machine import home_folder
 

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from enum import IntEnum, unique
 
-from kvstore.cli.printing import (
+from kvstore.console.printing import (
     OutputLost,
     discard_output,
     flush_or_discard,

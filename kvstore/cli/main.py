@@ -10,7 +10,7 @@ try:
     from kvstore.cli.exits import run_reporting_errors
     from kvstore.cli.fast.run import run_fast_path
     from kvstore.cli.fast.short_call import NeedsFullClient
-    from kvstore.cli.printing import prepare_streams
+    from kvstore.console.printing import prepare_streams
 except KeyboardInterrupt:  # Ctrl-C during imports exits as in `run_reporting_errors`
     exec("")  # noqa: S102 - see there
     sys.exit(130)

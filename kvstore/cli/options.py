@@ -15,11 +15,11 @@ from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
 from kvstore.cli.client_file import read_client_file
 from kvstore.cli.fast.short_settings import CONFIG_FILE_VARIABLE, DEFAULT_ENDPOINTS
 from kvstore.cli.local_cluster import is_refused_locally, other_local_nodes
-from kvstore.cli.mistakes import STRICT_VARIABLE, warn
 from kvstore.cli.parser import duration
-from kvstore.cli.printing import print_message, write_json, write_line, write_table, write_value
 from kvstore.cluster.ids import META_GROUP, GroupId, partition_of
 from kvstore.codec.text import to_json
+from kvstore.console.mistakes import STRICT_VARIABLE, warn
+from kvstore.console.printing import print_message, write_json, write_line, write_table, write_value
 from kvstore.errors import ConfigurationError, InvalidArgument, Unavailable
 from kvstore.spelling.values import split_list
 from kvstore.system.machine import expand_home

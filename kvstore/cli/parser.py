@@ -17,9 +17,9 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import Any, Final, NamedTuple, NoReturn, TypeVar
 
-from kvstore.cli.mistakes import warn
+from kvstore.console.mistakes import warn
 from kvstore.errors import ConfigurationError
-from kvstore.spelling.values import UNITS_S, parse_duration
+from kvstore.spelling.values import DURATION_S_MAX, UNITS_S, parse_duration
 
 N = TypeVar("N", int, float)
 
@@ -310,8 +310,6 @@ def _placeholder(action: argparse.Action) -> str:
 
 
 # --- types for `type=`; their ValueError completes the sentence "it must be …"
-
-DURATION_S_MAX: Final = 100 * 366 * 86400.0
 
 
 def argument_bytes(text: str) -> bytes:

@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext, suppress
 from typing import Final
 
-from kvstore.cli.printing import print_message
+from kvstore.console.printing import print_message
 
 ProgressCallback = Callable[[int, int], None]
 """Called with the current position, in the units of the total, and the number of items done."""

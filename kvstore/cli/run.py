@@ -14,7 +14,7 @@ from kvstore.cli.options import (
     options_from_environment,
     warn_of_empty_variables,
 )
-from kvstore.cli.printing import OutputLost, write_line
+from kvstore.console.printing import OutputLost, write_line
 from kvstore.errors import (
     OutcomeUnknown,
     PermissionDenied,

@@ -16,11 +16,11 @@ from typing import Any, Final
 from kvstore.cli.commands import subcommands
 from kvstore.cli.completion import candidates
 from kvstore.cli.exits import ExitCode, run_reporting_errors
-from kvstore.cli.mistakes import is_strict, split_words, warn
 from kvstore.cli.options import CliConnection, Options
 from kvstore.cli.parser import Parser
-from kvstore.cli.printing import print_message, write_line
 from kvstore.cli.run import run
+from kvstore.console.mistakes import is_strict, split_words, warn
+from kvstore.console.printing import print_message, write_line
 from kvstore.errors import ConfigurationError
 
 PROMPT: Final = "kvstore> "

@@ -6,6 +6,7 @@ import re
 from ipaddress import AddressValueError, IPv6Address
 from typing import Final
 
+DURATION_S_MAX: Final = 100 * 366 * 86400.0
 _SEPARATORS: Final = re.compile(r"[\s,;]+")
 
 

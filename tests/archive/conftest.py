@@ -14,12 +14,12 @@ from pathlib import Path
 import pytest
 
 from kvstore import Client, LocalCluster
-from kvstore.archive.locations import open_store
-from kvstore.archive.names import format_time, parse_increment
-from kvstore.archive.rebuild import rebuild
-from kvstore.archive.timeline import Period, Timeline
 from kvstore.backup.reader import BackupReader
 from kvstore.codec.record import record_value
+from kvstore.datatools.archive.locations import open_store
+from kvstore.datatools.archive.names import format_time, parse_increment
+from kvstore.datatools.archive.rebuild import rebuild
+from kvstore.datatools.archive.timeline import Period, Timeline
 from tests.conftest import Command
 from tests.support.waiting import block_until
 

@@ -21,13 +21,13 @@ from urllib.request import ProxyHandler, build_opener
 import pytest
 
 from kvstore import AsyncClient, Client, Fenced, LocalCluster
-from kvstore.archive import recorder as recorder_module
-from kvstore.archive.names import Cause, format_time
-from kvstore.archive.recorder import Recorder, Schedule
-from kvstore.archive.store import DirectoryStore
-from kvstore.archive.timeline import Gap, Period
 from kvstore.cli.backups.backup_jobs import write_backup
 from kvstore.client.admin import changed_keys, increments
+from kvstore.datatools.archive import recorder as recorder_module
+from kvstore.datatools.archive.names import Cause, format_time
+from kvstore.datatools.archive.recorder import Recorder, Schedule
+from kvstore.datatools.archive.store import DirectoryStore
+from kvstore.datatools.archive.timeline import Gap, Period
 from kvstore.errors import ConfigurationError
 from kvstore.local.plan import HOST, free_ports
 from tests.archive.conftest import (

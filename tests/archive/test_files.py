@@ -13,18 +13,18 @@ from unittest.mock import Mock
 
 import pytest
 
-from kvstore.archive import names
-from kvstore.archive.head import HEAD, Head
-from kvstore.archive.names import Base, Cause, Increment, Interruption
-from kvstore.archive.retention import Ages, delete_before, oldest_needed_base
-from kvstore.archive.store import DirectoryStore
-from kvstore.archive.timeline import Period, Timeline
 from kvstore.backup.file_io import atomic_write
 from kvstore.backup.increment_file import IncrementReader, IncrementWriter, StoredMark
 from kvstore.backup.reader import BackupReader
 from kvstore.backup.writer import BackupEncoder
 from kvstore.cli.backups import continuous
 from kvstore.codec.record import decode_record, encode_record
+from kvstore.datatools.archive import names
+from kvstore.datatools.archive.head import HEAD, Head
+from kvstore.datatools.archive.names import Base, Cause, Increment, Interruption
+from kvstore.datatools.archive.retention import Ages, delete_before, oldest_needed_base
+from kvstore.datatools.archive.store import DirectoryStore
+from kvstore.datatools.archive.timeline import Period, Timeline
 from kvstore.errors import ConfigurationError, CorruptionError
 from tests.archive.conftest import listed, state_at
 from tests.backup.files import chunks_of, header, write_section

@@ -16,7 +16,7 @@ from random import Random
 import pytest
 
 from kvstore import AsyncClient, KVStoreError
-from kvstore.archive.names import format_time
+from kvstore.datatools.archive.names import format_time
 from kvstore.proof.workloads.mixed.workload import MixedWorkload
 from kvstore.proof.workloads.session import WorkloadSession
 from kvstore.redis.collections.sweeper import sweep

@@ -11,11 +11,11 @@ from unittest.mock import AsyncMock
 import pytest
 
 from kvstore import AsyncClient, ReadOnly, Unavailable
-from kvstore.archive import replace
-from kvstore.bulk.rows import Update
 from kvstore.client.admin.read_only import lift_read_only, set_read_only
-from kvstore.mirror import stored_increment
-from kvstore.mirror.state import MirrorState
+from kvstore.datatools.archive import replace
+from kvstore.datatools.bulk.rows import Update
+from kvstore.datatools.mirror import stored_increment
+from kvstore.datatools.mirror.state import MirrorState
 from kvstore.redis.core.buffer import MESSAGE_TTL_S
 from kvstore.redis.core.layout import KeyLayout, ValueType, pack_value
 from kvstore.redis.tree.layout import PAGES, REGISTRY

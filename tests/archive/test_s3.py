@@ -17,7 +17,7 @@ import pytest
 from botocore.exceptions import BotoCoreError, ClientError
 
 from kvstore import Client
-from kvstore.archive import s3
+from kvstore.datatools.archive import s3
 from kvstore.local.plan import HOST, free_ports
 from tests.archive.conftest import await_mark, backing_up, listed, state_at
 from tests.conftest import error_line

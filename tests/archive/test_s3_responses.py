@@ -11,7 +11,7 @@ import pytest
 from botocore.response import StreamingBody
 from urllib3.exceptions import SSLError
 
-from kvstore.archive.s3 import S3Store
+from kvstore.datatools.archive.s3 import S3Store
 from kvstore.errors import ConfigurationError
 from kvstore.local.plan import HOST
 

@@ -9,10 +9,10 @@ from functools import partial
 import pytest
 
 from kvstore import AsyncClient
-from kvstore.archive.recorder import Recorder, Schedule
-from kvstore.archive.retention import Ages
-from kvstore.archive.store import DirectoryStore
 from kvstore.cli.backups.backup_jobs import write_backup
+from kvstore.datatools.archive.recorder import Recorder, Schedule
+from kvstore.datatools.archive.retention import Ages
+from kvstore.datatools.archive.store import DirectoryStore
 from kvstore.errors import ConfigurationError
 from tests.archive.conftest import TIMEOUT_S, end_ms, now_ms, state_at
 from tests.support.waiting import block_until

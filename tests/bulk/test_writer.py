@@ -6,9 +6,9 @@ import tracemalloc
 
 import pytest
 
-from kvstore.bulk import writer
-from kvstore.bulk.rows import Row
-from kvstore.bulk.writer import sweeper_keys_last, write_in_order
+from kvstore.datatools.bulk import writer
+from kvstore.datatools.bulk.rows import Row
+from kvstore.datatools.bulk.writer import sweeper_keys_last, write_in_order
 from kvstore.errors import CorruptionError
 from kvstore.redis.tree.layout import GARBAGE, PAGES, REGISTRY
 

@@ -17,10 +17,10 @@ from dataclasses import replace
 from pathlib import Path
 from random import Random
 
-from kvstore.cli.files.input_file import InputFile
-from kvstore.cli.files.row_layout import DumpFormat, FileFormat, FileLayout
-from kvstore.cli.files.row_reader import read_rows
-from kvstore.cli.files.row_writer import row_writer
+from kvstore.datatools.files.input_file import InputFile
+from kvstore.datatools.files.row_layout import DumpFormat, FileFormat, FileLayout
+from kvstore.datatools.files.row_reader import read_rows
+from kvstore.datatools.files.row_writer import row_writer
 from kvstore.errors import ConfigurationError
 from tests.support.fuzzing import damaged, main
 

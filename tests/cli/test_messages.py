@@ -17,8 +17,8 @@ from hypothesis import strategies as st
 
 from kvstore import Client, LocalCluster
 from kvstore.cli import progress
-from kvstore.cli.printing import json_line, write, write_json
 from kvstore.cli.shell import line_editing
+from kvstore.console.printing import json_line, write, write_json
 from kvstore.errors import ConfigurationError
 from tests.conftest import Command, error_line
 

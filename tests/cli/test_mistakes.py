@@ -10,7 +10,7 @@ import sys
 import pytest
 
 from kvstore.cli.keys import lock_supervisor
-from kvstore.cli.mistakes import split_words
+from kvstore.console.mistakes import split_words
 from kvstore.errors import ConfigurationError
 from tests.conftest import error_line
 

@@ -8,7 +8,7 @@ import sys
 import pytest
 
 from kvstore.cli.keys.ranges import write_nonblocking
-from kvstore.cli.printing import print_message, write, write_json, write_table
+from kvstore.console.printing import print_message, write, write_json, write_table
 from kvstore.security.login import new_token
 
 Capture = pytest.CaptureFixture[str]

@@ -7,16 +7,16 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.archive.tail import BASE_AGE_MS_MAX
 from kvstore.backup import file_format
 from kvstore.cli.backups import backup
-from kvstore.cli.from_redis.target import STAGING_TTL_MS
 from kvstore.client.consistency import STALENESS_S_MAX
 from kvstore.client.dispatch.traced import TRACED_MAX
 from kvstore.client.scan import scan
 from kvstore.client.txn.parts import TRANSACTION_BYTES_MAX
 from kvstore.cluster.partition.map import NAME_LENGTH_MAX, NODES_MAX, WEIGHT_MAX
 from kvstore.codec import change, limits, read_only, steps, tokens, transaction, weight
+from kvstore.datatools.archive.tail import BASE_AGE_MS_MAX
+from kvstore.datatools.from_redis.target import STAGING_TTL_MS
 from kvstore.net.http2 import headers, serving
 from kvstore.node.datadir.rebuilds import REBUILDS_RESET_S
 from kvstore.node.settings.memory import memory_plan

@@ -4,8 +4,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from kvstore.bulk import writer
-from kvstore.mirror import mirror, stored_increment
+from kvstore.datatools.bulk import writer
+from kvstore.datatools.mirror import mirror, stored_increment
 from tests.mirror.sites import Sites, two_sites
 
 

@@ -165,7 +165,7 @@ def release(run: str, at: str, mine: Entry) -> Steps:
 
 
 class Current:
-    """This release: kvstore/mirror/ownership.py, and the commands that use it."""
+    """This release: kvstore/datatools/mirror/ownership.py, and the commands that use it."""
 
     keeps_both_copies = True
     """Whether a mirror stops at a stray write, and a promotion leaves a record."""

@@ -14,16 +14,16 @@ from types import SimpleNamespace
 from typing import Any
 
 from kvstore import AsyncClient
-from kvstore.archive.replace import Replacement
-from kvstore.archive.table import backup_table
-from kvstore.bulk.rows import is_state_key
 from kvstore.cli.standby.switch_jobs import run_promote
 from kvstore.codec.record import encode_record
-from kvstore.mirror.compare import compare
-from kvstore.mirror.mirror import Mirror
-from kvstore.mirror.promotion import load_state, promote
-from kvstore.mirror.state import MirrorState
-from kvstore.mirror.switchover import Switchover
+from kvstore.datatools.archive.replace import Replacement
+from kvstore.datatools.archive.table import backup_table
+from kvstore.datatools.bulk.rows import is_state_key
+from kvstore.datatools.mirror.compare import compare
+from kvstore.datatools.mirror.mirror import Mirror
+from kvstore.datatools.mirror.promotion import load_state, promote
+from kvstore.datatools.mirror.state import MirrorState
+from kvstore.datatools.mirror.switchover import Switchover
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.proof.simulation.cluster import SimulatedCluster
 from kvstore.proof.simulation.config import PORT, ClientLoad, RunConfig

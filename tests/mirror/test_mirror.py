@@ -12,17 +12,17 @@ from itertools import pairwise
 import pytest
 
 from kvstore import Delete, Fenced, InvalidArgument, OutcomeUnknown, Put
-from kvstore.bulk.pairs import merge_by_key
-from kvstore.bulk.rows import STATE_KEY_SUFFIX
 from kvstore.client.admin import changed_keys
 from kvstore.client.admin.revisions import raise_revisions
 from kvstore.client.scan.scan_part import STAGE_S_MAX
-from kvstore.mirror import updates
-from kvstore.mirror.compare import compare
-from kvstore.mirror.mirror import SAVE_INTERVAL_S, Mirror, MirrorPhase
-from kvstore.mirror.sides import current_revisions
-from kvstore.mirror.state import MirrorState
-from kvstore.mirror.target import MirrorTarget
+from kvstore.datatools.bulk.pairs import merge_by_key
+from kvstore.datatools.bulk.rows import STATE_KEY_SUFFIX
+from kvstore.datatools.mirror import updates
+from kvstore.datatools.mirror.compare import compare
+from kvstore.datatools.mirror.mirror import SAVE_INTERVAL_S, Mirror, MirrorPhase
+from kvstore.datatools.mirror.sides import current_revisions
+from kvstore.datatools.mirror.state import MirrorState
+from kvstore.datatools.mirror.target import MirrorTarget
 from tests.mirror.sites import Sites, crash, lose_history, numbered, start, two_sites
 
 

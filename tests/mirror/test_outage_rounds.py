@@ -17,7 +17,7 @@ from random import Random
 import pytest
 
 from kvstore import AsyncClient, KVStoreError, LocalCluster, OutcomeUnknown
-from kvstore.mirror.promotion import load_state
+from kvstore.datatools.mirror.promotion import load_state
 from tests.mirror.sites import numbered
 
 ROUNDS = int(os.environ.get("KVSTORE_CHAOS_ROUNDS") or 30)

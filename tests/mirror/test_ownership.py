@@ -10,12 +10,12 @@ from itertools import count
 import pytest
 
 from kvstore import InvalidArgument, ReadOnly, Unavailable
-from kvstore.archive.replace import Replacement
-from kvstore.bulk.rows import STATE_KEY_SUFFIX
 from kvstore.client.admin.read_only import read_only_prefixes, set_read_only
-from kvstore.mirror import switchover as switchover_module
-from kvstore.mirror.mirror import Mirror
-from kvstore.mirror.ownership import Overruled, Ownership, Role
+from kvstore.datatools.archive.replace import Replacement
+from kvstore.datatools.bulk.rows import STATE_KEY_SUFFIX
+from kvstore.datatools.mirror import switchover as switchover_module
+from kvstore.datatools.mirror.mirror import Mirror
+from kvstore.datatools.mirror.ownership import Overruled, Ownership, Role
 from kvstore.replica.space import Space, SpaceMonitor
 from tests.mirror.sites import Process, Sites, a_site, numbered, two_sites
 from tests.mirror.test_switchover import is_writable, until_decision, until_last_mark

@@ -24,13 +24,13 @@ from kvstore import (
     ReadOnly,
     ResourceExhausted,
 )
-from kvstore.bulk import writer
-from kvstore.bulk.rows import STATE_KEY_SUFFIX
 from kvstore.cli.standby.switch_jobs import run_promote
-from kvstore.mirror import mirror as mirror_module
-from kvstore.mirror import stored_increment, updates
-from kvstore.mirror.mirror import Mirror
-from kvstore.mirror.promotion import finish_restored_standby, promote
+from kvstore.datatools.bulk import writer
+from kvstore.datatools.bulk.rows import STATE_KEY_SUFFIX
+from kvstore.datatools.mirror import mirror as mirror_module
+from kvstore.datatools.mirror import stored_increment, updates
+from kvstore.datatools.mirror.mirror import Mirror
+from kvstore.datatools.mirror.promotion import finish_restored_standby, promote
 from kvstore.proof.workloads.mixed import MixedWorkload
 from kvstore.proof.workloads.session import OperationJournal, WorkloadSession
 from kvstore.redis.server.gateway import GatewaySettings, RedisGateway

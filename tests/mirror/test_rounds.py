@@ -23,8 +23,8 @@ import pytest
 from kvstore import AsyncClient, KVStoreError, LocalCluster
 from kvstore.client.admin.access import UserManager
 from kvstore.client.admin.read_only import lift_read_only, read_only_prefixes
-from kvstore.mirror.ownership import DECIDING, Role
-from kvstore.mirror.promotion import load_state
+from kvstore.datatools.mirror.ownership import DECIDING, Role
+from kvstore.datatools.mirror.promotion import load_state
 from kvstore.security import access
 from tests.mirror.sites import numbered
 

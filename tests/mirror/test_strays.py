@@ -9,10 +9,10 @@ from itertools import count
 import pytest
 
 from kvstore import InvalidArgument, Put, ReadOnly
-from kvstore.bulk.rows import STATE_KEY_SUFFIX
 from kvstore.client.admin.read_only import lift_read_only, read_only_prefixes
-from kvstore.mirror import updates
-from kvstore.mirror.claims import Diverged
+from kvstore.datatools.bulk.rows import STATE_KEY_SUFFIX
+from kvstore.datatools.mirror import updates
+from kvstore.datatools.mirror.claims import Diverged
 from kvstore.redis.server.gateway import GatewaySettings, RedisGateway
 from tests.mirror.sites import Process, Sites, crash, numbered, start, two_sites
 from tests.redis.server.conftest import Peer

@@ -7,7 +7,7 @@ import sys
 
 PROGRAM = """
 import logging, sys, structlog
-from kvstore.cli.printing import prepare_streams
+from kvstore.console.printing import prepare_streams
 from kvstore.node.logs import configure_logging
 
 prepare_streams()

@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING
 
 from kvstore.cli.parser import Parser, integer
-from kvstore.cli.printing import print_message
+from kvstore.console.printing import print_message
 from kvstore.errors import ConfigurationError
 from kvstore.spelling.values import split_list
 from kvstore.system.machine import expand_home

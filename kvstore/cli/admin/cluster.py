@@ -21,13 +21,6 @@ from kvstore.cli.options import (
     write_rows,
 )
 from kvstore.cli.parser import Parser, integer
-from kvstore.cli.printing import (
-    print_message,
-    reporting_applied_write,
-    write_json,
-    write_line,
-    write_table,
-)
 from kvstore.cli.progress import progress
 from kvstore.client.admin.health import (
     describe_degraded_links,
@@ -39,6 +32,13 @@ from kvstore.client.admin.health import (
 from kvstore.client.admin.security import security_of
 from kvstore.cluster.errors import NO_MAJORITY_ADVICE, REJOINING
 from kvstore.codec.text import to_json
+from kvstore.console.printing import (
+    print_message,
+    reporting_applied_write,
+    write_json,
+    write_line,
+    write_table,
+)
 from kvstore.errors import ConfigurationError
 from kvstore.spelling.values import checked_address, split_list
 

@@ -7,7 +7,7 @@ from argparse import Namespace
 
 from kvstore.cli.options import Options, Output
 from kvstore.cli.parser import Parser, bounded, integer
-from kvstore.cli.printing import print_message, reporting_applied_write, write_json, write_line
+from kvstore.console.printing import print_message, reporting_applied_write, write_json, write_line
 from kvstore.errors import ConfigurationError
 from kvstore.spelling.values import parse_size
 

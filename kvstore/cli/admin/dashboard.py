@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 
 from kvstore.cli.options import Options
 from kvstore.cli.parser import Parser
-from kvstore.cli.printing import print_message
+from kvstore.console.printing import print_message
 
 if TYPE_CHECKING:
     from kvstore.client import AsyncClient

@@ -8,9 +8,9 @@ from typing import Any
 
 from kvstore.cli.options import Options, Output, as_record, write_rows
 from kvstore.cli.parser import Parser, argument_bytes, duration
-from kvstore.cli.printing import write_json, write_line, write_table
 from kvstore.codec.tags import routing_key
 from kvstore.codec.text import to_cell, to_json
+from kvstore.console.printing import write_json, write_line, write_table
 
 
 def add_locate(parser: Parser) -> None:

@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 
 from kvstore.cli.options import Options, Output, as_record, keep_spaces, write_rows
 from kvstore.cli.parser import Parser, integer
-from kvstore.cli.printing import print_message, write_json
 from kvstore.codec.text import to_cell, to_json
+from kvstore.console.printing import print_message, write_json
 
 if TYPE_CHECKING:
     from kvstore.client.admin.hot_keys import HotKey, HotSpot

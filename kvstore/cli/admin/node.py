@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, TypeVar
 
 from kvstore.cli.options import Options, Output
 from kvstore.cli.parser import Parser
-from kvstore.cli.printing import print_message, reporting_applied_write, write_json, write_line
 from kvstore.cli.progress import status_updates
+from kvstore.console.printing import print_message, reporting_applied_write, write_json, write_line
 
 if TYPE_CHECKING:
     from kvstore.client import AsyncClient, ClusterStatus

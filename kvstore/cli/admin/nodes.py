@@ -17,8 +17,8 @@ from kvstore.cli.options import (
     write_rows,
 )
 from kvstore.cli.parser import Parser
-from kvstore.cli.printing import print_message, reporting_applied_write, write_json, write_line
 from kvstore.cluster.errors import NO_MAJORITY_ADVICE
+from kvstore.console.printing import print_message, reporting_applied_write, write_json, write_line
 from kvstore.errors import Unavailable
 
 if TYPE_CHECKING:

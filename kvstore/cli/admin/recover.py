@@ -14,10 +14,10 @@ from kvstore.cli.backups.backup import parse_location
 from kvstore.cli.exits import ExitCode
 from kvstore.cli.options import Options, Output
 from kvstore.cli.parser import Parser
-from kvstore.cli.printing import print_message, reporting_applied_write, write_json, write_line
 from kvstore.cli.progress import status_updates
 from kvstore.client.admin.health import pluralize
 from kvstore.codec.text import to_cell, to_json
+from kvstore.console.printing import print_message, reporting_applied_write, write_json, write_line
 from kvstore.errors import ConfigurationError, InvalidArgument, Unavailable
 from kvstore.spelling.values import split_list
 

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 from kvstore.cli.admin.users import add_name, apply_access_change, users_of
 from kvstore.cli.options import Options, Output, keep_spaces, write_rows
 from kvstore.cli.parser import Parser, argument_bytes
-from kvstore.cli.printing import write_json
 from kvstore.codec.text import to_cell, to_json
+from kvstore.console.printing import write_json
 
 if TYPE_CHECKING:
     from kvstore.security.access import Role

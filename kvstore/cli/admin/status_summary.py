@@ -5,13 +5,13 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Final
 
-from kvstore.cli.printing import write_line, write_table
 from kvstore.client.admin.health import (
     Severity,
     describe_faulty_links,
     summarize_health,
     unreachable_state,
 )
+from kvstore.console.printing import write_line, write_table
 
 if TYPE_CHECKING:
     from kvstore.client.admin.status import ClusterStatus, NodeStatus

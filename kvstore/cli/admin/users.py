@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from kvstore.cli.options import Options, Output, write_rows
 from kvstore.cli.parser import Parser
-from kvstore.cli.printing import (
+from kvstore.console.printing import (
     OutputLost,
     print_message,
     reporting_applied_write,

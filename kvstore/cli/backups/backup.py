@@ -84,8 +84,8 @@ def _backup(options: Options, args: Namespace) -> None:
             raise ConfigurationError("--interval, --keep and --metrics-listen need --continuous")
         back_up(options, args)
         return
-    from kvstore.archive.recorder import Schedule  # noqa: PLC0415 - not for --help
     from kvstore.cli.backups.backup_jobs import back_up_continuously  # noqa: PLC0415
+    from kvstore.datatools.archive.recorder import Schedule  # noqa: PLC0415 - not for --help
 
     if args.force or args.per_partition or args.file == STDIO:
         raise ConfigurationError(
@@ -157,7 +157,7 @@ def _parse_time(text: str) -> int:
     """Returns the Unix time, in milliseconds, of a date and time in ISO 8601."""
     from datetime import datetime  # noqa: PLC0415 - not for --help
 
-    from kvstore.archive.names import unix_ms  # noqa: PLC0415
+    from kvstore.datatools.archive.names import unix_ms  # noqa: PLC0415
 
     # `fromisoformat` alone reads 14.02 as 14:00:00.02, and 14-02 as 14:00 in another time zone.
     if found := re.fullmatch(_TIME, text):
@@ -179,9 +179,9 @@ def _parse_partitions(text: str) -> frozenset[int]:
 
 
 def _restore(options: Options, args: Namespace) -> int:
-    from kvstore.archive.locations import open_store  # noqa: PLC0415 - not for --help
     from kvstore.cli.backups.continuous import list_times  # noqa: PLC0415
     from kvstore.cli.backups.restore_source import is_directory  # noqa: PLC0415
+    from kvstore.datatools.archive.locations import open_store  # noqa: PLC0415 - not for --help
 
     is_for_keys = args.resume or args.verify or args.accept_old_fences
     if args.check and (is_for_keys or args.users_only):

@@ -12,15 +12,11 @@ from importlib.metadata import version
 from pathlib import Path
 from typing import Final
 
-from kvstore.archive.locations import Location, open_store, split_url
-from kvstore.archive.recorder import Recorder, Schedule
-from kvstore.archive.store import Store
 from kvstore.backup.file_format import BackupFooter, BackupHeader
 from kvstore.backup.file_io import errors_with_path, is_standard_output, is_stream
 from kvstore.backup.writer import BackupEncoder, BackupWriter
 from kvstore.cli.backups.backup_summary import backup_record, describe_scope, format_mib
 from kvstore.cli.options import Options
-from kvstore.cli.printing import print_message, reporting_applied_write
 from kvstore.cli.progress import progress
 from kvstore.cli.service import abort_on_sigterm, as_service
 from kvstore.client import AsyncClient
@@ -34,6 +30,10 @@ from kvstore.client.admin.backup import (
 from kvstore.cluster.levels import VERSIONED_RULES
 from kvstore.cluster.partition.map import upgrade_advice
 from kvstore.codec.backup import SectionEnd, SectionStart
+from kvstore.console.printing import print_message, reporting_applied_write
+from kvstore.datatools.archive.locations import Location, open_store, split_url
+from kvstore.datatools.archive.recorder import Recorder, Schedule
+from kvstore.datatools.archive.store import Store
 from kvstore.errors import ConfigurationError, KVStoreError, PermissionDenied, Unavailable
 from kvstore.security.access import Access
 

@@ -6,14 +6,14 @@ from functools import partial
 from itertools import chain
 from typing import Final
 
-from kvstore.archive.names import format_time
-from kvstore.archive.reading import check_files, check_newest_files
-from kvstore.archive.store import Store
-from kvstore.archive.timeline import Gap, Period, Timeline
 from kvstore.cli.exits import ExitCode
 from kvstore.cli.options import Options, Output
-from kvstore.cli.printing import print_message, write_json, write_line, write_table
 from kvstore.cli.progress import progress
+from kvstore.console.printing import print_message, write_json, write_line, write_table
+from kvstore.datatools.archive.names import format_time
+from kvstore.datatools.archive.reading import check_files, check_newest_files
+from kvstore.datatools.archive.store import Store
+from kvstore.datatools.archive.timeline import Gap, Period, Timeline
 from kvstore.errors import ConfigurationError
 
 _SIZED_FILES_MAX: Final = 10_000

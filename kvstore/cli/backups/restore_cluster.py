@@ -14,12 +14,12 @@ from collections.abc import Mapping
 from typing import NamedTuple
 
 from kvstore.backup.file_format import BackupFooter
-from kvstore.cli.printing import print_message
 from kvstore.client import AsyncClient
 from kvstore.client.admin.access import UserManager
 from kvstore.client.admin.revisions import jump_revisions
 from kvstore.cluster.levels import VERSIONED_RULES
 from kvstore.cluster.partition.map import upgrade_advice
+from kvstore.console.printing import print_message
 from kvstore.errors import InvalidArgument, KVStoreError, PermissionDenied
 from kvstore.security.access import Access
 

@@ -12,13 +12,9 @@ from pathlib import Path
 from tempfile import NamedTemporaryFile
 from typing import IO
 
-from kvstore.archive.locations import open_store
-from kvstore.archive.repair import Repair, find_marks
 from kvstore.backup.contents import ContentsChecksum
 from kvstore.backup.file_format import BackupFooter, BackupHeader
 from kvstore.backup.reader import BackupReader, Chunk
-from kvstore.bulk.rows import Row
-from kvstore.bulk.writer import sweeper_keys_last
 from kvstore.cli.backups.backup_summary import backup_record, describe_scope, format_mib, hex_hash
 from kvstore.cli.backups.continuous import list_times
 from kvstore.cli.backups.restore_cluster import continue_revisions, restore_users, try_restore_users
@@ -31,9 +27,7 @@ from kvstore.cli.backups.restore_source import (
     state_at,
 )
 from kvstore.cli.exits import ExitCode
-from kvstore.cli.files.importer import Importer, describe_speed
 from kvstore.cli.options import Options
-from kvstore.cli.printing import json_line, print_message, reporting_applied_write, shortened
 from kvstore.cli.progress import progress
 from kvstore.cli.service import abort_on_sigterm
 from kvstore.client import AsyncClient
@@ -41,8 +35,14 @@ from kvstore.cluster.partition.map import ClusterSettings
 from kvstore.codec.limits import RAISE_LIMIT
 from kvstore.codec.record import decode_record
 from kvstore.codec.text import to_json
+from kvstore.console.printing import json_line, print_message, reporting_applied_write, shortened
+from kvstore.datatools.archive.locations import open_store
+from kvstore.datatools.archive.repair import Repair, find_marks
+from kvstore.datatools.bulk.rows import Row
+from kvstore.datatools.bulk.writer import sweeper_keys_last
+from kvstore.datatools.files.importer import Importer, describe_speed
+from kvstore.datatools.mirror.promotion import finish_restored_standby
 from kvstore.errors import ConfigurationError, CorruptionError, InvalidArgument, PermissionDenied
-from kvstore.mirror.promotion import finish_restored_standby
 
 
 def restore(options: Options, args: Namespace) -> int:

@@ -6,18 +6,18 @@ import sys
 from argparse import Namespace
 from functools import partial
 
-from kvstore.archive.replace import Effect, Replacement, Tally, lift_command
-from kvstore.archive.table import backup_table
 from kvstore.backup.reader import BackupReader
 from kvstore.cli.backups.restore_cluster import continue_revisions
 from kvstore.cli.backups.restore_source import Source
 from kvstore.cli.exits import ExitCode
 from kvstore.cli.options import Options
-from kvstore.cli.printing import print_message, reporting_applied_write, shortened
 from kvstore.cli.progress import progress
 from kvstore.cli.service import abort_on_sigterm
 from kvstore.client import AsyncClient
 from kvstore.codec.text import prefix_option
+from kvstore.console.printing import print_message, reporting_applied_write, shortened
+from kvstore.datatools.archive.replace import Effect, Replacement, Tally, lift_command
+from kvstore.datatools.archive.table import backup_table
 from kvstore.errors import ConfigurationError
 
 

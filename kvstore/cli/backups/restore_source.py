@@ -10,16 +10,16 @@ from functools import partial
 from pathlib import Path
 from typing import BinaryIO, Final, NamedTuple
 
-from kvstore.archive.locations import Location, open_store, split_url
-from kvstore.archive.names import BASES, format_time
-from kvstore.archive.rebuild import rebuild
-from kvstore.archive.timeline import Timeline
 from kvstore.backup.file_io import errors_with_path
 from kvstore.backup.reader import BackupReader
-from kvstore.cli.files.input_file import rereadable_file
-from kvstore.cli.files.temporary import temporary_directory
-from kvstore.cli.printing import print_message
 from kvstore.cli.progress import progress
+from kvstore.console.printing import print_message
+from kvstore.datatools.archive.locations import Location, open_store, split_url
+from kvstore.datatools.archive.names import BASES, format_time
+from kvstore.datatools.archive.rebuild import rebuild
+from kvstore.datatools.archive.timeline import Timeline
+from kvstore.datatools.files.input_file import rereadable_file
+from kvstore.datatools.files.temporary import temporary_directory
 from kvstore.errors import ConfigurationError, CorruptionError, PermissionDenied
 
 _DOWNLOAD_BYTES: Final = 1 << 20

@@ -20,7 +20,8 @@ from kvstore.cli.fast import short_call
 from kvstore.cli.fast.short_call import NeedsFullClient, SeedNodes
 from kvstore.cli.fast.short_settings import SHARED_OPTIONS, read_shared_options, seed_nodes_of
 from kvstore.cli.fast.short_wire import DELETE, PUT, RecordTuple, SingleWrite
-from kvstore.cli.printing import (
+from kvstore.codec.text import to_json
+from kvstore.console.printing import (
     print_message,
     reporting_applied_write,
     write,
@@ -28,7 +29,6 @@ from kvstore.cli.printing import (
     write_line,
     write_value,
 )
-from kvstore.codec.text import to_json
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -13,12 +13,12 @@ from typing import TYPE_CHECKING
 from kvstore.backup.file_io import STDIO, errors_with_path, is_standard_output, is_stream
 from kvstore.cli.options import Options, require_standard_input
 from kvstore.cli.parser import Parser, argument_bytes
-from kvstore.cli.printing import print_message, reporting_applied_write
 from kvstore.cli.progress import progress
+from kvstore.console.printing import print_message, reporting_applied_write
 from kvstore.errors import ConfigurationError, KVStoreError
 
 if TYPE_CHECKING:
-    from kvstore.cli.files.row_layout import FileLayout
+    from kvstore.datatools.files.row_layout import FileLayout
 
 _FORMATS = ("jsonl", "json", "csv", "tsv", "parquet")
 _FILE_OPTIONS = ("key", "value", "encoding", "delimiter", "format", "spreadsheet", "dry-run")
@@ -130,7 +130,7 @@ def _add_layout(parser: Parser, formats: tuple[str, ...]) -> None:
 
 
 def _layout(args: Namespace) -> FileLayout:
-    from kvstore.cli.files.row_layout import DumpFormat, FileFormat, FileLayout  # noqa: PLC0415 - not for --help
+    from kvstore.datatools.files.row_layout import DumpFormat, FileFormat, FileLayout  # noqa: PLC0415 - not for --help
 
     return FileLayout(
         format=FileFormat(args.format) if args.format in _FORMATS else None,
@@ -157,7 +157,7 @@ def _import(options: Options, args: Namespace) -> int | None:
 
 
 def _import_redis(options: Options, args: Namespace) -> int:
-    from kvstore.cli.from_redis.address import parse_url  # noqa: PLC0415 - not for --help
+    from kvstore.datatools.from_redis.address import parse_url  # noqa: PLC0415 - not for --help
     from kvstore.redis.core.layout import PREFIX_DEFAULT  # noqa: PLC0415
 
     address = parse_url(args.file)
@@ -172,17 +172,17 @@ def _import_redis(options: Options, args: Namespace) -> int:
         raise ConfigurationError("--prefix must not be empty")
     if not (find_spec("redis") and find_spec("msgpack")):
         raise ConfigurationError("redis:// needs the extra redis: pip install '.[redis]'")
-    from kvstore.cli.from_redis.copier import Mode  # noqa: PLC0415 - needs the extra
-    from kvstore.cli.from_redis.job import import_redis  # noqa: PLC0415
+    from kvstore.cli.files.redis_import import import_redis  # noqa: PLC0415
+    from kvstore.datatools.from_redis.copier import Mode  # noqa: PLC0415 - needs the extra
 
     mode = Mode.VERIFY if args.verify else Mode.OVERWRITE if args.overwrite else Mode.COPY
     return import_redis(options, address, args.prefix or PREFIX_DEFAULT, mode)
 
 
 def _import_file(options: Options, args: Namespace) -> None:
-    from kvstore.cli.files.importer import Importer, describe_speed, safe_to_import  # noqa: PLC0415 - not for --help
-    from kvstore.cli.files.row_reader import open_input, read_rows, row_noun  # noqa: PLC0415
-    from kvstore.cli.files.row_writer import row_writer  # noqa: PLC0415
+    from kvstore.datatools.files.importer import Importer, describe_speed, safe_to_import  # noqa: PLC0415 - not for --help
+    from kvstore.datatools.files.row_reader import open_input, read_rows, row_noun  # noqa: PLC0415
+    from kvstore.datatools.files.row_writer import row_writer  # noqa: PLC0415
 
     if args.file == STDIO:
         require_standard_input(options)
@@ -211,10 +211,10 @@ def _import_file(options: Options, args: Namespace) -> None:
 
 
 def _export(options: Options, args: Namespace) -> None:
-    from kvstore.cli.files.exporter import Exporter  # noqa: PLC0415 - not for --help
-    from kvstore.cli.files.importer import describe_speed  # noqa: PLC0415
-    from kvstore.cli.files.row_writer import row_writer  # noqa: PLC0415
     from kvstore.cli.service import abort_on_sigterm  # noqa: PLC0415
+    from kvstore.datatools.files.exporter import Exporter  # noqa: PLC0415 - not for --help
+    from kvstore.datatools.files.importer import describe_speed  # noqa: PLC0415
+    from kvstore.datatools.files.row_writer import row_writer  # noqa: PLC0415
 
     file: Path = args.file
     started_s = time.monotonic()

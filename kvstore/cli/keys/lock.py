@@ -9,10 +9,10 @@ from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from kvstore.cli.exits import ExitCode
-from kvstore.cli.mistakes import warn
 from kvstore.cli.options import Options
 from kvstore.cli.parser import Parser, argument_bytes, duration
-from kvstore.cli.printing import print_message, shortened
+from kvstore.console.mistakes import warn
+from kvstore.console.printing import print_message, shortened
 from kvstore.errors import ConfigurationError
 
 if TYPE_CHECKING:

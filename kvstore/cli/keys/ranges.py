@@ -16,10 +16,13 @@ from kvstore.cli.keys.receipts import (
     consistency_level,
     join_session,
 )
-from kvstore.cli.mistakes import warn
 from kvstore.cli.options import Options, Output
 from kvstore.cli.parser import Parser, argument_bytes, integer
-from kvstore.cli.printing import (
+from kvstore.cli.progress import ProgressCallback, progress, progress_if_redirected
+from kvstore.codec.scan import prefix_end
+from kvstore.codec.text import to_json
+from kvstore.console.mistakes import warn
+from kvstore.console.printing import (
     json_line,
     print_message,
     reporting_applied_write,
@@ -27,9 +30,6 @@ from kvstore.cli.printing import (
     write,
     write_table,
 )
-from kvstore.cli.progress import ProgressCallback, progress, progress_if_redirected
-from kvstore.codec.scan import prefix_end
-from kvstore.codec.text import to_json
 from kvstore.errors import ConfigurationError, InvalidArgument, KVStoreError
 
 if TYPE_CHECKING:

@@ -14,8 +14,8 @@ from kvstore.cli.keys.receipts import (
 )
 from kvstore.cli.options import Options, Output
 from kvstore.cli.parser import Parser, argument_bytes
-from kvstore.cli.printing import write, write_json, write_table
 from kvstore.codec.text import to_json
+from kvstore.console.printing import write, write_json, write_table
 
 if TYPE_CHECKING:
     from kvstore.client import AsyncClient

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 from kvstore.cli.options import Options, Output
 from kvstore.cli.parser import Parser, duration
-from kvstore.cli.printing import print_message
+from kvstore.console.printing import print_message
 from kvstore.errors import InvalidArgument
 
 if TYPE_CHECKING:

@@ -12,13 +12,19 @@ from kvstore.cli.exits import ExitCode
 from kvstore.cli.keys.reads import record_to_json
 from kvstore.cli.keys.receipts import ReceiptCollector, add_receipt_option
 from kvstore.cli.keys.writes import operation_of, result_name
-from kvstore.cli.mistakes import split_words
 from kvstore.cli.options import SHARED_DESTS, Options, Output
 from kvstore.cli.parser import Parser, argument_bytes, integer
-from kvstore.cli.printing import reporting_applied_write, write, write_json, write_line, write_table
 from kvstore.codec.record import Record
 from kvstore.codec.text import to_json
 from kvstore.codec.transaction import Subject
+from kvstore.console.mistakes import split_words
+from kvstore.console.printing import (
+    reporting_applied_write,
+    write,
+    write_json,
+    write_line,
+    write_table,
+)
 from kvstore.errors import ConfigurationError
 from kvstore.operations import Compare, Get, Operation, OperationResult, RelationName
 

@@ -17,8 +17,8 @@ from kvstore.cli.keys.ranges import add_range_options, range_of, write_nonblocki
 from kvstore.cli.keys.reads import record_to_json
 from kvstore.cli.options import Options, Output
 from kvstore.cli.parser import Parser, argument_bytes, integer
-from kvstore.cli.printing import OutputLost, json_line, print_message, shortened, write_table
 from kvstore.codec.text import to_json
+from kvstore.console.printing import OutputLost, json_line, print_message, shortened, write_table
 from kvstore.errors import ConfigurationError, HistoryGone
 
 if TYPE_CHECKING:

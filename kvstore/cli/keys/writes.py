@@ -11,10 +11,10 @@ from kvstore.cli.exits import ExitCode, exit_code_of, print_error, report_missin
 from kvstore.cli.fast.run import INPUT_BYTES_MAX
 from kvstore.cli.keys.reads import record_to_json
 from kvstore.cli.keys.receipts import ReceiptCollector, add_receipt_option
-from kvstore.cli.mistakes import warn
 from kvstore.cli.options import Options, require_standard_input
 from kvstore.cli.parser import Parser, argument_bytes, duration, integer
-from kvstore.cli.printing import print_message, reporting_applied_write
+from kvstore.console.mistakes import warn
+from kvstore.console.printing import print_message, reporting_applied_write
 from kvstore.errors import BatchFailed, ConfigurationError, InvalidArgument
 from kvstore.operations import (
     Append,

@@ -11,7 +11,6 @@ from typing import TYPE_CHECKING, Final
 from kvstore.cli.exits import ExitCode
 from kvstore.cli.options import Options, Output, as_record, partition_name, write_rows
 from kvstore.cli.parser import Parser
-from kvstore.cli.printing import print_message, write_json, write_line, write_table
 from kvstore.cluster.ids import META_GROUP, GroupId, PartitionId, group_of, replica_of
 from kvstore.cluster.raft.configuration import Configuration
 from kvstore.cluster.raft.configuration_format import decode_configuration
@@ -20,6 +19,7 @@ from kvstore.codec.byteslist import CodecError
 from kvstore.codec.command import HISTORY_KINDS, Command, OperationKind, decode_command
 from kvstore.codec.peer.scrub import is_mark
 from kvstore.codec.text import to_cell, to_json
+from kvstore.console.printing import print_message, write_json, write_line, write_table
 from kvstore.node.platform_check import check_node_platform
 
 if TYPE_CHECKING:

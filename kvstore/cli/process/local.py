@@ -18,8 +18,8 @@ from kvstore.cli.commands import COMMANDS
 from kvstore.cli.fast.short_settings import DEFAULT_ENDPOINTS
 from kvstore.cli.options import Options, Output, write_rows
 from kvstore.cli.parser import Parser, integer
-from kvstore.cli.printing import print_message, write, write_json, write_line, write_table
 from kvstore.cli.progress import status_line
+from kvstore.console.printing import print_message, write, write_json, write_line, write_table
 from kvstore.errors import Unavailable
 from kvstore.local.redis_gateway import gateway_status
 from kvstore.local.state import default_folder, has_cluster

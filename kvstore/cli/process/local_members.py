@@ -6,8 +6,8 @@ from argparse import Namespace
 
 from kvstore.cli.options import Options
 from kvstore.cli.parser import Parser
-from kvstore.cli.printing import print_message, reporting_applied_write
 from kvstore.cli.process.local import add_data_dir, add_node_name, attach, waiting_for_nodes
+from kvstore.console.printing import print_message, reporting_applied_write
 
 
 def add_add(parser: Parser) -> None:

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 from kvstore.cli.options import DEFAULT_TIMEOUT_S, Options, Output, write_rows
 from kvstore.cli.parser import Parser, bounded, duration, integer, number
-from kvstore.cli.printing import print_message, write_json, write_line, write_table
 from kvstore.cli.progress import progress
+from kvstore.console.printing import print_message, write_json, write_line, write_table
 from kvstore.errors import ConfigurationError
 from kvstore.spelling.values import parse_size
 

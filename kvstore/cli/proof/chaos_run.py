@@ -20,8 +20,8 @@ import uvloop
 
 from kvstore.cli.exits import ExitCode
 from kvstore.cli.options import Options, Output, as_record
-from kvstore.cli.printing import print_message, write_json, write_line
 from kvstore.cli.proof.verify import JUDGE_S_MAX, exit_code_of_verdict, judge_run, print_judgement
+from kvstore.console.printing import print_message, write_json, write_line
 from kvstore.errors import ConfigurationError
 from kvstore.proof.chaos import NetworkKind
 from kvstore.proof.chaos.compose_target import ComposeTarget

@@ -11,8 +11,8 @@ from typing import TYPE_CHECKING, Final
 from kvstore.cli.exits import ExitCode
 from kvstore.cli.options import Options, Output
 from kvstore.cli.parser import Parser, integer
-from kvstore.cli.printing import print_message, write_json, write_line
 from kvstore.cli.progress import progress
+from kvstore.console.printing import print_message, write_json, write_line
 from kvstore.errors import ConfigurationError
 from kvstore.node.platform_check import check_node_platform
 

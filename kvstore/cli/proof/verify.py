@@ -15,12 +15,12 @@ from typing import TYPE_CHECKING, Final
 from kvstore.cli.exits import ExitCode
 from kvstore.cli.options import Options, Output
 from kvstore.cli.parser import Parser, duration, integer
-from kvstore.cli.printing import print_message, write_json, write_line, write_table
 from kvstore.cli.progress import ProgressCallback, progress
+from kvstore.console.printing import print_message, write_json, write_line, write_table
 from kvstore.errors import ConfigurationError
 
 if TYPE_CHECKING:
-    from kvstore.cli.files.input_file import InputFile
+    from kvstore.datatools.files.input_file import InputFile
     from kvstore.proof.judge.finding import Finding
     from kvstore.proof.judge.history import History
     from kvstore.proof.judge.judgement import Judgement
@@ -111,7 +111,7 @@ def exit_code_of_verdict(judgement: Judgement) -> ExitCode:
 
 
 def _read_history(path: Path) -> History:
-    from kvstore.cli.files.input_file import DECOMPRESSION_ERRORS, InputFile  # noqa: PLC0415 - not for --help
+    from kvstore.datatools.files.input_file import DECOMPRESSION_ERRORS, InputFile  # noqa: PLC0415 - not for --help
     from kvstore.proof.judge.history import History  # noqa: PLC0415
 
     with closing(InputFile(path)) as file, progress(file.size_bytes, label="reading") as advance:

@@ -13,17 +13,17 @@ from typing import Final
 
 from kvstore.cli.exits import ExitCode
 from kvstore.cli.options import Options
-from kvstore.cli.printing import print_message, shortened
 from kvstore.cli.progress import progress
 from kvstore.cli.service import as_service
 from kvstore.cli.standby.overwrite import confirm_overwrite
 from kvstore.client import AsyncClient
 from kvstore.client.admin.read_only import read_only_prefixes
 from kvstore.codec.text import to_json
+from kvstore.console.printing import print_message, shortened
+from kvstore.datatools.mirror.compare import compare
+from kvstore.datatools.mirror.mirror import Mirror, MirrorStatus
 from kvstore.errors import Unavailable
 from kvstore.metrics.services import MirrorMetrics
-from kvstore.mirror.compare import compare
-from kvstore.mirror.mirror import Mirror, MirrorStatus
 
 _POLL_S: Final = 0.1
 _DIFFERENCES_SHOWN: Final = 10

@@ -9,14 +9,14 @@ import sys
 from itertools import count
 from typing import Final
 
-from kvstore.cli.printing import print_message, shortened
 from kvstore.cli.progress import progress
 from kvstore.client import AsyncClient
+from kvstore.console.printing import print_message, shortened
+from kvstore.datatools.mirror.claims import wrong_direction
+from kvstore.datatools.mirror.compare import plan_overwrite
+from kvstore.datatools.mirror.promotion import load_state
+from kvstore.datatools.mirror.target import MirrorTarget
 from kvstore.errors import InvalidArgument
-from kvstore.mirror.claims import wrong_direction
-from kvstore.mirror.compare import plan_overwrite
-from kvstore.mirror.promotion import load_state
-from kvstore.mirror.target import MirrorTarget
 
 _POLL_S: Final = 0.1
 

@@ -11,7 +11,6 @@ from typing import Final
 
 from kvstore.cli.exits import ExitCode
 from kvstore.cli.options import Options
-from kvstore.cli.printing import print_message, reporting_applied_write, shortened
 from kvstore.cli.progress import progress
 from kvstore.cli.service import abort_on_sigterm
 from kvstore.cli.standby.overwrite import confirm_overwrite
@@ -20,13 +19,14 @@ from kvstore.client.admin.read_only import ReadOnlyPrefix, read_only_prefixes
 from kvstore.codec.scan import prefix_end
 from kvstore.codec.text import to_shell_word
 from kvstore.codec.tokens import WatchCursor, encode_watch_cursor
+from kvstore.console.printing import print_message, reporting_applied_write, shortened
+from kvstore.datatools.mirror.mirror import Mirror
+from kvstore.datatools.mirror.ownership import Role
+from kvstore.datatools.mirror.promotion import load_state, mirrored_prefixes, overrule, promote
+from kvstore.datatools.mirror.sides import utc_time
+from kvstore.datatools.mirror.state import MirrorState
+from kvstore.datatools.mirror.switchover import Switchover
 from kvstore.errors import InvalidArgument, PermissionDenied
-from kvstore.mirror.mirror import Mirror
-from kvstore.mirror.ownership import Role
-from kvstore.mirror.promotion import load_state, mirrored_prefixes, overrule, promote
-from kvstore.mirror.sides import utc_time
-from kvstore.mirror.state import MirrorState
-from kvstore.mirror.switchover import Switchover
 
 _PROGRESS_EVERY_S: Final = 0.1
 

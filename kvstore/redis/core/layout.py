@@ -3,12 +3,12 @@
 ```
 redis/0/NAME              the key NAME of database 0; a leading byte FF is stored as FF 00
 redis/0/ FF 01 NUMBER     the position of a cursor
-redis/0/ FF 02 ID         a collection that an import is still writing (cli/from_redis/target.py)
+redis/0/ FF 02 ID         a collection that an import is writing (datatools/from_redis/target.py)
 redis/0/ FF 03 ...        keyspace events and their setting (notifications/channels.py)
 redis/0/ FF FF ...        the pages of large collections, and their registry (tree/layout.py)
 redis/{channels}/NAME     the last message to a channel
 redis/{channels}/ FF ...  shard channels; events and their setting where no login is required
-redis/imports/0/keys/HASH the keys that an import has written (cli/from_redis/journal.py)
+redis/imports/0/keys/HASH the keys that an import has written (datatools/from_redis/journal.py)
 redis/scripts/SHA1        the text of a script
 ```
 

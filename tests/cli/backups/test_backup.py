@@ -18,9 +18,9 @@ import pytest
 from kvstore import AsyncClient, Client, LocalCluster
 from kvstore.backup.writer import BackupWriter
 from kvstore.cli.backups.backup_jobs import write_backup
-from kvstore.cli.files.importer import Importer
+from kvstore.datatools.files.importer import Importer
+from kvstore.datatools.mirror.state import MirrorState
 from kvstore.errors import Unavailable
-from kvstore.mirror.state import MirrorState
 from tests.backup.files import write_file
 from tests.conftest import Command, Finished, error_line
 from tests.support.open_files import open_files

@@ -20,10 +20,10 @@ from kvstore.cli.backups.restore_jobs import (
     require_empty_cluster,
     summarize_cluster,
 )
-from kvstore.cli.files.importer import Importer
 from kvstore.client import AsyncClient
 from kvstore.cluster.partition.map import ClusterSettings
 from kvstore.codec.record import decode_record
+from kvstore.datatools.files.importer import Importer
 from kvstore.errors import CorruptionError, InvalidArgument, Unavailable
 from tests.client.fake_cluster import FakeCluster, running
 

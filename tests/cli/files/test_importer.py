@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, cast
 
 import pytest
 
-from kvstore.bulk.rows import Row
-from kvstore.cli.files.importer import Importer
+from kvstore.datatools.bulk.rows import Row
+from kvstore.datatools.files.importer import Importer
 from kvstore.errors import BatchFailed, InvalidArgument, OutcomeUnknown
 
 if TYPE_CHECKING:

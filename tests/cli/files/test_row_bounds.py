@@ -10,11 +10,11 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.cli.files import row_cells, row_json
-from kvstore.cli.files.input_file import InputFile
-from kvstore.cli.files.row_layout import COLUMNS_MAX, DumpFormat, FileLayout
-from kvstore.cli.files.row_reader import read_rows
-from kvstore.cli.files.row_writer import row_writer
+from kvstore.datatools.files import row_cells, row_json
+from kvstore.datatools.files.input_file import InputFile
+from kvstore.datatools.files.row_layout import COLUMNS_MAX, DumpFormat, FileLayout
+from kvstore.datatools.files.row_reader import read_rows
+from kvstore.datatools.files.row_writer import row_writer
 from kvstore.errors import ConfigurationError
 from tests.cli import fuzz
 from tests.cli.files.test_row_layouts import read, refusal, round_trip

@@ -12,10 +12,10 @@ from pathlib import Path
 
 import pytest
 
-from kvstore.bulk.rows import Row
-from kvstore.cli.files.input_file import InputFile
-from kvstore.cli.files.row_reader import read_rows
-from kvstore.cli.files.row_writer import row_writer
+from kvstore.datatools.bulk.rows import Row
+from kvstore.datatools.files.input_file import InputFile
+from kvstore.datatools.files.row_reader import read_rows
+from kvstore.datatools.files.row_writer import row_writer
 from kvstore.errors import ConfigurationError
 
 TEXT = '{"key": "a", "value": "ä"}\n{"key": "b", "value": "2", "ttl_ms": 5000}\n'

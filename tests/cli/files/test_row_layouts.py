@@ -11,12 +11,12 @@ import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
-from kvstore.bulk.rows import Row
-from kvstore.cli.files import row_reader
-from kvstore.cli.files.input_file import InputFile
-from kvstore.cli.files.row_layout import FileFormat, FileLayout
-from kvstore.cli.files.row_reader import read_rows
-from kvstore.cli.files.row_writer import row_writer
+from kvstore.datatools.bulk.rows import Row
+from kvstore.datatools.files import row_reader
+from kvstore.datatools.files.input_file import InputFile
+from kvstore.datatools.files.row_layout import FileFormat, FileLayout
+from kvstore.datatools.files.row_reader import read_rows
+from kvstore.datatools.files.row_writer import row_writer
 from kvstore.errors import ConfigurationError
 
 CITIES = "id,country,city\n1,CH,Zürich\n2,FR,Paris\n"

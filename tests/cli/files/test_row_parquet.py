@@ -14,11 +14,11 @@ import pyarrow.parquet
 import pytest
 
 from kvstore import Client
-from kvstore.cli.files import row_parquet
-from kvstore.cli.files.input_file import InputFile
-from kvstore.cli.files.row_layout import FileLayout
-from kvstore.cli.files.row_reader import read_rows
-from kvstore.cli.files.row_writer import row_writer
+from kvstore.datatools.files import row_parquet
+from kvstore.datatools.files.input_file import InputFile
+from kvstore.datatools.files.row_layout import FileLayout
+from kvstore.datatools.files.row_reader import read_rows
+from kvstore.datatools.files.row_writer import row_writer
 from kvstore.errors import ConfigurationError
 
 TEXT = [(b"a", "Zürich".encode(), 0), (b"b", b"", 60_000), (b"c", b'{"base64": "AA=="}', 0)]

@@ -14,10 +14,10 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
-from kvstore.cli.files.row_layout import FileLayout
-from kvstore.cli.files.row_reader import open_input, read_rows
-from kvstore.cli.files.row_writer import row_writer
 from kvstore.cli.main import main
+from kvstore.datatools.files.row_layout import FileLayout
+from kvstore.datatools.files.row_reader import open_input, read_rows
+from kvstore.datatools.files.row_writer import row_writer
 from kvstore.errors import ConfigurationError
 
 SEEDS = int(os.environ.get("TABLE_SEEDS", "8"))

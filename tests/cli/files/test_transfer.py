@@ -11,8 +11,8 @@ from pathlib import Path
 import pytest
 
 from kvstore import AsyncClient, Client, LocalCluster
-from kvstore.cli.files.exporter import Exporter, TtlReader
 from kvstore.codec.text import to_json
+from kvstore.datatools.files.exporter import Exporter, TtlReader
 from kvstore.errors import SnapshotExpired, Unavailable
 from kvstore.redis.core.layout import ValueType, pack_value
 from kvstore.redis.tree.root import CollectionRoot

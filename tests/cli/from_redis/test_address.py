@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvstore.cli.files import transfer
-from kvstore.cli.from_redis.address import parse_url
+from kvstore.datatools.from_redis.address import parse_url
 from tests.conftest import Command, error_line
 
 

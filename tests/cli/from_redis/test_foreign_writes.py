@@ -14,13 +14,13 @@ from redis import Redis
 from xxhash import xxh3_64_intdigest
 
 from kvstore import AsyncClient, Client, LocalCluster, Unavailable
-from kvstore.cli.from_redis import journal
-from kvstore.cli.from_redis.address import parse_url
-from kvstore.cli.from_redis.copier import DatabaseCopier, Mode
-from kvstore.cli.from_redis.journal import Journal
-from kvstore.cli.from_redis.source import RedisSource
-from kvstore.cli.from_redis.tally import Tally
-from kvstore.cli.from_redis.target import STAGING, GatewayTarget
+from kvstore.datatools.from_redis import journal
+from kvstore.datatools.from_redis.address import parse_url
+from kvstore.datatools.from_redis.copier import DatabaseCopier, Mode
+from kvstore.datatools.from_redis.journal import Journal
+from kvstore.datatools.from_redis.source import RedisSource
+from kvstore.datatools.from_redis.tally import Tally
+from kvstore.datatools.from_redis.target import STAGING, GatewayTarget
 from tests.cli.from_redis.conftest import LARGE, Import, after, fill
 from tests.cli.from_redis.servers import Server
 from tests.conftest import error_line

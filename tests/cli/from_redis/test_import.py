@@ -13,9 +13,10 @@ import pytest
 from redis.asyncio import Redis as AsyncRedis
 
 from kvstore import AsyncClient, Client, LocalCluster, Unavailable
-from kvstore.cli.from_redis import job, spool
-from kvstore.cli.from_redis.source import RedisSource
-from kvstore.cli.from_redis.target import STAGING, GatewayTarget
+from kvstore.cli.files import redis_import
+from kvstore.datatools.from_redis import spool
+from kvstore.datatools.from_redis.source import RedisSource
+from kvstore.datatools.from_redis.target import STAGING, GatewayTarget
 from kvstore.local.plan import HOST, free_ports
 from kvstore.redis.collections.sweeper import sweep
 from kvstore.redis.tree.layout import PAGES
@@ -302,7 +303,7 @@ def test_progress_advances_within_a_large_collection(
         return nullcontext(lambda position, _keys: shares.append(position / total))
 
     shares: list[float] = []
-    monkeypatch.setattr(job, "progress", recorded)
+    monkeypatch.setattr(redis_import, "progress", recorded)
     source.db().rpush("list", *LARGE)
     run()
     assert shares == sorted(shares)

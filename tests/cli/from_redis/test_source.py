@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 from redis import ResponseError
 
-from kvstore.cli.from_redis.source import RedisSource
+from kvstore.datatools.from_redis.source import RedisSource
 from kvstore.local.plan import HOST
 from tests.cli.from_redis.conftest import LARGE, Import, after, follow
 from tests.cli.from_redis.servers import Server, redis_server

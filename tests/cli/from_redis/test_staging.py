@@ -7,8 +7,8 @@ from contextlib import aclosing, closing
 import pytest
 
 from kvstore import Unavailable
-from kvstore.cli.from_redis import spool
-from kvstore.cli.from_redis.target import GatewayTarget
+from kvstore.datatools.from_redis import spool
+from kvstore.datatools.from_redis.target import GatewayTarget
 from kvstore.redis.collections.sweeper import sweep
 from kvstore.redis.core.layout import ValueType
 from tests.redis.conftest import Commands

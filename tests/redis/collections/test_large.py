@@ -12,9 +12,9 @@ import pytest
 
 from kvstore import PermissionDenied, ReadOnly, TransactionConflict, Unavailable
 from kvstore.backup.reader import BackupReader
-from kvstore.bulk.rows import STATE_KEY_SUFFIX
 from kvstore.cli.backups.restore_jobs import backup_rows
-from kvstore.cli.files.importer import Importer
+from kvstore.datatools.bulk.rows import STATE_KEY_SUFFIX
+from kvstore.datatools.files.importer import Importer
 from kvstore.redis.collections import sweeper
 from kvstore.redis.core.buffer import TransactionBuffer
 from kvstore.redis.core.layout import MARKER

@@ -13,7 +13,7 @@ import pytest
 
 from kvstore.backup.reader import BackupReader
 from kvstore.cli.backups.restore_jobs import backup_rows
-from kvstore.cli.files.importer import Importer
+from kvstore.datatools.files.importer import Importer
 from kvstore.redis.collections.access import load, save
 from kvstore.redis.collections.stream_ids import PART_BITS
 from kvstore.redis.core.command import CommandGroup, CommandTable

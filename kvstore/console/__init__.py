@@ -1,0 +1,1 @@
+"""Output, messages and warnings, for the command line and the data tools."""

@@ -1,0 +1,313 @@
+"""Puts one prefix of a running cluster back to its state in a backup.
+
+The run owns the prefix meanwhile (mirror/ownership.py). A later run takes over, and shuts out the
+delayed writes of the earlier one. A run writes only what differs, and so continues the work of an
+interrupted one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import sqlite3
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
+from contextlib import aclosing, suppress
+from dataclasses import dataclass, field
+from enum import StrEnum, unique
+from functools import partial
+from itertools import starmap
+from typing import Any, Final
+
+from kvstore import (
+    AsyncClient,
+    Fence,
+    Fenced,
+    InvalidArgument,
+    KVStoreError,
+    PermissionDenied,
+    ReadOnly,
+)
+from kvstore.backup.reader import BackupReader
+from kvstore.client.admin.read_only import ReadOnlyPrefix, read_only_prefixes
+from kvstore.client.outcomes import gather_all
+from kvstore.cluster.levels import READ_ONLY_PREFIXES
+from kvstore.codec.record import record_value
+from kvstore.codec.text import prefix_option, to_cell
+from kvstore.datatools.archive.standby import SavedStandby
+from kvstore.datatools.archive.table import BackupTable, KeyPair
+from kvstore.datatools.bulk.pairs import difference
+from kvstore.datatools.bulk.rows import STATE_KEY_SUFFIX, Row, Update, is_state_key
+from kvstore.datatools.bulk.scratch import scratch_database
+from kvstore.datatools.bulk.writer import in_batches, write_in_order
+from kvstore.datatools.mirror.ownership import Overruled, Ownership, Role, overlapping
+from kvstore.redis.core.buffer import MESSAGE_TTL_S
+from kvstore.redis.core.layout import KeyLayout
+from kvstore.redis.tree.layout import REGISTRY, is_sweeper_key
+from kvstore.redis.write_order import Step, step_of
+
+EXAMPLES_MAX: Final = 5
+_CHANNELS: Final = KeyLayout(b"").channel(b"")
+_SCHEMA: Final = "CREATE TABLE writes (step INTEGER, key BLOB, value BLOB, ttl_ms INTEGER)"
+
+
+@unique
+class Effect(StrEnum):
+    """What a restore does to a key."""
+
+    ADD = "add"
+    OVERWRITE = "overwrite"
+    DELETE = "delete"
+    KEEP = "keep"
+
+
+@dataclass(slots=True)
+class Tally:
+    """The number of keys with each effect, and the first few of them."""
+
+    counts: dict[Effect, int] = field(default_factory=lambda: dict.fromkeys(Effect, 0))
+    examples: dict[Effect, list[bytes]] = field(default_factory=lambda: {e: [] for e in Effect})
+
+    def add(self, key: bytes, effect: Effect) -> None:
+        """Counts one key."""
+        self.counts[effect] += 1
+        if self.counts[effect] <= EXAMPLES_MAX:
+            self.examples[effect].append(key)
+
+
+class Replacement:
+    """The restore of one prefix. Call `load`, then `plan`, and then `run`."""
+
+    def __init__(
+        self,
+        table: BackupTable,
+        prefix: bytes,
+        warn: Callable[[str], None],
+        *,
+        only_add: bool = False,
+    ) -> None:
+        """`table` must be empty. With `only_add`, a key to overwrite or delete is an error."""
+        self.has_begun = False
+        """Whether `run` has left the prefix read-only or partly restored, if it has failed."""
+        self.is_read_only = False
+        """Whether `run` may have made the prefix read-only."""
+        self._table = table
+        self._prefix = prefix
+        self._warn = warn
+        self._only_add = only_add
+        self._origin = ""
+        """The id of the backup's cluster."""
+        self._standby = SavedStandby(prefix)
+
+    def load(self, reader: BackupReader, advance: Callable[[int], None]) -> None:
+        """Reads the whole backup. Raises InvalidArgument if the prefix splits a collection."""
+        self._origin, done = reader.header.cluster_id, 0
+        for chunk in reader.chunks():
+            self._add(chunk)
+            advance(done := done + len(chunk))
+        for key, record in self._standby.increments(self._table):
+            if record is None:
+                self._table.remove(key)
+            else:
+                self._add([(key, record)])
+
+    async def plan(self, client: AsyncClient, advance: Callable[[int], None]) -> Tally:
+        """Returns what `run` would do now. Raises InvalidArgument or ReadOnly if it must not."""
+        await self._require_free(
+            client, overlapping(await read_only_prefixes(client), self._prefix)
+        )
+        cluster, tally = await client.cluster_map(), Tally()
+        if not self._only_add:
+            self._standby.require_complete(cluster.cluster_id)
+            if cluster.cluster_id != self._origin:
+                self._warn(f"the backup is of another cluster, {self._origin}")
+        if cluster.level < READ_ONLY_PREFIXES:
+            self._warn(
+                "the prefix stays writable until all nodes run 0.4.0, so programs that write to it"
+                " now may spoil the restore"
+            )
+        async for pair, effect in self._compare(client, advance):
+            tally.add(pair.key, effect)
+        if problem := self._refusal(tally):
+            raise problem
+        return tally
+
+    async def run(self, client: AsyncClient, advance: Callable[[int], None]) -> Tally:
+        """Makes the prefix read-only, writes what differs, and makes it writable again."""
+        if (await client.cluster_map()).level < READ_ONLY_PREFIXES:
+            await self._require_free(client, [])
+            return await self._write_differences(client, None, advance)
+        reason = (
+            "kvstore restore --replace is putting it back. If that command was interrupted, run it"
+            f" again, or give up with {lift_command(self._prefix)}"
+        )
+        ownership = Ownership(client, Role.RESTORE.entry(self._prefix, reason))
+        self.is_read_only = True
+        try:
+            await ownership.take(partial(self._require_free, client))
+            await self._require_free(client, [])  # a mirror may have claimed the prefix meanwhile
+            tally = await self._write_differences(client, await ownership.fence(), advance)
+            await ownership.require_held()
+            await ownership.release()
+        except BaseException as problem:
+            await self._give_up(ownership, problem)
+            raise
+        return tally
+
+    async def _give_up(self, ownership: Ownership, problem: BaseException) -> None:
+        """Makes the prefix writable, unless this run or an earlier one may have changed keys."""
+        if ownership.replaced is None:
+            return
+        if isinstance(problem, Overruled | Fenced) or (
+            self.has_begun and isinstance(problem, ReadOnly)
+        ):
+            self.has_begun = False
+            raise Overruled(
+                ", so this run has stopped, and the keys may be half restored"
+            ) from None
+        is_untouched, self.has_begun = not (self.has_begun or ownership.replaced), True
+        if is_untouched:
+            with suppress(KVStoreError):
+                with suppress(Overruled):  # another command has won the race for the prefix
+                    await ownership.release()
+                self.has_begun = False
+
+    async def _write_differences(
+        self, client: AsyncClient, fence: Fence | None, advance: Callable[[int], None]
+    ) -> Tally:
+        tally = Tally()
+        with scratch_database(_SCHEMA) as todo:
+            async for pair, effect in self._compare(client, advance):
+                tally.add(pair.key, effect)
+                # Unless the prefix is read-only, even an unchanged key could mislead a sweeper.
+                if effect is not Effect.KEEP or (fence is None and is_sweeper_key(pair.key)):
+                    _add_write(todo, pair)
+            if problem := self._refusal(tally):
+                raise problem
+            self.has_begun, compared = True, sum(tally.counts.values())
+            await _write_all(client, todo, fence, lambda done: advance(compared + done))
+        return tally
+
+    def _add(self, rows: Sequence[tuple[bytes, bytes]]) -> None:
+        for key, record in rows:
+            if is_sweeper_key(key):
+                self._require_whole_collection(key, record_value(record))
+            elif key.endswith(STATE_KEY_SUFFIX):
+                self._standby.add_state(key, record_value(record))
+        self._table.add(r for r in rows if r[0].startswith(self._prefix) or is_state_key(r[0]))
+
+    def _refusal(self, tally: Tally) -> InvalidArgument | None:
+        keys = tally.examples[Effect.OVERWRITE] or tally.examples[Effect.DELETE]
+        if not (self._only_add and keys):
+            return None
+        return InvalidArgument(
+            f"key {to_cell(keys[0])} of the cluster is not as in the backup: --replace overwrites"
+            " and deletes keys with the prefix, after it has shown which"
+        )
+
+    async def _compare(
+        self, client: AsyncClient, advance: Callable[[int], None]
+    ) -> AsyncGenerator[tuple[KeyPair, Effect], None]:
+        is_origin, done = (await client.cluster_map()).cluster_id == self._origin, 0
+        async with aclosing(self._table.pairs(client, self._prefix)) as pairs:
+            async for pair in pairs:
+                if pair.current is not None and pair.key.endswith(STATE_KEY_SUFFIX):
+                    raise _standby_error(pair.key)
+                is_in_transit = _is_message(pair) or (self._only_add and _may_be_new_message(pair))
+                if not (is_state_key(pair.key) or is_in_transit):
+                    yield pair, _effect_on(pair, is_origin=is_origin)
+                advance(done := done + 1)
+
+    def _require_whole_collection(self, key: bytes, root_name: bytes) -> None:
+        database, found, _id = key.partition(REGISTRY)
+        root = database + root_name
+        if found and root.startswith(self._prefix) != key.startswith(self._prefix):
+            raise InvalidArgument(
+                f"the prefix has only a part of the Redis collection {to_cell(root)}: restore its"
+                f" whole database, with{prefix_option(database)}"
+            )
+
+    async def _require_free(self, client: AsyncClient, entries: list[ReadOnlyPrefix]) -> None:
+        """Refuses a standby, and all `entries` but those of an earlier restore of the prefix."""
+        prefix = self._prefix
+        for each in entries:
+            if each.prefix != prefix or not Role.RESTORE.is_in(each):
+                raise ReadOnly(f"prefix {to_cell(each.prefix)!r} is read-only: {each.reason}")
+        for length in range(len(prefix) + 1):
+            with suppress(PermissionDenied):
+                if await client.get(key := prefix[:length] + STATE_KEY_SUFFIX) is not None:
+                    raise _standby_error(key)
+
+
+def lift_command(prefix: bytes) -> str:
+    """Returns the command that makes `prefix` writable after an interrupted restore."""
+    return f"kvstore promote --force{prefix_option(prefix)}"
+
+
+def _standby_error(state_key: bytes) -> InvalidArgument:
+    return InvalidArgument(
+        f"a mirror writes to these keys, as key {to_cell(state_key)} shows: restore them in its"
+        " source, or run kvstore promote first"
+    )
+
+
+def _is_message(pair: KeyPair) -> bool:
+    """Returns whether the backup has a pub/sub message, which a put would publish again.
+
+    A gateway may have any prefix, so only the short TTL tells a message from other keys.
+    """
+    ttl_ms = pair.saved.expiry_ms if pair.saved else 0
+    return _CHANNELS in pair.key and 0 < ttl_ms <= 1000 * MESSAGE_TTL_S
+
+
+def _may_be_new_message(pair: KeyPair) -> bool:
+    """Returns whether only the cluster has the key, and the key looks like a pub/sub message."""
+    key, saved, current = pair
+    return _CHANNELS in key and saved is None and current is not None and current.expiry_ms > 0
+
+
+def _effect_on(pair: KeyPair, *, is_origin: bool) -> Effect:
+    """`is_origin` says whether the backup is of this cluster, so that revisions are comparable."""
+    _key, saved, current = pair
+    if saved is None:
+        return Effect.DELETE
+    if current is None:
+        return Effect.ADD
+    if difference(saved, current):
+        return Effect.OVERWRITE
+    has_same_ttl = not saved.expiry_ms or (is_origin and saved.mod_revision == current.mod_revision)
+    return Effect.KEEP if has_same_ttl else Effect.OVERWRITE
+
+
+def _add_write(todo: sqlite3.Connection, pair: KeyPair) -> None:
+    key, saved, _current = pair
+    value, ttl_ms = (None, 0) if saved is None else (saved.value, saved.expiry_ms)
+    todo.execute(
+        "INSERT INTO writes VALUES (?, ?, ?, ?)", (step_of(key, value), key, value, ttl_ms)
+    )
+
+
+async def _write_all(
+    client: AsyncClient,
+    todo: sqlite3.Connection,
+    fence: Fence | None,
+    advance: Callable[[int], None],
+) -> None:
+    done = 0
+
+    async def batches() -> AsyncIterator[list[Update]]:
+        for step in Step:
+            rows = todo.execute("SELECT key, value, ttl_ms FROM writes WHERE step = ?", (step,))
+            for batch in in_batches(starmap(Row, rows)):
+                yield batch
+                await asyncio.sleep(0)  # the first pass writes nothing, and must not block the loop
+
+    async def write(batch: list[Update]) -> None:
+        nonlocal done
+        await gather_all(_write(client, row, fence) for row in batch)
+        advance(done := done + len(batch))
+
+    await write_in_order(batches, write)
+
+
+async def _write(client: AsyncClient, row: Update, fence: Fence | None) -> None:
+    write: Any = row.as_write()
+    await client.apply(write, fence=fence)

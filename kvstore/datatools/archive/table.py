@@ -1,0 +1,69 @@
+"""Compares the keys of a backup with those of a running cluster, in bounded memory."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import AsyncGenerator, Iterable, Iterator
+from contextlib import aclosing, contextmanager
+from typing import Final, NamedTuple
+
+from kvstore.client import AsyncClient
+from kvstore.codec.record import Record, decode_record, encode_record
+from kvstore.datatools.bulk.pairs import merge_by_key
+from kvstore.datatools.bulk.scratch import scratch_database
+
+_SCHEMA: Final = "CREATE TABLE records (key BLOB PRIMARY KEY, record BLOB)"
+
+
+class KeyPair(NamedTuple):
+    """A key with its records on both sides. At most one of them is None."""
+
+    key: bytes
+    saved: Record | None
+    """The record in the backup, whose `expiry_ms` is the TTL that remained."""
+    current: Record | None
+    """The record in the cluster."""
+
+
+class BackupTable:
+    """Records of a backup, sorted by key in a temporary file. `backup_table` creates one."""
+
+    def __init__(self, database: sqlite3.Connection) -> None:
+        self._database = database
+
+    def add(self, rows: Iterable[tuple[bytes, bytes]]) -> None:
+        """Adds keys with their encoded records, such as a chunk of a BackupReader."""
+        self._database.executemany("REPLACE INTO records VALUES (?, ?)", rows)
+
+    def add_keys(self, keys: Iterable[bytes]) -> None:
+        """Adds `keys` with empty records, for callers that only ask whether a key is present."""
+        empty = encode_record(b"", 0, 0, 0)
+        self.add((key, empty) for key in keys)
+
+    def remove(self, key: bytes) -> None:
+        """Removes `key`, if the table has it."""
+        self._database.execute("DELETE FROM records WHERE key = ?", (key,))
+
+    def get(self, key: bytes) -> Record | None:
+        """Returns the record of `key`, if the table has it."""
+        row = self._database.execute("SELECT record FROM records WHERE key = ?", (key,)).fetchone()
+        return None if row is None else decode_record(row[0])
+
+    async def pairs(self, client: AsyncClient, prefix: bytes) -> AsyncGenerator[KeyPair, None]:
+        """Yields, in order, each key that is in the table, or in the cluster under `prefix`."""
+        async with aclosing(
+            merge_by_key(self._sorted(), client.scan_records(prefix=prefix))
+        ) as found:
+            async for key, saved, current in found:
+                yield KeyPair(key, saved and saved[1], current and current[1])
+
+    async def _sorted(self) -> AsyncGenerator[tuple[bytes, Record], None]:
+        for key, record in self._database.execute("SELECT key, record FROM records ORDER BY key"):
+            yield key, decode_record(record)
+
+
+@contextmanager
+def backup_table() -> Iterator[BackupTable]:
+    """Yields an empty table. Raises OSError if the disk for temporary files is full."""
+    with scratch_database(_SCHEMA) as database:
+        yield BackupTable(database)

@@ -1,0 +1,5 @@
+"""Imports and exports of files.
+
+`row_reader.py` and `row_writer.py` handle the file formats, `importer.py` writes rows to the
+cluster, and `exporter.py` reads them from the cluster.
+"""

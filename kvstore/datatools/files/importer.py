@@ -1,0 +1,170 @@
+"""Writes the rows of an imported file or of a backup to the cluster, in batches."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+from typing import TYPE_CHECKING, Final
+
+from kvstore.client.outcomes import gather_all
+from kvstore.console.printing import print_message, shortened
+from kvstore.datatools.bulk.rows import Row, is_state_key
+from kvstore.datatools.bulk.writer import in_steps, sweeper_keys_last
+from kvstore.errors import BatchFailed, InvalidArgument, KVStoreError, OutcomeUnknown
+from kvstore.redis.write_order import Step
+
+if TYPE_CHECKING:
+    from kvstore.client import AsyncClient
+
+_READ_AHEAD_BYTES: Final = 8 << 20
+"""Enough for a batch of large values to keep several leaders busy."""
+_ROW_OVERHEAD_BYTES: Final = _READ_AHEAD_BYTES // 4096
+"""Limits the number of small rows in a batch."""
+
+
+def safe_to_import(rows: Iterator[Row[bytes]]) -> Iterator[Row[bytes]]:
+    """Yields `rows` without the state of mirrors, and with the Redis sweeper's keys last.
+
+    A mirror's state would let that mirror overwrite this cluster. And a gateway's sweeper would
+    delete the pages of a collection whose root is later in the file, or past a wrong row.
+    """
+    has_warned = False
+    for row in sweeper_keys_last(rows):
+        if not is_state_key(row.key):
+            yield row
+        elif not has_warned:
+            print_message(f"keys of a mirror, such as {shortened(row.key)}, are left out")
+            has_warned = True
+
+
+class Importer:
+    """Writes the rows of an imported file or a backup to the cluster, in batches.
+
+    Each batch has the rows that were read while the previous batch was written. If several rows
+    have the same key, the last row wins.
+    """
+
+    def __init__(
+        self, rows: Iterator[Row[bytes]], advance: Callable[[int], None], origin: str = ""
+    ) -> None:
+        """Prepares to import `rows`, whose iteration may raise KVStoreError.
+
+        `advance` is called with the number of finished rows. In errors, `origin` precedes the
+        number of a row, as in "a.csv, line".
+        """
+        self.done = 0
+        """How many rows were written, or superseded by a later row with the same key."""
+        self._rows = rows
+        self._advance = advance
+        self._origin = origin
+
+    async def run(self, client: AsyncClient) -> None:
+        """Puts all rows. On an error, puts the rows that precede it, and then raises the error."""
+        source = _ReadAhead(self._rows)
+        while rows := await source.take():
+            latest = {row.key: row for row in rows}
+            # Only the sweeper's keys wait, so that all other rows before an invalid one are put.
+            for step in in_steps(latest.values(), first=Step.DELETE_PAGES):
+                await self._put_all(client, step)
+            self.done += len(rows) - len(latest)
+
+    async def _put_all(self, client: AsyncClient, rows: Iterable[Row[bytes]]) -> None:
+        """Puts rows with distinct keys, in any order."""
+        by_ttl: dict[int, list[Row[bytes]]] = {}
+        for row in rows:
+            by_ttl.setdefault(row.ttl_ms, []).append(row)
+        await gather_all(self._put(client, each) for each in by_ttl.values())
+
+    async def _put(self, client: AsyncClient, rows: list[Row[bytes]]) -> None:
+        """Puts rows with distinct keys and the same TTL.
+
+        Puts of unknown outcome are retried, until a retry stores nothing.
+        """
+        is_retry = False
+        while rows:
+            try:
+                values = {row.key: row.value for row in rows}
+                await client.put_many(values, ttl=rows[0].ttl_ms / 1000 or None)
+                failed: dict[bytes, KVStoreError] = {}
+            except BatchFailed as problem:
+                failed = problem.failed
+            except KVStoreError as problem:
+                if isinstance(problem, InvalidArgument) and len(rows) > 1:
+                    # One invalid row failed the whole batch. Bisect, to put the rows before it.
+                    await self._put(client, rows[: len(rows) // 2])
+                    await self._put(client, rows[len(rows) // 2 :])
+                    return
+                failed = {rows[0].key: problem}
+            self.done += len(rows) - len(failed)
+            self._advance(self.done)
+            is_stuck = is_retry and len(failed) == len(rows)
+            rows, is_retry = [row for row in rows if row.key in failed], True
+            for row in rows:
+                reason = failed[row.key]
+                if is_stuck or not isinstance(reason, OutcomeUnknown):
+                    location = f"{self._origin} {row.line}, " if row.line else ""
+                    advice = "; to wait longer, raise --timeout" if is_stuck else ""
+                    raise type(reason)(f"{location}key {shortened(row.key)}: {reason}{advice}")
+
+
+class _ReadAhead:
+    """Reads rows in a separate thread, so that the event loop never blocks on a file or pipe."""
+
+    def __init__(self, rows: Iterator[Row[bytes]]) -> None:
+        self._loop = asyncio.get_running_loop()
+        self._lock = threading.Condition()
+        """Guards the fields below, and is notified when there is space for more rows."""
+        self._rows: list[Row[bytes]] = []
+        self._bytes = 0
+        self._is_finished = False
+        self._problem: Exception | None = None
+        self._has_update = asyncio.Event()
+        # A daemon: the process can end while the thread waits for its pipe.
+        threading.Thread(target=self._read, args=(rows,), daemon=True).start()
+
+    async def take(self) -> list[Row[bytes]]:
+        """Waits for rows, and returns all that were read since the last call. Returns an empty list
+        at the end, or raises the reader's error."""
+        while True:
+            self._has_update.clear()  # before the check, so that no later row is missed
+            with self._lock:
+                rows, self._rows, self._bytes = self._rows, [], 0
+                is_finished = self._is_finished
+                self._lock.notify()
+            if rows:
+                return rows
+            if is_finished:
+                if self._problem is not None:
+                    raise self._problem
+                return rows
+            await self._has_update.wait()
+
+    def _read(self, rows: Iterator[Row[bytes]]) -> None:
+        try:
+            for row in rows:
+                with self._lock:
+                    self._lock.wait_for(lambda: self._bytes < _READ_AHEAD_BYTES)
+                    self._rows.append(row)
+                    self._bytes += len(row.key) + len(row.value) + _ROW_OVERHEAD_BYTES
+                if not self._has_update.is_set():
+                    self._wake_consumer()
+        except Exception as problem:
+            self._problem = problem
+        with self._lock:
+            self._is_finished = True
+        self._wake_consumer()
+
+    def _wake_consumer(self) -> None:
+        with suppress(RuntimeError):  # the loop is closed, and takes no more rows
+            self._loop.call_soon_threadsafe(self._has_update.set)
+
+
+def describe_speed(records: int, elapsed_s: float) -> tuple[str, dict[str, object]]:
+    """Returns the duration and rate of a transfer, as text and as fields of a JSON result."""
+    rate = records / elapsed_s if elapsed_s > 0 else 0.0
+    return (
+        f"in {elapsed_s:.1f} s ({rate:,.0f} records/s)",
+        {"seconds": round(elapsed_s, 3), "records_per_second": round(rate)},
+    )

@@ -1,0 +1,239 @@
+"""Reads the rows of CSV and TSV."""
+
+from __future__ import annotations
+
+import csv
+import re
+from collections import Counter
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from itertools import chain
+from typing import Final
+
+from kvstore.datatools.files.row_formulas import unescape_formula
+from kvstore.datatools.files.row_json import LineError, NumberedRow, parse_json
+from kvstore.datatools.files.row_layout import (
+    BASE64_PREFIX,
+    COLUMNS_MAX,
+    TTL_FIELD,
+    FileFormat,
+    FileLayout,
+    RowMapper,
+    abbreviated,
+)
+
+ROW_CHARACTERS_MAX: Final = 34 << 20
+"""The size limit of a row. It fits a 16 MiB value of double quotes, with key and framing."""
+_SNIFFED_CHARACTERS: Final = 1 << 20
+_SEP_DIRECTIVE: Final = re.compile(r'"?sep=([^"])"?\s*', re.IGNORECASE)
+"""A first line that tells Excel the delimiter."""
+_QUOTED: Final = re.compile(r'"[^"]*"?')
+_BASE64_CELL: Final = re.compile(re.escape(BASE64_PREFIX) + r'\s*+"[^"]*+"\s*+\}\s*+')
+_NO_QUOTES_HINT: Final = "give --no-quotes if double quotes are ordinary characters in this file"
+_APOSTROPHE_WARNING: Final = (
+    "some cells have an apostrophe before a formula, which is stored; if `export --spreadsheet`"
+    " wrote this file, import it with --spreadsheet"
+)
+
+
+def csv_rows(
+    lines: Iterator[str],
+    kind: FileFormat,
+    layout: FileLayout,
+    mapper: RowMapper,
+    warn: Callable[[str], None],
+) -> Iterator[NumberedRow]:
+    """Yields each row of CSV or TSV as its line number and a dict of its cells by column name."""
+    rows = _without_apostrophes(_cells(lines, kind, layout), layout, warn)
+    line, first = next(rows, (1, []))
+    if not first:
+        return
+    if layout.header:
+        names = _column_names(first, line, mapper)
+        rows = _without_repeated_headers(rows, names, warn)
+    else:
+        # Do not assume that a third column holds TTLs: a wrong guess would make keys expire.
+        names = ["key", "value"] if mapper.is_native else [str(n) for n, _ in enumerate(first, 1)]
+        rows = chain([(line, first)], rows)
+    for line, row in rows:
+        if len(row) < len(names) or any(row[len(names) :]):
+            hint = "put a cell that holds the delimiter or a line break in double quotes"
+            if mapper.is_native and not layout.header:
+                hint = "choose columns by --key 1 and --value 2"
+            elif layout.quotes is False:
+                hint = "with --no-quotes, no cell can hold the delimiter or a line break"
+            raise LineError(line, f"{len(row)} cells for {len(names)} columns: {hint}")
+        yield line, dict(zip(names, map(_decode_cell, row), strict=False))
+
+
+def _without_repeated_headers(
+    rows: Iterator[tuple[int, list[str]]], names: list[str], warn: Callable[[str], None]
+) -> Iterator[tuple[int, list[str]]]:
+    """Skips the headers of files that were joined. Raises LineError if their columns differ."""
+    header = [name.casefold() for name in names]
+    name_set = frozenset(header)
+    for line, row in rows:
+        # After a byte-order mark, the reader does not recognize the quotes of the first cell.
+        first = row[0].removeprefix("\ufeff").strip('" ').casefold()
+        if first in name_set:
+            cells = [first, *(cell.strip().casefold() for cell in row[1 : len(header)])]
+            if cells == header:
+                warn("lines that repeat the header are skipped")
+                continue
+            if sorted(cells) == sorted(header):
+                raise LineError(line, "a second header has another order: import each part alone")
+        yield line, row
+
+
+def _without_apostrophes(
+    rows: Iterator[tuple[int, list[str]]], layout: FileLayout, warn: Callable[[str], None]
+) -> Iterator[tuple[int, list[str]]]:
+    """Undoes the escaping of `export --spreadsheet` if asked to, or else warns of escaped cells."""
+    for line, row in rows:
+        original = [unescape_formula(cell) if "'" in cell else cell for cell in row]
+        if original != row and not layout.spreadsheet:
+            warn(_APOSTROPHE_WARNING)
+        yield line, original if layout.spreadsheet else row
+
+
+def _cells(
+    lines: Iterator[str], kind: FileFormat, layout: FileLayout
+) -> Iterator[tuple[int, list[str]]]:
+    """Yields the rows that are not empty, each with its line."""
+    before, first = -1, ""
+    while not first.strip("\ufeff\r\n\t ,;|"):
+        before, first = before + 1, next(lines, "")
+        if not first:
+            return
+    first = first.removeprefix("\ufeff")
+    delimiter = layout.delimiter or ("\t" if kind is FileFormat.TSV else None)
+    if directive := _SEP_DIRECTIVE.fullmatch(first):
+        before, first, delimiter = before + 1, next(lines, ""), directive[1]
+    delimiter = delimiter or _detect_delimiter(first, before + 1)
+    reader = _RowReader(chain([first], lines), before, delimiter, quotes=layout.quotes is not False)
+    # Many programs write TSV without quoting. An export, recognized by its TTL column, does quote.
+    is_export = first.rstrip().endswith(f"\t{TTL_FIELD}")
+    may_be_plain = layout.quotes is None and delimiter == "\t" and not is_export
+    while (row := reader.next_row()) is not None:
+        if may_be_plain and reader.has_joined_rows(len(row)):
+            raise LineError(
+                reader.line,
+                f"double quotes join lines that look like rows of their own; {_NO_QUOTES_HINT}, or"
+                " --quotes if they enclose cells",
+            )
+        if any(row) and not reader.is_blank:
+            yield reader.line, row
+
+
+class _RowReader:
+    """Splits lines into cells, and refuses a row before it takes too much memory."""
+
+    def __init__(self, lines: Iterator[str], before: int, delimiter: str, *, quotes: bool) -> None:
+        """Prepares to parse `lines`. `before` is the number of earlier lines in the file, and
+        `quotes` says whether double quotes enclose cells."""
+        self.line = before
+        """The line in which the current row begins."""
+        self.is_blank = False
+        """Whether the current row has only white space and delimiters."""
+        self._before = before
+        self._delimiter = delimiter
+        self._characters = self._delimiters = self._cells = self._lines = 0
+        self._delimiter_counts: set[int] = set()
+        """How many delimiters the lines of the current row have, except for empty lines."""
+        skips = quotes and delimiter not in "\t "  # skip the space in "a", "b"
+        end, opening = re.escape(delimiter), ' *+"' if skips else '"'
+        cell = f'{opening}(?:[^"]++|"")*+"|(?!{opening})[^{end}]*+' if quotes else f"[^{end}]*+"
+        self._cell = re.compile(f"(?:{cell}){end}")
+        csv.field_size_limit(ROW_CHARACTERS_MAX)
+        self._rows = csv.reader(
+            map(self._check_line_limits, lines),
+            delimiter=delimiter,
+            strict=True,
+            skipinitialspace=skips,
+            quoting=csv.QUOTE_MINIMAL if quotes else csv.QUOTE_NONE,
+        )
+
+    def next_row(self) -> list[str] | None:
+        """Returns the cells of the next row, or None at the end. Raises LineError."""
+        self.line = self._before + self._rows.line_num + 1
+        self._characters = self._delimiters = self._cells = self._lines = 0
+        self._delimiter_counts.clear()
+        try:
+            return next(self._rows, None)
+        except csv.Error as problem:
+            is_open = "expected after" not in str(problem)
+            what = "a cell begins with a double quote and does not end" if is_open else str(problem)
+            raise LineError(
+                self.line,
+                f"{what}; write double quotes within a quoted cell twice, or {_NO_QUOTES_HINT}",
+            ) from None
+
+    def has_joined_rows(self, cells: int) -> bool:
+        """Returns whether the current row spans several lines that each look like a whole row of
+        `cells` cells. A stray double quote has then probably joined them."""
+        counts = self._delimiter_counts
+        return self._lines > 1 and len(counts) == 1 and min(counts) >= cells - 1
+
+    def _check_line_limits(self, text: str) -> str:
+        self._characters += len(text)
+        if self._characters > ROW_CHARACTERS_MAX:
+            raise LineError(
+                self.line,
+                f"the row has more than {ROW_CHARACTERS_MAX} characters; look for a double quote"
+                " that is not closed",
+            )
+        delimiters = text.count(self._delimiter)
+        self._delimiters += delimiters
+        if self._delimiters >= COLUMNS_MAX:  # most of them may be within quoted cells
+            # Every line of a row but the first begins within a quoted cell.
+            self._count_cells(f'"{text}' if self._lines else text)
+        self._lines += 1
+        self.is_blank = not text.replace(self._delimiter, "").strip()
+        if delimiters or text.strip():
+            self._delimiter_counts.add(delimiters)
+        return text
+
+    def _count_cells(self, text: str) -> None:
+        at = 0
+        while found := self._cell.match(text, at):
+            at, self._cells = found.end(), self._cells + 1
+            if self._cells >= COLUMNS_MAX:
+                raise LineError(self.line, f"the row has more than {COLUMNS_MAX} cells")
+
+
+def _detect_delimiter(first: str, line: int) -> str:
+    """Detects the delimiter in the first line. A tab wins, since column names contain no tabs."""
+    bare = _QUOTED.sub("", first[:_SNIFFED_CHARACTERS])
+    found = "\t" if "\t" in bare else "".join(each for each in ",;|" if each in bare)
+    if len(found) > 1:
+        choices = " or ".join(f"--delimiter '{each}'" for each in found)
+        raise LineError(line, f"several characters may be the delimiter: give {choices}")
+    return found or ","
+
+
+def _column_names(row: list[str], line: int, mapper: RowMapper) -> list[str]:
+    """Returns the column names in `row`. Raises LineError if one is missing or repeated."""
+    names = [name.strip() for name in row]
+    while names and not names[-1]:
+        names.pop()
+    names = mapper.field_names(names)
+    for name, times in Counter(names).items():
+        if times > 1:
+            raise LineError(
+                line, f"{times} columns have the name {abbreviated(name)!r}: give each its own"
+            )
+    try:
+        nested = [each for each in mapper.key_fields if each.partition(".")[0] in names]
+        mapper.to_entry(dict.fromkeys(names + nested, "1"))
+    except ValueError as problem:
+        hint = "if this line does not name the columns, delete it or give --no-header"
+        raise LineError(line, f"{problem}; {hint}") from problem
+    return names
+
+
+def _decode_cell(cell: str) -> object:
+    """Decodes the notation that `row_writer` uses for bytes that are not UTF-8."""
+    if cell.startswith(BASE64_PREFIX) and _BASE64_CELL.fullmatch(cell):
+        with suppress(ValueError):
+            return parse_json(cell)
+    return cell

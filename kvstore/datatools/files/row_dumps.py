@@ -1,0 +1,130 @@
+"""Reads the dumps of `etcdctl get -w json` and `consul kv export`, which hold base64."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+from typing import Final
+
+from kvstore.datatools.files.row_json import JsonStream, LineError, NumberedRow
+from kvstore.datatools.files.row_layout import DumpFormat
+
+_COMMANDS: Final = {DumpFormat.ETCD: "etcdctl get -w json", DumpFormat.CONSUL: "consul kv export"}
+_IGNORED_FIELD_WARNINGS: Final = {
+    DumpFormat.ETCD: {
+        "lease": "some keys have a lease, whose TTL is not in the dump: they will not expire"
+    },
+    DumpFormat.CONSUL: {
+        "flags": "some keys have flags, which are not imported",
+        "namespace": "some keys have a namespace, which --key '{namespace}/{key}' keeps",
+    },
+}
+"""Warnings about fields that an import ignores."""
+_REQUIRED: Final = {
+    DumpFormat.ETCD: frozenset(("key", "create_revision", "mod_revision")),
+    DumpFormat.CONSUL: frozenset(("key", "flags", "value")),
+}
+"""The fields that every entry of a dump has."""
+_OPTIONAL: Final = {
+    DumpFormat.ETCD: frozenset(("value", "version", "lease")),
+    DumpFormat.CONSUL: frozenset(("namespace", "partition")),
+}
+_CONSUL_API: Final = frozenset(("Key", "Flags", "Value"))
+"""Consul's HTTP API capitalizes the fields of an export, and may add `_CONSUL_API_OPTIONAL`."""
+_CONSUL_API_OPTIONAL: Final = frozenset(
+    ("CreateIndex", "ModifyIndex", "LockIndex", "Session", "Namespace", "Partition")
+)
+_NO_REVISIONS: Final = {"create_revision": 0, "mod_revision": 0}
+_ETCD_RESPONSE: Final = frozenset(("header", "kvs", "count", "more"))
+
+
+def dump_rows(
+    chunks: Iterator[str], dump: DumpFormat, warn: Callable[[str], None]
+) -> Iterator[NumberedRow]:
+    """Yields the entries of an etcd or Consul dump as rows, each with its line number.
+
+    `chunks` is the file's text. Raises LineError if the file is not in the format `dump`.
+    """
+    stream = JsonStream(chunks)
+    if not stream.peek():  # even an empty store prints something
+        raise LineError(1, f"the input is empty: check whether `{_COMMANDS[dump]}` has failed")
+    while first := stream.peek():
+        if first not in "[{":
+            raise _not_a_dump_error(stream.line, dump, {})
+        entries = stream.items() if first == "[" else _object_entries(stream, dump, warn)
+        for line, entry in entries:
+            yield line, _row(line, entry, dump, warn)
+
+
+def _object_entries(
+    stream: JsonStream, dump: DumpFormat, warn: Callable[[str], None]
+) -> Iterator[NumberedRow]:
+    """Yields the entries of the next JSON object: an etcd response, or one entry from jq."""
+    line = stream.line
+    fields: dict[str, object] = {}
+    for name in stream.names():
+        if name == "kvs" and stream.peek() == "[":
+            fields[name] = None
+            if dump is not DumpFormat.ETCD:
+                raise _not_a_dump_error(line, dump, fields)
+            for at, entry in stream.items():
+                # The response already identifies the dump, so its entries may lack revisions.
+                yield at, _NO_REVISIONS | entry if isinstance(entry, dict) else entry
+        else:
+            fields[name] = stream.value()
+        if len(fields) > len(_CONSUL_API) + len(_CONSUL_API_OPTIONAL):  # the largest entry
+            raise _not_a_dump_error(line, dump, fields)
+    if dump is not DumpFormat.ETCD or not _is_etcd_response(fields):
+        yield line, fields
+    elif fields.get("more"):
+        warn("the dump says that etcd has more keys: it was taken with --limit")
+
+
+def _row(
+    line: int, entry: object, dump: DumpFormat, warn: Callable[[str], None]
+) -> dict[str, object]:
+    """Checks an entry, and returns its fields with the key and value marked for decoding."""
+    if not isinstance(entry, dict) or _dump_of_entry(entry) is not dump:
+        raise _not_a_dump_error(line, dump, entry if isinstance(entry, dict) else {})
+    fields = {name.lower(): entry[name] for name in entry}
+    key, value = fields["key"], fields.get("value")
+    if not isinstance(key, str) or not isinstance(value, str | None):
+        raise _not_a_dump_error(line, dump, {})
+    for name, warning in _IGNORED_FIELD_WARNINGS[dump].items():
+        if fields.get(name) not in (None, 0, "", "default"):
+            warn(warning)
+    # An empty value is omitted or null.
+    decoded = {"key": {"base64": key} if dump is DumpFormat.ETCD else key}
+    return fields | decoded | {"value": {"base64": value or ""}}
+
+
+def _dump_of_entry(fields: Mapping[str, object]) -> DumpFormat | None:
+    """Returns the store (etcd or Consul) whose dumps have exactly these fields, or None."""
+    for dump, required in _REQUIRED.items():
+        if fields.keys() - _OPTIONAL[dump] == required:
+            return dump
+    return DumpFormat.CONSUL if fields.keys() - _CONSUL_API_OPTIONAL == _CONSUL_API else None
+
+
+def _is_etcd_response(fields: Mapping[str, object]) -> bool:
+    is_marked = isinstance(fields.get("header"), dict) or "kvs" in fields
+    return is_marked and fields.keys() <= _ETCD_RESPONSE and fields.get("kvs") is None
+
+
+def _not_a_dump_error(line: int, dump: DumpFormat, fields: Mapping[str, object]) -> LineError:
+    hint = dump_hint(fields, besides=dump) or "omit --format to import plain JSON, CSV or TSV"
+    return LineError(line, f"this is not the output of `{_COMMANDS[dump]}`; {hint}")
+
+
+def dump_hint(fields: Mapping[str, object], besides: DumpFormat | None = None) -> str:
+    """Returns a hint to use --format if `fields` look like an etcd or Consul dump, or else "".
+
+    There is no hint for the format `besides`.
+    """
+    is_response = "kvs" in fields and fields.keys() <= _ETCD_RESPONSE
+    dump = DumpFormat.ETCD if is_response else _dump_of_entry(fields)
+    if dump is None or dump is besides:
+        return ""
+    return (
+        f"this looks like the output of `{_COMMANDS[dump]}`, whose base64 only --format {dump}"
+        " decodes"
+    )

@@ -1,0 +1,355 @@
+"""Describes files of rows: the format, and the fields that hold the key and the value."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from enum import StrEnum, unique
+from itertools import islice
+from pathlib import Path
+from string import Formatter
+from typing import Final
+
+from kvstore.codec.text import from_json, to_json
+from kvstore.datatools.files.row_json import ExactNumber, dump_json, parse_json
+from kvstore.errors import ConfigurationError
+from kvstore.spelling.values import DURATION_S_MAX
+
+TTL_FIELD: Final = "ttl_ms"
+BASE64_PREFIX: Final = '{"base64":'
+"""The prefix of a cell that encodes bytes which are not UTF-8."""
+COLUMNS_MAX: Final = 65_536
+_SHOWN_CHARACTERS_MAX: Final = 100
+_LISTED_MAX: Final = 50
+_NATIVE_FIELDS: Final = ("key", "value", TTL_FIELD)
+_TTL_MS_MAX: Final = int(DURATION_S_MAX * 1000)
+_TTL_TEXT: Final = re.compile(r" *\+?\d+(?!\.\d{3} *$)(\.\d*)?([eE][-+]?\d+)? *")
+"""A number such as 60000.0 or 6e4, but not 60.000, which is 60000 in many countries."""
+_NO_TTL: Final = frozenset(("", "null", "none", "nan", "na", "<na>", "\\n", "infinity"))
+"""How databases, pandas and R spell a missing or endless TTL, in lower case."""
+
+
+@unique
+class FileFormat(StrEnum):
+    """A file format that `import` reads and `export` writes."""
+
+    JSONL = "jsonl"
+    JSON = "json"
+    CSV = "csv"
+    TSV = "tsv"
+    PARQUET = "parquet"
+
+    @property
+    def is_json(self) -> bool:
+        """Whether rows are JSON objects."""
+        return self in (FileFormat.JSON, FileFormat.JSONL)
+
+
+@unique
+class DumpFormat(StrEnum):
+    """The dump format of another key-value store, which `kvstore import` can read."""
+
+    ETCD = "etcd"
+    CONSUL = "consul"
+
+
+_SUFFIXES: Final = {f".{each}": each for each in FileFormat} | {".ndjson": FileFormat.JSONL}
+
+
+def format_of(path: Path) -> FileFormat | None:
+    """Returns the format that the suffix of `path` implies, or None."""
+    name = path.name.lower().removesuffix(".gz").removesuffix(".xz")
+    return _SUFFIXES.get(Path(name).suffix)
+
+
+@dataclass(frozen=True, slots=True)
+class FileLayout:
+    """The user's options for an imported or exported file: format, encoding and fields.
+
+    Options that the user omits are detected from the file's name and content.
+    """
+
+    format: FileFormat | None = None
+    key: str | None = None
+    """The field that holds the key, or a template with field names in braces."""
+    value: str | None = None
+    """The field that holds the value. If None and `key` is given, the whole row is the value."""
+    encoding: str | None = None
+    delimiter: str | None = None
+    header: bool = True
+    quotes: bool | None = None
+    """Whether double quotes enclose cells. None means yes, but an ambiguous file is refused."""
+    spreadsheet: bool = False
+    """Cells that look like formulas have an apostrophe in front."""
+    dump: DumpFormat | None = None
+
+    def __post_init__(self) -> None:
+        if self.delimiter is not None and len(self.delimiter) != 1:
+            raise ConfigurationError(f"the delimiter is {self.delimiter!r}; it must be 1 character")
+        if self.delimiter in ('"', "\r", "\n"):
+            raise ConfigurationError(
+                f"the delimiter cannot be {self.delimiter!r}: double quotes enclose cells, and line"
+                " breaks end rows; choose another character, such as ';'"
+            )
+        try:
+            "a".encode(self.encoding or "utf-8")
+        except (LookupError, ValueError):
+            raise ConfigurationError(
+                f"there is no encoding {self.encoding!r}; try utf-8, utf-16 or windows-1252"
+            ) from None
+
+    def check(self, kind: FileFormat) -> None:
+        """Raises ConfigurationError for an option that does not fit a file of `kind`."""
+        text_options = (self.encoding, self.delimiter, self.quotes)
+        if kind is FileFormat.PARQUET and (
+            text_options != (None, None, None) or self.spreadsheet or not self.header
+        ):
+            raise ConfigurationError("Parquet is not text: give only --key, --value and --format")
+        if kind.is_json and (self.delimiter is not None or not self.header):
+            raise ConfigurationError(
+                "a file of JSON has neither a header nor a delimiter; --format csv reads cells"
+            )
+        if kind.is_json and (self.spreadsheet or self.quotes is not None):
+            option = (
+                "--spreadsheet" if self.spreadsheet else f"--{'' if self.quotes else 'no-'}quotes"
+            )
+            raise ConfigurationError(f"{option} is for CSV and TSV, not for JSON")
+
+
+class RowMapper:
+    """Converts the fields of a row to a key, a value and a TTL, and back."""
+
+    def __init__(self, layout: FileLayout) -> None:
+        self.is_native = layout.key is None and layout.value is None and layout.dump is None
+        """Whether rows have only the fields key, value and ttl_ms."""
+        self._has_header: Final = layout.header
+        self._key: Final = layout.key or "key"
+        is_whole_row = layout.key is not None and layout.dump is None
+        self.value_field: Final = layout.value or (None if is_whole_row else "value")
+        """The field that holds the value; None if the value is the whole row."""
+        self._parts: Final = _parse_key_template(self._key)
+        self._pattern: Final = _key_pattern(self._parts)
+
+    @property
+    def key_fields(self) -> list[str]:
+        """The names of the fields that make up the key."""
+        return [name for _text, name in self._parts if name]
+
+    def field_names(self, columns: Sequence[str]) -> list[str]:
+        """Returns the fields that a table's `columns` stand for: "Key" may stand for "key"."""
+        if not self.is_native:
+            return list(columns)
+        return [name.lower() if name.lower() in _NATIVE_FIELDS else name for name in columns]
+
+    @property
+    def columns(self) -> Sequence[str] | None:
+        """The columns to write to a table; None if they depend on the fields of the rows.
+
+        Raises ConfigurationError if the file has no header, but --key or --value names a column
+        instead of giving its number.
+        """
+        if self.value_field is None:
+            return None
+        names = dict.fromkeys((*self.key_fields, self.value_field))
+        if self._has_header:
+            return (*names, TTL_FIELD)
+        if self.is_native:
+            return tuple(names)
+        if not all(re.fullmatch("[0-9]{1,5}", name) for name in names):
+            raise ConfigurationError(
+                "without a header, columns are 1, 2, 3 …: name them so by --key and --value"
+            )
+        return [str(number) for number in range(1, max(map(int, names)) + 1)]
+
+    def to_entry(self, fields: Mapping[str, object]) -> tuple[bytes, bytes, int]:
+        """Converts the fields of an imported row to a key, a value and a TTL in ms (0 for none).
+
+        Raises ValueError if a field is missing or invalid.
+        """
+        if self.is_native:
+            _check_native_fields(fields)
+        if self.value_field is None:
+            value = dump_json(
+                {name: each for name, each in fields.items() if name != TTL_FIELD}
+            ).encode()
+        else:
+            value = field_bytes(_field(fields, self.value_field), self.value_field)
+        return self._key_of(fields), value, _ttl_ms(fields)
+
+    def to_fields(self, key: bytes, value: bytes, ttl_ms: int) -> dict[str, object]:
+        """Converts a key, value and TTL to the fields of a row: the inverse of `to_entry`.
+
+        Raises ValueError if no row would convert back to them.
+        """
+        found = self._pattern.fullmatch(key)
+        parts = map(to_json, found.groups() if found else ())
+        fields: dict[str, object] = dict(zip(self.key_fields, parts, strict=False))
+        if self.value_field is not None:
+            fields[self.value_field] = to_json(value)
+        else:
+            row = _parse_object(value)
+            # If the key did not come from an import, its value may lack the key's fields.
+            fields = {
+                name: part for name, part in fields.items() if not _has_field(row, name)
+            } | row
+        try:
+            is_same = self._key_of(fields) == key
+        except ValueError:
+            is_same = False
+        if not is_same:
+            raise ValueError(
+                f"--key {self._key} gives another key for its row; name other fields, or select"
+                " other keys by --prefix"
+            )
+        if ttl_ms:
+            fields[TTL_FIELD] = ttl_ms
+        return fields
+
+    def _key_of(self, fields: Mapping[str, object]) -> bytes:
+        key = b""
+        for text, name in self._parts:
+            key += text
+            if name:
+                part = _field(fields, name)
+                if isinstance(part, dict) and part and part.keys() != {"base64"}:
+                    inner = f"{name}.{abbreviated(min(part))}"
+                    raise ValueError(f"{name} is an object; the key may be a field of it: {inner}")
+                if part in ("", None) or (isinstance(part, list | dict) and not part):
+                    raise ValueError(f"{name} is empty, and the key needs it: fill it in")
+                key += field_bytes(part, name)
+        return key
+
+
+def _parse_key_template(key: str) -> list[tuple[bytes, str | None]]:
+    """Parses a --key template such as "user/{id}" into pairs of literal text and field name."""
+    if "{" not in key:
+        return [(b"", key)]
+    try:
+        parts = [
+            (text.encode(), f"{name}:{more}" if more else name)
+            for text, name, more, _conversion in Formatter().parse(key)
+        ]
+    except ValueError as problem:
+        raise ConfigurationError(
+            f"--key {key}: {problem}; put field names in braces, and double literal braces"
+        ) from None
+    if not any(name for _text, name in parts):
+        raise ConfigurationError(f"--key {key} names no field, and all rows would have one key")
+    return parts
+
+
+def _key_pattern(parts: Sequence[tuple[bytes, str | None]]) -> re.Pattern[bytes]:
+    """Returns a pattern for the keys that `parts` build, with a group for each field."""
+    texts = [b""]
+    for text, name in parts:
+        texts[-1] += re.escape(text)
+        texts += [b""] * bool(name)
+    # Each field ends where the text after it first occurs. Trying other ends would find no further
+    # match, and would take time that is exponential in the number of fields.
+    inner = b"".join(b"(?>(.+?)%b)" % text for text in texts[1:-1])
+    return re.compile(texts[0] + inner + b"(.+?)" + texts[-1], re.DOTALL)
+
+
+def _field(fields: Mapping[str, object], name: str) -> object:
+    """Returns the field `name`, ignoring case if needed. "a.b" may name a nested JSON field."""
+    if name in fields:
+        return fields[name]
+    alike = [each for each in fields if each.casefold() == name.casefold()]
+    if len(alike) == 1:
+        return fields[alike[0]]
+    found: object = fields
+    for step in name.split("."):
+        if isinstance(found, str):  # a table has a nested object as JSON text
+            with suppress(ValueError):
+                found = parse_json(found)
+        if not isinstance(found, dict) or step not in found:
+            raise ValueError(f"there is no field {name} among {_list_field_names(fields)}")
+        found = found[step]
+    return found
+
+
+def _has_field(fields: Mapping[str, object], name: str) -> bool:
+    try:
+        _field(fields, name)
+    except ValueError:
+        return False
+    return True
+
+
+def _parse_object(value: bytes) -> dict[str, object]:
+    """Returns the JSON object in `value`. Raises ValueError."""
+    try:
+        found = parse_json(value)
+    except ValueError:
+        found = None
+    if not isinstance(found, dict):
+        raise ValueError(
+            "its value is not a JSON object; --value FIELD writes it to a field of its own"
+        )
+    return found
+
+
+def _check_native_fields(fields: Mapping[str, object]) -> None:
+    """Raises ValueError unless the fields are key, value and perhaps ttl_ms."""
+    if not {"key", "value"} <= fields.keys():
+        raise ValueError(
+            f"the row has {_list_field_names(fields)}, not key and value: say by --key which of"
+            " them is the key, and by --value which is the value"
+        )
+    if more := [name for name in fields if name not in _NATIVE_FIELDS]:
+        raise ValueError(
+            f"the row has {abbreviated(more[0]) or 'a field without a name'} beside key, value and"
+            f" {TTL_FIELD}; --value value leaves that out"
+        )
+
+
+def _list_field_names(fields: Mapping[str, object]) -> str:
+    """Lists the names of `fields` for an error message.
+
+    For a field that holds a list of rows, as in a web API's response, says how to extract them.
+    """
+    names = []
+    for whole_name, value in islice(fields.items(), _LISTED_MAX):
+        name = abbreviated(whole_name)
+        has_rows = isinstance(value, list) and value and isinstance(value[0], dict)
+        names.append(f"{name} (jq .{name} prints its rows)" if has_rows else name or "''")
+    return ", ".join(names + ["…"] * (len(fields) > _LISTED_MAX)) or "none"
+
+
+def abbreviated(text: str) -> str:
+    """Shortens text from a file for a message."""
+    return text if len(text) <= _SHOWN_CHARACTERS_MAX else f"{text[:_SHOWN_CHARACTERS_MAX]}…"
+
+
+def is_binary(value: object) -> bool:
+    """Returns whether a field has the form {"base64": …}, for bytes that are not UTF-8."""
+    return isinstance(value, dict) and value.keys() == {"base64"}
+
+
+def field_bytes(value: object, name: str) -> bytes:
+    """Converts a field to bytes: text unchanged, {"base64": …} decoded, anything else as JSON."""
+    if isinstance(value, str) or is_binary(value):
+        return from_json(value, name)
+    return dump_json(value).encode()
+
+
+def _ttl_ms(fields: Mapping[str, object]) -> int:
+    given = fields.get(TTL_FIELD)
+    if given is None or (isinstance(given, str) and given.strip().lower() in _NO_TTL):
+        return 0
+    if isinstance(given, ExactNumber):
+        given = float(given.text)
+    # Unlike int, float takes any number of digits. It is exact for every valid TTL.
+    number = float(given) if isinstance(given, str) and _TTL_TEXT.fullmatch(given) else given
+    if (
+        isinstance(number, bool)
+        or not isinstance(number, int | float)
+        or not 1 <= number <= _TTL_MS_MAX
+    ):
+        raise ValueError(
+            f"{TTL_FIELD} is {abbreviated(repr(given))}; it must be a number from 1 to"
+            f" {_TTL_MS_MAX}"
+        )
+    return int(number)

@@ -1,0 +1,189 @@
+"""Writes rows as JSON, CSV, TSV or Parquet, in a form that `row_reader` reads back unchanged."""
+
+from __future__ import annotations
+
+import codecs
+import gzip
+import lzma
+import re
+from base64 import b64encode
+from collections.abc import Iterator, Mapping
+from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
+from pathlib import Path
+from tempfile import TemporaryFile
+from typing import TYPE_CHECKING, Any, BinaryIO, Final, TextIO, cast
+
+from kvstore.backup.file_io import atomic_write, is_stream, open_stream
+from kvstore.console.printing import print_message, shortened
+from kvstore.datatools.files.row_formulas import escape_formula, is_formula
+from kvstore.datatools.files.row_json import dump_json, parse_json
+from kvstore.datatools.files.row_layout import (
+    BASE64_PREFIX,
+    COLUMNS_MAX,
+    FileFormat,
+    FileLayout,
+    RowMapper,
+    format_of,
+)
+from kvstore.errors import ConfigurationError
+
+if TYPE_CHECKING:
+    from kvstore.datatools.files.row_parquet import ParquetWriter
+
+_GZIP_LEVEL: Final = 6
+_XZ_PRESET: Final = 3
+_NATIVE: Final = FileLayout()
+_NEEDS_QUOTES: Final = re.compile(r'^([\s\ufeff{\[]|sep=)|[\t\r\n",;|]|\s$', re.IGNORECASE)
+"""Text that a reader could mistake for a delimiter, for blanks around a cell, or for JSON."""
+
+
+@contextmanager
+def row_writer(path: Path, layout: FileLayout = _NATIVE) -> Iterator[RowWriter | ParquetWriter]:
+    """Yields a writer that exports rows to `path`.
+
+    If `path` is a regular file, it appears only when it is complete. If it is a stream,
+    such as a pipe, it gets each row immediately. However, Parquet, and CSV or TSV without a
+    designated value field, are written at the end, because their columns depend on all rows.
+    """
+    stream_default = FileFormat.CSV if layout.spreadsheet else FileFormat.JSONL
+    kind = layout.format or format_of(path) or (stream_default if is_stream(path) else None)
+    if kind is None:
+        raise ConfigurationError(
+            f"the name {path} does not tell the format: end it in .jsonl, .json, .csv or .tsv, with"
+            " .gz or .xz to compress it, or in .parquet, or give --format"
+        )
+    layout.check(kind)
+    mapper = RowMapper(layout)
+    with open_stream(path) or atomic_write(path) as file:
+        with _compressing_writer(file, path) as compressed, ExitStack() as stack:
+            writer = _new_writer(compressed, kind, layout, mapper, stack)
+            yield writer
+            writer.finish()
+        file.flush()  # before success is reported
+    if isinstance(writer, RowWriter) and writer.formulas:
+        print_message(
+            f"a spreadsheet may evaluate {writer.formulas} of the cells as formulas; --spreadsheet"
+            " keeps them text"
+        )
+
+
+def _new_writer(
+    file: BinaryIO, kind: FileFormat, layout: FileLayout, mapper: RowMapper, stack: ExitStack
+) -> RowWriter | ParquetWriter:
+    """Returns the writer for `kind`, with a temporary file that `stack` closes."""
+    if kind is FileFormat.PARQUET:
+        from kvstore.datatools.files.row_parquet import ParquetWriter  # noqa: PLC0415 - optional
+
+        return ParquetWriter(file, stack.enter_context(TemporaryFile()), mapper)
+    spool = stack.enter_context(TemporaryFile("w+", encoding="utf-8"))  # noqa: SIM115
+    return RowWriter(file, spool, kind, layout, mapper)
+
+
+class RowWriter:
+    """Writes exported keys and values to a file, as rows of JSON, CSV or TSV."""
+
+    def __init__(
+        self, file: BinaryIO, spool: TextIO, kind: FileFormat, layout: FileLayout, mapper: RowMapper
+    ) -> None:
+        self._file: Final = file
+        self._spool: Final = spool
+        """Holds the rows until the names of all columns are known."""
+        self._is_spooling: Final = not kind.is_json and mapper.columns is None
+        self._format: Final = kind
+        self._layout: Final = layout
+        self._mapper: Final = mapper
+        self._columns = dict.fromkeys(mapper.columns or ())
+        self._encoder: Final = codecs.getincrementalencoder(layout.encoding or "utf-8")()
+        self._delimiter: Final = layout.delimiter or ("\t" if kind is FileFormat.TSV else ",")
+        self._has_rows = False
+        self.formulas = 0
+        """How many cells were written that a spreadsheet may evaluate."""
+        if not kind.is_json:
+            self._write_header()
+
+    def write(self, key: bytes, value: bytes, ttl_ms: int = 0) -> None:
+        """Adds a row. `ttl_ms` is the remaining TTL, or 0 if the key does not expire. Raises
+        ConfigurationError if the format cannot represent the row."""
+        try:
+            fields = self._mapper.to_fields(key, value, ttl_ms)
+            if self._is_spooling:
+                self._columns |= dict.fromkeys(fields)
+                if len(self._columns) > COLUMNS_MAX:
+                    raise ValueError(f"the rows have more than {COLUMNS_MAX} different fields")
+                self._spool.write(dump_json(fields) + "\n")
+            elif self._format is FileFormat.JSON:
+                self._write_text((",\n" if self._has_rows else "[\n") + dump_json(fields))
+            else:
+                self._write_text(
+                    dump_json(fields) + "\n" if self._format.is_json else self._format_line(fields)
+                )
+        except ValueError as problem:
+            raise ConfigurationError(f"key {shortened(key)}: {problem}") from problem
+        self._has_rows = True
+
+    def finish(self) -> None:
+        """Writes the end of the JSON array, or any spooled rows. Call this after the last row."""
+        if self._format is FileFormat.JSON:
+            self._write_text("\n]\n" if self._has_rows else "[]\n")
+        elif self._is_spooling:
+            self._write_header()
+            self._spool.seek(0)
+            for line in self._spool:
+                self._write_text(self._format_line(cast("dict[str, object]", parse_json(line))))
+
+    def _write_header(self) -> None:
+        if self._columns and self._layout.header:
+            self._write_text(self._format_line({name: name for name in self._columns}))
+
+    def _format_line(self, fields: Mapping[str, object]) -> str:
+        if more := fields.keys() - self._columns.keys():
+            raise ValueError(f"a file without a header has no place for {min(more)}")
+        return (
+            self._delimiter.join(self._format_cell(fields.get(name)) for name in self._columns)
+            + "\n"
+        )
+
+    def _format_cell(self, value: object) -> str:
+        if value is None:
+            return ""
+        text = value if isinstance(value, str) else dump_json(value)
+        if text is value and self._needs_base64(text):
+            text = dump_json({"base64": b64encode(text.encode()).decode()})
+        if self._layout.spreadsheet:
+            text = escape_formula(text)
+        self.formulas += is_formula(text)
+        is_plain = self._delimiter not in text and not _NEEDS_QUOTES.search(text)
+        return text if is_plain else '"' + text.replace('"', '""') + '"'
+
+    def _needs_base64(self, text: str) -> bool:
+        """Returns whether a cell has to be written as base64.
+
+        Few programs accept a NUL in a cell, and `row_reader` would decode text that looks like the
+        base64 form. In TSV without a header, it would refuse a cell whose lines look like rows.
+        """
+        if "\0" in text or text.startswith(BASE64_PREFIX):
+            return True
+        is_bare_tsv = self._delimiter == "\t" and not self._layout.header and not self._is_spooling
+        return is_bare_tsv and "\t" in text and ("\n" in text or "\r" in text)
+
+    def _write_text(self, text: str) -> None:
+        encoding = self._layout.encoding or "utf-8"
+        try:
+            self._file.write(self._encoder.encode(text))
+        except UnicodeEncodeError as problem:
+            wrong = problem.object[problem.start]
+            hint = "" if "\ud800" <= wrong <= "\udfff" else ": choose utf-8"
+            raise ConfigurationError(f"{encoding} has no {wrong!r}{hint}") from None
+        except UnicodeError as problem:
+            raise ConfigurationError(f"{encoding} cannot hold the text: {problem}") from None
+
+
+def _compressing_writer(file: BinaryIO, path: Path) -> AbstractContextManager[BinaryIO]:
+    """Compresses `file` if the suffix of `path` says so. The same rows give the same bytes."""
+    compressed: Any = nullcontext(file)
+    match path.suffix.lower():
+        case ".gz":
+            compressed = gzip.GzipFile("", "wb", _GZIP_LEVEL, file, mtime=0)
+        case ".xz":
+            compressed = lzma.open(file, "wb", preset=_XZ_PRESET)  # noqa: SIM115 - see row_writer
+    return cast("AbstractContextManager[BinaryIO]", compressed)

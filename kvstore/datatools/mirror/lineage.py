@@ -1,0 +1,134 @@
+"""Tells where the keys with a prefix now live: by the records of promotions and switchovers.
+
+A promotion leaves a fence that is named after the prefix and the source, and whose token holds the
+time. Unlike a key, a fence shows in no scan, and outlasts the delete of all keys. Each shorter
+prefix gets a fence of another name, which says that some of its keys were promoted.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import time
+from contextlib import suppress
+from typing import Final
+
+from kvstore import AsyncClient, Fence, Fenced, PermissionDenied, ReadOnly
+from kvstore.client.admin.read_only import ReadOnlyPrefix, survey_read_only
+from kvstore.client.outcomes import gather_all
+from kvstore.datatools.bulk.rows import STATE_KEY_SUFFIX
+from kvstore.datatools.mirror.ownership import DECIDING, Role, overlapping
+from kvstore.datatools.mirror.sides import Warn, absent_keys
+from kvstore.datatools.mirror.state import decode_state
+
+MOVE_CHECK_S: Final = 5.0
+_NO_PROMOTION: Final = 1 << 62
+"""A token above all revisions. A promotion's token exceeds it by the Unix time in milliseconds."""
+
+
+def _fence(prefix: bytes, source_id: str, time_ms: int = 0) -> Fence:
+    return Fence(b"%b.kvstore-promoted/%b" % (prefix, source_id.encode()), _NO_PROMOTION + time_ms)
+
+
+def _part_fence(prefix: bytes, source_id: str, time_ms: int = 0) -> Fence:
+    return _fence(prefix, f"{source_id}/part", time_ms)
+
+
+async def record_promotion(client: AsyncClient, prefix: bytes, source_id: str) -> None:
+    """Records in all partitions that `prefix` no longer follows the cluster `source_id`."""
+
+    async def show(key: bytes, fence: Fence) -> None:
+        with suppress(Fenced, ReadOnly):  # there is a later record, or the prefix has a new owner
+            await client.delete(key, fence=fence)
+
+    now_ms, keys = time.time_ns() // 1_000_000, await absent_keys(client, prefix)
+    await gather_all(show(key, _fence(prefix, source_id, now_ms)) for key in keys)
+    await gather_all(
+        show(keys[0], _part_fence(prefix[:length], source_id, now_ms))
+        for length in range(len(prefix))
+    )
+
+
+async def has_promoted_part(client: AsyncClient, prefix: bytes, source_id: str) -> bool:
+    """Returns whether a longer prefix than `prefix` was promoted from `source_id`."""
+    for key in await absent_keys(client, prefix):
+        try:
+            with suppress(PermissionDenied, ReadOnly):
+                await client.delete(key, fence=_part_fence(prefix, source_id))
+        except Fenced:
+            return True
+    return False
+
+
+async def promotion_ms(client: AsyncClient, prefix: bytes, source_id: str) -> int | None:
+    """Returns the Unix time at which the keys with `prefix` were last promoted from `source_id`.
+
+    Returns 0 if they never were, and None if the user may not write them. Changes no key.
+    """
+
+    async def ask(length: int) -> int | None:
+        try:
+            key = prefix + STATE_KEY_SUFFIX + b"/0"  # never exists
+            await client.delete(key, fence=_fence(prefix[:length], source_id))
+        except Fenced as record:
+            return record.token - _NO_PROMOTION
+        except (PermissionDenied, ReadOnly):
+            return None
+        return 0
+
+    times_ms = [await ask(length) for length in range(len(prefix) + 1)]
+    return max((each for each in times_ms if each is not None), default=None)
+
+
+async def has_other_keys(client: AsyncClient, prefix: bytes, within: bytes = b"") -> bool:
+    """Returns whether the user can see a key that begins with `within`, but not with `prefix`."""
+    with suppress(PermissionDenied):
+        for reverse in (False, True):
+            ends = [key async for key in client.scan_keys(prefix=within, limit=1, reverse=reverse)]
+            if not all(key.startswith(prefix) for key in ends):
+                return True
+    return False
+
+
+class MoveWatch:
+    """Tells a mirror or a continuous backup that a switchover has moved its keys elsewhere."""
+
+    def __init__(self, client: AsyncClient, prefix: bytes, warn: Warn) -> None:
+        self.has_moved = False
+        """Whether the cluster had no live key with the prefix at the latest `check`."""
+        self._client, self._prefix, self._warn = client, prefix, warn
+        self._moved: list[bytes] = []
+        self._checked_s = -math.inf
+
+    async def check(self) -> None:
+        """Updates `has_moved` every MOVE_CHECK_S, and warns once of each prefix that has moved."""
+        now_s = asyncio.get_running_loop().time()
+        if now_s - self._checked_s < MOVE_CHECK_S:
+            return
+        found = await survey_read_only(self._client, only=lambda p: p == DECIDING)
+        entries = {each.prefix: each for each in overlapping(found.entries, self._prefix)}
+        moved = [each for each in entries.values() if await self._is_left_behind(each)]
+        is_whole = [
+            self._prefix.startswith(each.prefix)
+            or not await has_other_keys(self._client, each.prefix, self._prefix)
+            for each in moved
+        ]
+        for each in moved:
+            if each.prefix not in self._moved:
+                keys = f"the keys with prefix {each.prefix!r}" if each.prefix else "any key"
+                self._warn(
+                    f"this job no longer protects {keys}, so repoint it. Its source says:"
+                    f" {each.reason}"
+                )
+        self._moved, self.has_moved = [each.prefix for each in moved], any(is_whole)
+        self._checked_s = now_s
+
+    async def _is_left_behind(self, entry: ReadOnlyPrefix) -> bool:
+        """Returns whether a switchover has left `entry`, and no mirror brings the writes back."""
+        if not Role.STANDBY.is_in(entry):
+            return Role.DECISION.is_in(entry)
+        try:
+            state = decode_state(await self._client.get(entry.owner) or b"")
+        except PermissionDenied:
+            return "switchover" in entry.reason
+        return state is not None and state.is_former_source

@@ -1,0 +1,84 @@
+"""Helpers for the calls to either cluster of a mirror."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, Callable, Iterator
+from contextlib import aclosing, contextmanager
+from datetime import UTC, datetime
+from itertools import count
+from typing import Literal, TypeVar, get_args
+
+from kvstore import AsyncClient, InvalidArgument, KVStoreError, Receipt
+from kvstore.codec.routing import partition_for
+from kvstore.datatools.bulk.pairs import Stream
+from kvstore.datatools.bulk.rows import STATE_KEY_SUFFIX
+
+T = TypeVar("T")
+Side = Literal["source", "target"]
+Warn = Callable[[str], None]
+"""Receives a message for the operator."""
+
+
+@contextmanager
+def label_errors(side: Side) -> Iterator[None]:
+    """Prefixes the message of any client error raised in the block with "source" or "target"."""
+    try:
+        yield
+    except KVStoreError as problem:
+        if str(problem).partition(": ")[0] not in get_args(Side):
+            problem.args = (f"{side}: {problem}",)
+        raise
+
+
+async def labelled(side: Side, stream: Stream[T]) -> AsyncGenerator[T, None]:
+    """Yields the items of `stream`, labels its errors with `side`, and closes it."""
+    with label_errors(side):
+        async with aclosing(stream):
+            async for item in stream:
+                yield item
+
+
+async def current_revisions(client: AsyncClient, prefix: bytes) -> dict[int, int]:
+    """Returns the current revision of each partition that may have keys with `prefix`.
+
+    This reads a nearly empty range, so it waits for no transaction and delays no writer.
+    """
+    receipts: list[Receipt] = []
+    await client.count(prefix=prefix + STATE_KEY_SUFFIX, receipts=receipts)
+    return {each.partition: each.revision for each in receipts}
+
+
+async def absent_keys(client: AsyncClient, prefix: bytes) -> list[bytes]:
+    """Returns a reserved key that never exists, in each partition that may have keys with `prefix`.
+
+    Only writes carry a fencing token, so deleting these keys shows a token to all partitions.
+    """
+    left = set(await current_revisions(client, prefix))
+    partitions, keys = len((await client.cluster_map()).partitions), []
+    candidates = (b"%b%b/%d" % (prefix, STATE_KEY_SUFFIX, number) for number in count())
+    while left:
+        if (partition := partition_for(key := next(candidates), partitions)) in left:
+            left.remove(partition)
+            keys.append(key)
+    return keys
+
+
+async def require_distinct(source: AsyncClient, target: AsyncClient) -> tuple[str, str]:
+    """Checks that `source` and `target` are different clusters, and returns their ids.
+
+    Raises InvalidArgument if they are the same cluster.
+    """
+    with label_errors("source"):
+        source_id = (await source.cluster_map()).cluster_id
+    with label_errors("target"):
+        target_id = (await target.cluster_map()).cluster_id
+    if source_id == target_id:
+        raise InvalidArgument(
+            f"source and target are the same cluster, {source_id}: name another one with --to"
+        )
+    return source_id, target_id
+
+
+def utc_time(unix_ms: int) -> str:
+    """Returns a time in ISO 8601, rounded down to seconds."""
+    return f"{datetime.fromtimestamp(unix_ms // 1000, UTC):%Y-%m-%dT%H:%M:%SZ}"
