@@ -89,9 +89,10 @@ async def _lock_and_run(args: Namespace, client: AsyncClient) -> int:
             return ExitCode.CONDITION
         term = await client._candidate(args.name, me, args.ttl).next_term()
     try:
-        return await _run_command(args, term)
+        code = await _run_command(args, term)
     finally:
         await term._end()
+    return ExitCode.UNKNOWN if term._lock._has_released_late else code
 
 
 async def _run_command(args: Namespace, term: Term) -> int:

@@ -117,6 +117,8 @@ class Lock:
         self._renewed_s = (0.0, 0.0)
         """When the lock's TTL was last renewed, as event loop time and boot time."""
         self._lost_reason: str | None = None
+        self._has_released_late = False
+        """Whether a release has ever found that the lock was already lost."""
         self._renewer: Task[None] | None = None
         self._is_inherited = False
         """Whether this process was forked, directly or not, from the one that held the lock."""
@@ -309,6 +311,7 @@ class Lock:
         self._token = None
         self._client._core.keys_in_use.let_go(self._queue.key, self._held)
         if loss:
+            self._has_released_late = True
             log.warning("%s", loss)
         await run_shielded(partial(self._hand_over, value, was_lost=bool(loss)))
 
@@ -367,4 +370,5 @@ class Lock:
         next_waiters, self._next_waiters = self._next_waiters, None
         head = LockQueueHead() if next_waiters is None else await next_waiters
         if not await self._queue.hand_over(value, head) and not was_lost:
+            self._has_released_late = True
             log.warning("lock %r was lost before its release: %s", self.name, _KEY_IS_GONE)

@@ -105,6 +105,14 @@ def test_the_command_and_its_children_are_stopped_when_the_lock_is_lost(
     assert "was lost" in message
 
 
+def test_a_loss_that_only_the_release_finds_gives_exit_code_4(start: Start, kv: Client) -> None:
+    process = start("--ttl", "1h", "--", "sh", "-c", "echo started; read line")
+    assert process.stdout.readline() == "started\n"
+    kv.delete("job")
+    assert "was lost" in process.communicate("\n", timeout=60)[1]
+    assert process.returncode == 4
+
+
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
 def test_a_signal_ends_a_waiter_and_is_passed_on_by_the_holder(
     start: Start, kv: Client, number: int
