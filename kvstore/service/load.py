@@ -57,6 +57,8 @@ _KEYS_AT: Final[dict[int, int]] = {
 }
 """By section kind, the offset of the list of keys in a read's body."""
 _U32: Final = Struct("<I")
+_GATEWAY_SETTING: Final = b"\xffKV\x00notify-keyspace-events"
+"""Ends the keys that even an idle Redis gateway polls, which would hide the user's hot keys."""
 
 
 @unique
@@ -182,8 +184,11 @@ class LoadTracker:
             else:
                 key, size = _sample_read(kind, body, result, position)
             self.bytes[partition] += size * self._stride
-            self._samples.append((key, size, self._stride, kind == _WRITE))
-            self._samples_left -= 1
+            if key.endswith(_GATEWAY_SETTING):
+                self._operations_seen -= self._stride  # or the polls would lengthen the stride
+            else:
+                self._samples.append((key, size, self._stride, kind == _WRITE))
+                self._samples_left -= 1
             if not self._samples_left:
                 self._stride = min(STRIDE_MAX, 2 * self._stride)
                 self._samples_left = _SAMPLES_PER_INTERVAL

@@ -12,6 +12,8 @@ from kvstore.codec.command import OperationKind, encode_command
 from kvstore.codec.read_level import encode_level_read, with_bound
 from kvstore.codec.results import CommandOutcome, encode_refusal, encode_results
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
+from kvstore.redis.core.layout import DATABASES, KeyLayout
+from kvstore.redis.notifications.channels import SETTING
 from kvstore.replica.requests import SectionResult, SectionStatus
 from kvstore.service.load import WINDOW_S, HotBy, LoadTracker
 
@@ -96,3 +98,16 @@ def test_rates_and_hot_keys_cover_only_the_recent_window() -> None:
     later_s = NOW_S + 3 * WINDOW_S
     assert load.rates(PartitionId(3), later_s).writes == 0
     assert not load.hottest(HotBy.WRITES, 1, later_s)
+
+
+def test_the_polls_of_a_redis_gateway_hide_no_key_that_was_read_once() -> None:
+    load, layout = LoadTracker(), KeyLayout(b"any prefix/")
+    polled = [layout.private_channel(each, SETTING) for each in range(DATABASES)]
+    read = [b"key/%d" % each for each in range(10)]
+    for second, key in enumerate(read):
+        for keys in ([layout.channel(SETTING), *polled], [key]):
+            request = call(pb.SECTION_KIND_READ, encode_list(keys))
+            absent = done(encode_optional_list([None] * len(keys)))
+            load.record_batch(request, absent, NOW_S + second, NOW_S + second)
+    for by in (HotBy.READS, HotBy.BYTES):
+        assert [each.key for each in load.hottest(by, 64, NOW_S + 10)] == read
