@@ -32,11 +32,13 @@ _OPTIONS_OF_OTHER_TOOLS: Final = {
     **dict.fromkeys(("format", "write-out"), "output"),
     "count": "limit",
     "json": "output json",
+    "keepttl": "keep-ttl",
     "match": "prefix",
     "nx": "if-absent",
     "prev-kv": "previous",
 }
 """Maps options of redis-cli, etcdctl and other tools to their kvstore equivalents."""
+_RANGE_OPTIONS: Final = ("prefix", "all", "start", "end")
 _SINGLE_NARGS: Final = (None, "?")
 """The values of `nargs` for arguments of at most one word."""
 
@@ -67,6 +69,8 @@ class Parser(argparse.ArgumentParser):
         self._positionals.title = "arguments"
         self.extra_argument_hint = ""
         """The advice for an unexpected extra argument, such as "--prefix {}"."""
+        self.range_command = ""
+        """The command that does for a range of keys what this one does for single keys."""
         self.advice_if_empty: dict[str, str] = {}
         """What to type instead of an empty value, by option. The default is to leave it out."""
         self._literal_options: set[str] = set()
@@ -216,19 +220,22 @@ class Parser(argparse.ArgumentParser):
         from kvstore.spelling.misspelt import closest_match  # noqa: PLC0415 - only for this error
 
         word = name.lstrip("-")
+        if self.range_command and word in _RANGE_OPTIONS:
+            self.error(f"no such option: {name}; use kvstore {self.range_command} --{word}")
         names = [each[2:] for each in self.option_names()]
         prefix_matches = [each for each in names if each.startswith(word)]
-        equivalent = _OPTIONS_OF_OTHER_TOOLS.get(word, "")
-        if equivalent.split(" ")[0] in names:
-            suggestion: str | None = equivalent
-        else:
-            suggestion = (
-                prefix_matches[0] if len(prefix_matches) == 1 else closest_match(word, names)
-            )
+        suggestion = self._equivalent_of(word) or (
+            prefix_matches[0] if len(prefix_matches) == 1 else closest_match(word, names)
+        )
         hint = "" if suggestion is None else f"; did you mean --{suggestion}?"
         if not name.startswith("--"):
             hint += "; put -- before an argument that begins with a dash"
         self.error(f"no such option: {name}{hint}")
+
+    def _equivalent_of(self, word: str) -> str | None:
+        """Returns this command's name for another tool's option, such as ttl for EX."""
+        equivalent = _OPTIONS_OF_OTHER_TOOLS.get(word.lower(), "")
+        return equivalent if self.has_option(f"--{equivalent.split(' ')[0]}") else None
 
     def _store_arguments(self, found: argparse.Namespace, words: list[str]) -> None:
         for action in self._actions:
@@ -242,12 +249,11 @@ class Parser(argparse.ArgumentParser):
             if values:
                 action(self, found, values[0] if action.nargs in _SINGLE_NARGS else values)
         if words:
-            instead = (
-                f"; write {self.extra_argument_hint.format(words[0])}"
-                if self.extra_argument_hint
-                else ""
-            )
-            self.error(f"unexpected argument {words[0]!r}{instead}")
+            hint = self.extra_argument_hint.format(words[0])
+            if equivalent := self._equivalent_of(words[0]):
+                unit = " with the unit ms" * (words[0].lower() == "px")
+                hint = f"--{equivalent}{unit}{hint and f', or {hint}'}"
+            self.error(f"unexpected argument {words[0]!r}{hint and f'; write {hint}'}")
 
     def _convert(self, action: argparse.Action, name: str, text: str) -> Any:
         if action.choices is not None and text not in action.choices:

@@ -37,6 +37,7 @@ def add_get(parser: Parser) -> None:
     """
     parser.add_argument("keys", metavar="KEY…", nargs="+", type=argument_bytes, help="Which keys.")
     add_read_options(parser)
+    parser.range_command = "scan"
     parser.set_defaults(run=_get)
 
 
@@ -91,6 +92,7 @@ def add_exists(parser: Parser) -> None:
     """
     parser.add_argument("keys", metavar="KEY…", nargs="+", type=argument_bytes, help="Which keys.")
     parser.switch("--quiet", "Print nothing; only set the exit code.")
+    parser.range_command = "count"
     parser.set_defaults(run=_exists)
 
 

@@ -81,6 +81,7 @@ def add_delete(parser: Parser) -> None:
     _add_conditions(parser)
     _add_previous(parser)
     add_receipt_option(parser)
+    parser.range_command = "delete-range"
     parser.set_defaults(run=_delete, operation=Delete)
 
 
