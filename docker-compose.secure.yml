@@ -8,7 +8,6 @@
 # The service `certs` makes a CA and certificates before the nodes start, anew with each `up`. The
 # CA's key stays in a volume that no node has, and each node gets its own key alone. The Redis gateway
 # encrypts its connections to the nodes, but not its own port.
-version: "3.8"
 
 x-node: &node
   depends_on: {certs: {condition: service_completed_successfully}}

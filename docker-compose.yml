@@ -14,7 +14,6 @@
 #
 # The default build is interpreted. KVSTORE_FORM=compiled docker-compose up -d --build compiles
 # kvstore, which takes five minutes and makes nodes up to 1.3 times as fast.
-version: "3.8"
 
 x-node: &node
   image: kvstore

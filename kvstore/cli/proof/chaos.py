@@ -55,7 +55,8 @@ def add_chaos(parser: Parser) -> None:
     add("--clients", metavar="N", type=integer(1, 1024), default=8, help="Number of clients.")
     text = "Maximum operations per second, of all clients together. 0: no limit."
     add("--rate", metavar="N", type=number(0, 1_000_000), default=400.0, help=text)
-    add("--report", metavar="DIR", type=Path, help="Folder for the report. [default: ./chaos-SEED]")
+    text = "Folder for the report. [default: ./chaos-SEED, or in $TMPDIR if . is read-only]"
+    add("--report", metavar="DIR", type=Path, help=text)
 
     add = parser.add_argument_group("a new cluster").add_argument
     add("--nodes", metavar="N", type=integer(1, 16), default=3, help="How many nodes it has.")

@@ -14,6 +14,7 @@ from collections.abc import AsyncIterator, Iterator, Mapping, Sequence
 from contextlib import asynccontextmanager, contextmanager, suppress
 from importlib.metadata import version
 from pathlib import Path
+from tempfile import gettempdir
 from typing import Final
 
 import uvloop
@@ -195,7 +196,8 @@ def _report_folder(args: Namespace) -> Path:
     """Returns a new or empty folder for the report."""
     folder: Path | None = args.report
     if folder is None:
-        return create_run_folder(Path.cwd(), args.seed)
+        is_writable = os.access(Path.cwd(), os.W_OK)  # a container's working directory is not
+        return create_run_folder(Path.cwd() if is_writable else Path(gettempdir()), args.seed)
     folder.mkdir(parents=True, exist_ok=True)
     if any(folder.iterdir()):
         raise ConfigurationError(f"{folder} is not empty: name another folder by --report")
