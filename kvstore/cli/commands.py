@@ -2,7 +2,7 @@
 
 A module defines the command `NAME` as `add_NAME(parser)`, whose docstring is the help text. That
 function adds the arguments and sets `run`, which takes the Options and the parsed arguments, and
-returns the exit code.
+returns the exit code. NAME may include the group, as in `add_user_add`.
 """
 
 from __future__ import annotations
@@ -256,7 +256,8 @@ def parser_of(name: str) -> Parser:
     module, summary = COMMANDS[name]
     with gc_disabled():
         loaded = import_module(f"kvstore.cli.{module}")
-    add = getattr(loaded, f"add_{name.rsplit(maxsplit=1)[-1].replace('-', '_')}")
+    words = name.replace("-", "_").split()
+    add = getattr(loaded, "_".join(["add", *words]), None) or getattr(loaded, f"add_{words[-1]}")
     parser = Parser(name, add.__doc__ or summary)
     add(parser)
     if name != SERVE_COMMAND:

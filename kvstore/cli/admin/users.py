@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 _COLUMNS = ("user", "roles", "tokens")
 
 
-def add_add(parser: Parser) -> None:
+def add_user_add(parser: Parser) -> None:
     """Create a user, which has no roles and no tokens yet.
 
     examples:

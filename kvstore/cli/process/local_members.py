@@ -10,7 +10,7 @@ from kvstore.cli.process.local import add_data_dir, add_node_name, attach, waiti
 from kvstore.console.printing import print_message, reporting_applied_write
 
 
-def add_add(parser: Parser) -> None:
+def add_local_add(parser: Parser) -> None:
     """Add a node to a running cluster, and print its name and address.
 
     The command returns when the node serves. Its share of the data moves to it after that, while

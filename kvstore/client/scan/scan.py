@@ -268,9 +268,9 @@ class AsyncScan(Generic[T]):
     ) -> None:
         """Creates a scan that starts at the cursor `since`, and strips `prefix` from its keys.
 
-        If `views` is given, the scan is consistent, and `views` generates its random snapshot
-        id. If `views` is None, the scan is consistent only if `since` comes from a consistent
-        scan.
+        `asking` fetches the pages. `views` generates the snapshot id of a consistent scan; without
+        it, the scan is consistent only if `since` comes from a consistent scan. Both names are
+        part of the released signature.
         """
         if views is not None and not since.view:
             since = replace(since, view=views.getrandbits(63) + 1)
