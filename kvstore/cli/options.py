@@ -13,8 +13,9 @@ from random import SystemRandom
 from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
 
 from kvstore.cli.client_file import read_client_file
+from kvstore.cli.failover import substitutes_for
 from kvstore.cli.fast.short_settings import CONFIG_FILE_VARIABLE, DEFAULT_ENDPOINTS
-from kvstore.cli.local_cluster import is_refused_locally, other_local_nodes
+from kvstore.cli.local_cluster import is_refused_locally
 from kvstore.cli.parser import duration
 from kvstore.cluster.ids import META_GROUP, GroupId, partition_of
 from kvstore.codec.text import to_json
@@ -159,11 +160,11 @@ class Options:
         If the local n1 is down, looks for n2 and n3, and reports them on standard error. All later
         clients use only those two, since another cluster may take the port of n1.
         """
-        if not (self.endpoints or self.fallbacks) and is_refused_locally(DEFAULT_ENDPOINTS):
+        if not (self.endpoints or self.fallbacks):
             names = ("tls-ca", "tls-cert", "tls-key", "token-file", "token")
             values = (self.tls_ca, *self.cert_and_key, self.token_file, self.token)
             credentials = {name: each for name, each in zip(names, values, strict=True) if each}
-            if others := other_local_nodes(DEFAULT_ENDPOINTS, credentials):
+            if others := substitutes_for(DEFAULT_ENDPOINTS, credentials):
                 self.fallbacks.extend(others.values())
                 nodes = " and ".join(f"{name} at {endpoint}" for name, endpoint in others.items())
                 print_message(f"n1 at {DEFAULT_ENDPOINTS} is down; using {nodes}")

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import pytest
 
-from kvstore.cli import local_cluster, options
-from kvstore.cli.fast import short_settings
+from kvstore.cli import failover, local_cluster, options
+from kvstore.cli.fast import short_call, short_settings
 from kvstore.local import LocalCluster
 
 pytestmark = [pytest.mark.process, pytest.mark.usefixtures("patient_short_commands")]
@@ -23,6 +23,7 @@ def default_ports(monkeypatch):
         monkeypatch.setattr(options, "DEFAULT_ENDPOINTS", n1)
         monkeypatch.setattr(local_cluster, "_OTHER_NODES", {"n2": n2, "n3": n3})
 
+    monkeypatch.setattr(failover, "_WAIT_S_MAX", 60)
     return use
 
 
@@ -57,6 +58,29 @@ def test_commands_use_n2_and_n3_while_n1_is_down(
         assert command("get", "a", "--timeout", "0.2").code == 3
 
 
+def test_commands_use_n2_and_n3_while_n1_is_paused(command, default_ports, monkeypatch):
+    monkeypatch.setattr(short_call, "TIMEOUT_S", 3.0)
+    monkeypatch.setattr(short_call, "_MAP_TIMEOUT_S", 0.25)
+    with LocalCluster(partitions=1) as cluster:
+        default_ports(*cluster.addresses.values())
+        cluster.pause("n1")
+        written = command("put", "a", "1", "--timeout", "60")
+        cluster.resume("n1")
+    assert (written.code, "is down; using n2" in written.err) == (0, True)
+
+
+def test_nodes_that_hear_from_their_n1_do_not_replace_a_silent_one(cluster, monkeypatch):
+    """Inside its container, the n1 of every Compose cluster has the port 7001."""
+    others = {name: cluster.addresses[name] for name in ("n2", "n3")}
+    monkeypatch.setattr(failover, "other_local_nodes", lambda *_: others)
+    monkeypatch.setattr(failover, "_WAIT_S_MAX", 0)
+    monkeypatch.setattr(failover, "_SILENT_S_MIN", 30)
+    assert failover.substitutes_for(CLOSED, {}) == {}
+    monkeypatch.setattr(failover, "_SILENT_S_MIN", 0)
+    assert failover.substitutes_for(CLOSED, {}) == others
+    assert failover.substitutes_for(cluster.addresses["n1"], {}) == {}
+
+
 def test_a_cluster_whose_n1_has_another_port_gets_no_write(command, cluster, default_ports):
     default_ports(CLOSED, cluster.addresses["n2"], cluster.addresses["n3"])
     refused = command("put", "second-cluster", "1", "--timeout", "0.2")
@@ -67,8 +91,7 @@ def test_a_cluster_whose_n1_has_another_port_gets_no_write(command, cluster, def
 
 def test_after_a_fallback_no_client_asks_the_port_of_n1(monkeypatch):
     """Another cluster may start there, and a client takes the first map that it gets."""
-    monkeypatch.setattr(options, "other_local_nodes", lambda *_: {"n2": "127.0.0.1:2"})
     first = options.Options()
-    for is_refused in (True, False):
-        monkeypatch.setattr(options, "is_refused_locally", lambda _, it=is_refused: it)
+    for others in ({"n2": "127.0.0.1:2"}, {}):
+        monkeypatch.setattr(options, "substitutes_for", lambda *_, found=others: found)
         assert options.Options(timeout_s=9).with_defaults(first).find_endpoints() == "127.0.0.1:2"

@@ -197,14 +197,19 @@ else
 fi
 
 for node in n1 n2 n3; do
-    say "killing the container of $node, and reading without endpoints"
+    say "killing, starting and pausing the container of $node, and reading without endpoints"
     "$kvstore" put killed "$node"
     docker kill "$(compose ps -q "$node")" >/dev/null
     expect "$node" "$(env -u KVSTORE_ENDPOINTS "$kvstore" get killed)"
     "$kvstore" put city "without $node"
     expect "without $node" "$(outside "$kvstore" get city)"
     compose start "$node"
+    expect "$node" "$(outside env -u KVSTORE_ENDPOINTS "$kvstore" get killed)"
     wait_healthy 127.0.0.1:7001 127.0.0.1:7002 127.0.0.1:7003
+    compose pause "$node"
+    value=$(outside env -u KVSTORE_ENDPOINTS "$kvstore" get killed) || true
+    compose unpause "$node"
+    expect "$node" "$value"
 done
 "$kvstore" put city Oldenburg
 

@@ -15,6 +15,7 @@ import os
 from collections.abc import Sequence
 from contextlib import closing, suppress
 from struct import error
+from zlib import crc32
 
 from xxhash import xxh3_64_intdigest
 
@@ -34,6 +35,9 @@ TIMEOUT_S: Final = 1.0
 A slower node may be paused or cut off, so the full client takes over and tries other nodes.
 """
 _MAP_TIMEOUT_S: Final = 0.25
+_LOCAL_HOSTS: Final = ("127.0.0.1", "localhost")
+_COMPOSE_PORTS: Final = range(7001, 7010)
+"""The ports that docker-compose.yml publishes. The first implies the others, as in the client."""
 
 _CHECK: Final = "/grpc.health.v1.Health/Check"
 _SERVING: Final = b"\x08\x01"
@@ -139,18 +143,33 @@ def is_serving(seeds: SeedNodes) -> bool:
         raise NeedsFullClient(str(problem)) from problem
 
 
+def silence_s(seeds: SeedNodes, peer: str) -> float:
+    """Returns how long the first seed node has not heard from `peer`; infinity if it reports no
+    link from there. Raises NeedsFullClient if the node does not tell."""
+    for link in fields(_ask(seeds, _STATUS), 51):
+        if next(fields(link, 1), b"") == peer.encode():
+            return float(next(fields(link, 5), 0))
+    return float("inf")
+
+
 def identify(seeds: SeedNodes) -> tuple[str, bytes, dict[str, str]]:
     """Returns the name of the first seed node, the id of its cluster, and the addresses of that
     cluster's nodes by name. Raises NeedsFullClient if the node does not tell."""
-    timeout_s = 2 * TIMEOUT_S
+    status, response = _ask(seeds, _STATUS), _ask(seeds, _GET_MAP)
     try:
-        with closing(BlockingConnection(seeds.nodes[0], timeout_s, seeds.encrypt)) as connection:
-            status = _call(connection, _STATUS, seeds.token, b"", timeout_s)
-            response = _call(connection, _GET_MAP, seeds.token, b"", timeout_s)
         addresses = {}
         for node in fields(next(fields(response, 1)), 3):
             addresses[next(fields(node, 2)).decode()] = next(fields(node, 3), b"").decode()
         return next(fields(status, 1)).decode(), next(fields(status, 3)), addresses
+    except _FAILURES as problem:
+        raise NeedsFullClient(str(problem)) from problem
+
+
+def _ask(seeds: SeedNodes, method: str) -> bytes:
+    timeout_s = 2 * TIMEOUT_S
+    try:
+        with closing(BlockingConnection(seeds.nodes[0], timeout_s, seeds.encrypt)) as connection:
+            return _call(connection, method, seeds.token, b"", timeout_s)
     except _FAILURES as problem:
         raise NeedsFullClient(str(problem)) from problem
 
@@ -187,6 +206,7 @@ class _BlockingClient:
             response = _call(self._connect_to_seed(), _GET_MAP, seeds.token, b"", _MAP_TIMEOUT_S)
             self._map = next(fields(response, 1))
             self._partitions = list(fields(self._map, 4))
+            self._untried_ports = self._published_ports()
         except BaseException:
             self.close()
             raise
@@ -204,8 +224,10 @@ class _BlockingClient:
         """Returns a connection to the partition's leader. Raises NeedsFullClient if it is unknown,
         or if its host name may be slow to resolve."""
         leader = next(fields(self._partitions[partition], 3), 0)
-        for node in fields(self._map, 3):
+        for position, node in enumerate(fields(self._map, 3)):
             if leader and next(fields(node, 1), 0) == leader:
+                if connection := self._find_node(next(fields(node, 2)), position):
+                    return connection
                 host, _colon, port = next(fields(node, 3)).decode().rpartition(":")
                 is_known = any(host == each for each, _port in self._seeds.nodes)
                 if not (host[0].isdecimal() or host[0] == "[" or is_known):
@@ -261,6 +283,35 @@ class _BlockingClient:
         if (status := next(fields(response, 1))) != _OK:
             raise (_Refused if status in _REFUSED else NeedsFullClient)("the node gave no result")
         return next(fields(response, 2), b"")
+
+    def _published_ports(self) -> dict[int, int]:
+        """Returns the ports of this machine that may be forwarded to nodes, as Docker's are, each
+        with the position in the map of the node that it probably leads to."""
+        ports = [port for host, port in self._seeds.nodes if host in _LOCAL_HOSTS]
+        addresses = {next(fields(node, 3), b"").decode() for node in fields(self._map, 3)}
+        if any(f"{host}:{port}" in addresses for host in _LOCAL_HOSTS for port in ports):
+            return {}
+        implied = _COMPOSE_PORTS if _COMPOSE_PORTS[0] in ports else ()
+        return {port: position for each in (ports, implied) for position, port in enumerate(each)}
+
+    def _find_node(self, node_id: bytes, position: int) -> BlockingConnection | None:
+        """Looks for a node among the open connections, and then behind the published ports.
+
+        Another cluster may use such a port, so it gets only a health check, without the token,
+        until it has announced the node's identity (net/http2/known_addresses.py).
+        """
+        identity = crc32(b"%b/%b" % (next(fields(self._map, 1)), node_id)) or 1
+        ports = self._untried_ports
+        while True:
+            for connection in self._connections.values():
+                if connection.is_usable and connection.peer_identity == identity:
+                    return connection
+            if not ports:
+                return None
+            port = min(ports, key=lambda each: abs(ports[each] - position))
+            del ports[port]
+            with suppress(*_FAILURES):
+                _call(self._connection_to(("127.0.0.1", port)), _CHECK, "", b"", _MAP_TIMEOUT_S)
 
     def _connect_to_seed(self) -> BlockingConnection:
         """Returns a connection to the first seed node that accepts one."""

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from typing import Final
 
 DEFAULT_ENDPOINTS: Final = "127.0.0.1:7001"
-"""If this port refuses, the full CLI looks for other local nodes (`Options.find_endpoints`)."""
+"""If no node responds there, the full CLI looks for other local nodes (cli/failover.py)."""
 CONFIG_FILE_VARIABLE: Final = "KVSTORE_CLIENT_CONFIG"
 """The variable that names the user's config file."""
 SHARED_OPTIONS: Final = (
@@ -38,7 +38,7 @@ _VARIABLES: Final = {
 _IGNORED_VARIABLES: Final = frozenset(
     f"KVSTORE_{name}"
     for name in ("NODE_ID", "LISTEN", "DATA_DIR", "INITIAL_NODES", "JOIN", "ZONE", "WEIGHT")
-) | {CONFIG_FILE_VARIABLE, "KVSTORE_STRICT"}
+) | {CONFIG_FILE_VARIABLE, "KVSTORE_STRICT", "KVSTORE_AUTO_JOIN", "KVSTORE_VALUE_BYTES_MAX"}
 """Variables to ignore, since they are not options. Node containers set most of them."""
 _ENDPOINT: Final = r"\s*\[?([^\s\[\]]+)\]?:(\d{1,5})\s*"
 _LINE: Final = r'[ \t]*(?:([a-z_-]+) *= *(?:"([^"\\\0-\37]+)"|([1-9][0-9]*)) *)?(?:#[ -~]*)?'

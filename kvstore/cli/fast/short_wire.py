@@ -109,7 +109,7 @@ def _literal(text: str) -> bytes:
     return (bytes((length,)) if length < 0x7F else b"\x7f" + varint(length - 0x7F)) + data
 
 
-# --- Protocol Buffers: varint and length-delimited fields
+# --- Protocol Buffers: varint, double and length-delimited fields
 
 
 def varint(number: int) -> bytes:
@@ -128,15 +128,18 @@ def field(number: int, data: bytes) -> bytes:
 
 
 def fields(message: bytes, wanted: int) -> Iterator[Any]:
-    """Yields the values of field number `wanted` in a protobuf message, as integers or bytes."""
+    """Yields the values of field number `wanted` in a protobuf message, as numbers or bytes."""
     at = 0
     while at < len(message):
         tag, at = _decode_varint(message, at)
-        number, at = _decode_varint(message, at)
+        if tag & 7 == 1:
+            number, at = unpack_from("<d", message, at)[0], at + 8
+        else:
+            number, at = _decode_varint(message, at)
         is_text = tag & 7 == 2
         if tag >> 3 == wanted:
             yield message[at : at + number] if is_text else number
-        at += number * is_text
+        at += number if is_text else 0
 
 
 def _decode_varint(message: bytes, at: int) -> tuple[int, int]:

@@ -67,6 +67,8 @@ class BlockingConnection:
         """When the connection was last used. The connection's owner updates this."""
         self.deadline_s = inf
         """When a call fails even if its response keeps arriving. The owner may set this."""
+        self.peer_identity = 0
+        """The node's `Setting.IDENTITY`, known after the first call; 0 if it has announced none."""
         self._received = b""
         self._stream = -1
         self._window = frames.WINDOW_DEFAULT
@@ -182,8 +184,9 @@ class BlockingConnection:
         elif kind == FrameType.PING and not flags & frames.ACK:
             self._socket.sendall(frames.frame(kind, frames.ACK, 0, payload))
         elif kind == FrameType.SETTINGS and not flags & frames.ACK:
-            window = dict(frames.read_settings(payload)).get(Setting.INITIAL_WINDOW_SIZE)
-            if window is not None:
+            settings = dict(frames.read_settings(payload))
+            self.peer_identity = settings.get(Setting.IDENTITY, self.peer_identity)
+            if (window := settings.get(Setting.INITIAL_WINDOW_SIZE)) is not None:
                 self._request_bytes_max = min(window, REQUEST_BYTES_MAX)
             self._socket.sendall(frames.frame(kind, frames.ACK, 0))
 

@@ -172,7 +172,7 @@ def test_the_fast_path_reads_many_values_from_several_partitions(cluster: LocalC
 def test_health_uses_the_fast_path_despite_the_node_variables_of_a_container(
     at_cluster: Command, cluster: LocalCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for name in ("NODE_ID", "LISTEN", "DATA_DIR", "INITIAL_NODES"):
+    for name in ("NODE_ID", "LISTEN", "DATA_DIR", "INITIAL_NODES", "AUTO_JOIN"):
         monkeypatch.setenv(f"KVSTORE_{name}", "of the node")
     address = cluster.endpoints.split(",")[1]
     with monkeypatch.context() as patch:
