@@ -7,11 +7,11 @@ import shutil
 import signal
 import tempfile
 import time
-from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import AbstractContextManager, suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final, Self
+from typing import TYPE_CHECKING, Final, Self
 
 from kvstore.errors import ConfigurationError, Unavailable
 from kvstore.local.certs import FOLDER as CERTS
@@ -45,7 +45,14 @@ from kvstore.node.platform_check import check_node_platform
 from kvstore.security.tls import Tls
 from kvstore.system.machine import expand_home
 
+if TYPE_CHECKING:
+    from kvstore.local.network import FaultyNetwork
+
 _STOP_TIMEOUT_S: Final = 20.0
+_ONLY_INITIAL_NODES: Final = (
+    "network_faults works only with a cluster's initial nodes, and without `places`: create the"
+    " cluster with all its nodes, or without network_faults"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,6 +91,9 @@ class LocalCluster:
     `secure` enables TLS and authentication; clients then need the cluster's `tls`. `progress` is
     called with status messages during waits.
 
+    `network_faults` enables `isolate` and `lose_responses`. All traffic then passes a proxy in this
+    process, so the cluster is slower, works only while this process runs, and cannot `add` nodes.
+
     An instance is not thread-safe, but several instances and processes may manage one cluster.
     """
 
@@ -101,6 +111,7 @@ class LocalCluster:
         secure: bool | None = None,
         ready_timeout_s: float = 60.0,
         progress: Callable[[str], None] | None = None,
+        network_faults: bool = False,
     ) -> None:
         check_node_platform()
         shape = nodes, partitions, replicas, base_port
@@ -108,6 +119,8 @@ class LocalCluster:
         self._owner_pid = os.getpid()
         self._ready_timeout_s = ready_timeout_s
         self._progress = progress
+        self._network_faults = network_faults
+        self._network: FaultyNetwork | None = None
         self._temporary = data_dir is None
         self._folder = None if data_dir is None else expand_home(Path(data_dir)).absolute()
 
@@ -125,8 +138,8 @@ class LocalCluster:
         try:
             self.up()
         except BaseException:
-            if self._temporary:
-                self.down(delete_data=True)
+            if self._temporary or self._network is not None:
+                self.down(delete_data=self._temporary)
             raise
         return self
 
@@ -180,8 +193,12 @@ class LocalCluster:
                     issue_certificates(folder, state, state.nodes.values())
                 check_settings(folder, state)
             down = [n for n in state.nodes.values() if n.state is ProcessState.DOWN]
+            if self._network is None and len(down) == len(state.nodes):
+                state.proxy_settings.clear()  # of an earlier process
             for node in down:
-                check_port(node)
+                check_port(state, node)
+            if self._network_faults and self._network is None:
+                self._network = _open_network(state)
             write_state(folder, state)
             try:
                 for node in down:
@@ -209,8 +226,8 @@ class LocalCluster:
         """Starts a node that is down, and waits until it serves and has caught up.
 
         Caught up means that the node has the entries that were committed when it began to serve.
-        Returns False if the call did not wait: either `wait` is false, or too few nodes run for a
-        majority.
+        Returns False if the call did not wait: `wait` is false, the node is isolated, or too few
+        nodes run for a majority.
 
         Use `rejoin` if the node has lost its data and must rejoin the cluster. `settings` are added
         to this node's settings permanently. Raises the same errors as `up`.
@@ -222,14 +239,14 @@ class LocalCluster:
                     raise ConfigurationError(f"{node_id} runs already")
                 case ProcessState.PAUSED:
                     raise ConfigurationError(f"{node_id} is paused, not down: resume it")
-            check_port(node)
+            check_port(state, node)
             if settings:
                 node.settings |= stringify_settings(settings)
                 check_settings(self.data_dir, state)
             launch(self.data_dir, state, node, rejoin=rejoin)
-        if not wait:
+        if not wait or node_id in self._isolated:
             return False
-        if lacks_majority(state):
+        if lacks_majority(state, self._isolated):
             wait_responding(self.data_dir, state, node)
             return False
         self._wait_serving([node_id], self._ready_timeout_s)
@@ -245,6 +262,8 @@ class LocalCluster:
         """
         with locked(self.data_dir):
             state = read_state(self.data_dir)
+            if state.proxy_settings:
+                raise ConfigurationError(_ONLY_INITIAL_NODES)
             node = new_node(self.data_dir, state, node_id, settings or {})
             if is_secure(state):
                 issue_certificates(self.data_dir, state, [node])
@@ -301,9 +320,7 @@ class LocalCluster:
 
         Raises Unavailable for None, the `leader` of a partition that has none.
         """
-        if node_id is None:
-            raise Unavailable("node_id is None, as for a partition without a leader; try again")
-        self._terminate(node_id, signal.SIGKILL)
+        self._terminate(_require_name(node_id), signal.SIGKILL)
 
     def pause(self, node_id: str) -> None:
         """Freezes a node (SIGSTOP). Its connections stay open, but it does not respond."""
@@ -315,6 +332,35 @@ class LocalCluster:
     def resume(self, node_id: str) -> None:
         """Resumes a paused node (SIGCONT)."""
         send_signal(self._require_process(node_id), signal.SIGCONT)
+
+    def isolate(self, node_id: str | None) -> None:
+        """Cuts a node off from all other nodes and all clients until `heal`, even if it restarts.
+
+        The node keeps running. Raises ConfigurationError without `network_faults`, and Unavailable
+        for None, the `leader` of a partition that has none.
+        """
+        self._require_network().isolate(self._find(_require_name(node_id))[1].node_id)
+
+    def lose_responses(self) -> AbstractContextManager[None]:
+        """Returns a context manager in which writes are applied, but their responses are lost.
+
+        In the block, any client's call that changes a key raises OutcomeUnknown at its timeout.
+        Reads work, and so do writes that change nothing, such as one whose condition fails. Raises
+        ConfigurationError without `network_faults`, or with TLS.
+        """
+        return self._require_network().lose_responses()
+
+    def heal(self) -> None:
+        """Ends all network faults, if there are any. Does not start or resume nodes.
+
+        After `isolate`, waits until the nodes serve again, unless one is down or paused.
+        """
+        if self._network is None and not self._state().proxy_settings:
+            return
+        was_cut = bool(self._isolated)
+        self._require_network().heal()
+        if was_cut and all(n.state is ProcessState.RUNNING for n in self._state().nodes.values()):
+            self.wait_ready(self._ready_timeout_s)
 
     def status(self) -> list[NodeReport]:
         """Returns the current state of every node, in order."""
@@ -358,6 +404,10 @@ class LocalCluster:
             _terminate_all([n for n in state.nodes.values() if n.state is not ProcessState.DOWN])
             for node in state.nodes.values():
                 node.process = None
+            state.proxy_settings.clear()
+            if self._network is not None:
+                self._network.close()
+                self._network = None
             write_state(folder, state)
             if delete_data:
                 _delete_cluster_files(folder, state)
@@ -412,6 +462,22 @@ class LocalCluster:
             )
         return state, node
 
+    @property
+    def _isolated(self) -> Collection[str]:
+        return () if self._network is None else self._network.isolated
+
+    def _require_network(self) -> FaultyNetwork:
+        if self._network is not None and self._network.owner_pid == os.getpid():
+            return self._network
+        if self._state().proxy_settings or self._network_faults:
+            raise ConfigurationError(
+                "network faults need a running cluster, and the object and process that started it"
+            )
+        raise ConfigurationError(
+            "this cluster has no fault proxy: pass network_faults=True to LocalCluster. With"
+            " pytest, add that option to the fixture kvstore_cluster_options in conftest.py"
+        )
+
     def _require_process(self, node_id: str) -> ProcessIdentity:
         _state, node = self._find(node_id)
         if node.process is None or state_of(node.process) is ProcessState.DOWN:
@@ -428,7 +494,26 @@ class LocalCluster:
                 raise Unavailable(f"{node_id} did not end within {_STOP_TIMEOUT_S:.0f} s")
 
     def _wait_serving(self, node_ids: Sequence[str], timeout_s: float) -> None:
+        for node_id in node_ids:
+            if node_id in self._isolated:
+                raise Unavailable(f"{node_id} is isolated: heal the cluster first")
         wait_serving(self.data_dir, self._state(), node_ids, timeout_s, self._progress)
+
+
+def _open_network(state: LocalClusterState) -> FaultyNetwork:
+    from kvstore.local.network import FaultyNetwork  # noqa: PLC0415 - only with the option
+
+    if any(node.has_joined or node.command for node in state.nodes.values()):
+        raise ConfigurationError(_ONLY_INITIAL_NODES)
+    if any(node.state is not ProcessState.DOWN for node in state.nodes.values()):
+        raise ConfigurationError("network_faults must start all nodes: take the cluster down first")
+    return FaultyNetwork(state)
+
+
+def _require_name(node_id: str | None) -> str:
+    if node_id is None:
+        raise Unavailable("node_id is None, as for a partition without a leader; try again")
+    return node_id
 
 
 def _node_report(node: LocalNode, probe: HealthProbe) -> NodeReport:

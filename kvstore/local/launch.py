@@ -36,11 +36,12 @@ _NOT_INHERITED: Final = frozenset(
 )
 
 
-def check_port(node: LocalNode) -> None:
+def check_port(state: LocalClusterState, node: LocalNode) -> None:
     """Raises ConfigurationError if the port of `node` is in use."""
     if node.command:
         return  # The node runs in a different network than this process.
-    port = int(node.address.rpartition(":")[2])
+    listen = state.proxy_settings.get(node.node_id, {}).get("listen", node.address)
+    port = int(listen.rpartition(":")[2])
     if not is_port_free(HOST, port):
         raise ConfigurationError(
             f"port {port}, where {node.node_id} would listen, is in use: stop what uses it, "
@@ -99,6 +100,7 @@ def _identity_settings(folder: Path, state: LocalClusterState, node: LocalNode) 
         "node_id": node.node_id,
         "listen": node.address,
         "data_dir": str(folder / node.node_id / DATA_FOLDER),
+        **state.proxy_settings.get(node.node_id, {}),
     }
     if node.has_joined:
         others = (other.address for other in state.nodes.values() if other is not node)

@@ -81,6 +81,8 @@ class LocalClusterState:
     """The last addresses of removed initial nodes, by name. The remaining initial nodes still list
     them in --initial-nodes.
     """
+    proxy_settings: dict[str, dict[str, str]] = field(default_factory=dict)
+    """By node, the settings that put it behind the fault proxy. Empty without `network_faults`."""
 
 
 def default_folder() -> Path:
@@ -109,7 +111,10 @@ def read_state(folder: Path) -> LocalClusterState:
             )
         nodes = dict(map(_parse_node, found["nodes"]))
         return LocalClusterState(
-            LocalClusterConfig(**found["shape"]), nodes, found.get("removed", {})
+            LocalClusterConfig(**found["shape"]),
+            nodes,
+            found.get("removed", {}),
+            found.get("proxy_settings", {}),
         )
     except FileNotFoundError:
         raise ConfigurationError(
@@ -128,6 +133,7 @@ def write_state(folder: Path, state: LocalClusterState) -> None:
         "shape": asdict(state.shape),
         "nodes": [asdict(node) for node in state.nodes.values()],
         "removed": state.removed,
+        "proxy_settings": state.proxy_settings,
     }
     with atomic_write(folder / STATE_FILE) as file:
         file.write(json.dumps(found, indent=2).encode() + b"\n")

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -66,9 +66,10 @@ def wait_responding(folder: Path, state: LocalClusterState, node: LocalNode) -> 
             time.sleep(_POLL_S)
 
 
-def lacks_majority(state: LocalClusterState) -> bool:
-    """Returns whether too few nodes are running to elect a leader of the meta group."""
-    return 2 * sum(map(_is_running, state.nodes.values())) <= len(state.nodes)
+def lacks_majority(state: LocalClusterState, isolated: Collection[str]) -> bool:
+    """Returns whether too few nodes are reachable to elect a leader of the meta group."""
+    connected = (node for name, node in state.nodes.items() if name not in isolated)
+    return 2 * sum(map(_is_running, connected)) <= len(state.nodes)
 
 
 def _is_running(node: LocalNode) -> bool:

@@ -22,6 +22,7 @@ _SEGMENT_BYTES: Final = 8 << 20
 _READY_TIMEOUT_S: Final = 120.0
 _ASYNCIO_PLUGINS: Final = ("asyncio", "pytest_asyncio.plugin")
 """The names under which pytest-asyncio may have been loaded."""
+_FAULTY_CLUSTER: Final = pytest.StashKey["LocalCluster | None"]()
 
 
 def pytest_configure(config: pytest.Config) -> None:
@@ -30,6 +31,12 @@ def pytest_configure(config: pytest.Config) -> None:
         from kvstore.testing import asyncio_fixtures  # noqa: PLC0415 - it needs pytest-asyncio
 
         config.pluginmanager.register(asyncio_fixtures, "kvstore-asyncio")
+
+
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    """Ends the network faults of earlier tests, before any fixture of this test runs."""
+    if cluster := item.config.stash.get(_FAULTY_CLUSTER, None):
+        cluster.heal()
 
 
 @pytest.fixture(scope="session")
@@ -44,7 +51,9 @@ def kvstore_cluster_options() -> dict[str, Any]:
 
 
 @pytest.fixture(scope="session")
-def kvstore_cluster(kvstore_cluster_options: dict[str, Any]) -> Iterator[LocalCluster]:
+def kvstore_cluster(
+    kvstore_cluster_options: dict[str, Any], pytestconfig: pytest.Config
+) -> Iterator[LocalCluster]:
     """A cluster of real nodes on free local ports, shared by the whole test session.
 
     Its data is in a temporary directory, which is deleted at the end.
@@ -52,7 +61,10 @@ def kvstore_cluster(kvstore_cluster_options: dict[str, Any]) -> Iterator[LocalCl
     from kvstore.local import LocalCluster  # noqa: PLC0415 - only when a test needs it
 
     with LocalCluster(**kvstore_cluster_options) as cluster:
+        if kvstore_cluster_options.get("network_faults"):
+            pytestconfig.stash[_FAULTY_CLUSTER] = cluster
         yield cluster
+        pytestconfig.stash[_FAULTY_CLUSTER] = None
 
 
 @pytest.fixture
@@ -90,9 +102,10 @@ def kvstore_async_client() -> None:
 
 
 def make_whole(cluster: LocalCluster) -> None:
-    """Resumes paused nodes, starts stopped nodes, and waits until all of them serve."""
+    """Heals the network, resumes paused nodes, starts stopped nodes, and waits until all serve."""
     from kvstore.local import ProcessState  # noqa: PLC0415 - only when a test needs it
 
+    cluster.heal()
     reports = cluster.status()
     for report in reports:
         if report.state is ProcessState.PAUSED:

@@ -81,7 +81,7 @@ def test_every_type_in_a_signature_is_explained() -> None:
     explained = re.findall(r"^###+ (\w+)", page, re.MULTILINE)
     explained += re.findall(r"\w+", " ".join(ALIASES))
     explained += re.findall(r"`(\w+)` is", page)
-    of_python = {*dir(builtins), *typing.__all__, "Path", "PathLike"}
+    of_python = {*dir(builtins), *typing.__all__, "Path", "PathLike", "AbstractContextManager"}
     unexplained = named - set(explained) - of_python
     assert not unexplained, "add them to OTHER_TYPES or ALIASES in tools/generate_api_docs.py"
 

@@ -79,21 +79,38 @@ def test_the_async_client_fixture_reports_that_pytest_asyncio_is_missing(
 
 @pytest.mark.process
 def test_the_examples_of_the_page_pass(pytester: pytest.Pytester, run: Run) -> None:
-    example, conftest = _BLOCK.findall(
-        (ROOT / "docs" / "start" / "testing-your-code.md").read_text()
-    )
-    pytester.makepyfile(example)
-    run("pytest_asyncio.plugin").assert_outcomes(passed=3)
+    page = (ROOT / "docs" / "start" / "testing-your-code.md").read_text()
+    seats, conftest, payment, repair, isolation = _BLOCK.findall(page)
     pytester.makeconftest(conftest)
     pytester.makepyfile(
+        test_1_seats=seats,
+        test_2_bug=payment,
+        test_3_repaired=payment + repair,
+        test_4_isolation=isolation,
+    )
+    finished = run("pytest_asyncio.plugin")
+    finished.assert_outcomes(passed=5, failed=1)
+    finished.stdout.fnmatch_lines(["E * assert b'1000' == b'500'", "FAILED test_2_bug.py*"])
+
+
+@pytest.mark.process
+def test_network_faults_end_even_before_a_test_without_a_client_fixture(
+    pytester: pytest.Pytester, run: Run
+) -> None:
+    pytester.makeconftest(ONE_NODE.replace("{", '{"network_faults": True, '))
+    pytester.makepyfile(
         """
-        def test_shape(kvstore_cluster, kvstore_client):
-            assert kvstore_cluster.node_ids == ("n1",)
-            assert len(kvstore_client.cluster_map().partitions) == 16
-            kvstore_client.put("large", bytes(4 << 20))
+        from kvstore import Client
+
+        def test_first(kvstore_cluster):
+            kvstore_cluster.isolate("n1")
+
+        def test_second(kvstore_cluster):
+            with Client(kvstore_cluster.endpoints, timeout_s=20) as client:
+                assert client.increment("visits") == 1
         """
     )
-    run().assert_outcomes(passed=1)
+    run().assert_outcomes(passed=2)
 
 
 @pytest.mark.process

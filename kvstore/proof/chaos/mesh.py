@@ -10,7 +10,7 @@ from itertools import permutations
 from typing import Final
 
 from kvstore.local import Place
-from kvstore.proof.chaos.proxy import HOST, LinkDirection, ProxyLink
+from kvstore.local.proxy import HOST, LinkDirection, ProxyLink
 
 CLIENTS: Final = "clients"
 """The name of the load's clients in the mesh. They connect to nodes, never the reverse."""

@@ -8,7 +8,7 @@ from collections.abc import AsyncIterator
 
 import pytest
 
-from kvstore.proof.chaos import proxy
+from kvstore.local import proxy
 from kvstore.proof.chaos.mesh import CLIENTS, ProxyMesh
 from tests.support.waiting import until
 

@@ -1,4 +1,4 @@
-"""The fault proxy, through which all traffic between nodes passes.
+"""The fault proxy of `kvstore chaos`, and of local clusters with `network_faults`.
 
 It needs no privileges. Each node reaches each peer through a separate port (`--peer-via`), so the
 sender of every byte is known, whichever side opened the connection. Each direction between two
@@ -14,6 +14,7 @@ import contextlib
 import socket
 import struct
 from collections.abc import Callable, Coroutine
+from functools import partial
 from typing import Any, Final
 
 from kvstore.net.closing import close_server
@@ -25,7 +26,7 @@ HOST: Final = "127.0.0.1"
 _CHUNK_BYTES: Final = 16 << 10
 _CHUNKS_MAX: Final = 64
 """The most buffered chunks per connection and direction: about 1.2 MiB with stream buffers."""
-_CONNECTIONS_MAX: Final = 64
+_CONNECTIONS_MAX: Final = 1024
 """The most connections per link. Further connections are refused."""
 _RESET: Final = struct.pack("ii", 1, 0)
 """A linger time of zero, which closes the connection with RST."""
@@ -91,6 +92,19 @@ class LinkDirection:
         changed.set_result(None)
 
 
+class ConnectionFilter:
+    """Sees the bytes of one connection. A subclass may change them, or raise ValueError to reset
+    the connection."""
+
+    def forward(self, chunk: bytes) -> bytes:
+        """Returns what to deliver for a chunk from the side that opened the connection."""
+        return chunk
+
+    def backward(self, chunk: bytes) -> bytes:
+        """Returns what to deliver for a chunk from the side that accepted the connection."""
+        return chunk
+
+
 class _ProxiedConnection:
     """One TCP connection that the proxy relays, subject to the faults of its two directions."""
 
@@ -106,7 +120,7 @@ class _ProxiedConnection:
         self._backward = backward
         self._closed = asyncio.Event()
 
-    async def relay(self, address: str) -> None:
+    async def relay(self, address: str, through: ConnectionFilter) -> None:
         """Connects to `address`, and relays bytes until one side's close has reached the other."""
         loop = asyncio.get_running_loop()
         host, _, port = address.rpartition(":")
@@ -119,14 +133,12 @@ class _ProxiedConnection:
             except OSError:
                 await self._await_unless_closed(self._backward.admit(0, loop.time()))
                 return
+            (from_caller, to_caller), (from_node, to_node) = self._downstream, self._upstream
             async with asyncio.TaskGroup() as group:
+                start = partial(self._start_pumps, group)
                 pumps = [
-                    *self._start_pumps(
-                        group, self._downstream[0], self._upstream[1], self._forward
-                    ),
-                    *self._start_pumps(
-                        group, self._upstream[0], self._downstream[1], self._backward
-                    ),
+                    *start(from_caller, to_node, self._forward, through.forward),
+                    *start(from_node, to_caller, self._backward, through.backward),
                 ]
                 await self._closed.wait()
                 for pump in pumps:
@@ -154,12 +166,13 @@ class _ProxiedConnection:
         reader: asyncio.StreamReader,
         writer: asyncio.StreamWriter,
         direction: LinkDirection,
+        convert: Callable[[bytes], bytes],
     ) -> tuple[asyncio.Task[None], asyncio.Task[None]]:
         """Starts the two tasks that copy from `reader` to `writer` through a bounded queue."""
         queue: asyncio.Queue[tuple[float, bytes]] = asyncio.Queue(_CHUNKS_MAX)
         return (
             group.create_task(_read_chunks(reader, queue)),
-            group.create_task(self._write_chunks(queue, writer, direction)),
+            group.create_task(self._write_chunks(queue, writer, direction, convert)),
         )
 
     async def _write_chunks(
@@ -167,6 +180,7 @@ class _ProxiedConnection:
         queue: asyncio.Queue[tuple[float, bytes]],
         writer: asyncio.StreamWriter,
         direction: LinkDirection,
+        convert: Callable[[bytes], bytes],
     ) -> None:
         """Writes the queued chunks to `writer` as soon as the faults of `direction` allow."""
         while True:
@@ -176,11 +190,15 @@ class _ProxiedConnection:
                 # The sender's close has arrived, so the receiver has nobody left to send to.
                 self._closed.set()
                 return
+            if self._closed.is_set():
+                return  # A reset discards the bytes that were held back.
             if writer.transport.is_closing():
                 return  # The receiver is gone. Its close travels in the other direction.
             try:
-                writer.write(chunk)
+                writer.write(convert(chunk))
                 await writer.drain()
+            except ValueError:
+                self.reset()
             except OSError:
                 return
 
@@ -217,13 +235,18 @@ async def _read_chunks(
 
 
 class ProxyLink:
-    """The proxy port through which one node connects to another, and its connections."""
+    """The proxy port through which a peer or the clients connect to a node, and its connections."""
 
     def __init__(
-        self, address: Callable[[], str], forward: LinkDirection, backward: LinkDirection
+        self,
+        address: Callable[[], str],
+        forward: LinkDirection,
+        backward: LinkDirection,
+        new_filter: Callable[[], ConnectionFilter] = ConnectionFilter,
     ) -> None:
         """Creates a proxy that calls `address` to get the target of each new connection."""
         self._address = address
+        self._new_filter = new_filter
         self._forward = forward
         self._backward = backward
         self._connections: dict[_ProxiedConnection, asyncio.Task[None]] = {}
@@ -231,9 +254,9 @@ class ProxyLink:
         self.port = 0
         """The listening port, set by `open`."""
 
-    async def open(self) -> None:
-        """Listens on a free port."""
-        self._server = await asyncio.start_server(self._accept, HOST, 0, limit=_CHUNK_BYTES)
+    async def open(self, port: int = 0) -> None:
+        """Listens on `port`, by default a free one."""
+        self._server = await asyncio.start_server(self._accept, HOST, port, limit=_CHUNK_BYTES)
         self.port = int(self._server.sockets[0].getsockname()[1])
 
     @property
@@ -260,6 +283,6 @@ class ProxyLink:
             writer.transport.abort()
             return
         connection = _ProxiedConnection((reader, writer), self._forward, self._backward)
-        task = asyncio.get_running_loop().create_task(connection.relay(self._address()))
+        task = asyncio.create_task(connection.relay(self._address(), self._new_filter()))
         self._connections[connection] = task
         task.add_done_callback(lambda _task: self._connections.pop(connection, None))
