@@ -214,12 +214,27 @@ class RowMapper:
             if name:
                 part = _field(fields, name)
                 if isinstance(part, dict) and part and part.keys() != {"base64"}:
-                    inner = f"{name}.{abbreviated(min(part))}"
-                    raise ValueError(f"{name} is an object; the key may be a field of it: {inner}")
+                    raise ValueError(f"{name} is an object; {_key_advice(fields, name, part)}")
                 if part in ("", None) or (isinstance(part, list | dict) and not part):
                     raise ValueError(f"{name} is empty, and the key needs it: fill it in")
                 key += field_bytes(part, name)
         return key
+
+
+def _key_advice(fields: Mapping[str, object], name: str, part: dict[str, object]) -> str:
+    """Says what to do if the key's field `name` is the object `part`.
+
+    By default, pandas writes a whole table as one row, with an object of cells for each column.
+    """
+    are_alike = all(
+        isinstance(each, dict) and each.keys() == part.keys() for each in fields.values()
+    )
+    if are_alike and (len(part) > 1 or min(part).isdigit()):
+        return (
+            "if the file is a table from pandas, write it with to_json(orient='records',"
+            f" lines=True); otherwise name a field of the object: {name}.FIELD"
+        )
+    return f"the key may be a field of it: {name}.{abbreviated(min(part))}"
 
 
 def _parse_key_template(key: str) -> list[tuple[bytes, str | None]]:

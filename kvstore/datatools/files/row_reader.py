@@ -29,6 +29,11 @@ _BINARY_SIGNATURES: Final = {
     b"\xd0\xcf\x11\xe0": "a workbook: save the sheet as CSV",
     b"BZh": "compressed by bzip2: unpack it first, or use gzip or xz",
     b"\x28\xb5\x2f\xfd": "compressed by zstd: unpack it first, or use gzip or xz",
+    b"SQLite format 3\0": "an SQLite database: export a table with sqlite3 -csv -header",
+    bytes.fromhex("0000000000000000 0400000000000000 edda0ced"): (
+        "a snapshot of etcd: restore it in etcd, and import the output of"
+        " `etcdctl get '' --prefix -w json` with --format etcd"
+    ),
 }
 _DAMAGED: Final = "the compressed data is damaged"
 _UNDECODED: Final = re.compile("[\udc80-\udcff]")
@@ -176,6 +181,10 @@ def _validated_chunks(chunks: Iterator[str], encoding: str) -> Iterator[str]:
                     raise LineError(line, "this is a backup; load it with kvstore restore")
                 if line == 1 and chunk.startswith(PARQUET_SIGNATURE.decode()):
                     raise LineError(line, "this is Parquet; give --format parquet")
+                if line == 1 and re.match(r"REDIS\d{4}|VALKEY\d{3}", chunk):
+                    raise LineError(
+                        line, "this is an RDB file; load it in Redis, and import redis://…"
+                    )
                 whole = chunk[: chunk.rfind("\n", 0, wrong.start()) + 1]
                 if whole:  # an empty string would signal the end of the file
                     yield whole

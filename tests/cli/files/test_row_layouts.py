@@ -128,6 +128,7 @@ def test_non_string_values_become_json_and_nan_becomes_null(tmp_path: Path) -> N
             "line 1: 3 cells for 2 columns: choose columns by --key 1",
         ),
         ('{"_id": {"$oid": "5f"}}', {"key": "_id"}, "line 1: _id is an object; the key may be a f"),
+        ('{"id": {"S": "a"}, "b": {"S": "c"}}', {"key": "id"}, "line 1: id is an object; the key"),
         ('{"data": [{"id": 1}]}', {"key": "id"}, "line 1: there is no field id among data (jq .da"),
         ('{"id": null}', {"key": "id"}, "line 1: id is empty, and the key needs it"),
     ],
@@ -321,3 +322,23 @@ def test_a_row_that_the_file_cannot_represent_is_reported(
         export()
     assert str(caught.value).startswith(what)
     assert list(tmp_path.iterdir()) == []
+
+
+@pytest.mark.parametrize("index", [["0"], ["0", "1"], ["ada", "bob"]])
+def test_the_default_json_of_pandas_is_refused_with_the_call_that_writes_rows(tmp_path, index):
+    table = {column: dict.fromkeys(index, 1) for column in ("id", "name")}
+    message = refusal(tmp_path / "table.json", json.dumps(table), key="id")
+    assert "to_json(orient='records', lines=True)" in message
+    assert f"id.{index[0]}" not in message
+
+
+@pytest.mark.parametrize(
+    ("start", "cause"),
+    [
+        (bytes(8) + b"\4" + bytes(7) + b"\xed\xda\x0c\xed\2", "a snapshot of etcd"),
+        (b"SQLite format 3\0\x10\0\xff", "an SQLite database"),
+        (b"REDIS0010\xfa\tredis-ver", "an RDB file"),
+    ],
+)
+def test_the_file_of_another_database_is_not_blamed_on_its_encoding(tmp_path, start, cause):
+    assert cause in refusal(tmp_path / "data.db", start, key="id")
