@@ -18,6 +18,7 @@ from enum import Enum
 from importlib import import_module
 from itertools import chain, pairwise
 from pathlib import Path
+from pkgutil import resolve_name
 from typing import Any, Final
 
 import yaml  # type: ignore[import-untyped]
@@ -31,6 +32,18 @@ from kvstore.redis.server.gateway import ALL_COMMANDS
 
 Surface = dict[str, Any]
 
+DOCUMENTED_PATHS: Final = (
+    "client.admin.status.NodeShape",
+    "client.admin.status.Shape",
+    "client.values.ByKey",
+    "cluster.links.LinkStatus",
+    "cluster.partition.map.ClusterMap",
+    "codec.read_only.ReadOnlyPrefix",
+    "errors.ConfigurationError",
+    "local.cluster.NodeReport",
+    "local.processes.ProcessState",
+)
+"""The classes that the API reference names by their modules, below `kvstore`."""
 _MESSAGES: Final = (
     *(f"kvstore.v1.{name}" for name in ("kv", "map", "admin", "recovery")),
     "cluster.v1.peer",
@@ -82,6 +95,8 @@ def _classes() -> Iterator[tuple[str, Surface]]:
         yield name, _of_class(value) if isinstance(value, type) else {}
     for name in sorted({*kvstore.local.__all__} - {*kvstore.__all__}):
         yield f"local.{name}", _of_class(getattr(kvstore.local, name))
+    for path in DOCUMENTED_PATHS:
+        yield path, _of_class(resolve_name(f"kvstore.{path}"))
 
 
 def _of_class(cls: type) -> Surface:
@@ -98,7 +113,8 @@ def _of_class(cls: type) -> Surface:
 
 def _members(cls: type) -> Iterator[tuple[str, Any]]:
     annotated = {name for base in cls.__mro__ for name in inspect.get_annotations(base)}
-    for name in sorted({*dir(cls), *annotated, *_set_by_constructors(cls)} - {*dir(Exception)}):
+    built_in = dir(dict if issubclass(cls, dict) else Exception)
+    for name in sorted({*dir(cls), *annotated, *_set_by_constructors(cls)} - {*built_in}):
         value = getattr(cls, name, None)
         if name in _PROTOCOLS:
             yield name, _ATTRIBUTE

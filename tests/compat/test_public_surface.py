@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
+import re
 from copy import deepcopy
 from typing import Any
 
 import pytest
 
 from tests.compat.released import Release, for_each_release
-from tools.public_surface import breaks, surface
+from tools.generate_api_docs import TARGET
+from tools.public_surface import DOCUMENTED_PATHS, breaks, surface
 
 
 @pytest.fixture(scope="module")
@@ -22,6 +24,17 @@ def test_the_public_api_of_each_release_is_still_supported(
     release: Release, today: dict[str, Any]
 ) -> None:
     assert list(breaks(release.read("surface"), today)) == []
+
+
+def test_each_import_path_in_the_api_reference_is_recorded() -> None:
+    named = re.findall(r"^#+ (\w+)\n\nIn `kvstore\.([\w.]+)`", TARGET.read_text(), re.MULTILINE)
+    assert {f"{module}.{name}" for name, module in named} == set(DOCUMENTED_PATHS)
+
+
+def test_the_settings_keep_the_import_path_of_the_first_manual() -> None:
+    from kvstore.config import NodeSettings
+
+    assert "value_bytes_max" in NodeSettings.model_fields
 
 
 def test_additions_are_not_reported_as_breaking_changes(today: dict[str, Any]) -> None:
