@@ -3,7 +3,8 @@
 ```
 text       base64 (URL alphabet, no padding) of: body | u32 CRC32C of the body      little-endian
 
-cursor     u8 format = 1 | u8 flags (1: reverse) | list [cluster id, start, end, last key]
+cursor     u8 format = 1 | u8 flags (1: reverse, 2: one level)
+           list [cluster id, start, end, last key]
 pinned     u8 format = 2 | u8 flags | list | u64 view | u32 n | n × (u32 partition | u64 revision)
 watch      u8 format = 3 | u8 flags = 0 | list [cluster id, start, end, covered]
            u32 n | n × (u32 partition | u64 revision)

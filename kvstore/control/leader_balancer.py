@@ -134,7 +134,7 @@ class LeaderBalancer:
             ready = [
                 peer
                 for peer in candidates.caught_up(CAUGHT_UP_LAG_ENTRIES)
-                if cuts.get(peer, own) <= own and not host.relapses.must_wait(peer)
+                if cuts.get(peer, own) <= own and not host.flap_damping.must_wait(peer)
             ]
             if better := [peer for peer in ready if cuts.get(peer, own) < own]:
                 self._outreached[group] = before.get(group, 0) + 1

@@ -4,7 +4,7 @@
 | --- | --- |
 | cut | nothing arrives (cluster/links.py) |
 | lossy | messages keep stalling, and TCP retransmits many packets or one end is unfit |
-| flapping | the sender keeps going silent, and gets no leaderships back (cluster/relapses.py) |
+| flapping | the sender keeps going silent, and gets no leaderships back (cluster/flapping.py) |
 | slow | the round trip is far longer than between the other voters (cluster/fitness.py) |
 | stuck | a voter sends heartbeats, but stores none of the committed entries that it lacks |
 """
@@ -79,7 +79,7 @@ class LinkMonitor:
         is_faulty = has_unfit_end or meter.is_losing(peer)
         if is_faulty and stalled_periods >= periods_min and meter.has_just_stalled(peer):
             return "lossy", f"stalls {min(1.0, stalled_periods / STALL_PERIODS):.0%} of the time"
-        if self._host.relapses.must_wait(peer, within_periods=STALL_PERIODS):
+        if self._host.flap_damping.must_wait(peer, within_periods=STALL_PERIODS):
             return "flapping", "keeps going silent"
         return None
 

@@ -6,7 +6,7 @@ and the leader cannot tell the client to resend some of them later. However, any
 an intent, and resolving it again does nothing. So the leader proposes copies of the excess
 steps in separate log entries, ahead of the original command.
 
-The leader does the same for resolves that ride on other writes, if a TTL may be involved. A command
+The leader does the same for piggybacked resolves, if a TTL may be involved. A command
 removes expired keys only at its start, when the resolves have not yet unlocked them.
 """
 

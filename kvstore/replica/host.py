@@ -23,6 +23,7 @@ from random import Random
 from typing import Final
 
 from kvstore.cluster.errors import ProposalRefused
+from kvstore.cluster.flapping import FlapDamping
 from kvstore.cluster.ids import META_GROUP, GroupId, Index, ReplicaId, member_of
 from kvstore.cluster.links import LinkMeter, LinkProbe
 from kvstore.cluster.membership import PeerContacts
@@ -30,7 +31,6 @@ from kvstore.cluster.partition.meta import MetaCommand
 from kvstore.cluster.raft.config import RaftConfig
 from kvstore.cluster.raft.configuration import MembershipChange
 from kvstore.cluster.raft.messages import AppendRequest, AppendResponse
-from kvstore.cluster.relapses import Relapses
 from kvstore.codec.command import with_rules
 from kvstore.codec.meta import encode_meta_command
 from kvstore.codec.peer.host_messages import (
@@ -99,7 +99,7 @@ class Host:
         self.meta: Final = stores.meta
         self.contacts: Final = contacts
         self.links: Final = LinkMeter(me, contacts, config, hooks.tick_s)
-        self.relapses: Final = Relapses(contacts, config.election_ticks_min)
+        self.flap_damping: Final = FlapDamping(contacts, config.election_ticks_min)
         self.space: Final = space
         self.ticks = 0
         self.monotonic_s: Final = hooks.monotonic_s
@@ -353,10 +353,10 @@ class Host:
             return
         with self.guard:
             self.links.tick(self.monotonic_s())
-            self.relapses.tick()
+            self.flap_damping.tick()
             for peer in self.contacts.tick():
                 if any(replica.leader == peer for replica in self.replicas.values()):
-                    self.relapses.on_leader_silent(peer)
+                    self.flap_damping.on_leader_silent(peer)
                 self._scheduler.on_peer_silent(peer, self.contacts.silent_ticks(peer))
             self._scheduler.tick(None if self._lease_us is None else self._lease_us())
             if self.ticks % self.config.heartbeat_ticks == 0:

@@ -10,13 +10,13 @@ from functools import partial
 import pytest
 
 from kvstore.cluster.fitness import RECOVERY_PERIODS
+from kvstore.cluster.flapping import FORGIVE_PERIODS
 from kvstore.cluster.ids import GroupId, ReplicaId
 from kvstore.cluster.links import LinkProbe
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.cluster.partition.meta import SetPreferredLeaders
 from kvstore.cluster.partition.placement import concentrate_leaders
 from kvstore.cluster.raft.messages import TimeoutNow
-from kvstore.cluster.relapses import FORGIVE_PERIODS
 from kvstore.control.fitness_guard import FitnessGuard
 from kvstore.replica.context import has_payload
 from kvstore.replica.requests import SectionStatus
@@ -351,7 +351,7 @@ def periods_until_return(world: Network) -> int:
     return (world.now - began) // PERIOD
 
 
-def test_the_wait_for_leaderships_doubles_with_each_relapse_and_decays(world: Network) -> None:
+def test_the_wait_for_leaderships_doubles_with_each_flap_and_decays(world: Network) -> None:
     for wait in (0, 0, 16, 32):
         assert wait - 1 <= periods_until_return(world) <= wait + 4
         world.tick(PERIOD)

@@ -63,17 +63,17 @@ _IDLE: Final = QueueState.IDLE
 """A cached enum member: every operation reads it, and enum lookups are slow."""
 
 
-class Riders(Protocol):
-    """Background writes that wait for another write to carry them (client/txn/riders.py)."""
+class PiggybackedWrites(Protocol):
+    """Background writes that wait for another write to carry them (client/txn/piggyback.py)."""
 
     waiting: dict[PartitionId, None]
-    """The partitions whose riders must not wait any longer once a caller reads there."""
+    """The partitions whose piggybacked writes must be sent once a caller reads there."""
 
     def before_write(self, partition: PartitionId) -> None:
         """Called before a caller's write to `partition` is queued."""
 
     def hurry(self, partition: PartitionId) -> None:
-        """Sends the riders of `partition` now."""
+        """Sends the piggybacked writes of `partition` now."""
 
 
 class Dispatcher:
@@ -131,7 +131,7 @@ class Dispatcher:
         """How often each write, identified by its future, has found its key locked by an intent."""
         self._paused: dict[WriteSection, asyncio.TimerHandle] = {}
         """Writes that wait for their keys to be unlocked, each with its retry timer."""
-        self.riders: Riders | None = None
+        self.piggybacked: PiggybackedWrites | None = None
         """None until the client has committed a transaction across partitions."""
 
     @property
@@ -170,8 +170,8 @@ class Dispatcher:
         which log index, is appended to it.
         """
         queue = self.writes.queues[partition_for(key, self.partitions)]
-        if self.riders is not None:
-            self.riders.before_write(queue.partition)
+        if self.piggybacked is not None:
+            self.piggybacked.before_write(queue.partition)
         future = self._enqueue(queue, key, len(argument), deadline_s, receipts)
         section = queue.section
         section.codes.append(code)
@@ -230,8 +230,8 @@ class Dispatcher:
     def read(self, key: bytes, deadline_s: float) -> asyncio.Future[bytes | None]:
         """Queues a linearizable read. The future yields the stored record, or None."""
         queue = self.reads.queues[partition_for(key, self.partitions)]
-        if self.riders is not None and queue.partition in self.riders.waiting:
-            self.riders.hurry(queue.partition)
+        if self.piggybacked is not None and queue.partition in self.piggybacked.waiting:
+            self.piggybacked.hurry(queue.partition)
         return self._enqueue(queue, key, 0, deadline_s)
 
     def query(
@@ -248,8 +248,8 @@ class Dispatcher:
         `kind` selects the consistency level, and defines what the future yields. `bound` is the
         freshness required: a minimum log index, or a maximum age for stale reads.
         """
-        if self.riders is not None and partition in self.riders.waiting:
-            self.riders.hurry(partition)
+        if self.piggybacked is not None and partition in self.piggybacked.waiting:
+            self.piggybacked.hurry(partition)
         floor = self.routing.floors[partition]
         if bound is None:
             bound = floor

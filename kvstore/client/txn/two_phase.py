@@ -3,7 +3,7 @@
 All partitions but one prepare: each stores an *intent*, the transaction's locks and pending writes.
 The last one, the primary partition, then decides with one log entry, and the caller can continue.
 The other partitions resolve their intents right afterwards. If the client keeps writing, these
-resolves ride on its next writes, which saves messages and log entries.
+resolves piggyback on its next writes, which saves messages and log entries.
 
 If the client dies in between, the nodes finish or abort the transaction.
 """
@@ -23,7 +23,7 @@ from kvstore.client.outcomes import gather_outcomes
 from kvstore.client.transport.retry import closed_error
 from kvstore.client.txn.lease import TxnLease, ignore_result
 from kvstore.client.txn.parts import TxnPart, TxnParts, primary_of
-from kvstore.client.txn.riders import RidingResolves
+from kvstore.client.txn.piggyback import PiggybackedResolves
 from kvstore.cluster import levels
 from kvstore.cluster.ids import PartitionId
 from kvstore.cluster.partition.map import upgrade_advice
@@ -92,7 +92,7 @@ class TwoPhaseCommit:
         self._parts = parts
         self._deadline_s = deadline_s
         self._cleanups = core.cleanups
-        self._riders = core.shared(RidingResolves, dispatcher, core.has_threads)
+        self._piggybacked = core.shared(PiggybackedResolves, dispatcher, core.has_threads)
         self._prefix_bytes = prefix_bytes
         self._id = core.random.randbytes(ID_BYTES)
         self._primary = primary_of(parts)
@@ -139,10 +139,10 @@ class TwoPhaseCommit:
         await asyncio.wait((self.intents_released,), timeout=max(0.0, left_s))
 
     def hurry(self) -> None:
-        """Sends the resolves that wait for a ride, because a caller waits for them."""
+        """Sends the resolves that wait for a write, because a caller waits for them."""
         if not self.intents_released.done() and not self._is_batching:
             for partition in self._maybe_prepared:
-                self._riders.hurry(partition)
+                self._piggybacked.hurry(partition)
 
     @property
     def _is_batching(self) -> bool:
@@ -327,13 +327,13 @@ class TwoPhaseCommit:
     async def _send_resolves(self, results: Mapping[PartitionId, StepResult], writes: int) -> None:
         """Resolves the intents of all prepared partitions. Raises KVStoreError if one is left."""
         resolves: list[Awaitable[Any]] = []
-        waits_for_ride = bool(results) and self._riders.expects_write
-        interval_s = _RESOLVE_EVERY_S if self._is_batching or waits_for_ride else 0.0
+        waits_for_write = bool(results) and self._piggybacked.expects_write
+        interval_s = _RESOLVE_EVERY_S if self._is_batching or waits_for_write else 0.0
         for partition in self._maybe_prepared:
             number = results[partition].number if results else 0
             step = encode_resolve(Resolve(self._id, number, writes))
             resolves.append(self._send_cleanup(OperationKind.RESOLVE, partition, step, interval_s))
-            self._riders.let_ride(partition, to_node=not self._is_batching)
+            self._piggybacked.allow(partition, to_node=not self._is_batching)
         for partition, (revision, _) in zip(
             self._maybe_prepared, await gather(*resolves), strict=True
         ):

@@ -1,12 +1,12 @@
 """The encodings that control a partition's watch history: retention commands and metadata.
 
 ```
-order    u8 format = 1 | u8 flags: 1 = keeps, 2 = previous | u64 trim through
+command  u8 format = 1 | u8 flags: 1 = keeps, 2 = previous | u64 trim through
 head     u8 format = 1 | u8 flags: 2 = previous | u32 n | n × point
 point    u64 clock ms | u64 revision | u64 bytes
 ```
 
-An *order* is a `RetentionCommand`, and is the argument of a HISTORY operation. The *head* is
+The *command*, a `RetentionCommand`, is the argument of a HISTORY operation. The *head* is
 the history's metadata, which is stored in the engine. The head lists, in order, one or more
 *points* at which the history can be trimmed. The history starts at the first point, so it has
 the events of all later revisions. A point's time is read from the partition's clock
@@ -83,7 +83,7 @@ def decode_retention(data: bytes) -> RetentionCommand:
     except error as problem:
         raise CodecError(f"{len(data)} bytes are not a history retention command") from problem
     if number != HISTORY_FORMAT or flags & ~(_ENABLED | _PREVIOUS):
-        raise CodecError(f"an order of format {number}, flags {flags} is not known here")
+        raise CodecError(f"a retention command of format {number}, flags {flags} is not known here")
     return RetentionCommand(bool(flags & _ENABLED), trim_through, bool(flags & _PREVIOUS))
 
 

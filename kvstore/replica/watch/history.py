@@ -4,10 +4,10 @@ A partition starts recording changes when a client asks for them. It stops when 
 asked for a whole retention period, because a client that returned later would not find its
 changes anyway. Writes therefore pay for the history only while someone watches it.
 
-The leader proposes each decision as a log entry, which is called an *order*. Orders are rare.
-Each order also marks the current end of the history, so that a later order can trim the history
-up to that mark. A partition without writes gets orders only until its history is empty. It keeps
-recording, so a cursor that has missed nothing stays valid.
+The leader proposes each decision as a log entry, a *retention command*. These commands are rare.
+Each also marks the current end of the history, so that a later one can trim the history up to that
+point. A partition without writes gets them only until its history is empty. It keeps recording, so
+a cursor that has missed nothing stays valid.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ from kvstore.replica.part import HostPart
 from kvstore.replica.replica import Replica
 
 TRIM_STEPS: Final = 16
-"""A history is trimmed in steps of about 1/SHARES of its limits."""
+"""A history is trimmed in steps of about 1/TRIM_STEPS of its limits."""
 PREVIOUS_MS: Final = 60_000
 """Previous values are recorded for this long after a client last asked for them."""
 _CHECK_TICKS: Final = 8
@@ -62,7 +62,7 @@ def next_retention_command(
     is_wanted: bool,
     previous: bool,
 ) -> RetentionCommand | None:
-    """Returns the retention command (order) that a partition's history needs now, if any.
+    """Returns the retention command that a partition's history needs now, if any.
 
     `current` is the partition's current position, and `limits` are its share of the retention
     limits. `is_wanted` means that a client has recently asked for changes, and `previous` that a
@@ -216,12 +216,12 @@ class HistoryRetention(HostPart):
             or cluster_map is None
             or cluster_map.level < levels.ELASTIC
             or leader_term.command_index > replica.core.applied
-            or replica.snapshot_pauses  # an order advances the clock, which hides expired keys
+            or replica.snapshot_pauses  # a command advances the clock, which hides expired keys
             or not shared.admission.may_commit(replica)
         ):
             return
         limits, clock_ms = self._limits, self._clock_ms(replica)
-        order = next_retention_command(
+        retention = next_retention_command(
             state.history.head,
             HistoryPoint(clock_ms, state.revision, state.history.bytes),
             limits.per_partition(cluster_map.settings.partitions),
@@ -230,8 +230,10 @@ class HistoryRetention(HostPart):
                 min(PREVIOUS_MS, limits.age_ms), leader_term.previous_requested_ms, clock_ms
             ),
         )
-        if order is not None:
-            command = encode_command(HISTORY_KINDS, [b""], [encode_retention(order)], timed=True)
+        if retention is not None:
+            command = encode_command(
+                HISTORY_KINDS, [b""], [encode_retention(retention)], timed=True
+            )
             with contextlib.suppress(ProposalRefused):
                 leader_term.command_index = replica.core.propose(with_clock(command, clock_ms))
                 shared.scheduler.mark_dirty(replica)

@@ -161,9 +161,9 @@ class HistoryChanges:
         self._batch.put(self._prefix + _KEY_SUFFIX.pack(revision, self.bytes), events)
         self.bytes += len(events)
 
-    def apply_retention(self, order: RetentionCommand, revision: int, clock_ms: int) -> None:
+    def apply_retention(self, retention: RetentionCommand, revision: int, clock_ms: int) -> None:
         """Applies a leader's retention command, with the partition at `revision` and `clock_ms`."""
-        if not order.is_enabled:
+        if not retention.is_enabled:
             trimmed_bytes = 0 if self.head is None else self.head.points[0].bytes
             self._batch.delete_range(self._prefix, self._end, self.bytes - trimmed_bytes)
             self.head, self.bytes = None, 0
@@ -172,10 +172,10 @@ class HistoryChanges:
         if self.head is None:
             points: tuple[HistoryPoint, ...] = (here,)
         else:
-            points = self._trimmed(self.head.points, order.trim_through)
+            points = self._trimmed(self.head.points, retention.trim_through)
             if revision > points[-1].revision and len(points) < POINTS_MAX:
                 points += (here,)
-        self.head = HistoryHead(points, order.previous)
+        self.head = HistoryHead(points, retention.previous)
         self._batch.put(self._prefix, encode_head(self.head))
 
     def _trimmed(self, points: tuple[HistoryPoint, ...], through: int) -> tuple[HistoryPoint, ...]:

@@ -1,4 +1,4 @@
-"""Lets the resolves of two-phase commits ride on the client's next writes.
+"""Lets the resolves of two-phase commits piggyback on the client's next writes.
 
 A resolve is a background write. If a caller writes to its partition while it is queued, it moves
 ahead of that write. Both then share a log entry, and the keys are unlocked before the write runs.
@@ -15,28 +15,28 @@ from kvstore.cluster import levels
 from kvstore.cluster.ids import PartitionId
 from kvstore.codec.command import OperationKind
 
-RIDE_S_MAX: Final = 0.01
+WAIT_S_MAX: Final = 0.01
 """A resolve waits for the client's next write only if the last one came within this time."""
 _RESOLVE: Final = int(OperationKind.RESOLVE)
 
 
-class RidingResolves:
-    """The queued resolves of one client. Implements the dispatcher's `Riders`."""
+class PiggybackedResolves:
+    """The queued resolves of one client. Implements the dispatcher's `PiggybackedWrites`."""
 
     def __init__(self, dispatcher: Dispatcher, has_threads: bool) -> None:
         """`has_threads` says that callers also write from their threads, past the dispatcher."""
         self._dispatcher = dispatcher
         self._has_threads = has_threads
         self._queues: list[PartitionQueue[WriteSection]] = []
-        """The background writes of each partition; empty until a resolve may ride."""
+        """The background writes of each partition; empty until a resolve may piggyback."""
         self.waiting: dict[PartitionId, None] = {}
         """The partitions whose queued resolves go with the next write to their node."""
         self._last_queued_s = 0.0
         self.expects_write = False
         """Whether a write has followed the last resolve so soon that it could have carried it."""
 
-    def let_ride(self, partition: PartitionId, *, to_node: bool) -> None:
-        """Lets the queued resolves of `partition` ride on this client's next write to it.
+    def allow(self, partition: PartitionId, *, to_node: bool) -> None:
+        """Lets the queued resolves of `partition` piggyback on this client's next write to it.
 
         With `to_node`, a write to any partition of the same node takes them along, and a read of
         `partition` sends them at once. Older leaders would reserve the keys of a write that shares
@@ -44,7 +44,7 @@ class RidingResolves:
         """
         dispatcher = self._dispatcher
         if dispatcher.routing.map.level >= levels.LARGE_TRANSACTIONS:
-            dispatcher.riders, self._queues = self, dispatcher.background_writes.queues
+            dispatcher.piggybacked, self._queues = self, dispatcher.background_writes.queues
             if to_node:
                 self.waiting[partition], self._last_queued_s = None, dispatcher.loop.time()
 
@@ -61,7 +61,7 @@ class RidingResolves:
         self._move(self._queues[partition])
         if not self.waiting:
             return
-        is_soon = self._dispatcher.loop.time() - self._last_queued_s <= RIDE_S_MAX
+        is_soon = self._dispatcher.loop.time() - self._last_queued_s <= WAIT_S_MAX
         self.expects_write = is_soon and not self._has_threads
         routing = self._dispatcher.routing
         node = routing.presumed_leader(partition)

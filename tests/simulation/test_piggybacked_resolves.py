@@ -1,4 +1,4 @@
-"""The resolves of a transaction ride on the client's next writes, and delay nobody for long."""
+"""The resolves of a transaction piggyback on the client's next writes, and wait only briefly."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from dataclasses import replace
 
 import pytest
 
-from kvstore.client.txn.riders import RIDE_S_MAX
+from kvstore.client.txn.piggyback import WAIT_S_MAX
 from tests.simulation.stage import a_stage, key_in
 from tests.simulation.test_large_transactions import (
     PREPARE,
@@ -19,7 +19,7 @@ from tests.simulation.test_large_transactions import (
 )
 
 KEYS = [key_in(0), key_in(1)]
-PAUSE_S = RIDE_S_MAX / 100
+PAUSE_S = WAIT_S_MAX / 100
 """Long enough for a resolve to leave unless it waits."""
 
 
@@ -59,7 +59,7 @@ def test_transactions_in_a_row_take_two_messages_each_and_do_not_conflict(stage)
 
 def test_the_last_resolve_leaves_without_a_ride(stage):
     program = busy_program(stage)
-    stage.wait(RIDE_S_MAX)
+    stage.wait(WAIT_S_MAX)
     assert steps_sent(program)[-1] == [RESOLVE]
     stage.until(lambda: not intents(stage))
 

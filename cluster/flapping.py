@@ -1,4 +1,4 @@
-"""Delays the return of leaderships to a node that keeps losing them through silence.
+"""Flap damping: delays the return of leaderships to a node that keeps going silent.
 
 Each node keeps its own record of its peers, in its own ticks. So a pause of all nodes at once
 counts against none of them. Neither does a graceful stop, because the node leads nothing by then.
@@ -15,19 +15,19 @@ from kvstore.cluster.ids import ReplicaId
 from kvstore.cluster.membership import PeerContacts
 
 WAIT_PERIODS: Final = (0, 0, 0, 16, 32, 64, 128, 256)
-"""How long a peer must be heard without a gap, by its number of relapses. A period is the minimum
+"""How long a peer must be heard without a gap, by its number of flaps. A period is the minimum
 election timeout."""
 FORGIVE_PERIODS: Final = 50
-"""Each such time after the wait takes one relapse off the record."""
+"""Each such time after the wait takes one flap off the record."""
 
 
 @dataclass(slots=True)
 class _Record:
-    relapses: int = 0
+    flaps: int = 0
     good_ticks: int = 0
 
 
-class Relapses:
+class FlapDamping:
     """Counts how often each peer has recently gone silent while it led a group."""
 
     def __init__(self, contacts: PeerContacts, period_ticks: int) -> None:
@@ -38,8 +38,8 @@ class Relapses:
     def on_leader_silent(self, peer: ReplicaId) -> None:
         """Records that `peer` has gone silent while it led a group."""
         if not self.must_wait(peer):
-            relapses = self._records.get(peer, _Record()).relapses
-            self._records[peer] = _Record(min(relapses + 1, len(WAIT_PERIODS) - 1))
+            flaps = self._records.get(peer, _Record()).flaps
+            self._records[peer] = _Record(min(flaps + 1, len(WAIT_PERIODS) - 1))
 
     def tick(self) -> None:
         """Advances by one tick. Silence starts a peer's wait again."""
@@ -47,9 +47,9 @@ class Relapses:
             is_interrupted = self.must_wait(peer) and not self._contacts.is_alive(peer)
             record.good_ticks = 0 if is_interrupted else record.good_ticks + 1
             if record.good_ticks >= self._wait_ticks(record) + FORGIVE_PERIODS * self._period_ticks:
-                record.relapses -= 1
+                record.flaps -= 1
                 record.good_ticks = self._wait_ticks(record)
-            if not record.relapses or peer not in self._contacts.peers:
+            if not record.flaps or peer not in self._contacts.peers:
                 del self._records[peer]
 
     def must_wait(self, peer: ReplicaId, within_periods: int = WAIT_PERIODS[-1]) -> bool:
@@ -61,4 +61,4 @@ class Relapses:
         )
 
     def _wait_ticks(self, record: _Record) -> int:
-        return WAIT_PERIODS[record.relapses] * self._period_ticks
+        return WAIT_PERIODS[record.flaps] * self._period_ticks
