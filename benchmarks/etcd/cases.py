@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import Enum, auto
 from pathlib import Path
 from typing import Final
@@ -39,6 +39,8 @@ class Case:
     """The number of callers in each process."""
     via: ClientKind = ClientKind.ASYNC_CLIENT
     processes: int = 1
+    peers_share_a_process: bool = False
+    """Whether all callers of the other stores run in one process, as is usual in Go."""
 
     @property
     def stores(self) -> tuple[str, ...]:
@@ -57,6 +59,18 @@ CASES: Final = (
     ),
     Case(
         "get-processes", "get, 16 processes with one `Client` each", GET, 1, ClientKind.CLIENT, 16
+    ),
+    *(
+        Case(
+            f"{workload.name}-processes-1",
+            f"{workload.name}, the same against 16 callers in one process",
+            workload,
+            1,
+            ClientKind.CLIENT,
+            processes=16,
+            peers_share_a_process=True,
+        )
+        for workload in (PUT, GET)
     ),
     Case("put-go-32", "put, 32 callers in Go, plain gRPC", PUT, 32, ClientKind.GO),
     Case("put-go-256", "put, 256 callers in Go", PUT, 256, ClientKind.GO),
@@ -93,6 +107,8 @@ def start_clients(
         )
         script = _BLOCKING_LOAD if case.via is ClientKind.CLIENT else None
         return kvstore_clients(endpoints, load, script=script)
+    if case.peers_share_a_process:
+        case = replace(case, callers=case.callers * case.processes, processes=1)
     op = {PUT.name: "put", GET.name: "get"}.get(case.workload.name, "txn")
     connections = case.callers if store == "valkey" else CONNECTIONS
     return [

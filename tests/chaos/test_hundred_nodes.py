@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from benchmarks.support.simulated import VOTERS, idle_cluster
 from kvstore.cluster.partition.planner_state import SILENT_AFTER_S
+from tests.simulation.idle_cluster import VOTERS, idle_cluster
 from tests.simulation.stage import Stage
 
 pytestmark = [pytest.mark.chaos, pytest.mark.timeout(900)]

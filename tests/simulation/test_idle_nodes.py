@@ -6,7 +6,6 @@ from collections.abc import Iterator
 
 import pytest
 
-from benchmarks.support.simulated import VOTERS, IdleCluster, IdleCost, idle_cluster
 from kvstore.cluster.ids import META_GROUP, PartitionId, group_of
 from kvstore.cluster.levels import ELASTIC, LEVEL
 from kvstore.cluster.partition.map import ClusterMap
@@ -17,6 +16,7 @@ from kvstore.net.methods import Method
 from kvstore.net.status import CallFailed
 from kvstore.node import peers
 from kvstore.proof.simulation.node import SimulatedNode
+from tests.simulation.idle_cluster import VOTERS, IdleCluster, IdleCost, idle_cluster
 from tests.simulation.stage import Stage
 
 PARTITION = PartitionId(0)

@@ -1,1 +1,0 @@
-"""Benchmarks of what metrics, traces and `kvstore top` cost."""
