@@ -1,4 +1,4 @@
-"""Generates the tables in docs/operate/metrics.md, or verifies them with --check."""
+"""Generates the tables in docs/reference/metrics.md, or verifies them with --check."""
 
 from __future__ import annotations
 
@@ -9,10 +9,10 @@ from typing import Final
 from kvstore.metrics.catalogue import FAMILIES
 from kvstore.metrics.services import BackupMetrics, MirrorMetrics
 
-TARGET: Final = Path(__file__).resolve().parent.parent / "docs" / "operate" / "metrics.md"
+TARGET: Final = Path(__file__).resolve().parent.parent / "docs" / "reference" / "metrics.md"
 MARK: Final = "<!-- from here on written by tools/generate_metrics_page.py -->\n"
 _HEADING: Final = (
-    "\n### {}\n\n| metric | type, labels | meaning | worry when |\n| --- | --- | --- | --- |\n"
+    "\n## {}\n\n| metric | type, labels | meaning | worry when |\n| --- | --- | --- | --- |\n"
 )
 
 
@@ -39,7 +39,7 @@ def main() -> None:
     if "--check" not in sys.argv[1:]:
         TARGET.write_text(text)
     elif page != text:
-        sys.exit("docs/operate/metrics.md is out of date: run `make docs` and commit the result")
+        sys.exit("docs/reference/metrics.md is out of date: run `make docs` and commit the result")
 
 
 if __name__ == "__main__":

@@ -1,4 +1,9 @@
-"""Generates kvstore/generated from proto/, or with --check verifies that it is up to date."""
+"""Generates kvstore/generated from proto/, or with --check verifies that it is up to date.
+
+The code generator has a fixed version, outside the virtual environment. Generated code needs a
+runtime at least as new as its generator. So the code is generated with the oldest supported protoc,
+and tests run with the newest runtime.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""All metrics of a node. After adding a row, run `make docs` to update docs/operate/metrics.md.
+"""All metrics of a node. After adding a row, run `make docs` to update docs/reference/metrics.md.
 
 Names follow https://prometheus.io/docs/practices/naming/: they end in a base unit, and counters in
 `_total`. Each row has a function that reads its values, and that runs only on a scrape.
@@ -568,4 +568,4 @@ FAMILIES: Final[dict[str, tuple[MetricFamily, ...]]] = {
         ),
     ),
 }
-"""The metrics by topic, in the order of docs/operate/metrics.md."""
+"""The metrics by topic, in the order of docs/reference/metrics.md."""

@@ -1,6 +1,6 @@
 """The metrics of `kvstore mirror` and `kvstore backup --continuous`.
 
-Each field is a metric. After a change, run `make docs` to regenerate docs/operate/metrics.md.
+Each field is a metric. After a change, run `make docs` to regenerate docs/reference/metrics.md.
 """
 
 from __future__ import annotations

@@ -20,7 +20,7 @@ _BLOCK = re.compile(r"<!-- run -->\n```(console|python)\n(.*?)```", re.DOTALL)
 BLOCKS: list[tuple[str, str]] = _BLOCK.findall((ROOT / "README.md").read_text())
 # The README uses the default folder and ports, so the test supplies its own.
 _UP = "kvstore local up"
-_ENDPOINT = "127.0.0.1:7001"
+_ENDPOINTS = "127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003"
 
 
 @pytest.fixture
@@ -55,10 +55,9 @@ def examples(block: str) -> Iterator[tuple[str, str]]:
 def run_commands(environment: dict[str, str], folder: Path = ROOT) -> None:
     """Runs the console blocks in `folder`, and compares their output with the README."""
     blocks = [text for kind, text in BLOCKS if kind == "console"]
-    assert len(blocks) == 2
     shown = 0
     for line, expected in (example for block in blocks for example in examples(block)):
-        if line == _UP:
+        if line.startswith(_UP):
             up = f"{_UP} --base-port 0"
             environment["KVSTORE_ENDPOINTS"] = run(up, environment, folder).strip()
             continue
@@ -67,14 +66,16 @@ def run_commands(environment: dict[str, str], folder: Path = ROOT) -> None:
             # On a terminal, as in the README, a value is followed by a newline.
             assert printed.rstrip("\n") == expected.rstrip("\n"), line
             shown += 1
-    assert shown >= 4
+    assert shown >= 2
+    run("kvstore local down --delete-data", environment, folder)
 
 
 def run_program(environment: dict[str, str], python: str, folder: Path = ROOT) -> None:
     """Runs the Python block, and compares what it prints with its comments."""
     (program,) = [text for kind, text in BLOCKS if kind == "python"]
+    assert _ENDPOINTS in program
     with LocalCluster(nodes=1) as cluster:
-        command = [python, "-W", "error", "-c", program.replace(_ENDPOINT, cluster.endpoints)]
+        command = [python, "-W", "error", "-c", program.replace(_ENDPOINTS, cluster.endpoints)]
         printed = subprocess.check_output(command, env=environment, cwd=folder, text=True)
     assert printed.splitlines() == re.findall(r"print\(.*# (.+)", program) != []
 

@@ -58,6 +58,10 @@ class Operator:
             "KVSTORE_STRICT": "1",
         }
 
+    def read(self, page: str) -> None:
+        """Adds the blocks of another page."""
+        self.unread |= _blocks_of((ROOT / "docs" / page).read_text())
+
     def follow(self, heading: str, *, exit_code: int = 0) -> None:
         """Runs the next block under `heading`, and compares what it prints with the page."""
         for command, shown in _commands_in(self.unread[heading].pop(0)):

@@ -52,8 +52,9 @@ def test_the_commands_of_the_operating_page_work_as_documented(tmp_path: Path) -
         for heading in ("Grow", "Grow", "Change settings", "Zones and weights", "Shrink"):
             operator.follow(heading)
         operator.follow("Shrink", exit_code=5)
+        operator.read("operate/upgrading.md")
         operator.follow("Upgrade")
-        operator.follow("Upgrade")
+        operator.follow("Feature levels")
 
         operator.stop("n3", signal.SIGKILL)
         shutil.rmtree(tmp_path / "n3")

@@ -43,7 +43,7 @@ def test_alerts_and_the_dashboard_use_only_existing_metrics(file: str) -> None:
 
 
 def test_the_metrics_docs_use_only_existing_metrics() -> None:
-    page = (ROOT / "docs" / "operate" / "metrics.md").read_text().partition("## All metrics")[0]
+    page = (ROOT / "docs" / "operate" / "metrics.md").read_text()
     families = {family.name for each in FAMILIES.values() for family in each}
     assert set(METRIC.findall(page)) <= KNOWN | families
 

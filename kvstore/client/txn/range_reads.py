@@ -1,4 +1,9 @@
-"""The ranges that a transaction reads, and the checks by which its commit validates them."""
+"""The ranges that a transaction reads, and the checks by which its commit validates them.
+
+A check is the count of a page's keys and their highest revision: a write raises the revision, and a
+delete lowers the count. One summary for several pages would be wrong, because a later page can hide
+a change to an earlier one.
+"""
 
 from __future__ import annotations
 

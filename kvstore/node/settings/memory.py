@@ -6,6 +6,9 @@ get less than two thirds. The other shares are for data in transit, and fill onl
 peers are slow. What they leave unused is for the interpreter, connections, client sessions (about
 100 KiB per partition, plus `unpacked_sessions`), the memtables that open engine snapshots pin,
 and the allocator's fragmentation.
+
+The block cache gets the largest share, because reads are several times slower once indexes and
+filters no longer fit. The default does not grow with a cgroup's limit, which processes may share.
 """
 
 from __future__ import annotations

@@ -4,6 +4,9 @@ A snapshot is received into a new copy (generation) of the group's state, next t
 copy. If the transfer stops, the incomplete copy is called a *partial snapshot*. No metadata
 describes it, because the next transfer verifies each key anyway (writer.py). A node has at most
 one partial snapshot for each group.
+
+Keeping the sender's snapshot open instead would not survive a change of leader, and would pin disk
+space for a node that may never return. Comparing also repairs damaged partial data.
 """
 
 from __future__ import annotations

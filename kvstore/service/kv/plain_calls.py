@@ -1,6 +1,9 @@
 """Serves the plain RPCs, each of which performs one operation.
 
 Any node serves them, so that grpcurl and plain gRPC stubs in any language need no routing.
+
+A node forwards these calls through a socket, even to itself. Direct calls would speed up gets by at
+most a tenth, which is too little for a second path with its own authentication.
 """
 
 from __future__ import annotations

@@ -5,6 +5,8 @@ every tombstone on its way. The head of a queue and the start of the expiry inde
 the thousand. The first scan that meets such a run records it here.
 
 This is a cache: forgetting a range costs one slow scan, and never changes a result.
+
+Compaction alone would have to rewrite whole files after every few thousand jobs of a queue.
 """
 
 from __future__ import annotations

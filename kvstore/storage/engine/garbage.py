@@ -6,6 +6,10 @@ deepest level, because those files hold most of the data and cover disjoint key 
 
 Overwrites bring new data, so they are left to RocksDB, unless they shrink the live data by a third.
 Then a *sweep* compacts all files, in key order.
+
+Deletes count by the size of their values, or a lock would weigh as much as the large values beside
+it. Tombstones have no sizes, so the estimates are saved. RocksDB's own trigger for deletes would
+fire on the tombstone that each write leaves among the records of its client session.
 """
 
 from __future__ import annotations
