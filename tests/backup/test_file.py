@@ -292,7 +292,8 @@ def test_a_file_is_synced_before_it_is_renamed(
     fsync, replace_file = os.fsync, os.replace
 
     def synced(descriptor: int) -> None:
-        steps.append(f"sync {Path(os.readlink(f'/proc/self/fd/{descriptor}')).name}")
+        names = {path.stat().st_ino: path.name for path in (tmp_path, *tmp_path.iterdir())}
+        steps.append(f"sync {names[os.fstat(descriptor).st_ino]}")
         fsync(descriptor)
 
     def renamed(source: Path, target: Path) -> None:

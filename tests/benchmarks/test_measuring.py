@@ -22,6 +22,7 @@ from benchmarks.support.machine import machine_info
 from benchmarks.support.report import Pairs, markdown_table
 from kvstore.client import Client, ClusterStatus, GroupStatus
 from kvstore.cluster.ids import GroupId
+from tests.support.linux import needs_proc
 
 NO_CLIENT = cast("Client", None)
 
@@ -172,6 +173,7 @@ def test_each_comparison_differs_in_one_parameter() -> None:
 # System statistics
 
 
+@needs_proc
 def test_procfs_reports_the_cpu_time_memory_and_open_files_of_a_process() -> None:
     me = os.getpid()
     before_s = procfs.cpu_seconds(me)
@@ -193,6 +195,7 @@ def test_disk_usage_counts_files_recursively(tmp_path: Path) -> None:
     assert 8192 <= taken <= 1 << 20
 
 
+@needs_proc
 def test_the_machine_is_described(tmp_path: Path) -> None:
     found = machine_info(tmp_path)
     assert found["cores"] == os.cpu_count()
@@ -229,6 +232,7 @@ def test_clients_are_measured_from_outside_and_added_up() -> None:
     assert found["client_cpu_s_per_1000"] == pytest.approx(measured.client_cpu_s / 2, abs=1e-4)
 
 
+@needs_proc
 def test_a_client_that_exits_early_is_an_error() -> None:
     with pytest.raises(ClientFailed, match="ended"):
         measure([script("print('{\"ready\": true}')")], 0.0, 1.0)

@@ -11,8 +11,18 @@ import socket
 import sys
 from collections.abc import Mapping
 from contextlib import suppress
+from typing import Any
 
-MESSAGE_BYTES_MAX = 1 << 17
+
+def send(connection: socket.socket, message: object) -> None:
+    """Sends a line of JSON."""
+    connection.sendall(json.dumps(message).encode() + b"\n")
+
+
+def receive(connection: socket.socket) -> Any:
+    """Returns the only message in flight, or None if the other end has closed."""
+    with connection.makefile("rb") as lines:
+        return json.loads(lines.readline() or "null")
 
 
 def main() -> None:
@@ -20,14 +30,14 @@ def main() -> None:
     preload_modules()
     requests = socket.socket(fileno=os.dup(0))
     signal.signal(signal.SIGCHLD, reap_children)
-    while request := requests.recv(MESSAGE_BYTES_MAX):
+    while request := receive(requests):
         if os.fork():
             continue
         signal.signal(signal.SIGCHLD, signal.SIG_DFL)
         with requests:
-            words, environment, log = json.loads(request)
+            words, environment, log = request
             set_up_node_process(environment, log)
-            requests.send(json.dumps(identity()).encode())
+            send(requests, identity())
         sys.argv[1:] = words
         runpy.run_module("kvstore", run_name="__main__", alter_sys=True)
         return

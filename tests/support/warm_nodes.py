@@ -8,7 +8,6 @@ which starts nodes as users do.
 
 from __future__ import annotations
 
-import json
 import os
 import socket
 import subprocess
@@ -33,9 +32,7 @@ class _ForkServer:
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._process: subprocess.Popen[bytes] | None = None
-        self._requests, self._server_socket = socket.socketpair(
-            socket.AF_UNIX, socket.SOCK_SEQPACKET
-        )
+        self._requests, self._server_socket = socket.socketpair()
         self._variables = _python_variables(os.environ)
 
     def spawn(
@@ -52,8 +49,8 @@ class _ForkServer:
                     command, stdin=self._server_socket, start_new_session=True
                 )
                 self._server_socket.close()
-            self._requests.send(json.dumps([words, dict(environment), str(log)]).encode())
-            return ProcessIdentity(*json.loads(self._requests.recv(origin.MESSAGE_BYTES_MAX)))
+            origin.send(self._requests, [words, dict(environment), str(log)])
+            return ProcessIdentity(*origin.receive(self._requests))
 
     def close(self) -> None:
         """Stops the fork server. The nodes keep running."""

@@ -220,7 +220,7 @@ class ShortWrites:
             self.calls += 1
             return real(descriptor, bytes(data[:limit]), offset)
 
-        monkeypatch.setattr(os, "pwritev", pwritev)
+        monkeypatch.setattr(os, "pwritev", pwritev, raising=False)
         monkeypatch.setattr(os, "pwrite", pwrite)
 
 
@@ -262,7 +262,7 @@ def test_allocating_only_extends_the_file_if_fallocate_is_unsupported(
     def refuse(descriptor: int, offset: int, length: int) -> None:
         raise OSError(errno.EOPNOTSUPP, "not supported")
 
-    monkeypatch.setattr(os, "posix_fallocate", refuse)
+    monkeypatch.setattr(os, "posix_fallocate", refuse, raising=False)
     file = SystemFileSystem().open(str(tmp_path / "file"), create=True)
     file.allocate(100)
     file.allocate(50)
@@ -274,7 +274,7 @@ def test_a_full_disk_fails_an_allocation(tmp_path: Path, monkeypatch: pytest.Mon
     def full(descriptor: int, offset: int, length: int) -> None:
         raise OSError(errno.ENOSPC, "no space")
 
-    monkeypatch.setattr(os, "posix_fallocate", full)
+    monkeypatch.setattr(os, "posix_fallocate", full, raising=False)
     file = SystemFileSystem().open(str(tmp_path / "file"), create=True)
     with pytest.raises(OSError, match="no space"):
         file.allocate(100)
@@ -285,7 +285,7 @@ def test_a_full_disk_fails_an_allocation(tmp_path: Path, monkeypatch: pytest.Mon
 def test_missing_system_calls_have_fallbacks(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, missing: str
 ) -> None:
-    monkeypatch.delattr(os, missing)
+    monkeypatch.delattr(os, missing, raising=False)
     file = SystemFileSystem().open(str(tmp_path / "file"), create=True)
     file.allocate(100)
     file.pwritev((b"abcd", b"efg"), 1)
@@ -309,7 +309,7 @@ def test_f_fullfsync_is_used_where_it_is_supported(
 
     monkeypatch.setattr(fcntl, "F_FULLFSYNC", 51, raising=False)
     monkeypatch.setattr(fcntl, "fcntl", full_sync)
-    monkeypatch.delattr(os, "fdatasync")
+    monkeypatch.delattr(os, "fdatasync", raising=False)
     monkeypatch.setattr(os, "fsync", lambda _descriptor: synced.append("plain"))
     files = SystemFileSystem()
     file = files.open(str(tmp_path / "file"), create=True)
@@ -323,6 +323,7 @@ def test_syncing_a_replaced_folder_syncs_the_new_inode(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     synced: list[int] = []
+    monkeypatch.delattr(fcntl, "F_FULLFSYNC", raising=False)
     monkeypatch.setattr(os, "fsync", lambda descriptor: synced.append(os.fstat(descriptor).st_ino))
     files, folder = SystemFileSystem(), tmp_path / "folder"
     folder.mkdir()

@@ -22,6 +22,7 @@ from kvstore.net.http2.known_addresses import KnownAddresses, identity_checksum
 from kvstore.net.http2.serving import ServerConnection
 from tests.net.http2.support import Service, direct_server, path, unused_port
 from tests.support.holes import black_hole
+from tests.support.linux import needs_loopback_range
 
 Names = dict[str, list[str]]
 
@@ -64,6 +65,7 @@ async def test_a_silent_name_server_costs_no_more_than_the_timeout(silent: list[
     assert await asyncio.to_thread(lambda: "free") == "free"
 
 
+@needs_loopback_range
 async def test_every_address_of_a_name_is_tried(names: Names) -> None:
     port = unused_port()
     names["store.test"] = ["127.0.0.2", "127.0.0.3", "127.0.0.1"]
@@ -74,12 +76,14 @@ async def test_every_address_of_a_name_is_tried(names: Names) -> None:
             link.disconnect("done")
 
 
+@needs_loopback_range
 async def test_the_error_names_each_address_if_none_accepts(names: Names) -> None:
     names["store.test"] = ["127.0.0.2", "127.0.0.3"]
     with pytest.raises(ConnectionError, match=r"127\.0\.0\.2.*; .*127\.0\.0\.3"):
         await connect(f"store.test:{unused_port()}", 20)
 
 
+@needs_loopback_range
 async def test_connections_to_one_name_are_spread_over_its_addresses(names: Names) -> None:
     port = unused_port()
     names["store.test"] = hosts = ["127.0.0.1", "127.0.0.2", "127.0.0.3"]
@@ -171,6 +175,7 @@ async def test_the_last_address_is_refused_if_another_node_has_it(
 
 
 @pytest.mark.parametrize("delay_s", [0, 2 * connecting.STAGGER_S])
+@needs_loopback_range
 async def test_a_name_that_moves_is_followed_even_if_dns_is_slow(
     dns: NameServer, delay_s: float
 ) -> None:
@@ -183,6 +188,7 @@ async def test_a_name_that_moves_is_followed_even_if_dns_is_slow(
 
 
 @pytest.mark.parametrize("knows", [[], ["new/n1"]], ids=["no cluster", "another cluster"])
+@needs_loopback_range
 async def test_the_last_address_stands_in_only_for_callers_of_its_cluster(
     dns: NameServer, knows: list[str]
 ) -> None:
@@ -197,6 +203,7 @@ async def test_the_last_address_stands_in_only_for_callers_of_its_cluster(
         assert await ip_reached(port, identities) == "127.0.0.2"
 
 
+@needs_loopback_range
 async def test_a_new_client_waits_for_a_slow_lookup_of_its_own(dns: NameServer) -> None:
     port, dns.delay_s = unused_port(), 1.5 * connecting.STAGGER_S
     async with node("old/n1", port), node("new/n1", port, "127.0.0.2"):
