@@ -1,8 +1,10 @@
-# `make` without a target lists the targets. Needs only make and Python 3.11 or newer.
-PYTHON ?= python3
+# `make` without a target lists the targets. Needs only make and Python 3.11 to 3.14.
+# To choose the interpreter: make test PYTHON=python3.14. By default, the first supported of PYTHONS.
+PYTHON ?=
 VENV := .venv
 BIN := $(VENV)/bin
 READY := $(VENV)/.ready
+READY_TEST := $(VENV)/.ready-test
 READY_DEV := $(VENV)/.ready-dev
 # To run the demo with another file of records: make demo DATA=FILE.
 DATA ?= examples/debian-packages.jsonl.xz
@@ -25,7 +27,7 @@ unexport PYTHONDONTWRITEBYTECODE
 # Releases are compiled, so the compiled build is measured and tested, outside the source tree.
 COMPILED := build/compiled
 COMPILED_READY := $(COMPILED)/.ready
-COMPILED_PYTHON := $(CURDIR)/$(COMPILED)/venv/bin/python
+COMPILED_PYTHON := "$(CURDIR)/$(COMPILED)/venv/bin/python"
 RUN_COMPILED := cd $(COMPILED) && $(COMPILED_PYTHON) -m
 SOURCES := $(shell find cluster kvstore -name '*.py')
 
@@ -33,7 +35,7 @@ SOURCES := $(shell find cluster kvstore -name '*.py')
 # For 0.5.0: make test-upgrade RELEASE=f60bfaa5
 RELEASE := 95fed051
 RELEASED := build/released-$(RELEASE)
-RELEASED_PYTHON := $(CURDIR)/$(RELEASED)/venv/bin/python
+RELEASED_PYTHON := "$(CURDIR)/$(RELEASED)/venv/bin/python"
 
 # make test-changed compares the checkout with this commit.
 BASE ?= main
@@ -42,35 +44,66 @@ BASE ?= main
 MUTANTS ?=
 
 .DEFAULT_GOAL := help
-.PHONY: help environment demo test test-all test-changed test-slow test-tools slow-list chaos chaos-proxies chaos-redis chaos-docker chaos-zones chaos-network chaos-operator chaos-storage simulate mutants soak wheel test-compiled test-wheel test-wheel-built test-upgrade test-installation test-kubernetes check format proto docs site release clean
+# All targets install into one environment.
+.NOTPARALLEL:
+.PRECIOUS: $(VENV)/pyvenv.cfg
+.PHONY: FORCE help environment demo test test-all test-changed test-slow test-tools slow-list chaos chaos-proxies chaos-redis chaos-docker chaos-zones chaos-network chaos-operator chaos-storage simulate mutants soak wheel test-compiled test-wheel test-wheel-built test-upgrade test-installation test-kubernetes check format proto docs site release clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z%-]+:.*## / {printf "make %-14s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
-environment: $(READY_DEV) ## Create the virtual environment .venv
+environment: $(READY_DEV) ## Install all development packages in .venv (1.4 GB; needs a C compiler)
 
-# Rebuilt when the dependencies change. The stamp file comes last, so a failed install is repeated.
-$(READY): pyproject.toml
-	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11) and "kvstore needs Python 3.11 or newer; name one by make PYTHON=...")'
-	test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
-	$(BIN)/python -m pip install --quiet --editable .
-	@touch $(READY)
+PYTHONS := $(BIN)/python python3 python3.14 python3.13 python3.12 python3.11 python
+# Identifies an installation of Python, or fails if nodes cannot run on it (see rocksdict's marker).
+IDENTIFY := -c 'import os, sys; (3, 11) <= sys.version_info < (3, 15) or sys.exit(1); \
+	print(os.path.realpath(sys.base_prefix), sys.version_info[:2])' 2>/dev/null
 
-$(READY_DEV): $(READY)
-	$(BIN)/python -m pip install --quiet --editable '.[dev]'
-	@touch $(READY_DEV)
+# Runs every time, and replaces the environment only if its interpreter is not the chosen one.
+$(VENV)/pyvenv.cfg: FORCE
+	@for python in $(if $(PYTHON),"$(PYTHON)",$(PYTHONS)); do \
+		chosen=$$("$$python" $(IDENTIFY)) && break; \
+	done || { \
+		echo "kvstore needs Python 3.11 to 3.14, but $(if $(PYTHON),$(PYTHON) is not one,none is in PATH)."; \
+		echo "Install one with 'apt install python3-venv', 'brew install python@3.14' or 'uv python install 3.14'."; \
+		echo "Then run make again, with PYTHON=/path/to/python if it is not in PATH."; \
+		exit 2; \
+	} >&2; \
+	current=$$($(BIN)/python $(IDENTIFY)); \
+	test -e $@ && test "$$current" = "$$chosen" && $(BIN)/python -c 'import pip' 2>/dev/null && exit; \
+	"$$python" -c 'import ensurepip' 2>/dev/null || { \
+		echo "$$python cannot create a virtual environment. On Debian or Ubuntu: apt install python3-venv"; \
+		exit 2; \
+	} >&2; \
+	echo "creating $(VENV) with $$("$$python" --version)"; \
+	if test -e $@ && test "$$current" != "$$chosen"; then clear=--clear; else clear=; fi; \
+	"$$python" -m venv $$clear $(VENV)
+
+# Each installation includes those above it. Stamp files come last, so a failed one is repeated.
+INSTALL := $(BIN)/python -m pip install --quiet --disable-pip-version-check
+$(READY): pyproject.toml $(VENV)/pyvenv.cfg
+	$(INSTALL) --no-compile --prefer-binary --editable .
+	@touch $@
+
+$(READY_TEST): pyproject.toml $(VENV)/pyvenv.cfg
+	$(INSTALL) --no-compile --only-binary :all: --editable '.[test]'
+	@touch $(READY) $@
+
+$(READY_DEV): pyproject.toml $(VENV)/pyvenv.cfg
+	$(INSTALL) --prefer-binary --editable '.[dev]'
+	@touch $(READY) $(READY_TEST) $@
 
 demo: $(READY) ## Start three nodes, load real data, kill a leader, and check that nothing is lost
-	@PATH="$(CURDIR)/$(BIN):$$PATH" examples/demo.sh "$(DATA)"
+	@PATH="$(CURDIR)/$(BIN):$$PATH" bash examples/demo.sh "$(DATA)"
 
 # Tests of real nodes spend much of their time waiting, so there are more workers than cores.
 PYTEST := $(BIN)/python -m pytest --dist worksteal
 WITHOUT_TOOLS := --ignore tests/proof --ignore tests/mutants
 
-test: $(READY_DEV) ## Run the fast tests of the product, and a few on real nodes (3 minutes)
-	$(PYTEST) --numprocesses 3 $(WITHOUT_TOOLS) -m 'not slow and not chaos'
+test: $(READY_TEST) ## Run the fast tests of the product, and a few on real nodes (3 minutes)
+	$(PYTEST) --numprocesses 3 $(WITHOUT_TOOLS) --without-large-packages -m 'not slow and not chaos'
 
-test-all: test test-slow test-tools ## Run test, test-slow and test-tools (25 minutes)
+test-all: test test-slow test-tools ## Run test, test-slow and test-tools (25 minutes; installs 1.4 GB; needs a C compiler)
 
 # pytest exits with 5 if all of the selected tests are chaos tests.
 test-changed: check ## Run make check, and the tests of the packages changed since BASE (BASE=main)
@@ -139,7 +172,7 @@ wheel: $(READY_DEV) ## Build the release wheel, compiled by mypyc (5 minutes; ne
 
 # An environment with the compiled wheel. Commands run in its directory, because at the top of the
 # checkout kvstore/ would shadow the installed package.
-$(COMPILED_READY): pyproject.toml $(SOURCES) | $(READY_DEV)
+$(COMPILED_READY): pyproject.toml $(SOURCES) $(VENV)/pyvenv.cfg | $(READY_DEV)
 	rm -rf $(COMPILED)
 	tools/build_wheel.sh $(COMPILED)/dist $(BIN)/python
 	$(BIN)/python -m venv $(COMPILED)/venv
@@ -165,11 +198,11 @@ test-wheel-built: $(COMPILED_READY)
 	$(RUN_COMPILED) pytest tests/hosts tests/client/sync/test_interrupts.py tests/process/test_ipv6.py \
 		--numprocesses 2 --dist worksteal
 
-$(RELEASED)/.ready:
+$(RELEASED)/.ready: $(VENV)/pyvenv.cfg
 	@git cat-file -e $(RELEASE) || { echo "commit $(RELEASE) is missing: git fetch --unshallow" >&2; exit 2; }
 	rm -rf $(RELEASED) && mkdir -p $(RELEASED)/source
 	git archive $(RELEASE) | tar -x -C $(RELEASED)/source
-	$(PYTHON) -m venv $(RELEASED)/venv
+	$(BIN)/python -m venv $(RELEASED)/venv
 	$(RELEASED_PYTHON) -m pip install --quiet $(RELEASED)/source
 	@touch $@
 
@@ -225,7 +258,7 @@ site: $(READY_DEV) ## Build the documentation as a web site in build/site; a bro
 
 # Takes the compiled wheel that the benchmarks and test-compiled use.
 release: site $(COMPILED_READY) ## Build the distributions, the chart's package and the site in dist/; publish nothing
-	$(BIN)/python -m pip install --quiet --editable '.[release]'
+	$(INSTALL) --editable '.[release]'
 	PATH="$(CURDIR)/$(BIN):$$PATH:$(CURDIR)/build/programs/bin" \
 		tools/build_release.sh $(COMPILED)/dist/*.whl build/site
 

@@ -11,6 +11,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import nullcontext
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -48,6 +49,16 @@ class Finished:
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--record-slow", action="store_true", help="update tests/slow.txt")
+    parser.addoption(
+        "--without-large-packages",
+        action="store_true",
+        help="ignore the files that need more than the extra `test`",
+    )
+
+
+def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
+    is_large = collection_path in slow_tests.NEED_LARGE_PACKAGES
+    return True if is_large and config.getoption("--without-large-packages") else None
 
 
 def pytest_configure(config: pytest.Config) -> None:

@@ -37,3 +37,19 @@ def test_native_packages_are_required_only_where_they_have_wheels(
         if each.marker is None or each.marker.evaluate(environment)
     }
     assert required & {"rocksdict", "uvloop", "moka-py"} == expected
+
+
+@pytest.mark.parametrize(
+    ("system", "machine", "has_wheel"),
+    [("darwin", "x86_64", False), ("darwin", "arm64", True), ("linux", "x86_64", True)],
+)
+def test_cryptography_49_is_allowed_only_where_it_has_a_wheel(
+    system: str, machine: str, has_wheel: bool
+) -> None:
+    environment = {"sys_platform": system, "platform_machine": machine}
+    allowed = [
+        "49.0.0" in each.specifier
+        for each in map(Requirement, PROJECT["project"]["dependencies"])
+        if each.name == "cryptography" and (not each.marker or each.marker.evaluate(environment))
+    ]
+    assert all(allowed) is has_wheel

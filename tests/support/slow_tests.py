@@ -1,7 +1,8 @@
 """Decides which tests are `slow`, and so belong to `make test-slow` instead of `make test`.
 
 A test that starts processes is slow, unless it is marked `smoke`. Any other test is slow if
-`tests/slow.txt` lists its function. `make slow-list` writes that list from a timed run.
+`tests/slow.txt` lists its function. `make slow-list` writes that list from a timed run. All tests
+in the files of `NEED_LARGE_PACKAGES` are slow too.
 """
 
 from __future__ import annotations
@@ -16,6 +17,27 @@ ROOT = Path(__file__).parents[2]
 LIST = ROOT / "tests/slow.txt"
 MEAN_S_MAX = 0.5
 """A function is listed if its cases take longer on average, with their fixtures."""
+NEED_LARGE_PACKAGES = frozenset(
+    ROOT / "tests" / name
+    for name in (
+        "archive/test_celery.py",
+        "archive/test_s3.py",
+        "archive/test_s3_responses.py",
+        "cli/files/test_row_parquet.py",
+        "cli/files/test_table_writers.py",
+        "client/test_traces.py",
+        "client/test_trio.py",
+        "compat/test_rolling_upgrade.py",
+        "hosts/test_cancel_scopes.py",
+        "hosts/test_hosts.py",
+        "process/test_traces.py",
+        "redis/libraries/test_django_and_celery.py",
+        "redis/libraries/test_idle_workers.py",
+        "redis/libraries/test_job_costs.py",
+        "redis/libraries/test_job_queues.py",
+    )
+)
+"""Files that import packages of the extra `dev`, so `make test` cannot even collect them."""
 
 
 def _function_of(node_id: str) -> str:
@@ -32,7 +54,8 @@ def mark_slow(items: Iterable[pytest.Item]) -> None:
     listed = set(LIST.read_text().split())
     for item in items:
         marks = {mark.name for mark in item.iter_markers()}
-        if "smoke" not in marks and ("process" in marks or _function_of(item.nodeid) in listed):
+        takes_long = "process" in marks or _function_of(item.nodeid) in listed
+        if item.path in NEED_LARGE_PACKAGES or (takes_long and "smoke" not in marks):
             item.add_marker("slow")
 
 
