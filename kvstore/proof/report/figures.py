@@ -204,12 +204,32 @@ class RunSummary:
     """The requests that had to succeed during a fault that lasted."""
     service_failures: int
     service_slowest_ms: float
+    load_s: int
+    """The whole seconds under load, at least 1."""
+    seconds_with_writes: int
+    """In how many of those seconds a write succeeded."""
+
+
+def _seconds_under_load(operations: Sequence[Operation]) -> tuple[int, int]:
+    """Returns how many whole seconds the load lasted, and in how many of them a write succeeded.
+
+    The load spans the ends of all writes and failed reads. That leaves out the cluster's start and
+    the final reads, but not an outage at either end.
+    """
+    load = [each for each in operations if not (each.is_watch or (each.is_read and each.is_ok))]
+    ends_ns = [each.returned_ns or each.invoked_ns for each in load]
+    begin_ns = min(ends_ns, default=0)
+    ends_s = [(end_ns - begin_ns) // NS_PER_S for end_ns in ends_ns]
+    load_s = max([1, *ends_s])
+    served = {end_s for each, end_s in zip(load, ends_s, strict=True) if each.is_ok}
+    return load_s, len(served - {load_s})
 
 
 def summary_of(operations: Sequence[Operation], events: RunEvents) -> RunSummary:
     """Returns the totals of a run, from the operations that its clients performed."""
     outcomes = Counter([each.outcome for each in operations])
     services = [each.service for each in events.faults if each.service is not None]
+    load_s, seconds_with_writes = _seconds_under_load(operations)
     return RunSummary(
         done=outcomes[OpOutcome.OK],
         refused=outcomes[OpOutcome.FAIL],
@@ -223,6 +243,8 @@ def summary_of(operations: Sequence[Operation], events: RunEvents) -> RunSummary
         service_requests=sum([each.requests for each in services]),
         service_failures=sum([each.failed for each in services]),
         service_slowest_ms=max([each.slowest_ms for each in services], default=0.0),
+        load_s=load_s,
+        seconds_with_writes=seconds_with_writes,
     )
 
 

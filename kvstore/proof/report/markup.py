@@ -8,7 +8,6 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from kvstore.proof.judge.judgement import Verdict
-from kvstore.proof.report.run import RunInfo
 
 _NOT_IN_XML: Final = re.compile("[^\t\n\r\u0020-\ud7ff\ue000-\ufffd\U00010000-\U0010ffff]")
 
@@ -106,11 +105,6 @@ def format_ms(value: float | None) -> str:
     return f"{value / 1000:.2f} s" if value >= 1000 else f"{value:.3g} ms"
 
 
-def format_timeouts(run: RunInfo, value_ms: float | None) -> str:
-    """Formats a time as a multiple of the run's election timeout."""
-    return "–" if value_ms is None else f"{value_ms / run.election_timeout_ms:.1f}×"
-
-
-def format_ms_and_timeouts(run: RunInfo, value_ms: float | None) -> str:
-    """Formats a time in both milliseconds and election timeouts."""
-    return "–" if value_ms is None else f"{format_ms(value_ms)} ({format_timeouts(run, value_ms)})"
+def format_seconds(value_ms: float | None) -> str:
+    """Formats milliseconds as seconds, such as "0.75 s"."""
+    return "–" if value_ms is None else f"{value_ms / 1000:.2f} s"

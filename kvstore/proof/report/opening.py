@@ -13,7 +13,7 @@ from kvstore.proof.report.markup import (
     format_count,
     format_duration,
     format_ms,
-    format_timeouts,
+    format_seconds,
     table,
     tag,
     truncate,
@@ -71,11 +71,10 @@ def _explain_verdict(judgement: Judgement) -> str:
 
 
 def _render_key_figures(data: ReportData) -> str:
-    run, latency, summary = data.run, data.latency, data.summary
-    buckets, ok, reads = data.series.buckets, summary.done, summary.reads
-    served = sum([1 for bucket in buckets if bucket.writes])
+    latency, summary = data.latency, data.summary
+    ok, reads = summary.done, summary.reads
     figures = [
-        ("succeeded", f"{ok:,}", f"{ok / max(run.length_s, 1e-9):,.0f} a second"),
+        ("succeeded", f"{ok:,}", f"{ok / summary.load_s:,.0f} a second"),
         (
             "reads answered",
             f"{sum(reads.values()):,}",
@@ -86,15 +85,15 @@ def _render_key_figures(data: ReportData) -> str:
         ("leader changes", f"{summary.leader_changes:,}", "partitions, added up"),
         (
             "seconds with writes",
-            f"{served / len(buckets):.1%}",
-            f"of {format_duration(run.length_s)}",
+            f"{summary.seconds_with_writes / summary.load_s:.1%}",
+            f"of {format_duration(summary.load_s)} under load",
         ),
     ]
     if summary.faults:
         overall = summary.recovery
-        after_end = format_timeouts(run, overall.end_p99_ms)
-        text = f"after a fault begins; {after_end} after it ends; p99, in election timeouts"
-        figures.append(("writes resume", format_timeouts(run, overall.begin_p99_ms), text))
+        after_end = format_seconds(overall.end_p99_ms)
+        text = f"after a fault begins; {after_end} after it ends; p99"
+        figures.append(("writes resume", format_seconds(overall.begin_p99_ms), text))
     return tag(
         "dl",
         *(

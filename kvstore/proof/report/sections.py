@@ -15,8 +15,7 @@ from kvstore.proof.report.figures import RecoveryStats, ReportData, recoveries_o
 from kvstore.proof.report.markup import (
     escaped,
     format_ms,
-    format_ms_and_timeouts,
-    format_timeouts,
+    format_seconds,
     table,
     tag,
     truncate,
@@ -101,15 +100,15 @@ def render_recovery(data: ReportData) -> str:
     if not faults:
         return ""
     about = (
-        "Time until all partitions accepted writes again, from a fault's start and from its end,"
-        f" in election timeouts of {run.election_timeout_ms} ms."
+        "Time until all partitions accepted writes again, from a fault's start and from its end."
+        f" The election timeout was {format_seconds(run.election_timeout_ms)}."
     )
     columns = (
         *("fault", "#count", "#resumed", "#since begin p50", "#p99"),
         *("#since end p50", "#p99", "#longest"),
     )
     recoveries = recoveries_of(faults)
-    rows = [_recovery_row(run, each) for each in recoveries]
+    rows = [_recovery_row(each) for each in recoveries]
     listed = [_fault_row(run, fault) for fault in faults[:_FAULTS_MAX]]
     of_each = ("#at", "fault", "targets", "#lasted", "#since begin", "#since end", "detail")
     label = "Each fault"
@@ -125,13 +124,13 @@ def render_recovery(data: ReportData) -> str:
     )
 
 
-def _recovery_row(run: RunInfo, each: RecoveryStats) -> tuple[str, ...]:
+def _recovery_row(each: RecoveryStats) -> tuple[str, ...]:
     return (
         truncate(each.kind),
         f"{each.faults:,}",
         f"{each.recovered:,}",
         *(
-            format_timeouts(run, value)
+            format_seconds(value)
             for value in (
                 *(each.begin_p50_ms, each.begin_p99_ms),
                 *(each.end_p50_ms, each.end_p99_ms, each.worst_ms),
@@ -149,8 +148,8 @@ def _fault_row(run: RunInfo, fault: RecordedFault) -> tuple[str, ...]:
         truncate(fault.kind),
         truncate(", ".join(fault.targets) or "–"),
         lasted,
-        format_ms_and_timeouts(run, fault.after_begin_ms),
-        format_ms_and_timeouts(run, fault.after_end_ms),
+        format_seconds(fault.after_begin_ms),
+        format_seconds(fault.after_end_ms),
         truncate(fault.detail),
     )
 

@@ -127,18 +127,34 @@ def test_a_good_run_has_no_counterexample(good: Path) -> None:
     assert page.timelines == []
 
 
-def test_recovery_time_is_reported_in_election_timeouts(tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    ("outage", "share"), [((), "100.0%"), ((24, 25), "80.0%"), ((20, 28, 29, 30), "70.0%")]
+)
+def test_seconds_with_writes_count_outages_but_not_the_start_or_the_final_reads(
+    tmp_path: Path, outage: tuple[int, ...], share: str
+) -> None:
+    run = SyntheticRun(seconds=60)
+    for second in range(20, 31):
+        outcome = OpOutcome.FAIL if second in outage else OpOutcome.OK
+        put = Operation(0, OpKind.PUT, b"k", at(second), outcome, at(second + 0.1), input=b"v")
+        run.history.add(put)
+    run.history.add(Operation(0, OpKind.GET, b"k", at(50), OpOutcome.OK, at(51), output=b"v"))
+    write_report(run.write(tmp_path))
+    assert f"with writes</dt><dd>{share}<small>of 10 s" in (tmp_path / "report.html").read_text()
+
+
+def test_recovery_time_is_reported_in_seconds(tmp_path: Path) -> None:
     run = SyntheticRun(seconds=60)
     run.fault("kill", 1, 5, after_begin_ms=750, after_end_ms=50)
     run.fault("kill", 10, 15, ["n1", "n2"], after_begin_ms=1500, detail="both")
     run.fault("pause", 20, None)
     write_report(run.write(tmp_path))
     rows = read_page(tmp_path).rows_of["recovery"]
-    assert rows[1] == ["kill", "2", "2", "1.5×", "3.0×", "0.1×", "0.1×", "3.0×"]
+    assert rows[1] == ["kill", "2", "2", "0.75 s", "1.50 s", "0.05 s", "0.05 s", "1.50 s"]
     assert rows[2] == ["pause", "1", "0", "–", "–", "–", "–", "–"]
     assert rows[3][:3] == ["all", "3", "2"]
-    assert rows[5] == ["1.0 s", "kill", "n1", "4.0 s", "750 ms (1.5×)", "50 ms (0.1×)", ""]
-    assert rows[6] == ["10.0 s", "kill", "n1, n2", "5.0 s", "1.50 s (3.0×)", "–", "both"]
+    assert rows[5] == ["1.0 s", "kill", "n1", "4.0 s", "0.75 s", "0.05 s", ""]
+    assert rows[6] == ["10.0 s", "kill", "n1, n2", "5.0 s", "1.50 s", "–", "both"]
     assert rows[7][3] == "to the end"
     (kill, _pause, every) = verdict(tmp_path)["recovery"]
     assert kill["after_begin_ms"] == {"p50": 750.0, "p99": 1500.0}
