@@ -156,6 +156,7 @@ class ChaosUsers:
                     try:
                         await check_access(
                             client,
+                            token,
                             visitor,
                             self._random,
                             self._is_connected_since,

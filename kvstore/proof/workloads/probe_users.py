@@ -33,8 +33,6 @@ PREFIX: Final = b"visitor/"
 """The prefix of all probe users' keys."""
 _RETRY_S: Final = 0.1
 
-OpenClient = Callable[[str], AsyncClient]
-"""Creates a client that authenticates with the given token."""
 MustKnowChange = Callable[[str, float], bool]
 """Returns whether a node has been in contact with its peers since the given loop time."""
 
@@ -129,6 +127,7 @@ async def toggle_permission(users: UserManager, user: ProbeUser, random: Random)
 
 async def check_access(
     client: AsyncClient,
+    token: str,
     user: ProbeUser,
     random: Random,
     must_know: MustKnowChange,
@@ -138,10 +137,11 @@ async def check_access(
 
     Raises Violation if it is not. A change of the permission need not be enforced until
     `propagation_s` after the change was acknowledged. A node for which `must_know` returns
-    False need not enforce a revocation.
+    False need not enforce a revocation. Nothing is checked if `token`, which `client` presents,
+    has been replaced.
     """
     now_s, is_allowed, since_s = asyncio.get_running_loop().time, user.is_allowed, user.since_s
-    if now_s() - since_s < propagation_s:
+    if now_s() - since_s < propagation_s or token != user.token:
         is_allowed = None
     level = random.choice((Consistency.LINEARIZABLE, Consistency.LINEARIZABLE, Consistency.SESSION))
     key, denial = user.prefix + b"%d" % random.randrange(8), ""

@@ -112,7 +112,9 @@ class PermissionTester(SimulatedMachine):
                 while user.token == token and not self.is_stopping:
                     await asyncio.sleep(self._random.expovariate(1 / _ACCESS_INTERVAL_S_MEAN))
                     must_know = partial(self._must_know_change, self._terms[user.name])
-                    await check_access(client, user, self._random, must_know, self._propagation_s)
+                    await check_access(
+                        client, token, user, self._random, must_know, self._propagation_s
+                    )
 
     # Observations from outside the cluster
 
