@@ -98,7 +98,8 @@ demo: $(READY) ## Start three nodes, load real data, kill a leader, and check th
 
 # Tests of real nodes spend much of their time waiting, so there are more workers than cores.
 PYTEST := $(BIN)/python -m pytest --dist worksteal
-WITHOUT_TOOLS := --ignore tests/proof --ignore tests/mutants
+TOOLS := tests/proof tests/mutants tests/checks
+WITHOUT_TOOLS := $(TOOLS:%=--ignore %)
 
 test: $(READY_TEST) ## Run the fast tests of the product, and a few on real nodes (3 minutes)
 	$(PYTEST) --numprocesses 3 $(WITHOUT_TOOLS) --without-large-packages -m 'not slow and not chaos'
@@ -114,8 +115,8 @@ test-changed: check ## Run make check, and the tests of the packages changed sin
 test-slow: $(READY_DEV) ## Run the other tests of the product (20 minutes)
 	$(PYTEST) --numprocesses 4 $(WITHOUT_TOOLS) -m 'slow and not chaos'
 
-test-tools: $(READY_DEV) ## Test the simulator, chaos, the judge and the mutants (3 minutes)
-	$(PYTEST) --numprocesses 2 tests/proof tests/mutants
+test-tools: $(READY_DEV) ## Test the simulator, chaos, the judge, the mutants and this Makefile (3 minutes)
+	$(PYTEST) --numprocesses 2 $(TOOLS)
 
 slow-list: $(READY_DEV) ## Time the tests on an otherwise idle machine, and update tests/slow.txt (10 minutes)
 	$(PYTEST) --numprocesses 4 $(WITHOUT_TOOLS) -m 'not process and not chaos' --record-slow

@@ -19,6 +19,7 @@ def help_of(arguments: list[str], capsys: pytest.CaptureFixture[str]) -> str:
     return capsys.readouterr().out
 
 
+@pytest.mark.slow  # some benchmarks import large packages
 @pytest.mark.parametrize("name", BENCHMARKS)
 def test_a_benchmark_is_listed_and_has_its_own_help(
     name: str, capsys: pytest.CaptureFixture[str]

@@ -15,8 +15,8 @@ import pytest
 
 ROOT = Path(__file__).parents[2]
 LIST = ROOT / "tests/slow.txt"
-MEAN_S_MAX = 0.5
-"""A function is listed if its cases take longer on average, with their fixtures."""
+FUNCTION_S_MAX = 0.5
+"""A function is listed if its cases take longer together, with their fixtures."""
 NEED_LARGE_PACKAGES = frozenset(
     ROOT / "tests" / name
     for name in (
@@ -64,17 +64,17 @@ class Recorder:
 
     def __init__(self) -> None:
         self._seconds: defaultdict[str, float] = defaultdict(float)
-        self._passed: defaultdict[str, int] = defaultdict(int)
+        self._passed: set[str] = set()
 
     def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
         function = _function_of(report.nodeid)
         if "process" not in report.keywords:
             self._seconds[function] += report.duration
         if report.when == "call" and report.passed:
-            self._passed[function] += 1
+            self._passed.add(function)
 
     def pytest_sessionfinish(self) -> None:
-        timed = {name: self._seconds[name] / cases for name, cases in self._passed.items()}
+        timed = {name: self._seconds[name] for name in self._passed}
         kept = [name for name in LIST.read_text().split() if name not in timed and _exists(name)]
-        slow = [name for name, mean_s in timed.items() if mean_s > MEAN_S_MAX]
+        slow = [name for name, seconds in timed.items() if seconds > FUNCTION_S_MAX]
         LIST.write_text("".join(f"{name}\n" for name in sorted(kept + slow)))

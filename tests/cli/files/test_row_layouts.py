@@ -237,6 +237,7 @@ def round_trip(path: Path, rows: dict[bytes, bytes], layout: FileLayout) -> dict
     return {row.key: row.value for row in found}
 
 
+@pytest.mark.slow  # needs pyarrow
 @pytest.mark.parametrize("kind", FileFormat)
 @pytest.mark.parametrize(
     "layout",
@@ -272,6 +273,7 @@ def test_export_and_import_round_trip_without_a_header(
     assert [row[:2] for row in found] == [(first, b"value")]
 
 
+@pytest.mark.slow  # needs pyarrow
 @pytest.mark.parametrize("kind", FileFormat)
 def test_an_export_splits_keys_and_json_values_into_fields(
     tmp_path: Path, kind: FileFormat

@@ -27,6 +27,8 @@ for _module, _names in (
     for _name in _names:
         with suppress(AttributeError):
             delattr(_module, _name)
+if hasattr(os, "process_cpu_count"):  # it calls sched_getaffinity
+    os.process_cpu_count = os.cpu_count
 _posix_spawn = os.posix_spawn
 
 
