@@ -41,10 +41,12 @@ def key_in(partition: int, prefix: str = "key/") -> str:
 
 
 class Stage:
-    """Three healthy nodes with default settings. Time passes only while a test waits."""
+    """Three healthy nodes with default settings. Time passes only while a test waits, and a node
+    that has exited stays down until the test starts it."""
 
     def __init__(self, cluster: SimulatedCluster) -> None:
         self.cluster = cluster
+        cluster.on_exit = lambda _node: None
         self._numbers = count(1)
 
     def program(self, token: str | None = None, **options: Any) -> Program:

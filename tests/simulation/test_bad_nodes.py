@@ -99,6 +99,7 @@ def test_rolling_restarts_delay_the_return_of_no_leader(end, rounds: int) -> Non
             before = leads(node)
             end(node)
             stage.wait(3)
+            assert not node.is_up
             node.start()
             stage.wait(3)
             assert leads(node) == before > 0

@@ -71,7 +71,6 @@ class Site(Stage):
         self.log = log
         self.keys, self.users = set(), set()
         """What the cluster has acknowledged."""
-        cluster.on_exit = lambda _machine: None
         cluster.step_downs.on_step_down = lambda *_: None  # it assumes equal timers
         for machine in self.machines:
             machine.process = Service(cluster, machine)
