@@ -260,7 +260,7 @@ def test_the_version_is_printed(command: Command) -> None:
 
 def test_a_closed_pipe_prints_no_error() -> None:
     reader = "import sys; sys.stdin.buffer.read(1)"
-    line = f"{sys.executable} -m kvstore --help | {sys.executable} -c '{reader}'; exit 0"
+    line = f"'{sys.executable}' -m kvstore --help | '{sys.executable}' -c '{reader}'; exit 0"
     finished = subprocess.run(line, shell=True, capture_output=True, check=True)
     assert finished.stderr == b""
 

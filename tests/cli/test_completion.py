@@ -46,7 +46,7 @@ def test_bash_completes_with_the_script_that_is_installed(
         assert command("--install-completion").code == 0
     assert (tmp_path / ".bashrc").read_text().count("kvstore") == 1
     program = tmp_path / "kvstore"
-    program.write_text(f'#!/bin/sh\nexec {sys.executable} -m kvstore "$@"\n')
+    program.write_text(f'#!/bin/sh\nexec "{sys.executable}" -m kvstore "$@"\n')
     program.chmod(0o755)
     line = (
         "source ~/.bashrc; complete_it() { _kvstore_completion ~/kvstore; echo ${COMPREPLY[*]}; };"

@@ -166,7 +166,7 @@ def test_an_import_of_nothing_must_be_allowed(kvstore, tmp_path, content):
     assert kvstore("import", str(file), "--allow-empty").code == 0
 
 
-@pytest.mark.parametrize("suffix", ["parquet", "csv"])
+@pytest.mark.parametrize("suffix", [pytest.param("parquet", marks=pytest.mark.slow), "csv"])
 @pytest.mark.parametrize(
     ("template", "rows"),
     [

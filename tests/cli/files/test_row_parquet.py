@@ -215,7 +215,7 @@ def test_memory_does_not_grow_with_the_file(path, monkeypatch):
 
 @pytest.mark.process
 def test_keys_pass_from_an_export_to_an_import_through_a_pipe(cluster):
-    command = f"{sys.executable} -m kvstore --endpoints {cluster.endpoints} --timeout 20"
+    command = f"'{sys.executable}' -m kvstore --endpoints {cluster.endpoints} --timeout 20"
     line = (
         f"{command} export - --format parquet --prefix piped/ --key 'piped/{{id}}' --value v"
         f" | {command} import - --key 'arrived/{{id}}' --value v"

@@ -130,8 +130,8 @@ def test_a_backup_passes_through_a_pipe_with_its_ttls(
     ):
         kv.put("backup/session", "ada", ttl=3600)
         line = (
-            f"{sys.executable} -m kvstore backup - --endpoints {cluster.endpoints} | "
-            f"{sys.executable} -m kvstore restore - --verify --endpoints {other.endpoints}"
+            f"'{sys.executable}' -m kvstore backup - --endpoints {cluster.endpoints} | "
+            f"'{sys.executable}' -m kvstore restore - --verify --endpoints {other.endpoints}"
         )
         subprocess.run(line, shell=True, check=True, capture_output=True, timeout=120)
         found = there.get_record("backup/session")
