@@ -287,7 +287,7 @@ def _print_summary(
         write_line(f"permissions checked: {outcome.permissions_checked} times")
     if outcome.needless_elections:
         write_line(f"elections while no fault was on: {outcome.needless_elections}")
-    timeout_ms, recovery = report.run.election_timeout_ms, summary.recovery
+    recovery = summary.recovery
     for when, count, p50, p99 in (
         ("began", recovery.begin_count, recovery.begin_p50_ms, recovery.begin_p99_ms),
         ("was healed", recovery.end_count, recovery.end_p50_ms, recovery.end_p99_ms),
@@ -295,8 +295,7 @@ def _print_summary(
         if p50 is not None and p99 is not None:
             write_line(
                 f"all partitions took writes again after a fault {when}: p50"
-                f" {p50 / timeout_ms:.2f}, p99 {p99 / timeout_ms:.2f} election timeouts of"
-                f" {timeout_ms} ms ({count} times)"
+                f" {p50 / 1000:.2f} s, p99 {p99 / 1000:.2f} s ({count} times)"
             )
     if outcome.trouble is not None:
         write_line(f"trouble: {outcome.trouble}")

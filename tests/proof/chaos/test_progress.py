@@ -92,7 +92,7 @@ def test_the_terminal_the_report_and_the_verdict_file_give_the_same_figures(
         "fine: 7 operations\nregisters fine: 7 operations",
         "operations: 7 (5 done, 1 refused, 1 with unknown outcome)",
         "expected conflicts: 1 (1 TransactionConflict)\nerrors: 1 (1 OutcomeUnknown)",
-        "began: p50 2.00, p99 4.00 election timeouts",
+        "began: p50 2.40 s, p99 4.80 s",
         "trouble: n2 exited",
     ):
         assert line in terminal
