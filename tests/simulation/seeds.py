@@ -13,7 +13,7 @@ import pytest
 
 from kvstore.proof.simulation.campaign import Task, run_task
 from kvstore.proof.simulation.checkers import all_checkers
-from kvstore.proof.simulation.clients import guest
+from kvstore.proof.simulation.clients import worker
 from kvstore.proof.simulation.config import FaultProfile
 from kvstore.proof.simulation.run import CheckerFactory, SimulationRun, run_seed
 from kvstore.proof.simulation.runtime.trace import RunFailure, RunTrace, SeedReport
@@ -79,7 +79,7 @@ def check_runs_until_one_has(kind: str, fits: Fits, *, busy: bool) -> None:
 
 
 def only_workloads(patch: pytest.MonkeyPatch, *names: str) -> None:
-    """Limits the guests to these workloads. "watch" needs another one beside it."""
-    patch.setattr(guest, "WORKLOADS", {name: guest.WORKLOADS[name] for name in names})
-    patch.setattr(guest, "_WORKLOADS_MAX", len(set(names) - {"watch"}))
-    patch.setattr(guest, "_WATCH_SHARE", float("watch" in names))
+    """Limits the workers to these workloads. "watch" needs another one beside it."""
+    patch.setattr(worker, "WORKLOADS", {name: worker.WORKLOADS[name] for name in names})
+    patch.setattr(worker, "_WORKLOADS_MAX", len(set(names) - {"watch"}))
+    patch.setattr(worker, "_WATCH_SHARE", float("watch" in names))

@@ -205,28 +205,28 @@ def test_readers_that_starve_a_writer_are_found(monkeypatch: pytest.MonkeyPatch)
 def test_a_partition_without_a_majority_leaves_the_prober_time_for_the_others(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """One node of three stays down, and a guest waits for it until just before the deadline."""
+    """One node of three stays down, and a worker waits for it until just before the deadline."""
     draw_config, check_liveness = simulation.draw_config, SimulationRun._check_liveness
 
     def without_copies(*arguments: Any) -> RunConfig:
         return _with_settings(draw_config(*arguments), {"replicas": 1, "partitions": 4})
 
-    def with_a_waiting_guest(run: SimulationRun, healthy: list[str]) -> None:
-        for guest in run.guests:
-            guest.is_stopping = True
+    def with_a_waiting_worker(run: SimulationRun, healthy: list[str]) -> None:
+        for worker in run.workers:
+            worker.is_stopping = True
         assert run.kernel.run_until(
             run.kernel.now_ns + 60 * NS_PER_S,
-            lambda: all(each.loop is None for each in run.guests),
+            lambda: all(each.loop is None for each in run.workers),
         )
         run.cluster.machines[healthy.pop()].crash()
         assert not run._serves_all_partitions(healthy)
-        steps = run.guests[0].running_steps
+        steps = run.workers[0].running_steps
         steps[0] = "a call to the partition that is down"
         deadline_s = simulation.LIVENESS_TIMEOUTS * run.config.election_timeout_s
         run.kernel.schedule_after(deadline_s - 1e-6, steps.clear)
         check_liveness(run, healthy)
 
     monkeypatch.setattr(simulation, "draw_config", without_copies)
-    monkeypatch.setattr(SimulationRun, "_check_liveness", with_a_waiting_guest)
+    monkeypatch.setattr(SimulationRun, "_check_liveness", with_a_waiting_worker)
     report = next(reports(WITHOUT_FAULTS, has_three_nodes))
     assert report.failure is None, report.failure.detail

@@ -52,8 +52,8 @@ _WRITE_ONLY_SHARE: Final = 0.5
 
 
 @unique
-class GuestWorkloads(Enum):
-    """The workloads that a seed's short-lived clients (guests) run."""
+class WorkerWorkloads(Enum):
+    """The workloads that a seed's short-lived clients (workers) run."""
 
     SEPARATE = auto()
     """Some of the workloads, each on its own keys."""
@@ -85,7 +85,7 @@ class FaultProfile:
     """Share of seeds with auth on, in which users and their permissions change."""
     elastic_kinds: tuple[str, ...] = ()
     """The additional kinds of fault for seeds in which nodes join and leave."""
-    guests: GuestWorkloads = GuestWorkloads.SEPARATE
+    workers: WorkerWorkloads = WorkerWorkloads.SEPARATE
     snapshots: bool = False
     """Whether the mixed workload constantly takes snapshots and backups, including of a bank."""
     interrupts_snapshots: bool = False
@@ -186,7 +186,7 @@ def draw_config(random: Random, busy_random: Random, profile: FaultProfile) -> R
 
     `busy_random` is a separate random source, which decides on heavy load and membership changes.
     """
-    is_shared = profile.guests is not GuestWorkloads.SEPARATE
+    is_shared = profile.workers is not WorkerWorkloads.SEPARATE
     has_own_sizes = profile.has_thin_links or not is_shared
     nodes = random.choice(profile.cluster_sizes if has_own_sizes else (1, 3, 3, 3, 4))
     config = draw_base_config(random, profile, nodes, {})
@@ -205,7 +205,7 @@ def draw_config(random: Random, busy_random: Random, profile: FaultProfile) -> R
             return _for_thin_links(random, config)
         if profile.upgrade_share == 1:
             config = replace(config, fault_phase_s=2 * config.fault_phase_s)
-        return _for_contention(config) if profile.guests is GuestWorkloads.CONTENTION else config
+        return _for_contention(config) if profile.workers is WorkerWorkloads.CONTENTION else config
     if busy_random.random() < profile.busy_share:
         return _make_busy(busy_random, config)
     return (

@@ -15,8 +15,8 @@ from kvstore.cluster.ids import PartitionId
 from kvstore.proof.judge.finding import Violation
 from kvstore.proof.simulation.clients import bulk
 from kvstore.proof.simulation.clients.client import SimulatedClient
-from kvstore.proof.simulation.clients.guest import GuestClient
 from kvstore.proof.simulation.clients.prober import key_in
+from kvstore.proof.simulation.clients.worker import WorkerClient
 from kvstore.proof.simulation.cluster import SimulatedCluster
 from kvstore.proof.simulation.faults.context import FaultContext, no_undo
 from kvstore.proof.simulation.faults.lasting import LASTING_FAULTS
@@ -31,8 +31,8 @@ _START_TIMEOUTS: Final = 3
 """The time for the first elections, in maximum election timeouts."""
 _CHECKED_S: Final = 2 * BOUND_S
 _ONLY_THIN_S: Final = 20.0
-_GUEST_SLOWDOWN: Final = 16
-"""The guests' calls cost far more real time than the rest of this long phase."""
+_WORKER_SLOWDOWN: Final = 16
+"""The workers' calls cost far more real time than the rest of this long phase."""
 _OUTLASTS_SHARE: Final = 0.5
 """Share of seeds whose lasting fault stays while random faults follow."""
 _SENT_FACTOR_MAX: Final = 1.5
@@ -49,15 +49,15 @@ class LastingPhase:
         self,
         cluster: SimulatedCluster,
         clients: list[SimulatedClient],
-        guests: Sequence[GuestClient],
+        workers: Sequence[WorkerClient],
     ) -> None:
         self._cluster = cluster
-        self._guests = guests
+        self._workers = workers
         self._random = cluster.kernel.random("lasting")
         self._context = FaultContext(cluster, clients, self._random)
         self._bulk = bulk.BulkClient(cluster)
         self._prober = SimulatedMachine(cluster.kernel, "prober")
-        self._clients = [each.name for each in (*clients, *guests, self._bulk, self._prober)]
+        self._clients = [each.name for each in (*clients, *workers, self._bulk, self._prober)]
         self._undo = no_undo
         self._result: ServiceResult | None = None
         self.fault: Final = self._random.choice(_CASES)
@@ -65,7 +65,7 @@ class LastingPhase:
     def run(self) -> None:
         """Runs the phase. The large values, and in some seeds the fault, go on until `end`."""
         cluster, is_only_thin = self._cluster, self.fault == ONLY_THIN
-        self._slow_guests(_GUEST_SLOWDOWN)
+        self._slow_workers(_WORKER_SLOWDOWN)
         start_s = _START_TIMEOUTS * cluster.config.election_timeout_s
         duration_s = _ONLY_THIN_S if is_only_thin else SETTLE_S + _CHECKED_S
         self._prober.new_process().spawn(self._probe(start_s, duration_s))
@@ -87,7 +87,7 @@ class LastingPhase:
                 raise Violation(PROMISE, f"during {where}, {problem}")
         if is_only_thin:
             self._check_traffic()
-        self._slow_guests(1)
+        self._slow_workers(1)
         if self._random.random() >= _OUTLASTS_SHARE:
             self._end_fault()
 
@@ -104,9 +104,9 @@ class LastingPhase:
         kernel = self._cluster.kernel
         kernel.run_until(kernel.now_ns + int(seconds * NS_PER_S))
 
-    def _slow_guests(self, factor: int) -> None:
-        for guest in self._guests:
-            guest.slowdown = factor
+    def _slow_workers(self, factor: int) -> None:
+        for worker in self._workers:
+            worker.slowdown = factor
 
     async def _probe(self, start_s: float, duration_s: float) -> None:
         """Connects to the leaders, as far as it can before `start_s`, and then probes."""

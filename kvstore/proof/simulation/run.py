@@ -18,7 +18,6 @@ from kvstore.proof.judge.mixed.feature_pairs import count_feature_pairs
 from kvstore.proof.judge.registers.decide import SearchLimits
 from kvstore.proof.simulation.backups import simulated_backups
 from kvstore.proof.simulation.clients.client import SimulatedClient
-from kvstore.proof.simulation.clients.guest import draw_guests
 from kvstore.proof.simulation.clients.journal import (
     FreshnessChecker,
     RunJournal,
@@ -26,11 +25,12 @@ from kvstore.proof.simulation.clients.journal import (
 )
 from kvstore.proof.simulation.clients.permission_tester import PermissionTester
 from kvstore.proof.simulation.clients.prober import LivenessProber
+from kvstore.proof.simulation.clients.worker import draw_workers
 from kvstore.proof.simulation.cluster import SimulatedCluster
 from kvstore.proof.simulation.config import (
     FaultProfile,
-    GuestWorkloads,
     RunConfig,
+    WorkerWorkloads,
     draw_config,
     with_auth,
     with_lease_reads,
@@ -85,14 +85,14 @@ class SimulationRun:
         ]
         for client in self.clients:
             client.other_clients = [other for other in self.clients if other is not client]
-        self.guests, self._workloads = draw_guests(self.cluster, self.journal, profile)
-        self._guests_share_keys = profile.guests is not GuestWorkloads.SEPARATE
+        self.workers, self._workloads = draw_workers(self.cluster, self.journal, profile)
+        self._workers_share_keys = profile.workers is not WorkerWorkloads.SEPARATE
         self.injector: Final = FaultInjector(self.cluster, self.clients, profile)
         self._snapshot_faults = (
             SnapshotInterrupter(self.cluster) if profile.interrupts_snapshots else None
         )
         self._lasting = (
-            LastingPhase(self.cluster, self.clients, self.guests)
+            LastingPhase(self.cluster, self.clients, self.workers)
             if profile.has_thin_links
             else None
         )
@@ -110,8 +110,8 @@ class SimulationRun:
             node.start()
         for client in self.clients:
             client.start()
-        for guest in self.guests:
-            guest.start()
+        for worker in self.workers:
+            worker.start()
         self.permission_tester.start()
         if self._lasting is not None:
             self.injector.counts[self._lasting.fault] = 1
@@ -142,17 +142,17 @@ class SimulationRun:
         kernel = self.kernel
         for client in self.clients:
             client.is_stopping = True
-        for guest in self.guests:
-            guest.is_stopping = True
+        for worker in self.workers:
+            worker.is_stopping = True
         self.permission_tester.is_stopping = True
         self.cluster.operator.reconnect_stranded_nodes(healthy)
         number = len(self.clients) + 1
         prober = LivenessProber(self.cluster, number, self.journal, healthy, self._workloads)
         deadline_ns = kernel.now_ns + self._timeouts_ns(LIVENESS_TIMEOUTS)
         # The judge covers the calls that end before the read-back, which needs every partition.
-        if self._guests_share_keys and self._serves_all_partitions(healthy):
+        if self._workers_share_keys and self._serves_all_partitions(healthy):
             kernel.run_until(
-                deadline_ns, lambda: not any(each.running_steps for each in self.guests)
+                deadline_ns, lambda: not any(each.running_steps for each in self.workers)
             )
         prober.start()
 
@@ -255,8 +255,8 @@ class SimulationRun:
         """Yields the operations that clients are still waiting for."""
         for each in self.journal.in_flight:
             yield f"{each.op.value} {each.key.decode()} of c{each.client}"
-        for guest in self.guests:
-            for client, name in guest.running_steps.items():
+        for worker in self.workers:
+            for client, name in worker.running_steps.items():
                 yield f"a step of {name} of c{client}"
 
     def _timeouts_ns(self, count: int) -> int:
@@ -325,7 +325,7 @@ def _run_seed(
         logs_to_trace(run.kernel),
         _lower_limits(run, profile),
         same_build_name(),
-        simulated_backups(run.cluster, run.guests),
+        simulated_backups(run.cluster, run.workers),
     ):
         try:
             run.run()
@@ -343,7 +343,7 @@ def _lower_limits(run: SimulationRun, profile: FaultProfile) -> ExitStack:
     Runs that check for starvation or for service keep the real limits.
     """
     stack, random = ExitStack(), run.kernel.random("limits")
-    if profile.guests is GuestWorkloads.SEPARATE:
+    if profile.workers is WorkerWorkloads.SEPARATE:
         stack.enter_context(
             lowered_limits(
                 random,
@@ -351,7 +351,7 @@ def _lower_limits(run: SimulationRun, profile: FaultProfile) -> ExitStack:
                 has_slow_reads=run.config.slow_reads is not None,
             )
         )
-    elif profile.guests is GuestWorkloads.MIXED and not profile.has_thin_links:
+    elif profile.workers is WorkerWorkloads.MIXED and not profile.has_thin_links:
         stack.enter_context(
             lowered_limits(random, is_busy=True, has_slow_reads=run.config.slow_reads is not None)
         )

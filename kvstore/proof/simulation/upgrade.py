@@ -7,7 +7,7 @@ from typing import Final
 
 from kvstore.cluster.levels import ELASTIC, LARGE_TRANSACTIONS, LEVEL, VERSIONED_RULES
 from kvstore.proof.simulation.cluster import SimulatedCluster
-from kvstore.proof.simulation.config import FaultProfile, GuestWorkloads
+from kvstore.proof.simulation.config import FaultProfile, WorkerWorkloads
 from kvstore.proof.simulation.node import SimulatedNode
 from kvstore.proof.simulation.runtime.machine import MachineState
 
@@ -44,7 +44,7 @@ class RollingUpgrade:
             fewest = len(nodes) if self._random.random() < _ALL_OLD_SHARE else 1
             self._old_nodes = self._random.sample(nodes, self._random.randint(fewest, len(nodes)))
         # The mixed workload needs the change stream of level 1.
-        is_mixed = profile.guests is GuestWorkloads.MIXED
+        is_mixed = profile.workers is WorkerWorkloads.MIXED
         first, self._steps = (
             self._random.choice(_MIXED_WORKLOAD_PATHS) if is_mixed else _DIRECT_PATH
         )

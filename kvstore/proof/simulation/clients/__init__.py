@@ -1,5 +1,5 @@
 """The simulated clients, and the journal of their operations.
 
-`client.py` generates the basic load. `guest.py` adds client processes that come and go, and that
+`client.py` generates the basic load. `worker.py` adds client processes that come and go, and that
 run the workloads of `kvstore chaos`.
 """

@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Final
 
 from kvstore.errors import ConfigurationError
-from kvstore.proof.simulation.config import FaultProfile, GuestWorkloads
+from kvstore.proof.simulation.config import FaultProfile, WorkerWorkloads
 from kvstore.proof.simulation.faults import (  # noqa: F401 - for KINDS
     addresses,
     copies,
@@ -88,7 +88,7 @@ PROFILES: Final = {
             noisy_network=True,
             drifting_clocks=True,
             required_kinds=("configure",),
-            guests=GuestWorkloads.MIXED,
+            workers=WorkerWorkloads.MIXED,
             upgrade_share=0.0,
         ),
         FaultProfile(
@@ -97,7 +97,7 @@ PROFILES: Final = {
             noisy_network=True,
             drifting_clocks=True,
             required_kinds=("move", "kill"),
-            guests=GuestWorkloads.MIXED,
+            workers=WorkerWorkloads.MIXED,
             snapshots=True,
             slow_reads_share=0.2,
             upgrade_share=0.0,
@@ -108,14 +108,14 @@ PROFILES: Final = {
             noisy_network=True,
             drifting_clocks=True,
             required_kinds=("move",),
-            guests=GuestWorkloads.MIXED,
+            workers=WorkerWorkloads.MIXED,
             slow_reads_share=1.0,
             upgrade_share=0.0,
         ),
         FaultProfile(
             "thin-links",
             (*_BASIC_KINDS, *_kinds_of("moves")),
-            guests=GuestWorkloads.MIXED,
+            workers=WorkerWorkloads.MIXED,
             upgrade_share=0.0,
             cluster_sizes=(3, 3, 3, 3, 3, 3, 4, 5),
             has_thin_links=True,
@@ -124,14 +124,14 @@ PROFILES: Final = {
             "upgrade",
             _BASIC_KINDS,
             noisy_network=True,
-            guests=GuestWorkloads.MIXED,
+            workers=WorkerWorkloads.MIXED,
             upgrade_share=1.0,
         ),
         FaultProfile(
-            "coordination", _BASIC_KINDS, noisy_network=True, guests=GuestWorkloads.COORDINATION
+            "coordination", _BASIC_KINDS, noisy_network=True, workers=WorkerWorkloads.COORDINATION
         ),
         FaultProfile("recovery", (), noisy_network=True, is_disaster=True),
-        FaultProfile("progress", (), guests=GuestWorkloads.CONTENTION, upgrade_share=0.0),
+        FaultProfile("progress", (), workers=WorkerWorkloads.CONTENTION, upgrade_share=0.0),
         FaultProfile(
             "everything",
             _BASIC_KINDS,

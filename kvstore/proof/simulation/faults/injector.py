@@ -7,7 +7,7 @@ from typing import Final
 
 from kvstore.proof.simulation.clients.client import SimulatedClient
 from kvstore.proof.simulation.cluster import SimulatedCluster
-from kvstore.proof.simulation.config import FaultProfile, GuestWorkloads
+from kvstore.proof.simulation.config import FaultProfile, WorkerWorkloads
 from kvstore.proof.simulation.faults.context import FAULT_KINDS, FaultContext, Undo
 from kvstore.proof.simulation.node import SimulatedNode
 from kvstore.proof.simulation.runtime.kernel import Timer
@@ -42,7 +42,7 @@ class FaultInjector:
             self._names += profile.elastic_kinds
         self._interval_s = random.choice((0.5, 1.0, 2.0, 4.0))
         self._start_s = 0.0
-        if profile.guests is GuestWorkloads.MIXED:
+        if profile.workers is WorkerWorkloads.MIXED:
             # These runs are short, and features interact only while calls get responses.
             self._start_s = 2 * cluster.config.election_timeout_s * random.random()
             self._interval_s = max(self._interval_s, 1.0)

@@ -1,4 +1,4 @@
-"""Guests (simulated clients that run the workloads) find bugs planted in the client library."""
+"""Workers (simulated clients that run the workloads) find bugs planted in the client library."""
 
 from __future__ import annotations
 

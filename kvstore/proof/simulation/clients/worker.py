@@ -1,6 +1,6 @@
-"""Simulated clients that come and go, and run the workloads of `kvstore chaos`.
+"""Workers: simulated clients that come and go, and run the workloads of `kvstore chaos`.
 
-Each of a guest's processes has its own AsyncClient and sessions. Some are killed without warning.
+Each of a worker's processes has its own AsyncClient and sessions. Some are killed without warning.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final
 from kvstore.errors import KVStoreError
 from kvstore.proof.judge.call import Feature
 from kvstore.proof.simulation.clients.journal import RunJournal
-from kvstore.proof.simulation.config import FaultProfile, GuestWorkloads
+from kvstore.proof.simulation.config import FaultProfile, WorkerWorkloads
 from kvstore.proof.simulation.runtime.machine import SimulatedMachine
 from kvstore.proof.simulation.runtime.process_loop import ProcessLoop
 from kvstore.proof.workloads import WORKLOADS, Workload
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from kvstore.proof.simulation.cluster import SimulatedCluster
 
 _FIRST_CLIENT: Final = 100
-"""The first client number that guests use in the history."""
+"""The first client number that workers use in the history."""
 _WORKLOADS_MAX: Final = 4
 """The most workloads per seed, not counting watches."""
 _WATCH_SHARE: Final = 0.5
@@ -49,26 +49,26 @@ _KILL_SHARE: Final = 0.25
 
 
 @dataclass(frozen=True, slots=True)
-class GuestSettings:
-    """The settings shared by all guests (short-lived workload clients). Times are in seconds."""
+class WorkerSettings:
+    """The settings shared by all workers (short-lived workload clients). Times are in seconds."""
 
     workloads: list[Workload]
     sessions: int
     """Sessions per process, which is the number of steps that it may run concurrently."""
     think_s_mean: float
     downtime_s_mean: float
-    """The mean time between two processes of a guest."""
+    """The mean time between two processes of a worker."""
     client_numbers: count[int]
     """The source of client numbers for the history."""
     is_steady: bool = False
-    """When set, guest clients are never killed and never cancel their steps."""
+    """When set, worker clients are never killed and never cancel their steps."""
 
 
-class GuestClient(SimulatedMachine):
+class WorkerClient(SimulatedMachine):
     """A client machine that runs workload operations in a series of short-lived processes."""
 
     def __init__(
-        self, cluster: SimulatedCluster, number: int, journal: RunJournal, settings: GuestSettings
+        self, cluster: SimulatedCluster, number: int, journal: RunJournal, settings: WorkerSettings
     ) -> None:
         super().__init__(cluster.kernel, f"g{number}")
         self._cluster = cluster
@@ -78,12 +78,12 @@ class GuestClient(SimulatedMachine):
         self.running_steps: Final[dict[int, str]] = {}
         """The workload of each step in progress, by client."""
         self.is_stopping = False
-        """When set, the guest client starts no new work."""
+        """When set, the worker client starts no new work."""
         self.slowdown = 1
         """The factor by which the pauses between steps are longer than the settings say."""
 
     def start(self) -> None:
-        """Starts a new process, unless the guest is running or stopping."""
+        """Starts a new process, unless the worker is running or stopping."""
         if self.is_stopping or self.loop is not None:
             return
         loop = self.new_process()
@@ -149,49 +149,49 @@ class GuestClient(SimulatedMachine):
             del self.running_steps[session.number]
 
 
-def draw_guests(
+def draw_workers(
     cluster: SimulatedCluster, journal: RunJournal, profile: FaultProfile
-) -> tuple[list[GuestClient], list[Workload]]:
-    """Chooses the short-lived clients (guests) of a run, and the workloads that they run."""
-    random = cluster.kernel.random("guests")
-    if profile.guests is GuestWorkloads.MIXED:
-        guests, sessions = random.choice(((2, 2), (3, 1), (4, 1)))
+) -> tuple[list[WorkerClient], list[Workload]]:
+    """Chooses the short-lived clients (workers) of a run, and the workloads that they run."""
+    random = cluster.kernel.random("guests")  # renaming a random stream would change all seeds
+    if profile.workers is WorkerWorkloads.MIXED:
+        workers, sessions = random.choice(((2, 2), (3, 1), (4, 1)))
         workloads: list[Workload] = [MixedWorkload(b"")]
         if profile.snapshots:
             always = (Feature.SNAPSHOT, Feature.CLUSTER_BACKUP)
             workloads = [MixedWorkload(b"", always), AuditedTransferWorkload(b"")]
-        settings = GuestSettings(workloads, sessions, 0.35, 0.1, count(_FIRST_CLIENT))
-    elif profile.guests is GuestWorkloads.CONTENTION:
-        guests = 1
-        settings = GuestSettings(
+        settings = WorkerSettings(workloads, sessions, 0.35, 0.1, count(_FIRST_CLIENT))
+    elif profile.workers is WorkerWorkloads.CONTENTION:
+        workers = 1
+        settings = WorkerSettings(
             [ContentionWorkload(b"")], 1, 1.5, 0.1, count(_FIRST_CLIENT), is_steady=True
         )
-    elif profile.guests is GuestWorkloads.COORDINATION:
-        guests = 2
+    elif profile.workers is WorkerWorkloads.COORDINATION:
+        workers = 2
         elections = CoordinationWorkload(b"", _ELECTION_S_MAX)
-        settings = GuestSettings([elections], 4, 0.3, 0.1, count(_FIRST_CLIENT))
+        settings = WorkerSettings([elections], 4, 0.3, 0.1, count(_FIRST_CLIENT))
     else:
-        guests, settings = _draw_guest_settings(cluster, random)
-    every = [GuestClient(cluster, number, journal, settings) for number in range(1, guests + 1)]
+        workers, settings = _draw_worker_settings(cluster, random)
+    every = [WorkerClient(cluster, number, journal, settings) for number in range(1, workers + 1)]
     return every, settings.workloads
 
 
-def _draw_guest_settings(cluster: SimulatedCluster, random: Random) -> tuple[int, GuestSettings]:
-    """Draws the number of guests (clients that run workloads) and their settings.
+def _draw_worker_settings(cluster: SimulatedCluster, random: Random) -> tuple[int, WorkerSettings]:
+    """Draws the number of workers (clients that run workloads) and their settings.
 
     Each seed picks only a few workloads, so that each of them runs many times instead of
     once.
     """
-    guests, sessions = random.randint(1, 4), random.randint(1, 3)
+    workers, sessions = random.randint(1, 4), random.randint(1, 3)
     special = WatchWorkload.name, MixedWorkload.name, CoordinationWorkload.name
     others = [name for name in WORKLOADS if name not in special]
     names = random.sample(others, random.randint(1, _WORKLOADS_MAX))
     if cluster.config.is_elastic or cluster.kernel.random("watches").random() < _WATCH_SHARE:
         names.append(WatchWorkload.name)
-    return guests, GuestSettings(
+    return workers, WorkerSettings(
         workloads=[WORKLOADS[name](b"") for name in names],
         sessions=sessions,
-        think_s_mean=guests * sessions / random.choice((2, 4, 8)),
+        think_s_mean=workers * sessions / random.choice((2, 4, 8)),
         downtime_s_mean=random.choice((0.1, 1.0, 4.0)),
         client_numbers=count(_FIRST_CLIENT),
     )
