@@ -15,8 +15,11 @@ many small transactions. So a blocked piece reserves every key that it writes, t
 other pieces. A single-partition transaction with many keys does the same.
 
 Reservations exist only in the leader's memory, so the leader logs a refused prepare as a YIELD
-operation. The other operations in the same command still run, and all replicas reach the same
-result.
+operation. The other operations in the same command still run, because they may be the ones that
+unlock keys, and all replicas reach the same result.
+
+Ranking large transactions by their size in each partition, instead of reserving their keys, would
+let two of them yield to each other forever.
 """
 
 from __future__ import annotations

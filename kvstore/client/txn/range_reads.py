@@ -2,7 +2,7 @@
 
 A check is the count of a page's keys and their highest revision: a write raises the revision, and a
 delete lowers the count. One summary for several pages would be wrong, because a later page can hide
-a change to an earlier one.
+a change to an earlier one. With checks, nodes need no state for open transactions.
 """
 
 from __future__ import annotations

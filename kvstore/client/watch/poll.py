@@ -2,6 +2,9 @@
 
 EventPoller sends the requests. The other classes do no I/O: PollTargets decides which node to poll,
 PollThrottle decides how often, and LongPoll tracks the poll in flight.
+
+A client polls each leader. Polling one node for all partitions saves no CPU time, and is unstable
+under load.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 Four tasks run side by side, and each retries on its own. So a base delays no increment, and old
 files are deleted even while a full disk refuses new ones.
+
+A base is taken between marks, so it may already hold some changes of the next increments. An
+increment has whole records, so applying it to a later state does no harm.
 """
 
 from __future__ import annotations

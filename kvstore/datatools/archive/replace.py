@@ -3,6 +3,9 @@
 The run owns the prefix meanwhile (mirror/ownership.py). A later run takes over, and shuts out the
 delayed writes of the earlier one. A run writes only what differs, and so continues the work of an
 interrupted one.
+
+Each run owns the prefix under a new name, so taking over needs no lock or key that could be left
+behind.
 """
 
 from __future__ import annotations

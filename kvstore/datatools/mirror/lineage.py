@@ -3,6 +3,9 @@
 A promotion leaves a fence that is named after the prefix and the source, and whose token holds the
 time. Unlike a key, a fence shows in no scan, and outlasts the delete of all keys. Each shorter
 prefix gets a fence of another name, which says that some of its keys were promoted.
+
+If each of two clusters has a record of its promotion from the other, the later record tells a
+failback from a copy in the wrong direction.
 """
 
 from __future__ import annotations

@@ -3,6 +3,8 @@
 The threads' results are discarded. The work that needs the records reads them again on the event
 loop, from whatever state the replica has by then. So a read that finishes after a write, an expiry,
 a change of leader or a move cannot return an outdated record.
+
+A fast disk is read without threads, which costs less.
 """
 
 from __future__ import annotations

@@ -2,7 +2,8 @@
 
 A partition starts recording changes when a client asks for them. It stops when no client has
 asked for a whole retention period, because a client that returned later would not find its
-changes anyway. Writes therefore pay for the history only while someone watches it.
+changes anyway. Writes therefore pay for the history only while someone watches it. The cost is
+that each change is stored a second time, and that compactions rewrite it.
 
 The leader proposes each decision as a log entry, a *retention command*. These commands are rare.
 Each also marks the current end of the history, so that a later one can trim the history up to that
