@@ -6,6 +6,8 @@ reads (reads.py) and the fencing tokens (fences.py) constrain the order of these
 that order must agree with real time (schedule.py). Session reads, stale reads and watches are
 then compared with the timelines.
 
+The stream gives each key's order of writes, so the judge needs no search.
+
 A call is modeled as a list of reads and writes of single keys, plus a *scope* that says which
 of them take effect atomically. A scan is modeled as a get of every key in its range. So a range
 read in a transaction, or a snapshot of the whole cluster, needs no special rule: it is a list
