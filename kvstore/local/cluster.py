@@ -342,25 +342,26 @@ class LocalCluster:
         self._require_network().isolate(self._find(_require_name(node_id))[1].node_id)
 
     def lose_responses(self) -> AbstractContextManager[None]:
-        """Returns a context manager in which writes are applied, but their responses are lost.
+        """Loses the responses to applied writes, until the end of the `with` block or `heal`.
 
-        In the block, any client's call that changes a key raises OutcomeUnknown at its timeout.
+        Meanwhile, any client's call that changes a key raises OutcomeUnknown at its timeout.
         Reads work, and so do writes that change nothing, such as one whose condition fails. Raises
         ConfigurationError without `network_faults`, or with TLS.
         """
         return self._require_network().lose_responses()
 
-    def heal(self) -> None:
-        """Ends all network faults, if there are any. Does not start or resume nodes.
+    def heal(self) -> bool:
+        """Ends all network faults, and returns whether there were any. Starts or resumes no node.
 
         After `isolate`, waits until the nodes serve again, unless one is down or paused.
         """
-        if self._network is None and not self._state().proxy_settings:
-            return
+        if self._network is None and (self._folder is None or not self._state().proxy_settings):
+            return False
         was_cut = bool(self._isolated)
-        self._require_network().heal()
+        had_faults = self._require_network().heal()
         if was_cut and all(n.state is ProcessState.RUNNING for n in self._state().nodes.values()):
             self.wait_ready(self._ready_timeout_s)
+        return had_faults
 
     def status(self) -> list[NodeReport]:
         """Returns the current state of every node, in order."""

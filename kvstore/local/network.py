@@ -9,8 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager
 from itertools import permutations
 
 from kvstore.client.sync.background import BackgroundLoop
@@ -20,6 +19,20 @@ from kvstore.local.lost_responses import ResponseLoser
 from kvstore.local.plan import HOST, free_ports
 from kvstore.local.proxy import ConnectionFilter, LinkDirection, ProxyLink
 from kvstore.local.state import LocalClusterState
+
+
+class _LosingBlock:
+    """A loss of responses. It begins at once, so that a call without `with` takes effect too."""
+
+    def __init__(self, active: set[object]) -> None:
+        self._active = active
+        active.add(self)
+
+    def __enter__(self) -> None:
+        self._active.add(self)
+
+    def __exit__(self, *_problem: object) -> None:
+        self._active.discard(self)
 
 
 class FaultyNetwork:
@@ -46,24 +59,21 @@ class FaultyNetwork:
         self.isolated.add(node_id)
         self._background.run(self._cut(node_id))
 
-    @contextmanager
-    def lose_responses(self) -> Iterator[None]:
-        """Loses the responses to applied writes during the block. Blocks may overlap."""
+    def lose_responses(self) -> AbstractContextManager[None]:
+        """Loses the responses to applied writes until the block ends. Blocks may overlap."""
         if self._is_encrypted:
             raise ConfigurationError(
                 "the proxy cannot find responses in encrypted traffic: use a cluster without TLS"
             )
-        self._losing_blocks.add(block := object())
-        try:
-            yield
-        finally:
-            self._losing_blocks.discard(block)
+        return _LosingBlock(self._losing_blocks)
 
-    def heal(self) -> None:
-        """Ends all faults."""
+    def heal(self) -> bool:
+        """Ends all faults, and returns whether there were any."""
+        had_faults = bool(self._losing_blocks or self.isolated)
         self._losing_blocks.clear()
         self._background.run(self._clear())
         self.isolated.clear()
+        return had_faults
 
     def close(self) -> None:
         """Closes all ports and connections, and ends the thread."""

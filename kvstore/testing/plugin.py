@@ -68,11 +68,17 @@ def kvstore_cluster(
 
 
 @pytest.fixture
-def kvstore_freshness(kvstore_cluster: LocalCluster) -> Freshness:
+def kvstore_freshness(kvstore_cluster: LocalCluster, pytestconfig: pytest.Config) -> Freshness:
     """Restarts or resumes the nodes that an earlier test stopped or paused.
 
     Returns the flag by which the client fixtures empty the cluster only once per test.
     """
+    if pytestconfig.stash.get(_FAULTY_CLUSTER, None) and kvstore_cluster.heal():
+        pytest.fail(
+            "a network fault began before the cluster was emptied for this test: cause the fault"
+            " in the test, or in a function-scoped fixture that requests kvstore_client",
+            pytrace=False,
+        )
     make_whole(kvstore_cluster)
     return Freshness()
 

@@ -50,6 +50,16 @@ def test_only_the_responses_to_applied_writes_are_lost(faulty: LocalCluster, kv:
     assert kv.increment("first") == 2
 
 
+def test_a_loss_without_a_block_lasts_until_heal(faulty: LocalCluster, kv: Client) -> None:
+    loss = faulty.lose_responses()
+    assert not callable(loss)  # as a decorator, it would end before a coroutine runs
+    with pytest.raises(OutcomeUnknown):
+        kv.increment("bare", timeout_s=SHORT_S)
+    assert faulty.heal()
+    assert kv.increment("bare") == 2
+    assert not faulty.heal()
+
+
 def test_a_transaction_over_partitions_commits(faulty: LocalCluster, kv: Client) -> None:
     keys = [f"account/{number}" for number in range(12)]
     with faulty.lose_responses():

@@ -94,13 +94,21 @@ def test_the_examples_of_the_page_pass(pytester: pytest.Pytester, run: Run) -> N
 
 
 @pytest.mark.process
-def test_network_faults_end_even_before_a_test_without_a_client_fixture(
+def test_network_faults_end_between_tests_and_never_silently_within_one(
     pytester: pytest.Pytester, run: Run
 ) -> None:
     pytester.makeconftest(ONE_NODE.replace("{", '{"network_faults": True, '))
     pytester.makepyfile(
         """
+        import pytest
         from kvstore import Client
+
+        @pytest.fixture
+        def outage(kvstore_cluster):
+            kvstore_cluster.isolate("n1")
+
+        def test_fault_too_early(outage, kvstore_client):
+            pass
 
         def test_first(kvstore_cluster):
             kvstore_cluster.isolate("n1")
@@ -108,9 +116,15 @@ def test_network_faults_end_even_before_a_test_without_a_client_fixture(
         def test_second(kvstore_cluster):
             with Client(kvstore_cluster.endpoints, timeout_s=20) as client:
                 assert client.increment("visits") == 1
+            kvstore_cluster.down(delete_data=True)
+
+        def test_that_needs_no_cluster():
+            pass
         """
     )
-    run().assert_outcomes(passed=2)
+    finished = run()
+    finished.assert_outcomes(passed=3, errors=1)
+    finished.stdout.fnmatch_lines(["*setup of test_fault_too_early*", "a network fault began*"])
 
 
 @pytest.mark.process
