@@ -8,6 +8,7 @@ import os
 import pty
 import re
 import select
+import shlex
 import subprocess
 import sys
 import time
@@ -169,7 +170,7 @@ def test_an_overlong_line_is_refused(shell: Shell, monkeypatch: pytest.MonkeyPat
 def test_a_closed_output_pipe_is_exit_code_141() -> None:
     lines = b"help\n" * 2000
     reader = f"'{sys.executable}' -c 'import sys; sys.stdin.buffer.read(1)'"
-    line = f"{' '.join(KVSTORE)} shell | {reader}; exit ${{PIPESTATUS[0]}}"
+    line = f"{shlex.join(KVSTORE)} shell | {reader}; exit ${{PIPESTATUS[0]}}"
     finished = subprocess.run(
         ("bash", "-c", line), input=lines, capture_output=True, check=False, timeout=60
     )
