@@ -118,7 +118,7 @@ class Lock:
         """When the lock's TTL was last renewed, as event loop time and boot time."""
         self._lost_reason: str | None = None
         self._has_released_late = False
-        """Whether a release has ever found that the lock was already lost."""
+        """Whether a release has ever found the lock gone before its TTL had passed."""
         self._renewer: Task[None] | None = None
         self._is_inherited = False
         """Whether this process was forked, directly or not, from the one that held the lock."""
@@ -311,7 +311,6 @@ class Lock:
         self._token = None
         self._client._core.keys_in_use.let_go(self._queue.key, self._held)
         if loss:
-            self._has_released_late = True
             log.warning("%s", loss)
         await run_shielded(partial(self._hand_over, value, was_lost=bool(loss)))
 
@@ -369,6 +368,8 @@ class Lock:
     async def _hand_over(self, value: bytes, *, was_lost: bool) -> None:
         next_waiters, self._next_waiters = self._next_waiters, None
         head = LockQueueHead() if next_waiters is None else await next_waiters
-        if not await self._queue.hand_over(value, head) and not was_lost:
+        was_held = await self._queue.hand_over(value, head)
+        # A lock that expires during a slow release has protected all of its holder's work.
+        if not (was_held or was_lost) and self._age_s < self._ttl_s:
             self._has_released_late = True
             log.warning("lock %r was lost before its release: %s", self.name, _KEY_IS_GONE)

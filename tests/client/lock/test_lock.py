@@ -72,6 +72,26 @@ async def test_a_lock_is_lost_while_the_machine_sleeps(cluster: FakeCluster) -> 
             lock.check()
 
 
+async def test_a_lock_that_expires_during_its_release_was_not_lost(
+    cluster: FakeCluster, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    outage_s = 0.0
+    async with AsyncClient(cluster.endpoints, boot_time=lambda: time.monotonic() + outage_s) as kv:
+        lock = kv.lock("nightly", ttl=30)
+        hand_over = lock._queue.hand_over
+
+        async def after_an_outage(*arguments):
+            nonlocal outage_s
+            expire(cluster, outage_s := 31.0)
+            return await hand_over(*arguments)
+
+        async with lock:
+            monkeypatch.setattr(lock._queue, "hand_over", after_an_outage)
+    assert outage_s
+    assert not lock._has_released_late
+    assert "was lost" not in caplog.text
+
+
 @pytest.mark.skipif(not hasattr(time, "CLOCK_BOOTTIME"), reason="the system has no such clock")
 def test_locks_use_the_clock_that_counts_suspended_time() -> None:
     before = time.clock_gettime(time.CLOCK_BOOTTIME)
