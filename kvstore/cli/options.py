@@ -13,9 +13,8 @@ from random import SystemRandom
 from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
 
 from kvstore.cli.client_file import read_client_file
-from kvstore.cli.failover import substitutes_for
 from kvstore.cli.fast.short_settings import CONFIG_FILE_VARIABLE, DEFAULT_ENDPOINTS
-from kvstore.cli.local_cluster import is_refused_locally
+from kvstore.cli.local_cluster import is_refused_locally, substitutes_for
 from kvstore.cli.parser import duration
 from kvstore.cluster.ids import META_GROUP, GroupId, partition_of
 from kvstore.codec.text import to_json
@@ -111,6 +110,8 @@ class Options:
     The full client retries under this id, so that the write is applied only once."""
     is_bulk: bool = field(default=False, kw_only=True)
     """Whether the client runs a bulk job, whose timeouts begin anew while its data move."""
+    is_read_only: bool = field(default=False, kw_only=True)
+    """Whether neither the command nor a later one with the same client can change anything."""
     fallbacks: list[str] = field(default_factory=list, kw_only=True, compare=False)
     """The endpoints that `find_endpoints` has fallen back to. Copies of the options share it."""
 
@@ -158,16 +159,21 @@ class Options:
         """Returns the given endpoints, or else those of the local cluster.
 
         If the local n1 is down, looks for n2 and n3, and reports them on standard error. All later
-        clients use only those two, since another cluster may take the port of n1.
+        clients use only those two, since another cluster may take the port of n1. A silent n1 whose
+        port is open may already be another cluster's, so only read-only commands replace that node.
         """
         if not (self.endpoints or self.fallbacks):
             names = ("tls-ca", "tls-cert", "tls-key", "token-file", "token")
             values = (self.tls_ca, *self.cert_and_key, self.token_file, self.token)
             credentials = {name: each for name, each in zip(names, values, strict=True) if each}
-            if others := substitutes_for(DEFAULT_ENDPOINTS, credentials):
+            n1 = DEFAULT_ENDPOINTS
+            others = substitutes_for(n1, credentials, self.timeout_s or DEFAULT_TIMEOUT_S)
+            if others and (self.is_read_only or is_refused_locally(n1)):
                 self.fallbacks.extend(others.values())
                 nodes = " and ".join(f"{name} at {endpoint}" for name, endpoint in others.items())
-                print_message(f"n1 at {DEFAULT_ENDPOINTS} is down; using {nodes}")
+                print_message(f"n1 at {n1} is down; using {nodes}")
+            elif endpoints := ",".join(others.values()):
+                print_message(f"waiting for n1 at {n1}; for other nodes: --endpoints {endpoints}")
         return self.endpoints or ",".join(self.fallbacks) or DEFAULT_ENDPOINTS
 
     def client(self) -> AsyncClient:

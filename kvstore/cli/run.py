@@ -24,6 +24,10 @@ from kvstore.errors import (
 )
 
 _WITHOUT_CLIENT: Final = (SERVE_COMMAND, "local", "certs", "inspect", "simulate", "chaos", "verify")
+_READ_ONLY: Final = (
+    *("get", "exists", "ttl", "scan", "count", "watch"),
+    *("status", "top", "hot", "nodes", "locate", "explain"),
+)
 
 
 def run(
@@ -49,6 +53,8 @@ def run(
         warn_of_empty_variables(given)
     defaults = defaults or (Options() if name == SERVE_COMMAND else options_from_environment(top))
     options = given.with_defaults(defaults)
+    if name in _READ_ONLY and options.connection is None:
+        options = replace(options, is_read_only=True)
     if client_id is not None:
         options = replace(options, client_id=client_id)
     try:

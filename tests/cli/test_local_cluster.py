@@ -5,9 +5,12 @@ The addresses of a test's own nodes stand in for the ports 7001 to 7003.
 
 from __future__ import annotations
 
+import socket
+import time
+
 import pytest
 
-from kvstore.cli import failover, local_cluster, options
+from kvstore.cli import local_cluster, options
 from kvstore.cli.fast import short_call, short_settings
 from kvstore.local import LocalCluster
 
@@ -23,7 +26,7 @@ def default_ports(monkeypatch):
         monkeypatch.setattr(options, "DEFAULT_ENDPOINTS", n1)
         monkeypatch.setattr(local_cluster, "_OTHER_NODES", {"n2": n2, "n3": n3})
 
-    monkeypatch.setattr(failover, "_WAIT_S_MAX", 60)
+    monkeypatch.setattr(local_cluster, "_CALL_S_MAX", 60)
     return use
 
 
@@ -39,6 +42,7 @@ def test_commands_use_n2_and_n3_while_n1_is_down(
         n1, n2, n3 = cluster.addresses.values()
         default_ports(n1, n2, n3)
         assert command("put", "a", "1").err == ""
+        assert not local_cluster._seems_down(n1, {}, 60)  # even if n1 refuses plaintext
         cluster.kill("n1")
 
         notice = f"kvstore: n1 at {n1} is down; using n2 at {n2} and n3 at {n3}\n"
@@ -58,27 +62,61 @@ def test_commands_use_n2_and_n3_while_n1_is_down(
         assert command("get", "a", "--timeout", "0.2").code == 3
 
 
-def test_commands_use_n2_and_n3_while_n1_is_paused(command, default_ports, monkeypatch):
-    monkeypatch.setattr(short_call, "TIMEOUT_S", 3.0)
+@pytest.fixture
+def silent():
+    """An endpoint that accepts connections, and sends nothing."""
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        yield f"127.0.0.1:{server.getsockname()[1]}"
+
+
+def test_reads_use_n2_and_n3_while_n1_is_paused(command, default_ports, monkeypatch):
+    monkeypatch.setattr(local_cluster, "_CALL_S_MAX", 6.0)
     monkeypatch.setattr(short_call, "_MAP_TIMEOUT_S", 0.25)
     with LocalCluster(partitions=1) as cluster:
         default_ports(*cluster.addresses.values())
         cluster.pause("n1")
-        written = command("put", "a", "1", "--timeout", "60")
+        read = command("get", "absent", "--timeout", "60")
         cluster.resume("n1")
-    assert (written.code, "is down; using n2" in written.err) == (0, True)
+    assert (read.code, "is down; using n2" in read.err) == (1, True)
 
 
-def test_nodes_that_hear_from_their_n1_do_not_replace_a_silent_one(cluster, monkeypatch):
+@pytest.mark.parametrize("words", [("put", "a", "1"), ("shell",)])
+def test_writes_wait_for_a_silent_n1_which_may_be_another_cluster(
+    command, default_ports, monkeypatch, silent, standard_input, words
+):
+    default_ports(silent, CLOSED, CLOSED)
+    monkeypatch.setattr(options, "substitutes_for", lambda *_: {"n2": CLOSED})
+    standard_input(b"get a\nput a 1\n")
+    message = command(*words, "--timeout", "0.2").err
+    assert f"--endpoints {CLOSED}" in message
+    assert "using n2" not in message
+
+
+def test_the_token_of_a_silent_n1_goes_to_no_other_node(monkeypatch, silent):
+    monkeypatch.setattr(short_settings, "_encryption", lambda _: None)
+    monkeypatch.setattr(local_cluster, "identify", lambda *_: pytest.fail("the token was sent"))
+    credentials = {"tls-ca": "ca.pem", "token": f"kvstore_{'0' * 16}_{'a' * 43}"}
+    assert local_cluster.substitutes_for(silent, credentials, 1) == {}
+
+
+def test_the_timeout_limits_the_search(default_ports, silent):
+    default_ports(silent, silent, silent)
+    began_s = time.monotonic()
+    assert options.Options(timeout_s=0.1).find_endpoints() == silent
+    assert time.monotonic() - began_s < 20
+
+
+def test_nodes_that_hear_from_their_n1_do_not_replace_a_silent_one(
+    cluster, default_ports, monkeypatch
+):
     """Inside its container, the n1 of every Compose cluster has the port 7001."""
-    others = {name: cluster.addresses[name] for name in ("n2", "n3")}
-    monkeypatch.setattr(failover, "other_local_nodes", lambda *_: others)
-    monkeypatch.setattr(failover, "_WAIT_S_MAX", 0)
-    monkeypatch.setattr(failover, "_SILENT_S_MIN", 30)
-    assert failover.substitutes_for(CLOSED, {}) == {}
-    monkeypatch.setattr(failover, "_SILENT_S_MIN", 0)
-    assert failover.substitutes_for(CLOSED, {}) == others
-    assert failover.substitutes_for(cluster.addresses["n1"], {}) == {}
+    n1, n2, n3 = cluster.addresses.values()
+    default_ports(n1, n2, n3)
+    monkeypatch.setattr(local_cluster, "_seems_down", lambda *_: True)
+    monkeypatch.setattr(local_cluster, "_SILENT_S_MIN", 30)
+    assert local_cluster.substitutes_for(n1, {}, 1) == {}
+    monkeypatch.setattr(local_cluster, "_SILENT_S_MIN", 0)
+    assert local_cluster.substitutes_for(n1, {}, 60) == {"n2": n2, "n3": n3}
 
 
 def test_a_cluster_whose_n1_has_another_port_gets_no_write(command, cluster, default_ports):
@@ -91,6 +129,7 @@ def test_a_cluster_whose_n1_has_another_port_gets_no_write(command, cluster, def
 
 def test_after_a_fallback_no_client_asks_the_port_of_n1(monkeypatch):
     """Another cluster may start there, and a client takes the first map that it gets."""
+    monkeypatch.setattr(options, "DEFAULT_ENDPOINTS", CLOSED)
     first = options.Options()
     for others in ({"n2": "127.0.0.1:2"}, {}):
         monkeypatch.setattr(options, "substitutes_for", lambda *_, found=others: found)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import sys
 from argparse import Namespace
+from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from kvstore.cli.options import Options
@@ -62,7 +63,7 @@ def _dashboard(options: Options, args: Namespace) -> None:
             await asyncio.Event().wait()
 
     try:
-        options.run(serve)
+        replace(options, is_read_only=not (secret or options.connection)).run(serve)
     except KeyboardInterrupt:
         print_message("the dashboard has stopped")
 

@@ -143,33 +143,22 @@ def is_serving(seeds: SeedNodes) -> bool:
         raise NeedsFullClient(str(problem)) from problem
 
 
-def silence_s(seeds: SeedNodes, peer: str) -> float:
-    """Returns how long the first seed node has not heard from `peer`; infinity if it reports no
-    link from there. Raises NeedsFullClient if the node does not tell."""
-    for link in fields(_ask(seeds, _STATUS), 51):
-        if next(fields(link, 1), b"") == peer.encode():
-            return float(next(fields(link, 5), 0))
-    return float("inf")
-
-
-def identify(seeds: SeedNodes) -> tuple[str, bytes, dict[str, str]]:
-    """Returns the name of the first seed node, the id of its cluster, and the addresses of that
-    cluster's nodes by name. Raises NeedsFullClient if the node does not tell."""
-    status, response = _ask(seeds, _STATUS), _ask(seeds, _GET_MAP)
-    try:
-        addresses = {}
-        for node in fields(next(fields(response, 1)), 3):
-            addresses[next(fields(node, 2)).decode()] = next(fields(node, 3), b"").decode()
-        return next(fields(status, 1)).decode(), next(fields(status, 3)), addresses
-    except _FAILURES as problem:
-        raise NeedsFullClient(str(problem)) from problem
-
-
-def _ask(seeds: SeedNodes, method: str) -> bytes:
-    timeout_s = 2 * TIMEOUT_S
+def identify(
+    seeds: SeedNodes, timeout_s: float
+) -> tuple[str, bytes, dict[str, str], dict[str, float]]:
+    """Returns the name of the first seed node, the id of its cluster, the addresses of that
+    cluster's nodes, and for how many seconds each peer has been silent. Raises NeedsFullClient if
+    the node does not tell."""
     try:
         with closing(BlockingConnection(seeds.nodes[0], timeout_s, seeds.encrypt)) as connection:
-            return _call(connection, method, seeds.token, b"", timeout_s)
+            status = _call(connection, _STATUS, seeds.token, b"", timeout_s)
+            response = _call(connection, _GET_MAP, seeds.token, b"", timeout_s)
+        addresses, silent_s = {}, {}
+        for node in fields(next(fields(response, 1)), 3):
+            addresses[next(fields(node, 2)).decode()] = next(fields(node, 3), b"").decode()
+        for link in fields(status, 51):
+            silent_s[next(fields(link, 1), b"").decode()] = next(fields(link, 5), 0.0)
+        return next(fields(status, 1)).decode(), next(fields(status, 3)), addresses, silent_s
     except _FAILURES as problem:
         raise NeedsFullClient(str(problem)) from problem
 

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from typing import Final
 
 DEFAULT_ENDPOINTS: Final = "127.0.0.1:7001"
-"""If no node responds there, the full CLI looks for other local nodes (cli/failover.py)."""
+"""If no node responds there, the full CLI looks for other local nodes (cli/local_cluster.py)."""
 CONFIG_FILE_VARIABLE: Final = "KVSTORE_CLIENT_CONFIG"
 """The variable that names the user's config file."""
 SHARED_OPTIONS: Final = (
