@@ -59,7 +59,7 @@ PYTHONS := $(BIN)/python python3 python3.14 python3.13 python3.12 python3.11 pyt
 IDENTIFY := -c 'import os, sys; (3, 11) <= sys.version_info < (3, 15) or sys.exit(1); \
 	print(os.path.realpath(sys.base_prefix), sys.version_info[:2])' 2>/dev/null
 
-# Runs every time, and replaces the environment only if its interpreter is not the chosen one.
+# Runs every time, and replaces the environment only if PYTHON names another interpreter.
 $(VENV)/pyvenv.cfg: FORCE
 	@for python in $(if $(PYTHON),"$(PYTHON)",$(PYTHONS)); do \
 		chosen=$$("$$python" $(IDENTIFY)) && break; \
@@ -75,8 +75,12 @@ $(VENV)/pyvenv.cfg: FORCE
 		echo "$$python cannot create a virtual environment. On Debian or Ubuntu: apt install python3-venv"; \
 		exit 2; \
 	} >&2; \
-	echo "creating $(VENV) with $$("$$python" --version)"; \
 	if test -e $@ && test "$$current" != "$$chosen"; then clear=--clear; else clear=; fi; \
+	test -z "$$clear" || test -n "$(PYTHON)" || { \
+		echo "The Python of $(VENV) is unsupported or gone. To replace $(VENV), run make again with PYTHON=$$python"; \
+		exit 2; \
+	} >&2; \
+	echo "creating $(VENV) with $$("$$python" --version)"; \
 	"$$python" -m venv $$clear $(VENV)
 
 # Each installation includes those above it. Stamp files come last, so a failed one is repeated.

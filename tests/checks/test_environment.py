@@ -90,12 +90,14 @@ def test_a_working_environment_is_replaced_only_if_another_python_is_named(tree:
     assert not (tree / ".venv/.ready-dev").exists()
 
 
-def test_an_environment_whose_python_is_unsupported_or_gone_is_replaced(tree: Path) -> None:
+def test_an_environment_without_a_usable_python_is_replaced_only_on_request(tree: Path) -> None:
     make(tree)
     add_python(tree / ".venv/bin/python", (3, 15))
-    assert "installed .[test]" in make(tree)
+    assert "again with PYTHON=python3" in make(tree, code=2)
     (tree / ".venv/bin/python").unlink()
-    assert "installed .[test]" in make(tree)
+    assert "again with PYTHON=python3" in make(tree, code=2)
+    assert (tree / ".venv/.ready").exists()
+    assert "installed .[test]" in make(tree, "PYTHON=python3")
 
 
 def test_a_failed_installation_is_repeated(tree: Path) -> None:
