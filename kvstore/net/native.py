@@ -10,6 +10,7 @@ import socket
 import sys
 import threading
 from collections.abc import Callable
+from contextlib import suppress
 from importlib import import_module
 from typing import Any, Final
 
@@ -97,3 +98,13 @@ def _close_hub() -> None:
         poll: Any = getattr(sys.modules["eventlet.hubs"].get_hub(), "poll", None)
         if hasattr(poll, "close"):
             poll.close()
+
+
+def release_if_held(lock: threading.RLock) -> None:
+    """Releases the reentrant `lock` if this thread holds it. Call this after an interrupt.
+
+    Python 3.14 may run a signal handler after `with lock:` has acquired the lock, but before the
+    block protects it.
+    """
+    with suppress(RuntimeError):
+        lock.release()

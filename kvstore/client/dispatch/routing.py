@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from random import Random
-from threading import Lock
 from typing import Final
 
 from kvstore.cluster.ids import PartitionId, ReplicaId
@@ -12,6 +11,7 @@ from kvstore.cluster.partition.map import ClusterMap, InvalidMap, NodeInfo
 from kvstore.codec.limits import Limits
 from kvstore.errors import ClusterReplaced, InvariantViolation
 from kvstore.generated.kvstore.v1 import map_pb2
+from kvstore.net.native import new_rlock, release_if_held
 from kvstore.net.wire.map import map_from_wire, split_between
 
 SKIP_LAGGING_S: Final = 0.25
@@ -75,7 +75,7 @@ class Routing:
         A transaction that was prepared at or before this index may have committed in another
         partition, without raising this partition's entry in `floors`.
         """
-        self._floors_lock = Lock()
+        self._floors_lock = new_rlock()
         """Guards `floors`, which other threads update too (client/sync/direct.py)."""
         self.limits = Limits()
         self.header = ("", 0)
@@ -169,8 +169,12 @@ class Routing:
         Later session reads see no state that is older than the highest index recorded.
         """
         if index > self.floors[partition]:
-            with self._floors_lock:
-                self.floors[partition] = max(self.floors[partition], index)
+            try:
+                with self._floors_lock:
+                    self.floors[partition] = max(self.floors[partition], index)
+            except BaseException:
+                release_if_held(self._floors_lock)
+                raise
 
     def raise_write_floor(self, partition: int, index: int) -> None:
         """Records a write at log `index` of `partition`. Only the event loop calls this."""

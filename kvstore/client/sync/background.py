@@ -25,7 +25,7 @@ from kvstore.client.transport.fork import (
     reset_if_forked,
 )
 from kvstore.errors import ClientClosed, KVStoreError, Unavailable
-from kvstore.net.native import NativeThread, new_rlock, thread_id, unpatched
+from kvstore.net.native import NativeThread, new_rlock, release_if_held, thread_id, unpatched
 
 T = TypeVar("T")
 
@@ -158,27 +158,32 @@ class BackgroundLoop:
     def start(self) -> CallHandover:
         """Starts the loop and its thread, unless they are running. Raises Unavailable if the
         process has too many open files; the call can then be retried."""
-        with self._lock:
-            if self.handover is not None:
-                return self.handover
-            if self._closed:
-                raise ClientClosed("the client is closed; nothing was done")
-            try:
-                loop, self._selector = _new_loop()
-            except OSError as problem:
-                if is_interrupt(problem):
-                    raise
-                raise Unavailable(f"{problem.strerror}; nothing was done") from problem
-            self._stop = asyncio.Event()
-            handover = CallHandover(loop, self.timeout_s)
-            try:
-                self._thread = NativeThread(partial(_run_loop, loop, self._stop, handover))
-                handover.loop_thread = self._thread.ident
-            except BaseException:  # such as Ctrl-C; the next call starts another thread
-                handover.call_soon(self._stop.set)
+        try:
+            with self._lock:
+                return self.handover or self._start_thread()
+        except BaseException:
+            release_if_held(self._lock)
+            raise
+
+    def _start_thread(self) -> CallHandover:
+        if self._closed:
+            raise ClientClosed("the client is closed; nothing was done")
+        try:
+            loop, self._selector = _new_loop()
+        except OSError as problem:
+            if is_interrupt(problem):
                 raise
-            self._loop, self.handover = loop, handover
-            return handover
+            raise Unavailable(f"{problem.strerror}; nothing was done") from problem
+        self._stop = asyncio.Event()
+        handover = CallHandover(loop, self.timeout_s)
+        try:
+            self._thread = NativeThread(partial(_run_loop, loop, self._stop, handover))
+            handover.loop_thread = self._thread.ident
+        except BaseException:  # such as Ctrl-C; the next call starts another thread
+            handover.call_soon(self._stop.set)
+            raise
+        self._loop, self.handover = loop, handover
+        return handover
 
 
 async def _close(scan: AsyncScan[Any]) -> None:

@@ -31,7 +31,7 @@ from typing import Any, Final
 
 from kvstore.client.sync.waiters import CalledFromOwnThread, new_waiter
 from kvstore.errors import ClientClosed, DeadlineExceeded, KVStoreError, OutcomeUnknown
-from kvstore.net.native import new_rlock, thread_id
+from kvstore.net.native import new_rlock, release_if_held, thread_id
 
 THREAD_WAIT_S: Final = 0.002
 """How long the event loop waits for a thread to call again or to wake the next thread, which an
@@ -120,10 +120,16 @@ class CallHandover:
         return call
 
     def _enqueue(self, call: ThreadCall) -> None:
-        with self._lock:
-            if self._is_closed:
-                raise ClientClosed("the client is closed; nothing was done")
-            self._submitted.append(call)
+        try:
+            with self._lock:
+                is_closed = self._is_closed
+                if not is_closed:
+                    self._submitted.append(call)
+        except BaseException:
+            release_if_held(self._lock)
+            raise
+        if is_closed:
+            raise ClientClosed("the client is closed; nothing was done")
         if not self._done:
             self._notify_loop()
 

@@ -11,6 +11,7 @@ from kvstore.client.sync.background import BackgroundLoop
 from kvstore.client.values import V
 from kvstore.client.watch.watch import TAKEN_MAX
 from kvstore.errors import KVStoreError
+from kvstore.net.native import release_if_held
 from kvstore.operations.arguments import checked_int, checked_wait_s
 from kvstore.operations.warning import warn
 
@@ -44,7 +45,7 @@ class SyncWatch(Generic[V]):
         self._source = source
         self._background = background
         self._process = background.process
-        self._lock = threading.Lock()
+        self._lock = threading.RLock()
         """Held by the thread that takes changes, which reads the inbox without the event loop."""
         self._failed_s = math.inf
         """When the attempt to start the watch at once failed, if it did."""
@@ -123,6 +124,7 @@ class SyncWatch(Generic[V]):
         except KVStoreError:
             raise
         except BaseException:
+            release_if_held(self._lock)
             if checkpoint is not None:
                 with self._lock:
                     run.inbox.roll_back(checkpoint)
