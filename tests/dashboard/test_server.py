@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import re
 import socket
+import time
 from collections.abc import Iterator
 from http.client import HTTPConnection
 from pathlib import Path
@@ -132,11 +133,11 @@ def test_malformed_or_unsupported_requests_are_refused(
 
 
 def test_all_pages_share_one_poll(port: int, canned: CannedClient) -> None:
-    before = canned.polls
+    before, began_s = canned.polls, time.monotonic()
     for _ in range(50):
         assert http_request(port, "GET", "/state")[0] == 200
         assert http_request(port, "GET", "/hot?by=writes")[0] == 200
-    assert canned.polls <= before + 3
+    assert canned.polls <= before + 3 + (time.monotonic() - began_s)  # polls are 2 s apart
 
 
 def test_a_page_that_is_up_to_date_gets_no_content(port: int) -> None:
