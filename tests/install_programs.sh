@@ -37,17 +37,19 @@ fi
 
 missing=()
 # Debian's packages have the same names.
-for program in prometheus chromium nginx haproxy redis-server protoc-gen-go protoc-gen-go-grpc; do
+for program in prometheus chromium nginx haproxy redis-server protoc-gen-go-grpc; do
     command -v "$program" >/dev/null || [ -x "/usr/sbin/$program" ] || missing+=("$program")
 done
 for pair in ip:iproute2 iptables:iptables vde_switch:vde-switch wirefilter:vde-wirefilter \
     go:golang-go protoc:protobuf-compiler; do
     command -v "${pair%:*}" >/dev/null || missing+=("${pair#*:}")
 done
+# etcd's Go libraries replace the plugin with version 1.3, which has no optional fields or --version.
+protoc-gen-go --version >/dev/null 2>&1 </dev/null ||
+    missing+=(protoc-gen-go golang-github-golang-protobuf-1-5-dev)
 [ -e /usr/lib/nginx/modules/ngx_stream_module.so ] || missing+=(libnginx-mod-stream)
-for library in grpc:golang-google-grpc-dev protobuf:golang-github-golang-protobuf-1-5-dev; do
-    [ -d "/usr/share/gocode/src/google.golang.org/${library%:*}" ] || missing+=("${library#*:}")
-done
+[ -d /usr/share/gocode/src/google.golang.org/grpc ] ||
+    missing+=(golang-google-grpc-dev golang-github-golang-protobuf-1-5-dev)
 [ "${#missing[@]}" -gt 0 ] || exit 0
 
 give_up() {
