@@ -6,7 +6,6 @@ import socket
 import time
 from collections.abc import Mapping
 from contextlib import suppress
-from math import inf
 from typing import Final
 
 from kvstore.cli.fast.short_call import NeedsFullClient, identify
@@ -77,6 +76,6 @@ def _ask_other_nodes(n1: str, credentials: Mapping[str, str], timeout_s: float) 
             seeds = seed_nodes_of({**credentials, "endpoints": endpoint})
             node, cluster, addresses, silent_s = identify(seeds, timeout_s)
             if node == name and addresses.get("n1", "").endswith(n1[n1.rindex(":") :]):
-                found[name] = silent_s.get("n1", inf)
+                found[name] = silent_s["n1"]
                 clusters.add(cluster)
     return found if len(clusters) == 1 else {}

@@ -12,6 +12,7 @@ import pytest
 
 from kvstore.cli import local_cluster, options
 from kvstore.cli.fast import short_call, short_settings
+from kvstore.generated.kvstore.v1 import admin_pb2
 from kvstore.local import LocalCluster
 
 pytestmark = [pytest.mark.process, pytest.mark.usefixtures("patient_short_commands")]
@@ -113,10 +114,19 @@ def test_nodes_that_hear_from_their_n1_do_not_replace_a_silent_one(
     n1, n2, n3 = cluster.addresses.values()
     default_ports(n1, n2, n3)
     monkeypatch.setattr(local_cluster, "_seems_down", lambda *_: True)
-    monkeypatch.setattr(local_cluster, "_SILENT_S_MIN", 30)
+    monkeypatch.setattr(local_cluster, "_SILENT_S_MIN", 3600)
     assert local_cluster.substitutes_for(n1, {}, 1) == {}
     monkeypatch.setattr(local_cluster, "_SILENT_S_MIN", 0)
     assert local_cluster.substitutes_for(n1, {}, 60) == {"n2": n2, "n3": n3}
+
+
+def test_a_node_without_links_has_missed_n1_only_since_its_start(monkeypatch, silent):
+    status = admin_pb2.StatusResponse(node_id="n2", cluster_id=b"c", uptime_s=0.25)
+    nodes = admin_pb2.GetMapResponse(map={"nodes": [{"node_id": "n1", "address": "n1:7001"}]})
+    responses = iter((status, nodes))
+    monkeypatch.setattr(short_call, "_call", lambda *_: next(responses).SerializeToString())
+    seeds = short_settings.seed_nodes_of({"endpoints": silent})
+    assert short_call.identify(seeds, 60)[3] == {"n1": 0.25}
 
 
 def test_a_cluster_whose_n1_has_another_port_gets_no_write(command, cluster, default_ports):

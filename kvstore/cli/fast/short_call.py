@@ -153,9 +153,11 @@ def identify(
         with closing(BlockingConnection(seeds.nodes[0], timeout_s, seeds.encrypt)) as connection:
             status = _call(connection, _STATUS, seeds.token, b"", timeout_s)
             response = _call(connection, _GET_MAP, seeds.token, b"", timeout_s)
-        addresses, silent_s = {}, {}
+        addresses = {}
         for node in fields(next(fields(response, 1)), 3):
             addresses[next(fields(node, 2)).decode()] = next(fields(node, 3), b"").decode()
+        # A node that has just started reports no links yet.
+        silent_s = dict.fromkeys(addresses, next(fields(status, 6), 0.0))
         for link in fields(status, 51):
             silent_s[next(fields(link, 1), b"").decode()] = next(fields(link, 5), 0.0)
         return next(fields(status, 1)).decode(), next(fields(status, 3)), addresses, silent_s
@@ -273,15 +275,16 @@ class _BlockingClient:
             raise (_Refused if status in _REFUSED else NeedsFullClient)("the node gave no result")
         return next(fields(response, 2), b"")
 
-    def _published_ports(self) -> dict[int, int]:
+    def _published_ports(self) -> dict[HostPort, int]:
         """Returns the ports of this machine that may be forwarded to nodes, as Docker's are, each
         with the position in the map of the node that it probably leads to."""
-        ports = [port for host, port in self._seeds.nodes if host in _LOCAL_HOSTS]
+        given = [(host, port) for host, port in self._seeds.nodes if host in _LOCAL_HOSTS]
         addresses = {next(fields(node, 3), b"").decode() for node in fields(self._map, 3)}
-        if any(f"{host}:{port}" in addresses for host in _LOCAL_HOSTS for port in ports):
+        if any(f"{host}:{port}" in addresses for host in _LOCAL_HOSTS for _, port in given):
             return {}
-        implied = _COMPOSE_PORTS if _COMPOSE_PORTS[0] in ports else ()
-        return {port: position for each in (ports, implied) for position, port in enumerate(each)}
+        hosts = [host for host, port in given if port == _COMPOSE_PORTS[0]]
+        implied = [(hosts[0], port) for port in _COMPOSE_PORTS] if hosts else []
+        return {at: position for each in (given, implied) for position, at in enumerate(each)}
 
     def _find_node(self, node_id: bytes, position: int) -> BlockingConnection | None:
         """Looks for a node among the open connections, and then behind the published ports.
@@ -297,10 +300,10 @@ class _BlockingClient:
                     return connection
             if not ports:
                 return None
-            port = min(ports, key=lambda each: abs(ports[each] - position))
-            del ports[port]
+            address = min(ports, key=lambda each: abs(ports[each] - position))
+            del ports[address]
             with suppress(*_FAILURES):
-                _call(self._connection_to(("127.0.0.1", port)), _CHECK, "", b"", _MAP_TIMEOUT_S)
+                _call(self._connection_to(address), _CHECK, "", b"", _MAP_TIMEOUT_S)
 
     def _connect_to_seed(self) -> BlockingConnection:
         """Returns a connection to the first seed node that accepts one."""
