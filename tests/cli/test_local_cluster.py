@@ -11,7 +11,9 @@ import time
 import pytest
 
 from kvstore.cli import local_cluster, options
+from kvstore.cli.admin import cluster as cluster_commands
 from kvstore.cli.fast import short_call, short_settings
+from kvstore.cli.process import local as local_commands
 from kvstore.generated.kvstore.v1 import admin_pb2
 from kvstore.local import LocalCluster
 
@@ -23,8 +25,8 @@ CLOSED = "127.0.0.1:1"
 @pytest.fixture
 def default_ports(monkeypatch):
     def use(n1, n2, n3):
-        monkeypatch.setattr(short_settings, "DEFAULT_ENDPOINTS", n1)
-        monkeypatch.setattr(options, "DEFAULT_ENDPOINTS", n1)
+        for module in (short_settings, options, cluster_commands, local_commands):
+            monkeypatch.setattr(module, "DEFAULT_ENDPOINTS", n1)
         monkeypatch.setattr(local_cluster, "_OTHER_NODES", {"n2": n2, "n3": n3})
 
     monkeypatch.setattr(local_cluster, "_CALL_S_MAX", 60)
