@@ -134,7 +134,7 @@ chaos: $(READY_DEV) ## Inject all kinds of faults into real clusters while they 
 		tests/chaos/test_outages.py tests/chaos/test_elastic_rounds.py tests/chaos/test_chaos_runs.py \
 		tests/chaos/test_near_cache_rounds.py tests/chaos/test_backup_rounds.py \
 		tests/chaos/test_hundred_nodes.py tests/simulation/test_snapshot_cuts.py \
-		tests/archive tests/mirror -m chaos -s
+		tests/datatools -m chaos -s
 
 chaos-proxies: $(READY_DEV) ## Inject faults under clients in Python, Node.js and Go, directly and behind nginx and HAProxy (10 minutes)
 	$(BIN)/python -m pytest tests/proxies -m chaos -s

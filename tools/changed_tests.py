@@ -24,6 +24,8 @@ _BY_PREFIX: Final = {
     "benchmarks/": "tests/benchmarks",
     "cluster/": "tests/cluster",
     "deploy/": "tests/deploy",
+    "kvstore/datatools/files/": "tests/cli/files",
+    "kvstore/datatools/from_redis/": "tests/cli/from_redis",
     "docs/": "tests/docs",
     "examples/": "tests/docs",
     "README.md": "tests/docs",
@@ -44,11 +46,14 @@ def _tests_of(path: str) -> str | None:
     top, _, rest = path.partition("/")
     if top == "tests" and Path(path).match("test_*.py"):
         return path if (ROOT / path).exists() else None
+    for prefix, tests in _BY_PREFIX.items():
+        if path.startswith(prefix):
+            return tests
     if top in ("kvstore", "tests"):
         folder = f"tests/{rest.partition('/')[0]}"
         # Code without tests of its own, such as errors.py or tests/support, is used everywhere.
         return folder if any((ROOT / folder).rglob("test_*.py")) else ALL
-    return next((tests for prefix, tests in _BY_PREFIX.items() if path.startswith(prefix)), None)
+    return None
 
 
 def main(arguments: Sequence[str]) -> int:

@@ -6,7 +6,7 @@ from typing import Any
 
 from kvstore import AsyncClient
 from kvstore.redis.server.gateway import GatewaySettings, RedisGateway
-from tests.mirror.sites import crash, two_sites
+from tests.datatools.mirror.sites import crash, two_sites
 from tests.redis.server.conftest import Peer
 
 QUESTIONS = (

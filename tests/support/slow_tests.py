@@ -20,9 +20,9 @@ FUNCTION_S_MAX = 0.5
 NEED_LARGE_PACKAGES = frozenset(
     ROOT / "tests" / name
     for name in (
-        "archive/test_celery.py",
-        "archive/test_s3.py",
-        "archive/test_s3_responses.py",
+        "datatools/archive/test_celery.py",
+        "datatools/archive/test_s3.py",
+        "datatools/archive/test_s3_responses.py",
         "cli/files/test_row_parquet.py",
         "cli/files/test_table_writers.py",
         "client/test_traces.py",

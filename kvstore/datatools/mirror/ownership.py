@@ -7,7 +7,7 @@ changes every partition afterwards, and so has the last word everywhere.
 A run writes keys with a fence of its entry's name. Whoever replaces the entry first shows each
 partition the highest token for that name, so the run cannot write even after the entry is lifted.
 
-tests/mirror/model_commands.py has a model of this protocol: change both together.
+tests/datatools/mirror/model_commands.py has a model of this protocol: change both together.
 """
 
 from __future__ import annotations

@@ -10,7 +10,7 @@ from redis import Redis
 
 from kvstore.local.plan import HOST
 from kvstore.redis.tree.layout import PAGES
-from tests.archive.conftest import TIMEOUT_S, await_mark, backing_up
+from tests.datatools.archive.conftest import TIMEOUT_S, await_mark, backing_up
 from tests.redis.processes import gateway
 from tests.support.waiting import block_until
 

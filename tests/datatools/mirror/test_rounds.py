@@ -26,7 +26,7 @@ from kvstore.client.admin.read_only import lift_read_only, read_only_prefixes
 from kvstore.datatools.mirror.ownership import DECIDING, Role
 from kvstore.datatools.mirror.promotion import load_state
 from kvstore.security import access
-from tests.mirror.sites import numbered
+from tests.datatools.mirror.sites import numbered
 
 ROUNDS = int(os.environ.get("KVSTORE_CHAOS_ROUNDS") or 50)
 FIRST_SEED = int(os.environ.get("KVSTORE_CHAOS_SEED") or 1)

@@ -6,7 +6,7 @@ import pytest
 
 from kvstore.datatools.bulk import writer
 from kvstore.datatools.mirror import mirror, stored_increment
-from tests.mirror.sites import Sites, two_sites
+from tests.datatools.mirror.sites import Sites, two_sites
 
 
 @pytest.fixture

@@ -14,7 +14,7 @@ from kvstore.datatools.archive.recorder import Recorder, Schedule
 from kvstore.datatools.archive.retention import Ages
 from kvstore.datatools.archive.store import DirectoryStore
 from kvstore.errors import ConfigurationError
-from tests.archive.conftest import TIMEOUT_S, end_ms, now_ms, state_at
+from tests.datatools.archive.conftest import TIMEOUT_S, end_ms, now_ms, state_at
 from tests.support.waiting import block_until
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]

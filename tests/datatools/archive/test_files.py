@@ -26,8 +26,8 @@ from kvstore.datatools.archive.retention import Ages, delete_before, oldest_need
 from kvstore.datatools.archive.store import DirectoryStore
 from kvstore.datatools.archive.timeline import Period, Timeline
 from kvstore.errors import ConfigurationError, CorruptionError
-from tests.archive.conftest import listed, state_at
 from tests.backup.files import chunks_of, header, write_section
+from tests.datatools.archive.conftest import listed, state_at
 
 
 class Archive:

@@ -30,7 +30,8 @@ from kvstore.datatools.archive.store import DirectoryStore
 from kvstore.datatools.archive.timeline import Gap, Period
 from kvstore.errors import ConfigurationError
 from kvstore.local.plan import HOST, free_ports
-from tests.archive.conftest import (
+from tests.conftest import error_line
+from tests.datatools.archive.conftest import (
     TIMEOUT_S,
     at,
     await_mark,
@@ -43,7 +44,6 @@ from tests.archive.conftest import (
     state_at,
     time_of,
 )
-from tests.conftest import error_line
 from tests.support.waiting import block_until
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]

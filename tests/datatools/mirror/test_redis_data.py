@@ -12,7 +12,7 @@ from kvstore import AsyncClient, LocalCluster
 from kvstore.redis.collections.sweeper import sweep
 from kvstore.redis.server.gateway import GatewaySettings, RedisGateway
 from tests.conftest import Command
-from tests.mirror.sites import Sites, crash
+from tests.datatools.mirror.sites import Sites, crash
 from tests.redis.server.conftest import Peer
 
 ENTRIES = 300

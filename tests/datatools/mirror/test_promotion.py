@@ -36,7 +36,7 @@ from kvstore.proof.workloads.session import OperationJournal, WorkloadSession
 from kvstore.redis.server.gateway import GatewaySettings, RedisGateway
 from kvstore.replica.deletes import frees_space
 from kvstore.replica.space import SpaceMonitor
-from tests.mirror.sites import Sites, a_site, crash, numbered, start, two_sites
+from tests.datatools.mirror.sites import Sites, a_site, crash, numbered, start, two_sites
 from tests.redis.server.conftest import Peer
 
 OLD, NEW = numbered(20, b"old"), numbered(20, b"new")

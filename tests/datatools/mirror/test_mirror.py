@@ -23,7 +23,7 @@ from kvstore.datatools.mirror.mirror import SAVE_INTERVAL_S, Mirror, MirrorPhase
 from kvstore.datatools.mirror.sides import current_revisions
 from kvstore.datatools.mirror.state import MirrorState
 from kvstore.datatools.mirror.target import MirrorTarget
-from tests.mirror.sites import Sites, crash, lose_history, numbered, start, two_sites
+from tests.datatools.mirror.sites import Sites, crash, lose_history, numbered, start, two_sites
 
 
 async def claim(target: MirrorTarget, source: str) -> None:

@@ -18,7 +18,7 @@ import pytest
 
 from kvstore import AsyncClient, KVStoreError, LocalCluster, OutcomeUnknown
 from kvstore.datatools.mirror.promotion import load_state
-from tests.mirror.sites import numbered
+from tests.datatools.mirror.sites import numbered
 
 ROUNDS = int(os.environ.get("KVSTORE_CHAOS_ROUNDS") or 30)
 FIRST_SEED = int(os.environ.get("KVSTORE_CHAOS_SEED") or 1)

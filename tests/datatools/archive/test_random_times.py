@@ -20,7 +20,7 @@ from kvstore.datatools.archive.names import format_time
 from kvstore.proof.workloads.mixed.workload import MixedWorkload
 from kvstore.proof.workloads.session import WorkloadSession
 from kvstore.redis.collections.sweeper import sweep
-from tests.archive.conftest import (
+from tests.datatools.archive.conftest import (
     TIMEOUT_S,
     await_mark,
     backing_up,

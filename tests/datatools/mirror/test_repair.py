@@ -10,7 +10,7 @@ import pytest
 
 from kvstore import Client, LocalCluster
 from tests.conftest import Command
-from tests.mirror.test_command import mirroring
+from tests.datatools.mirror.test_command import mirroring
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(300)]
 

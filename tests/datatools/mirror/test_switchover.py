@@ -16,7 +16,7 @@ from kvstore.datatools.mirror.lineage import MOVE_CHECK_S
 from kvstore.datatools.mirror.promotion import load_state
 from kvstore.datatools.mirror.switchover import LAST_MARK_RETRY_S, Switchover
 from kvstore.security.access import Role
-from tests.mirror.sites import Process, Sites, a_site, crash, numbered, start
+from tests.datatools.mirror.sites import Process, Sites, a_site, crash, numbered, start
 
 
 def is_writable(sites: Sites, client: AsyncClient, prefix: bytes = b"") -> bool:

@@ -6,9 +6,9 @@ from itertools import combinations_with_replacement
 
 import pytest
 
-from tests.mirror import model
-from tests.mirror.model import Cluster, Command, World, alone, search
-from tests.mirror.model_commands import Current, Released, Undoing
+from tests.datatools.mirror import model
+from tests.datatools.mirror.model import Cluster, Command, World, alone, search
+from tests.datatools.mirror.model_commands import Current, Released, Undoing
 
 COMMANDS = ("switchover A", "switchover B", "force A", "promote B", "restore A", "mirror A")
 EARLIER = {

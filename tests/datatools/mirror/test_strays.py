@@ -14,7 +14,7 @@ from kvstore.datatools.bulk.rows import STATE_KEY_SUFFIX
 from kvstore.datatools.mirror import updates
 from kvstore.datatools.mirror.claims import Diverged
 from kvstore.redis.server.gateway import GatewaySettings, RedisGateway
-from tests.mirror.sites import Process, Sites, crash, numbered, start, two_sites
+from tests.datatools.mirror.sites import Process, Sites, crash, numbered, start, two_sites
 from tests.redis.server.conftest import Peer
 
 KEYS = numbered(10)

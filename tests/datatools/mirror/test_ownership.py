@@ -17,8 +17,8 @@ from kvstore.datatools.mirror import switchover as switchover_module
 from kvstore.datatools.mirror.mirror import Mirror
 from kvstore.datatools.mirror.ownership import Overruled, Ownership, Role
 from kvstore.replica.space import Space, SpaceMonitor
-from tests.mirror.sites import Process, Sites, a_site, numbered, two_sites
-from tests.mirror.test_switchover import is_writable, until_decision, until_last_mark
+from tests.datatools.mirror.sites import Process, Sites, a_site, numbered, two_sites
+from tests.datatools.mirror.test_switchover import is_writable, until_decision, until_last_mark
 
 GOOD, BAD = numbered(12, b"good"), numbered(12, b"bad")
 ORDERS = numbered(10, b"paid", b"order/")

@@ -19,11 +19,11 @@ from botocore.exceptions import BotoCoreError, ClientError
 from kvstore import Client
 from kvstore.datatools.archive import s3
 from kvstore.local.plan import HOST, free_ports
-from tests.archive.conftest import await_mark, backing_up, listed, state_at
 from tests.conftest import error_line
+from tests.datatools.archive.conftest import await_mark, backing_up, listed, state_at
 from tests.support.waiting import block_until
 
-PROGRAMS = Path(__file__).parents[2] / "build" / "programs" / "bin"
+PROGRAMS = Path(__file__).parents[3] / "build" / "programs" / "bin"
 WEED = shutil.which("weed") or shutil.which("weed", path=PROGRAMS)
 KEY, SECRET = "tester", "only-for-tests"
 RIGHTS = {KEY: ["Admin"], "team": [f"{each}:backups/team/*" for each in ("Read", "Write", "List")]}

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 
-from tests.mirror.model import PARTITIONS, Entry, Failed, State, Steps, World
+from tests.datatools.mirror.model import PARTITIONS, Entry, Failed, State, Steps, World
 
 OTHER = {"A": "B", "B": "A"}
 Check = Callable[[Sequence[Entry | None]], Steps]
