@@ -113,6 +113,9 @@ def compare(
         if case.workload.needs_preload:
             for store, (endpoints, _) in servers.items():
                 _put_keys(store, endpoints, size, program)
+            # The preload enlarges a buffer that etcd 3.4 copies for every read, and never shrinks.
+            etcd.restart()
+            servers["etcd"] = etcd.endpoints, etcd.pids
         runs: Runs = {store: [] for store in servers}
         for pair in range(pairs):
             for store in reversed(servers) if pair % 2 else servers:
