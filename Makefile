@@ -143,8 +143,8 @@ chaos-redis: $(READY_DEV) ## Kill nodes and Redis gateways under MULTI, scripts,
 	$(BIN)/python -m pytest tests/chaos/test_redis_rounds.py tests/chaos/test_redis_groups.py \
 		tests/redis/streams tests/redis/libraries -m chaos -s
 
-chaos-operator: $(READY_DEV) ## Simulate an operator who edits flags and mixes up volumes, in 200 seeds (4 minutes)
-	$(PYTEST) --numprocesses $(JOBS) tests/simulation/careless -m chaos
+chaos-operator: $(READY_DEV) ## Simulate an operator who stops nodes, edits flags and boots old machines, in 200 seeds (15 minutes)
+	$(PYTEST) --numprocesses $(JOBS) tests/simulation/careless tests/simulation/survival -m chaos
 
 chaos-docker: $(READY) ## Inject faults into a cluster of containers and check the history (2 minutes; needs Docker; CHAOS=)
 	$(BIN)/kvstore chaos --compose docker-compose.yml $(CHAOS)

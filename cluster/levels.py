@@ -12,6 +12,7 @@
 | 4     | 0.5.0    | clients renew the locks of transactions that take long to commit;      |
 |       |          | leaders can be gathered in a zone                                      |
 | 5     | 0.7.0    | the number of replicas and the limit on values can change              |
+| 6     | 0.8.0    | placement puts zones before an even load                               |
 
 Each node announces the level of its release to its peers. The cluster's own level is recorded in
 the cluster map (`ClusterMap.level`). Nothing is stored or sent that a node of that level cannot
@@ -39,7 +40,10 @@ SLOW_LINKS: Final = 4
 """From this level on, a client may renew the locks of its transaction (codec/steps.py)."""
 CHANGING_SETTINGS: Final = 5
 """From this level on, `kvstore configure` may change the settings in the cluster map."""
-LEVEL: Final = CHANGING_SETTINGS
+ZONE_SAFETY: Final = 6
+"""From this level on, groups are placed so that they survive the loss of a zone. The planner of an
+older release would undo such moves."""
+LEVEL: Final = ZONE_SAFETY
 """The highest level that this release supports."""
 
 

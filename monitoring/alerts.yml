@@ -31,7 +31,14 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} partitions led by {{ $labels.instance }} have a replica on a silent node."
+          summary: "{{ $value }} partitions led by {{ $labels.instance }} have a replica that is down, full or far behind."
+
+      - alert: KvstoreSinglePointOfFailure
+        expr: sum by (job, loss) (kvstore_groups_at_risk{avoidable="true"}) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} Raft groups would stop after the loss of one {{ $labels.loss }}."
 
       - alert: KvstoreLinkFaulty
         # The links from a node that is down are cut too, but KvstoreNodeDown covers that node.

@@ -21,6 +21,7 @@ from kvstore.client.admin.status import NodeShape, Shape
 from kvstore.client.values import ByKey
 from kvstore.cluster.links import LinkStatus
 from kvstore.cluster.partition.map import ClusterMap
+from kvstore.cluster.survival import Quorum, Survival
 from kvstore.errors import ConfigurationError
 from kvstore.local.cluster import NodeReport
 from kvstore.local.processes import ProcessState
@@ -111,7 +112,7 @@ CONSTRUCTED: Final = ("AsyncClient", "Client", "LocalCluster")
 
 REPORTS: Final = (
     *("ClusterStatus", "NodeStatus", "GroupStatus", "GroupScrub", "Receipt"),
-    *("ClusterMap", "Shape", "LinkStatus", "ReadOnlyPrefix"),
+    *("ClusterMap", "Shape", "LinkStatus", "ReadOnlyPrefix", "Quorum"),
 )
 """Classes that only kvstore creates, so the page leaves out the defaults of their fields."""
 
@@ -168,6 +169,8 @@ OTHER_TYPES: Final = (
     ClusterMap,
     Shape,
     LinkStatus,
+    Survival,
+    Quorum,
     NodeShape,
     NodeReport,
     ProcessState,

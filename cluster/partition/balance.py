@@ -10,7 +10,7 @@ from typing import Final
 
 from kvstore.cluster.ids import MemberId, PartitionId, ReplicaId, replica_of
 from kvstore.cluster.partition.map import PartitionInfo
-from kvstore.cluster.partition.moves import NO_MEMBER, Move
+from kvstore.cluster.partition.moves import Move
 from kvstore.cluster.partition.planner_state import PlannerState
 from kvstore.cluster.partition.zones import zone_swaps
 
@@ -26,8 +26,8 @@ def choose_target(planner: PlannerState, info: PartitionInfo, old: MemberId) -> 
     The new replica replaces member `old`, or is an additional replica if `old` is 0. If no
     node qualifies now, returns None and records the reason in `planner`.
 
-    Even load matters more than spreading over zones: putting two members in the same zone
-    is better than choosing a node that already has more than its share.
+    Free space matters most, and then that the partition survives the loss of any zone. Beyond
+    that, an even load matters more than spreading over zones.
     """
     if planner.eligible and planner.nobody_can_receive:
         planner.is_busy = True
@@ -47,16 +47,44 @@ def choose_target(planner: PlannerState, info: PartitionInfo, old: MemberId) -> 
         return None
     zones = [planner.zones[replica] for replica in info.replicas if replica != replica_of(old)]
     ranks = {
-        replica: (planner.excess(replica) > 0, zones.count(planner.zones[replica]))
+        replica: (
+            not planner.has_headroom(replica, info),
+            planner.crowds_zone(info, blocked_node, replica),
+            planner.excess(replica) > 0,
+            zones.count(planner.zones[replica]),
+        )
         for replica in with_space
     }
     best = min(ranks.values())
     tied = [replica for replica in with_space if ranks[replica] == best]
-    least = min(map(planner.excess, tied))
+    if planner.crowds_zone(info, blocked_node, tied[0]) and _awaits_report(planner, info, old):
+        reason = f"the node that should take partition {info.partition} has not reported free space"
+        planner.record_blocked(blocked_node, reason)
+        return None
+    return least_loaded(planner, info, tied)
+
+
+def _awaits_report(planner: PlannerState, info: PartitionInfo, old: MemberId) -> bool:
+    """Returns whether a node in a better zone has only missed the last poll, as in a restart, and
+    is worth waiting for. The replacement of a silent node does not wait."""
+    return planner.map.replica(replica_of(old)) not in planner.silent and any(
+        planner.nodes[replica].free_bytes is None
+        and replica not in info.replicas
+        and not planner.crowds_zone(info, replica_of(old), replica)
+        for replica in planner.eligible
+    )
+
+
+def least_loaded(
+    planner: PlannerState, info: PartitionInfo, candidates: list[ReplicaId]
+) -> ReplicaId | None:
+    """Returns the least loaded of `candidates` for a new replica of a partition, or None while
+    that node is receiving another partition."""
+    least = min(map(planner.excess, candidates))
     # Any node within one partition of the least loaded node is equally good.
     free = [
         replica
-        for replica in tied
+        for replica in candidates
         if planner.excess(replica) < least + 1 and not planner.is_receiving(replica)
     ]
     if not free:
@@ -71,13 +99,7 @@ def balancing_moves(planner: PlannerState) -> list[Move]:
 
     Skips partitions with an unavailable or lagging voter, whose repair is more urgent.
     """
-    movable = {
-        info.partition
-        for info in planner.map.partitions
-        if (group := planner.group_report(info)) is not None
-        and group.ready >= group.voters
-        and planner.is_movable(info, NO_MEMBER)
-    }
+    movable = {info.partition for info in planner.map.partitions if planner.is_ready(info)}
     moves: list[Move] = []
     holders = {replica for partition in movable for replica in planner.map.replicas_of(partition)}
     for receiver in sorted(planner.eligible, key=planner.excess):
@@ -93,21 +115,26 @@ def balancing_moves(planner: PlannerState) -> list[Move]:
 def _move_to(
     receiver: ReplicaId, movable: Container[PartitionId], planner: PlannerState
 ) -> Move | None:
-    """Returns the move from an overloaded node to `receiver` that is best for zone diversity."""
+    """Returns the move from an overloaded node to `receiver` that is best for zone diversity.
+
+    No replica enters a zone that is at its limit.
+    """
     limit = planner.excess(receiver) + _GAP_MIN
     sources = [node.replica for node in planner.map.nodes if planner.excess(node.replica) >= limit]
     best: tuple[int, int, PartitionInfo, ReplicaId] | None = None
     too_large: PartitionId | None = None
     for source in sorted(sources, key=planner.excess, reverse=True):
+        changes_zone = planner.zones[source] != planner.zones[receiver]
         for partition in planner.map.partitions_of(source):
             info = planner.map.partitions[partition]
             if (
                 partition not in movable
                 or receiver in info.replicas
                 or not planner.can_send(info, source)
+                or (changes_zone and planner.crowds_zone(info, source, receiver))
             ):
                 continue
-            if not planner.has_space(receiver, info):
+            if not planner.has_headroom(receiver, info):
                 too_large = partition
                 continue
             rank = (_zone_loss(info, source, receiver, planner), planner.distance(info, receiver))

@@ -13,6 +13,7 @@ from typing import Final
 from kvstore.cluster.ids import META_GROUP, ReplicaId, replica_of
 from kvstore.cluster.partition.meta import SetMetaVoters
 from kvstore.cluster.partition.planner_state import PlannerState
+from kvstore.cluster.survival import can_survive_a_zone
 
 _SIZES: Final = (5, 3)
 
@@ -39,12 +40,12 @@ def next_voter_change(planner: PlannerState) -> SetMetaVoters | None:
     present = {replica_of(member) for member in group.voters}
     unreachable = voters & {node.replica for node in planner.silent} if present != voters else set()
     if present != voters and not unreachable:
+        planner.is_busy = True
         return None
     draining = {node.replica for node in planner.map.nodes if node.is_draining}
     to_remove = unreachable or voters & (draining | {node.replica for node in planner.dead})
     spare = [replica for replica in planner.eligible if replica not in voters]
-    usable = len(voters - draining) + len(spare)
-    size = next((size for size in _SIZES if usable >= size), len(voters - draining))
+    size = _wanted_size(planner, voters - draining, spare)
     ready = {replica_of(member) for member in group.ready}
     needs_newcomer = (
         len(voters) < size and not to_remove and 2 * len(voters & ready) <= len(voters) + 1
@@ -71,6 +72,21 @@ def next_voter_change(planner: PlannerState) -> SetMetaVoters | None:
     if to_remove or len(voters) < size or crowd(best, staying) < crowd(worst, staying):
         return _set_voters_command(staying | {best})
     return None
+
+
+def _wanted_size(planner: PlannerState, staying: set[ReplicaId], spare: list[ReplicaId]) -> int:
+    """Returns the number of voters that the meta group should have.
+
+    Three are better than five if only three can survive the loss of any zone, as with 3+1+1 nodes.
+    But the group never tolerates fewer failed nodes than the partitions do.
+    """
+    large, small = _SIZES
+    zones = [planner.zones[replica] for replica in [*staying, *spare]]
+    if len(zones) < small:
+        return len(staying)
+    only_small_survives = planner.allows_zone_safety(small) and not can_survive_a_zone(large, zones)
+    is_small = len(zones) < large or (only_small_survives and planner.group_size < large)
+    return small if is_small else large
 
 
 def _set_voters_command(voters: set[ReplicaId]) -> SetMetaVoters | None:

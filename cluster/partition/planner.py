@@ -12,8 +12,9 @@ The priorities are:
 4. Move replicas off a dead node.
 5. Add missing replicas.
 6. Drain nodes.
-7. Balance load.
-8. Change the voters of the meta group, which moves no data.
+7. Correct partitions that would stop with one zone.
+8. Balance load.
+9. Change the voters of the meta group, which moves no data.
 """
 
 from __future__ import annotations
@@ -24,6 +25,7 @@ from dataclasses import dataclass
 
 from kvstore.cluster.ids import GroupId, MemberId, ReplicaId, replica_of
 from kvstore.cluster.partition.balance import balancing_moves, choose_target
+from kvstore.cluster.partition.corrections import corrective_moves
 from kvstore.cluster.partition.map import ClusterMap, NodeInfo, PartitionInfo
 from kvstore.cluster.partition.meta import DescribeNode, MetaCommand
 from kvstore.cluster.partition.meta_voters import next_voter_change
@@ -46,6 +48,8 @@ class Plan:
     waiting: Mapping[ReplicaId, str]
     """Why work is blocked, by node, such as "no other node has space for partition 7". Key 0
     (WHOLE_CLUSTER) holds a reason that concerns the whole cluster."""
+    is_busy: bool = False
+    """Whether further work only waits for a move or a change of voters to finish."""
 
 
 def plan(
@@ -80,7 +84,7 @@ def plan(
     if not commands and not planner.is_busy:
         commands += _balance(planner)
     voters = next_voter_change(planner)
-    return Plan((*commands, *([voters] if voters else [])), planner.waiting)
+    return Plan((*commands, *([voters] if voters else [])), planner.waiting, planner.is_busy)
 
 
 def _zone_and_weight_updates(
@@ -188,10 +192,7 @@ def _moves_from(node: NodeInfo, planner: PlannerState) -> Iterator[Move]:
 
 
 def _add_missing_replicas(planner: PlannerState) -> Iterator[Move]:
-    """Grows groups to the replication factor or, with too few nodes, to an odd size below it.
-
-    An even size does not help: with two replicas, a single failure already stops the partition.
-    """
+    """Grows groups to the replication factor, as far as the number of nodes allows."""
     wanted = planner.map.settings.replication_factor
     nodes = sum(not node.is_draining for node in planner.map.nodes)
     if nodes < wanted:
@@ -199,20 +200,22 @@ def _add_missing_replicas(planner: PlannerState) -> Iterator[Move]:
             WHOLE_CLUSTER,
             f"{wanted} replicas of each partition need {wanted} nodes; the cluster has {nodes}",
         )
-        wanted = nodes - (nodes + 1) % 2
     for info in planner.map.partitions:
-        if len(info.members) < wanted and planner.can_move(info, NO_MEMBER):
+        if len(info.members) < planner.group_size and planner.can_move(info, NO_MEMBER):
             new = choose_target(planner, info, NO_MEMBER)
             if new is not None:
                 yield planner.plan_move(info, NO_MEMBER, new)
 
 
 def _balance(planner: PlannerState) -> list[Move]:
+    """Returns corrective moves or, if none is due, moves that balance the load."""
     wanted = planner.map.settings.replication_factor
-    if any(len(info.members) < wanted for info in planner.map.partitions):
-        return []
-    moves = balancing_moves(planner)
+    moves = corrective_moves(planner)
+    is_short = any(len(info.members) < wanted for info in planner.map.partitions)
+    if not (moves or planner.is_busy or is_short):
+        moves = balancing_moves(planner)
     if moves and planner.map.is_paused:
         planner.record_blocked(WHOLE_CLUSTER, "rebalancing is paused")
+        planner.is_busy = False
         return []
     return moves

@@ -8,10 +8,13 @@ from dataclasses import dataclass
 from typing import Final
 
 from kvstore.cluster.ids import GroupId, MemberId, PartitionId, ReplicaId, group_of, replica_of
-from kvstore.cluster.partition.map import ClusterMap, NodeInfo, PartitionInfo
+from kvstore.cluster.levels import ZONE_SAFETY
+from kvstore.cluster.partition.map import NODES_MAX, ClusterMap, NodeInfo, PartitionInfo
 from kvstore.cluster.partition.moves import NO_MEMBER, Move
 from kvstore.cluster.partition.ranges import range_of_partition
 from kvstore.cluster.partition.ring import distance, virtual_nodes
+from kvstore.cluster.partition.shares import fair_shares
+from kvstore.cluster.survival import attainable_replicas, can_survive_a_zone, tolerated_failures
 
 SILENT_AFTER_S: Final = 20.0
 """A node that has been silent for longer than this receives no new replicas."""
@@ -19,6 +22,9 @@ Zone = str | ReplicaId
 """A failure domain. A node without a zone is a zone of its own, named by its replica id."""
 WHOLE_CLUSTER: Final = replica_of(NO_MEMBER)
 """A placeholder replica id for matters that concern no particular node, such as growing a group."""
+_HEADROOM: Final = 0.5
+"""The free space that a node keeps if it takes partitions for the sake of zones, as a share of its
+data. Otherwise two small zones would fill up together, and stop all writes."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,11 +105,22 @@ class PlannerState:
             replica for info in cluster_map.partitions for replica in info.replicas
         )
         """How many partitions each node will hold once all moves have completed."""
-        self._shares = self._fair_shares()
+        staying = [node for node in cluster_map.nodes if not node.is_draining]
+        self.active = [node for node in staying if node not in self.dead]
+        """The nodes that should hold replicas."""
+        self.group_size = attainable_replicas(cluster_map.settings.replication_factor, len(staying))
+        """The number of replicas to which partitions grow."""
+        self.limits_zones = self.allows_zone_safety(self.group_size)
+        """Whether partitions are placed so that they survive the loss of any zone."""
+        self.zone_limit = tolerated_failures(self.group_size) if self.limits_zones else NODES_MAX
+        """How many replicas of a partition a zone may hold."""
+        replicas, partitions = float(self.loads.total()), len(cluster_map.partitions)
+        self._shares = fair_shares(self.active, replicas, partitions, self.zone_limit)
+        self._shares_by_weight = fair_shares(self.active, replicas, partitions, NODES_MAX)
         self.waiting: dict[ReplicaId, str] = {}
         """The reason why work is blocked, for each affected node."""
         self.is_busy = False
-        """Whether some work is only waiting for a move or snapshot transfer to finish."""
+        """Whether some work is only waiting for a move or a change of voters to finish."""
         self._planned: set[PartitionId] = set()
         self._receiving: set[ReplicaId] = set()
         self._sending: set[ReplicaId] = set()
@@ -112,6 +129,24 @@ class PlannerState:
     def group_report(self, info: PartitionInfo) -> GroupReport | None:
         """Returns the report of a partition's group, or None while the group has no leader."""
         return self.groups.get(group_of(info.partition))
+
+    def allows_zone_safety(self, voters: int) -> bool:
+        """Returns whether active nodes share zones, and a group of `voters` can and may be placed
+        on them so that it survives the loss of any zone."""
+        zones = [self.zones[node.replica] for node in self.active]
+        return (
+            self.map.level >= ZONE_SAFETY
+            and len(set(zones)) < len(zones)
+            and can_survive_a_zone(voters, zones)
+        )
+
+    def crowds_zone(self, info: PartitionInfo, old: ReplicaId, new: ReplicaId) -> bool:
+        """Returns whether the zone of node `new` would hold too many replicas of a partition, if
+        that node replaced node `old`."""
+        if not self.limits_zones:
+            return False
+        zones = [self.zones[replica] for replica in info.replicas if replica != old]
+        return zones.count(self.zones[new]) >= self.zone_limit
 
     def record_blocked(self, replica: ReplicaId, reason: str) -> None:
         """Records why the moves that concern node `replica` are blocked, to show to operators.
@@ -169,6 +204,14 @@ class PlannerState:
             and self._group_matches_map(info, group, old)
         )
 
+    def is_ready(self, info: PartitionInfo) -> bool:
+        """Returns whether a partition can start a move that is not urgent: it is movable, and all
+        its voters are up and have caught up."""
+        group = self.group_report(info)
+        return (
+            group is not None and group.ready >= group.voters and self.is_movable(info, NO_MEMBER)
+        )
+
     def can_move(self, info: PartitionInfo, old: MemberId) -> bool:
         """Returns whether a move that replaces member `old` of a partition can start now.
 
@@ -189,11 +232,19 @@ class PlannerState:
         self.is_busy |= not can_move
         return can_move
 
-    def has_space(self, replica: ReplicaId, info: PartitionInfo) -> bool:
-        """Returns whether the partition fits on the node's disk, leaving the reserve free."""
+    def has_space(self, replica: ReplicaId, info: PartitionInfo, copies: float = 1.0) -> bool:
+        """Returns whether `copies` times the partition fit on the node's disk, leaving the reserve
+        free."""
         group, free_bytes = self.group_report(info), self.nodes[replica].free_bytes
-        size_bytes = 0 if group is None else group.size_bytes
+        size_bytes = 0 if group is None else int(copies * group.size_bytes)
         return free_bytes is not None and free_bytes - size_bytes >= self.settings.reserve_bytes
+
+    def has_headroom(self, replica: ReplicaId, info: PartitionInfo) -> bool:
+        """Returns whether the partition fits on the node's disk. A node that only its zone makes
+        hold more than its weight's share must also keep room for its data to grow."""
+        load = self.loads[replica] + 1
+        is_extra = self.limits_zones and load >= self._shares_by_weight[replica] + 1
+        return self.has_space(replica, info, 1 + _HEADROOM * load if is_extra else 1.0)
 
     def distance(self, info: PartitionInfo, replica: ReplicaId) -> int:
         """Returns the ring distance from the partition to the node. Nearer nodes are preferred."""
@@ -239,23 +290,3 @@ class PlannerState:
     def _is_eligible(self, node: NodeInfo) -> bool:
         report = self.nodes.get(node.replica)
         return report is not None and not node.is_draining and node not in self.silent
-
-    def _fair_shares(self) -> dict[ReplicaId, float]:
-        """Returns how many partitions each node should hold, by weight.
-
-        A node cannot hold a partition twice, so the surplus share of a heavily weighted node is
-        distributed among the others.
-        """
-        partitions = len(self.map.partitions)
-        unplaced = float(self.loads.total())
-        free = [node for node in self.map.nodes if not node.is_draining and node not in self.dead]
-        shares: dict[ReplicaId, float] = {}
-        while free:
-            each = unplaced / sum(node.weight for node in free)
-            full = [node for node in free if node.weight * each >= partitions]
-            if not full:
-                return shares | {node.replica: node.weight * each for node in free}
-            shares |= {node.replica: float(partitions) for node in full}
-            unplaced -= partitions * len(full)
-            free = [node for node in free if node.replica not in shares]
-        return shares

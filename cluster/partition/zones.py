@@ -67,6 +67,7 @@ def _swap(
     if (
         {first_node, second_node} <= set(planner.eligible)
         and not (planner.is_receiving(first_node) or planner.is_receiving(second_node))
+        and not planner.crowds_zone(first, first_node, second_node)
         and planner.can_send(first, first_node)
         and planner.can_send(second, second_node)
         and planner.has_space(second_node, first)

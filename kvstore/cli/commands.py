@@ -52,7 +52,8 @@ COMMANDS: Final[dict[str, tuple[str, str]]] = {
     "dashboard": ("admin.dashboard", "Show the cluster on a web page."),
     "locate": ("admin.explain", "Show the partition and the nodes of a key."),
     "nodes": ("admin.nodes", "List the nodes of the cluster, and what each one holds."),
-    "node": ("", "Drain a node, or remove it from the cluster."),
+    "node": ("", "Drain or remove a node, or ask whether it may be stopped."),
+    "node ok-to-stop": ("admin.node", "Ask whether the cluster keeps serving without some nodes."),
     "node drain": ("admin.node", "Move everything away from a node, so that it can be stopped."),
     "node undrain": ("admin.node", "Cancel the drain of a node."),
     "node remove": (

@@ -116,7 +116,7 @@ class Rebalancer:
             node.free_bytes is not None for node in nodes.values() if node.silent_s < SILENT_AFTER_S
         )
         is_moving = any(info.is_moving for info in cluster_map.partitions)
-        is_busy = bool(new_plan.commands) or is_moving or not is_known
+        is_busy = bool(new_plan.commands) or new_plan.is_busy or is_moving or not is_known
         self._settled_epoch = 0 if is_busy or new_plan.waiting else cluster_map.epoch
         self._pause_s = (
             _BUSY_PAUSE_S if is_busy else _WAITING_PAUSE_S if new_plan.waiting else _SETTLED_PAUSE_S

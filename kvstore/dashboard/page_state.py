@@ -9,7 +9,12 @@ from itertools import chain
 from typing import Any, Final, NamedTuple
 from urllib.parse import quote
 
-from kvstore.client.admin.health import describe_faulty_links, summarize_health, unreachable_state
+from kvstore.client.admin.health import (
+    describe_faulty_links,
+    describe_survival,
+    summarize_health,
+    unreachable_state,
+)
 from kvstore.client.admin.hot_keys import HotKey
 from kvstore.client.admin.security import security_of
 from kvstore.client.admin.status import ClusterStatus, GroupStatus, NodeStatus
@@ -50,6 +55,7 @@ def page_state(
     state["cluster"] = {
         "id": status.cluster_id,
         "level": status.level,
+        "survival": "" if poll.problem else f"The cluster {describe_survival(status)}.",
         "older_nodes": status.older_nodes,
         "security": asdict(security_of(status)),
         "is_paused": status.shape is not None and status.shape.is_paused,

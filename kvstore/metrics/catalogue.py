@@ -13,7 +13,7 @@ from typing import Final
 from kvstore.cluster.ids import META_GROUP, replica_of
 from kvstore.cluster.links import LinkStatus
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
-from kvstore.metrics import process
+from kvstore.metrics import process, survival
 from kvstore.metrics.families import MetricFamily
 from kvstore.metrics.sources import MetricSources
 from kvstore.replica.replica import Replica
@@ -62,16 +62,6 @@ def _partition_replicas(sources: MetricSources) -> list[Replica]:
 def _count_silent_nodes(sources: MetricSources) -> int:
     admission = sources.this_node.host.admission
     return sum(map(admission.is_silent, sources.this_node.host.contacts.peers))
-
-
-def _count_under_replicated(sources: MetricSources) -> int:
-    """Counts the partitions led by this node that have a voter on an unreachable node."""
-    host = sources.this_node.host
-    silent = set(filter(host.admission.is_silent, host.contacts.peers))
-    if not silent:
-        return 0
-    led = [replica for replica in _partition_replicas(sources) if replica.is_leader]
-    return sum(not silent.isdisjoint(map(replica_of, replica.voters)) for replica in led)
 
 
 def _lags(sources: MetricSources) -> dict[Labels, MetricValue]:
@@ -254,9 +244,20 @@ FAMILIES: Final[dict[str, tuple[MetricFamily, ...]]] = {
         MetricFamily(
             "kvstore_partitions_short_of_replicas",
             MetricKind.GAUGE,
-            "Partitions that the node leads and that have a replica on an unreachable node.",
-            _count_under_replicated,
+            "Partitions that the node leads and that have a replica which is unreachable, out of"
+            " space or far behind.",
+            survival.count_short_of_replicas,
             alert_when="More than 0 for longer than it takes to restart a node.",
+        ),
+        MetricFamily(
+            "kvstore_groups_at_risk",
+            MetricKind.GAUGE,
+            "Raft groups that the node leads and that would stop after the `loss` of one `node`, or"
+            " of one `zone`. `avoidable` is `false` if the cluster has too few replicas, nodes or"
+            " zones to survive that.",
+            survival.count_at_risk,
+            ("loss", "avoidable"),
+            alert_when="More than 0 for half an hour, although avoidable: see `kvstore status`.",
         ),
         MetricFamily(
             "kvstore_partitions_moving",

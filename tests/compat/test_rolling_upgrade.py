@@ -30,11 +30,19 @@ from kvstore import (
 )
 from kvstore.client.admin.read_only import lift_read_only, set_read_only
 from kvstore.client.admin.scrub import ScrubVerdict
+from kvstore.client.admin.stopping import StopCheck
 from kvstore.client.txn import two_phase
 from kvstore.client.txn.large_commit import LargeCommit
 from kvstore.client.txn.two_phase import TwoPhaseCommit
-from kvstore.cluster.levels import LARGE_TRANSACTIONS, LEVEL
+from kvstore.cluster.levels import (
+    CHANGING_SETTINGS,
+    ELASTIC,
+    LARGE_TRANSACTIONS,
+    LEVEL,
+    ZONE_SAFETY,
+)
 from kvstore.codec.steps import PIECE_MS_MAX
+from kvstore.local.state import read_state, write_state
 from tests.compat import upgrade_load
 from tests.compat.released import RELEASES
 from tests.process.test_traces import Collector
@@ -221,8 +229,9 @@ async def test_a_rolling_upgrade_under_load_loses_nothing(
                 status = await kv.status()
                 assert status.level == RELEASE.level
                 await _only_features_of_the_release_work(kv, cluster.endpoints)
-                with pytest.raises(InvalidArgument, match=f"{node} (runs|does not respond)"):
-                    await kv.configure(replicas=1)
+                if RELEASE.level < CHANGING_SETTINGS:
+                    with pytest.raises(InvalidArgument, match=f"{node} (runs|does not respond)"):
+                        await kv.configure(replicas=1)
                 assert status.older_nodes == (cluster.node_ids[place:] if place else ())
                 await asyncio.to_thread(getattr(cluster, how), node)
                 await all_advance()
@@ -251,6 +260,69 @@ async def test_a_rolling_upgrade_under_load_loses_nothing(
     assert load.tally.refused == 0
     await asyncio.to_thread(cluster.stop, "n1")
     _the_release_opens_only_its_own_level(cluster.data_dir / "n1" / "data")
+
+
+def _grow_into_zones(cluster: LocalCluster) -> None:
+    """Has the release run its nodes in the zones a, b and c, and a fourth node in zone a."""
+
+    def local(*words: str) -> None:
+        command = (RELEASED, "-P", "-m", "kvstore", "local", *words)
+        subprocess.run((*command, "--data-dir", str(cluster.data_dir)), check=True)
+
+    local("add")
+    local("down")
+    state = read_state(cluster.data_dir)
+    for node, zone in zip(state.nodes.values(), "abca", strict=True):
+        node.settings["zone"] = zone
+    write_state(cluster.data_dir, state)
+    local("up")
+
+
+async def _settled_placement(kv: AsyncClient) -> list[set[str]]:
+    async with asyncio.timeout(180):
+        while not ((status := await kv.status()).shape and status.shape.is_settled):
+            await asyncio.sleep(0.2)
+    return [set(each.replicas) for each in (await kv.status()).partitions]
+
+
+@pytest.mark.skipif(not ELASTIC <= RELEASE.level < ZONE_SAFETY, reason="nothing to correct")
+async def test_an_upgraded_cluster_corrects_itself_and_survives_each_zone(
+    released_cluster: LocalCluster,
+) -> None:
+    cluster = released_cluster
+    await asyncio.to_thread(_grow_into_zones, cluster)
+    async with AsyncClient(cluster.endpoints, timeout_s=60) as kv:
+        stored = {b"key/%d" % number: b"x" for number in range(200)}
+        await kv.put_many(stored)
+        while sum("n4" in each for each in await _settled_placement(kv)) < 12:
+            await asyncio.sleep(0.2)
+        assert not (await StopCheck(zones=["a"]).ask(kv.status)).is_ok
+        moves_before = _moves_begun(cluster)
+        load = Workload(kv, REGISTERS, timeout_s=60, pause_s=0.05)
+        load.start()
+        for node in cluster.node_ids:
+            await StopCheck([node]).wait(kv.status, print)
+            await asyncio.to_thread(cluster.stop, node)
+            await asyncio.to_thread(cluster.start, node, wait=False)
+        await _level_reaches(kv, LEVEL)
+        assert all({"n2", "n3"} < each for each in await _settled_placement(kv))
+        for zone in "abc":
+            nodes = (await StopCheck(zones=[zone]).wait(kv.status, print)).nodes
+            for node in nodes:
+                await asyncio.to_thread(cluster.kill, node)
+            assert await kv.get_many(list(stored)) == stored
+            await kv.put_many(stored)
+            for node in nodes:
+                await asyncio.to_thread(cluster.start, node, wait=False)
+        await load.finish()
+        await load.verify()
+    assert len(_moves_begun(cluster) - moves_before) == 8, "one for each exposed partition"
+    assert load.tally.refused == 0
+
+
+def _moves_begun(cluster: LocalCluster) -> set[str]:
+    logs = "".join(map(cluster.logs, cluster.node_ids))
+    return set(re.findall(r"\bMove\(.*?\)", logs))
 
 
 async def test_nodes_of_the_release_ignore_trace_context(

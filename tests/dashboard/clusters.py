@@ -8,6 +8,7 @@ from typing import Any
 
 from kvstore.client.admin.status import ClusterStatus, GroupStatus, NodeShape, NodeStatus, Shape
 from kvstore.cluster.ids import META_GROUP, NodeId, PartitionId, ReplicaId, group_of
+from kvstore.cluster.survival import Quorum
 
 NODE_SHAPE = NodeShape("", 100, False, True, 0, 0, 0.0, "")
 
@@ -52,4 +53,12 @@ def cluster_of(
     )
     meta = GroupStatus(META_GROUP, tuple(names), names[0])
     shape = Shape(dict.fromkeys(names, NODE_SHAPE), False, 0, True, "")
+    meta, *groups = (with_quorum(each, silent) for each in (meta, *groups))
     return ClusterStatus("a-cluster", 1, found, meta, tuple(groups), 1, shape)
+
+
+def with_quorum(group: GroupStatus, down=()) -> GroupStatus:
+    """Returns `group` with all its replicas as voters, which are ready unless they are `down`."""
+    voters = frozenset(group.replicas)
+    ready = voters.difference(down) if group.leader else frozenset()
+    return replace(group, quorum=Quorum((voters,), ready))

@@ -2,7 +2,7 @@
 # The compose cluster, for real: built, started, written and read from outside and inside, also
 # where only the published ports are in reach; each container killed in turn, and read again; a short
 # `make chaos-docker` beside it. Two nodes join, all containers are made anew under other addresses,
-# one more under load, and the two nodes leave.
+# three again under load, and the two nodes leave.
 # In the end all get certificates, by docker-compose.secure.yml, and a Redis gateway starts.
 #
 # Takes some five minutes, and longer where Docker and the base images have to be made first.
@@ -249,11 +249,14 @@ expect "$keys" "$("$kvstore" count)"
 say "all data were there after $SECONDS s"
 "$kvstore" put city Jever
 
-say "making the container of n2 anew while writes go on"
+say "replacing the containers as in a rolling upgrade, while writes go on"
 write_until_enough &
 writer=$!
-compose up --detach --no-build --no-deps --force-recreate n2
-wait_healthy 127.0.0.1:7002
+for node in n1 n2 n3; do
+    timeout 180 "$kvstore" node ok-to-stop "$node" --wait
+    compose up --detach --no-build --no-deps --force-recreate "$node"
+done
+timeout 180 "$kvstore" status --wait >/dev/null
 touch "$scratch/enough"
 wait "$writer"
 expect "$(cat "$scratch/written")" "$("$kvstore" count --prefix meanwhile/)"

@@ -53,7 +53,9 @@ def test_the_commands_of_the_operating_page_work_as_documented(tmp_path: Path) -
             operator.follow(heading)
         operator.follow("Shrink", exit_code=5)
         operator.read("operate/upgrading.md")
+        operator.follow("Restart")
         operator.follow("Upgrade")
+        del operator.unread["With Compose"]  # see tests/docker/compose_check.sh
         operator.follow("Feature levels")
 
         operator.stop("n3", signal.SIGKILL)

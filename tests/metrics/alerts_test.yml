@@ -153,3 +153,20 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, instance: b}
             exp_annotations: {summary: "The continuous backup of b fails again and again."}
+
+  - name: a zone on which partitions depend needlessly, and one that cannot be helped
+    interval: 1m
+    input_series:
+      - series: kvstore_groups_at_risk{job="three",instance="a",loss="zone",avoidable="true"}
+        values: 5x40
+      - series: kvstore_groups_at_risk{job="three",instance="b",loss="zone",avoidable="true"}
+        values: 3x40
+      - series: kvstore_groups_at_risk{job="two",instance="c",loss="zone",avoidable="false"}
+        values: 9x40
+    alert_rule_test:
+      - {alertname: KvstoreSinglePointOfFailure, eval_time: 25m}
+      - alertname: KvstoreSinglePointOfFailure
+        eval_time: 35m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: three, loss: zone}
+            exp_annotations: {summary: "8 Raft groups would stop after the loss of one zone."}

@@ -27,6 +27,7 @@ from kvstore.client.admin.health import (
     describe_faulty_links,
     describe_read_only,
     describe_shared_machines,
+    describe_survival,
     disk_bound_nodes,
 )
 from kvstore.client.admin.security import security_of
@@ -77,7 +78,7 @@ def add_status(parser: Parser) -> None:
     """
     parser.switch("--check", "Exit with code 1 if anything is wrong, and say what.")
     parser.switch(
-        "--wait", "First wait until all nodes respond and have caught up, as in a rolling restart."
+        "--wait", "First wait until all nodes respond, and all replicas exist and have caught up."
     )
     parser.set_defaults(run=_status)
 
@@ -111,6 +112,7 @@ def _print_status_json(status: ClusterStatus) -> None:
             "healthy": status.is_healthy,
             "degraded": status.is_degraded,
             "lacks_majority": status.lacks_majority,
+            "survival": _survival_record(status),
             "security": as_record(security_of(status)),
             "waiting": waiting_reasons(status.shape),
             "hot_spots": [hot_spot_record(each) for each in status.hot_spots],
@@ -133,6 +135,20 @@ def _print_status_json(status: ClusterStatus) -> None:
     )
 
 
+def _survival_record(status: ClusterStatus) -> dict[str, object]:
+    survival = status.survival
+    nodes, zones = (
+        {name: [*map(partition_name, groups)] for name, groups in critical.items()}
+        for critical in (survival.critical_nodes, survival.critical_zones)
+    )
+    return {
+        "summary": describe_survival(status),
+        "unavailable": [*map(partition_name, survival.unavailable)],
+        "critical_nodes": nodes,
+        "critical_zones": zones,
+    }
+
+
 def _print_status(options: Options, status: ClusterStatus) -> None:
     # Scripts may match this line. The notes below it name the nodes.
     health = "healthy" if status.is_healthy else "not all nodes answer or not all partitions serve"
@@ -150,6 +166,7 @@ def _print_status(options: Options, status: ClusterStatus) -> None:
 
 
 def _notes(status: ClusterStatus) -> Iterator[str]:
+    yield f"survival: the cluster {describe_survival(status)}"
     security = security_of(status)
     if security.tls != "off":
         yield f"security: {security.summary}"
@@ -315,7 +332,7 @@ def _node_record(node: NodeStatus) -> dict[str, object]:
 
 def _group_record(group: GroupStatus) -> dict[str, object]:
     record = as_record(group)
-    del record["group"]
+    del record["group"], record["quorum"]
     return record
 
 

@@ -1,4 +1,4 @@
-"""The commands `node drain`, `node undrain` and `node remove`."""
+"""The commands `node ok-to-stop`, `node drain`, `node undrain` and `node remove`."""
 
 from __future__ import annotations
 
@@ -6,15 +6,65 @@ from argparse import Namespace
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, TypeVar
 
-from kvstore.cli.options import Options, Output
+from kvstore.cli.exits import ExitCode
+from kvstore.cli.options import Options, Output, partition_name
 from kvstore.cli.parser import Parser
 from kvstore.cli.progress import status_updates
 from kvstore.console.printing import print_message, reporting_applied_write, write_json, write_line
+from kvstore.errors import ConfigurationError
 
 if TYPE_CHECKING:
     from kvstore.client import AsyncClient, ClusterStatus
 
 T = TypeVar("T")
+
+
+def add_ok_to_stop(parser: Parser) -> None:
+    """Ask whether the cluster keeps serving without some nodes.
+
+    The exit code is 0 if every partition and the meta group keep a majority of replicas that are
+    up and have caught up. Otherwise it is 1, and the command names what would stop. The answer
+    reserves nothing: stop the nodes right away, and let only one person or script do so at a time.
+
+    examples:
+      kvstore node ok-to-stop n2 --wait && systemctl restart kvstore
+      kvstore node ok-to-stop n2 n5
+      kvstore node ok-to-stop --zone eu-west-1a
+    """
+    parser.add_argument("nodes", metavar="NODE", nargs="*", help="The nodes to stop together.")
+    parser.option(
+        "--zone NAME", "Ask about all nodes of this zone; may be repeated.", action="append"
+    )
+    parser.switch("--wait", "Wait until the answer is yes.")
+    parser.set_defaults(run=_ok_to_stop)
+
+
+def _ok_to_stop(options: Options, args: Namespace) -> int:
+    from kvstore.client.admin.stopping import StopCheck  # noqa: PLC0415 - not for --help
+
+    if not (args.nodes or args.zone):
+        raise ConfigurationError("name the nodes to stop, or a --zone")
+    check = StopCheck(args.nodes, args.zone or ())
+    verdict = options.run(
+        lambda client: (
+            check.wait(client.status, lambda why: print_message(f"waiting: {why}"))
+            if args.wait
+            else check.ask(client.status)
+        )
+    )
+    if options.output is Output.JSON:
+        groups = [*map(partition_name, verdict.groups)]
+        write_json(
+            {
+                "ok": verdict.is_ok,
+                "nodes": verdict.nodes,
+                "would_stop": groups,
+                "reasons": verdict.reasons,
+            }
+        )
+    else:
+        write_line(verdict.describe())
+    return ExitCode.DONE if verdict.is_ok else ExitCode.NO
 
 
 def add_drain(parser: Parser) -> None:

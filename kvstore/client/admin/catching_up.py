@@ -9,10 +9,20 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable
+from dataclasses import replace
 from typing import Final
 
-from kvstore.client.admin.status import ClusterStatus, GroupStatus, NodeStatus
-from kvstore.cluster.ids import NodeId
+from kvstore.client.admin.health import describe_groups, describe_survival
+from kvstore.client.admin.status import (
+    ClusterStatus,
+    GroupStatus,
+    NodeStatus,
+    expected_replicas,
+    partitions_below,
+    quorums_of,
+)
+from kvstore.cluster.ids import GroupId, NodeId
+from kvstore.cluster.survival import Quorum, tolerated_failures
 from kvstore.errors import Unavailable
 
 INTERVAL_S: Final = 1.0
@@ -54,9 +64,9 @@ def lag_reason(before: ClusterStatus, now: ClusterStatus) -> str:
 
     `before` and `now` are an earlier and the current status of the cluster. It is safe once
     all nodes accept writes, can vote, and have applied every entry that `before` shows as
-    committed.
+    committed, and once all partitions have their replicas.
     """
-    if reasons := [reason for node in now.nodes if (reason := _node_reason(now, node))]:
+    if reasons := [reason for node in now.nodes if (reason := node_reason(now, node))]:
         return "; ".join(reasons)
     if not now.is_healthy:
         return "a partition has no leader"
@@ -69,8 +79,35 @@ def lag_reason(before: ClusterStatus, now: ClusterStatus) -> str:
     )
     if behind:
         return "; ".join(f"{node} is behind in {_groups(behind[node])}" for node in sorted(behind))
-    changing = sum(bool(group.pending_voters) for group in groups)
-    return f"the voters are changing in {_groups(changing)}" if changing else ""
+    return _voters_reason(now)
+
+
+def _voters_reason(now: ClusterStatus) -> str:
+    """Returns why the groups do not have the voters that they should have; "" if they do."""
+    groups, replicas = (now.meta, *now.partitions), expected_replicas(now)
+    if short := [each.group for each in partitions_below(now, replicas)]:
+        blocked = f": {now.shape.waiting}" if now.shape and now.shape.waiting else ""
+        return f"replicas are missing in {describe_groups(short)}{blocked}"
+    if changing := sum(bool(group.pending_voters) for group in groups):
+        return f"the voters are changing in {_groups(changing)}"
+    survival = now.survival
+    if tolerated_failures(replicas) > 0 and (survival.unavailable or survival.critical_nodes):
+        return f"the cluster {describe_survival(now)}"
+    return ""
+
+
+def caught_up_quorums(before: ClusterStatus, now: ClusterStatus) -> dict[GroupId, Quorum]:
+    """Returns the quorums of the status `now`, in which a voter is ready only if it has applied
+    every entry that the earlier status `before` shows as committed."""
+    unable = {node.node_id for node in now.nodes if node_reason(now, node)}
+    committed = {each.group: each.commit_index for each in (before.meta, *before.partitions)}
+    quorums = quorums_of(now)
+    for group in (now.meta, *now.partitions):
+        quorum, index = quorums[group.group], committed.get(group.group) or group.commit_index or 0
+        voters = frozenset().union(*quorum.voter_sets)
+        behind = {node for node in voters if node in unable or _unapplied(group, node, index)}
+        quorums[group.group] = replace(quorum, ready=quorum.ready - behind)
+    return quorums
 
 
 def entries_behind(status: ClusterStatus, node_id: str, targets: dict[int, int]) -> int:
@@ -97,7 +134,7 @@ def _unapplied(group: GroupStatus, node_id: NodeId, commit_index: int) -> int:
     return max(0, commit_index - (group.applied or {}).get(node_id, 0))
 
 
-def _node_reason(status: ClusterStatus, node: NodeStatus) -> str:
+def node_reason(status: ClusterStatus, node: NodeStatus) -> str:
     """Returns why `node` cannot count toward a majority for writes; "" if it can."""
     name = node.node_id
     shape = status.shape.nodes.get(name) if status.shape else None

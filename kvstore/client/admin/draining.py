@@ -40,7 +40,9 @@ class DrainProgress:
         if status.shape is None:
             return f"{self._node_id}: the cluster has no leader at the moment"
         own = node_shape(status, self._node_id)
-        if own is None or not (own.partitions or own.votes):
+        # The map drops a voter before the meta group does.
+        may_vote = status.meta.quorum is not None and self._node_id in status.meta.quorum.nodes
+        if own is None or not (own.partitions or own.votes or may_vote):
             return ""
         left = own.partitions
         if left < self._partitions_min:

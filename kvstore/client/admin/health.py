@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from enum import StrEnum, unique
 from statistics import mode
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from kvstore.client.admin.security import security_of
+from kvstore.client.admin.status import halted_groups, zones_of
 from kvstore.cluster.errors import FOREIGN_DATA, FROZEN_ADVICE, NO_INODES, RECOVERED_TWICE
-from kvstore.cluster.ids import NodeId
+from kvstore.cluster.ids import META_GROUP, GroupId, NodeId
 from kvstore.codec.text import prefix_option, to_cell
 
 if TYPE_CHECKING:
@@ -123,7 +124,34 @@ def unreachable_state(node: NodeStatus) -> str:
 
 def partitions_without_majority(status: ClusterStatus) -> int:
     """Counts the partitions that have lost their majority."""
-    return sum(up <= members // 2 for up, members in _replica_counts(status))
+    return sum(group != META_GROUP for group in halted_groups(status))
+
+
+def describe_survival(status: ClusterStatus) -> str:
+    """Says which losses of a node or a zone the cluster survives, in a phrase without subject."""
+    survival = status.survival
+    if survival.unavailable:
+        return f"has no confirmed majority for {describe_groups(survival.unavailable)}"
+    if survival.critical_nodes:
+        return f"does not survive the loss of {_describe_losses(survival.critical_nodes)}"
+    if survival.critical_zones:
+        zones = _describe_losses(survival.critical_zones)
+        return f"survives the loss of any one node, but not of zone {zones}"
+    return f"survives the loss of any one node{' or zone' if zones_of(status) else ''}"
+
+
+def _describe_losses(losses: Mapping[Any, Collection[GroupId]]) -> str:
+    """Lists nodes or zones, the most critical first, each with the groups that would stop."""
+    worst = sorted(losses, key=lambda name: -len(losses[name]))
+    named = [f"{name} ({describe_groups(losses[name])})" for name in worst]
+    return _format_names(named, "or")
+
+
+def describe_groups(groups: Collection[GroupId]) -> str:
+    """Counts Raft groups in words, such as "8 partitions and the meta group"."""
+    partitions = sum(group != META_GROUP for group in groups)
+    parts = [pluralize(partitions, "partition", "partitions")] if partitions else []
+    return " and ".join([*parts, "the meta group"] if META_GROUP in groups else parts)
 
 
 def _replica_counts(status: ClusterStatus) -> list[tuple[int, int]]:
@@ -169,8 +197,7 @@ def describe_shared_machines(status: ClusterStatus) -> Iterator[str]:
         names = [name for name in machines if machines[name] == machine]
         yield (
             f"{_format_names(names)} share a machine, whose failure would stop {count} of"
-            f" {len(status.partitions)} partitions: give all nodes of a machine the same --zone,"
-            " and run equally many nodes on each machine"
+            f" {len(status.partitions)} partitions: give all nodes of a machine the same --zone"
         )
 
 
@@ -372,12 +399,13 @@ def _disk_warnings(status: ClusterStatus) -> Iterator[str]:
 
 
 def _underreplication_warnings(status: ClusterStatus) -> Iterator[str]:
-    """Yields a headline and advice if partitions lack replicas after a recovery."""
+    """Yields a headline and advice if partitions have yet to get all their replicas."""
     if status.shape is None or not (short := status.underreplicated):
         return
     wanted = status.shape.replication_factor
     have = pluralize(len(short), "partition has", "partitions have")
-    yield f"{have} fewer than {wanted} replicas since the recovery"
+    since = "since the recovery" if status.is_recovered else "so far"
+    yield f"{have} fewer than {wanted} replicas {since}"
     if (missing := wanted - len(status.nodes)) > 0:
         yield f"Take a backup, and add {pluralize(missing, 'node', 'nodes')} with --join."
 
@@ -436,8 +464,8 @@ def _stopped_nodes(status: ClusterStatus) -> list[NodeId]:
     ]
 
 
-def _format_names(names: Sequence[str]) -> str:
+def _format_names(names: Sequence[str], conjunction: str = "and") -> str:
     """Formats a list of names, abbreviating a long one."""
     if len(names) > _NAMED_MAX + 1:
-        return f"{', '.join(names[:_NAMED_MAX])} and {len(names) - _NAMED_MAX} more"
-    return " and ".join(filter(None, (", ".join(names[:-1]), names[-1])))
+        return f"{', '.join(names[:_NAMED_MAX])} {conjunction} {len(names) - _NAMED_MAX} more"
+    return f" {conjunction} ".join(filter(None, (", ".join(names[:-1]), names[-1])))

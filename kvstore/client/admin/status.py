@@ -11,6 +11,7 @@ from itertools import compress
 from typing import Final
 
 from kvstore.client.admin.hot_keys import HotSpot, find_hot_spots
+from kvstore.client.admin.quorums import QuorumReports
 from kvstore.client.transport.channel import GET_MAP, STATUS
 from kvstore.client.transport.connection import ConnectionPool
 from kvstore.client.transport.retry import classify_error
@@ -33,6 +34,14 @@ from kvstore.cluster.ids import (
 )
 from kvstore.cluster.links import LinkStatus
 from kvstore.cluster.partition.map import ClusterMap, NodeInfo
+from kvstore.cluster.survival import (
+    Quorum,
+    Survival,
+    attainable_replicas,
+    groups_without_majority,
+    nodes_by_zone,
+    survival_of,
+)
 from kvstore.codec.read_only import ReadOnlyPrefix
 from kvstore.generated.kvstore.v1 import admin_pb2
 from kvstore.net.status import CallFailed
@@ -124,6 +133,8 @@ class NodeStatus:
     """Whether other nodes hear from this node, although it did not respond in time."""
     machine: str | None = None
     """An id that all nodes of one machine share until it reboots. Empty before release 0.6.0."""
+    zone: str | None = None
+    """The zone in the node's settings. If empty, the node keeps the zone that it had."""
 
     @property
     def is_reachable(self) -> bool:
@@ -205,6 +216,8 @@ class GroupStatus:
     pending_voters: tuple[NodeId, ...] = ()
     """The members whose vote the group cannot count on yet: a node that has rejoined and is still
     a learner, or all voters while a membership change is in progress."""
+    quorum: Quorum | None = None
+    """The group's voters, and which of them are ready. `ClusterStatus.survival` evaluates this."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -263,9 +276,15 @@ class ClusterStatus:
 
     @property
     def underreplicated(self) -> tuple[GroupStatus, ...]:
-        """The partitions that have not regained all their replicas since a recovery."""
-        wanted = self.shape.replication_factor if self.shape and self.is_recovered else 0
-        return tuple(group for group in self.partitions if len(group.replicas) < wanted)
+        """The partitions that have yet to get all their replicas, as after `configure` or a
+        recovery. A cluster that never had enough nodes lacks none."""
+        recovered = self.shape.replication_factor if self.shape and self.is_recovered else 0
+        return partitions_below(self, recovered or expected_replicas(self))
+
+    @property
+    def survival(self) -> Survival:
+        """The nodes and zones whose loss would stop partitions or the meta group."""
+        return survival_of(quorums_of(self), zones_of(self))
 
     @property
     def frozen_nodes(self) -> tuple[NodeId, ...]:
@@ -306,13 +325,11 @@ class ClusterStatus:
 
         False if the missing responses prove nothing: no node responded, or some are only slow.
         """
-        up = {node.node_id for node in self.nodes if node.is_reachable}
-        if not up or self.slow_nodes:
+        if self.slow_nodes or not any(node.is_reachable for node in self.nodes):
             return False
-        return any(
-            group.leader is None and 2 * len(up.intersection(group.replicas)) <= len(group.replicas)
-            for group in (self.meta, *self.partitions)
-        )
+        halted = set(halted_groups(self))
+        groups = (self.meta, *self.partitions)
+        return any(each.leader is None and each.group in halted for each in groups)
 
     @property
     def is_healthy(self) -> bool:
@@ -323,6 +340,42 @@ class ClusterStatus:
         return all(node.is_reachable for node in self.nodes) and all(
             group.leader is not None for group in groups
         )
+
+
+def quorums_of(status: ClusterStatus) -> dict[GroupId, Quorum]:
+    """Returns the quorum of each group. If a group's is unknown, none of its replicas is ready."""
+    return {
+        each.group: each.quorum or Quorum((frozenset(each.replicas),), frozenset())
+        for each in (status.meta, *status.partitions)
+    }
+
+
+def halted_groups(status: ClusterStatus) -> tuple[GroupId, ...]:
+    """Returns the groups that lack a majority even if every responding node has caught up."""
+    up = frozenset(node.node_id for node in status.nodes if node.is_reachable)
+    return groups_without_majority(
+        {group: Quorum(each.voter_sets, up) for group, each in quorums_of(status).items()}
+    )
+
+
+def zones_of(status: ClusterStatus) -> dict[str, frozenset[NodeId]]:
+    """Returns the nodes of each zone. A node's settings count even before the map records them."""
+    zones = {name: each.zone for name, each in status.shape.nodes.items()} if status.shape else {}
+    return nodes_by_zone(zones | {node.node_id: node.zone for node in status.nodes if node.zone})
+
+
+def expected_replicas(status: ClusterStatus) -> int:
+    """Returns how many replicas the cluster's nodes allow each partition; 0 if unknown."""
+    if status.shape is None:
+        return 0
+    nodes = sum(not each.is_draining for each in status.shape.nodes.values())
+    return attainable_replicas(status.shape.replication_factor, nodes)
+
+
+def partitions_below(status: ClusterStatus, voters: int) -> tuple[GroupStatus, ...]:
+    """Returns the partitions that have fewer than `voters` voting replicas."""
+    sizes = {group: min(map(len, each.voter_sets)) for group, each in quorums_of(status).items()}
+    return tuple(each for each in status.partitions if sizes[each.group] < voters)
 
 
 async def fetch_status(
@@ -347,7 +400,9 @@ async def fetch_status(
     members = {META_GROUP: tuple(node.replica for node in cluster_map.nodes)}
     members |= {group_of(info.partition): info.replicas for info in cluster_map.partitions}
     leaders = leaders_in(received)
-    groups = list(_group_statuses(cluster_map, members, leaders, received))
+    links = _links(nodes, received)
+    reports = QuorumReports(cluster_map, received, links)
+    groups = list(_group_statuses(cluster_map, members, leaders, received, reports))
     hot_spots = await find_hot_spots(connections, cluster_map, groups[1:], STATUS_TIMEOUT_S)
     meta, *partitions = _with_silent_leaders(groups, nodes, received)
     if shape := _shape(cluster_map, leaders, received):  # a client's map does not say who votes
@@ -368,7 +423,7 @@ async def fetch_status(
         _slow_nodes(nodes, received),
         is_recovered=cluster_map.recovery_index > 0,
         read_only=tuple(prefixes_from_wire(each for one in received for each in one.read_only)),
-        links=_links(nodes, received),
+        links=links,
         foreign_endpoints=foreign,
     )
 
@@ -604,6 +659,7 @@ def _group_statuses(
     members: Mapping[GroupId, Sequence[ReplicaId]],
     leaders: Leaders,
     responses: Sequence[admin_pb2.StatusResponse],
+    reports: QuorumReports,
 ) -> Iterator[GroupStatus]:
     names = {node.replica: node.node_id for node in cluster_map.nodes}
     applied = {
@@ -614,12 +670,18 @@ def _group_statuses(
     known_rates = _rates(responses)
     for group, replicas in members.items():
         nodes = tuple(names[replica] for replica in replicas)
+        members_now = [*replicas, *(leaders[group][1].voter_ids if group in leaders else ())]
         member_indexes = {
-            names[each]: applied[group, each] for each in replicas if (group, each) in applied
+            names[ReplicaId(each)]: applied[group, each]
+            for each in members_now
+            if (group, each) in applied
         }
         rates = known_rates.get(group, (0.0, 0.0, 0.0))
+        quorum = reports.quorum(group, leaders[group][0] if group in leaders else None)
         if group not in leaders:
-            yield GroupStatus(group, nodes, None, None, None, None, None, member_indexes, *rates)
+            yield GroupStatus(
+                group, nodes, None, None, None, None, None, member_indexes, *rates, (), quorum
+            )
             continue
         leader, seen = leaders[group]
         behind = {ReplicaId(each.replica_id): each.entries for each in seen.lags}
@@ -627,7 +689,7 @@ def _group_statuses(
         indexes = (seen.term, seen.commit_index, seen.applied_index)
         pending = tuple(names[each] for each in pending_voters(cluster_map, group, seen))
         yield GroupStatus(
-            group, nodes, names[leader], *indexes, lag, member_indexes, *rates, pending
+            group, nodes, names[leader], *indexes, lag, member_indexes, *rates, pending, quorum
         )
 
 

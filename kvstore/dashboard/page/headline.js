@@ -22,8 +22,9 @@ let askedInVain = false;
 export const showHeadline = (state) => {
   shown = state;
   heardAt = performance.now();
-  fill(state.verdict.mood, state.verdict.sentence, state.verdict.more.join(" "));
   const cluster = state.cluster;
+  const more = [...state.verdict.more, cluster?.survival ?? ""].join(" ").trim();
+  fill(state.verdict.mood, state.verdict.sentence, more);
   setText(byId("cluster-facts"), cluster === null ? "" : facts(state));
 };
 

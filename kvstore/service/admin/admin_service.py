@@ -229,6 +229,7 @@ class AdminService:
                 for peer in core.status().peers
             ],
             voter_ids=sorted(map(replica_of, core.configuration.voters)),
+            outgoing_voter_ids=sorted(map(replica_of, core.configuration.outgoing)),
             is_changing_members=core.is_changing_members,
         )
         if replica.is_leader:

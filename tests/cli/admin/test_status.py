@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import sys
 from collections.abc import Callable
@@ -109,7 +110,7 @@ def test_scripts_get_a_line_for_each_node_and_partition(status: Status) -> None:
     first, *lines = piped.decode().splitlines()
     assert first.startswith("cluster a-cluster, map epoch 1, level 1: not all nodes answer")
     kinds = [line.split()[0] for line in lines]
-    assert kinds == [*["node"] * 3, "security:", "note:", *["partition"] * 2]
+    assert kinds == [*["node"] * 3, "survival:", "security:", "note:", *["partition"] * 2]
     assert status(found, "--check").out == piped
     assert status(found, "--output", "simple", terminal=True).out == piped
 
@@ -167,3 +168,35 @@ def test_nodes_advises_a_recovery_only_if_a_majority_is_lost(
     assert finished.code == 3
     assert advice in finished.err
     assert ("recover" in finished.err) == found.lacks_majority
+
+
+def test_every_output_says_what_the_cluster_survives(status: Status) -> None:
+    zones = {f"n{number}": {"zone": zone} for number, zone in enumerate("aabc", 1)}
+    found = replace(cluster_of(4, 4, about=zones), meta=cluster_of(5).meta)
+    line = "survives the loss of any one node, but not of zone a (2 partitions)"
+    for terminal in (True, False):
+        finished = status(found, "--check", terminal=terminal)
+        assert (finished.code, line in finished.out.decode()) == (0, True)
+    assert json.loads(status(found, "--output", "json").out)["survival"] == {
+        "summary": line,
+        "unavailable": [],
+        "critical_nodes": {},
+        "critical_zones": {"a": [0, 3]},
+    }
+
+
+def test_ok_to_stop_exits_with_1_and_names_what_would_stop(command, monkeypatch) -> None:
+    found = cluster_of(partitions=1)
+    lagging = replace(found.partitions[0], applied={"n1": 9, "n2": 9, "n3": 2})
+    found = replace(found, partitions=(lagging,))
+    monkeypatch.setattr(AsyncClient, "status", AsyncMock(return_value=found))
+    monkeypatch.setattr("kvstore.client.admin.stopping.INTERVAL_S", 0)
+    monkeypatch.setattr(Options, "run", lambda _self, work: asyncio.run(work(AsyncClient)))
+    assert command("node", "ok-to-stop", "n3").out == b"ok to stop n3\n"
+    refused = command("node", "ok-to-stop", "n1", "--output", "json")
+    assert (refused.code, json.loads(refused.out)) == (
+        1,
+        {"ok": False, "nodes": ["n1"], "would_stop": [0], "reasons": ["n3 has not caught up"]},
+    )
+    assert command("node", "ok-to-stop", "n9").code == 5
+    assert command("node", "ok-to-stop").code == 2

@@ -153,7 +153,13 @@ def status_with(partitions: int, waiting: str = "", *, votes: bool = False) -> C
     """Returns the status of a cluster in which n4 holds `partitions` partitions."""
     own = NodeShape("", 1, True, votes, partitions, 0, 0.0, waiting)
     shape = Shape({NodeId("n4"): own}, False, 1, False, "")
-    return cast("ClusterStatus", SimpleNamespace(shape=shape))
+    return cast("ClusterStatus", SimpleNamespace(shape=shape, meta=SimpleNamespace(quorum=None)))
+
+
+def test_a_drain_is_not_over_while_the_meta_group_still_counts_on_the_vote():
+    status = status_with(0)
+    status.meta.quorum = SimpleNamespace(nodes={"n4"})
+    assert DrainProgress("n4").describe_remaining(status)
 
 
 def test_drain_progress_reports_the_remaining_partitions_and_time(

@@ -19,6 +19,7 @@ from kvstore.cluster.ids import (
     group_of,
     replica_of,
 )
+from kvstore.cluster.levels import LEVEL
 from kvstore.cluster.partition.drain import check_drain
 from kvstore.cluster.partition.map import ClusterMap, PartitionInfo
 from kvstore.cluster.partition.membership_changes import Members, next_membership
@@ -36,7 +37,7 @@ from kvstore.cluster.partition.meta import (
 from kvstore.cluster.partition.planner import Plan, plan
 from kvstore.cluster.partition.planner_state import GroupReport, NodeObservation, PlannerSettings
 from kvstore.codec.routing import hash64
-from tests.cluster.partition.maps import levelled, map_of
+from tests.cluster.partition.maps import map_of
 
 MIB = 1 << 20
 SETTINGS = PlannerSettings(replace_after_s=1800, reserve_bytes=128 * MIB)
@@ -255,9 +256,9 @@ class ElasticCluster:
 
 
 def elastic(nodes: int, partitions: int = 16, replication_factor: int = 3) -> ElasticCluster:
-    """Returns a new cluster at feature level 1, with at most three voters in its meta group."""
-    begun = levelled(map_of(nodes, partitions, replication_factor))
-    return ElasticCluster(replace(begun, meta_voters=begun.members[:3]))
+    """Returns a new cluster at the newest level, with at most three voters in its meta group."""
+    begun = map_of(nodes, partitions, replication_factor)
+    return ElasticCluster(replace(begun, level=LEVEL, meta_voters=begun.members[:3]))
 
 
 def loads(cluster: ElasticCluster) -> dict[ReplicaId, int]:

@@ -108,14 +108,14 @@ def test_a_voter_that_dies_while_the_group_shrinks_is_replaced() -> None:
 
 def test_voters_are_spread_over_zones() -> None:
     cluster = settled(elastic(3))
-    for number, zone in enumerate("aaabc"):
+    for number, zone in enumerate("aaabbc"):
         cluster.join(f"x{number}", zone)
     cluster.converge()
     for number in (1, 2, 3):
         cluster.drain(ReplicaId(number))
     cluster.converge()
     zones = [node.zone for node in cluster.map.nodes if node.replica in cluster.map.voters]
-    assert sorted(zones) == ["a", "a", "a", "b", "c"]
+    assert sorted(zones) == ["a", "a", "b", "b", "c"]
 
 
 def test_a_voter_in_a_crowded_zone_gives_its_vote_to_one_in_another() -> None:

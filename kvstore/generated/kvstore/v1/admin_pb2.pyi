@@ -379,7 +379,7 @@ class StatusRequest(_message.Message):
     def __init__(self) -> None: ...
 
 class ReplicaStatus(_message.Message):
-    __slots__ = ("group_id", "role", "term", "leader_replica_id", "last_index", "commit_index", "applied_index", "lags", "scrub_index", "scrub_age_s", "scrub_outcome", "voter_ids", "is_changing_members", "voter_member_ids", "ready_member_ids", "reads_per_s", "writes_per_s", "bytes_per_s", "is_stalled")
+    __slots__ = ("group_id", "role", "term", "leader_replica_id", "last_index", "commit_index", "applied_index", "lags", "scrub_index", "scrub_age_s", "scrub_outcome", "voter_ids", "is_changing_members", "voter_member_ids", "ready_member_ids", "reads_per_s", "writes_per_s", "bytes_per_s", "is_stalled", "outgoing_voter_ids")
     GROUP_ID_FIELD_NUMBER: _ClassVar[int]
     ROLE_FIELD_NUMBER: _ClassVar[int]
     TERM_FIELD_NUMBER: _ClassVar[int]
@@ -399,6 +399,7 @@ class ReplicaStatus(_message.Message):
     WRITES_PER_S_FIELD_NUMBER: _ClassVar[int]
     BYTES_PER_S_FIELD_NUMBER: _ClassVar[int]
     IS_STALLED_FIELD_NUMBER: _ClassVar[int]
+    OUTGOING_VOTER_IDS_FIELD_NUMBER: _ClassVar[int]
     group_id: int
     role: str
     term: int
@@ -418,7 +419,8 @@ class ReplicaStatus(_message.Message):
     writes_per_s: float
     bytes_per_s: float
     is_stalled: bool
-    def __init__(self, group_id: _Optional[int] = ..., role: _Optional[str] = ..., term: _Optional[int] = ..., leader_replica_id: _Optional[int] = ..., last_index: _Optional[int] = ..., commit_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., lags: _Optional[_Iterable[_Union[ReplicaLag, _Mapping]]] = ..., scrub_index: _Optional[int] = ..., scrub_age_s: _Optional[float] = ..., scrub_outcome: _Optional[_Union[ScrubOutcome, str]] = ..., voter_ids: _Optional[_Iterable[int]] = ..., is_changing_members: bool = ..., voter_member_ids: _Optional[_Iterable[int]] = ..., ready_member_ids: _Optional[_Iterable[int]] = ..., reads_per_s: _Optional[float] = ..., writes_per_s: _Optional[float] = ..., bytes_per_s: _Optional[float] = ..., is_stalled: bool = ...) -> None: ...
+    outgoing_voter_ids: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, group_id: _Optional[int] = ..., role: _Optional[str] = ..., term: _Optional[int] = ..., leader_replica_id: _Optional[int] = ..., last_index: _Optional[int] = ..., commit_index: _Optional[int] = ..., applied_index: _Optional[int] = ..., lags: _Optional[_Iterable[_Union[ReplicaLag, _Mapping]]] = ..., scrub_index: _Optional[int] = ..., scrub_age_s: _Optional[float] = ..., scrub_outcome: _Optional[_Union[ScrubOutcome, str]] = ..., voter_ids: _Optional[_Iterable[int]] = ..., is_changing_members: bool = ..., voter_member_ids: _Optional[_Iterable[int]] = ..., ready_member_ids: _Optional[_Iterable[int]] = ..., reads_per_s: _Optional[float] = ..., writes_per_s: _Optional[float] = ..., bytes_per_s: _Optional[float] = ..., is_stalled: bool = ..., outgoing_voter_ids: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class ReplicaLag(_message.Message):
     __slots__ = ("replica_id", "entries")

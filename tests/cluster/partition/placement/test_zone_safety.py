@@ -1,0 +1,159 @@
+"""Zones come before an even load: wherever the nodes allow it, no group stops with one zone."""
+
+from collections import Counter
+from dataclasses import replace
+from itertools import combinations
+
+import pytest
+from hypothesis import example, given, settings
+from hypothesis import strategies as st
+
+from kvstore.cluster.ids import META_GROUP, replica_of
+from kvstore.cluster.levels import LEVEL, ZONE_SAFETY
+from kvstore.cluster.partition.meta import PauseBalance
+from kvstore.cluster.partition.planner_state import WHOLE_CLUSTER
+from tests.cluster.partition.elastic import MIB, SETTINGS, elastic, loads, settled
+from tests.cluster.partition.placement.test_planner import function_calls
+
+NODE = st.tuples(st.sampled_from([*"aaabbccd", ""]), st.sampled_from([1, 1, 1, 2, 5, 64]))
+
+
+def founded(zones, weights=None, partitions=16, replicas=3, level=LEVEL):
+    cluster = elastic(len(zones), partitions, replicas)
+    cluster.map = replace(cluster.map, level=level)
+    cluster.node_settings = dict(enumerate(zip(zones, weights or [1] * 99, strict=False), 1))
+    return cluster
+
+
+def upgraded(zones, **more):
+    """A cluster that had settled under release 0.7.0."""
+    cluster = settled(founded(zones, level=ZONE_SAFETY - 1, **more))
+    cluster.map = replace(cluster.map, level=LEVEL)
+    return cluster
+
+
+def is_safe(nodes):
+    return 2 * max(Counter(node.zone or node.replica for node in nodes).values()) < len(nodes)
+
+
+def exposed(cluster):
+    """The groups, including the meta group, whose voters would stop with one zone."""
+    return {
+        group
+        for group, members in cluster.groups.items()
+        if not is_safe([cluster.map.replica(replica_of(each)) for each in members.voters])
+    }
+
+
+def assert_settles_safely(cluster):
+    last = cluster.converge()
+    active = [node for node in cluster.map.nodes if not node.is_draining]
+    if any(map(is_safe, combinations(active, cluster.map.settings.replication_factor))):
+        assert exposed(cluster) == set()
+        assert (last.commands, last.waiting, last.is_busy) == ((), {}, False)
+
+
+@settings(max_examples=40)
+@given(
+    st.lists(NODE, min_size=3, max_size=12), st.sampled_from([3, 5]), st.sampled_from([1, 16]), NODE
+)
+@example([(zone, 1) for zone in "aaabbbccc"], 3, 16, ("a", 1))
+@example([(zone, 1) for zone in "abc"], 3, 16, ("a", 1))
+def test_the_planner_reaches_a_safe_placement_wherever_one_exists(nodes, replicas, partitions, new):
+    cluster = founded(*zip(*nodes, strict=True), partitions, replicas)
+    assert_settles_safely(cluster)
+    cluster.join("new", *new)
+    assert_settles_safely(cluster)
+    if len(nodes) >= 5:
+        other = replace(cluster.map.settings, replication_factor=8 - replicas)
+        cluster.map = replace(cluster.map, settings=other)
+        assert_settles_safely(cluster)
+    if len(nodes) >= replicas:
+        cluster.drain(1)
+        assert_settles_safely(cluster)
+
+
+@pytest.mark.parametrize("change", ["join", "drain", "death"])
+def test_no_partition_is_exposed_for_a_moment_while_the_nodes_change(change):
+    cluster = settled(founded("aaabbc"))
+    if change == "join":
+        cluster.join("new", "a", 3)
+    elif change == "drain":
+        cluster.drain(4)
+    else:
+        cluster.fail(4, silent_s=1801)
+    for _ in range(60):
+        cluster.step()
+        assert exposed(cluster) <= {META_GROUP}
+    assert cluster.moves
+    assert not exposed(cluster)
+
+
+@pytest.mark.parametrize("zones", ["aabc", "aaabc", "aabbc", "aaabbbccc", "aaabbcd"])
+def test_an_older_cluster_corrects_itself_and_moves_nothing_back(zones):
+    cluster = upgraded(zones)
+    assert_settles_safely(cluster)
+    left = set()
+    for move in cluster.moves:
+        assert (move.partition, move.new) not in left
+        left.add((move.partition, replica_of(move.old)))
+    for zone in zones:
+        held = [load for node, load in loads(cluster).items() if zones[node - 1] == zone]
+        assert max(held) - min(held) <= 1
+
+
+@pytest.mark.parametrize("zones", [[""] * 7, "aaaa", "aaab", "aaabb"])
+def test_a_cluster_with_fewer_than_three_zones_keeps_its_placement(zones):
+    cluster = upgraded(zones)
+    assert cluster.converge().waiting == {}
+    assert cluster.commands == []
+
+
+def test_corrective_moves_wait_for_the_upgrade_and_while_rebalancing_is_paused():
+    cluster = upgraded("aabc")
+    cluster.change(PauseBalance(True))
+    assert cluster.converge().waiting == {WHOLE_CLUSTER: "rebalancing is paused"}
+    assert len(exposed(cluster)) == 8
+    cluster.change(PauseBalance(False))
+    assert_settles_safely(cluster)
+    assert len(cluster.moves) == 8
+
+
+def test_a_small_zone_is_not_filled_up_and_the_plan_says_that_it_needs_a_node():
+    cluster = upgraded("aaaaaaabc")
+    for _ in range(200):
+        cluster.free_bytes[8] = SETTINGS.reserve_bytes + (15 - loads(cluster)[8]) * MIB
+        last = cluster.step()
+    assert (loads(cluster)[8], loads(cluster)[9], last.commands) == (10, 16, ())
+    assert "zone b needs a running node with more free space" in last.waiting[WHOLE_CLUSTER]
+    cluster.join("new", "b")
+    assert_settles_safely(cluster)
+
+
+def test_replicas_are_restored_while_a_zone_is_down_and_return_with_it():
+    cluster = settled(founded("aabc"))
+    cluster.fail(4, silent_s=1801)
+    cluster.converge()
+    assert loads(cluster) == {1: 16, 2: 16, 3: 16, 4: 0}
+    cluster.heal()
+    assert_settles_safely(cluster)
+
+
+def test_a_drain_waits_for_a_restarting_node_of_the_right_zone():
+    cluster = settled(founded("aabbc"))
+    cluster.free_bytes[2] = None
+    cluster.drain(1)
+    assert "has not reported free space" in cluster.converge().waiting[1]
+    assert cluster.moves == []
+
+
+@pytest.mark.parametrize(("replicas", "voters"), [(3, 3), (5, 5)])
+def test_the_meta_group_shrinks_for_zones_but_not_below_the_partitions(replicas, voters):
+    assert len(settled(founded("aaabc", replicas=replicas)).map.voters) == voters
+
+
+def test_correcting_64_nodes_with_1024_partitions_is_cheap_to_plan():
+    cluster = founded("aabc" * 16, partitions=1024)
+    cluster.step()
+    assert cluster.plan().commands
+    assert function_calls(cluster.plan) < 500_000
