@@ -106,13 +106,20 @@ def test_a_mirror_is_restarted_unless_it_was_refused_or_superseded() -> None:
     assert final == {ExitCode.USAGE, ExitCode.REFUSED, ExitCode.CONDITION}
 
 
-@pytest.mark.parametrize(("name", "port"), [("redis", 7010), ("mirror", 7011), ("backup", 7012)])
+@pytest.mark.parametrize(("name", "port"), [("redis", 7013), ("mirror", 7011), ("backup", 7012)])
 def test_the_command_of_a_service_accepts_the_example_options(name: str, port: int) -> None:
     unit = assignments(f"kvstore-{name}.service")
     line = Template(unit["ExecStart"]).substitute(assignments(Path(unit["EnvironmentFile"]).name))
     _env, program, command, *words = shlex.split(line)
     assert (program, command) == ("kvstore", name)
     assert parser_of(command).read(words).metrics_listen == f"127.0.0.1:{port}"
+
+
+def test_all_services_can_share_a_machine() -> None:
+    examples = [FOLDER / "kvstore.toml", *FOLDER.glob("*.env")]
+    text = "".join(path.read_text() for path in examples)
+    ports = re.findall(r'listen[ ="]+[\d.]+:(\d+)', text)
+    assert len(ports) == len(set(ports)) == 6
 
 
 def test_the_example_settings_are_valid() -> None:
