@@ -9,6 +9,7 @@ from kvstore.cluster.levels import LARGE_TRANSACTIONS, LEVEL, VERSIONED_RULES
 from kvstore.cluster.partition.map import ClusterMap, upgrade_advice
 from kvstore.errors import InvalidArgument, Unavailable
 
+KEYS_PER_READ_MAX: Final = 64
 KEY_BYTES_MAX: Final = 4096
 RANGE_BOUND_BYTES_MAX: Final = 2 * KEY_BYTES_MAX
 """The size limit of the start, end or prefix of a scan."""
@@ -70,6 +71,12 @@ class Limits:
         """The size limit of the part of a batch that goes to one partition, and so of one log
         entry. The largest value always fits."""
         return max(_BATCH_BYTES_MIN, self.value_bytes_max + self.key_bytes_max + 1024)
+
+    @property
+    def keys_per_read(self) -> int:
+        """How many records a node reads at once. It learns their size only by reading them, so
+        even the largest values must not exceed 64 MiB together."""
+        return max(1, min(KEYS_PER_READ_MAX, (64 << 20) // self.value_bytes_max))
 
     @property
     def request_bytes_max(self) -> int:

@@ -127,6 +127,7 @@ class CommitLog:
             # Create the mark only after a segment: a mark alone means that segments were lost.
             log._mark = SyncMark(files, folder)
             log._mark.record(log._next_batch - 1)
+            log._readers.hold(log._store.headers)
         except BaseException:
             log._close_files()
             raise
@@ -380,6 +381,7 @@ class CommitLog:
         for segment in self._store.released():
             self._readers.close_segment(segment)
         self._store.drop_released()
+        self._readers.hold(self._store.headers)
 
     def _resume(self, files: FileSystem, recovered: RecoveredLog) -> None:
         """Makes the recovered data durable, and prepares to append after it.

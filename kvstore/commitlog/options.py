@@ -35,8 +35,8 @@ class CommitLogOptions:
     """The record kinds for which only the latest record per group matters. Each new segment repeats
     that record, until an empty record of the same group and kind clears it."""
 
-    open_files_max: int = 16
-    """The maximum number of segments kept open for `read`."""
+    open_files_max: int = 128
+    """The maximum number of segments kept open for `read`. Only these survive a deletion."""
 
     salt: int = 0
     """A 64-bit number that clients cannot guess. It seeds the frame header checksums of new

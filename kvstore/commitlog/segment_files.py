@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import posixpath
 from collections import OrderedDict
-from contextlib import closing
+from collections.abc import Iterable
+from contextlib import closing, suppress
 from threading import Lock
 
 from kvstore.commitlog.file_names import segment_name
@@ -26,7 +27,7 @@ def size_of(files: FileSystem, path: str) -> int:
 
 
 class SegmentFiles:
-    """Opens segments on first read, and closes the least recently used files beyond `open_max`.
+    """Keeps segments open for reading, and closes the least recently used files beyond `open_max`.
 
     Shares no file handles with the writer. Thread-safe: reads are serialized, so that a file is
     never closed during a read.
@@ -57,6 +58,20 @@ class SegmentFiles:
             else:
                 self._open.move_to_end(segment)
             return file.pread(length, offset)
+
+    def hold(self, segments: Iterable[int]) -> None:
+        """Opens `segments` now, so that they stay readable if another program deletes their files.
+
+        A segment that exceeds the limit, or cannot be opened, is left to its first read.
+        """
+        for segment in segments:
+            if segment in self._open or len(self._open) >= self._open_max:
+                continue
+            with suppress(OSError):
+                file = self._files.open(self.path(segment))  # reads must not wait for this
+                with self._lock:
+                    if self._closed or self._open.setdefault(segment, file) is not file:
+                        file.close()
 
     def read(self, header: SegmentHeader, position: LogPosition) -> bytes:
         """Returns the payload of the record at `position`, in the segment with `header`. Raises

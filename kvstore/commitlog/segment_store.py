@@ -30,6 +30,9 @@ from kvstore.errors import InvariantViolation, ResourceExhausted
 from kvstore.system.environment import FileSystem
 from kvstore.system.file_errors import Shortage, retryable_error
 
+DELETED: Final = "was deleted or moved"
+"""Part of the error for a segment that cannot be created because its directory is gone."""
+
 _SHORT_SEGMENT_BYTES: Final = 64 << 10
 """The space after the first batch in a short segment, which is used when disk space is low."""
 
@@ -235,7 +238,8 @@ class SegmentStore:
         ):
             self._spare = None
             self.bytes_on_disk -= spare.size
-            self._files.remove(spare.path)
+            with contextlib.suppress(FileNotFoundError):
+                self._files.remove(spare.path)
 
     def _wants_spare(self) -> bool:
         bytes_max = self._options.disk_bytes_max
@@ -287,7 +291,7 @@ class SegmentStore:
             with contextlib.suppress(OSError):
                 self._files.remove(path)
             if isinstance(problem, FileNotFoundError):  # the open segments may be the last copy
-                raise Shortage(f"{path} was deleted or moved") from problem
+                raise Shortage(f"{path} {DELETED}") from problem
             refused = retryable_error(problem, f"a log segment of {size} bytes in {self._folder}")
             if refused is None:
                 raise

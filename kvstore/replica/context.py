@@ -18,6 +18,7 @@ from kvstore.cluster.links import LinkMeter
 from kvstore.cluster.membership import PeerContacts
 from kvstore.cluster.raft.config import RaftConfig
 from kvstore.cluster.raft.messages import AppendRequest
+from kvstore.codec.limits import KEYS_PER_READ_MAX
 from kvstore.codec.peer.host_messages import KeepAliveReply
 from kvstore.errors import ResourceExhausted
 from kvstore.replica.admission import Admission
@@ -379,3 +380,5 @@ class HostContext:
     admission: Admission
     traces: RequestTracer | None = None
     """None if tracing is off."""
+    keys_per_read: int = KEYS_PER_READ_MAX
+    """How many records are read from the engine at once (`Limits.keys_per_read`)."""

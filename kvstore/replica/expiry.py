@@ -60,9 +60,6 @@ _EARLY_CLOCKS_MAX: Final = 16
 """When a partition logs its time, up to this many others log theirs early. They then share a sync
 of the commit log, now and in the future. Each sync writes at least a disk block."""
 
-_KEYS_PER_READ: Final = 64
-"""Records per engine read; kept small because records may be large."""
-
 _EXPIRY: Final = Struct("<Q")
 
 
@@ -206,8 +203,8 @@ class KeyExpirer(HostPart):
             return
         keys = keys_of(decode_command(command))
         due: list[KeyExpiry] = []
-        for start in range(0, len(keys), _KEYS_PER_READ):
-            batch = keys[start : start + _KEYS_PER_READ]
+        for start in range(0, len(keys), state.keys_per_read):
+            batch = keys[start : start + state.keys_per_read]
             # Include locked keys: an entry in flight may release their intent before this command.
             due += _expired_keys(batch, state.get_many(batch), clock_ms, ())
         if due:

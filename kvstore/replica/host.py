@@ -24,13 +24,14 @@ from typing import Final
 
 from kvstore.cluster.errors import ProposalRefused
 from kvstore.cluster.flapping import FlapDamping
-from kvstore.cluster.ids import META_GROUP, GroupId, Index, ReplicaId, member_of
+from kvstore.cluster.ids import META_GROUP, GroupId, Index, ReplicaId, member_of, replica_of
 from kvstore.cluster.links import LinkMeter, LinkProbe
 from kvstore.cluster.membership import PeerContacts
 from kvstore.cluster.partition.meta import MetaCommand
 from kvstore.cluster.raft.config import RaftConfig
 from kvstore.cluster.raft.configuration import MembershipChange
 from kvstore.cluster.raft.messages import AppendRequest, AppendResponse
+from kvstore.cluster.raft.quorum import is_majority
 from kvstore.codec.command import with_rules
 from kvstore.codec.meta import encode_meta_command
 from kvstore.codec.peer.host_messages import (
@@ -68,6 +69,9 @@ from kvstore.security.access import AccessChange
 from kvstore.security.access_format import encode_access_change
 from kvstore.system.environment import GroupMessage, Transport
 
+_LOST_FILES_NOTICE_TICKS: Final = 30
+"""Within this time, other nodes have noticed and announced that their files were deleted too."""
+
 
 class Host:
     """Runs all Raft replicas of a node, and feeds them client requests, peer messages and ticks.
@@ -101,6 +105,7 @@ class Host:
         self.links: Final = LinkMeter(me, contacts, config, hooks.tick_s)
         self.flap_damping: Final = FlapDamping(contacts, config.election_ticks_min)
         self.space: Final = space
+        self._lost_files_ticks = 0
         self.ticks = 0
         self.monotonic_s: Final = hooks.monotonic_s
         self.traces: Final = traces
@@ -111,7 +116,7 @@ class Host:
         """A context manager for outside code that works on the host. An exception stops
         the node."""
         self._lease_us = hooks.lease_us
-        shared = self._build_context(transport, stores, hooks)
+        shared = self._shared = self._build_context(transport, stores, hooks)
         self._scheduler, self._outbox = shared.scheduler, shared.outbox
         rounds = Rounds(shared, random, scrub, history, hooks, self.read, self.propose)
         self._rounds, self._proposer = rounds, rounds.proposer
@@ -175,6 +180,8 @@ class Host:
     def add_replica(self, replica: Replica) -> None:
         """Starts running `replica`, whose group is new on this node."""
         self.replicas[replica.group] = replica
+        if replica.state is not None:
+            replica.state.keys_per_read = self._shared.keys_per_read
         self.scrubber.add_replica(replica)
         self.receiver.partials.find(replica.group)
         if replica.completes_installation:
@@ -182,6 +189,14 @@ class Host:
             self.pipeline.add_bounds([(replica.group, replica.log.bounds)], lambda: None)
             self.pipeline.flush()
         self._scheduler.mark_dirty(replica)
+
+    def limit_reads(self, keys_per_read: int) -> None:
+        """Sets how many records are read from the engine at once (`Limits.keys_per_read`)."""
+        self._shared.keys_per_read = keys_per_read
+        self._shared.stores.headers.limit_reads(keys_per_read)
+        for replica in self.replicas.values():
+            if replica.state is not None:
+                replica.state.keys_per_read = keys_per_read
 
     def remove_replica(self, replica: Replica) -> None:
         """Closes `replica` after this node has left its group, and answers its waiting requests.
@@ -345,6 +360,7 @@ class Host:
         """Advances time by one tick for the host's parts and for every group that is
         not quiescent."""
         self.ticks += 1
+        self._lost_files_ticks = self._lost_files_ticks + 1 if self.space.has_lost_files else 0
         self.admission.tick(
             is_disk_busy=self.prefetcher.keys_waiting > 0, is_stalled=self.applies.is_stalled
         )
@@ -372,14 +388,27 @@ class Host:
         """Starts a leadership transfer of `group` to the replica `to`.
 
         Does nothing if this node is not the leader, or is already transferring to another replica.
+        A node whose files were deleted keeps leading unless a majority still has its files: a new
+        leader might never commit an entry, and could then not serve the last backup.
         """
         replica = self.replicas[group]
         member = replica.member_of(to)
-        if member is None:
+        if member is None or (self.space.has_lost_files and not self._others_have_files(replica)):
             return
         with contextlib.suppress(ProposalRefused):
             replica.core.transfer_leadership(member)
             self._scheduler.mark_dirty(replica)
+
+    def _others_have_files(self, replica: Replica) -> bool:
+        return self._lost_files_ticks >= _LOST_FILES_NOTICE_TICKS and is_majority(
+            replica.core.configuration,
+            lambda voter: (
+                voter != replica.me
+                and self.contacts.can_store_entries(
+                    replica_of(voter), self.config.election_ticks_min
+                )
+            ),
+        )
 
     def step_down(self, group: GroupId) -> None:
         """Gives up the leadership of `group`."""

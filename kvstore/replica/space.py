@@ -18,6 +18,7 @@ from __future__ import annotations
 from enum import IntEnum, unique
 
 from kvstore.cluster.errors import NO_INODES
+from kvstore.commitlog.segment_store import DELETED
 from kvstore.replica.deletes import ReadRecords, frees_space
 
 
@@ -81,6 +82,11 @@ class SpaceMonitor:
         return self.space is Space.ENOUGH or (
             self.space is Space.SHORT and frees_space(command, read)
         )
+
+    @property
+    def has_lost_files(self) -> bool:
+        """Whether a measurement or the commit log has found that files were deleted."""
+        return bool(self.missing_file) or DELETED in self._shortage
 
     @property
     def spare_bytes(self) -> int:

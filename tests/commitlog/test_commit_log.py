@@ -116,7 +116,7 @@ def test_the_number_of_segments_open_for_reading_is_limited(
     for position in [*positions, positions[-1], positions[-2], positions[0]]:
         assert log.read(position) == b"x" * 100
         assert len(opened) - len(closed) <= 2
-    assert len(opened) == 11, "the two read last were still open, the first was not"
+    assert len(opened) == 9, "two were open before; of the three read again, only one was closed"
     log.close()
     assert sorted(opened) == sorted(closed)
 
@@ -158,6 +158,22 @@ def test_read_detects_every_flipped_bit_of_a_record() -> None:
             log.read(positions[0][0])
         flip_bit(files, path_of(1), bit)
     assert log.read(positions[0][0]) == b"hello"
+
+
+@pytest.mark.parametrize("is_reopened", [False, True])
+def test_segments_stay_readable_after_their_files_were_deleted(
+    tmp_path: Path, is_reopened: bool
+) -> None:
+    options = CommitLogOptions(segment_bytes=256, payload_bytes_max=128, batch_bytes_max=512)
+    log = CommitLog.open(SystemFileSystem(), str(tmp_path), options, RecordCollector())
+    positions = [log.append([record("x" * 100)])[0] for _ in range(20)]
+    if is_reopened:
+        log.close()
+        log = CommitLog.open(SystemFileSystem(), str(tmp_path), options, RecordCollector())
+    for path in tmp_path.iterdir():
+        path.unlink()
+    assert [log.read(position) for position in positions] == [b"x" * 100] * 20
+    log.close()
 
 
 def test_reads_work_while_another_thread_appends(tmp_path: Path) -> None:

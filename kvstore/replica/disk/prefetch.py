@@ -14,6 +14,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
+from kvstore.codec.limits import KEYS_PER_READ_MAX
 from kvstore.replica.context import HostContext
 from kvstore.replica.part import HostPart
 from kvstore.storage.engine.disk_latency import SLOW_READ_S
@@ -30,6 +31,8 @@ takes. So a node that is short of processor time spends less of it on switching 
 _AVERAGE_WEIGHT: Final = 1 / 16
 _BYTES_IN_FLIGHT_MAX: Final = 8 << 20
 """Fewer keys are read at a time if their records are expected to be larger than this."""
+_READS_IN_FLIGHT_MAX: Final = 4
+"""With a raised limit on values, all threads together read this many times `keys_per_read`."""
 _URGENT_KEYS_MAX: Final = 128
 """A prefetch is urgent if a caller waits for it, and it has at most this many keys."""
 _URGENT_THREADS: Final = 12
@@ -89,6 +92,7 @@ class Prefetcher(HostPart):
     """
 
     def __init__(self, shared: HostContext) -> None:
+        self._shared = shared
         self._engine = shared.stores.engine
         self._readers = shared.stores.readers
         self._guard = shared.guard
@@ -131,6 +135,8 @@ class Prefetcher(HostPart):
 
     def _start_reads(self) -> None:
         keys_max = max(1, _BYTES_IN_FLIGHT_MAX // max(1, self._record_bytes))
+        if self._shared.keys_per_read < KEYS_PER_READ_MAX:  # the next records may be far larger
+            keys_max = min(keys_max, _READS_IN_FLIGHT_MAX * self._shared.keys_per_read)
         extra_keys = int(_READ_TO_HANDOVER * self._handover_s / max(self._key_s, SLOW_READ_S))
         while self._urgent.reads + self._others.reads < READER_THREADS:
             queue = self._turns[0] if self._turns[0].may_read else self._turns[1]

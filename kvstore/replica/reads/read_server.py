@@ -28,8 +28,6 @@ from kvstore.storage.state.partition_view import (
 RESPONSE_BYTES_MAX: Final = 8 << 20
 """The size limit of one partition's response, unless it has a single record. Clients request the
 remaining keys again."""
-KEYS_PER_READ: Final = 64
-"""Keys per engine read. The size of their records is known only after the read."""
 _PAGES_MAX: Final = 8
 """The number of scan pages per partition that one round serves."""
 TURN_READ_BYTES_MAX: Final = 4 << 20
@@ -57,11 +55,12 @@ def read_result(state: PartitionState, request: ReadRequest) -> bytes:
     """
     if request.scan is not None:
         return encode_page(state.scan(request.scan, EXPIRED_SKIPPED_MAX))
-    return encode_until_full(read_until_full(state.engine, state.get_unexpired, request.keys))
+    records = read_until_full(state.engine, state.get_unexpired, request.keys, state.keys_per_read)
+    return encode_until_full(records)
 
 
 def read_until_full(
-    engine: Engine, read: ReadMany, keys: list[bytes], keys_per_read: int = KEYS_PER_READ
+    engine: Engine, read: ReadMany, keys: list[bytes], keys_per_read: int
 ) -> list[bytes | None]:
     """Reads the records of `keys` in order, until they fill a response or the time is up."""
     if len(keys) <= keys_per_read:
@@ -79,15 +78,13 @@ def read_until_full(
 
 def encode_until_full(records: Sequence[bytes | None]) -> bytes:
     """Encodes as many of the first `records` as fit in a response, but at least one."""
-    result = encode_optional_list(records)
-    if len(result) <= RESPONSE_BYTES_MAX:
-        return result
-    size = count = 0
-    for count, record in enumerate(records):
-        size += 0 if record is None else len(record)
-        if size > RESPONSE_BYTES_MAX and count:
-            return encode_optional_list(records[:count])
-    return result
+    if len(records) > 1 and sum(map(len, filter(None, records))) > RESPONSE_BYTES_MAX:
+        size = 0
+        for count, record in enumerate(records):
+            size += 0 if record is None else len(record)
+            if size > RESPONSE_BYTES_MAX and count:
+                return encode_optional_list(records[:count])
+    return encode_optional_list(records)
 
 
 class ReadServer:
@@ -129,7 +126,7 @@ class ReadServer:
         keys: list[bytes] = []
         for request in requests:
             keys += request.keys
-        at_once = len(keys) <= KEYS_PER_READ
+        at_once = len(keys) <= state.keys_per_read
         records = state.get_many(keys) if keys and at_once else []
         expirer = self._expirer
         expiry_clock_ms = expirer.expiry_clock_ms(replica)
@@ -152,7 +149,9 @@ class ReadServer:
                 own = records[position:end]
                 position = end
             else:
-                own = read_until_full(state.engine, state.get_many, request.keys)
+                own = read_until_full(
+                    state.engine, state.get_many, request.keys, state.keys_per_read
+                )
             if not own and isinstance(request, TransactionsRead):
                 found = self._read_transactions(replica, state, request)
                 request.settle(

@@ -16,7 +16,7 @@ from typing import Any, Final, TypeVar
 from kvstore.client import AsyncClient
 from kvstore.client.base import ensure_connected
 from kvstore.client.consistency import Receipt
-from kvstore.codec.limits import MESSAGE_BYTES_MAX, check_scan_bound
+from kvstore.codec.limits import MESSAGE_BYTES_MAX, VALUE_BYTES_MAX_DEFAULT, check_scan_bound
 from kvstore.errors import DeadlineExceeded, InvalidArgument, ResourceExhausted
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.service.kv.plain_get_put import get_response, queue_get
@@ -118,12 +118,13 @@ class PlainCalls:
         size = 0
         now_s = asyncio.get_running_loop().time
         deadline_s = now_s() + timeout_s
-        for first in range(0, len(keys), _KEYS_AT_ONCE):
-            found = await self._caller_client().get_many_records(
-                keys[first : first + _KEYS_AT_ONCE],
-                consistency=level,
-                receipts=receipts,
-                timeout_s=max(deadline_s - now_s(), 0.001),
+        client = self._caller_client()
+
+        async def read(some: list[bytes]) -> list[pb.Record]:
+            nonlocal size
+            left_s = max(deadline_s - now_s(), 0.001)
+            found = await client.get_many_records(
+                some, consistency=level, receipts=receipts, timeout_s=left_s
             )
             size += sum(len(key) + len(record.value) for key, record in found.items())
             if size > _RESPONSE_BYTES_MAX:
@@ -131,7 +132,12 @@ class PlainCalls:
                     f"the records have more than {_RESPONSE_BYTES_MAX} bytes, which is the limit "
                     "of a response; ask for fewer keys at once"
                 )
-            response.records.extend(record_message(*each) for each in found.items())
+            return [record_message(*each) for each in found.items()]
+
+        for first in range(0, len(keys), _KEYS_AT_ONCE):
+            some = keys[first : first + _KEYS_AT_ONCE]
+            may_be_large = len(some) > 1 and await _has_raised_limit(client, timeout_s)
+            response.records.extend(await (_read_each(read, some) if may_be_large else read(some)))
         response.receipts.extend(map(receipt_message, dict.fromkeys(receipts)))
         return response
 
@@ -241,3 +247,23 @@ async def _yield_if_many(parts: list[T]) -> list[T]:
     if len(parts) > _PARTS_AT_ONCE:
         await asyncio.sleep(0)
     return parts
+
+
+async def _has_raised_limit(client: AsyncClient, timeout_s: float) -> bool:
+    dispatcher, _ = await ensure_connected(client, timeout_s)
+    return dispatcher.routing.limits.value_bytes_max > VALUE_BYTES_MAX_DEFAULT
+
+
+async def _read_each(
+    read: Callable[[list[bytes]], Awaitable[list[T]]], keys: list[bytes]
+) -> list[T]:
+    """Calls `read` for each key concurrently, so that the first error cancels the remaining reads.
+
+    The client still sends the reads together.
+    """
+    tasks = [asyncio.ensure_future(read([key])) for key in keys]
+    try:
+        return [each for found in await asyncio.gather(*tasks) for each in found]
+    finally:
+        for task in tasks:
+            task.cancel()

@@ -51,6 +51,7 @@ from kvstore.codec.steps import StepResult, StepStatus, encode_step_result, keys
 from kvstore.codec.transaction import (
     Branch,
     BranchResult,
+    Comparison,
     Operations,
     PartitionTransaction,
     decode_transaction,
@@ -63,6 +64,7 @@ from kvstore.storage.apply.header_cache import rounded_size
 from kvstore.storage.apply.journal import EventJournal
 from kvstore.storage.apply.overlay import Overlay
 from kvstore.storage.apply.range_checks import KEY_COST_BYTES, RangeChecker
+from kvstore.storage.apply.stored_records import StoredRecords
 from kvstore.storage.apply.two_phase import RunMode, TwoPhaseApplier
 from kvstore.storage.engine.engine import WriteBatch
 from kvstore.storage.state.expiry import expiry_key
@@ -100,6 +102,7 @@ class PartitionChanges:
         "_rules",
         "_state",
         "_steps",
+        "_stored",
         "clock_ms",
         "revision",
         "work_bytes",
@@ -108,11 +111,13 @@ class PartitionChanges:
     def __init__(self, state: PartitionState, history: HistoryChanges) -> None:
         self._state = state
         self._history = history
-        self._journal = EventJournal(state.group)
-        self._records = Overlay[bytes](state.get_many, state.prefetched)
+        self._stored = StoredRecords(state)
+        self._journal = EventJournal(state.group, self._stored)
+        self._records = Overlay[bytes](self._stored.read, state.prefetched)
+        """The current records. Only `_stored` knows their real sizes and whole values."""
         self._fences = Overlay[int](state.fence_tokens)
         self._intents = state.intents
-        self._ranges = RangeChecker(state, self._records)
+        self._ranges = RangeChecker(state, self._records, self._stored)
         self._steps = TwoPhaseApplier(
             state.intents, state.txn_statuses, self._journal, self._attempt, self._check_ranges
         )
@@ -165,7 +170,10 @@ class PartitionChanges:
         keeps_previous = self._history.head is not None and self._history.head.previous
         is_simple = not self._has_expired and not command.kinds.translate(None, HEADER_ONLY_KINDS)
         if keeps_previous or has_extras(result) or not is_simple:
-            return self._journal.encoded(keeps_previous=keeps_previous)
+            events = self._journal.encoded(keeps_previous=keeps_previous)
+            if keeps_previous:
+                self.work_bytes += len(events)
+            return events
         return events_of_command(result[REVISIONS_AT:], data[BODY_AT:])
 
     def write(self, batch: WriteBatch) -> list[bytes]:
@@ -174,10 +182,11 @@ class PartitionChanges:
         changed: list[bytes] = []
         for key, before, after in self._records.changes():
             changed.append(key)
-            if growth := rounded_size(after) - rounded_size(before):
+            size = self._stored.size(key, before)
+            if growth := rounded_size(len(after or b"")) - rounded_size(size):
                 batch.count_growth(growth, growth if before and after else 0)
             if after is None:
-                batch.delete(state.data_prefix + key, len(before or b""))
+                batch.delete(state.data_prefix + key, size)
             else:
                 batch.put(state.data_prefix + key, after)
             old, new = _expiry_of(before), _expiry_of(after)
@@ -242,7 +251,7 @@ class PartitionChanges:
         elif kind == OperationKind.POSTPONE:
             extra = postponed_result(argument)
         elif kind == OperationKind.GET:
-            stored = self._records.get(key)
+            stored = self._stored.whole(key, self._records.get(key))
             self._budget -= len(stored or b"")
             return stored, ChangeResult(ChangeStatus.BUSY) if self._budget < 0 else None
         else:
@@ -321,12 +330,17 @@ class PartitionChanges:
     # --- changes
 
     def _apply_mutation(self, key: bytes, change: Mutation) -> ChangeResult:
-        stored, old, fence = self._records.get(key), self._record(key), change.fence
+        stored, fence = self._records.get(key), change.fence
+        old = self._record(key, change.if_value or b"")
         refusal = None if self._is_prepared else self._check_preconditions(change, old)
         if refusal is not None:
             return refusal
-        if not self._charge_budget(change, stored):
+        if not self._charge_budget(change, self._stored.size(key, stored)):
             return ChangeResult(ChangeStatus.BUSY)
+        if change.returns_previous or ACTIONS[change.action].rewrites_value:
+            whole = self._stored.whole(key, stored)
+            if whole is not None and whole is not stored:
+                stored, old = whole, decode_record(whole)
         result = self._write_mutation(key, change, old)
         is_done = result.status is ChangeStatus.DONE
         # The caller learns that the key is absent, and relies on that as it would on its own write.
@@ -366,11 +380,10 @@ class PartitionChanges:
         if floors.token > self._highest_token(ALL_LOCKS):
             self._fences.set(ALL_LOCKS, floors.token)
 
-    def _charge_budget(self, change: Mutation, stored: bytes | None) -> bool:
+    def _charge_budget(self, change: Mutation, stored_bytes: int) -> bool:
         """Charges `change` to the command's work budget; returns False if it does not fit."""
-        cost = 0 if stored is None else len(stored)
         rewrites = ACTIONS[change.action].rewrites_value
-        cost *= rewrites + change.returns_previous
+        cost = stored_bytes * (rewrites + change.returns_previous)
         if cost > self._budget:
             return False
         self._budget -= cost
@@ -402,9 +415,7 @@ class PartitionChanges:
         changed = self._check_ranges(transaction)
         if changed is not None and changed.status is StepStatus.FAILED:
             return _failed_transaction(changed.rest)
-        is_met = changed is None and all(
-            each.holds_for(self._record(each.key)) for each in transaction.comparisons
-        )
+        is_met = changed is None and all(self._holds(each) for each in transaction.comparisons)
         operations = transaction.then if is_met else transaction.otherwise
         first = len(self._journal)
         revisions, extras, failure = self._apply_atomically(operations, keep_changes=True)
@@ -473,7 +484,7 @@ class PartitionChanges:
         comparisons = () if is_prepared else transaction.comparisons
         self._records.fetch([*transaction.then.keys, *(each.key for each in comparisons)])
         for position, each in enumerate(comparisons):
-            if not each.holds_for(self._record(each.key)):
+            if not self._holds(each):
                 return StepResult(StepStatus.CHANGED, position)
         # A resolve must succeed, however much of the budget its command has used.
         granted = WORK_BYTES_MAX - self._budget
@@ -495,10 +506,17 @@ class PartitionChanges:
         writes = sum(map(bool, revisions))
         return StepResult(StepStatus.DONE, 0, writes, rest=encode_results(revisions, extras))
 
-    def _record(self, key: bytes) -> Record | None:
-        stored = self._records.get(key)
+    def _holds(self, comparison: Comparison) -> bool:
+        return comparison.holds_for(self._record(comparison.key, comparison.operand))
+
+    def _record(self, key: bytes, operand: bytes = b"") -> Record | None:
+        """Returns the record of `key`, with enough of its value to compare that with `operand`."""
+        kept = self._records.get(key)
+        stored = self._stored.comparable(key, kept, operand)
         if stored is None:
             return None
+        if stored is not kept:
+            return decode_record(stored)
         known = self._decoded.get(key)
         if known is None or known[0] is not stored:
             known = self._decoded[key] = stored, decode_record(stored)

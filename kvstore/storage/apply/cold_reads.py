@@ -30,7 +30,6 @@ from kvstore.storage.state.partition_state import PartitionState
 
 KEPT_BYTES_MAX: Final = 8 << 20
 """The limit on the records that are kept for the entries of one partition."""
-_KEYS_PER_READ: Final = 64
 _FEW_RANGES: Final = 4
 _FEW_RANGE_KEYS: Final = 256
 """Checks of so few ranges and keys are not read ahead, unless the disk is known to be slow."""
@@ -73,13 +72,14 @@ class ColdReads:
             return
         prefix = state.data_prefix
         own = [key[len(prefix) :] for key in keys if key.startswith(prefix)]
-        for first in range(0, len(own), _KEYS_PER_READ):
+        for first in range(0, len(own), state.keys_per_read):
             if self._kept_bytes >= KEPT_BYTES_MAX:
                 return
-            some = own[first : first + _KEYS_PER_READ]
-            records = state.get_many(some)
-            state.prefetched.update(zip(some, records, strict=True))
-            self._kept_bytes += sum([len(each) for each in records if each is not None])
+            some = own[first : first + state.keys_per_read]
+            for key, record in zip(some, state.get_many(some), strict=True):
+                self._kept_bytes += len(record or b"")
+                if self._kept_bytes <= KEPT_BYTES_MAX:
+                    state.prefetched[key] = record
 
     def keep_cached(self, keys: list[bytes]) -> None:
         """Keeps the records of those engine keys among `keys` that need no read from disk."""

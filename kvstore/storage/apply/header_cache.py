@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final, NewType
 
+from kvstore.codec.limits import KEYS_PER_READ_MAX
 from kvstore.codec.record import HEADER, HEADER_BYTES, RECORD_FORMAT
 from kvstore.errors import CorruptionError
 from kvstore.storage.engine.engine import Engine
@@ -35,9 +36,9 @@ SIZES: Final = [3 << (bits >> 1) >> 2 for bits in range(SIZE_MASK + 1)]
 """The approximate size of a record, by `header & SIZE_MASK`."""
 
 
-def rounded_size(record: bytes | None) -> int:
-    """Returns the size that the packed header of `record` would give; 0 for None."""
-    return 0 if record is None else SIZES[len(record).bit_length() << 1]
+def rounded_size(size: int) -> int:
+    """Returns the size that the packed header of a record of `size` bytes would give."""
+    return SIZES[size.bit_length() << 1]
 
 
 def pack_header(version: int, create_revision: int, expiry_ms: int, size: int) -> PackedHeader:
@@ -94,10 +95,16 @@ class HeaderCache:
         self.young: dict[bytes, PackedHeader] = {}
         """The newer half of the cache. A round uses it directly, between `load` and `trim`."""
         self._young_bytes = 0
+        self._keys_per_read = RECORDS_PER_READ
         self._old: dict[bytes, PackedHeader] = {}
 
     def __len__(self) -> int:
         return len(self.young.keys() | self._old.keys())
+
+    def limit_reads(self, keys_per_read: int) -> None:
+        """Reads only `keys_per_read` records at once, if the limit on values has been raised."""
+        is_raised = keys_per_read < KEYS_PER_READ_MAX
+        self._keys_per_read = keys_per_read if is_raised else RECORDS_PER_READ
 
     def missing(self, keys: list[bytes]) -> list[bytes]:
         """Returns those of `keys` whose headers are not cached."""
@@ -129,8 +136,8 @@ class HeaderCache:
     def read(self, engine: Engine, keys: list[bytes]) -> None:
         """Reads the headers of `keys`, which `load` has returned, from `engine`."""
         try:
-            for start in range(0, len(keys), RECORDS_PER_READ):
-                chunk = keys[start : start + RECORDS_PER_READ]
+            for start in range(0, len(keys), self._keys_per_read):
+                chunk = keys[start : start + self._keys_per_read]
                 for key, record in zip(chunk, engine.get_many(chunk), strict=True):
                     if record is None:
                         continue

@@ -10,6 +10,7 @@ from typing import Final, NamedTuple
 
 from kvstore.cluster.ids import GroupId
 from kvstore.codec.watch.events import Events, TransactionEvents, encode_events
+from kvstore.storage.apply.stored_records import StoredRecords
 
 PREVIOUS_BYTES_MAX: Final = 32 << 20
 """A command's events omit the previous records if those would exceed this size."""
@@ -28,7 +29,8 @@ class _Event(NamedTuple):
 class EventJournal:
     """Collects the events of the current command, and groups them by transaction."""
 
-    def __init__(self, group: GroupId) -> None:
+    def __init__(self, group: GroupId, stored: StoredRecords) -> None:
+        self._stored = stored
         self._group = group
         self._events: list[_Event] = []
         self._transactions: list[TransactionEvents] = []
@@ -66,9 +68,12 @@ class EventJournal:
     def encoded(self, *, keeps_previous: bool) -> bytes:
         """Returns the events in their stored form (codec/watch/events.py)."""
         events = self._events
-        previous = [each.previous for each in events] if keeps_previous else None
-        if previous and sum(len(each or b"") for each in previous) > PREVIOUS_BYTES_MAX:
-            previous = None
+        stored = self._stored
+        previous: list[bytes | None] | None = None
+        if keeps_previous:
+            size = sum([stored.size(each.key, each.previous) for each in events])
+            if size <= PREVIOUS_BYTES_MAX:
+                previous = [stored.whole(each.key, each.previous) for each in events]
         return encode_events(
             Events(
                 [each.revision for each in events],

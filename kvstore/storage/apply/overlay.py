@@ -3,12 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from typing import Final, Generic, TypeVar
+from typing import Generic, TypeVar
 
 T = TypeVar("T")
-
-_FETCH_MAX: Final = 64
-"""Keys per read. A read blocks the event loop, and values may be large."""
 
 
 class Overlay(Generic[T]):
@@ -29,9 +26,8 @@ class Overlay(Generic[T]):
         """Loads any of `keys` that are not loaded yet. Must precede `get` of these keys."""
         before = self._before
         unknown = list(dict.fromkeys(key for key in keys if key not in before))
-        for start in range(0, len(unknown), _FETCH_MAX):
-            chunk = unknown[start : start + _FETCH_MAX]
-            before.update(zip(chunk, self._read(chunk), strict=True))
+        if unknown:
+            before.update(zip(unknown, self._read(unknown), strict=True))
 
     def preload(self, keys: Sequence[bytes], values: Sequence[T]) -> None:
         """Caches the stored `values` of `keys`, which the caller has already read.

@@ -14,6 +14,7 @@ from typing import Final
 from kvstore.codec.record import HEADER
 from kvstore.codec.transaction import RangeCheck
 from kvstore.storage.apply.overlay import Overlay
+from kvstore.storage.apply.stored_records import StoredRecords
 from kvstore.storage.engine.empty_ranges import EmptyRanges
 from kvstore.storage.state.partition_state import PartitionState
 
@@ -36,7 +37,10 @@ class RangeChecker:
     Serves one partition for one batch of entries, and reads each stored record at most once.
     """
 
-    def __init__(self, state: PartitionState, records: Overlay[bytes]) -> None:
+    def __init__(
+        self, state: PartitionState, records: Overlay[bytes], stored: StoredRecords
+    ) -> None:
+        self._stored = stored
         self._state = state
         self._records = records
         self._loaded = EmptyRanges()
@@ -73,7 +77,7 @@ class RangeChecker:
             if key is None:
                 return count == check.count and highest == check.revision
             stored = self._records.get(key) or b""
-            self.budget -= len(key) + len(stored)
+            self.budget -= len(key) + self._stored.size(key, stored)
             _format, _version, _created, revision, expiry_ms = HEADER.unpack_from(stored)
             if 0 < expiry_ms <= clock_ms and key not in self._state.intents:
                 self.budget -= RANGE_COST_BYTES

@@ -7,6 +7,7 @@ from struct import Struct
 from typing import Final
 
 from kvstore.cluster.ids import GroupId, Index
+from kvstore.codec.limits import KEYS_PER_READ_MAX
 from kvstore.codec.routing import partition_for
 from kvstore.codec.scan import Page, Scan
 from kvstore.codec.steps import (
@@ -52,6 +53,8 @@ class PartitionState:
         self.sessions_max = sessions_max
         """The session limit. It must be the same on all replicas, and never change."""
         self.group = group
+        self.keys_per_read = KEYS_PER_READ_MAX
+        """The most keys to pass to `get_many` at once (`Limits.keys_per_read`)."""
         self.reload()
 
     def reload(self) -> None:

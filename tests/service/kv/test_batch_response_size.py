@@ -12,13 +12,13 @@ from kvstore.cluster.ids import PartitionId
 from kvstore.codec.byteslist import decode_optional_list, encode_list
 from kvstore.codec.change import Action, Mutation, encode_change
 from kvstore.codec.command import OperationKind, RequestId, encode_command
-from kvstore.codec.limits import MESSAGE_BYTES_MAX
+from kvstore.codec.limits import KEYS_PER_READ_MAX, MESSAGE_BYTES_MAX
 from kvstore.codec.read_level import encode_level_read
 from kvstore.codec.record import Record, decode_record
 from kvstore.codec.results import Results, decode_results
 from kvstore.codec.scan import Scan, decode_page, encode_scan
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
-from kvstore.replica.reads.read_server import KEYS_PER_READ, RESPONSE_BYTES_MAX
+from kvstore.replica.reads.read_server import RESPONSE_BYTES_MAX
 from kvstore.service.kv.batch import BatchReply, response_of, submit_sections
 from kvstore.service.kv.kv_service import KVService
 from tests.replica.world import LONG_TICKS, TICK_MS, World
@@ -90,7 +90,7 @@ async def test_a_read_returns_at_least_one_record(world: World) -> None:
 
 @pytest.mark.parametrize("size", [10, RESPONSE_BYTES_MAX // 80])
 async def test_many_keys_are_read_part_by_part(world: World, size: int) -> None:
-    keys = keys_of(world, 0, 3 * KEYS_PER_READ + 1)
+    keys = keys_of(world, 0, 3 * KEYS_PER_READ_MAX + 1)
     put(world, keys[0], bytes(size))
     put(world, keys[-1], b"last")
     for key in keys[1:-1]:
