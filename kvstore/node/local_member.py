@@ -24,6 +24,7 @@ from kvstore.cluster.partition.placement import count_founders, natural_order
 from kvstore.codec.byteslist import CodecError
 from kvstore.codec.meta import decode_meta_command
 from kvstore.errors import ConfigurationError, IncarnationEnded
+from kvstore.node.arrival import ArrivalCheck
 from kvstore.node.datadir.data_directory import DataDirectory
 from kvstore.node.datadir.rebuilds import check_rebuilds
 from kvstore.node.dependencies import NodeDependencies
@@ -210,6 +211,7 @@ async def _rejoin_with_empty_data(
     """
     known = dict.fromkeys((*settings.other_addresses, *directory.peers))
     endpoints = [address for address in known if address != settings.advertised_address]
+    arrival = ArrivalCheck(settings, dependencies.open_channel)
     try:
         admission = await request_rejoin(
             query,
@@ -217,6 +219,7 @@ async def _rejoin_with_empty_data(
             dependencies.open_channel,
             dependencies.random,
             Origin(directory.cluster_id, directory.lineage),
+            None if query.replica else arrival.select,
         )
     except ConfigurationError as refusal:
         raise ConfigurationError(

@@ -36,6 +36,7 @@ from kvstore.node.checks.cluster_checks import (
 )
 from kvstore.node.checks.former_peers import FormerPeers
 from kvstore.node.checks.founding import FoundingCheck
+from kvstore.node.checks.superseded import SupersededCheck
 from kvstore.node.datadir.rebuilds import RebuildResetTimer
 from kvstore.node.dependencies import NodeDependencies
 from kvstore.node.inheritance import SecurityInheritance
@@ -245,12 +246,7 @@ class Node:
             self.host, self._peers, self._settings.other_addresses, self._dependencies.open_channel
         )
         self._cleanup.callback(self._address_search.close)
-        self._former_peers = FormerPeers(
-            self.host, self._peers, self._local_member, self._settings, self._dependencies
-        )
-        self._async_cleanup.push_async_callback(self._former_peers.close)
-        self._founding = FoundingCheck(self.host, self._settings, self._dependencies.open_channel)
-        self._cleanup.callback(self._founding.close)
+        self._make_cluster_checks()
         self._compactor = self._make_compactor()
         self._disk_guard = DiskGuard(
             self.host,
@@ -269,6 +265,18 @@ class Node:
         self._peers.refresh_addresses()
         if self.host.meta.map is not None:
             self._on_map()
+
+    def _make_cluster_checks(self) -> None:
+        """Builds the jobs that look for a second cluster."""
+        settings, open_channel = self._settings, self._dependencies.open_channel
+        self._former_peers = FormerPeers(
+            self.host, self._peers, self._local_member, settings, self._dependencies
+        )
+        self._async_cleanup.push_async_callback(self._former_peers.close)
+        self._founding = FoundingCheck(self.host, settings, open_channel)
+        self._cleanup.callback(self._founding.close)
+        self._superseded = SupersededCheck(self.host, settings, open_channel)
+        self._cleanup.callback(self._superseded.close)
 
     def _apply_security_requirements(self, inheritance: SecurityInheritance) -> None:
         """Adopts and records the node's TLS and authentication requirements, and keeps comparing
@@ -316,7 +324,7 @@ class Node:
                 *self._dependencies.warnings(),
                 *self._legacy_auth_probe.warnings(),
             ],
-            is_founded_by_mistake=lambda: bool(self._founding.warnings()),
+            is_founded_by_mistake=lambda: self._founding.refusal in self._founding.warnings(),
             machine=self._dependencies.machine,
             zone=explicit.get("zone"),
             weight=explicit.get("weight"),
@@ -361,6 +369,7 @@ class Node:
             self._address_search,
             self._former_peers,
             self._founding,
+            self._superseded,
             self._services.copy_ages,
             self._compactor,
             self._disk_guard,
@@ -467,7 +476,9 @@ class Node:
             self._on_incarnation_ended(rejection)
             return
         self._warn_of_ignored_settings(cluster_map)
-        self._fit_buffers(Limits(cluster_map.settings.value_bytes_max))
+        limits = Limits(cluster_map.settings.value_bytes_max)
+        self._fit_buffers(limits)
+        self.host.limit_reads(limits.keys_per_read)
         self._incarnation_flusher.on_map(cluster_map)
         self._directory.record_identity(cluster_map.cluster_id, self._local_member.me)
         record_cluster(self._settings, self._directory, cluster_map)

@@ -56,7 +56,7 @@ class NodeContext:
     is_disk_stuck: Callable[[], bool] = bool
     """Returns whether a write to the commit log hangs."""
     is_founded_by_mistake: Callable[[], bool] = lambda: False
-    """Returns whether an initial node of this cluster belongs to another."""
+    """Returns whether this cluster is empty, and one of its initial nodes belongs to another."""
     machine: str = ""
     """An id that all nodes of this machine share; empty if unknown."""
     zone: str | None = None

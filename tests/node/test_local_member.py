@@ -186,7 +186,7 @@ async def test_a_wiped_node_rejoins_with_the_replica_id_that_the_cluster_assigns
     local_member = await start.find_member(directory)
     assert local_member == LocalMember(ReplicaId(4), ids(), MEMBERS)
     assert directory.incarnation == incarnation, "it keeps the incarnation that it requested"
-    ((asked, request),) = start.others.requests
+    *_map_requests, (asked, request) = start.others.requests
     assert asked != start.settings.advertised_address, "it does not ask itself"
     assert request == pb.RejoinRequest(
         node_id=N2, replica_id=0, life=0, new_life=incarnation, level=LEVEL

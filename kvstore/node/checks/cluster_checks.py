@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
 from kvstore.client.transport.channel import (
@@ -23,7 +23,8 @@ from kvstore.cluster.ids import NodeId, ReplicaId
 from kvstore.cluster.levels import ELASTIC
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.errors import ConfigurationError, KVStoreError
-from kvstore.generated.kvstore.v1 import admin_pb2
+from kvstore.generated.kvstore.v1 import admin_pb2, map_pb2
+from kvstore.node.arrival import newest_map
 from kvstore.node.datadir.identity import Identity, read_identity
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.node.settings.settings_fields import too_many_replicas_warning
@@ -184,7 +185,7 @@ def _check_same_process(
 async def check_listed_cluster(
     settings: NodeSettings, files: FileSystem, open_channel: OpenChannel
 ) -> None:
-    """Raises ConfigurationError if the nodes in `initial_nodes` run a cluster that this node must
+    """Raises ConfigurationError if the nodes in the settings run a cluster that this node must
     not start beside."""
     try:
         identity = read_identity(files, str(settings.data_dir))
@@ -194,35 +195,46 @@ async def check_listed_cluster(
         await _check_not_foreign(settings, identity, open_channel)
     elif not (settings.auto_join or settings.rejoin):
         await check_no_other_cluster(settings, open_channel)
+        if len(settings.join) > 1:
+            await newest_map(settings.join, open_channel)  # raises if there are two clusters
 
 
 async def _check_not_foreign(
     settings: NodeSettings, identity: Identity, open_channel: OpenChannel
 ) -> None:
-    """Raises ConfigurationError if most initial nodes know this node, but in another cluster.
-
-    A cluster that is still waiting for this node may itself be the mistake (founding.py). It counts
-    only if it has data, and expects this node under another replica id.
-    """
+    """Raises ConfigurationError if most initial nodes know this node, but in another cluster."""
     others = [at for name, at in settings.initial_nodes.items() if name != settings.node_id]
     responses = await try_call_nodes(open_channel, others, GET_MAP, admin_pb2.GetMapRequest())
-    claims = Counter(
-        each.map.cluster_id
+    claims = [
+        each
         for each in responses
         if each is not None and each.map.cluster_id != identity.cluster_id
-        for node in each.map.nodes
-        if (node.node_id, node.address) == (settings.node_id, settings.advertised_address)
-        and (each.map.level or not (each.is_unused or node.replica_id == identity.replica_id))
-    )
-    for cluster_id, count in claims.items():
-        if 2 * count > len(settings.initial_nodes):
-            raise ConfigurationError(
-                f"the data in {settings.data_dir} belong to cluster {identity.cluster_id}, but most"
-                f" initial nodes run cluster {cluster_id}. If these data are the right ones, back"
-                " up that cluster, stop its nodes, and add them with empty directories and --join."
-                " Otherwise, keep the data. Move them away, and start on this node's own volume, or"
-                " with --rejoin"
-            )
+        if lists_node(each.map, settings.node_id, settings.advertised_address)
+    ]
+    if cluster_id := cluster_of_majority(claims, len(settings.initial_nodes)):
+        raise ConfigurationError(
+            f"the data in {settings.data_dir} belong to cluster {identity.cluster_id}, but most"
+            f" initial nodes run cluster {cluster_id}. If these data are the right ones, back"
+            " up that cluster, stop its nodes, and add them with empty directories and --join."
+            " Otherwise, keep the data. Move them away, and start on this node's own volume, or"
+            " with --rejoin"
+        )
+
+
+def lists_node(cluster_map: map_pb2.ClusterMap, node_id: str, address: str) -> bool:
+    """Returns whether `cluster_map` has the node `node_id` at `address`."""
+    return any((node.node_id, node.address) == (node_id, address) for node in cluster_map.nodes)
+
+
+def cluster_of_majority(responses: Sequence[admin_pb2.GetMapResponse], nodes: int) -> str:
+    """Returns the id of the cluster that most of `nodes` nodes run, by their `responses`, or "".
+
+    An empty cluster that still waits for an initial node does not count, because it may have been
+    founded by mistake (founding.py).
+    """
+    counts = Counter(each.map.cluster_id for each in responses)
+    in_use = (each.map.cluster_id for each in responses if not each.is_unused)
+    return next((cluster_id for cluster_id in in_use if 2 * counts[cluster_id] > nodes), "")
 
 
 async def check_no_other_cluster(settings: NodeSettings, open_channel: OpenChannel) -> None:

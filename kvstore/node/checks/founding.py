@@ -2,7 +2,8 @@
 
 A majority of the initial nodes can found a cluster. So if an operator grows a stopped cluster by
 listing more initial nodes, the new nodes may found a second one. That shows only when an old node
-is back. A node that has once taken part in a cluster cannot stop that cluster in this way.
+is back. The second cluster then refuses clients if it is empty. If it has data, it only warns,
+because it may have been restored from a backup to replace the first.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from typing import Final
 
 import structlog
 
-from kvstore.client.transport.channel import STATUS, OpenChannel, try_call_nodes
+from kvstore.client.transport.channel import GET_MAP, STATUS, OpenChannel, try_call_nodes
 from kvstore.cluster.errors import FOUNDED_BY_MISTAKE, STARTING
 from kvstore.cluster.ids import META_GROUP
 from kvstore.cluster.partition.map import ClusterMap, NodeInfo
@@ -39,6 +40,8 @@ class FoundingCheck:
         self._task: asyncio.Task[None] | None = None
         self._stranger: NodeInfo | None = None
         """An initial node that has responded from another cluster."""
+        self._warning = ""
+        self._has_data = False
         self.refusal = STARTING if host.meta.map and host.meta.map.unstarted_nodes else ""
         """Why this node refuses calls on keys; empty if it serves them."""
 
@@ -52,12 +55,12 @@ class FoundingCheck:
         if cluster_map is None:
             if not (self._settings.join or self._settings.rejoin):
                 self._task = asyncio.create_task(self._check_before_founding())
-        elif self.refusal or cluster_map.unstarted_nodes:
+        elif self.refusal or self._stranger or cluster_map.unstarted_nodes:
             self._task = asyncio.create_task(self._check(cluster_map))
 
     def warnings(self) -> list[str]:
-        """Returns the warning for the node's status, if its cluster was founded by mistake."""
-        return [self.refusal] if self._stranger else []
+        """Returns the warning for the node's status, if an initial node runs another cluster."""
+        return [self._warning] if self._stranger else []
 
     def close(self) -> None:
         """Cancels the check in progress."""
@@ -72,22 +75,38 @@ class FoundingCheck:
                 self._host.fail(problem)
 
     async def _check(self, own: ClusterMap) -> None:
-        nodes = own.unstarted_nodes
         # An empty cluster keeps refusing, so that clients do not come here while the stranger
-        # restarts. For a cluster with data, the stranger may be the mistake.
-        if self._stranger in nodes and is_unused(self._host):
-            return
+        # restarts.
+        if not (self.refusal and self._stranger in own.unstarted_nodes):
+            await self._find_stranger(own)
+        if self._stranger and not self._has_data:
+            self._has_data = not is_unused(self._host) or await self._peers_have_data(own)
+        logged, self.refusal = self.refusal, "" if self._has_data else self._warning
+        if self.refusal not in ("", logged):
+            _log.critical("the node refuses clients", reason=self.refusal)
+
+    async def _find_stranger(self, own: ClusterMap) -> None:
+        nodes = own.unstarted_nodes
         addresses, request = [node.address for node in nodes], admin_pb2.StatusRequest()
         responses = await try_call_nodes(self._open_channel, addresses, STATUS, request)
-        logged, self._stranger, self.refusal = self.refusal, None, ""
+        logged, self._stranger, self._warning = self._warning, None, ""
         for node, status in zip(nodes, responses, strict=True):
             if status is None or status.node_id != node.node_id:
                 continue
             if status.cluster_id not in ("", own.cluster_id):
-                self._stranger, self.refusal = node, _describe(own, node, status.cluster_id)
-                if self.refusal != logged:
-                    _log.critical("the node refuses clients", reason=self.refusal)
+                self._stranger, self._warning = node, _describe(own, node, status.cluster_id)
+                if self._warning != logged:
+                    _log.warning("an initial node runs another cluster", reason=self._warning)
                 return
+
+    async def _peers_have_data(self, own: ClusterMap) -> bool:
+        """Returns whether another node has writes. This one may hold only empty partitions."""
+        peers = [node for node in own.nodes if node.node_id != self._settings.node_id]
+        addresses, request = [n.address for n in peers if n.incarnation], admin_pb2.GetMapRequest()
+        return any(
+            each is not None and each.map.cluster_id == own.cluster_id and not each.is_unused
+            for each in await try_call_nodes(self._open_channel, addresses, GET_MAP, request)
+        )
 
 
 def _describe(own: ClusterMap, stranger: NodeInfo, cluster_id: str) -> str:

@@ -4,7 +4,8 @@
 | --- | --- | --- |
 | has data | lists the node, or does not respond | starts with its data |
 | has data | has knowingly removed the node | sets its data aside, and joins |
-| has data | has replaced these data with others | sets its data aside, and rejoins |
+| has data | has replaced these data at this address | sets its data aside, and rejoins |
+| has data | has given the node's name to another address | exits |
 | has data | is older than the node's data, or never knew it | starts with its data |
 | is empty | lists the node | rejoins, as with `--rejoin` |
 | is empty | does not list the node | joins, as with `--join` |
@@ -30,6 +31,7 @@ from kvstore.codec.byteslist import CodecError
 from kvstore.errors import ConfigurationError, CorruptionError
 from kvstore.generated.kvstore.v1 import map_pb2
 from kvstore.net.wire.map import map_from_wire
+from kvstore.node.arrival import name_in_use_error, newest_map
 from kvstore.node.datadir.data_directory import DataDirectory, new_incarnation
 from kvstore.node.datadir.directory_layout import (
     LOG_FOLDER,
@@ -41,7 +43,7 @@ from kvstore.node.datadir.identity import Identity
 from kvstore.node.dependencies import NodeDependencies
 from kvstore.node.own_address import with_advertised_address
 from kvstore.node.settings.settings import NodeSettings
-from kvstore.node.supervised.discovery import discover, newest_map
+from kvstore.node.supervised.discovery import discover
 from kvstore.service.admin.join_client import Origin
 from kvstore.service.admin.joining import JoiningNode, request_join
 from kvstore.service.admin.rejoin import RejoinQuery, request_rejoin
@@ -107,15 +109,16 @@ async def _resolve_with_data(
     These are normally the settings for an ordinary restart. If the cluster has removed or replaced
     the node but now admits it again, they are the settings for joining or rejoining.
     """
-    cluster_map = await newest_map(
-        dict.fromkeys((*settings.other_addresses, *identity.peers)), dependencies.open_channel
-    )
+    known = dict.fromkeys((*settings.other_addresses, *identity.peers))
+    cluster_map = await newest_map(known, dependencies.open_channel, identity.cluster_id)
     if cluster_map is not None and (removing := _map_if_removed(cluster_map, identity)):
         joining = await with_advertised_address(
             _with_join(settings, _other_addresses(settings, cluster_map))
         )
-        successor = removing.node(identity.node_id)
-        is_replaced = successor is not None and successor.replica > (identity.replica_id or 0)
+        successor = next((n for n in cluster_map.nodes if n.node_id == identity.node_id), None)
+        is_replaced = successor is not None and successor.replica_id > (identity.replica_id or 0)
+        if successor and is_replaced and successor.address != joining.advertised_address:
+            raise name_in_use_error(successor, joining)
         joining = joining.model_copy(update={"rejoin": is_replaced})
         if await _join_again(joining, removing, dependencies):
             return joining

@@ -24,12 +24,13 @@ from typing import Final
 
 import structlog
 
-from kvstore.client.transport.channel import GET_MAP, STATUS, OpenChannel, call_once, try_call_nodes
+from kvstore.client.transport.channel import STATUS, OpenChannel, call_once
 from kvstore.cluster.recovery import CALLERS_WAIT_S
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.generated.kvstore.v1 import map_pb2
 from kvstore.net.http2.connecting import resolve_host
 from kvstore.net.status import CallFailed
+from kvstore.node.arrival import newest_map
 from kvstore.node.callers import CallerLog
 from kvstore.node.dependencies import NodeDependencies
 from kvstore.node.settings.settings import NodeSettings
@@ -65,7 +66,7 @@ async def discover(
 ) -> map_pb2.ClusterMap | None:
     """Returns the map of the existing cluster, or None if this node is to found the cluster.
 
-    Waits until one of these outcomes is certain.
+    Waits until one of these outcomes is certain. Raises CannotStartYet if it finds two clusters.
     """
     reason = SEARCHING
     server = dependencies.bind(settings.listen)
@@ -79,16 +80,6 @@ async def discover(
         return cluster_map
     finally:
         await server.stop(None)
-
-
-async def newest_map(
-    addresses: Iterable[str], open_channel: OpenChannel
-) -> map_pb2.ClusterMap | None:
-    """Returns the newest cluster map of the nodes at `addresses`, or None if none sends one."""
-    request = pb.GetMapRequest(with_current_addresses=True)
-    responses = await try_call_nodes(open_channel, addresses, GET_MAP, request)
-    maps = [response.map for response in responses if response is not None]
-    return max(maps, key=lambda each: (each.recovery_index, each.epoch), default=None)
 
 
 async def _search_for_cluster(

@@ -7,7 +7,7 @@ refuses. Until then the node takes no part in the cluster.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from random import Random
 from typing import Any, Final
@@ -19,7 +19,7 @@ from kvstore.client.transport.channel import OpenChannel
 from kvstore.cluster.ids import ReplicaId
 from kvstore.cluster.lineage import Lineage, continues
 from kvstore.cluster.partition.map import ClusterMap, InvalidMap
-from kvstore.errors import ConfigurationError
+from kvstore.errors import ConfigurationError, Unavailable
 from kvstore.net.methods import Method
 from kvstore.net.status import CallFailed, Code
 from kvstore.net.wire.map import map_from_wire
@@ -29,6 +29,9 @@ _RESPONSE_TIMEOUT_S: Final = 5.0
 _RETRY_INTERVAL_S: Final = 0.5
 _LOG_INTERVAL_S: Final = 30.0
 """How often a node logs that it is still waiting."""
+
+SelectEndpoints = Callable[[Sequence[str]], Awaitable[Sequence[str]]]
+"""Returns the endpoints that may be asked now. Raises Unavailable if the node must wait."""
 
 _log = structlog.get_logger(__name__)
 
@@ -82,7 +85,7 @@ class JoinRequester:
         self._refusal_prefix = refusal_prefix
 
     async def request_until_decided(
-        self, endpoints: Sequence[str], random: Random
+        self, endpoints: Sequence[str], random: Random, select: SelectEndpoints | None = None
     ) -> AssignedIdentity:
         """Tries `endpoints` in random order, again and again, and returns the identity that the
         cluster assigns to this node. Raises ConfigurationError if the cluster refuses."""
@@ -90,7 +93,11 @@ class JoinRequester:
         logged, logged_at_s = "", 0.0
         while True:
             problems: list[str] = []
-            for endpoint in random.sample(endpoints, len(endpoints)):
+            try:
+                selected = endpoints if select is None else await select(endpoints)
+            except Unavailable as reason:
+                selected, problems = (), [str(reason)]
+            for endpoint in random.sample(selected, len(selected)):
                 result = await self._request_once(endpoint)
                 if isinstance(result, AssignedIdentity):
                     return result

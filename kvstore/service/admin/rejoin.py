@@ -15,7 +15,12 @@ from kvstore.cluster.partition.meta import ReplaceReplica, SetMetaVoters, why_da
 from kvstore.errors import ConfigurationError, Unavailable
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.net.methods import Method
-from kvstore.service.admin.join_client import AssignedIdentity, JoinRequester, Origin
+from kvstore.service.admin.join_client import (
+    AssignedIdentity,
+    JoinRequester,
+    Origin,
+    SelectEndpoints,
+)
 from kvstore.service.admin.meta_calls import MetaCalls, permanent_refusal, require_feature_level
 from kvstore.service.node_context import NodeContext
 from kvstore.service.rpc.handlers import Context
@@ -43,6 +48,7 @@ async def request_rejoin(
     open_channel: OpenChannel,
     random: Random,
     origin: Origin,
+    select: SelectEndpoints | None = None,
 ) -> AssignedIdentity:
     """Sends Admin.Rejoin to `endpoints` until the cluster decides, and returns the node's new
     identity. Raises ConfigurationError if the cluster refuses."""
@@ -60,7 +66,7 @@ async def request_rejoin(
     )
     refusal_prefix = "the cluster assigns this node no new replica id"
     requester = JoinRequester(REJOIN, request, open_channel, refusal_prefix, origin)
-    return await requester.request_until_decided(endpoints, random)
+    return await requester.request_until_decided(endpoints, random, select)
 
 
 class RejoinService:

@@ -9,10 +9,11 @@ from itertools import count
 
 from structlog.testing import capture_logs
 
-from kvstore import KVStoreError, ScrubVerdict, Unavailable
+from kvstore import AsyncClient, KVStoreError, ScrubVerdict, Unavailable
 from kvstore.cli.admin.status_summary import problems
 from kvstore.client.admin.access import UserManager
 from kvstore.node.lifecycle import RESTARTS_IN_PROCESS, exit_error, start_node
+from kvstore.proof.simulation.node import SimulatedNode
 from kvstore.proof.simulation.runtime.kernel import Kernel
 from kvstore.proof.simulation.runtime.machine import MachineState
 from kvstore.proof.simulation.runtime.process_loop import unraisable_errors_ignored
@@ -83,6 +84,29 @@ class Site(Stage):
         machine = self.cluster.add_node()
         machine.process = Service(self.cluster, machine)
         return machine
+
+    def retire(self, machine):
+        """Returns a machine with the address, settings and volume of `machine`, which is wiped."""
+        machine.kill()
+        name = f"retired-{len(self.cluster.copies)}"
+        old = SimulatedNode(self.cluster, name, machine.replica_id, machine.settings)
+        old.files, old.engine = machine.files, machine.engine
+        old.process = Service(self.cluster, old)
+        self.cluster.copies[name] = old
+        self.cluster.machine_by_address[old.original_address] = name
+        machine.wipe("retired")
+        return old
+
+    def program_at(self, *machines, **options):
+        """Returns a program whose endpoints are the current addresses of `machines`."""
+        program, endpoints = self.program(), [each.settings.advertised_address for each in machines]
+        program.kv = AsyncClient(
+            endpoints,
+            random=program.kernel.random(f"endpoints of {program.name}"),
+            open_channel=program._open,
+            **options,
+        )
+        return program
 
     def start(self, *machines):
         for machine in machines or self.machines:

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 import errno
+from contextlib import suppress
 from dataclasses import replace
 from random import Random
 
@@ -30,14 +32,6 @@ def run_under_load(site):
 
 def complaints(program):
     return "; ".join(problems(program.run(program.kv.status())))
-
-
-def client_of(site, *machines):
-    program = site.program()
-    program.kv = type(program.kv)(
-        [*list_of(*machines).values()], random=Random(1), open_channel=program._open
-    )
-    return program
 
 
 def meta_voters(machine):
@@ -116,7 +110,7 @@ def found_beside(site, stranger, *keys):
     """Lets the other nodes store `keys`, and `stranger` found a cluster of its own."""
     others = [each for each in site.machines if each is not stranger]
     site.start(*others)
-    program = client_of(site, *others)
+    program = site.program_at(*others)
     program.run(program.kv.put_many(dict.fromkeys(keys, "kept")))
     edit(stranger, initial_nodes=list_of(stranger))
     stranger.start()
@@ -141,15 +135,14 @@ def test_an_empty_second_cluster_refuses_keys_until_the_stranger_takes_part():
         program.run(program.kv.put("key", "value"))
 
 
-def test_a_cluster_with_data_refuses_keys_only_while_the_stranger_runs_and_can_be_backed_up():
+def test_a_cluster_with_data_serves_beside_the_stranger_and_can_be_backed_up():
     async def back_up(kv):
         return [event async for event in kv.backup(0)]
 
     with a_site() as site:
         stranger = site.machines[2]
         program = found_beside(site, stranger, key_in(0))
-        with pytest.raises(Unavailable, match="founded by mistake"):
-            program.run(program.kv.get(key_in(0)))
+        assert program.run(program.kv.get(key_in(0))) == b"kept"
         with simulated_backups(site.cluster, [program]):
             assert "kept" in repr(program.run(back_up(program.kv)))
         site.stop(stranger)
@@ -241,6 +234,49 @@ def test_a_node_that_needs_a_new_segment_in_a_deleted_directory_keeps_serving_re
         with pytest.raises(KVStoreError):
             admin.run(admin.kv.put("larger than a segment", bytes(1 << 16)))
         assert admin.run(admin.kv.get("name-0")) == b"name-0"
+
+
+def test_leaders_whose_files_were_deleted_bring_a_follower_up_to_date():
+    with a_site(partitions=1, commit_log_segment_bytes=1 << 18) as site:
+        (*others, late), admin = run_under_load(site), site.admin
+        late.pause()
+        for number in range(10):
+            admin.run(admin.kv.put(f"large-{number}", bytes(1 << 16)))
+        for machine in others:
+            machine.files.remove_folder("/data")
+        late.resume()
+        site.wait(5.0)
+        assert all(machine.running for machine in site.machines)
+        assert admin.run(admin.kv.count(prefix="large-")) == 10
+
+
+@pytest.mark.parametrize("gap_s", [0.0, 0.5, 1.0, 2.0])
+def test_reads_go_on_after_the_directories_of_all_busy_nodes_were_deleted(gap_s):
+    async def load(kv):
+        for number in range(1000):
+            with suppress(KVStoreError):
+                await kv.put(key_in(number % 4), bytes(1500))
+            await asyncio.sleep(0.05)
+
+    with a_site() as site:
+        site.start()
+        admin = site.admin = site.program()
+        site.heal()
+        admin.start(load(admin.kv))
+        site.wait(2.0)
+        for machine in site.machines:
+            machine.files.remove_folder("/data")
+            site.wait(gap_s)
+        site.wait(8.0)
+        assert admin.run(admin.kv.count()) == 4
+
+
+def test_the_only_node_whose_files_were_deleted_hands_its_partitions_over():
+    with a_site() as site:
+        run_under_load(site)
+        site.leader(0).files.remove_folder("/data")
+        site.wait(4.0)
+        site.admin.run(site.admin.kv.put(key_in(0), "value", timeout_s=1))
 
 
 def test_a_check_for_deleted_files_that_fails_stops_nothing():
