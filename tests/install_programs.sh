@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Installs the programs without which some tests skip: Helm, SeaweedFS, Prometheus, nginx, HAProxy,
-# Redis, BullMQ, gRPC for Node.js and Go, a browser, and the programs that build hosts from network
-# namespaces.
+# Redis, BullMQ, gRPC for Node.js and Go, a browser, mkfs for power cuts, and the programs that
+# build hosts from network namespaces.
 #
 # Helm and SeaweedFS come from conda-forge, through micromamba, and Node.js packages from npm. They
 # go into build/programs and build/node. The others take root on a Debian. Where that is not possible
@@ -41,7 +41,7 @@ for program in prometheus chromium nginx haproxy redis-server protoc-gen-go-grpc
     command -v "$program" >/dev/null || [ -x "/usr/sbin/$program" ] || missing+=("$program")
 done
 for pair in ip:iproute2 iptables:iptables vde_switch:vde-switch wirefilter:vde-wirefilter \
-    go:golang-go protoc:protobuf-compiler; do
+    go:golang-go protoc:protobuf-compiler mkfs.ext4:e2fsprogs mkfs.xfs:xfsprogs; do
     command -v "${pair%:*}" >/dev/null || missing+=("${pair#*:}")
 done
 # etcd's Go libraries replace the plugin with version 1.3, which has no optional fields or --version.

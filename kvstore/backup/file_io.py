@@ -1,7 +1,7 @@
-"""Opens, syncs and renames the files and streams that backups and exports use.
+"""Opens and locks the files and streams that backups and exports use.
 
-A new file is written under a temporary name, and renamed when it is complete. Devices, pipes and
-standard output count as streams, and are written directly.
+Devices, pipes and standard output count as streams, and are written directly. Files are written
+with `kvstore/durable.py`.
 """
 
 from __future__ import annotations
@@ -12,7 +12,6 @@ import sys
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from pathlib import Path
-from tempfile import mkstemp
 from typing import BinaryIO, Final
 
 if sys.platform != "win32":
@@ -59,24 +58,6 @@ def errors_with_path(path: Path) -> Iterator[None]:
         if problem.filename is None:
             problem.filename = str(path)
         raise
-
-
-@contextmanager
-def atomic_write(path: Path) -> Iterator[BinaryIO]:
-    """Opens a new file, which replaces the one at `path` unless the block raises an exception."""
-    target = Path(os.path.realpath(path))
-    try:
-        descriptor, name = mkstemp(prefix=f".{target.name}.", suffix=".tmp", dir=target.parent)
-    except OSError as problem:  # the error names the temporary file, not the user's
-        raise OSError(problem.errno, problem.strerror, str(path)) from problem
-    scratch = Path(name)
-    try:
-        with os.fdopen(descriptor, "wb") as file:
-            yield file
-            sync_and_close(file, scratch, target)
-        rename_durably(scratch, target)
-    finally:
-        scratch.unlink(missing_ok=True)
 
 
 @contextmanager
@@ -136,36 +117,3 @@ def _remove_if_abandoned(path: Path) -> None:
         with path.open("r+b") as file:
             if try_lock(file.fileno()) and _lock_file_at(file.fileno(), path):
                 path.unlink()
-
-
-def sync_and_close(file: BinaryIO, scratch: Path, path: Path) -> None:
-    """Syncs and closes `file`, a temporary file at `scratch` that will replace `path`.
-
-    Only the owner can read the temporary file. If a file exists at `path`, this call gives the new
-    one its mode and, if permitted, its owner.
-    """
-    file.flush()
-    with suppress(FileNotFoundError):
-        before = path.stat()
-        with suppress(OSError, AttributeError):  # needs root; not available on Windows
-            os.chown(scratch, before.st_uid, before.st_gid)
-        scratch.chmod(stat.S_IMODE(before.st_mode))
-    os.fsync(file.fileno())
-    file.close()
-
-
-def rename_durably(scratch: Path, path: Path) -> None:
-    """Renames `scratch` to `path`, and syncs the directory so that the name survives a crash."""
-    os.replace(scratch, path)
-    sync_directory(path.parent)
-
-
-def sync_directory(path: Path) -> None:
-    """Makes the names in the directory `path` survive a crash."""
-    if not hasattr(os, "O_DIRECTORY"):
-        return  # Windows cannot open directories
-    descriptor = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)

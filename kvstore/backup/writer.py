@@ -25,10 +25,9 @@ from kvstore.backup.file_io import (
     errors_with_path,
     exclusive_file,
     open_stream,
-    rename_durably,
-    sync_and_close,
 )
 from kvstore.codec.backup import SectionEnd, SectionStart
+from kvstore.durable import rename_durably, sync_and_close
 from kvstore.errors import ConfigurationError, InvariantViolation
 from kvstore.security.access import Access
 from kvstore.security.access_format import encode_access

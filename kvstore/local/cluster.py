@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Self
 
+from kvstore.durable import TEMP_SUFFIX, make_directory
 from kvstore.errors import ConfigurationError, Unavailable
 from kvstore.local.certs import FOLDER as CERTS
 from kvstore.local.certs import (
@@ -441,13 +442,14 @@ class LocalCluster:
             self._folder = Path(tempfile.mkdtemp(prefix="kvstore-"))
             return self._folder
         try:
-            self._folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+            make_directory(self._folder)
         except OSError as problem:
             raise ConfigurationError(
                 f"the folder {self._folder} cannot be made ({problem.strerror}): name another with"
                 " --data-dir"
             ) from problem
-        foreign = {path.name for path in self._folder.iterdir()} - {LOCK_FILE, ".DS_Store"}
+        harmless = {LOCK_FILE, STATE_FILE + TEMP_SUFFIX, ".DS_Store"}
+        foreign = {path.name for path in self._folder.iterdir()} - harmless
         if foreign and not has_cluster(self._folder):
             raise ConfigurationError(
                 f"{self._folder} is not empty and holds no local cluster: name another --data-dir"

@@ -13,6 +13,7 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from kvstore.durable import make_directory, write_durably
 from kvstore.errors import ConfigurationError, Unavailable
 from kvstore.local.plan import HOST, free_ports, is_port_free
 from kvstore.local.processes import (
@@ -102,10 +103,10 @@ def _launch(folder: Path, flags: list[str], port: int, prefix: str) -> ProcessId
     command = [sys.executable, "-P", "-m", "kvstore", "redis", f"--listen={HOST}:{port}", *flags]
     # With the user's certificate, the gateway would give everyone that user's rights.
     environment = {k: v for k, v in os.environ.items() if not k.startswith("KVSTORE_TLS_")}
-    folder.mkdir(mode=0o700, exist_ok=True)
+    make_directory(folder)
     process = spawn(command, environment, folder / _LOG_FILE)
     record = {"port": port, "prefix": prefix, "process": asdict(process)}
-    (folder / _RECORD_FILE).write_text(json.dumps(record))
+    write_durably(folder / _RECORD_FILE, json.dumps(record).encode(), is_locked=True)
     return process
 
 

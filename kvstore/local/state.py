@@ -19,7 +19,7 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
-from kvstore.backup.file_io import atomic_write
+from kvstore.durable import atomic_write
 from kvstore.errors import ConfigurationError
 from kvstore.local.processes import ProcessIdentity, ProcessState, state_of
 from kvstore.system.machine import home_folder
@@ -127,7 +127,7 @@ def read_state(folder: Path) -> LocalClusterState:
 
 
 def write_state(folder: Path, state: LocalClusterState) -> None:
-    """Atomically writes `state` to cluster.json in `folder`."""
+    """Durably writes `state` to cluster.json in `folder`. The caller holds the lock."""
     found = {
         "format": _FORMAT,
         "shape": asdict(state.shape),
@@ -135,7 +135,7 @@ def write_state(folder: Path, state: LocalClusterState) -> None:
         "removed": state.removed,
         "proxy_settings": state.proxy_settings,
     }
-    with atomic_write(folder / STATE_FILE) as file:
+    with atomic_write(folder / STATE_FILE, is_locked=True) as file:
         file.write(json.dumps(found, indent=2).encode() + b"\n")
 
 

@@ -29,6 +29,10 @@ from kvstore.replica.log.times import TimedApply, TimedLog
 from kvstore.replica.startup import ReplayedLogs, ReplicaFactory
 from kvstore.storage.apply.applier import apply_round
 from kvstore.storage.apply.header_cache import HeaderCache
+from kvstore.storage.engine.engine import Engine, TornManifest
+from kvstore.storage.engine.read_only import open_read_only
+from kvstore.storage.engine.rocks_manifest import TORN_COPY_NAME, cut_torn_tail
+from kvstore.storage.state.position import load_position
 
 _BALLAST_BYTES_MAX: Final = 8 << 20
 
@@ -81,10 +85,11 @@ class NodeStorage:
             self.directory.log_folder,
             options,
             replayed.visit,
-            must_exist=must_exist,
+            must_exist=must_exist and not self.directory.is_log_pending,
         )
         self._cleanup.callback(self.log.close)
-        self.engine = dependencies.open_engine(self.directory.engine_folder)
+        self.directory.record_log_created()
+        self.engine = self._open_engine(replayed)
         self._cleanup.callback(self.engine.close)
         self._ballast.restore()
         names = (IDENTITY_NAME, ENGINE_FOLDER, f"{ENGINE_FOLDER}/CURRENT")
@@ -105,6 +110,27 @@ class NodeStorage:
         self.headers = HeaderCache(memory.header_cache_bytes)
         apply = partial(apply_round, self.engine, headers=self.headers, avoids_disk=True)
         self.timed_apply = TimedApply(apply, monotonic_s)
+
+    def _open_engine(self, replayed: ReplayedLogs) -> Engine:
+        """Opens the engine. Drops a torn tail of its MANIFEST if the commit log makes up for it."""
+        folder = self.directory.engine_folder
+        with contextlib.suppress(TornManifest):
+            return self._dependencies.open_engine(folder)
+        # Check read-only, because RocksDB deletes the table files that its MANIFEST does not name.
+        with open_read_only(folder) as engine:
+            for group in replayed.groups:
+                if load_position(engine, group).applied_index < replayed.log_of(group).bounds.index:
+                    raise CorruptionError(
+                        f"the engine in {folder} is damaged: the end of its MANIFEST is lost, and"
+                        f" the commit log no longer has the missing entries of group {group}"
+                    )
+        bytes_cut = cut_torn_tail(folder)
+        _log.warning(
+            "torn end of the engine's MANIFEST cut: the commit log has all its writes",
+            bytes_cut=bytes_cut,
+            copy=posixpath.join(folder, TORN_COPY_NAME),
+        )
+        return self._dependencies.open_engine(folder)
 
     def _log_recovery_report(self) -> None:
         report = self.log.recovery

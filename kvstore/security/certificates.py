@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import os
 import re
-import tempfile
 from collections.abc import Sequence
 from contextlib import suppress
 from datetime import UTC, datetime, timedelta
@@ -31,6 +30,7 @@ from cryptography.hazmat.primitives.serialization import (
 )
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
+from kvstore.durable import make_directory, write_together
 from kvstore.errors import ConfigurationError
 from kvstore.security.tls_contexts import NODE_URI_PREFIX, USER_URI_PREFIX
 
@@ -148,7 +148,7 @@ def create_certificates(
         raise ConfigurationError(f"{twice[0]} is both a node and a user: give them different names")
     for host in hosts:
         _general_name(host)
-    folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+    make_directory(folder)
     found = CertificateAuthority.open(folder)
     authority = found or CertificateAuthority.generate()
     if found is None:
@@ -232,20 +232,5 @@ def _write_pair(
     folder: Path, name: str, certificate: x509.Certificate, key: ec.EllipticCurvePrivateKey
 ) -> None:
     text = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
-    _write(folder / f"{name}.key", text, 0o600)
-    _write(folder / f"{name}.pem", certificate.public_bytes(Encoding.PEM), 0o644)
-
-
-def _write(path: Path, text: bytes, mode: int) -> None:
-    """Replaces the file atomically. The temporary file is never readable by other users."""
-    descriptor, scratch = tempfile.mkstemp(dir=path.parent, prefix=f".{path.name}.")
-    try:
-        with os.fdopen(descriptor, "wb") as file:
-            file.write(text)
-            file.flush()
-            os.fsync(file.fileno())
-        Path(scratch).chmod(mode)
-        os.replace(scratch, path)
-    except BaseException:
-        Path(scratch).unlink(missing_ok=True)
-        raise
+    pem = certificate.public_bytes(Encoding.PEM)
+    write_together(folder, {f"{name}.key": (text, 0o600), f"{name}.pem": (pem, 0o644)})

@@ -50,7 +50,13 @@ _KINDS: Final = {
     errno.EIO: FileErrorKind.DAMAGE,
     errno.EROFS: FileErrorKind.DAMAGE,
 }
+NOT_PERMITTED: Final = (errno.EACCES, errno.EPERM)
 _REMEDIES: Final = {
+    **dict.fromkeys(
+        NOT_PERMITTED,
+        "the owner or the permissions are wrong, as after a start with sudo: see to it that this"
+        " user may read and write the data directory and all its files (chown -R, chmod -R u+rwX)",
+    ),
     errno.EDQUOT: "raise the quota of the node's user, or remove files of that user",
     errno.EFBIG: "raise the limit of file sizes (ulimit -f, or LimitFSIZE= of the service)",
     errno.EMFILE: "raise the limit of open files (ulimit -n, or LimitNOFILE= of the service)",
@@ -69,7 +75,8 @@ def classify_error(problem: OSError) -> FileErrorKind:
 
 def errno_in(message: str) -> int:
     """Returns the errno whose text appears in a library's error `message`; 0 if none is known."""
-    return next((number for number in _KINDS if os.strerror(number) in message), 0)
+    known = (*NOT_PERMITTED, *_KINDS)
+    return next((number for number in known if os.strerror(number) in message), 0)
 
 
 def advice_for(problem: BaseException) -> str:

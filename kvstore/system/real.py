@@ -21,6 +21,7 @@ from threading import Lock as Mutex
 from threading import Thread
 from typing import Final, TypeVar
 
+from kvstore.durable import NOT_SUPPORTED, sync_descriptor
 from kvstore.system.boot_time import boot_time
 from kvstore.system.environment import File, FileLock
 from kvstore.system.file_errors import FileErrorKind, classify_error
@@ -31,31 +32,7 @@ _FILE_MODE: Final = 0o600
 _FOLDER_MODE: Final = 0o700
 _IOV_MAX: Final = max(os.sysconf("SC_IOV_MAX"), 16)
 """Falls back to the POSIX minimum if the system reports no limit."""
-_NOT_SUPPORTED: Final = frozenset(
-    {errno.EOPNOTSUPP, errno.ENOTSUP, errno.EINVAL, errno.ENOSYS, errno.ENOTTY}
-)
 _OPEN_FOLDERS_MAX: Final = 4
-
-
-def sync_descriptor(descriptor: int, *, is_directory: bool = False) -> None:
-    """Makes a file's data durable, or with `is_directory` a directory's entries.
-
-    On macOS, fsync leaves data in the drive's cache, so this uses F_FULLFSYNC where the file system
-    supports it.
-    """
-    full_sync = getattr(fcntl, "F_FULLFSYNC", None)
-    if full_sync is not None:
-        try:
-            fcntl.fcntl(descriptor, full_sync)
-        except OSError as problem:
-            if problem.errno not in _NOT_SUPPORTED:
-                raise
-        else:
-            return
-    if is_directory or not hasattr(os, "fdatasync"):
-        os.fsync(descriptor)
-    else:
-        os.fdatasync(descriptor)
 
 
 class SystemClock:
@@ -122,7 +99,7 @@ class SystemFile:
 
     def sync(self) -> None:
         """Makes the written data and the file size durable."""
-        sync_descriptor(self._descriptor)
+        sync_descriptor(self._descriptor, data_only=True)
 
     def allocate(self, length: int) -> None:
         """Reserves `length` bytes, or only extends the file if the file system cannot reserve."""
@@ -132,7 +109,7 @@ class SystemFile:
             try:
                 os.posix_fallocate(self._descriptor, 0, length)
             except OSError as problem:
-                if problem.errno not in _NOT_SUPPORTED:
+                if problem.errno not in NOT_SUPPORTED:
                     raise
             else:
                 return
@@ -233,7 +210,7 @@ class SystemFileSystem:
     def sync_folder(self, path: str) -> None:
         """Makes the entries of a directory durable."""
         with self._mutex:
-            sync_descriptor(self._opened_folder(path), is_directory=True)
+            sync_descriptor(self._opened_folder(path))
 
     def _opened_folder(self, path: str) -> int:
         if path in self._folders and not _refers_to(self._folders[path], path):

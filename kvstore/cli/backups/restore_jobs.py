@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import time
 from argparse import Namespace
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import asdict
 from functools import cache
@@ -33,7 +33,7 @@ from kvstore.cli.service import abort_on_sigterm
 from kvstore.client import AsyncClient
 from kvstore.cluster.partition.map import ClusterSettings
 from kvstore.codec.limits import RAISE_LIMIT
-from kvstore.codec.record import decode_record
+from kvstore.codec.record import Record, decode_record
 from kvstore.codec.text import to_json
 from kvstore.console.printing import json_line, print_message, reporting_applied_write, shortened
 from kvstore.datatools.archive.locations import open_store
@@ -42,6 +42,7 @@ from kvstore.datatools.bulk.rows import Row
 from kvstore.datatools.bulk.writer import sweeper_keys_last
 from kvstore.datatools.files.importer import Importer, describe_speed
 from kvstore.datatools.mirror.promotion import finish_restored_standby
+from kvstore.durable import sync_directory, sync_file
 from kvstore.errors import ConfigurationError, CorruptionError, InvalidArgument, PermissionDenied
 
 
@@ -347,17 +348,22 @@ async def summarize_cluster(client: AsyncClient) -> ContentsChecksum:
 
 
 @contextmanager
-def _saving_replaced() -> Iterator[Callable[[bytes, bytes], None]]:
-    """Yields a function that appends a key and a value to a new file for `kvstore import`."""
+def _saving_replaced() -> Iterator[Callable[[Sequence[tuple[bytes, Record]]], None]]:
+    """Yields a function that durably appends keys and values to a new file for `kvstore import`."""
     with ExitStack() as files:
 
         @cache
         def file() -> IO[bytes]:
-            new = NamedTemporaryFile(prefix="replaced-", suffix=".jsonl", buffering=0, delete=False)  # noqa: SIM115
+            new = NamedTemporaryFile(prefix="replaced-", suffix=".jsonl", delete=False)  # noqa: SIM115
             print_message(f"saving the values that are overwritten or deleted in {new.name}")
-            return files.enter_context(new)
+            files.enter_context(new)
+            sync_directory(Path(new.name).parent)
+            return new
 
-        def save(key: bytes, value: bytes) -> None:
-            file().write(json_line({"key": to_json(key), "value": to_json(value)}))
+        def save(records: Sequence[tuple[bytes, Record]]) -> None:
+            for key, record in records:
+                file().write(json_line({"key": to_json(key), "value": to_json(record.value)}))
+            if records:
+                sync_file(file())
 
         yield save

@@ -134,7 +134,9 @@ class StoppedNode:
         """
         self.log = self._surveyor.survey(self._replay_record)
         self.findings += self.log.findings
-        if not self.log.segments and (self.identity is None or self.identity.replica_id is None):
+        identity = self.identity
+        is_new = identity is None or identity.replica_id is None or identity.is_log_pending
+        if not self.log.segments and is_new:
             self.notes.append("there is no commit log yet")
         elif not self.log.segments:
             problem = "the commit log is gone, though the node was a member of a cluster"
@@ -234,10 +236,12 @@ class StoppedNode:
             return  # the next start deletes what is there
         last = group.log.last_index()
         applied = group.applied_index = load_position(engine, group.group).applied_index
+        state = f"group {group.name} has applied {applied} entries"
         # A damaged log has already been reported.
         if applied > last and not any(each.is_damage for each in self.log.findings):
-            ahead = f"group {group.name} has applied {applied} entries"
-            self._record_damage(folder, f"{ahead}, but its log ends at {last}")
+            self._record_damage(folder, f"{state}, but its log ends at {last}")
+        elif applied < group.log.bounds.index and not self.is_damaged:
+            self._record_damage(folder, f"{state}, but its log begins at {group.log.first_index()}")
         try:
             check_not_quarantined(engine, group.group)
         except CorruptionError as problem:

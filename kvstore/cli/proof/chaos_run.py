@@ -26,7 +26,7 @@ from kvstore.console.printing import print_message, write_json, write_line
 from kvstore.errors import ConfigurationError
 from kvstore.proof.chaos import NetworkKind
 from kvstore.proof.chaos.compose_target import ComposeTarget
-from kvstore.proof.chaos.faults import parse_fault_kinds, select_fault_kinds
+from kvstore.proof.chaos.faults import describe_skipped_kinds, parse_fault_kinds, select_fault_kinds
 from kvstore.proof.chaos.faults.fault import Fault
 from kvstore.proof.chaos.local_target import LocalTarget
 from kvstore.proof.chaos.run import ChaosOutcome, ChaosPlan, ChaosRun, create_run_folder
@@ -54,6 +54,9 @@ def run_chaos(args: Namespace, options: Options) -> int:
     kinds = select_fault_kinds(target, chosen)
     folder = _report_folder(args)
     print_message(f"seed {args.seed}; the report will be in {folder}")
+    if chosen is None and isinstance(target, LocalTarget):
+        for sentence in describe_skipped_kinds(target):
+            print_message(sentence)
     plan = ChaosPlan(
         command=tuple(reproduce_command(args, names, kinds)),
         version=version("kvstore"),

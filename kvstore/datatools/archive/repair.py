@@ -79,9 +79,9 @@ class Repair:
         cluster: ClusterMap,
         partitions: frozenset[int],
         marks: Marks,
-        save: Callable[[bytes, bytes], None],
+        save: Callable[[Sequence[tuple[bytes, Record]]], None],
     ) -> None:
-        """`save` receives each key and value before the repair overwrites or deletes them."""
+        """`save` receives keys and their records before the repair overwrites or deletes them."""
         self._save = save
         self._client, self._partitions, self._marks = client, partitions, marks
         self._count = cluster.settings.partitions
@@ -121,19 +121,19 @@ class Repair:
 
     async def _put(self, rows: Sequence[Row[bytes]]) -> None:
         found = await self._client.get_many_records(row.key for row in rows)
-        await gather_all(self._put_row(row, found.get(row.key)) for row in rows)
+        lost = [row for row in rows if not self._is_kept(row, found.get(row.key))]
+        self._counts.kept += len(rows) - len(lost)
+        self._save([(row.key, found[row.key]) for row in lost if row.key in found])
+        await gather_all(self._put_row(row, found.get(row.key)) for row in lost)
 
-    async def _put_row(self, row: Row[bytes], record: Record | None) -> None:
-        if record is not None and not (
+    def _is_kept(self, row: Row[bytes], record: Record | None) -> bool:
+        return record is not None and not (
             self._predates_mark(row.key, record)
             and (record.value != row.value or record.expiry_ms or row.ttl_ms)
-        ):
-            self._counts.kept += 1
-            return
-        revision = 0
-        if record is not None:
-            revision = record.mod_revision
-            self._save(row.key, record.value)
+        )
+
+    async def _put_row(self, row: Row[bytes], record: Record | None) -> None:
+        revision = 0 if record is None else record.mod_revision
         try:
             ttl = row.ttl_ms / 1000 or None
             await self._client.put(row.key, row.value, ttl=ttl, if_revision=revision)
@@ -161,12 +161,15 @@ class Repair:
                 ):
                     stale.append((key, record))
                 if len(stale) == BATCH_KEYS:
-                    await gather_all(self._delete(*each) for each in stale)
+                    await self._delete_all(stale)
                     stale = []
+        await self._delete_all(stale)
+
+    async def _delete_all(self, stale: Sequence[tuple[bytes, Record]]) -> None:
+        self._save(stale)
         await gather_all(self._delete(*each) for each in stale)
 
     async def _delete(self, key: bytes, record: Record) -> None:
-        self._save(key, record.value)
         try:
             await self._client.delete(key, if_revision=record.mod_revision)
         except ConditionFailed:

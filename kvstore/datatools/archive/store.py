@@ -14,12 +14,13 @@ from itertools import groupby
 from pathlib import Path
 from typing import BinaryIO, Final, NamedTuple, Self
 
-from kvstore.backup.file_io import (
-    errors_with_path,
+from kvstore.backup.file_io import errors_with_path, try_lock
+from kvstore.durable import (
+    make_directory,
+    open_private,
     rename_durably,
     sync_and_close,
     sync_directory,
-    try_lock,
 )
 from kvstore.errors import ConfigurationError
 
@@ -147,9 +148,9 @@ class DirectoryStore(Store):
             raise ConfigurationError(
                 f"{self.root} is a file: a continuous backup needs a directory"
             )
-        _make_directory(self.draft_folder)
+        make_directory(self.draft_folder, parents_mode=0o700)
         if self._lock_file is None:
-            self._lock_file = open(self._path / _LOCK, "ab", opener=_open_private)  # noqa: SIM115
+            self._lock_file = open(self._path / _LOCK, "ab", opener=open_private)  # noqa: SIM115
         is_locked = try_lock(self._lock_file.fileno())
         if is_locked is False:
             raise ConfigurationError(
@@ -198,7 +199,7 @@ class DirectoryStore(Store):
         # A cleanup of empty directories may have taken the folder.
         self.draft_folder.mkdir(0o700, exist_ok=True)
         path = self.draft_folder / f"{secrets.token_hex(8)}.draft"
-        file = open(path, "xb", opener=_open_private)  # noqa: SIM115
+        file = open(path, "xb", opener=open_private)  # noqa: SIM115
         try:
             with errors_with_path(self._path):
                 yield file
@@ -211,15 +212,18 @@ class DirectoryStore(Store):
         """Syncs `draft`, and renames it."""
         path = self._path / name
         sync_and_close(draft, Path(draft.name), path)
-        _make_directory(path.parent)
+        make_directory(path.parent, parents_mode=0o700)
         rename_durably(Path(draft.name), path)
 
     def delete(self, names: list[str]) -> None:
-        """Deletes files, and then the directories that this leaves empty."""
-        paths = [self._path / name for name in names]
-        for path in paths:
-            path.unlink(missing_ok=True)
-        for folder in {path.parent for path in paths}:
+        """Durably deletes files, in order, and the directories that this leaves empty."""
+        for folder, paths in groupby(
+            (self._path / name for name in names), lambda path: path.parent
+        ):
+            for path in paths:
+                path.unlink(missing_ok=True)
+            with suppress(FileNotFoundError):
+                sync_directory(folder)
             with suppress(OSError):
                 folder.rmdir()
 
@@ -233,15 +237,3 @@ class DirectoryStore(Store):
         with self.draft() as file:
             file.write(data)
             self.publish(file, name)
-
-
-def _open_private(path: str, flags: int) -> int:
-    return os.open(path, flags, 0o600)
-
-
-def _make_directory(path: Path) -> None:
-    """Creates `path` and its parents, so that they survive a crash."""
-    if not path.is_dir():
-        _make_directory(path.parent)
-        path.mkdir(0o700, exist_ok=True)
-        sync_directory(path.parent)

@@ -13,7 +13,7 @@ from pathlib import Path
 from tempfile import TemporaryFile
 from typing import TYPE_CHECKING, Any, BinaryIO, Final, TextIO, cast
 
-from kvstore.backup.file_io import atomic_write, is_stream, open_stream
+from kvstore.backup.file_io import is_stream, open_stream
 from kvstore.console.printing import print_message, shortened
 from kvstore.datatools.files.row_formulas import escape_formula, is_formula
 from kvstore.datatools.files.row_json import dump_json, parse_json
@@ -25,6 +25,7 @@ from kvstore.datatools.files.row_layout import (
     RowMapper,
     format_of,
 )
+from kvstore.durable import atomic_write
 from kvstore.errors import ConfigurationError
 
 if TYPE_CHECKING:

@@ -12,10 +12,9 @@ from typing import Any, Final
 
 import google_crc32c
 
+from kvstore.durable import TEMP_SUFFIX
 from kvstore.system.environment import FileSystem
 
-TEMP_SUFFIX: Final = ".new"
-"""The suffix of a temporary file that has not been renamed into place."""
 BYTES_MAX: Final = 1 << 16
 """The size limit of a checksummed file. A longer file counts as damaged."""
 

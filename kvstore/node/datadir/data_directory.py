@@ -150,6 +150,11 @@ class DataDirectory:
         return self._identity.protection_us
 
     @property
+    def is_log_pending(self) -> bool:
+        """Whether the node has only just joined, so that a missing commit log is no damage."""
+        return self._identity.is_log_pending
+
+    @property
     def damage(self) -> DamageMark | None:
         """Why the data must not be used; None if they are usable."""
         return self._damage
@@ -179,6 +184,12 @@ class DataDirectory:
                 " this node with an empty data directory, or in the cluster that it belongs to"
             )
         self._write_identity(replace(known, cluster_id=cluster_id, replica_id=replica_id))
+
+    def record_log_created(self) -> None:
+        """Records that the commit log exists. Call before the node takes part in Raft. Raises
+        ConfigurationError if the write fails."""
+        if self.is_log_pending:
+            self._write_identity(replace(self._identity, is_log_pending=False))
 
     def record_lease_duration(self, protection_us: int) -> None:
         """Records the length of the leases that this process grants. Call before granting any.
@@ -281,6 +292,7 @@ class DataDirectory:
                     members=dict(sorted(members.items())),
                     level=max(level, self._identity.level),
                     rebuilds=0 if damage is None else self.rebuilds + 1,
+                    is_log_pending=True,
                 )
             )
             if damage is not None:

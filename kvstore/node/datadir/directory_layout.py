@@ -20,9 +20,10 @@ from dataclasses import dataclass
 from typing import Final
 
 from kvstore.cluster.ids import NodeId
+from kvstore.durable import TEMP_SUFFIX
 from kvstore.errors import CannotStartYet, ConfigurationError
 from kvstore.node.datadir.ballast import BALLAST_NAME
-from kvstore.node.datadir.checksummed_file import TEMP_SUFFIX, DamagedFile, read_file
+from kvstore.node.datadir.checksummed_file import DamagedFile, read_file
 from kvstore.node.datadir.damage_mark import DAMAGED_NAME
 from kvstore.node.datadir.identity import (
     IDENTITY_NAME,
@@ -141,6 +142,8 @@ def unusable_directory_error(path: str, problem: OSError) -> ConfigurationError:
         return CannotStartYet(f"{message}: free some space or inodes on its disk and start again")
     if kind is not FileErrorKind.DAMAGE:
         return CannotStartYet(f"{message}{advice_for(problem)}")
+    if isinstance(problem, PermissionError):
+        return ConfigurationError(f"{message}{advice_for(problem)}")
     return ConfigurationError(
         f"{message}: make it a directory that this user may read and write, on a disk that works"
     )

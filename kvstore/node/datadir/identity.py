@@ -57,6 +57,8 @@ class Identity:
     """The recoveries that the data have been through; recorded from feature level 3 on."""
     founders: int = 0
     """How many nodes founded the cluster, if this node is one of them; 0 until it is recorded."""
+    is_log_pending: bool = False
+    """Whether the node has joined, but has not yet created its commit log or taken part in Raft."""
 
     @property
     def format(self) -> int:
@@ -109,6 +111,8 @@ def encode_identity(identity: Identity) -> bytes:
         fields["recoveries"] = [astuple(each) for each in identity.lineage]
     if identity.founders:
         fields["founders"] = identity.founders
+    if identity.is_log_pending:
+        fields["log_pending"] = True
     return encode_with_checksum(fields)
 
 
@@ -136,6 +140,7 @@ def decode_identity(data: bytes) -> Identity:
             SecurityRequirements(fields.get("tls", ""), fields.get("auth", "")),
             tuple(RecoveryRecord(*each) for each in fields.get("recoveries", ())),
             fields.get("founders", 0),
+            fields.get("log_pending", False),
         )
     except KeyError as problem:
         raise DamagedFile(f"it has no {problem}") from problem

@@ -5,21 +5,24 @@ from __future__ import annotations
 import asyncio
 import os
 import shutil
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from kvstore.client.admin.draining import wait_until_drained
 from kvstore.client.transport.channel import Channel, DirectChannel, OpenChannel
 from kvstore.cluster.partition.planner_state import SILENT_AFTER_S
 from kvstore.local import LocalCluster, ProcessState
 from kvstore.local.certs import FOLDER as CERTS
+from kvstore.local.state import has_cluster, read_state
 from kvstore.proof.chaos import NetworkKind
 from kvstore.proof.chaos.commands import in_thread, why_missing
 from kvstore.proof.chaos.hosts.delay_line import why_delays_unavailable
 from kvstore.proof.chaos.machine import NodeClocks, SmallDisks, why_disks_unavailable
 from kvstore.proof.chaos.mesh import CLIENTS, Mesh, ProxyMesh, SenderReceiver, both_ways
 from kvstore.proof.chaos.namespace_mesh import NamespaceMesh
+from kvstore.proof.chaos.power import cut_power, why_power_cannot_be_cut
 from kvstore.proof.chaos.running_target import ProcessTarget
 from kvstore.proof.chaos.slow_reads import SlowDisks, why_reads_cannot_be_slowed
 from kvstore.proof.chaos.target import ELECTION_TIMEOUT_MS_DEFAULT, ClockMove, ClusterPart
@@ -39,6 +42,20 @@ _DATA_FOLDER: Final = "data"
 _DRAIN_TIMEOUT_S: Final = 120.0
 _EXIT_POLL_S: Final = 0.02
 _PACKET_PARTS: Final = (ClusterPart.PACKETS, ClusterPart.PACKET_DELAY, ClusterPart.PACKET_RATE)
+
+
+class _ClusterOnDisks(LocalCluster):
+    """A local cluster that calls `mount` once it has created its folder, before any node starts."""
+
+    def __init__(self, mount: Callable[[], None], nodes: int, **options: Any) -> None:
+        super().__init__(nodes, **options)
+        self._mount = mount
+
+    def _make_folder(self) -> Path:
+        folder = super()._make_folder()
+        if not has_cluster(folder):
+            self._mount()
+        return folder
 
 
 class LocalTarget(ProcessTarget):
@@ -113,6 +130,8 @@ class LocalTarget(ProcessTarget):
             return "a new node has no namespace: use --network proxy"
         if part is ClusterPart.DISK_SPEED:
             return why_reads_cannot_be_slowed()
+        if part is ClusterPart.POWER:
+            return why_power_cannot_be_cut()
         return why_disks_unavailable() if part is ClusterPart.DISKS else None
 
     def _why_packets_unsupported(self, part: ClusterPart) -> str | None:
@@ -132,7 +151,8 @@ class LocalTarget(ProcessTarget):
             places = self._slow_disks.places(*self.nodes, within=places)
         # Only a node with a clock file runs the code of `kvstore chaos`, which slow reads need too.
         has_clock_files = not parts.isdisjoint((ClusterPart.CLOCKS, ClusterPart.DISK_SPEED))
-        self._cluster = LocalCluster(
+        self._cluster = _ClusterOnDisks(
+            partial(self._mount_disks, parts),
             len(self.nodes),
             partitions=self._partitions,
             data_dir=self._folder,
@@ -144,14 +164,14 @@ class LocalTarget(ProcessTarget):
         await in_thread(self._cluster.up)
         if self.tls is not None:
             self._credentials = TlsCredentials(Tls(self.tls.ca))
-        if ClusterPart.DISKS in parts:
-            await in_thread(self._cluster.down)
-            for node in self.nodes:
-                await in_thread(self._disks.mount, self._folder / node)
-            await in_thread(self._cluster.up)
         addresses = self._cluster.addresses
         to = self._mesh.routes_from(CLIENTS)
         self._client_routes = {addresses[node]: address for node, address in to.items()}
+
+    def _mount_disks(self, parts: frozenset[ClusterPart]) -> None:
+        if not parts.isdisjoint((ClusterPart.DISKS, ClusterPart.POWER)):
+            for node in self.nodes:
+                self._disks.mount(self._folder / node, as_image=ClusterPart.POWER in parts)
 
     async def close(self) -> None:
         """Stops the cluster, and removes its data, disks, clock files and network."""
@@ -219,6 +239,21 @@ class LocalTarget(ProcessTarget):
         await self._mesh.vanish(node)
         while self.cluster.process_state(node) is not ProcessState.DOWN:  # noqa: ASYNC110 - no child
             await asyncio.sleep(_EXIT_POLL_S)
+
+    async def cut_power(self, nodes: Sequence[str]) -> str:
+        """Cuts the power of `nodes` and of their disks. Their log files are kept for the report."""
+        disks = [self._disks.images[self._folder / node] for node in nodes]
+        self._stopped.update(nodes)
+
+        def cut() -> None:
+            known = read_state(self._folder).nodes
+            logs = {log: log.read_bytes() for log in map(self.cluster.log_file, nodes)}
+            cut_power(disks, [process for node in nodes if (process := known[node].process)])
+            for log, text in logs.items():
+                log.write_bytes(text)
+
+        await in_thread(cut)
+        return " and ".join(sorted({disk.kind for disk in disks}))
 
     async def start_redis(self) -> str:
         """Starts a Redis gateway, which bypasses the proxy. Returns its URL."""

@@ -5,14 +5,15 @@ from __future__ import annotations
 import errno
 import os
 import shutil
-import subprocess
 from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from kvstore.errors import ConfigurationError
+from kvstore.errors import ConfigurationError, Unavailable
+from kvstore.proof.chaos.commands import run
 from kvstore.proof.chaos.moved_clock import MILLION, ClockWriter
+from kvstore.proof.chaos.power import ImageDisk, file_systems
 from kvstore.proof.chaos.target import ClockMove
 
 _NS_PER_S: Final = 1_000_000_000
@@ -63,44 +64,46 @@ def why_disks_unavailable() -> str | None:
 
 
 class SmallDisks:
-    """Disks that can be filled: small tmpfs file systems, which only root can mount."""
+    """Small file systems in memory, which faults can fill. Only root can mount them."""
 
     def __init__(self) -> None:
         self._folders: list[Path] = []
+        self.images: Final[dict[Path, ImageDisk]] = {}
+        """The disks whose power can be cut, by folder."""
 
-    def mount(self, folder: Path) -> None:
-        """Moves `folder` and its contents onto a small disk. Raises ConfigurationError."""
-        aside = folder.with_name(f"{folder.name}-aside")
-        folder.rename(aside)
-        folder.mkdir()
-        done = subprocess.run(  # noqa: S603 - no shell, and nothing of it comes from outside
-            ["mount", "-t", "tmpfs", "-o", f"size={_DISK_MIB}m", "tmpfs", str(folder)],  # noqa: S607
-            capture_output=True,
-            check=False,
-            text=True,
-        )
-        if done.returncode != 0:
-            folder.rmdir()
-            aside.rename(folder)
+    def mount(self, folder: Path, *, as_image: bool = False) -> None:
+        """Mounts an empty disk on the new `folder`. Raises ConfigurationError.
+
+        Images take turns at ext4 and XFS. Other disks are a tmpfs, which needs no loop device.
+        """
+        try:
+            if as_image:
+                kinds = file_systems()
+                self.images[folder] = ImageDisk(folder, kinds[len(self.images) % len(kinds)])
+            else:
+                folder.mkdir()
+                run(("mount", "-t", "tmpfs", "-o", f"size={_DISK_MIB}m", "tmpfs", str(folder)))
+                self._folders.append(folder)
+        except (Unavailable, OSError) as problem:
             raise ConfigurationError(
-                f"no small disk could be mounted on {folder}: {done.stderr.strip()}; leave "
-                "disk-full out of --faults"
-            )
-        self._folders.append(folder)
-        shutil.copytree(aside, folder, dirs_exist_ok=True)
-        shutil.rmtree(aside)
+                f"no small disk could be mounted on {folder}: {problem}; leave disk-full, power-cut"
+                " and power-cut-all out of --faults"
+            ) from problem
 
     def fill(self, folder: Path) -> None:
         """Allocates all free space on the disk at `folder`."""
         descriptor = os.open(folder / _FILLER_FILE, os.O_RDWR | os.O_CREAT)
         try:
-            while blocks := (found := os.statvfs(folder)).f_bavail:
-                size = max(1, blocks // 2) * found.f_frsize
+            blocks = os.statvfs(folder).f_bavail
+            while blocks := min(blocks, (found := os.statvfs(folder)).f_bavail):
                 try:
-                    os.posix_fallocate(descriptor, os.fstat(descriptor).st_size, size)
+                    os.posix_fallocate(
+                        descriptor, os.fstat(descriptor).st_size, blocks * found.f_frsize
+                    )
                 except OSError as problem:
-                    if problem.errno != errno.ENOSPC:  # The node may have taken the space first.
+                    if problem.errno != errno.ENOSPC:
                         raise
+                    blocks //= 2  # The node took space first, or the file system keeps some.
         finally:
             os.close(descriptor)
 
@@ -111,10 +114,8 @@ class SmallDisks:
     def unmount(self) -> None:
         """Unmounts all disks, discarding their contents."""
         for folder in self._folders:
-            with suppress(OSError):
-                subprocess.run(  # noqa: S603 - as above
-                    ["umount", "--lazy", str(folder)],  # noqa: S607
-                    capture_output=True,
-                    check=False,
-                )
+            with suppress(Unavailable):
+                run(("umount", "--lazy", str(folder)))
         self._folders.clear()
+        while self.images:
+            self.images.popitem()[1].close()

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
+from kvstore.durable import write_durably
 from kvstore.errors import KVStoreError
 from kvstore.proof.chaos.faults.fault import Fault
 from kvstore.proof.chaos.load import ChaosLoad
@@ -297,7 +298,7 @@ class ChaosRun:
             "trouble": self.outcome.trouble,
         }
         path = self.plan.folder / RUN_FILE
-        path.write_text(json.dumps(record, indent=2) + "\n", encoding="utf-8")
+        write_durably(path, json.dumps(record, indent=2).encode() + b"\n", 0o666)
 
 
 @asynccontextmanager

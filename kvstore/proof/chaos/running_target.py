@@ -9,6 +9,7 @@ from typing import Final
 
 from kvstore.errors import ConfigurationError, InvariantViolation
 from kvstore.local import LocalCluster, ProcessState
+from kvstore.local.state import has_cluster
 from kvstore.proof.chaos.commands import in_thread
 from kvstore.proof.chaos.target import ChaosTarget, ClusterPart
 from kvstore.security.tls import Tls
@@ -76,7 +77,7 @@ class ProcessTarget(ChaosTarget):
 
     def logs(self) -> Sequence[Path]:
         """Returns the nodes' log files."""
-        if self._cluster is None:
+        if self._cluster is None or not has_cluster(self._cluster.data_dir):
             return ()
         return [self._cluster.log_file(node) for node in self.nodes]
 

@@ -40,6 +40,8 @@ class ClusterPart(Enum):
     DISKS = auto()
     DISK_SPEED = auto()
     """The time that a read of a table file takes."""
+    POWER = auto()
+    """The power of a node's machine, without which all unsynced writes are lost."""
     DATA = auto()
     CLOCKS = auto()
     MEMBERS = auto()
@@ -172,6 +174,10 @@ class ChaosTarget(ABC):
     async def power_off(self, node: str) -> None:
         """Cuts the power of a node's host, so that its connections are not even reset."""
         self._raise_unsupported(f"power off {node}")
+
+    async def cut_power(self, nodes: Sequence[str]) -> str:
+        """Kills `nodes` at once, and discards their unsynced writes. Names their file systems."""
+        self._raise_unsupported(f"cut the power of {', '.join(nodes)}")
 
     async def start_redis(self) -> str:
         """Starts a Redis gateway beside the clients, and returns its URL."""

@@ -8,7 +8,6 @@ their permissions, and check each time that all nodes enforce the change.
 from __future__ import annotations
 
 import asyncio
-import os
 from collections.abc import Callable, Coroutine
 from functools import partial
 from pathlib import Path
@@ -17,6 +16,7 @@ from typing import Any, Final
 
 from kvstore.client import AsyncClient
 from kvstore.client.admin.access import UserManager
+from kvstore.durable import write_durably
 from kvstore.proof.chaos.recorder import ChaosRecorder
 from kvstore.proof.chaos.target import ChaosTarget
 from kvstore.proof.judge.finding import Violation
@@ -139,9 +139,7 @@ class ChaosUsers:
         await users.revoke_token(name, old)
 
     def _write_token(self, name: str, token: str) -> None:
-        scratch = self._folder / f".{name}"
-        scratch.write_text(f"{token}\n", encoding="ascii")
-        os.replace(scratch, self._folder / name)
+        write_durably(self._folder / name, f"{token}\n".encode())
 
     async def _renew_certificate(self) -> None:
         await self._target.renew_certificate(self._random.choice(self._target.nodes))

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import json
-import os
 from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Final
 
+from kvstore.durable import write_durably
 from kvstore.proof.judge.history import History
 from kvstore.proof.judge.judge import JudgeProgress, SearchLimits, judge
 from kvstore.proof.judge.judgement import judgement_record
@@ -61,10 +61,9 @@ def write_report(
     series, latency = series_of(run, performed, events)
     data = ReportData(run, events, series, latency, summary_of(performed, events), judgement)
     page, record = report_page(data), verdict_record(data)
-    _write_atomically(directory / REPORT_NAME, page)
-    _write_atomically(
-        directory / VERDICT_NAME, json.dumps(record, ensure_ascii=False, indent=2) + "\n"
-    )
+    verdict = json.dumps(record, ensure_ascii=False, indent=2) + "\n"
+    for name, text in ((REPORT_NAME, page), (VERDICT_NAME, verdict)):
+        write_durably(directory / name, text.encode(errors="replace"), 0o666)
     return data
 
 
@@ -79,13 +78,6 @@ def _adjust_for_killed_run(run: RunInfo, history: History) -> RunInfo:
         return run
     history.truncation_reason = history.truncation_reason or "the run was killed before it finished"
     return replace(run, ended_ns=last_ns)
-
-
-def _write_atomically(path: Path, content: str) -> None:
-    """Replaces the file atomically, so that readers never see partial content."""
-    unfinished = path.with_name(path.name + ".new")
-    unfinished.write_text(content, encoding="utf-8", errors="replace", newline="\n")
-    os.replace(unfinished, path)
 
 
 def verdict_record(data: ReportData) -> dict[str, object]:

@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import Final, Protocol
 
 from kvstore.cluster.errors import InvariantViolation
-from kvstore.errors import KVStoreError, ResourceExhausted
+from kvstore.errors import CorruptionError, KVStoreError, ResourceExhausted
 
 PAGE_S_MAX: Final = 0.01
 """A node's engine ends a page of a scan after about this long."""
@@ -20,6 +20,10 @@ PAGE_S_MAX: Final = 0.01
 
 class WriteStall(ResourceExhausted):
     """Raised when the engine refuses a write until its flushes and compactions have caught up."""
+
+
+class TornManifest(CorruptionError):
+    """Raised when the engine cannot open, and its MANIFEST ends as a power cut may leave it."""
 
 
 class EngineStopped(KVStoreError):

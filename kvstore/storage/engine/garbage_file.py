@@ -6,17 +6,17 @@ import json
 from pathlib import Path
 from typing import Final
 
+from kvstore.durable import write_durably
 from kvstore.storage.engine.garbage import KEYS_END, PendingDeletes
 
 _NAME: Final = "garbage.json"
 
 
 def save_garbage(folder: str, deletes: list[PendingDeletes], shrunk: int, swept: bytes) -> None:
-    """Replaces the file, without a sync: its loss only delays compactions. Raises OSError."""
+    """Replaces the file. Raises OSError."""
     rows = [(d.start.hex(), d.end.hex(), d.tombstones, d.value_bytes) for d in deletes]
-    new = Path(folder, f"{_NAME}.new")
-    new.write_text(json.dumps([rows, shrunk, swept.hex()]))
-    new.replace(Path(folder, _NAME))
+    content = json.dumps([rows, shrunk, swept.hex()]).encode()
+    write_durably(Path(folder, _NAME), content, is_locked=True)
 
 
 def load_garbage(folder: str) -> tuple[list[PendingDeletes], int, bytes]:

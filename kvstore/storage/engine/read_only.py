@@ -8,32 +8,35 @@ import os
 import shutil
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
+from pathlib import Path
 from tempfile import TemporaryDirectory
-from typing import Final, NoReturn
+from typing import NoReturn
 
 from kvstore.errors import KVStoreError
 from kvstore.storage.engine.engine import Engine
 from kvstore.storage.engine.rocks_engine import RocksEngine
+from kvstore.storage.engine.rocks_errors import LIBRARY_CONFIG
+from kvstore.storage.engine.rocks_manifest import find_torn_tail
 from kvstore.system.environment import File
 from kvstore.system.real import SystemFile, SystemFileSystem
-
-_LIBRARY_CONFIG: Final = "rocksdict-config.json"
-"""The file that rocksdict rewrites whenever it opens an engine, even read-only."""
 
 
 @contextmanager
 def open_read_only(path: str) -> Iterator[Engine]:
-    """Opens the engine in the directory `path` read-only, as of its last flush.
+    """Opens the engine in the directory `path` read-only, as of its last complete flush.
 
     The engine is opened through symbolic links in a temporary directory, which receives whatever
     the library writes. Raises the errors of RocksEngine, and OSError.
     """
+    torn = find_torn_tail(path)
     with TemporaryDirectory(prefix="kvstore-") as scratch:
         for name in os.listdir(path):
             source = os.path.join(os.path.abspath(path), name)
             target = os.path.join(scratch, name)
-            if name == _LIBRARY_CONFIG:
+            if name == LIBRARY_CONFIG:
                 shutil.copyfile(source, target)
+            elif torn is not None and name == torn.path.name:
+                Path(target).write_bytes(torn.intact)
             else:
                 os.symlink(source, target)
         try:

@@ -36,6 +36,7 @@ from collections import deque
 from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 from itertools import groupby
+from pathlib import Path
 from time import monotonic
 from typing import Final
 from weakref import WeakSet
@@ -59,6 +60,7 @@ from rocksdict import (
 )
 from rocksdict import WriteBatch as NativeBatch
 
+from kvstore.durable import make_directory
 from kvstore.errors import (
     CorruptionError,
     InvariantViolation,
@@ -72,7 +74,12 @@ from kvstore.storage.engine.engine import EnginePage, EngineStopped, WriteBatch
 from kvstore.storage.engine.garbage import TableFile
 from kvstore.storage.engine.keys import is_data_key, keyspace_prefix_of
 from kvstore.storage.engine.reclaimer import DeletedRange, Reclaimer, free_bytes_at
-from kvstore.storage.engine.rocks_errors import EngineRecovery, opening_error, operating_error
+from kvstore.storage.engine.rocks_errors import (
+    EngineRecovery,
+    check_access,
+    opening_error,
+    operating_error,
+)
 from kvstore.storage.engine.rocks_pages import PageReader
 
 BLOCK_CACHE_BYTES_DEFAULT: Final = 32 << 20
@@ -253,6 +260,7 @@ class RocksEngine:
         try:
             if not read_only:
                 _make_private_directory(path)
+            check_access(path)
             database = Rdict(path, options, {"default": options}, access)
         except Exception as problem:
             raise opening_error(path, problem) from problem
@@ -558,7 +566,7 @@ def _make_private_directory(path: str) -> None:
 
     Leaves a directory that belongs to another user unchanged.
     """
-    os.makedirs(path, _FOLDER_MODE, exist_ok=True)
+    make_directory(Path(path), _FOLDER_MODE)
     with contextlib.suppress(PermissionError):
         os.chmod(path, _FOLDER_MODE)
 

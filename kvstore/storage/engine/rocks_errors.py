@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import os
 from collections.abc import Callable, Iterator
 from typing import Final
 
@@ -16,10 +17,19 @@ from kvstore.errors import (
     KVStoreError,
     ResourceExhausted,
 )
-from kvstore.storage.engine.engine import WriteStall
-from kvstore.system.file_errors import Shortage, advice_for, errno_in, retryable_error
+from kvstore.storage.engine.engine import TornManifest, WriteStall
+from kvstore.storage.engine.rocks_manifest import find_torn_tail
+from kvstore.system.file_errors import (
+    NOT_PERMITTED,
+    Shortage,
+    advice_for,
+    errno_in,
+    retryable_error,
+)
 from kvstore.system.real import SystemFileSystem
 
+LIBRARY_CONFIG: Final = "rocksdict-config.json"
+"""The file that rocksdict rewrites whenever it opens an engine, even read-only."""
 _RECOVERS_FROM: Final = frozenset({0, errno.ENOSPC})
 """The error numbers that RocksDB recovers from automatically. 0 stands for a write stall."""
 _REFUSALS_PER_CHECK: Final = 100
@@ -85,7 +95,7 @@ def operating_error(path: str, message: str) -> KVStoreError | OSError:
         return WriteStall(f"the engine in {path} cannot keep up: {message}")
     if "No such file" in message and "for appending" in message:  # open files may be the last copy
         return Shortage(f"{path} was deleted or moved")
-    if "Corruption" in message:
+    if "Corruption" in message and errno_in(message) not in NOT_PERMITTED:
         return CorruptionError(f"the engine in {path} is damaged: {message}")
     problem = OSError(errno_in(message) or errno.EIO, message)
     refused = retryable_error(problem, f"the engine in {path}")
@@ -101,16 +111,43 @@ def opening_error(path: str, problem: Exception) -> KVStoreError:
         return ConfigurationError(
             f"{path} is in use by another process: stop it, or choose another data directory"
         )
+    # RocksDB reports a file that it cannot open as corruption, or as an invalid argument.
+    cause = OSError(errno_in(message), message)
+    failure = f"the engine in {path} cannot be opened: {message}"
+    if cause.errno in NOT_PERMITTED:
+        return ConfigurationError(
+            f"the engine in {path} cannot be opened: {_denied_file(message)}{advice_for(cause)}"
+        )
+    if retryable_error(cause, path):
+        return CannotStartYet(f"{failure}; check the free space, inodes and file descriptors")
     if "newer version" in lower or "invalid argument" in lower or "not supported" in lower:
         return ConfigurationError(
             f"{path} was written by another version, which this one cannot read: {message}"
         )
     if "corruption" in lower or "no such file" in lower:  # a file in the manifest
-        return CorruptionError(
+        kind = CorruptionError if find_torn_tail(path) is None else TornManifest
+        return kind(
             f"the engine in {path} is damaged; this node's data must be rebuilt from its peers: "
             f"{message}"
         )
-    failure = f"the engine in {path} cannot be opened: {message}"
-    if retryable_error(OSError(errno_in(message), message), path):
-        return CannotStartYet(f"{failure}; check the free space, inodes and file descriptors")
     return ConfigurationError(f"{failure}; check the disk, and that this user owns all files")
+
+
+def _denied_file(message: str) -> str:
+    """Returns the part of RocksDB's `message` that names a file and says why it is inaccessible."""
+    reason = os.strerror(errno_in(message))
+    before, _, after = message.partition(reason)
+    name = before.removesuffix(": ").rpartition(": ")[2] if before.endswith(": ") else ""
+    return f"{name}: {reason}" if name else reason + after
+
+
+def check_access(path: str) -> None:
+    """Raises PermissionError if this user cannot use a file of the engine in `path`.
+
+    RocksDB opens most table files only when it needs them, and rocksdict's error names no file.
+    """
+    for name in os.listdir(path):
+        if name.endswith(".sst") or name == LIBRARY_CONFIG:
+            flags = os.O_RDWR if name == LIBRARY_CONFIG else os.O_RDONLY
+            with contextlib.suppress(FileNotFoundError):  # RocksDB knows whether that matters
+                os.close(os.open(os.path.join(path, name), flags))

@@ -13,7 +13,6 @@ from unittest.mock import Mock
 
 import pytest
 
-from kvstore.backup.file_io import atomic_write
 from kvstore.backup.increment_file import IncrementReader, IncrementWriter, StoredMark
 from kvstore.backup.reader import BackupReader
 from kvstore.backup.writer import BackupEncoder
@@ -25,6 +24,7 @@ from kvstore.datatools.archive.names import Base, Cause, Increment, Interruption
 from kvstore.datatools.archive.retention import Ages, delete_before, oldest_needed_base
 from kvstore.datatools.archive.store import DirectoryStore
 from kvstore.datatools.archive.timeline import Period, Timeline
+from kvstore.durable import atomic_write
 from kvstore.errors import ConfigurationError, CorruptionError
 from tests.backup.files import chunks_of, header, write_section
 from tests.datatools.archive.conftest import listed, state_at

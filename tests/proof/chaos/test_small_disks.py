@@ -19,7 +19,6 @@ def disks(tmp_path: Path) -> Iterator[SmallDisks]:
     if reason := why_disks_unavailable():
         pytest.skip(reason)
     made = SmallDisks()
-    (tmp_path / "disk").mkdir()
     try:
         made.mount(tmp_path / "disk")
     except ConfigurationError as problem:  # Root in a container may lack the capability.

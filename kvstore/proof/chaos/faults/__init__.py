@@ -51,6 +51,15 @@ def select_fault_kinds(
     return tuple(requested)
 
 
+def describe_skipped_kinds(target: ChaosTarget) -> list[str]:
+    """Returns sentences that say which kinds `target` does not allow, and why."""
+    names: dict[str, list[str]] = {}
+    for kind in FAULTS.values():
+        if reason := _why_unsupported(target, kind):
+            names.setdefault(reason, []).append(kind.name)
+    return [f"skipping {', '.join(kinds)}: {reason}" for reason, kinds in names.items()]
+
+
 def _why_unsupported(target: ChaosTarget, kind: type[Fault]) -> str | None:
     if target.nodes and len(target.nodes) < kind.nodes_min:
         return f"it needs {kind.nodes_min} nodes, and there are {len(target.nodes)}"

@@ -1,4 +1,4 @@
-"""Faults of processes: nodes are killed, paused, restarted or wiped."""
+"""Faults of processes: nodes are killed, paused, restarted or wiped, or lose power."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable
 from random import Random
 from typing import Final
 
-from kvstore.proof.chaos.faults.fault import Fault, InjectedFault
+from kvstore.proof.chaos.faults.fault import ChaosContext, Fault, InjectedFault
 from kvstore.proof.chaos.target import ClusterPart, NodeState
 
 _SHORT_PAUSE: Final = (0.1, 0.4)
@@ -155,3 +155,33 @@ class Wipe(Kill):
     async def heal(self) -> None:
         """Deletes the node's data and lets it rejoin."""
         await self._restore_victim(self.target.rejoin)
+
+
+class PowerCutAll(RestartAll):
+    """All nodes lose power at the same moment, and with it everything that they have not synced."""
+
+    name = "power-cut-all"
+    breaks = ClusterPart.POWER
+
+    async def begin(self) -> InjectedFault:
+        """Cuts the power of all nodes."""
+        return await _cut_power(self.context, self.round.nodes)
+
+
+class PowerCut(Kill):
+    """A node loses power, and with it everything that it has not synced."""
+
+    name = "power-cut"
+    breaks = ClusterPart.POWER
+
+    async def begin(self) -> InjectedFault:
+        """Cuts the power of the node."""
+        self._victim = await self.choose_victim()
+        return await _cut_power(self.context, (self._victim,))
+
+
+async def _cut_power(context: ChaosContext, nodes: tuple[str, ...]) -> InjectedFault:
+    file_systems = await context.target.cut_power(nodes)
+    for node in nodes:
+        context.record_state(node, NodeState.DOWN)
+    return InjectedFault(nodes, f"unsynced writes to {file_systems} are lost")
