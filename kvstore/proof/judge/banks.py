@@ -15,7 +15,12 @@ from collections import Counter
 from collections.abc import Iterable, Sequence
 from typing import Final
 
-from kvstore.proof.judge.counters import CounterBounds, OperationAmount, parse_number
+from kvstore.proof.judge.counter_bounds import (
+    CounterBounds,
+    CounterStep,
+    OperationAmount,
+    find_wrong_values,
+)
 from kvstore.proof.judge.finding import Finding
 from kvstore.proof.judge.operation import Operation, OpKind, OpOutcome
 
@@ -80,12 +85,10 @@ def _reads(operations: Iterable[Operation]) -> list[Operation]:
 
 def _parse_balances(balances: Sequence[bytes]) -> list[int] | None:
     """Parses the balances. Returns None if one is not a number."""
-    balances_read = [parse_number(balance) for balance in balances]
-    return (
-        None
-        if None in balances_read
-        else [number for number in balances_read if number is not None]
-    )
+    try:
+        return list(map(int, balances))
+    except ValueError:
+        return None
 
 
 def _transfers_by_account(operations: Iterable[Operation]) -> TransfersByAccount:
@@ -106,7 +109,7 @@ def _transfers_by_account(operations: Iterable[Operation]) -> TransfersByAccount
 
 
 def _judge_account(
-    account: int, transfers: list[OperationAmount], reads: Iterable[BankRead]
+    account: int, transfers: list[OperationAmount], reads: Sequence[BankRead]
 ) -> list[Finding]:
     """Returns findings for reads whose balance of `account` contradicts an earlier read.
 
@@ -134,12 +137,32 @@ def _judge_account(
             findings.append(Finding("bank", detail, _evidence(earlier, transfers, read)))
             lower, upper = at_least, at_most
         else:
-            lower, upper = max(lower, at_least, key=_amount), min(upper, at_most, key=_amount)
-    return findings
+            lower = at_least if at_least[0] > lower[0] else lower
+            upper = at_most if at_most[0] < upper[0] else upper
+    if findings or lower is None or upper is None:
+        return findings
+    return _find_undone_transfer(account, transfers, reads, (lower[0], upper[0]))
 
 
-def _amount(bound: tuple[int, Operation]) -> int:
-    return bound[0]
+def _find_undone_transfer(
+    account: int,
+    transfers: list[OperationAmount],
+    reads: Sequence[BankRead],
+    initial: tuple[int, int],
+) -> list[Finding]:
+    """Returns a finding if a transfer of unknown outcome was read, and is missing later."""
+    if all(each.is_ok for each, _amount in transfers):
+        return []
+    steps: list[CounterStep] = [(each, amount, None) for each, amount in transfers]
+    steps += [(read, 0, balances[account]) for read, balances in reads if account < len(balances)]
+    for read, balance, low, high, earlier in find_wrong_values(steps, initial):
+        if earlier is not None:
+            detail = (
+                f"account {account} held {balance} after it had held {earlier[1]}; it must have"
+                f" held {low} to {high}"
+            )
+            return [Finding("bank", detail, _evidence(earlier[0], transfers, read))]
+    return []
 
 
 def _evidence(

@@ -2,8 +2,8 @@
 
 A read of a counter must return at least the sum of the increments acknowledged before it began, and
 at most the sum of those that had begun by its end. Negative amounts widen these bounds in the other
-direction. Without negative amounts, a read must not return less than any read that ended before it
-began.
+direction. An increment that a read has seen counts from then on, even if it was never
+acknowledged (`counter_bounds.py`).
 
 An increment that reports the new total also counts as a read. The totals of any two increments must
 be far enough apart for both to have been applied.
@@ -11,18 +11,22 @@ be far enough apart for both to have been applied.
 
 from __future__ import annotations
 
-from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
-from itertools import accumulate, pairwise
+from itertools import pairwise
+from operator import itemgetter
 from typing import Final
 
 from kvstore.codec.text import to_cell
 from kvstore.errors import ConfigurationError
+from kvstore.proof.judge.counter_bounds import (
+    CounterStep,
+    OperationAmount,
+    WrongValue,
+    find_wrong_values,
+)
+from kvstore.proof.judge.counter_sums import judge_unknown_sums
 from kvstore.proof.judge.finding import Finding
 from kvstore.proof.judge.operation import Operation, OpKind, OpOutcome
-
-OperationAmount = tuple[Operation, int]
-"""An operation and a number: the value that a read returned, or the amount of an increment."""
 
 _INCREMENTS_SHOWN_MAX: Final = 30
 
@@ -88,61 +92,64 @@ def _precedes(first: Operation, second: Operation) -> bool:
 def judge_counter(operations: Sequence[Operation]) -> list[Finding]:
     """Checks the history of one counter, and returns the violations found.
 
-    A read is wrong if it is too low, too high, or lower than an earlier read. Raises
-    ConfigurationError if an increment's amount is not a decimal number.
+    Raises ConfigurationError if an increment's amount is not a decimal number.
     """
-    increments = [
-        (each, _amount(each))
-        for each in operations
-        if each.op is OpKind.INCREMENT and not _has_failed(each)
+    findings = []
+    steps: list[CounterStep] = []
+    for each in operations:
+        if each.op is OpKind.INCREMENT and each.outcome is not OpOutcome.FAIL:
+            steps.append(
+                (each, _amount(each), None if each.output is None else _reported_total(each))
+            )
+        elif each.op is OpKind.GET and each.is_ok and each.is_linearizable:
+            value = 0 if each.output is None else parse_number(each.output)
+            steps.append((each, 0, value))
+            if value is None:
+                detail = f"it held {to_cell(each.output or b'')}, which is not a number"
+                findings.append(Finding("counter", detail, (each,)))
+    may_decrease = any(amount < 0 for _each, amount, _value in steps)
+    wrong = list(find_wrong_values(steps))
+    explained = [] if may_decrease or not wrong else _explain_first(wrong, steps)
+    findings += [*explained, *map(_describe, wrong[len(explained) :])]
+    findings += [] if may_decrease else _judge_totals(steps)
+    return findings or judge_unknown_sums(steps)
+
+
+def _explain_first(wrong: Sequence[WrongValue], steps: Sequence[CounterStep]) -> list[Finding]:
+    """Returns findings for the first few `wrong` values, with short proofs where there are any."""
+    wrong_ids = {id(each.operation) for each in wrong}
+    increments = [(each, amount) for each, amount, _value in steps if amount]
+    reads = [
+        (each, value)
+        for each, _amount, value in steps
+        if each.op is OpKind.GET and value is not None and id(each) not in wrong_ids
     ]
-    bounds = CounterBounds(increments)
-    totals = [
-        (each, amount, _reported_total(each))
-        for each, amount in increments
-        if each.output is not None
-    ]
-    findings = _judge_totals(totals, bounds)
-    reads: list[OperationAmount] = []
-    explained = 0
-    for read in operations:
-        if read.op is not OpKind.GET or not read.is_ok or not read.is_linearizable:
-            continue
-        found = 0 if read.output is None else parse_number(read.output)
-        low, high = bounds.during(read)
-        if found is not None and low <= found <= high:
-            reads.append((read, found))
-            continue
-        finding = None
-        if found is not None and not bounds.may_decrease and explained < _EXPLAINED_MAX:
-            explained += 1
-            finding = explain_read((read, found), reads, increments)
-        value = to_cell(read.output or b"") if found is None else found
-        detail = f"it held {value}; it must have held {low} to {high}"
-        findings.append(finding or Finding("counter", detail, (read,)))
-    if not bounds.may_decrease:
-        findings.extend(
-            _judge_monotonic_reads([*reads, *((each, total) for each, _delta, total in totals)])
-        )
+    findings = []
+    for each in wrong[:_EXPLAINED_MAX]:
+        is_get = each.operation.op is OpKind.GET
+        short = explain_read((each.operation, each.value), reads, increments) if is_get else None
+        findings.append(short or _describe(each))
     return findings
 
 
-def _judge_totals(
-    totals: Sequence[tuple[Operation, int, int]], bounds: CounterBounds
-) -> list[Finding]:
-    """Checks the totals that increments reported. `totals` holds (increment, amount, total)."""
+def _describe(wrong: WrongValue) -> Finding:
+    operation, value, low, high, earlier = wrong
+    subject, verb = ("it", "held") if operation.op is OpKind.GET else ("an increment", "returned")
+    after = "" if earlier is None else f" after the counter had held {earlier[1]}"
+    detail = f"{subject} {verb} {value}{after}; it must have {verb} {low} to {high}"
+    return Finding("counter", detail, (operation,) if earlier is None else (earlier[0], operation))
+
+
+def _judge_totals(steps: Sequence[CounterStep]) -> list[Finding]:
+    """Checks that the totals of increments, all positive, leave room for each of them."""
+    totals = [
+        (total, amount, each) for each, amount, total in steps if amount and total is not None
+    ]
     findings = []
-    for each, amount, total in totals:
-        low, high = bounds.during(each)
-        low, high = low + max(amount, 0), high + min(amount, 0)
-        if not low <= total <= high:
-            detail = f"an increment returned {total}; it must have returned {low} to {high}"
-            findings.append(Finding("counter", detail, (each,)))
-    if not bounds.may_decrease:
-        for one, other in pairwise(sorted(totals, key=lambda each: each[2])):
-            if other[2] - other[1] < one[2]:
-                detail = f"increments returned {one[2]} and {other[2]}: one of them is lost"
-                findings.append(Finding("counter", detail, (one[0], other[0])))
+    for (before, _, one), (total, amount, other) in pairwise(sorted(totals, key=itemgetter(0))):
+        if total - amount < before:
+            detail = f"increments returned {before} and {total}: one of them is lost"
+            findings.append(Finding("counter", detail, (one, other)))
     return findings
 
 
@@ -154,67 +161,6 @@ def _reported_total(increment: Operation) -> int:
             f'output of increment is "{to_cell(increment.output or b"")}", not a number'
         )
     return number
-
-
-def _has_failed(operation: Operation) -> bool:
-    return operation.outcome is OpOutcome.FAIL
-
-
-def _judge_monotonic_reads(reads: Sequence[OperationAmount]) -> list[Finding]:
-    """Returns findings for reads that returned less than a read that ended before they began."""
-    findings = []
-    by_end = sorted(reads, key=lambda read: read[0].returned_ns or 0)
-    ended = 0
-    most: OperationAmount | None = None
-    for read, found in sorted(reads, key=lambda read: read[0].invoked_ns):
-        while (by_end[ended][0].returned_ns or 0) < read.invoked_ns:
-            if most is None or by_end[ended][1] > most[1]:
-                most = by_end[ended]
-            ended += 1
-        if most is not None and found < most[1]:
-            detail = f"it held {found} after it had held {most[1]}, and nothing lowers it"
-            findings.append(Finding("counter", detail, (most[0], read)))
-    return findings
-
-
-class _PrefixSums:
-    """Prefix sums over timestamped amounts."""
-
-    def __init__(self, amounts: list[tuple[int, int]]) -> None:
-        amounts.sort()
-        self._moments = [moment for moment, _amount in amounts]
-        self._sums = [0, *accumulate(amount for _moment, amount in amounts)]
-
-    def before(self, moment: int) -> int:
-        """Returns the sum of the amounts before `moment`."""
-        return self._sums[bisect_left(self._moments, moment)]
-
-    def until(self, moment: int) -> int:
-        """Returns the sum of the amounts up to and including `moment`."""
-        return self._sums[bisect_right(self._moments, moment)]
-
-
-class CounterBounds:
-    """Computes the lowest and highest value that a counter can have had during a read.
-
-    The counter starts at 0. Increments acknowledged before the read began must count, and others
-    that began before it ended may count.
-    """
-
-    def __init__(self, increments: Sequence[OperationAmount]) -> None:
-        self.may_decrease = any(n < 0 for _each, n in increments)
-        ends = [(each.returned_ns, n) for each, n in increments if each.returned_ns is not None]
-        self._acked_up = _PrefixSums([(end_ns, n) for end_ns, n in ends if n > 0])
-        self._acked_down = _PrefixSums([(end_ns, n) for end_ns, n in ends if n < 0])
-        self._begun_up = _PrefixSums([(each.invoked_ns, n) for each, n in increments if n > 0])
-        self._begun_down = _PrefixSums([(each.invoked_ns, n) for each, n in increments if n < 0])
-
-    def during(self, read: Operation) -> tuple[int, int]:
-        """Returns the lowest and highest possible result of the completed `read`."""
-        begin_ns, end_ns = read.invoked_ns, read.returned_ns or read.invoked_ns
-        low = self._acked_up.before(begin_ns) + self._begun_down.until(end_ns)
-        high = self._begun_up.until(end_ns) + self._acked_down.before(begin_ns)
-        return low, high
 
 
 def _amount(increment: Operation) -> int:

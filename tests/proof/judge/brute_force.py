@@ -61,4 +61,13 @@ def _after(operation: Operation, value: bytes | None) -> bytes | None:
             if ok and matches != operation.applied:
                 return _IMPOSSIBLE
             return operation.input if matches else value
+        case OpKind.ADD | OpKind.REMOVE:  # of a set with one possible element
+            return operation.input if operation.op is OpKind.ADD else None
+        case OpKind.MEMBERS:
+            return value if operation.outputs == ((value,) if value else ()) else _IMPOSSIBLE
+        case OpKind.INCREMENT:  # of a counter, which is absent at 0
+            total = int(value or 0) + int(operation.input)
+            if operation.output is not None and int(operation.output) != total:
+                return _IMPOSSIBLE
+            return b"%d" % total if total else None
     raise AssertionError(operation.op)

@@ -93,7 +93,7 @@ def test_a_stale_read_is_not_judged() -> None:
 
 def test_a_read_of_a_non_numeric_value_is_found() -> None:
     (finding,) = judge_counter(counter("0-1 +1", "2-3 =many").operations)
-    assert "it held many; it must have held 1 to 1" in finding.detail
+    assert "it held many, which is not a number" in finding.detail
 
 
 def test_an_increment_by_a_non_numeric_amount_is_rejected_as_invalid_input() -> None:
@@ -122,3 +122,20 @@ def test_a_counter_that_decreases_without_a_decrement_is_found() -> None:
 def test_increments_with_impossible_results_are_found(rows: tuple[str, ...], detail: str) -> None:
     findings = judge_counter(counter(*rows).operations)
     assert any(detail in finding.detail for finding in findings)
+
+
+@pytest.mark.parametrize(
+    "rows",
+    [
+        ("0-? +1", "2-3 =1", "4-5 +5", "6-7 =5"),
+        ("0-9 +1", "2-3 =1", "4-5 +5", "6-7 =5"),
+        ("0-? +1", "2-3 =1", "4-5 +5=5"),
+        ("0-? +1", "2-3 =1", "4-5 -5", "6-7 =-5"),
+        ("0-? -1", "2-3 =-1", "4-5 =0"),
+        ("0-? +5", "0-? -5", "1-2 =5", "3-4 =0", "5-6 =5"),
+    ],
+)
+def test_a_write_that_was_read_must_not_vanish(rows: tuple[str, ...]) -> None:
+    assert judge_counter(counter(*rows[:-1]).operations) == []
+    (finding,) = judge_counter(counter(*rows).operations)
+    assert "had held" in finding.detail
