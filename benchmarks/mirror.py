@@ -28,6 +28,7 @@ from typing import Any
 
 import uvloop
 
+from benchmarks.support.conditions import CONDITIONS
 from benchmarks.support.machine import machine_info
 from benchmarks.support.options import parser_for
 from benchmarks.support.report import markdown_table, write_report
@@ -134,7 +135,13 @@ async def _put(endpoints: str, seconds: float, *options: str) -> float:
     finally:
         with suppress(ProcessLookupError):
             load.kill()
-    return float(json.loads(output)["operations_per_second"]) if output else 0.0
+    if not output:
+        CONDITIONS.failed += 1
+        return 0.0
+    figures = json.loads(output)
+    CONDITIONS.failed += figures["failures"]
+    CONDITIONS.unsent += figures["overdue"]
+    return float(figures["operations_per_second"])
 
 
 async def _shares_of_writers(source: str, far: AsyncClient) -> tuple[float, float]:

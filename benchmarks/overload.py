@@ -20,6 +20,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from benchmarks.support.clients import Measurement, kvstore_clients, measure
+from benchmarks.support.conditions import CONDITIONS
 from benchmarks.support.local import elections, pids, plan
 from benchmarks.support.machine import machine_info
 from benchmarks.support.options import parser_for
@@ -130,6 +131,7 @@ def put_one(client: Client, number: int) -> int | None:
     try:
         client.put(key_of(number), b"probe", timeout_s=5)
     except KVStoreError:
+        CONDITIONS.failed += 1
         return None
     return time.perf_counter_ns() - began_ns
 

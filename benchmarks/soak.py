@@ -1,15 +1,17 @@
-"""Runs a mixed load for half an hour, and fails if memory, files, disk use or latency keep growing.
+"""Runs a mixed load for half an hour, and fails if the cluster degrades.
 
 Runs three local nodes with default settings and one client process, and samples the nodes once a
 minute. A figure is flat if its median over the last third of the samples exceeds that over the
 second third by no more than its entry in LIMITS. The first third lets logs, tables and caches reach
-their steady size.
+their steady size. The run fails if memory, files, disk use or latency are not flat, if a call fails
+or is never sent, or if the throughput falls by over a fifth from one third to any later one.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from itertools import combinations
 from statistics import median
 from typing import Final
 
@@ -35,6 +37,7 @@ LIMITS: Final[Mapping[str, float]] = {
 """The allowed growth of each figure from the second third to the last, as a fraction."""
 # These counts are small, so a few more files are not a trend.
 _SLACK: Final[Mapping[str, float]] = {"open_files": 3.0, "files": 3.0}
+_THROUGHPUT_SHARE_MIN: Final = 0.8
 
 MIX: Final = BenchWorkload(
     "soak",
@@ -75,8 +78,28 @@ def trends(
     return found
 
 
+def problems(samples: Sequence[Mapping[str, float]]) -> list[str]:
+    """Returns the reasons why a run with these `samples` fails."""
+    found = [f"{trend.field} keeps growing" for trend in trends(samples) if not trend.is_flat]
+    for field, fate in (("failures", "failed"), ("unsent", "were never sent")):
+        if calls := sum(sample[field] for sample in samples):
+            found.append(f"{calls:,.0f} calls {fate}")
+    rates, third = [sample["operations_per_second"] for sample in samples], len(samples) // 3
+    thirds = map(median, (rates[: -2 * third], rates[-2 * third : -third], rates[-third:]))
+    falls = [
+        (then, later)
+        for then, later in combinations(thirds, 2)
+        if later < _THROUGHPUT_SHARE_MIN * then
+    ]
+    if falls:
+        found.append(f"throughput fell from {falls[0][0]:,.0f} to {falls[0][1]:,.0f} operations/s")
+    if not all(rates):
+        found.append("no call succeeded during a sample")
+    return found
+
+
 def main(arguments: Sequence[str]) -> None:
-    """Runs the benchmark, and exits with code 1 if a figure is not flat."""
+    """Runs the benchmark, and exits with code 1 if the run fails."""
     parser = parser_for("soak", __doc__)
     parser.add_argument("--seconds", type=float, default=1800.0, help="total duration (1800)")
     parser.add_argument("--sample-seconds", type=float, default=60.0, help="sample interval (60)")
@@ -114,8 +137,10 @@ def main(arguments: Sequence[str]) -> None:
     columns = list(samples[0])
     each = [(n + 1, *(f"{s[c]:g}" for c in columns)) for n, s in enumerate(samples)]
     table += "\n" + markdown_table(("sample", *columns), each)
-    write_report(args.name, "Soak", about, table)
-    if not all(trend.is_flat for trend in found):
+    reasons = problems(samples)
+    verdict = f"FAILED: {'; '.join(reasons)}." if reasons else "Passed."
+    write_report(args.name, "Soak", about, f"{verdict}\n\n{table}")
+    if reasons:
         raise SystemExit(1)
 
 
@@ -134,6 +159,7 @@ def sample(cluster: LocalCluster, load: LoadPlan) -> dict[str, float]:
         "p50_ms": latencies.quantile_ns(0.5) / 1e6,
         "p99_ms": latencies.quantile_ns(0.99) / 1e6,
         "failures": outcome.failures.total(),
+        "unsent": outcome.overdue,
     }
 
 

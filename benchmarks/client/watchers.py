@@ -25,6 +25,7 @@ from random import Random
 from typing import Any, Final
 
 from benchmarks.client.watcher_process import KINDS, prefix_of, timestamped_value
+from benchmarks.support.conditions import CONDITIONS
 from benchmarks.support.local import elections, pids
 from benchmarks.support.machine import machine_info
 from benchmarks.support.options import parser_for
@@ -160,6 +161,7 @@ class WatchersRun:
                     prefix_of(watcher) + os.urandom(4).hex().encode(), timestamped_value(due_s)
                 )
             except KVStoreError:
+                CONDITIONS.failed += 1
                 return False
             return True
 

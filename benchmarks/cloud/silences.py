@@ -18,6 +18,7 @@ from benchmarks.cloud.delays import Injector
 from benchmarks.large.data import Dataset
 from benchmarks.large.join import partitions_when_settled
 from benchmarks.large.timed import scrub
+from benchmarks.support.conditions import CONDITIONS
 from benchmarks.support.local import ElectionTally
 from kvstore import Client, LocalCluster, TransactionConflict
 from kvstore.cli.main import main as run_command
@@ -155,6 +156,7 @@ def _run_in_process(work: Callable[[Job], None], job: Job, limit_s: float) -> st
         until_s = time.monotonic() + limit_s
         while process.is_alive() and time.monotonic() < until_s:
             process.join(0.1)
+        CONDITIONS.failed += bool(process.exitcode)
         return {None: "stopped", 0: "finished"}.get(process.exitcode, "failed")
     finally:
         process.kill()

@@ -22,6 +22,7 @@ from benchmarks.etcd.build import etcd_version, missing_packages
 from benchmarks.faults.load import Load, Request
 from benchmarks.faults.stores import Store, etcd_store, kvstore_store
 from benchmarks.support.clients import ClientProcess
+from benchmarks.support.conditions import CONDITIONS
 from benchmarks.support.machine import machine_info
 from benchmarks.support.options import parser_for
 from benchmarks.support.report import markdown_table, write_report
@@ -152,7 +153,9 @@ def measure(fault: Fault, args: argparse.Namespace) -> list[Measurement]:
 
         def requests_of(client: ClientProcess | None) -> list[Request]:
             sent = client.receive(seconds + _GRACE_S)["requests"] if client else []
-            return [Request(*each) for each in sent]
+            requests = [Request(*each) for each in sent]
+            CONDITIONS.failed += sum(not each.succeeded for each in requests)
+            return requests
 
         return [
             Measurement(fault, name, requests_of(client), requests_of(bulk.get(name)))

@@ -23,6 +23,7 @@ from typing import Final
 
 from benchmarks.large.data import Dataset, cluster_with
 from benchmarks.large.engine_log import EngineActivity, EngineLog
+from benchmarks.support.conditions import CONDITIONS
 from benchmarks.support.local import ElectionTally, pids, plan, spread_leaders
 from benchmarks.support.machine import machine_info
 from benchmarks.support.options import parser_for
@@ -169,7 +170,7 @@ async def _put_for_a_minute(
 ) -> None:
     seconds = args.minute_seconds
     load = plan(PUT, args.callers, seconds, keys=args.keys, value_bytes=args.value_bytes, seed=seed)
-    outcome = await LoadRunner(load).run(load.operation_sources(client))
+    outcome = CONDITIONS.count(await LoadRunner(load).run(load.operation_sources(client)))
     minute.rate, minute.failures = outcome.operations_per_s, outcome.failures.total()
     minute.slowest_second = min(outcome.per_second[: max(1, int(seconds))])
     minute.p99_ms = quantiles_ms(outcome.latencies())["p99_ms"]

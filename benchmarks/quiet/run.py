@@ -25,6 +25,7 @@ from benchmarks.etcd.cluster import EtcdCluster
 from benchmarks.quiet.loads import Task, etcd_load, kvstore_load, queue_load
 from benchmarks.soak import SAMPLES_MIN, trends
 from benchmarks.support import procfs
+from benchmarks.support.conditions import CONDITIONS
 from benchmarks.support.local import pids
 from benchmarks.support.machine import machine_info
 from benchmarks.support.options import parser_for
@@ -154,6 +155,7 @@ def main(arguments: Sequence[str]) -> int:
             for number, pid in enumerate(etcd.pids, 1):
                 nodes.append(MeasuredNode(f"etcd n{number}", pid, folder / f"n{number}"))
         failures = measure(loads, nodes, args.seconds, args.sample_seconds)
+    CONDITIONS.failed += sum(failures.values())
     about |= {f"failures of {store}": count for store, count in failures.items()}
     table = markdown_table(_COLUMNS, [node.row() for node in nodes])
     write_report(args.name, "Quiet use", about, table)

@@ -27,6 +27,7 @@ from typing import Final, NamedTuple
 from benchmarks.redis.applications.compare import compare_applications
 from benchmarks.redis.applications.workloads import NODE_MODULES, WORKLOADS
 from benchmarks.redis.servers import gateways, valkey
+from benchmarks.support.conditions import CONDITIONS
 from benchmarks.support.machine import machine_info
 from benchmarks.support.options import parser_for
 from benchmarks.support.report import Pairs, markdown_table, write_report
@@ -112,6 +113,7 @@ def _row(load: list[str], case: Case, pairs: int, ours: list[str], theirs: str) 
         [f"-addresses={theirs}", "-durable"],
     )
     runs = [json.loads(subprocess.check_output(load + side)) for side in sides * pairs]
+    CONDITIONS.failed += sum(run["errors"] for run in runs)
     summary = Pairs(runs[::2], runs[1::2]).summary(("per_s", "p99_ms"))
     rate, p99 = summary["per_s"], summary["p99_ms"]
     return [

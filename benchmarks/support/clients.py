@@ -15,6 +15,7 @@ from collections.abc import Collection, Sequence
 from dataclasses import asdict, dataclass, replace
 from typing import Any, Final
 
+from benchmarks.support.conditions import CONDITIONS
 from benchmarks.support.procfs import cpu_seconds_of
 from kvstore.proof.bench.load import LoadPlan
 from kvstore.proof.bench.outcome import LoadResult
@@ -65,7 +66,7 @@ class ClientProcess:
         while True:
             message = self.receive(timeout_s)
             if "outcome" in message:
-                return LoadResult.from_wire(message["outcome"])
+                return CONDITIONS.count(LoadResult.from_wire(message["outcome"]))
 
     def kill(self) -> None:
         """Kills the process."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterable
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -21,6 +22,28 @@ def cpu_seconds(pid: int) -> float:
 def cpu_seconds_of(pids: Iterable[int]) -> float:
     """Returns the total CPU time of several processes."""
     return sum(map(cpu_seconds, pids))
+
+
+def cpu_seconds_of_others() -> float:
+    """Returns the CPU time since boot of everything but this process and its descendants.
+
+    Includes the time that a hypervisor has given to other machines. Returns 0 without /proc.
+    """
+    children: dict[int, list[int]] = {}
+    ticks = {}
+    for pid in (int(each.name) for each in Path("/proc").glob("[0-9]*")):
+        with suppress(OSError):  # exited meanwhile
+            fields = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()
+            children.setdefault(int(fields[1]), []).append(pid)
+            ticks[pid] = sum(map(int, fields[11:15]))  # with the children that it has reaped
+    if not ticks:
+        return 0.0
+    own = [os.getpid()]
+    for pid in own:
+        own += children.pop(pid, [])
+    times = map(int, Path("/proc/stat").read_bytes().split()[1:9])
+    user, nice, system, _idle, _iowait, _irq, _softirq, steal = times
+    return (user + nice + system + steal - sum(ticks[pid] for pid in own)) / _TICKS_PER_S
 
 
 def resident_bytes(pid: int) -> int:

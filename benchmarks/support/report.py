@@ -8,6 +8,8 @@ from pathlib import Path
 from statistics import median
 from typing import Any, Final
 
+from benchmarks.support.conditions import CONDITIONS
+
 RESULTS: Final = Path(__file__).parents[1] / "results"
 
 
@@ -54,6 +56,8 @@ def markdown_table(columns: Sequence[str], rows: Sequence[Sequence[object]]) -> 
 def write_report(name: str, title: str, about: Mapping[str, object], tables: str) -> None:
     """Prints `tables`, and saves them in results/NAME.md, after the facts `about` the run."""
     page = RESULTS / f"{name}.md"
-    facts = markdown_table(("", ""), list(about.items()))
+    conditions = CONDITIONS.facts()
+    facts = markdown_table(("", ""), [*about.items(), *conditions.items()])
     page.write_text(f"# {title}\n\n{facts}\n{tables}", encoding="utf-8")
-    print(f"{tables}\nSaved in {page}")
+    print(tables, *(f"{fact}: {value}" for fact, value in conditions.items()), sep="\n")
+    print(f"Saved in {page}")

@@ -8,7 +8,8 @@ from pathlib import Path
 import pytest
 
 from benchmarks.__main__ import BENCHMARKS, main
-from benchmarks.support import report
+from benchmarks.support import conditions, report
+from kvstore.proof.bench.outcome import LoadResult
 
 DOCS = Path(__file__).parents[2] / "docs"
 
@@ -34,11 +35,21 @@ def test_the_docs_name_exactly_the_benchmarks_that_exist() -> None:
     assert set(named) == set(BENCHMARKS)
 
 
+@pytest.mark.parametrize(("others_s", "is_busy"), [(0, "no"), (1e6, "YES")])
 def test_a_result_is_one_page_with_the_facts_of_its_run(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, others_s: float, is_busy: str
 ) -> None:
     monkeypatch.setattr(report, "RESULTS", tmp_path)
+    monkeypatch.setattr(conditions, "cpu_seconds_of_others", iter([0, others_s]).__next__)
+    monkeypatch.setattr(report, "CONDITIONS", conditions.Conditions())
+    outcome = LoadResult((), 1)
+    outcome.failures["Unavailable"], outcome.overdue = 3, 5
+    report.CONDITIONS.count(outcome)
     report.write_report("costs", "Costs", {"cores": 2}, "the tables\n")
     (page,) = tmp_path.iterdir()
     assert page.name == "costs.md"
-    assert page.read_text() == "# Costs\n\n|  |  |\n| --- | --- |\n| cores | 2 |\n\nthe tables\n"
+    assert page.read_text().startswith(
+        "# Costs\n\n|  |  |\n| --- | --- |\n| cores | 2 |\n| failed calls | 3 |\n"
+        f"| unsent calls | 5 |\n| machine busy | {is_busy}: "
+    )
+    assert page.read_text().endswith(" |\n\nthe tables\n")

@@ -14,7 +14,7 @@ import pytest
 
 from benchmarks.overload import IN_A_ROW, RECOVERY_S_MAX, delivered, recover
 from benchmarks.scaling import comparisons
-from benchmarks.soak import LIMITS, SAMPLES_MIN, trends
+from benchmarks.soak import LIMITS, SAMPLES_MIN, problems, trends
 from benchmarks.support import procfs
 from benchmarks.support.clients import ClientFailed, ClientProcess, measure
 from benchmarks.support.local import elections, terms, wait_until_idle
@@ -76,6 +76,26 @@ def test_each_soak_metric_has_its_own_growth_limit(field: str) -> None:
     slack = 3.0 if "files" in field else 0.0
     assert not_flat([100.0] * 4 + [more + slack] * 2, field) == []
     assert not_flat([100.0] * 4 + [more + slack + 0.1] * 2, field) == [field]
+
+
+@pytest.mark.parametrize(
+    ("field", "values", "problem"),
+    [
+        ("operations_per_second", [50, 100, 100, 100, 90, 80], None),
+        ("operations_per_second", [100, 100, 100, 100, 70, 70], "throughput fell from 100 to 70"),
+        ("operations_per_second", [100, 100, 20, 20, 20, 20], "throughput fell from 100 to 20"),
+        ("operations_per_second", [0] * 6, "no call succeeded"),
+        ("failures", [2, 0, 0, 0, 0, 0], "2 calls failed"),
+        ("unsent", [0, 0, 0, 0, 0, 3], "3 calls were never sent"),
+        ("memory_mib", [1, 2, 3, 4, 5, 6], "memory_mib keeps growing"),
+    ],
+)
+def test_the_soak_fails_on_failed_calls_and_falling_throughput(
+    field: str, values: list[float], problem: str | None
+) -> None:
+    good = {"operations_per_second": 100, "failures": 0, "unsent": 0}
+    found = problems([good | each for each in samples(values, field)])
+    assert [each[: len(problem or "")] for each in found] == ([problem] if problem else [])
 
 
 def test_a_trend_needs_a_minimum_number_of_samples() -> None:
