@@ -14,6 +14,8 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext, supp
 from pathlib import Path
 from typing import BinaryIO, Final
 
+from kvstore.errors import ConfigurationError
+
 if sys.platform != "win32":
     import fcntl
 
@@ -47,6 +49,14 @@ def open_stream(path: Path) -> AbstractContextManager[BinaryIO] | None:
     if is_standard_output(path):
         return nullcontext(sys.stdout.buffer)
     return path.open("wb") if is_stream(path) else None
+
+
+def refuse_terminal(file: BinaryIO) -> None:
+    """Raises ConfigurationError if `file` is a terminal, which binary data could control."""
+    if file.isatty():
+        raise ConfigurationError(
+            "binary data are not written to a terminal: name a file, or use a pipe"
+        )
 
 
 @contextmanager

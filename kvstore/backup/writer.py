@@ -25,6 +25,7 @@ from kvstore.backup.file_io import (
     errors_with_path,
     exclusive_file,
     open_stream,
+    refuse_terminal,
 )
 from kvstore.codec.backup import SectionEnd, SectionStart
 from kvstore.durable import rename_durably, sync_and_close
@@ -178,6 +179,9 @@ class BackupWriter(BackupEncoder):
         if self._stream is None:
             super().__init__(self._new_file(), self.partial, compress=compress)
         else:
+            with self._closing:
+                refuse_terminal(self._stream)
+                self._closing = self._closing.pop_all()
             spool = tempfile.TemporaryFile()  # noqa: SIM115
             super().__init__(spool, Path(tempfile.gettempdir()), compress=compress)
 

@@ -47,8 +47,13 @@ class OutputLost(Exception):
 def write(data: bytes) -> None:
     """Writes `data` to standard output, and escapes codes that would control a terminal."""
     if sys.stdout.isatty():
-        data = re.sub(_CONTROL, _escape_control, data.decode(errors="backslashreplace")).encode()
+        data = for_terminal(data.decode(errors="backslashreplace"))
     sys.stdout.buffer.write(data)
+
+
+def for_terminal(text: str) -> bytes:
+    """Encodes `text` as UTF-8, with escapes for the codes that would control a terminal."""
+    return re.sub(_CONTROL, _escape_control, text).encode(errors="backslashreplace")
 
 
 def write_value(value: bytes, *, ends_line: bool = False) -> None:

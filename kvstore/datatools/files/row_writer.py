@@ -7,14 +7,14 @@ import gzip
 import lzma
 import re
 from base64 import b64encode
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, ExitStack, contextmanager, nullcontext
 from pathlib import Path
 from tempfile import TemporaryFile
 from typing import TYPE_CHECKING, Any, BinaryIO, Final, TextIO, cast
 
-from kvstore.backup.file_io import is_stream, open_stream
-from kvstore.console.printing import print_message, shortened
+from kvstore.backup.file_io import is_stream, open_stream, refuse_terminal
+from kvstore.console.printing import for_terminal, print_message, shortened
 from kvstore.datatools.files.row_formulas import escape_formula, is_formula
 from kvstore.datatools.files.row_json import dump_json, parse_json
 from kvstore.datatools.files.row_layout import (
@@ -56,6 +56,8 @@ def row_writer(path: Path, layout: FileLayout = _NATIVE) -> Iterator[RowWriter |
     layout.check(kind)
     mapper = RowMapper(layout)
     with open_stream(path) or atomic_write(path) as file:
+        if kind is FileFormat.PARQUET or path.suffix.lower() in (".gz", ".xz"):
+            refuse_terminal(file)
         with _compressing_writer(file, path) as compressed, ExitStack() as stack:
             writer = _new_writer(compressed, kind, layout, mapper, stack)
             yield writer
@@ -94,7 +96,8 @@ class RowWriter:
         self._layout: Final = layout
         self._mapper: Final = mapper
         self._columns = dict.fromkeys(mapper.columns or ())
-        self._encoder: Final = codecs.getincrementalencoder(layout.encoding or "utf-8")()
+        encoder = codecs.getincrementalencoder(layout.encoding or "utf-8")()
+        self._encode: Callable[[str], bytes] = for_terminal if file.isatty() else encoder.encode
         self._delimiter: Final = layout.delimiter or ("\t" if kind is FileFormat.TSV else ",")
         self._has_rows = False
         self.formulas = 0
@@ -170,7 +173,7 @@ class RowWriter:
     def _write_text(self, text: str) -> None:
         encoding = self._layout.encoding or "utf-8"
         try:
-            self._file.write(self._encoder.encode(text))
+            self._file.write(self._encode(text))
         except UnicodeEncodeError as problem:
             wrong = problem.object[problem.start]
             hint = "" if "\ud800" <= wrong <= "\udfff" else ": choose utf-8"
