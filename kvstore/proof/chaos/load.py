@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
+from functools import partial
 from pathlib import Path
 from random import Random
+from typing import cast
 
-from kvstore.client import AsyncClient
+from kvstore.client import AsyncClient, Client
 from kvstore.client.transport.channel import OpenChannel
 from kvstore.errors import KVStoreError
+from kvstore.proof.chaos.blocking import BLOCKING_WORKLOADS, BlockingCaller, SessionOfManyClients
 from kvstore.proof.chaos.recorder import ChaosRecorder
 from kvstore.proof.judge.finding import Violation
 from kvstore.proof.workloads import Workload
@@ -20,6 +23,10 @@ _TIMEOUT_S = 3.0
 _READ_BACK_TIMEOUT_S = 30.0
 _NEAR_CACHE_BYTES = 1 << 20
 """Every second client has a near cache of this size."""
+_ROLES, _BLOCKING, _ONE_WRITE = 8, 2, 4
+"""Of every eight clients, the second is a blocking one, and the fourth is new for each write."""
+_ONE_WRITE_PAUSE_S = 0.1
+"""The least mean pause of such a client, since each write costs a thread and new connections."""
 
 
 class ChaosLoad:
@@ -71,6 +78,15 @@ class ChaosLoad:
             token=self._token_of(number),
         )
 
+    def _blocking_client(self, number: int) -> Client:
+        """Returns a new blocking client, whose connections pass through the network's faults."""
+        client: Client = Client(
+            self._endpoints, timeout_s=self._timeout_s, tls=self._tls, token=self._token_of(number)
+        )
+        # Client has no `open_channel`. Its own sockets go wherever its dispatcher has connected.
+        client._client._core._make_dispatcher = self.client(number=number)._core._make_dispatcher
+        return client
+
     def start(self) -> None:
         """Starts the clients."""
         self._tasks = [
@@ -114,20 +130,35 @@ class ChaosLoad:
             await client.delete_range(prefix=prefix)
 
     async def _run_client(self, number: int) -> None:
-        """Runs client `number`, which performs steps of random workloads until the load stops."""
-        random = Random(f"chaos {self._seed} client {number}")
-        near_cache_bytes = _NEAR_CACHE_BYTES if number % 2 else 0
-        async with self.client(None, near_cache_bytes, number) as client:
-            session = WorkloadSession(number, client, self._recorder, self.client)
-            while not self._stopping.is_set():
-                try:
-                    await random.choice(self._workloads).step(session, random)
-                except Violation as found:
-                    self._recorder.event("violation", promise=found.invariant, detail=found.detail)
-                except KVStoreError:
-                    pass  # Already recorded in the history.
-                if self._pause_s:
-                    await self._pause(random.expovariate(1 / self._pause_s))
+        """Runs client `number` until the load stops."""
+        role = number % _ROLES
+        simple = [each for each in self._workloads if each.name in BLOCKING_WORKLOADS]
+        if not simple or role not in (_BLOCKING, _ONE_WRITE):
+            async with self.client(None, _NEAR_CACHE_BYTES if number % 2 else 0, number) as client:
+                session = WorkloadSession(number, client, self._recorder, self.client)
+                await self._run_steps(session, self._workloads, self._pause_s)
+            return
+        is_brief, open_client = role == _ONE_WRITE, partial(self._blocking_client, number)
+        kind = SessionOfManyClients if is_brief else WorkloadSession
+        pause_s = max(self._pause_s, _ONE_WRITE_PAUSE_S) if is_brief else self._pause_s
+        async with BlockingCaller(open_client, client_per_write=is_brief) as caller:
+            session = kind(number, cast("AsyncClient", caller), self._recorder, self.client)
+            await self._run_steps(session, simple, pause_s)
+
+    async def _run_steps(
+        self, session: WorkloadSession, workloads: Sequence[Workload], pause_s: float
+    ) -> None:
+        """Performs steps of random `workloads`, `pause_s` apart on average."""
+        random = Random(f"chaos {self._seed} client {session.number}")
+        while not self._stopping.is_set():
+            try:
+                await random.choice(workloads).step(session, random)
+            except Violation as found:
+                self._recorder.event("violation", promise=found.invariant, detail=found.detail)
+            except KVStoreError:
+                pass  # Already recorded in the history.
+            if pause_s:
+                await self._pause(random.expovariate(1 / pause_s))
 
     async def _pause(self, pause_s: float) -> None:
         """Sleeps for `pause_s`, or until the load stops."""
