@@ -33,6 +33,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from kvstore.durable import make_directory, write_together
 from kvstore.errors import ConfigurationError
 from kvstore.security.tls_contexts import NODE_URI_PREFIX, USER_URI_PREFIX
+from kvstore.spelling.small_files import read_small_file
 
 CA: Final = "ca"
 DAYS_DEFAULT: Final = 365
@@ -68,8 +69,8 @@ class CertificateAuthority:
         if not pem.exists() and not key_file.exists():
             return None
         try:
-            certificate = x509.load_pem_x509_certificate(pem.read_bytes())
-            key = load_pem_private_key(key_file.read_bytes(), None)
+            certificate = x509.load_pem_x509_certificate(read_small_file(pem))
+            key = load_pem_private_key(read_small_file(key_file), None)
         except OSError as problem:
             raise ConfigurationError(
                 f"{problem.filename}: {problem.strerror}; both files of the CA are needed to sign,"
@@ -177,7 +178,7 @@ def read_node_name(path: str | os.PathLike[str]) -> str | None:
 def read_certificates(path: str | os.PathLike[str]) -> list[x509.Certificate]:
     """Returns the certificates in a PEM file, at least one. Raises ConfigurationError."""
     try:
-        found: list[x509.Certificate] = x509.load_pem_x509_certificates(Path(path).read_bytes())
+        found: list[x509.Certificate] = x509.load_pem_x509_certificates(read_small_file(path))
     except OSError as problem:
         raise ConfigurationError(f"{os.fspath(path)}: {problem.strerror}") from None
     except ValueError:

@@ -14,6 +14,7 @@ from typing import Final
 from kvstore.errors import ConfigurationError, InvalidArgument
 from kvstore.security.access import TOKEN_PREFIX, hash_token
 from kvstore.security.redaction import redacted
+from kvstore.spelling.small_files import read_small_file
 
 Headers = tuple[tuple[str, str], ...]
 
@@ -118,7 +119,7 @@ def new_token() -> str:
 
 def _read_text(file: Path) -> str:
     """Reads a text file in UTF-8, or in the UTF-16 that Windows PowerShell writes."""
-    data = file.read_bytes()
+    data = read_small_file(file)
     is_wide = data.startswith((BOM_UTF16_LE, BOM_UTF16_BE))
     return data.decode("utf-16" if is_wide else "utf-8-sig")
 

@@ -1,1 +1,1 @@
-"""Parses addresses, sizes and lists (`values.py`), and suggests fixes for typos (`misspelt.py`)."""
+"""Reads what users give: addresses, sizes, lists and small files. Suggests fixes for typos."""

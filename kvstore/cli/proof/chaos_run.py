@@ -21,7 +21,7 @@ import uvloop
 
 from kvstore.cli.exits import ExitCode
 from kvstore.cli.options import Options, Output, as_record
-from kvstore.cli.proof.verify import JUDGE_S_MAX, exit_code_of_verdict, judge_run, print_judgement
+from kvstore.cli.proof.verify import JUDGE_S_MAX, exit_code_of_verdict, judge_run, print_evidence
 from kvstore.console.printing import print_message, write_json, write_line
 from kvstore.errors import ConfigurationError
 from kvstore.proof.chaos import NetworkKind
@@ -32,7 +32,8 @@ from kvstore.proof.chaos.local_target import LocalTarget
 from kvstore.proof.chaos.run import ChaosOutcome, ChaosPlan, ChaosRun, create_run_folder
 from kvstore.proof.chaos.running_target import RunningTarget
 from kvstore.proof.chaos.target import ChaosTarget
-from kvstore.proof.report.figures import ReportData
+from kvstore.proof.judge.judgement import Judgement, Verdict
+from kvstore.proof.report.figures import RecoveryStats, ReportData, recoveries_of
 from kvstore.proof.report.report import REPORT_NAME
 from kvstore.proof.report.run import EXPECTED_ERRORS
 from kvstore.proof.workloads import WORKLOADS, workloads_named
@@ -267,44 +268,77 @@ def _print_summary(
     if output is Output.JSON:
         write_json(_summary_record(plan, outcome, report))
         return
-    summary, judgement = report.summary, report.judgement
-    print_judgement(judgement, output)
-    write_line(
-        f"operations: {judgement.operations} ({summary.done} done, {summary.refused} refused,"
-        f" {summary.unknown} with unknown outcome)"
-    )
-    for name, counts in (
-        ("reads", summary.reads),
-        ("expected conflicts", summary.conflicts),
-        ("errors", summary.errors),
-        ("faults", summary.faults),
+    judgement = report.judgement
+    recoveries = recoveries_of(report.events.faults)
+    for title, lines in (
+        ("What was done", _describe_run(outcome, report)),
+        ("Time until all partitions accepted writes again", [*map(_describe_recovery, recoveries)]),
+        ("What was checked", _describe_checks(judgement)),
     ):
-        write_line(f"{name}: {sum(counts.values())}{_by_kind(counts)}")
-    if summary.service_requests:
-        write_line(
-            f"service from {SETTLE_S:.0f} s into a fault: {summary.service_failures} of"
-            f" {summary.service_requests} requests failed or took over {BOUND_S:.0f} s; the slowest"
-            f" took {summary.service_slowest_ms:.0f} ms"
-        )
-    if outcome.permissions_checked:
-        write_line(f"permissions checked: {outcome.permissions_checked} times")
-    if outcome.needless_elections:
-        write_line(f"elections while no fault was on: {outcome.needless_elections}")
-    recovery = summary.recovery
-    for when, count, p50, p99 in (
-        ("began", recovery.begin_count, recovery.begin_p50_ms, recovery.begin_p99_ms),
-        ("was healed", recovery.end_count, recovery.end_p50_ms, recovery.end_p99_ms),
-    ):
-        if p50 is not None and p99 is not None:
-            write_line(
-                f"all partitions took writes again after a fault {when}: p50"
-                f" {p50 / 1000:.2f} s, p99 {p99 / 1000:.2f} s ({count} times)"
-            )
+        if lines:
+            write_line("\n  ".join([f"{title}:", *lines]))
+    print_evidence(judgement, output)
     if outcome.trouble is not None:
         write_line(f"trouble: {outcome.trouble}")
     write_line(f"verdict: {judgement.verdict.value}")
     write_line(f"report: {plan.folder / REPORT_NAME}")
     write_line(f"to repeat it: {shlex.join(plan.command)}")
+
+
+def _describe_run(outcome: ChaosOutcome, report: ReportData) -> list[str]:
+    """Returns lines about the cluster, the load and the faults."""
+    run, summary = report.run, report.summary
+    lines = [
+        f"nodes: {len(run.nodes)}, clients: {run.clients}, under load for {summary.load_s} s",
+        f"operations: {report.judgement.operations} ({summary.done} succeeded, {summary.refused}"
+        f" failed without effect, {summary.unknown} with unknown outcome)",
+    ]
+    for name, counts in (
+        ("faults", summary.faults),
+        ("reads", summary.reads),
+        ("expected conflicts between clients", summary.conflicts),
+        ("errors that clients saw", summary.errors),
+    ):
+        lines.append(f"{name}: {sum(counts.values())}{_by_kind(counts)}")
+    if summary.service_requests:
+        lines.append(
+            f"service from {SETTLE_S:.0f} s into a fault: {summary.service_failures} of"
+            f" {summary.service_requests} requests failed or took over {BOUND_S:.0f} s; the slowest"
+            f" took {summary.service_slowest_ms:.0f} ms"
+        )
+    if outcome.permissions_checked:
+        lines.append(f"permissions checked: {outcome.permissions_checked} times")
+    if outcome.needless_elections:
+        lines.append(f"elections while no fault was on: {outcome.needless_elections}")
+    return lines
+
+
+def _describe_recovery(stats: RecoveryStats) -> str:
+    parts = []
+    for when, count, p50, p99 in (
+        ("began", stats.begin_count, stats.begin_p50_ms, stats.begin_p99_ms),
+        ("ended", stats.end_count, stats.end_p50_ms, stats.end_p99_ms),
+    ):
+        if p50 is not None and p99 is not None:
+            time_s = f"{p50 / 1000:.2f} s"
+            times = time_s if count == 1 else f"median {time_s}, p99 {p99 / 1000:.2f} s"
+            parts.append(f"{times} after the fault {when}")
+    if unrecovered := stats.faults - stats.end_count:
+        parts.append(f"the cluster did not fully recover from {unrecovered}")
+    how_often = "once" if stats.faults == 1 else f"{stats.faults} times"
+    return f"{stats.kind} ({how_often}): {'; '.join(parts)}"
+
+
+def _describe_checks(judgement: Judgement) -> list[str]:
+    """Returns a line for each guarantee, and one for violations that the run itself has seen."""
+    words = {Verdict.FINE: "passed", Verdict.VIOLATION: "FAILED", Verdict.UNDECIDED: "undecided"}
+    lines = [
+        f"{words[each.verdict]}: {each.guarantee.sentence} ({each.operations} operations)"
+        for each in judgement.guarantees
+    ]
+    if others := judgement.violations - sum(each.violations for each in judgement.guarantees):
+        lines.append(f"FAILED: {others} of the checks during the run")
+    return lines
 
 
 def _summary_record(

@@ -7,10 +7,10 @@ import signal
 import sys
 import time
 from argparse import Namespace
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from contextlib import closing, contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from kvstore.cli.exits import ExitCode
 from kvstore.cli.options import Options, Output
@@ -127,11 +127,13 @@ def _read_history(path: Path) -> History:
 
 
 def _lines_with_progress(file: InputFile, advance: ProgressCallback) -> Iterator[str | bytes]:
+    from kvstore.proof.judge.fields import bounded_lines  # noqa: PLC0415 - not for --help
+
     encoding = json.detect_encoding(file.contents.peek(4)[:4])
     # Programs on Windows write UTF-16.
     is_utf8 = encoding.startswith("utf-8")
-    lines: Iterable[str | bytes] = file.contents if is_utf8 else file.text(encoding)
-    for count, line in enumerate(lines):
+    contents: Any = file.contents if is_utf8 else file.text(encoding)
+    for count, line in enumerate(bounded_lines(contents, file.name)):
         advance(file.position_bytes, count)
         yield line
 
@@ -208,6 +210,12 @@ def print_judgement(judgement: Judgement, output: Output | None) -> None:
             line = f"{promise} {ruling}: {operations} operations, {objects} objects"
             line += f", {violations} violations" if violations else ""
             write_line(line + (f", {undecided} undecided" if undecided else ""))
+    print_evidence(judgement, output)
+
+
+def print_evidence(judgement: Judgement, output: Output | None) -> None:
+    """Prints the judge's assumptions, the first violations, and what is undecided."""
+    draws_tables = output is Output.TABLE or sys.stdout.isatty()
     for note in judgement.notes:
         write_line(f"note: {note}")
     for finding in judgement.findings[:_SHOWN_MAX]:

@@ -8,12 +8,13 @@ from pathlib import Path
 from typing import Any
 
 from kvstore.errors import ConfigurationError
+from kvstore.spelling.small_files import read_small_file
 
 
 def read_settings(path: Path) -> dict[str, Any]:
     """Returns the settings in the file at `path`, by name. Raises ConfigurationError."""
     try:
-        data = path.read_bytes()
+        data = read_small_file(path)
         # UTF-8 or UTF-16, with a byte-order mark or without: TOML begins with ASCII, as JSON does.
         found = tomllib.loads(data.decode(json.detect_encoding(data)))
     except OSError as problem:

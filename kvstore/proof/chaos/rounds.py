@@ -87,14 +87,19 @@ class FaultRunner:
             detail=injected.detail,
         )
         timer = None if fault.ends_within_begin else self._prober.start_timer()
+        if timer is not None and fault.acts_at_once:
+            timer.began_ns = begun_ns
         if self._service and round_.duration_s > SETTLE_S and fault.spares_majority(injected):
             result = await self._service.probe_during(wait(round_.duration_s))
             self._record_service(round_, injected, result)
         else:
             await wait(round_.duration_s)
-        if timer is not None and timer.done.done():
-            self._record_recovery(round_.number, "begin", timer)
-        await self.heal()
+        has_resumed = self._record_recovery(round_.number, "begin", timer)
+        try:
+            await self.heal()
+        finally:
+            if not has_resumed:  # the outage has outlasted the fault
+                self._record_recovery(round_.number, "begin", timer)
 
     async def heal(self) -> None:
         """Undoes the active fault, if any, and waits until the cluster has recovered."""
@@ -140,14 +145,17 @@ class FaultRunner:
         if crash is not None:
             raise Unavailable(crash)
 
-    def _record_recovery(self, number: int, since: str, timer: RecoveryTimer) -> None:
-        """Records the recovery time that `timer` measured.
+    def _record_recovery(self, number: int, since: str, timer: RecoveryTimer | None) -> bool:
+        """Records the recovery time that `timer` measured, and returns whether there is one yet.
 
         `since` is "begin" or "end": the point of the fault from which it was measured.
         """
+        if timer is None or not timer.done.done():
+            return False
         after_ms = round(timer.done.result(), 1)
-        at_ns = timer.since_ns + int(after_ms * 1e6)
+        at_ns = timer.began_ns + int(after_ms * 1e6)
         self._recorder.event("recovered", at_ns, id=number, since=since, after_ms=after_ms)
+        return True
 
     def _record_service(
         self, round_: ChaosRound, injected: InjectedFault, result: ServiceResult

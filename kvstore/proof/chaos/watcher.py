@@ -136,10 +136,12 @@ class RecoveryTimer:
     `since_ns`.
     """
 
-    __slots__ = ("_waiting", "done", "since_ns")
+    __slots__ = ("_waiting", "began_ns", "done", "since_ns")
 
     def __init__(self, partitions: int, since_ns: int) -> None:
         self.since_ns: Final = since_ns
+        self.began_ns = since_ns
+        """The moment from which the elapsed time counts."""
         self._waiting = set(range(partitions))
         self.done: Final[asyncio.Future[float]] = asyncio.get_running_loop().create_future()
         """Resolves to the elapsed time in milliseconds."""
@@ -152,7 +154,7 @@ class RecoveryTimer:
         if invoked_ns >= self.since_ns:
             self._waiting.discard(partition)
             if not self._waiting and not self.done.done():
-                self.done.set_result((time.monotonic_ns() - self.since_ns) / 1e6)
+                self.done.set_result((time.monotonic_ns() - self.began_ns) / 1e6)
 
 
 class RecoveryProber:

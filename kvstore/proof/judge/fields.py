@@ -3,14 +3,32 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from enum import Enum
-from typing import Final, TypeVar
+from itertools import count
+from typing import IO, AnyStr, Final, TypeVar
+
+from kvstore.errors import ConfigurationError
 
 T = TypeVar("T")
 E = TypeVar("E", bound=Enum)
 JsonObject = Mapping[str, object]
 _SHOWN_MAX: Final = 60
+LINE_BYTES_MAX: Final = 64 << 20
+
+
+def bounded_lines(file: IO[AnyStr], name: str) -> Iterator[AnyStr]:
+    """Yields the lines of the file `name`. Raises ConfigurationError for one that is too long."""
+    for number in count(1):
+        line = file.readline(LINE_BYTES_MAX + 1)
+        if len(line) > LINE_BYTES_MAX:
+            raise ConfigurationError(
+                f"{name}, line {number}: longer than {LINE_BYTES_MAX >> 20} MiB; name a file with"
+                " one JSON object on each line"
+            )
+        if not line:
+            return
+        yield line
 
 
 def integer(record: JsonObject, name: str) -> int:

@@ -90,7 +90,7 @@ class History:
         Raises ConfigurationError for an invalid line, or OSError.
         """
         with path.open("rb") as file:
-            return cls.parse(file, str(path), may_be_torn=True)
+            return cls.parse(fields.bounded_lines(file, str(path)), str(path), may_be_torn=True)
 
     def lines(self) -> Iterator[str]:
         """Yields the history as JSON lines, without line endings."""

@@ -48,21 +48,17 @@ class Guarantee(Enum):
 
 
 _SENTENCES = {
-    Guarantee.REGISTERS: "gets, puts, deletes and cas of each key are linearizable",
-    Guarantee.COUNTERS: "every acknowledged increment counts, and counts once",
-    Guarantee.LISTS: "every acknowledged append is there once, in order",
-    Guarantee.SETS: "no element is lost, doubled, made up or back after its removal",
-    Guarantee.BANKS: "transfers neither make nor lose money",
-    Guarantee.SCANS: "a scan finds each key once; what it holds is judged with that key",
-    Guarantee.SESSIONS: (
-        "what one client sees never goes back, and fits the revision in its receipt"
-    ),
-    Guarantee.STREAMS: "a stream gives each change of its keys once, in order, and misses none",
-    Guarantee.TRANSACTIONS: (
-        "transactions take effect one after another, in an order that fits time"
-    ),
-    Guarantee.MIXED: "the change stream explains every result of all features on shared keys",
-    Guarantee.PROGRESS: "on a healthy cluster every caller gets a turn",
+    Guarantee.REGISTERS: "reads and writes of single keys were linearizable",
+    Guarantee.COUNTERS: "no increment was lost or applied twice",
+    Guarantee.LISTS: "no append was lost, duplicated or reordered",
+    Guarantee.SETS: "no element of a set was lost, invented or back after its removal",
+    Guarantee.BANKS: "no transfer lost money or created any",
+    Guarantee.SCANS: "no scan returned a key twice, or one outside its range",
+    Guarantee.SESSIONS: "every client read its own writes, and never went back in time",
+    Guarantee.STREAMS: "every watch delivered each change once, in order",
+    Guarantee.TRANSACTIONS: "transactions were strictly serializable",
+    Guarantee.MIXED: "with all features on the same keys, every result matched the change stream",
+    Guarantee.PROGRESS: "no caller starved while the cluster was healthy",
 }
 
 

@@ -193,7 +193,7 @@ def read_events(directory: Path) -> RunEvents:
     if not path.exists():
         return RunEvents()
     with path.open("rb") as file:
-        return parse_events(file, str(path), may_be_torn=True)
+        return parse_events(fields.bounded_lines(file, str(path)), str(path), may_be_torn=True)
 
 
 def parse_events(

@@ -439,12 +439,11 @@ def test_a_file_system_error_while_opening_is_a_configuration_error(
     # The pid in the lock file is informational, so ENOSPC while writing it is ignored.
     is_of_lock = (operation, error) == ("write", errno.ENOSPC)
     files.fail(operation, error, after=1 if is_of_lock else 0)
-    what = (
-        "free some space or inodes on its disk"
-        if error == errno.ENOSPC
-        else "make it a directory that"
-    )
-    with pytest.raises(ConfigurationError, match=rf"cannot be used .*: {what}"):
+    what = {
+        errno.ENOSPC: "free some space or inodes on its disk",
+        errno.EACCES: "the owner or the permissions are wrong",
+    }.get(error, "make it a directory that")
+    with pytest.raises(ConfigurationError, match=rf"cannot be used .*[:;] {what}"):
         opened(files)
     opened(files).close()
 
@@ -477,7 +476,7 @@ def test_marking_damage_on_a_full_disk_without_ballast_asks_for_space() -> None:
 def test_an_unreadable_identity_is_a_configuration_error() -> None:
     files = made()
     files.fail("read", errno.EACCES)
-    assert_refused(files, "cannot be used .*IDENTITY: Permission denied.*: make it")
+    assert_refused(files, "cannot be used .*IDENTITY: Permission denied.*; the owner")
 
 
 def test_an_identity_that_cannot_be_written_stays_as_it_was() -> None:

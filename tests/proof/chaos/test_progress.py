@@ -89,10 +89,11 @@ def test_the_terminal_the_report_and_the_verdict_file_give_the_same_figures(
     chaos_run._print_summary(run.plan, run.outcome, report, None)
     terminal = capsys.readouterr().out
     for line in (
-        "fine: 7 operations\nregisters fine: 7 operations",
-        "operations: 7 (5 done, 1 refused, 1 with unknown outcome)",
-        "expected conflicts: 1 (1 TransactionConflict)\nerrors: 1 (1 OutcomeUnknown)",
-        "began: p50 2.40 s, p99 4.80 s",
+        "passed: reads and writes of single keys were linearizable (7 operations)",
+        "operations: 7 (5 succeeded, 1 failed without effect, 1 with unknown outcome)",
+        "clients: 1 (1 TransactionConflict)\n  errors that clients saw: 1 (1 OutcomeUnknown)",
+        "kill (4 times): median 2.40 s, p99 4.80 s after the fault began",
+        "did not fully recover from 4",
         "trouble: n2 exited",
     ):
         assert line in terminal

@@ -162,6 +162,22 @@ async def test_a_round_is_recorded_from_injection_to_recovery(world: World) -> N
     assert summary_of([], read_events(world.folder)).faults == {"kill": 1}
 
 
+async def test_an_outage_that_outlasts_its_fault_is_timed_too(world: World) -> None:
+    class WaitsForTheNode:
+        async def put(self, *_: bytes, timeout_s: float) -> None:
+            if "start n3" not in world.target.done:
+                raise Unavailable("no leader")
+
+    prober = RecoveryProber(WaitsForTheNode(), [b"key"])
+    prober.start()
+    world.rounds = FaultRunner(world.target, world.recorder, prober, world.watcher)
+    await world.run(Kill)
+    await prober.close()
+    times = {each["since"]: each["after_ms"] for each in world.events() if "since" in each}
+    assert times.keys() == {"begin", "end"}
+    assert times["begin"] > 0
+
+
 async def test_a_leader_fault_hits_the_node_that_leads_the_most_groups(world: World) -> None:
     await world.run(LeaderPause)
     assert world.target.done == ["pause n2", "resume n2"]

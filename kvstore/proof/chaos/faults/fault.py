@@ -75,6 +75,8 @@ class Fault(ABC):
     """The usual time to inject the fault and to recover from it, apart from its duration."""
     ends_within_begin: ClassVar[bool] = False
     """Whether `begin` both injects and undoes the fault, as a rolling restart does."""
+    acts_at_once: ClassVar[bool] = False
+    """Whether the outage starts when `begin` is called, rather than when it returns."""
     can_last: ClassVar[bool] = False
     """Whether the fault can stay for any time, so that `--fault-duration` applies to it."""
 

@@ -100,6 +100,7 @@ class RestartAll(Fault):
     breaks = ClusterPart.PROCESSES
     duration_range_s = (0.0, 1.0)
     inject_and_recover_s = 5.0
+    acts_at_once = True
 
     async def begin(self) -> InjectedFault:
         """Kills all nodes."""
@@ -173,6 +174,7 @@ class PowerCut(Kill):
 
     name = "power-cut"
     breaks = ClusterPart.POWER
+    acts_at_once = True
 
     async def begin(self) -> InjectedFault:
         """Cuts the power of the node."""

@@ -1,0 +1,18 @@
+"""Reads the small files that users name: settings, tokens and certificates."""
+
+from __future__ import annotations
+
+import errno
+import os
+
+_MIB_MAX = 4
+
+
+def read_small_file(path: str | os.PathLike[str]) -> bytes:
+    """Returns a file's content. Raises OSError, also if the file is implausibly large."""
+    with open(path, "rb") as file:
+        content = file.read((_MIB_MAX << 20) + 1)
+    if len(content) > _MIB_MAX << 20:
+        reason = f"larger than {_MIB_MAX} MiB; check that this is the right file"
+        raise OSError(errno.EFBIG, reason, os.fspath(path))
+    return content
