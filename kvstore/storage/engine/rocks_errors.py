@@ -93,8 +93,10 @@ def operating_error(path: str, message: str) -> KVStoreError | OSError:
         return ResourceExhausted(f"the disk under {path} is full: {message}")
     if "Write stall" in message:
         return WriteStall(f"the engine in {path} cannot keep up: {message}")
-    if "No such file" in message and "for appending" in message:  # open files may be the last copy
-        return Shortage(f"{path} was deleted or moved")
+    if "No such file" in message and (
+        "for appending" in message or not SystemFileSystem().exists(f"{path}/CURRENT")
+    ):
+        return Shortage(f"{path} was deleted or moved")  # open files may be the last copy
     if "Corruption" in message and errno_in(message) not in NOT_PERMITTED:
         return CorruptionError(f"the engine in {path} is damaged: {message}")
     problem = OSError(errno_in(message) or errno.EIO, message)
