@@ -33,6 +33,7 @@ from kvstore.replica.log.log_records import (
 from kvstore.replica.log.log_store import LogStore
 from kvstore.storage.engine.engine import Engine
 from kvstore.storage.engine.read_only import ReadOnlyFileSystem, open_read_only
+from kvstore.storage.engine.rocks_manifest import find_torn_tail
 from kvstore.storage.state.position import check_not_quarantined, load_position
 
 _READ_BYTES: Final = 1 << 20
@@ -240,7 +241,7 @@ class StoppedNode:
         # A damaged log has already been reported.
         if applied > last and not any(each.is_damage for each in self.log.findings):
             self._record_damage(folder, f"{state}, but its log ends at {last}")
-        elif applied < group.log.bounds.index and not self.is_damaged:
+        elif applied < group.log.bounds.index and not self.is_damaged and find_torn_tail(folder):
             self._record_damage(folder, f"{state}, but its log begins at {group.log.first_index()}")
         try:
             check_not_quarantined(engine, group.group)

@@ -20,7 +20,7 @@ from kvstore.proof.chaos.faults import select_fault_kinds
 from kvstore.proof.chaos.faults.fault import FAULTS, Fault
 from kvstore.proof.chaos.faults.machines import DiskFull
 from kvstore.proof.chaos.faults.network import BridgePartition
-from kvstore.proof.chaos.faults.processes import Kill, Wipe
+from kvstore.proof.chaos.faults.processes import Kill, PowerCut, PowerCutAll, Wipe
 from kvstore.proof.chaos.local_target import LocalTarget
 from kvstore.proof.chaos.running_target import RunningTarget
 from kvstore.proof.chaos.target import ChaosTarget
@@ -89,7 +89,11 @@ def test_a_local_cluster_allows_every_fault_of_a_proxy_as_root(
 def test_without_root_a_full_disk_is_refused_and_left_out(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(os, "geteuid", lambda: 1000)
     target = LocalTarget()
-    assert set(PROXY_FAULTS) - set(select_fault_kinds(target, None)) == {DiskFull}
+    assert set(PROXY_FAULTS) - set(select_fault_kinds(target, None)) == {
+        DiskFull,
+        PowerCut,
+        PowerCutAll,
+    }
     with pytest.raises(ConfigurationError, match="disk-full cannot be injected here: only root"):
         select_fault_kinds(target, [DiskFull])
 
