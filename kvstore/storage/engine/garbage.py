@@ -82,6 +82,10 @@ class PendingDeletes:
         )
 
 
+NO_DELETES: Final = PendingDeletes(b"", b"\0", 0, 0)
+"""Saved while no deletes are pending, because a missing estimate says nothing about them."""
+
+
 class Shrinkage:
     """How far overwrites have brought the live data below their peak, in bytes.
 
@@ -115,7 +119,11 @@ class GarbageTracker:
     """
 
     def __init__(self, files: Sequence[TableFile], saved: Sequence[PendingDeletes] = ()) -> None:
-        """Starts with an earlier process's `saved` deletes, or its tombstones if they are more."""
+        """Starts with an earlier process's `saved` deletes, or its tombstones if they are more.
+
+        Most tombstones are those of tiny session records. So they stand for values of average size
+        only if nothing was saved, not even NO_DELETES.
+        """
         self._files: list[TableFile] = []
         self._firsts: list[bytes] = []
         self._deletes: dict[int, PendingDeletes] = {}
@@ -130,13 +138,14 @@ class GarbageTracker:
         self.set_files(files)
         for file in files:
             if file.tombstones:
-                value_bytes = file.tombstones * self._average_bytes
+                value_bytes = 0 if saved else file.tombstones * self._average_bytes
                 self.add(
                     PendingDeletes(file.first, file.last + b"\0", file.tombstones, value_bytes)
                 )
         guessed, self._deletes = self._deletes, {}
         for deletes in saved:
-            self.add(deletes)
+            if deletes != NO_DELETES:
+                self.add(deletes)
         for position, guess in guessed.items():
             known = self._deletes.get(position, guess)
             larger = guess if guess.freed_bytes > known.freed_bytes else known

@@ -23,6 +23,7 @@ import structlog
 from kvstore.errors import KVStoreError
 from kvstore.storage.engine.garbage import (
     KEYS_END,
+    NO_DELETES,
     SWEEP_BYTES_MIN,
     GarbageTracker,
     PendingDeletes,
@@ -109,8 +110,9 @@ class Reclaimer:
         """The key at which the sweep continues; KEYS_END if there is no sweep."""
         self._sweep_check_s = monotonic_s()
         self._running: PendingDeletes | None = None
-        self._saved_bytes: int | None = shrunk + sum([each.freed_bytes for each in deletes])
-        """The total of the saved estimates; None if a compaction has outdated them."""
+        saved_bytes = shrunk + sum([each.freed_bytes for each in deletes])
+        self._saved_bytes: int | None = saved_bytes if deletes else None
+        """The total of the saved estimates; None if there are none, or they are outdated."""
         self._lock = Lock()
         """Guards the estimates, because any thread may call `save`."""
         # The writer's thread appends to these two, and the reclaimer's thread empties them.
@@ -155,7 +157,7 @@ class Reclaimer:
             shrunk = self.shrinkage.size
             total = shrunk + sum([each.freed_bytes for each in deletes])
             if self._saved_bytes is None or abs(total - self._saved_bytes) > _UNSAVED_BYTES_MAX:
-                save_garbage(self._folder, deletes, shrunk, self._swept)
+                save_garbage(self._folder, deletes or [NO_DELETES], shrunk, self._swept)
                 self._saved_bytes = total
 
     def _run(self) -> None:

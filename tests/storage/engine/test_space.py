@@ -189,6 +189,8 @@ def test_space_comes_back_each_time_that_the_values_shrink(node: Node) -> None:
 
 
 def test_an_hour_of_locks_writes_nothing(node: Node) -> None:
+    node.reclaimer.save()
+    saved_ns = (node.folder / "garbage.json").stat().st_mtime_ns
     node.apply(GROUPS[0], [put(key, Random(key).randbytes(VALUE_BYTES_MAX)) for key in LARGE])
     node.engine.flush()
     for _ in range(720):
@@ -196,12 +198,27 @@ def test_an_hour_of_locks_writes_nothing(node: Node) -> None:
         node.apply(GROUPS[0], [delete(b"lock")])
         node.wait(5)
     assert node.compactions == 0
-    assert not (node.folder / "garbage.json").exists()
+    assert (node.folder / "garbage.json").stat().st_mtime_ns == saved_ns
 
 
 @pytest.mark.parametrize("text", [b"", b"\xff\0", b"7", b'[[["zz", 1]], 0, ""]', b"[[], 1e999, 2]"])
 def test_damaged_estimates_are_ignored(node: Node, text: bytes) -> None:
     (node.folder / "garbage.json").write_bytes(text)
     node.restart(is_killed=True)
+    node.wait(60)
+    assert node.compactions == 0
+
+
+@pytest.mark.parametrize("is_killed", [False, True])
+def test_a_restart_does_not_take_tiny_tombstones_for_large_values(
+    node: Node, is_killed: bool
+) -> None:
+    group, random = GROUPS[0], Random(1)
+    node.apply(group, [put(b"%d" % number, random.randbytes(100_000)) for number in range(50)])
+    node.engine.compact(b"", b"\xff")
+    for operation in (put, delete):
+        node.apply(group, [operation(b"3/%d" % number) for number in range(500)])
+    node.engine.flush()
+    node.restart(is_killed=is_killed)
     node.wait(60)
     assert node.compactions == 0
