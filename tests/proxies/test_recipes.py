@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import json
+import os
+import subprocess
 from contextlib import AsyncExitStack
 from itertools import permutations
 from pathlib import Path
 
 import pytest
 
-from kvstore import HistoryGone
-from tests.proxies.programs import LANGUAGES, program
+from kvstore import HistoryGone, LocalCluster
+from tests.proxies.programs import EXAMPLES, LANGUAGES, NODE_MODULES, command_of, program
 from tests.proxies.rig import NODES, running
 from tests.support.waiting import until
 
@@ -59,3 +61,33 @@ async def test_a_follower_publishes_only_whole_copies_even_after_a_lost_history(
             await until(is_history_lost, within_s=120, every_s=0.3)
         for follower in followers:
             assert json.loads(await follower.read()) == values
+
+
+def error_of(*command: str | Path, given: str = "") -> str:
+    environment = {"PATH": os.environ["PATH"], "NODE_PATH": str(NODE_MODULES)}
+    options = {"capture_output": True, "text": True, "timeout": 120, "env": environment}
+    return subprocess.run(
+        command, input=given, cwd=EXAMPLES / "node", check=False, **options
+    ).stderr
+
+
+@pytest.mark.parametrize("language", LANGUAGES)
+def test_a_fenced_write_without_the_tag_of_its_lock_is_refused(
+    cluster: LocalCluster, language: str
+) -> None:
+    given = f"lock recipes/{language}\nput recipes/data 1\n"
+    assert "needs the hash tag" in error_of(*command_of(language), cluster.endpoints, given=given)
+
+
+@pytest.mark.parametrize(
+    "call",
+    [
+        "require('./once').writeOnce(kv, 'id', [])",
+        "require('./once').writeOnce(kv, Buffer.from('id'), [{increment: {key: 'count'}}])",
+        "require('./lock').acquire(kv, 'lock', 1000)",
+        "require('./follow').follow(kv, 'config/')",
+    ],
+)
+def test_node_refuses_a_string_in_place_of_bytes(cluster: LocalCluster, call: str) -> None:
+    connect = f"const kv = new (require('./kv').Connection)({cluster.endpoints.split(',')})"
+    assert "must be a Buffer" in error_of("node", "-e", f"{connect}; {call}")

@@ -1,7 +1,9 @@
 const { status } = require("@grpc/grpc-js");
+const { checkBytes } = require("./kv");
 
 // Calls `publish` with a Map of all keys under `prefix`: once they are loaded, and after changes.
 async function follow(kv, prefix, publish) {
+  checkBytes({ prefix });
   let values = new Map();
   let cursor = "";
   let isLoaded = false;

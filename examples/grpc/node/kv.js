@@ -23,6 +23,33 @@ const TRANSIENT = [
   "UNAVAILABLE", "DEADLINE_EXCEEDED", "RESOURCE_EXHAUSTED", "INTERNAL", "CANCELLED", "UNKNOWN",
 ].map((name) => grpc.status[name]);
 
+const BYTES_FIELDS = new Set(
+  Object.values(definition)
+    .flatMap(({ type }) => type?.field ?? [])
+    .filter(({ type }) => type === "TYPE_BYTES")
+    .map(({ name }) => name),
+);
+
+// The library reads a string in a bytes field as Base64, which turns different keys into one.
+function checkBytes(value, field) {
+  if (value == null || value instanceof Uint8Array) return;
+  if (Array.isArray(value)) value.forEach((each) => checkBytes(each, field));
+  else if (BYTES_FIELDS.has(field)) throw new TypeError(`${field} must be a Buffer: use Buffer.from(text)`);
+  else if (typeof value === "object") for (const name in value) checkBytes(value[name], name);
+}
+
+const hashTag = (key) => Buffer.from(key).toString("latin1").replace(/^[^{]*\{([^}]+)\}.*$/s, "$1");
+
+// Only the lock's partition learns of a new holder at once, so a fence protects no other keys.
+function checkFence({ fence, key, then = [], otherwise = [] }) {
+  const writes = [...then, ...otherwise].filter(({ get }) => !get).flatMap(Object.values);
+  const keys = key ? [key] : writes.map((write) => write.key);
+  // A transaction fails as a whole, so one such key protects the others.
+  if (fence && !keys.some((each) => hashTag(each) === hashTag(fence.lock))) {
+    throw new Error(`a fenced write needs the hash tag of its lock: {${hashTag(fence.lock)}}`);
+  }
+}
+
 class Connection {
   constructor(endpoints) {
     this.endpoints = [...endpoints];
@@ -44,6 +71,8 @@ class Connection {
 
   // Retries a call for up to a minute. The request must be safe to apply twice.
   async call(method, request) {
+    checkBytes(request);
+    checkFence(request);
     const end = Date.now() + 60_000;
     for (;;) {
       const { stub } = this;
@@ -59,4 +88,4 @@ class Connection {
 
 const isAbsent = (key) => ({ key, subject: "SUBJECT_VERSION", relation: "RELATION_EQUAL", number: 0 });
 
-module.exports = { Connection, isAbsent };
+module.exports = { Connection, checkBytes, isAbsent };

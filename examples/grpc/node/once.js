@@ -3,7 +3,7 @@ const { isAbsent } = require("./kv");
 const ID_TTL_MS = 3_600_000; // must outlast all retries
 
 // Applies `writes` once, however often this program, a library or a proxy repeats the request.
-// `id` is a key that names the operation. After an error, call again with the same id.
+// `id` is a key, as a Buffer, that names the operation. After an error, call again with the same id.
 async function writeOnce(kv, id, writes, fence) {
   // If the comparison fails, an earlier attempt was applied: that is a success too.
   await kv.call("Transaction", {
