@@ -59,19 +59,22 @@ class _ProcessEntry(NamedTuple):
     """The number of live threads, or 1 if the system does not report it."""
 
 
-def spawn(argv: Sequence[str], environment: Mapping[str, str], log: Path) -> ProcessIdentity:
+def spawn(
+    argv: Sequence[str], environment: Mapping[str, str], log: Path, *, stdin: int | None = None
+) -> ProcessIdentity:
     """Starts `argv` in a session of its own, and appends its output to `log`; raises OSError.
 
     Uses posix_spawn instead of fork, so it is safe in a process with threads.
     """
     append = os.O_WRONLY | os.O_CREAT | os.O_APPEND
+    no_input = (os.POSIX_SPAWN_OPEN, 0, os.devnull, os.O_RDONLY, 0)
     start = partial(
         os.posix_spawn,
         argv[0],
         list(argv),
         dict(environment),
         file_actions=[
-            (os.POSIX_SPAWN_OPEN, 0, os.devnull, os.O_RDONLY, 0),
+            no_input if stdin is None else (os.POSIX_SPAWN_DUP2, stdin, 0),
             (os.POSIX_SPAWN_OPEN, 1, os.fspath(log), append, 0o644),
             (os.POSIX_SPAWN_DUP2, 1, 2),
         ],

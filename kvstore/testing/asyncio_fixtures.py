@@ -24,7 +24,9 @@ async def kvstore_async_client(
     """
     from kvstore.client import AsyncClient  # noqa: PLC0415 - not before a test asks for it
 
-    async with AsyncClient(kvstore_cluster.endpoints, timeout_s=CLIENT_TIMEOUT_S) as client:
+    async with AsyncClient(
+        kvstore_cluster.endpoints, timeout_s=CLIENT_TIMEOUT_S, tls=kvstore_cluster.tls
+    ) as client:
         if not kvstore_freshness.done:
             await client.delete_range(start=EVERYTHING)
             kvstore_freshness.done = True

@@ -7,6 +7,7 @@ client until a test requests one of the fixtures.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import ExitStack
 from typing import TYPE_CHECKING, Any, Final
 
 import pytest
@@ -20,6 +21,8 @@ if TYPE_CHECKING:
 _PARTITIONS: Final = 4
 _SEGMENT_BYTES: Final = 8 << 20
 _READY_TIMEOUT_S: Final = 120.0
+_FAULTY_GATEWAY_TIMEOUT_S: Final = 4.0
+"""Below redis-py's socket timeout of 5 s, or a program's retry would wait behind the lost write."""
 _ASYNCIO_PLUGINS: Final = ("asyncio", "pytest_asyncio.plugin")
 """The names under which pytest-asyncio may have been loaded."""
 _FAULTY_CLUSTER: Final = pytest.StashKey["LocalCluster | None"]()
@@ -59,8 +62,11 @@ def kvstore_cluster(
     Its data is in a temporary directory, which is deleted at the end.
     """
     from kvstore.local import LocalCluster  # noqa: PLC0415 - only when a test needs it
+    from kvstore.local.watchdog import deleted_if_killed  # noqa: PLC0415
 
-    with LocalCluster(**kvstore_cluster_options) as cluster:
+    with ExitStack() as watchdog, LocalCluster(**kvstore_cluster_options) as cluster:
+        if kvstore_cluster_options.get("data_dir") is None:
+            watchdog.enter_context(deleted_if_killed(cluster.data_dir))
         if kvstore_cluster_options.get("network_faults"):
             pytestconfig.stash[_FAULTY_CLUSTER] = cluster
         yield cluster
@@ -88,7 +94,9 @@ def kvstore_client(kvstore_cluster: LocalCluster, kvstore_freshness: Freshness) 
     """A Client of `kvstore_cluster`, which is empty when the test begins."""
     from kvstore.client import Client  # noqa: PLC0415 - only when a test needs it
 
-    with Client(kvstore_cluster.endpoints, timeout_s=CLIENT_TIMEOUT_S) as client:
+    with Client(
+        kvstore_cluster.endpoints, timeout_s=CLIENT_TIMEOUT_S, tls=kvstore_cluster.tls
+    ) as client:
         if not kvstore_freshness.done:
             client.delete_range(start=EVERYTHING)
             kvstore_freshness.done = True
@@ -96,9 +104,13 @@ def kvstore_client(kvstore_cluster: LocalCluster, kvstore_freshness: Freshness) 
 
 
 @pytest.fixture
-def kvstore_redis_url(kvstore_cluster: LocalCluster, kvstore_client: Client) -> str:
+def kvstore_redis_url(
+    kvstore_cluster: LocalCluster, kvstore_client: Client, pytestconfig: pytest.Config
+) -> str:
     """The URL of a Redis gateway on `kvstore_cluster`, which is empty when the test begins."""
-    return kvstore_cluster.start_redis(timeout_s=CLIENT_TIMEOUT_S)
+    has_faults = pytestconfig.stash.get(_FAULTY_CLUSTER, None) is not None
+    timeout_s = _FAULTY_GATEWAY_TIMEOUT_S if has_faults else CLIENT_TIMEOUT_S
+    return kvstore_cluster.start_redis(timeout_s=timeout_s)
 
 
 @pytest.fixture

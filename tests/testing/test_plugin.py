@@ -11,6 +11,9 @@ from pathlib import Path
 
 import pytest
 
+from kvstore.local.plan import HOST, is_port_free
+from tests.support.waiting import block_until
+
 ROOT = Path(__file__).parents[2]
 PLUGIN = "kvstore.testing.plugin"
 _BLOCK = re.compile(r"^```python\n(.*?)^```$", re.DOTALL | re.MULTILINE)
@@ -212,3 +215,48 @@ def test_the_cluster_is_cleaned_up_even_after_a_failed_test(
     assert Path(folder).parent == tmp_path
     assert not Path(folder).exists()
     assert not Path(f"/proc/{pid}").exists()
+
+
+@pytest.mark.process
+def test_a_secure_cluster_serves_the_fixtures_and_ends_with_a_killed_pytest(
+    pytester: pytest.Pytester, run: Run
+) -> None:
+    pytester.makeconftest(ONE_NODE.replace('"partitions": 2', '"partitions": 2, "secure": True'))
+    pytester.makepyfile(
+        """
+        import os, pathlib, signal, pytest
+
+        @pytest.mark.asyncio
+        async def test_it(kvstore_cluster, kvstore_client, kvstore_async_client, kvstore_redis_url):
+            assert kvstore_client.count() == await kvstore_async_client.count()
+            left = kvstore_cluster.data_dir, kvstore_cluster.endpoints, kvstore_redis_url
+            pathlib.Path("left.txt").write_text(" ".join(map(str, left)))
+            os.kill(os.getpid(), signal.SIGKILL)
+        """
+    )
+    run("pytest_asyncio.plugin")
+    folder, *addresses = (pytester.path / "left.txt").read_text().split()
+    block_until(lambda: not Path(folder).exists())
+    block_until(lambda: all(is_port_free(HOST, int(each.split(":")[-1])) for each in addresses))
+
+
+@pytest.mark.process
+def test_a_repeated_redis_command_is_applied_before_the_test_looks(
+    pytester: pytest.Pytester, run: Run
+) -> None:
+    pytester.makeconftest(ONE_NODE.replace('"nodes": 1', '"nodes": 1, "network_faults": True'))
+    pytester.makepyfile(
+        """
+        import pytest, redis
+
+        def test_it(kvstore_cluster, kvstore_redis_url):
+            with redis.Redis.from_url(kvstore_redis_url, socket_timeout=5) as store:
+                store.set("balance", 0)
+                with kvstore_cluster.lose_responses():
+                    for _ in range(2):
+                        with pytest.raises(redis.RedisError):
+                            store.incrby("balance", 500)
+                assert store.get("balance") == b"1000"
+        """
+    )
+    run().assert_outcomes(passed=1)
