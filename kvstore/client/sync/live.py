@@ -39,5 +39,4 @@ class SyncLive(LiveReads[V]):
 
     def wait_for_change(self, *, since: int | None = None, wait_s: float | None = None) -> bool:
         """Waits until the mapping has changed, as `AsyncLive.wait_for_change` does."""
-        self._source._reader.copying = None
         return self._background.run(self._source.wait_for_change(since=since, wait_s=wait_s))

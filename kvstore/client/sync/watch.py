@@ -66,7 +66,15 @@ class SyncWatch(Generic[V]):
             self._source._run = None
         self._failed_s = math.inf
 
+    def _require_own_process(self) -> None:
+        if self._background.process is not self._process:
+            raise RuntimeError(
+                "this watch belongs to the parent of this forked process; start a new watch here,"
+                " which can resume from its cursor"
+            )
+
     def __enter__(self) -> Self:
+        self._require_own_process()
         self._forget_old_failure()
         self._source._check_entry()
         self._background.run(self._source._start())
@@ -90,11 +98,7 @@ class SyncWatch(Generic[V]):
 
         Returns an empty list after `wait_s`, or once the watch is closed.
         """
-        if self._background.process is not self._process:
-            raise RuntimeError(
-                "this watch belongs to the parent of this forked process; start a new watch here,"
-                " which can resume from its cursor"
-            )
+        self._require_own_process()
         checked_int("limit", limit, 1, TAKEN_MAX)
         wait_s = checked_wait_s(wait_s)
         self._forget_old_failure()

@@ -5,8 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-import threading
-from collections.abc import ItemsView, Iterator, Mapping, ValuesView
+from collections.abc import Callable, ItemsView, Iterable, Iterator, Mapping, ValuesView
 from contextlib import aclosing, suppress
 from typing import Any, Final, Generic, Self, TypeVar, cast, overload
 
@@ -14,6 +13,7 @@ from kvstore.client.base import ClientBase
 from kvstore.client.lock_records import is_lock_record
 from kvstore.client.values import ByKey, V, key_bytes
 from kvstore.client.watch.follow import PAUSE_S_MAX, PAUSE_S_MIN, Batch, follow
+from kvstore.client.watch.listed_keys import ListedKeys
 from kvstore.client.watch.watch import AsyncWatch, parse_watch_arguments, run_of
 from kvstore.errors import (
     ClientClosed,
@@ -29,7 +29,6 @@ D = TypeVar("D")
 LIVE_BYTES_MAX: Final = 64 << 20
 ENTRY_COST_BYTES: Final = 128
 """The memory that is counted for each key, apart from the key and its value."""
-REMOVED_KEPT_S: Final = 5.0
 _PAUSE_PER_LOAD: Final = 10
 """A mapping above `bytes_max` pauses this many times as long as its last load took."""
 _LOAD_PAUSE_S_MAX: Final = 60.0
@@ -59,60 +58,13 @@ def _size_of(key: bytes, value: bytes | None) -> int:
     return 0 if value is None else ENTRY_COST_BYTES + len(key) + len(value)
 
 
-class _Removed:
-    """The values of the keys that were removed in the last seconds, in two generations."""
-
-    def __init__(self, bytes_max: int) -> None:
-        self._bytes_max = bytes_max
-        self._newer: dict[bytes, tuple[bytes, int]] = {}
-        self._older: dict[bytes, tuple[bytes, int]] = {}
-        self._newer_bytes = 0
-        self._timer: asyncio.TimerHandle | None = None
-
-    def add(self, key: bytes, value: bytes, last_version: int) -> None:
-        self._newer[key] = value, last_version
-        self._newer_bytes += _size_of(key, value)
-        if self._timer is None or self._newer_bytes > self._bytes_max:
-            self._age()
-
-    def get(self, key: bytes, version: int) -> bytes | None:
-        """Returns the last value of `key`, unless it was removed before the mapping's `version`."""
-        value, last_version = self._newer.get(key) or self._older.get(key) or (None, 0)
-        return value if last_version >= version else None
-
-    def _age(self) -> None:
-        if self._timer is not None:
-            self._timer.cancel()
-        self._older, self._newer, self._newer_bytes, self._timer = self._newer, {}, 0, None
-        if self._older:
-            self._timer = asyncio.get_running_loop().call_later(REMOVED_KEPT_S, self._age)
-
-
-class _Reader(threading.local):
-    """Lets a thread look up the keys that it is listing, even if they are deleted meanwhile."""
-
-    def __init__(self) -> None:
-        self.rows: dict[bytes, bytes] = {}
-        """The current row of each loop over the mapping."""
-        self.copying: tuple[int, bytes, bool] | None = None
-        """`dict(live)` lists the keys, and then looks them up in order. This is the listed version,
-        the key reached, and whether that was looked up. Any other read resets it."""
-
-
 class LiveReads(Mapping[bytes, V], Generic[V]):
     """The reads of AsyncLive and SyncLive, which are safe in any thread."""
 
     _source: AsyncLive[V]
 
     def __getitem__(self, key: bytes | str) -> V:
-        name, reader = key_bytes(key), self._source._reader
-        copying = reader.copying
-        stored = self._source._stored().get(name, reader.rows.get(name))
-        if copying is not None and isinstance(key, bytes):
-            version, reached, was_looked_up = copying
-            if (key > reached) if was_looked_up else (key is reached):
-                reader.copying = (version, key, True)
-                stored = self._source._removed.get(key, version) if stored is None else stored
+        stored = self._source._stored().get(key_bytes(key), self._source._listed.take(key))
         if stored is None:
             raise KeyError(key)
         return cast("V", self._source._client._decode_value(key, stored))
@@ -124,18 +76,14 @@ class LiveReads(Mapping[bytes, V], Generic[V]):
         return len(self._source._stored())
 
     def __iter__(self) -> Iterator[bytes]:
-        version = self.version
-        listed, rows = self._source._stored().copy(), self._source._reader.rows
-        for key in sorted(listed):
-            rows[key] = listed[key]
-            try:
-                yield key
-            finally:
-                rows.pop(key, None)
-        self._source._reader.copying = (version, min(listed), False) if listed else None
+        return self._source._listed.list(self._source._stored().copy())
 
     def _lookup(self, key: object) -> bytes | None:
-        return self._source._stored().get(key_bytes(key))
+        name = key_bytes(key)
+        stored = self._source._stored().get(name)
+        if stored is None:
+            self._source._listed.forget(name)
+        return stored
 
     @overload
     def get(self, key: bytes | str, /) -> V | None: ...
@@ -151,10 +99,14 @@ class LiveReads(Mapping[bytes, V], Generic[V]):
 
         Like `items` and `values`, it logs and omits the values that the codec cannot decode.
         """
+        return self._decoded(self._source._listed.list)
+
+    def _decoded(self, keys_of: Callable[[dict[bytes, bytes]], Iterable[bytes]]) -> ByKey[V]:
         source, found, bad = self._source, ByKey[V](), list[bytes]()
-        for key, stored in sorted(source._stored().copy().items()):
+        values = source._stored().copy()
+        for key in keys_of(values):
             try:
-                found[key] = cast("V", source._client._decode_value(key, stored))
+                found[key] = cast("V", source._client._decode_value(key, values[key]))
             except InvalidArgument:
                 bad.append(key)
         if bad and bad != source._undecodable:
@@ -168,7 +120,7 @@ class LiveReads(Mapping[bytes, V], Generic[V]):
 
     def values(self) -> ValuesView[V]:
         """Returns the values as they are now."""
-        return self.copy().values()
+        return self._decoded(sorted).values()
 
     @property
     def version(self) -> int:
@@ -198,7 +150,8 @@ class AsyncLive(LiveReads[V]):
 
     Entering the block loads the keys. Reads then need no request. Keys are as in a scan, and
     lookups also take str. Each read decodes the value anew. Loop over `items()` or `copy()`, which
-    do not change.
+    do not change. A key that a listing has yielded can be looked up once, even if it was deleted
+    meanwhile, unless `in` or `get` has said so. Any other lookup sees the current state.
 
     The mapping learns of writes a moment after they are acknowledged, even of this client's, and
     may show only a part of a transaction, above all without a hash tag. It drops expired keys,
@@ -211,7 +164,7 @@ class AsyncLive(LiveReads[V]):
         self, client: ClientBase[V], prefix: bytes | str, bytes_max: int, timeout_s: float | None
     ) -> None:
         self._source, self._client, self._prefix = self, client, as_bytes("prefix", prefix)
-        self._reader = _Reader()
+        self._listed = ListedKeys()
         self._since = parse_watch_arguments(
             client._prefix, None, self._prefix, None, None, None, snapshot=True
         )
@@ -219,7 +172,6 @@ class AsyncLive(LiveReads[V]):
         self._timeout_s = client._core.checked_timeout_s(timeout_s)
         self._copy: _Copy | Exception | None = None
         """What reads return or raise, in one attribute for all threads. None outside the block."""
-        self._removed = _Removed(self._bytes_max)
         self._undecodable: list[bytes] = []
         self._loading: _Copy | None = None
         """The next copy, while all keys are being loaded."""
@@ -258,6 +210,7 @@ class AsyncLive(LiveReads[V]):
     async def __aexit__(self, *_error: object) -> None:
         task, self._task = self._task, None
         self._copy = self._loading = self._watch = None
+        self._listed = ListedKeys()
         self._wake_waiters()
         if task is not None and self._pid == os.getpid():
             task.cancel()
@@ -286,7 +239,7 @@ class AsyncLive(LiveReads[V]):
 
     def _stored(self) -> dict[bytes, bytes]:
         """Returns the stored values by key. Raises if they are not being followed."""
-        copy, self._reader.copying = self._copy, None
+        copy = self._copy
         if isinstance(copy, Exception):
             raise copy.with_traceback(None)
         if copy is None:
@@ -329,8 +282,6 @@ class AsyncLive(LiveReads[V]):
             key, value = change.key[prefix_bytes:], change.value
             if has_codec and value is not None and is_lock_record(change.key, value):
                 value = None
-            if value is None and key in target.values:
-                self._removed.add(key, target.values[key], self._version)
             has_changed |= target.set(key, value)
         if target.size > self._bytes_max:
             raise ResourceExhausted(
@@ -341,9 +292,6 @@ class AsyncLive(LiveReads[V]):
             self._version += has_changed
         elif batch.is_loaded:
             before = self._copy.values if isinstance(self._copy, _Copy) else None
-            for key, stored in (before or {}).items():
-                if key not in target.values:
-                    self._removed.add(key, stored, self._version)
             self._copy, self._loading, self._watch = target, None, batch.watch
             self._version += before != target.values
 

@@ -384,3 +384,25 @@ def test_a_child_can_exit_from_inside_a_campaign(
             break
         """,
     )
+
+
+def test_a_child_cannot_enter_or_read_the_watch_of_its_parent(
+    background: BackgroundCluster,
+) -> None:
+    run(
+        background,
+        """
+        watches = kv.watch(prefix="a"), kv.snapshot_and_watch(prefix="a")
+
+        def child():
+            for use in [use for each in watches for use in (each.__enter__, each.take)]:
+                try:
+                    use()
+                except RuntimeError as problem:
+                    assert "belongs to the parent" in str(problem)
+                else:
+                    sys.exit(1)
+
+        in_child(child)
+        """,
+    )

@@ -18,8 +18,7 @@ from kvstore import (
     ResourceExhausted,
     Unauthenticated,
 )
-from kvstore.client.watch import feed
-from kvstore.client.watch import live as live_module
+from kvstore.client.watch import feed, listed_keys
 from kvstore.net import status
 from tests.client.fake_events import honest_events
 from tests.client.lock.test_lock import expire
@@ -181,20 +180,66 @@ async def test_a_loop_can_look_up_its_current_key_after_a_delete(kv):
 
 
 @pytest.mark.parametrize("listing", [iter, lambda live: live.keys()], ids=["mapping", "keys"])
-async def test_a_listing_leaves_nothing_behind(kv, listing, monkeypatch):
-    monkeypatch.setattr(live_module, "REMOVED_KEPT_S", 0.1)
+async def test_a_listing_leaves_nothing_behind(kv, listing):
     await kv.put_many({f"key/{number}": "x" for number in range(2000)})
     async with kv.live() as live:
         tracemalloc.start()
         first = min(listing(live))
         traces = tracemalloc.take_snapshot().traces
         tracemalloc.stop()
-        assert sum(x.size for x in traces if x.traceback[0].filename == live_module.__file__) < 4000
+        assert sum(x.size for x in traces if x.traceback[0].filename == listed_keys.__file__) < 4000
         await kv.delete(first)
         await until(lambda: first not in live)
         with pytest.raises(KeyError):
             live[first]
-        await until(lambda: live._removed.get(first, 0) is None)
+
+
+LISTINGS = {
+    "iter": iter,
+    "list": list,
+    "set": lambda live: sorted(set(live)),
+    "backwards": lambda live: sorted(live, reverse=True),
+    "filtered": lambda live: [key for key in live.keys() if key != b"a"],  # noqa: SIM118
+    "items": lambda live: [key for key, _ in live.items()],
+    "copy": lambda live: live.copy(),
+}
+
+
+@pytest.mark.parametrize("listing", LISTINGS)
+async def test_a_listed_key_can_be_looked_up_once_whatever_else_the_loop_reads(kv, listing):
+    await kv.put_many(dict.fromkeys(["a", "b", *map(str, range(40))], "1"))
+    async with kv.live() as live:
+        for key in LISTINGS[listing](live):
+            assert type(key) is bytes
+            assert (len(live), live.get("x"), "y" in live) == (len(dict(live)), None, False)
+            await kv.delete(key)
+            await live.wait_for_change()
+            with pytest.raises(KeyError):
+                live[key.decode().encode()]
+            assert live[key] == b"1"
+            with pytest.raises(KeyError):
+                live[key]
+
+
+async def test_only_the_reader_who_was_told_of_a_delete_loses_its_listed_key(kv):
+    await kv.put_many({"a": "1", "b": "2"})
+    async with kv.live() as live:
+        first, second = live
+        await kv.delete_many(["a", "b"])
+        await until(lambda: not live)
+        assert await asyncio.to_thread(live.get, "a") is None
+        assert "b" not in live
+        assert live[first] == b"1"
+        with pytest.raises(KeyError):
+            live[second]
+
+
+async def test_listings_that_were_dropped_do_not_pile_up(kv):
+    await kv.put_many({f"key/{number}": "x" for number in range(100)})
+    async with kv.live() as live:
+        for _ in range(100):
+            sorted(live)
+        assert len(live._listed._rows) < 300
 
 
 async def test_a_mapping_works_again_once_its_keys_fit(kv):
