@@ -56,7 +56,7 @@ def _run(argv: Sequence[str]) -> int:
     try:
         return run_fast_path(argv)
     except NeedsFullClient as problem:
-        client_id = problem.client_id
+        sent_write = problem.sent_write
     from kvstore.cli.run import run  # noqa: PLC0415 - slow to import
 
-    return run(argv, client_id=client_id)
+    return run(argv, sent_write=sent_write)

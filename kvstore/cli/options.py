@@ -9,7 +9,6 @@ from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import dataclass, field, fields, replace
 from enum import StrEnum, unique
 from pathlib import Path
-from random import SystemRandom
 from typing import TYPE_CHECKING, Any, Final, Self, TypeVar
 
 from kvstore.cli.client_file import read_client_file
@@ -105,8 +104,8 @@ class Options:
     """The connection of the `kvstore shell` that runs the command; None outside a shell."""
     token: str | None = field(default=None, repr=False)
     """The token to use if there is no `token_file`."""
-    client_id: bytes | None = field(default=None, repr=False)
-    """The client id of a write that the fast path (cli/fast) has sent without getting a result.
+    sent_write: tuple[bytes, int] | None = field(default=None, repr=False)
+    """The request id of a write that the fast path (cli/fast) has sent without getting a result.
     The full client retries under this id, so that the write is applied only once."""
     is_bulk: bool = field(default=False, kw_only=True)
     """Whether the client runs a bulk job, whose timeouts begin anew while its data move."""
@@ -188,11 +187,11 @@ class Options:
                 timeout_s=timeout_s,
                 tls=self.tls,
                 token=self.login_token,
-                random=None if self.client_id is None else FixedClientIdRandom(self.client_id),
             )
         except InvalidArgument as problem:
             raise ConfigurationError(str(problem)) from problem
         client._core.has_idle_timeout = self.is_bulk
+        client._core.sent_write = self.sent_write
         switch_off_usage_checks(client)  # their advice names Python calls
         return client
 
@@ -254,21 +253,6 @@ class Options:
     def write_value(self, value: bytes) -> None:
         """Prints a raw value, adding a newline on a terminal and in `kvstore shell`."""
         write_value(value, ends_line=self.connection is not None)
-
-
-class FixedClientIdRandom(SystemRandom):
-    """A random source that makes a new client reuse the client id of an earlier attempt.
-
-    If the CLI's fast path has already sent a write, the client's retry is then applied only once.
-    """
-
-    def __init__(self, client_id: bytes) -> None:
-        super().__init__()
-        self._client_id = client_id
-
-    def randbytes(self, n: int) -> bytes:
-        """Returns the fixed id if `n` is its length, and random bytes otherwise."""
-        return self._client_id if n == len(self._client_id) else super().randbytes(n)
 
 
 class CliConnection:

@@ -31,12 +31,15 @@ _READ_ONLY: Final = (
 
 
 def run(
-    argv: Sequence[str], defaults: Options | None = None, *, client_id: bytes | None = None
+    argv: Sequence[str],
+    defaults: Options | None = None,
+    *,
+    sent_write: tuple[bytes, int] | None = None,
 ) -> int:
     """Runs the command in `argv` and returns its exit code; raises what the command raises.
 
     `defaults` supplies the shared options that `argv` lacks; if None, the environment does.
-    `client_id` is set if the fast path has already sent the command's write. Retrying under the
+    `sent_write` is set if the fast path has already sent the command's write. Retrying under the
     same id applies the write only once.
     """
     top = parser_of("")
@@ -55,14 +58,14 @@ def run(
     options = given.with_defaults(defaults)
     if name in _READ_ONLY and options.connection is None:
         options = replace(options, is_read_only=True)
-    if client_id is not None:
-        options = replace(options, client_id=client_id)
+    if sent_write is not None:
+        options = replace(options, sent_write=sent_write)
     try:
         code: int | None = args.run(options, args)
     except BrokenPipeError as problem:  # the output file is a named pipe
         raise OutputLost(problem) from problem
     except (Unavailable, ResourceExhausted, Unauthenticated, PermissionDenied) as problem:
-        if client_id is None:
+        if sent_write is None:
             raise
         raise OutcomeUnknown(
             f"the first attempt got no result, and the retry failed with {type(problem).__name__};"

@@ -262,8 +262,8 @@ class RequestId:
     lowest: int
     """The lowest sequence whose result the client may still ask for; at most `sequence`."""
     opened_after: int
-    """A log index that the partition had applied before the client built its first command for that
-    partition."""
+    """A log index that the partition had applied before the client first sent any of the commands
+    from `lowest` on."""
 
     def __init__(self, client: bytes, sequence: int, lowest: int, opened_after: int) -> None:
         self.client = client

@@ -85,7 +85,7 @@ class FakePartition(FakeState):
 
     def write(self, body: bytes) -> bytes:
         command = decode_command(body)
-        self.index += 1
+        self.index = max(self.index, self.revision + 1) + 1  # above any index in a response
         return self.sessions.apply(command.request_id, self.index, lambda: self.apply(command))
 
     def read(self, body: bytes) -> bytes:

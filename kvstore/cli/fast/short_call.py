@@ -68,10 +68,10 @@ class SeedNodes:
 class NeedsFullClient(Exception):
     """Raised when the CLI's fast path cannot complete a command, so the full client must run it."""
 
-    def __init__(self, reason: str, client_id: bytes | None = None) -> None:
+    def __init__(self, reason: str, sent_write: tuple[bytes, int] | None = None) -> None:
         super().__init__(reason)
-        self.client_id = client_id
-        """The client id under which a write may have been applied; None if it was not."""
+        self.sent_write = sent_write
+        """The client id and the `opened_after` of a write that may have been applied, or None."""
 
 
 class _Refused(NeedsFullClient):
@@ -108,15 +108,15 @@ def write(seeds: SeedNodes, key: bytes, change: SingleWrite) -> tuple[int, Recor
     Returns the revision, which is 0 if there was no key to delete, and the previous record if
     `change` asks for it.
     """
-    client_id: bytes | None = None
+    client: _BlockingClient | None = None
     try:
         with closing(_BlockingClient(seeds)) as client:
             partition = client.partition_of(key)
             client.connect_to_leader(partition)  # if this fails, nothing was sent
-            client_id = os.urandom(16)
-            return _decode_write_result(key, client.write(partition, client_id, key, change))
+            return _decode_write_result(key, client.write(partition, key, change))
     except _FAILURES as problem:
-        raise NeedsFullClient(str(problem), None if _is_definite(problem) else client_id) from None
+        sent_write = None if client is None or _is_definite(problem) else client.sent_write
+        raise NeedsFullClient(str(problem), sent_write) from None
 
 
 def _is_definite(problem: Exception) -> bool:
@@ -192,10 +192,12 @@ class _BlockingClient:
 
     def __init__(self, seeds: SeedNodes) -> None:
         self._seeds = seeds
+        self.sent_write: tuple[bytes, int] | None = None
         self._connections: dict[HostPort, BlockingConnection] = {}
         try:
             response = _call(self._connect_to_seed(), _GET_MAP, seeds.token, b"", _MAP_TIMEOUT_S)
             self._map = next(fields(response, 1))
+            self._applied_indexes = next(fields(response, 5), b"")
             self._partitions = list(fields(self._map, 4))
             self._untried_ports = self._published_ports()
         except BaseException:
@@ -238,14 +240,16 @@ class _BlockingClient:
             records.update(zip(partition_keys, wire.decode_list(response), strict=True))
         return {key: wire.decode_record(record) for key in keys if (record := records[key])}
 
-    def write(self, partition: int, client_id: bytes, key: bytes, change: SingleWrite) -> bytes:
+    def write(self, partition: int, key: bytes, change: SingleWrite) -> bytes:
         """Sends one put or delete to the partition's leader, and returns the encoded result."""
-        opened_after = 0
+        client_id, at = os.urandom(16), 8 * partition
+        opened_after = int.from_bytes(self._applied_indexes[at : at + 8], "little")
         flags = wire.KNOWS_INTENTS if next(fields(self._map, 8), 0) else 0
         flags |= wire.TIMED if change.ttl_ms else 0
         kind, argument = change.encoded()
         operation = bytes((kind,)) + encode_list([key]) + encode_list([argument])
         for _ in range(2):
+            self.sent_write = client_id, opened_after
             head = wire.COMMAND.pack(3, flags, 0, 1, client_id, 1, 1, opened_after, 0)
             result = self._call_leader(partition, _WRITE, head + operation)
             if result[:2] != b"\x02\x01":

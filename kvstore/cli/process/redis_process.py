@@ -43,7 +43,7 @@ def run_gateway(options: Options, args: Namespace) -> None:
         suppress(KeyboardInterrupt),
         asyncio.Runner(loop_factory=new_event_loop) as runner,
     ):
-        runner.run(_serve(replace(options, token_file=None, client_id=None), args, bound, tls))
+        runner.run(_serve(replace(options, token_file=None, sent_write=None), args, bound, tls))
     _log.info("the gateway has stopped")
 
 

@@ -20,12 +20,15 @@ from typing import Any, Final, Protocol
 
 from kvstore.client.consistency import Receipt, ReceiptFuture
 from kvstore.client.dispatch.deadlines import EXTEND_EVERY_S, DeadlineTimer, timeouts_until
-from kvstore.client.dispatch.lane import Lane, Queue, Schedule
+from kvstore.client.dispatch.known_indexes import KnownIndexes
+from kvstore.client.dispatch.lane import RETRY_MARGIN_S, SLOW_S, Lane, Queue, Schedule
 from kvstore.client.dispatch.last_results import releasing_write
 from kvstore.client.dispatch.outbox import OUTBOX_BYTES_MAX, Outbox, PartitionQueue, QueueState
 from kvstore.client.dispatch.read_sections import (
     AHEAD_VARIANTS,
+    EMPTY_SCAN,
     FreshnessBound,
+    IndexScans,
     ReadSection,
     ScanSection,
 )
@@ -42,6 +45,7 @@ from kvstore.client.transport.channel import OpenChannel
 from kvstore.client.transport.connection import ConnectionPool, IsSuspected
 from kvstore.client.transport.map_refresh import MapRefresher
 from kvstore.client.transport.retry import (
+    AttemptFailure,
     backoff_s,
     closed_error,
     expired_in_flight,
@@ -52,13 +56,15 @@ from kvstore.cluster.ids import PartitionId, ReplicaId
 from kvstore.cluster.partition.map import NodeInfo
 from kvstore.codec.routing import partition_for
 from kvstore.errors import ClientClosed, Unavailable
-from kvstore.generated.kvstore.v1 import map_pb2
+from kvstore.generated.kvstore.v1 import admin_pb2, map_pb2
 from kvstore.net.wire.map import leaders_from_wire
 
 LOCKED_RETRY_S_MIN: Final = 0.002
 LOCKED_RETRY_S_MAX: Final = 0.03
 """Bounds on the retry delay of a write whose key is locked by an intent, before 50% jitter. A
 leader keeps new readers away from such a key only briefly, so the write must be retried soon."""
+DOUBT_STEP_S: Final = 1.0
+"""How much time a write gets each time that its caller chooses to wait on (`wait_in_doubt`)."""
 _IDLE: Final = QueueState.IDLE
 """A cached enum member: every operation reads it, and enum lookups are slow."""
 
@@ -105,7 +111,11 @@ class Dispatcher:
         """Schedules a function to run after the just-woken callers have queued more work."""
         self.connections = ConnectionPool(suspects, open_channel)
         self.routing = Routing(random, self.loop.time, self.connections.is_down)
-        self.refresher = MapRefresher(self.connections, self._addresses, self.adopt_map, random)
+        self.refresher = MapRefresher(self.connections, self._addresses, self._on_map, random)
+        self.indexes = KnownIndexes(self.routing, self.loop)
+        self._awaiting_index: set[WriteQueue] = set()
+        self.sent_write: tuple[bytes, int] | None = None
+        """The arguments of `WriteSession.resume`, if the client's first write is such a retry."""
         self.partitions = 0
         """The number of partitions; 0 until a map is known."""
         self.is_started = False
@@ -117,6 +127,7 @@ class Dispatcher:
         """In the client of a bulk job, the timeout of all operations after any progress; else 0."""
         self._idle_timeouts_s: dict[asyncio.Future[Any], float] = {}
         """The same for single operations, by their futures."""
+        self._waits_in_doubt: dict[asyncio.Future[Any], Callable[[], bool]] = {}
         self._extended_s: dict[ReplicaId, float] = {}
         self._endpoints = endpoints
         self._random = random
@@ -311,9 +322,36 @@ class Dispatcher:
             partition,
             outbox,
             random=self._random,
-            known_index=self.routing.floors.__getitem__,
+            known_index=self._index_for,
             knows_intents=lambda: self.routing.map.level >= levels.ELASTIC,
         )
+
+    def _index_for(self, queue: WriteQueue) -> int | None:
+        """Returns a log index for the next command of `queue`, or None while one is being read."""
+        indexes, partition = self.indexes, queue.partition
+        is_outdated = indexes.may_evict and indexes.is_outdated(partition)
+        if not is_outdated or queue.session.open or not queue.has_pending:
+            return indexes.of(partition)
+        if queue not in self._awaiting_index:
+            self._awaiting_index.add(queue)
+            # The read ends first, so that the error of the writes can give its reason.
+            last_s = max([each for section in queue.sections for each in section.deadlines])
+            deadline_s = max(last_s - RETRY_MARGIN_S, self.loop.time() + SLOW_S)
+            read = self.query(IndexScans, partition, EMPTY_SCAN, deadline_s)
+            read.add_done_callback(partial(self._on_index_read, queue))
+        return None
+
+    def _on_index_read(self, queue: WriteQueue, read: asyncio.Future[Any]) -> None:
+        self._awaiting_index.remove(queue)
+        problem = None if read.cancelled() else read.exception()
+        if isinstance(problem, Unavailable):
+            queue.failure = AttemptFailure(str(problem))
+        else:  # after any other error, the writes get their own response
+            self.indexes.record(queue.partition, 0)
+        if queue.lane is not None and not self.closed:
+            queue.lane.remove_queue(queue)
+            queue.compact()
+            self.resubmit(queue)
 
     # --- assigning queues to lanes
 
@@ -433,6 +471,12 @@ class Dispatcher:
         nodes = (node.address for node in self.routing.nodes.values())
         return list(dict.fromkeys((*self._endpoints, *nodes)))
 
+    def _on_map(self, response: admin_pb2.GetMapResponse) -> str | None:
+        problem = self.adopt_map(response.map)
+        if problem is None and not self.closed:
+            self.indexes.record_map(response, self.refresher.request_when_idle)
+        return problem
+
     def adopt_map(self, message: map_pb2.ClusterMap) -> str | None:
         """Switches to the cluster map in `message` if it is newer, and records its leader hints.
 
@@ -458,6 +502,9 @@ class Dispatcher:
             floors[:] = self._inherited_session[1]
         self.partitions = len(floors)
         self.writes = self._outbox(WriteSection)
+        for queue in self.writes.queues:
+            if self.sent_write is not None and isinstance(queue, WriteQueue):
+                queue.session.resume(self.sent_write[0], self.sent_write[1])
         self.reads = self._outbox(ReadSection)
         self._outbox(ScanSection)
         self.is_started = not self.closed
@@ -520,8 +567,26 @@ class Dispatcher:
                 if silence_s and section.deadlines[position] < now_s + silence_s:
                     section.deadlines[position] = now_s + silence_s
 
+    def wait_in_doubt(self, future: asyncio.Future[Any], is_wanted: Callable[[], bool]) -> None:
+        """Retries the write of `future` beyond its deadline, for as long as it may have been
+        applied and `is_wanted` returns True. A write that was only refused ends as usual."""
+        self._waits_in_doubt[future] = is_wanted
+        future.add_done_callback(self._waits_in_doubt.pop)
+
+    def _extend_writes_in_doubt(self, now_s: float) -> None:
+        sections = [section for lane in self.lanes for _, section in lane.in_flight]
+        for queue in self.writes.queues:
+            sections += [each for each in queue.sections if each.doubt is not None]
+        for section in sections:
+            for position, future in enumerate(section.futures):
+                is_wanted = None if future.done() else self._waits_in_doubt.get(future)
+                if is_wanted is not None and section.deadlines[position] <= now_s and is_wanted():
+                    section.deadlines[position] = self.loop.time() + DOUBT_STEP_S
+
     def _sweep(self, now_s: float) -> float:
         """Fails all operations that are overdue at `now_s`; returns the earliest deadline left."""
+        if self._waits_in_doubt:
+            self._extend_writes_in_doubt(now_s)
         earliest_s = math.inf
         for lane in self.lanes:
             is_write = lane.kind.is_write
@@ -561,6 +626,7 @@ class Dispatcher:
         self.closed = True
         self.is_started = False
         self._deadlines.close()
+        self.indexes.close()
         for queue in self._queues:
             queue.close()
         for paused, timer in self._paused.items():

@@ -14,7 +14,7 @@ from kvstore.client.consistency import Consistency, Receipt, Seen, Stale
 from kvstore.client.dispatch.sections import Section, complete_futures
 from kvstore.codec.byteslist import CodecError, decode_optional_list, encode_list
 from kvstore.codec.read_level import U64_MAX, encode_level_read, split_bound, with_bound
-from kvstore.codec.scan import decode_page
+from kvstore.codec.scan import Scan, decode_page, encode_scan
 from kvstore.errors import InvalidArgument
 from kvstore.generated.kvstore.v1 import kv_pb2
 from kvstore.operations.arguments import checked_int
@@ -151,6 +151,10 @@ class ScanSection(Section):
         """Completes the caller's future with the page in `result`."""
         complete_futures(self.futures, [decode_page(result)], self.receipt)
         return None
+
+
+EMPTY_SCAN: Final = encode_scan(Scan(b"", b"\0", 1, 1, keys_only=True))
+"""A scan that matches no key. Its response reports only the partition's position."""
 
 
 class IndexScans(ScanSection):

@@ -147,6 +147,7 @@ class RetryingLane(HedgingLane):
                 continue
             if number < len(indexes):
                 self._record_index(queue.partition, indexes[number])
+                self._dispatcher.indexes.heard_s[queue.partition] = call.started_s
                 if section.wants_receipt:
                     receipts = receipts or self._receipts(parts, response)
                     section.receipt = receipts[number] if receipts else None
@@ -198,6 +199,8 @@ class RetryingLane(HedgingLane):
         """Records the log index of a response, so that later session reads see nothing older."""
         if self.kind is not IndexScans:
             self._routing.raise_floor(partition, index)
+        else:
+            self._dispatcher.indexes.record(partition, index)
         if self.kind.is_write:
             self._routing.raise_write_floor(partition, index)
         elif self.kind.allows_any_replica:
@@ -377,6 +380,7 @@ class RetryingLane(HedgingLane):
         is_unknown = refusal.outcome is CommandOutcome.SESSION_UNKNOWN
         if is_unknown:
             queue.renew_session(section, refusal.index)
+            self._dispatcher.indexes.record_eviction(queue.partition, 1)
         if not needs_handling:
             return
         message = f"{self.name}, partition {queue.partition}"

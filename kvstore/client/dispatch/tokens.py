@@ -13,13 +13,12 @@ from typing import Final
 
 from kvstore.client.consistency import Receipt
 from kvstore.client.dispatch.dispatcher import Dispatcher
-from kvstore.client.dispatch.read_sections import IndexScans, SessionScans
+from kvstore.client.dispatch.read_sections import EMPTY_SCAN, IndexScans, SessionScans
 from kvstore.client.dispatch.routing import Routing
 from kvstore.client.dispatch.sections import Section
 from kvstore.client.outcomes import gather_outcomes
 from kvstore.cluster.ids import PartitionId
 from kvstore.codec.byteslist import CodecError
-from kvstore.codec.scan import Scan, encode_scan
 from kvstore.codec.tokens import decode_session_token, encode_session_token
 from kvstore.errors import InvalidArgument, Unavailable
 
@@ -27,8 +26,6 @@ LEADERS_ONLY_S_MAX: Final = 1.0
 """For this long only leaders are asked to confirm a token, because they can reject a false index
 immediately. After that all replicas are asked, because any replica may confirm a true index.
 """
-EMPTY_SCAN: Final = encode_scan(Scan(b"", b"\0", 1, 1, keys_only=True))
-"""A scan that matches no key. Its response reports only the partition's position."""
 
 
 def token_of(dispatcher: Dispatcher | None) -> str:

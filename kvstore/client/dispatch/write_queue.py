@@ -48,12 +48,13 @@ _order: Final = attrgetter("order")
 class WriteSession:
     """A write session in one partition: a random client id and its sequence numbers."""
 
-    __slots__ = ("_next_sequence", "client", "large_result", "open", "opened_after")
+    __slots__ = ("_is_resumed", "_next_sequence", "client", "large_result", "open", "opened_after")
 
     def __init__(self, random: Random, opened_after: int = 0) -> None:
         self.client = random.randbytes(CLIENT_ID_BYTES)
         self.opened_after = opened_after
-        """A log index that the partition had applied before the session began; 0 if unknown."""
+        """A log index that the partition had applied before any open command was sent, or 0."""
+        self._is_resumed = False
         self.open: dict[int, WriteSection] = {}
         """The unsettled sections, by sequence number in ascending order."""
         self._next_sequence = 1
@@ -74,12 +75,19 @@ class WriteSession:
         """Returns whether another write batch may start without exceeding OPEN_SEQUENCES_MAX."""
         return self._next_sequence - self.lowest < OPEN_SEQUENCES_MAX
 
+    def resume(self, client: bytes, opened_after: int) -> None:
+        """Makes the first command the retry of one that was sent with these values, by others."""
+        self.client, self.opened_after, self._is_resumed = client, opened_after, True
+
     def seal(self, section: WriteSection, known_index: int) -> None:
         """Assigns the write batch `section` its request id, just before it is sent."""
         sequence = self._next_sequence
-        if sequence == 1:
-            # A later index makes it less likely that the session is refused as possibly forgotten.
-            self.opened_after = max(self.opened_after, known_index)
+        if self._is_resumed:
+            self._is_resumed, section.doubt_reason = False, "the first attempt got no result"
+        elif not self.open and known_index > self.opened_after:
+            # This lets the command begin an evicted session anew. Beside an open command that would
+            # be unsafe: its result would be gone, and its retry would be applied again.
+            self.opened_after = known_index
         self._next_sequence += 1
         self.open[sequence] = section
         section.request_id = RequestId(self.client, sequence, self.lowest, self.opened_after)
@@ -118,10 +126,11 @@ class WriteQueue(PartitionQueue[WriteSection]):
         outbox: Outbox[WriteSection],
         *,
         random: Random,
-        known_index: Callable[[PartitionId], int],
+        known_index: Callable[[WriteQueue], int | None],
         knows_intents: Callable[[], bool],
     ) -> None:
-        """`known_index` returns the log index that a partition is known to have applied.
+        """`known_index` returns a log index that the queue's partition has applied. It returns None
+        if new writes must wait for a newer one, and then has the queue sent again later.
 
         `knows_intents` returns whether all nodes support cross-partition transactions, whose locks
         (intents) make a write retry.
@@ -176,6 +185,9 @@ class WriteQueue(PartitionQueue[WriteSection]):
             return self._remove_retry(first)
         if not self.session.has_capacity() and not self._settle_abandoned():
             return self._oldest_to_resend()
+        known_index = self._known_index(self)
+        if known_index is None:
+            return None
         if first is not None:
             section: WriteSection | None = self._remove_retry(first)
             first.drop_done()
@@ -184,7 +196,7 @@ class WriteQueue(PartitionQueue[WriteSection]):
             section.order = self._last_order
         if section is not None:
             section.knows_intents = self._knows_intents()
-            self.session.seal(section, self._known_index(self.partition))
+            self.session.seal(section, known_index)
         return section
 
     def _settle_abandoned(self) -> bool:

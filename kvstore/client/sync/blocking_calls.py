@@ -225,8 +225,11 @@ class BlockingCalls:
         section.codes.append(code)
         section.arguments.append(argument)
         section.knows_intents = self.routing.map.level >= levels.ELASTIC
+        indexes = self._dispatcher.indexes
+        if indexes.may_evict and indexes.is_outdated(partition):
+            raise NotExecuted
         session = self._sessions.pop(partition, None) or WriteSession(self._core.random)
-        session.seal(section, self.routing.floors[partition])
+        session.seal(section, indexes.of(partition))
         rest: Section | Refusal | None = section
         doubt: str | None = None
         try:

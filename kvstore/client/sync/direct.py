@@ -166,6 +166,7 @@ class DirectSockets:
             raise NotExecuted
         if status != _OK:
             raise InDoubt(", ".join(response.details))
+        dispatcher.indexes.heard_s[partition] = connection.used_s
         return response.results[0]
 
     def _request_headers(self, connection: BlockingConnection, node: NodeInfo) -> bytes:

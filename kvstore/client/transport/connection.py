@@ -419,6 +419,10 @@ class ConnectionPool:
         connection = self._by_address.get(address)
         return connection is not None and connection.is_down()
 
+    def ready_addresses(self) -> set[str]:
+        """Returns the addresses that have an open connection."""
+        return {address for address, each in self._by_address.items() if each.is_ready()}
+
     def peer_address_of(self, address: str) -> tuple[str, int] | None:
         """Returns the IP address and port at which the node at `address` is reached, if known."""
         connection = self._by_address.get(address)

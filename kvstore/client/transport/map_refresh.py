@@ -24,10 +24,11 @@ STAGGER_S: Final = 0.1
 """The next node is asked after this long without a response. The first usable response wins."""
 INTERVAL_S_MIN: Final = 0.1
 """The minimum interval between two map refreshes of one client."""
+_IDLE_FETCHES_MAX: Final = 3
 _PARTITIONS_PER_S: Final = 2048
 """A large map is refreshed less often, because each partition costs the node time to encode."""
 
-AdoptMap = Callable[[map_pb2.ClusterMap], str | None]
+AdoptMap = Callable[[admin_pb2.GetMapResponse], str | None]
 """Adopts a received map. Returns why the map is unusable, or None."""
 
 
@@ -46,6 +47,7 @@ class MapRefresher:
         self._adopt = adopt
         self._random = random
         self._task: asyncio.Future[bool] | None = None
+        self._idle_fetches: dict[asyncio.Future[bool], None] = {}
         self._is_closed = False
         self._avoid: set[str] = set()
         self._has_map = False
@@ -74,12 +76,33 @@ class MapRefresher:
             self._task = loop.create_task(self._run())
         return self._task
 
+    def request_when_idle(self, groups: list[list[str]]) -> None:
+        """Fetches the map in the background from one address in each of the first `groups`.
+
+        Opens a connection only if none is open.
+        """
+        ready, chosen = self._connections.ready_addresses(), dict[str, None]()
+        if self.refusal is not None or self._is_closed:
+            return
+        if not ready:
+            self.request()
+        for group in groups:
+            usable = [address for address in group if address in ready]
+            if usable and chosen.keys().isdisjoint(usable) and len(chosen) < _IDLE_FETCHES_MAX:
+                chosen[min(usable, key=self.problems.__contains__)] = None
+        for address in chosen:
+            task = asyncio.get_running_loop().create_task(self._fetch_from(address))
+            self._idle_fetches[task] = None
+            task.add_done_callback(self._idle_fetches.pop)
+
     async def close(self) -> None:
         """Cancels the running refresh, and prevents further ones."""
         self._is_closed = True
-        if self._task is not None:
-            self._task.cancel()
-            await asyncio.wait((self._task,))
+        tasks = [each for each in (self._task, *self._idle_fetches) if each is not None]
+        for task in tasks:
+            task.cancel()
+        if tasks:
+            await asyncio.wait(tasks)
 
     def report(self) -> str:
         """Lists the addresses that were tried, and why each one failed."""
@@ -125,7 +148,7 @@ class MapRefresher:
             if failure.verdict in (RetryVerdict.STRANGER, RetryVerdict.DENIED):
                 self.refusal = failure.error()
         else:
-            problem = await self._find_split(address, response) or self._adopt(response.map)
+            problem = await self._find_split(address, response) or self._adopt(response)
         if problem is not None:
             self.problems[address] = problem
             return False

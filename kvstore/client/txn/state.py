@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from asyncio import sleep
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from itertools import chain, starmap
 from typing import TYPE_CHECKING, Any, Final
 
@@ -111,6 +111,8 @@ class TxnState:
         self._failure: Exception | None = None
         """The error of a failed commit, or OutcomeUnknown while the commit is in flight."""
         self._turn = turn
+        self.waits_in_doubt: Callable[[], bool] | None = None
+        """For `Dispatcher.wait_in_doubt`, on the write that decides the transaction."""
         self._two_phase: TwoPhaseCommit | None = None
         """The last two-phase commit of the transaction, if any."""
 
@@ -363,6 +365,7 @@ class TxnState:
             await self._commit_parts(parts, in_order=in_order)
             return
         run = LargeCommit(self._core, dispatcher, parts, self._deadline, len(self._prefix))
+        run.waits_in_doubt = self.waits_in_doubt
         await run.split()
         self.has_sent_writes, self._two_phase = True, run
         await run.run(large_size, in_order=in_order)
@@ -404,7 +407,7 @@ class TxnState:
             return
         require_two_phase_commit(dispatcher)
         run = TwoPhaseCommit(self._core, dispatcher, parts, deadline_s, len(self._prefix))
-        self._two_phase = run
+        self._two_phase, run.waits_in_doubt = run, self.waits_in_doubt
         await run.commit(in_order=in_order)
 
     async def confirm_reads(self, *, in_order: bool) -> None:
@@ -494,9 +497,10 @@ class TxnState:
         """Commits a single-partition transaction with one log entry."""
         dispatcher._check_open()
         argument = encode_transaction(part.transaction)
-        _, encoded_result = await dispatcher.write(
-            OperationKind.TRANSACTION, part.key, argument, deadline_s
-        )
+        response = dispatcher.write(OperationKind.TRANSACTION, part.key, argument, deadline_s)
+        if self.waits_in_doubt is not None:
+            dispatcher.wait_in_doubt(response, self.waits_in_doubt)
+        _, encoded_result = await response
         result = decode_branch_result(encoded_result)
         if result.branch is Branch.ELSE:
             raise changed_key_error(await self._conflicting_key())

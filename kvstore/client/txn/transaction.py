@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from copy import copy
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any, Self, TypeVar, cast
@@ -211,6 +211,11 @@ class AsyncTransaction(TransactionWrites[V]):
         function instead.
         """
         await self._state.commit(in_order=in_order)
+
+    def _wait_in_doubt(self, is_wanted: Callable[[], bool]) -> None:
+        """Makes `commit` go on instead of raising OutcomeUnknown at its timeout, for as long as
+        `is_wanted` returns True. The Redis gateway needs this for blocking pops."""
+        self._state.waits_in_doubt = is_wanted
 
     async def wait_until_applied(self) -> None:
         """After the commit, waits until all partitions have applied it, or until the timeout.

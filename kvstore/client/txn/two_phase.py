@@ -13,7 +13,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from asyncio import Future, gather
-from collections.abc import Awaitable, Coroutine, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Mapping, Sequence
 from typing import Any, Final
 
 from kvstore.client.consistency import Receipt
@@ -99,6 +99,8 @@ class TwoPhaseCommit:
         self._others = sorted(parts.keys() - {self._primary})
         self._maybe_prepared: list[PartitionId] = []
         """The partitions that may have prepared."""
+        self.waits_in_doubt: Callable[[], bool] | None = None
+        """For `Dispatcher.wait_in_doubt`, on the step that decides the transaction."""
         self._lease: TxnLease | None = None
         self._receipts: list[Receipt] | None = None
         """The receipts of all steps, in order. None if the caller wants none."""
@@ -258,6 +260,8 @@ class TwoPhaseCommit:
         self._dispatcher._check_open()
         key, deadline_s = self._parts[partition].key, self._deadline_of(step)
         response = self._dispatcher.write(kind, key, step, deadline_s, self._receipts)
+        if self.waits_in_doubt is not None and kind is OperationKind.COMMIT:
+            self._dispatcher.wait_in_doubt(response, self.waits_in_doubt)
         if self._lease is not None:
             self._lease.follow(response, partition)
         return response

@@ -11,8 +11,7 @@ from typing import Any, Final
 from kvstore.client.consistency import Receipt
 from kvstore.client.dispatch.core import ClientCore
 from kvstore.client.dispatch.dispatcher import Dispatcher
-from kvstore.client.dispatch.read_sections import IndexScans
-from kvstore.client.dispatch.tokens import EMPTY_SCAN
+from kvstore.client.dispatch.read_sections import EMPTY_SCAN, IndexScans
 from kvstore.client.watch.feed import Feed
 from kvstore.cluster.ids import PartitionId
 from kvstore.errors import ClientClosed

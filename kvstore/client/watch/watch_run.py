@@ -59,6 +59,8 @@ class WatchRun:
         self._since = options.since
         self._subscription: FeedSubscription | None = None
         self._has_begun: Future[None] = self.loop.create_future()
+        self.lost_partitions: Sequence[int] = ()
+        """The partitions that a watch which `is_resuming` does not wait for. Set before it runs."""
         self._task = self.loop.create_task(self._run())
 
     async def wait_started(self) -> None:
@@ -86,6 +88,12 @@ class WatchRun:
     def is_current(self) -> bool:
         """Whether all changes that the nodes have reported were taken, and no poll is failing."""
         return self._subscription is not None and self._subscription.is_current and not self.inbox
+
+    @property
+    def is_resuming(self) -> bool:
+        """Whether the watch has yet to start, from a cursor that needs no initial scan."""
+        since = self._since
+        return not self._has_begun.done() and bool(since.revisions) and since.covered is None
 
     def close(self) -> None:
         """Stops the watch. Idempotent."""
@@ -133,10 +141,11 @@ class WatchRun:
         key_range = ScanRange(since.start, since.end, keys_only=options.keys_only)
         partitions = list(since.revisions or key_range.partitions(dispatcher.partitions))
         self._since = since = _checked_cursor(since, dispatcher)
+        lost = self.lost_partitions if self.is_resuming else ()
         if options.is_from_cursor:
-            check_not_rolled_back(
-                since.revisions, await feeds.current_revisions(partitions, deadline_s)
-            )
+            asked = [each for each in partitions if each not in lost]
+            positions = {each: at for each, at in since.revisions.items() if each not in lost}
+            check_not_rolled_back(positions, await feeds.current_revisions(asked, deadline_s))
         if not since.revisions:
             is_snapshot = since.covered is not None
             subscribe = partial(self._probe if is_snapshot else self._subscribe, feed)
@@ -146,7 +155,8 @@ class WatchRun:
             subscription.close()
         if since.covered is None:
             subscription = self._subscribe(feed, since.revisions)
-            await subscription.wait_started(deadline_s - self.loop.time())
+            if not lost:
+                await subscription.wait_started(deadline_s - self.loop.time())
             return
         position = WatchPosition(dict(since.revisions), since.covered)
         if since.revisions:  # changes to keys that were already returned come first

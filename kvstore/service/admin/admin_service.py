@@ -144,17 +144,24 @@ class AdminService:
         )
 
     async def get_map(self, request: pb.GetMapRequest, context: Context) -> pb.GetMapResponse:
-        """Returns the cluster map, with the leaders that this node knows."""
+        """Returns the cluster map, with the leaders and log indexes that this node knows."""
         message = self._this_node.map_message(is_current=request.with_current_addresses)
         cluster_map = self._this_node.host.meta.map
         if cluster_map is None:
             raise Unavailable("the cluster is still starting")
         voters = cluster_map.voters if request.with_current_addresses else ()
+        applied, forgotten = [0] * len(cluster_map.partitions), [0] * len(cluster_map.partitions)
+        for group, replica in self._this_node.host.replicas.items():
+            if group != META_GROUP and (state := replica.state) is not None:
+                applied[partition_of(group)] = state.applied_index
+                forgotten[partition_of(group)] = state.forgotten_through
         return pb.GetMapResponse(
             map=message,
             meta_voter_ids=voters,
             is_founded_by_mistake=self._this_node.is_founded_by_mistake(),
             is_unused=is_unused(self._this_node.host),
+            applied_indexes=applied,
+            forgotten_through=forgotten,
         )
 
     async def scrub(self, request: pb.ScrubRequest, _context: Context) -> pb.ScrubResponse:

@@ -1,7 +1,8 @@
 """Ends the `Watch` streams whose partitions this node cannot reach, which would look idle.
 
 A watch that is not current may only be catching up. So the node then reads from the partitions, and
-ends the streams if that takes longer than any failover.
+ends the streams if that takes longer than any failover. But if some partitions respond, and the
+others are down for everybody, the streams go on: no other node could do better.
 """
 
 from __future__ import annotations
@@ -15,18 +16,20 @@ from typing import Final
 from kvstore.client import AsyncClient
 from kvstore.client.base import ensure_connected
 from kvstore.client.dispatch.dispatcher import Dispatcher
-from kvstore.client.dispatch.read_sections import IndexScans
-from kvstore.client.dispatch.tokens import EMPTY_SCAN
+from kvstore.client.dispatch.read_sections import EMPTY_SCAN, IndexScans
 from kvstore.client.scan.ranges import ScanRange
+from kvstore.client.transport.channel import STATUS
 from kvstore.client.watch.watch import AsyncWatch, run_of
 from kvstore.client.watch.watch_run import WatchRun
-from kvstore.cluster.ids import PartitionId
+from kvstore.cluster.ids import PartitionId, group_of
 from kvstore.errors import Unavailable
+from kvstore.generated.kvstore.v1 import admin_pb2
 from kvstore.service.rpc.handlers import Context, as_status, time_left_s
 
 CHECK_S: Final = 0.5
 FAILOVER_S_MIN: Final = 6.0
 _FAILOVER_ELECTIONS: Final = 5
+_STATUS_TIMEOUT_S: Final = 2.0
 _UNREACHABLE: Final = (
     "this node cannot reach a watched partition: resume at another node, with the last cursor"
 )
@@ -38,7 +41,10 @@ class _Group:
 
     task: asyncio.Task[None]
     streams: dict[WatchRun, Context] = field(default_factory=dict)
+    lost: Sequence[int] = ()
+    """The partitions that did not respond at the last check."""
     is_cut_off: bool = False
+    """Whether no partition responded, or another node is known to reach a lost one."""
 
 
 class WatchOutages:
@@ -64,7 +70,7 @@ class WatchOutages:
         if group.is_cut_off:
             await asyncio.sleep(CHECK_S)  # for callers that resume without a backoff
             raise Unavailable(_UNREACHABLE)
-        group.streams[run] = context
+        group.streams[run], run.lost_partitions = context, group.lost
         try:
             yield
         finally:
@@ -77,19 +83,31 @@ class WatchOutages:
 
     async def _guard(self, dispatcher: Dispatcher, partitions: Sequence[int]) -> None:
         group = self._groups[dispatcher, partitions]
-        while group.streams or group.is_cut_off:
+        while group.streams or group.lost:
             await asyncio.sleep(CHECK_S)
             oldest = next(iter(group.streams), None)
-            if not group.is_cut_off and (oldest is None or oldest.is_current):
-                continue
-            group.is_cut_off = await self._is_cut_off(dispatcher, partitions)
-            for run, context in list(group.streams.items()) if group.is_cut_off else ():
-                if not (run.is_current or context.unsent_bytes()):
-                    context.end(as_status(Unavailable(_UNREACHABLE)))
+            if group.lost or not (oldest is None or oldest.is_current):
+                await self._check(group, dispatcher, partitions)
         del self._groups[dispatcher, partitions]
 
-    async def _is_cut_off(self, dispatcher: Dispatcher, partitions: Sequence[int]) -> bool:
-        """Returns whether a partition stays unavailable. Overload and slow links do not count."""
+    async def _check(self, group: _Group, dispatcher: Dispatcher, watched: Sequence[int]) -> None:
+        lost = await self._unavailable(dispatcher, watched)
+        is_cut_off, is_in_minority = len(lost) == len(watched), False
+        if lost and not is_cut_off:
+            statuses = await _statuses(dispatcher)
+            is_cut_off = any(_is_reached_by_others(dispatcher, each, statuses) for each in lost)
+            # The other nodes may be dead, or doing better. So a caller should look, and may return.
+            is_in_minority = 2 * len(statuses) <= len(dispatcher.routing.nodes)
+        group.lost, group.is_cut_off = lost, is_cut_off
+        for run, context in list(group.streams.items()):
+            if is_cut_off or is_in_minority:
+                if not (run.is_current or context.unsent_bytes()):
+                    context.end(as_status(Unavailable(_UNREACHABLE)))
+            elif lost and run.is_resuming and run.lost_partitions != lost:
+                run.close()  # the stream goes on with a new watch, which knows of the loss
+
+    async def _unavailable(self, dispatcher: Dispatcher, partitions: Sequence[int]) -> list[int]:
+        """Returns the partitions that stay unavailable. Overload and slow links do not count."""
         deadline_s = dispatcher.loop.time() + self._failover_s
 
         async def read(partition: int) -> None:
@@ -98,4 +116,35 @@ class WatchOutages:
             await page
 
         results = await asyncio.gather(*map(read, partitions), return_exceptions=True)
-        return any(isinstance(each, Unavailable) for each in results)
+        pairs = zip(partitions, results, strict=True)
+        return [partition for partition, result in pairs if isinstance(result, Unavailable)]
+
+
+async def _statuses(dispatcher: Dispatcher) -> list[admin_pb2.StatusResponse]:
+    """Returns the status of each node that responds."""
+
+    async def ask(address: str) -> admin_pb2.StatusResponse:
+        connection = dispatcher.connections.to(address)
+        return await connection.call(STATUS, admin_pb2.StatusRequest(), _STATUS_TIMEOUT_S)
+
+    calls = [ask(node.address) for node in dispatcher.routing.nodes.values()]
+    results = await asyncio.gather(*calls, return_exceptions=True)
+    return [each for each in results if not isinstance(each, BaseException)]
+
+
+def _is_reached_by_others(
+    dispatcher: Dispatcher, partition: int, statuses: Sequence[admin_pb2.StatusResponse]
+) -> bool:
+    """Returns whether one of `statuses` knows a leader of `partition`, or hears from a majority of
+    its replicas although this node does not."""
+    routing, group = dispatcher.routing, group_of(PartitionId(partition))
+    holders = {routing.nodes[each].node_id for each in routing.routes[partition].replicas}
+    has_majority = 2 * len(holders & {each.node_id for each in statuses}) > len(holders)
+    for status in statuses:
+        if any(each.group_id == group and each.leader_replica_id for each in status.replicas):
+            return True
+        links = [each for each in status.links if each.receiver == status.node_id]
+        heard = {status.node_id, *[each.sender for each in links if each.fault != "cut"]}
+        if not has_majority and 2 * len(holders & heard) > len(holders):
+            return True
+    return False

@@ -199,19 +199,23 @@ def test_a_write_in_doubt_is_not_retried_after_its_caller_cancels() -> None:
 
 
 def test_an_expired_session_is_replaced_by_one_that_carries_its_opening_index() -> None:
-    world = World(iter([CallFault.ANSWERED, CallFault.FORGOTTEN]))
+    world = World(iter([CallFault.ANSWERED, CallFault.ANSWERED, CallFault.FORGOTTEN]))
     partition = world.cluster.partitions[world.cluster.partition_of(KEY)]
 
     async def write(kv: AsyncClient) -> None:
         for number in range(4):
             await kv.put(KEY, f"{number}", timeout_s=5)
+            if not number:
+                async with world.client() as other:
+                    await other.put(KEY, "newer")
 
     assert attempt(world, write)[0] is None
     request_ids = [decode_command(request.bodies[0]).request_id for request in world.sent]
+    del request_ids[1]  # the other client's
     assert [request_id and request_id.sequence for request_id in request_ids] == [1, 2, 1, 2, 3]
-    assert [request_id and request_id.opened_after for request_id in request_ids] == [0, 0, 2, 2, 2]
+    assert [request_id and request_id.opened_after for request_id in request_ids] == [0, 2, 4, 4, 5]
     assert len({request_id.client for request_id in request_ids if request_id}) == 2
-    assert partition.revision == 4
+    assert partition.revision == 5
 
 
 @pytest.mark.parametrize("seed", range(12))

@@ -412,3 +412,14 @@ async def test_an_expired_session_is_renewed_only_once(writes: Writes) -> None:
     session = writes.queue.session
     writes.queue.renew_session(second, 78)
     assert writes.queue.session is session
+
+
+async def test_the_index_of_a_session_rises_only_while_no_command_is_open() -> None:
+    writes = Writes()
+    first = writes.send(b"1")
+    writes.known_index = 7
+    second = writes.send(b"2")
+    writes.queue.settle(first)
+    writes.queue.settle(second)
+    third = writes.send(b"3")
+    assert [each.request_id.opened_after for each in (first, second, third)] == [0, 0, 7]

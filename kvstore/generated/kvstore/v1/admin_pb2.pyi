@@ -577,16 +577,20 @@ class GetMapRequest(_message.Message):
     def __init__(self, with_current_addresses: bool = ...) -> None: ...
 
 class GetMapResponse(_message.Message):
-    __slots__ = ("map", "meta_voter_ids", "is_founded_by_mistake", "is_unused")
+    __slots__ = ("map", "meta_voter_ids", "is_founded_by_mistake", "is_unused", "applied_indexes", "forgotten_through")
     MAP_FIELD_NUMBER: _ClassVar[int]
     META_VOTER_IDS_FIELD_NUMBER: _ClassVar[int]
     IS_FOUNDED_BY_MISTAKE_FIELD_NUMBER: _ClassVar[int]
     IS_UNUSED_FIELD_NUMBER: _ClassVar[int]
+    APPLIED_INDEXES_FIELD_NUMBER: _ClassVar[int]
+    FORGOTTEN_THROUGH_FIELD_NUMBER: _ClassVar[int]
     map: _map_pb2.ClusterMap
     meta_voter_ids: _containers.RepeatedScalarFieldContainer[int]
     is_founded_by_mistake: bool
     is_unused: bool
-    def __init__(self, map: _Optional[_Union[_map_pb2.ClusterMap, _Mapping]] = ..., meta_voter_ids: _Optional[_Iterable[int]] = ..., is_founded_by_mistake: bool = ..., is_unused: bool = ...) -> None: ...
+    applied_indexes: _containers.RepeatedScalarFieldContainer[int]
+    forgotten_through: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, map: _Optional[_Union[_map_pb2.ClusterMap, _Mapping]] = ..., meta_voter_ids: _Optional[_Iterable[int]] = ..., is_founded_by_mistake: bool = ..., is_unused: bool = ..., applied_indexes: _Optional[_Iterable[int]] = ..., forgotten_through: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class BackupRequest(_message.Message):
     __slots__ = ("cluster_id", "partition_id", "snapshot_id")

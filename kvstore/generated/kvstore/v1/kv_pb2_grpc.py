@@ -206,7 +206,8 @@ class KVServicer(object):
     def Watch(self, request, context):
         """Streams changes as they happen. The stream ends when the caller cancels it, with OUT_OF_RANGE
         if the requested changes are no longer in the history, or with UNAVAILABLE if the node stops or
-        cannot reach a watched partition. After UNAVAILABLE, resume from the last cursor at another node.
+        is cut off from watched partitions. After UNAVAILABLE, resume from the last cursor at another
+        node. While only some partitions are down for all nodes, the changes of the others still flow.
         """
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
