@@ -259,6 +259,9 @@ class MemoryTransaction:
         else:
             self._found.setdefault(key, seen)
 
+    def _wait_in_doubt(self, _is_wanted: object) -> None:
+        """No commit in memory is ever overdue."""
+
     async def wait_until_applied(self) -> None:
         pass
 

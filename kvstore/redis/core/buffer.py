@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from enum import Enum
 from typing import Final, NamedTuple
 
@@ -261,16 +261,23 @@ class TransactionBuffer:
         """Whether there is anything to write or to publish."""
         return bool(self.writes or self.messages)
 
-    async def commit(self, *, in_order: bool = False) -> None:
-        """Commits the writes, or else confirms the reads. Raises TransactionConflict."""
+    async def commit(
+        self, *, in_order: bool = False, waits_in_doubt: Callable[[], bool] | None = None
+    ) -> None:
+        """Commits the writes, or else confirms the reads. Raises TransactionConflict.
+
+        A commit whose outcome is unknown outlasts its timeout while `waits_in_doubt` returns True.
+        """
         if not self.has_effects:
             await self.reads.confirm(is_atomic=True, in_order=in_order)
             return
         try:
-            if self._is_single_put():
+            if waits_in_doubt is None and self._is_single_put():
                 await self._commit_single_put()
             else:
                 kv_txn = await self.flush()
+                if waits_in_doubt is not None:
+                    kv_txn._wait_in_doubt(waits_in_doubt)
                 await kv_txn.commit(in_order=in_order)
                 self.pages.ahead.note_commit(kv_txn)
                 if self.messages:  # otherwise the connection's next message could overtake them

@@ -19,7 +19,7 @@ from kvstore import AsyncClient, ChangeKind, HistoryGone, KVStoreError
 from kvstore.redis.core.command import CommandCall
 from kvstore.redis.core.replies import NULL_ARRAY
 from kvstore.redis.core.transaction import CommandBlocked
-from kvstore.redis.server.failures import is_temporary
+from kvstore.redis.server.failures import commit_in_doubt, is_temporary
 from kvstore.redis.server.job import CommandJob, JobReplies, JobResult
 
 RETRY_S: Final = 0.2
@@ -57,6 +57,7 @@ class BlockedCommand:
         """For each key, the value with which the command has last stayed blocked."""
         self.is_being_served = False
         """Whether a transaction that has not ended is running or has run the command."""
+        self._is_in_doubt = False
         self._fallback_result: JobResult | None = None
 
     @property
@@ -71,12 +72,20 @@ class BlockedCommand:
         """
         timed_out = JobReplies([NULL_ARRAY], self.work.database, self.stream_ends)
         self._fallback_result = problem or timed_out
-        if not self.is_being_served:
+        if self._is_in_doubt:
+            self.settle(commit_in_doubt())
+        elif not self.is_being_served:
             self.settle(None)
+
+    def mark_in_doubt(self) -> None:
+        """Records that the commit of the command's pop is overdue. `end` no longer waits for it."""
+        self._is_in_doubt = True
+        if self._fallback_result is not None:
+            self.end()
 
     def settle(self, result: JobResult | None) -> None:
         """Takes the `result` of a transaction. With None, the command stays blocked."""
-        self.is_being_served = False
+        self.is_being_served = self._is_in_doubt = False
         if result is None:
             result = self._fallback_result
         if result is not None and not self.result.done():
@@ -89,6 +98,15 @@ class JobBlocked(Exception):
     def __init__(self, waiter: BlockedCommand) -> None:
         super().__init__()
         self.waiter = waiter
+
+
+class PopInDoubt(Exception):
+    """The first result of a blocking command that may have popped, but whose commit is overdue."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.outcome: asyncio.Future[JobResult] = asyncio.get_running_loop().create_future()
+        """The job's next result. Cancel it to stop waiting."""
 
 
 @dataclass(slots=True)

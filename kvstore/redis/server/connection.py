@@ -14,7 +14,12 @@ from kvstore import KVStoreError
 from kvstore.redis.core.command import CommandCall, CommandFlag
 from kvstore.redis.core.replies import PushMessage, RedisError, Reply
 from kvstore.redis.server import limits
-from kvstore.redis.server.execution import can_share_transaction, run_command, run_pipelined
+from kvstore.redis.server.execution import (
+    can_share_transaction,
+    run_command,
+    run_pipelined,
+    run_subscribe,
+)
 from kvstore.redis.server.failures import OutageReply
 from kvstore.redis.server.parser import ProtocolError, RequestParser
 from kvstore.redis.server.session import GatewayState, RedisSession
@@ -27,6 +32,9 @@ A web page can make a browser send commands to a local port in the body of such 
 _PIPELINE_GAP_S: Final = 1.0
 """How far apart the commands of one pipeline may arrive, as after lost packets."""
 _SCRIPT_CALLS: Final = frozenset({"EVAL", "EVAL_RO", "EVALSHA", "EVALSHA_RO"})
+_SUBSCRIBES: Final = frozenset({"SUBSCRIBE", "PSUBSCRIBE", "SSUBSCRIBE"})
+_WAITED_S_MIN: Final = 0.1
+"""A client that closes sooner than this after its last request has not waited for a reply."""
 _REQUESTS_PER_TURN: Final = 256
 _SENDING_BYTES_MIN: Final = 64 << 10
 """A client that sends this much in a second has not stalled, although it reads no reply."""
@@ -51,6 +59,9 @@ class RedisConnection(asyncio.Protocol):
         the previous reply, or follows pipelined commands, perhaps in a delayed TCP segment."""
         self._wrote_s = -math.inf
         """When a write last ran on its own, on the event loop's clock."""
+        self._received_s = 0.0
+        self._running_since_s = math.inf
+        """When the running commands began; infinite if there are none."""
         self._deferred_request: CommandCall | RedisError | None = None
         """A parsed request that could not share the transaction of the previous requests."""
         self._loop = asyncio.get_running_loop()
@@ -83,6 +94,7 @@ class RedisConnection(asyncio.Protocol):
         if session.is_closing or self._ignores_input:
             return
         self._shared.statistics.input_bytes += len(data)
+        self._received_s = self._loop.time()
         self._parser.feed(data)
         self._wake()
         buffered = len(self._parser)
@@ -130,6 +142,9 @@ class RedisConnection(asyncio.Protocol):
 
     def _end_input(self) -> None:
         self._wake()
+        has_waited = self._loop.time() - self._received_s >= _WAITED_S_MIN
+        if has_waited and not self._session.has_input_ended:
+            self._session.abandoned_batch_s = self._running_since_s
         self._session.has_input_ended = True
         if self._session.waiter is not None:
             self._session.waiter.end()
@@ -250,10 +265,14 @@ class RedisConnection(asyncio.Protocol):
                 session.hold_script(call)
         session.last_command = calls[-1].command.name
         session.active_s = time.monotonic()
+        self._running_since_s = self._loop.time()
         if len(calls) == 1:
             replies = [await self._run_single(request)]
         else:
             replies = await run_pipelined(session, calls)
+        if session.has_input_ended and session.has_given_up():
+            session.is_closing = True
+        self._running_since_s = session.abandoned_batch_s = math.inf
         self._record_duration(calls, is_blocking)
         return replies
 
@@ -264,6 +283,8 @@ class RedisConnection(asyncio.Protocol):
         The commands of a pipeline may arrive one by one, so a recent write counts as its start.
         """
         command, follows_write = call.command, self._loop.time() - self._wrote_s < _PIPELINE_GAP_S
+        if command.name in _SUBSCRIBES:
+            return await run_subscribe(self._session, call)
         reply = await run_command(self._session, call)
         if isinstance(reply, OutageReply):
             is_alone = not (follows_write or self._follows_others or self._has_more_input())

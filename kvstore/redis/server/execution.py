@@ -4,14 +4,23 @@ from __future__ import annotations
 
 import asyncio
 import time
+from functools import partial
 from typing import Final
 
 from kvstore import Unavailable
 from kvstore.redis.core.command import CommandCall, CommandFlag
 from kvstore.redis.core.replies import RedisError, Reply
-from kvstore.redis.server.blocking import BlockedCommand, JobBlocked
+from kvstore.redis.server.blocking import RETRY_S, BlockedCommand, JobBlocked, PopInDoubt
 from kvstore.redis.server.direct import is_direct, run_direct
-from kvstore.redis.server.failures import error_reply, is_outage, is_outcome_unknown
+from kvstore.redis.server.failures import (
+    BusyReply,
+    OutageReply,
+    UnknownReply,
+    commit_in_doubt,
+    error_reply,
+    is_outage,
+    is_outcome_unknown,
+)
 from kvstore.redis.server.job import JobReplies, JobRequest, JobResult, TooSlowToShare
 from kvstore.redis.server.limits import QUEUED_MAX, REQUEST_BYTES_MAX
 from kvstore.redis.server.session import MultiQueue, RedisSession
@@ -47,17 +56,48 @@ async def run_pipelined(session: RedisSession, calls: list[CommandCall]) -> list
     """
     if len(calls) == 1:
         return [await run_command(session, calls[0])]
-    work = JobRequest(calls, session.database, session.protocol, is_pipeline=True)
+    work = JobRequest(
+        calls,
+        session.database,
+        session.protocol,
+        is_pipeline=True,
+        is_abandoned=session.has_given_up,
+    )
     result = await session.user.scheduler.submit(work)
     if isinstance(result, JobReplies):
         rest = calls[len(result.replies) :]
-        return result.replies + await run_pipelined(session, rest) if rest else result.replies
+        return result.replies + await _run_parts(session, [rest]) if rest else result.replies
     if isinstance(result, Unavailable) or is_outcome_unknown(result):
         return [error_reply(result)] * len(calls)
     if isinstance(result, TooSlowToShare):
-        return [await run_command(session, call) for call in calls]
+        return await _run_parts(session, [[call] for call in calls])
     half = len(calls) // 2
-    return await run_pipelined(session, calls[:half]) + await run_pipelined(session, calls[half:])
+    return await _run_parts(session, [calls[:half], calls[half:]])
+
+
+async def _run_parts(session: RedisSession, parts: list[list[CommandCall]]) -> list[Reply]:
+    """Runs the parts of a batch in turn. Once one meets an outage, the others fail at once, because
+    each would wait for its own timeout before any reply is sent."""
+    replies: list[Reply] = []
+    for calls in parts:
+        has_failed = bool(replies) and isinstance(replies[-1], OutageReply | UnknownReply)
+        if has_failed or session.has_given_up():
+            problem = Unavailable("an earlier command has stalled, so this one was not run")
+            replies += [error_reply(problem)] * len(calls)
+        else:
+            replies += await run_pipelined(session, calls)
+    return replies
+
+
+async def run_subscribe(session: RedisSession, call: CommandCall) -> Reply:
+    """Runs any form of SUBSCRIBE, and waits through outages, because no library retries it."""
+    reply = await run_command(session, call)
+    while isinstance(reply, OutageReply | BusyReply) and not (
+        session.is_closing or session.has_input_ended
+    ):
+        await asyncio.sleep(RETRY_S)
+        reply = await run_command(session, call)
+    return reply
 
 
 async def run_command(session: RedisSession, call: CommandCall) -> Reply:
@@ -105,7 +145,13 @@ def _queue(queued: MultiQueue, call: CommandCall) -> Reply:
 
 async def _run_in_transaction(session: RedisSession, call: CommandCall) -> Reply:
     user, ends = session.user, session.stream_ends
-    work = JobRequest([call], session.database, session.protocol, may_block=True)
+    work = JobRequest(
+        [call],
+        session.database,
+        session.protocol,
+        may_block=True,
+        is_abandoned=session.has_given_up,
+    )
     if ends is not None and ends.still_hold(is_pipelined=session.is_pipelining):
         work = work._replace(stream_ends=ends.ids)
     if CommandFlag.BLOCKING in call.command.flags:
@@ -126,6 +172,8 @@ async def _run_blocking(session: RedisSession, work: JobRequest) -> JobResult:
     late_s = began_s + _HALF_CLOSE_S
     work = work._replace(is_abandoned=lambda: session.has_input_ended and clock() > late_s)
     result = await scheduler.submit(work)
+    while isinstance(result, PopInDoubt):
+        result = await _wait_for_outcome(session, work, result.outcome, clock() - began_s)
     if isinstance(result, JobBlocked):
         return await _wait_blocked(session, result.waiter)
     if is_outage(result) and (waiter := await scheduler.block_unread(work)) is not None:
@@ -133,6 +181,26 @@ async def _run_blocking(session: RedisSession, work: JobRequest) -> JobResult:
             waiter.timeout_s -= clock() - began_s
         return await _wait_blocked(session, waiter)
     return result
+
+
+async def _wait_for_outcome(
+    session: RedisSession, work: JobRequest, outcome: asyncio.Future[JobResult], waited_s: float
+) -> JobResult:
+    """Waits for the `outcome` of a pop, until the command's timeout or until its client leaves."""
+    try:
+        waiter = await session.user.scheduler.new_waiter(work)
+        if waiter is not None:
+            if waiter.timeout_s is not None:
+                waiter.timeout_s -= waited_s
+            outcome.add_done_callback(partial(_end_wait, waiter))
+            await _wait_blocked(session, waiter)
+    finally:
+        outcome.cancel()
+    return commit_in_doubt() if outcome.cancelled() else outcome.result()
+
+
+def _end_wait(waiter: BlockedCommand, _outcome: object) -> None:
+    waiter.end()
 
 
 async def _wait_blocked(session: RedisSession, waiter: BlockedCommand) -> JobResult:

@@ -11,6 +11,7 @@ from kvstore import (
     ClusterReplaced,
     KVStoreError,
     Outcome,
+    OutcomeUnknown,
     PermissionDenied,
     ReadOnly,
     ResourceExhausted,
@@ -30,6 +31,19 @@ class OutageReply(RedisError):
     def as_loading(self) -> RedisError:
         """Returns the reply of a Redis that is restarting, which libraries know to wait out."""
         return RedisError(f"LOADING {self}")
+
+
+class BusyReply(RedisError):
+    """The TRYAGAIN reply to a command that met conflicts, or a full queue or disk."""
+
+
+class UnknownReply(RedisError):
+    """The reply to a write that was sent, but got no result in time."""
+
+
+def commit_in_doubt() -> OutcomeUnknown:
+    """Returns the error for a command that stops waiting for the outcome of its commit."""
+    return OutcomeUnknown("the commit was sent, but no majority has confirmed it in time")
 
 
 def is_outage(problem: object) -> bool:
@@ -59,12 +73,10 @@ def error_reply(problem: Exception) -> RedisError:
         _log.error("a command failed unexpectedly", exc_info=problem)
         return RedisError(f"ERR internal error; see the gateway's log: {type(problem).__name__}")
     if is_outcome_unknown(problem):
-        code = "UNKNOWN the command may or may not have taken effect:"
-    elif is_outage(problem):
-        return OutageReply(f"TRYAGAIN {problem}")
-    elif is_temporary(problem):
-        code = "TRYAGAIN"
-    elif isinstance(problem, Unauthenticated):
+        return UnknownReply(f"UNKNOWN the command may or may not have taken effect: {problem}")
+    if is_temporary(problem):
+        return (OutageReply if is_outage(problem) else BusyReply)(f"TRYAGAIN {problem}")
+    if isinstance(problem, Unauthenticated):
         code = "NOAUTH"
     elif isinstance(problem, ReadOnly):
         code = "READONLY"

@@ -39,7 +39,7 @@ class JobRequest(NamedTuple):
     stream_ends: Mapping[bytes, int] = _NONE
     """The ids that `$` stands for in XREAD, by stored key, if not the streams' last ids."""
     is_abandoned: Callable[[], bool] = _never
-    """For a blocking command, whether its client has left, so that it must not pop anything."""
+    """Whether the client has left, so that no further attempt may run the commands."""
     is_multi: bool = False
 
 
@@ -151,6 +151,12 @@ class CommandJob:
             self.conflicts >= (1 if self.is_large else _SNAPSHOT_AFTER_CONFLICTS)
             or (self.is_read_only and len(self.reads) >= _SNAPSHOT_KEYS_MIN)
         )
+
+    def reply_early(self, result: JobResult) -> None:
+        """Gives the connection `result` although an attempt is running, and withdraws the job."""
+        self.result.set_result(result)
+        self.result = asyncio.get_running_loop().create_future()
+        self.result.cancel()
 
     def can_share_with(self, other: CommandJob) -> bool:
         """Returns whether the two jobs may run in one transaction."""

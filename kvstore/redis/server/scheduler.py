@@ -58,7 +58,8 @@ class JobScheduler:
 
     Jobs (the commands of one connection) that use the same keys share a transaction or take turns.
     A job that has not begun its last attempt within about one timeout fails, and an attempt has
-    one timeout. So a job ends within two timeouts, unless it is large.
+    one timeout. So a job ends within two timeouts, unless it is large, or a blocking pop whose
+    commit is in doubt.
     """
 
     def __init__(self, store: UserStore, timeout_s: float, statistics: GatewayStatistics) -> None:
@@ -99,6 +100,15 @@ class JobScheduler:
 
         Returns None if the command cannot wait, such as an XREAD that must first resolve `$`.
         """
+        waiter = await self.new_waiter(work)
+        if waiter is not None:
+            self.waiters.add(waiter)
+            for key in waiter.keys:
+                self._wake(key)
+        return waiter
+
+    async def new_waiter(self, work: JobRequest) -> BlockedCommand | None:
+        """Returns how a command would block on empty keys, if it would. Reads nothing."""
         (call,) = work.calls
         if call.command.name == "XREAD" and b"$" in call.arguments:
             return None
@@ -109,11 +119,7 @@ class JobScheduler:
         try:
             await call.run(txn)
         except CommandBlocked as blocked:
-            waiter = BlockedCommand(CommandJob(work, self._store, self._loop), blocked, {})
-            self.waiters.add(waiter)
-            for key in waiter.keys:
-                self._wake(key)
-            return waiter
+            return BlockedCommand(CommandJob(work, self._store, self._loop), blocked, {})
         return None
 
     async def aclose(self) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import math
 import re
 import time
 from contextlib import suppress
@@ -27,6 +28,8 @@ may begin with a key or a value."""
 _ERROR_CODES_MAX: Final = 128
 """The most distinct error codes that are counted, since scripts can invent codes."""
 _WRITE_BYTES: Final = 64 << 10
+_STALLED_S: Final = 1.0
+"""A command, or a batch of pipelined commands, has stalled if it takes this long."""
 
 
 @dataclass(slots=True)
@@ -97,6 +100,8 @@ class RedisSession:
         """The connection closes after the current reply."""
         self.has_input_ended = False
         """The client will send nothing more. The requests that have arrived still run."""
+        self.abandoned_batch_s = math.inf
+        """If the client left after waiting for the running commands, when those began."""
         self._loop = asyncio.get_running_loop()
         self._output = bytearray()
 
@@ -111,6 +116,13 @@ class RedisSession:
     def subscriptions(self) -> int:
         """The number of channels and patterns to which the connection subscribes."""
         return len(self.channels) + len(self.patterns) + len(self.shard_channels)
+
+    def has_given_up(self) -> bool:
+        """Returns whether the client left after waiting for commands that have stalled.
+
+        Its other commands must not run: it may have written newer values on a new connection.
+        """
+        return self.has_input_ended and self._loop.time() - self.abandoned_batch_s >= _STALLED_S
 
     def set_user(self, user: GatewayUser | None) -> None:
         """Logs the connection in as `user`, or out if that is None, and releases the previous user.

@@ -54,7 +54,6 @@ async def test_a_client_that_leaves_during_the_outage_pops_nothing(
     [
         ["GET a"],
         ["LPOP list"],
-        ["SUBSCRIBE news"],
         ["MULTI", "BLPOP list 0", "INCR a", "EXEC"],
         ["XREAD BLOCK 0 STREAMS log $"],
         ["XREAD STREAMS log 0"],

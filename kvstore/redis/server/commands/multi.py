@@ -47,7 +47,14 @@ async def _exec(session: RedisSession, _arguments: list[bytes]) -> Reply:
     if queued.has_failed:
         raise RedisError("EXECABORT Transaction discarded because of previous errors.")
     calls = [call for call in queued.calls if CommandFlag.CONNECTION not in call.command.flags]
-    work = JobRequest(calls, session.database, session.protocol, watched=watched, is_multi=True)
+    work = JobRequest(
+        calls,
+        session.database,
+        session.protocol,
+        watched=watched,
+        is_abandoned=session.has_given_up,
+        is_multi=True,
+    )
     result = await session.user.scheduler.submit(work)
     if isinstance(result, WatchedKeyChanged):
         return NULL_ARRAY
