@@ -24,8 +24,10 @@ from kvstore.node.dependencies import NodeDependencies
 from kvstore.node.lifecycle import PLANNED_RESTARTS, RESTARTS_IN_PROCESS, exit_error, start_node
 from kvstore.node.logs import configure_logging
 from kvstore.node.node import Node
+from kvstore.node.settings.heap import HeapTrimmer
 from kvstore.node.settings.memory import fit_memory, memory_plan
 from kvstore.node.settings.settings import NodeSettings
+from kvstore.node.settings.settings_fields import MEMORY_BYTES_DEFAULT
 from kvstore.node.supervised.systemd import SystemdNotifier
 from kvstore.replica.disk.prefetch import READER_THREADS
 from kvstore.security.login import NO_LOGIN, Login, forwarding_login
@@ -66,6 +68,7 @@ def real_dependencies(
     open_engine: Callable[[str], Engine] = RocksEngine,
     requests_bytes: int = REQUESTS_BYTES_MAX,
     peers_bytes: int = PEERS_BYTES_DEFAULT,
+    memory_bytes: int = MEMORY_BYTES_DEFAULT,
 ) -> NodeDependencies:
     """Returns the real clock, disk and network for a node on `loop`.
 
@@ -102,6 +105,7 @@ def real_dependencies(
         has_real_peers=True,
         traffic=TRAFFIC.totals,
         machine=machine_id(),
+        trim_heap=HeapTrimmer(memory_bytes).trim_if_grown,
         certificate_expiries=certificate_expiries,
     )
 
@@ -141,6 +145,7 @@ async def serve(
         open_engine=open_engine,
         requests_bytes=memory.requests_bytes,
         peers_bytes=memory.peers_bytes,
+        memory_bytes=settings.memory_bytes or MEMORY_BYTES_DEFAULT,
     )
     async with AsyncExitStack() as cleanup:
         cleanup.callback(stop_task.cancel)
