@@ -66,6 +66,7 @@ def _lose_majority(site, random):
     survivors = [site.retire(each) for each in random.sample(site.machines, count)]
     for machine in site.machines:
         machine.wipe("a disaster")
+    site.wait(1.0)  # for the old cluster's messages that are still in flight
     return survivors
 
 
