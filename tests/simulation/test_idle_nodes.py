@@ -6,6 +6,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from kvstore.client.dispatch.known_indexes import REFRESH_S_MIN
 from kvstore.cluster.ids import META_GROUP, PartitionId, group_of
 from kvstore.cluster.levels import ELASTIC, LEVEL
 from kvstore.cluster.partition.map import ClusterMap
@@ -167,7 +168,7 @@ def test_a_node_monitors_a_leader_while_it_forwards_calls_there(
         program.run(put(b"first"))
         idle.wait(NOTICE_S)
         assert not scene.suspecting(leader)
-        idle.wait(3 * NOTICE_S)
+        idle.wait(REFRESH_S_MIN + 3 * NOTICE_S)  # the node's client checks the next map's leader
         assert scene.peers(gateway) == VOTERS
 
         program.run(put(b"second"))

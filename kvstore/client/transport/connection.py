@@ -420,8 +420,9 @@ class ConnectionPool:
         return connection is not None and connection.is_down()
 
     def ready_addresses(self) -> set[str]:
-        """Returns the addresses that have an open connection."""
-        return {address for address, each in self._by_address.items() if each.is_ready()}
+        """Returns the addresses that have an open connection. Does not ask the failure detector,
+        because a node would then begin to monitor them."""
+        return {address for address, each in self._by_address.items() if each._is_open()}
 
     def peer_address_of(self, address: str) -> tuple[str, int] | None:
         """Returns the IP address and port at which the node at `address` is reached, if known."""

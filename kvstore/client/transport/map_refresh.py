@@ -79,13 +79,11 @@ class MapRefresher:
     def request_when_idle(self, groups: list[list[str]]) -> None:
         """Fetches the map in the background from one address in each of the first `groups`.
 
-        Opens a connection only if none is open.
+        Uses only connections that are open.
         """
         ready, chosen = self._connections.ready_addresses(), dict[str, None]()
         if self.refusal is not None or self._is_closed:
             return
-        if not ready:
-            self.request()
         for group in groups:
             usable = [address for address in group if address in ready]
             if usable and chosen.keys().isdisjoint(usable) and len(chosen) < _IDLE_FETCHES_MAX:
