@@ -49,10 +49,11 @@ services:
   more:
     <<: *node
     volumes: ["certs-more:/etc/kvstore:ro"]
-  redis:
+  redis: &client
     <<: *node
     environment: {KVSTORE_TLS_CA: /etc/kvstore/ca.pem}
     volumes: ["certs-redis:/etc/kvstore:ro"]
+  backup: *client
 
 volumes:
   ca:

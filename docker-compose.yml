@@ -7,13 +7,16 @@
 # KVSTORE_REDIS_PREFIX is its --prefix. KVSTORE_VALUE_BYTES_MAX, such as 4MiB, sets the limit on
 # values at the first start of the cluster.
 #
+# docker-compose --profile backup up -d adds a continuous backup, in a volume of its own. Use it with
+# docker-compose exec backup kvstore history KEY, and likewise with undo and get --at.
+#
 # Nodes advertise their container addresses. If a client cannot reach these, as with Docker Desktop,
 # it falls back to each node's published port.
 # If 172.28.70.0/24 is taken, KVSTORE_NET selects another network, also for an existing cluster.
 # KVSTORE_N1_PORT to KVSTORE_N3_PORT select other published ports; 0 means any free port.
 #
 # The default build is interpreted. KVSTORE_FORM=compiled docker-compose up -d --build compiles
-# kvstore, which takes five minutes and makes nodes up to 1.3 times as fast.
+# kvstore, which takes five minutes and makes nodes 1.3 to 1.6 times as fast.
 
 x-node: &node
   image: kvstore
@@ -64,16 +67,25 @@ services:
     profiles: [redis]
     command: [redis, --listen, "0.0.0.0:6379", --allow-anonymous, "--prefix=${KVSTORE_REDIS_PREFIX:-redis/}"]
     environment:
-      KVSTORE_ENDPOINTS: "${KVSTORE_NET:-172.28.70}.11:7001,${KVSTORE_NET:-172.28.70}.12:7001,${KVSTORE_NET:-172.28.70}.13:7001"
+      KVSTORE_ENDPOINTS: &endpoints "${KVSTORE_NET:-172.28.70}.11:7001,${KVSTORE_NET:-172.28.70}.12:7001,${KVSTORE_NET:-172.28.70}.13:7001"
     ports: ["127.0.0.1:${KVSTORE_REDIS_PORT:-6379}:6379"]
     networks: [cluster]
     healthcheck: {disable: true} # the image's check is for nodes
+  backup:
+    <<: *node
+    profiles: [backup]
+    command: [backup, --continuous, &archive /var/lib/kvstore/data/archive]
+    environment: {KVSTORE_ENDPOINTS: *endpoints, KVSTORE_BACKUP: *archive}
+    volumes: ["backup:/var/lib/kvstore/data"]
+    networks: [cluster]
+    healthcheck: {disable: true}
 
 volumes:
   n1:
   n2:
   n3:
   more:
+  backup:
 
 networks:
   cluster:

@@ -16,6 +16,7 @@ BENCHMARKS: Final = {
     "etcd": ("etcd.run", "kvstore and etcd on the same machine"),
     "fairness": ("fairness", "the effect of greedy clients on others"),
     "faults": ("faults.run", "kvstore and etcd with a bad node, a blocked route or thin links"),
+    "history": ("client.history", "`kvstore history` and `get --at` on a day of increments"),
     "large": ("large.run", "rates, memory, a join, a restart and scans with many keys"),
     "lifecycle": ("large.lifecycle", "10 GB on each node: overwrite, rebuild, restore and delete"),
     "mirror": ("mirror", "the lag of a distant mirror, the cost of its marks, and a switchover"),

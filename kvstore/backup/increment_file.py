@@ -110,6 +110,8 @@ class IncrementReader(FrameReader):
         """Set once all chunks have been read."""
         kind, payload, frame = self._read_frame()
         self._digest.update(frame)
+        self.fingerprint = xxhash.xxh3_64_hexdigest(payload)
+        """The fingerprint of `mark`, which costs less than that property."""
         try:
             if kind is not FrameKind.MARK:
                 raise CodecError("there is no mark")
@@ -117,8 +119,11 @@ class IncrementReader(FrameReader):
         except CodecError as problem:
             raise self._damaged(file_format.PROLOGUE_BYTES, str(problem)) from problem
 
-    def chunks(self) -> Iterator[list[KeyChange]]:
-        """Yields the changes in batches. The whole file is verified only after the last batch."""
+    def chunks(self, containing: bytes = b"") -> Iterator[list[KeyChange]]:
+        """Yields the changes in batches. The whole file is verified only after the last batch.
+
+        Skips the batches in which the bytes `containing` do not occur.
+        """
         while True:
             at = self.position_bytes
             kind, payload, frame = self._read_frame()
@@ -128,11 +133,12 @@ class IncrementReader(FrameReader):
                     return
                 if kind is not FrameKind.CHANGES:
                     raise CodecError(f"a {kind.name} frame is out of order")
-                changes = _decode_changes(payload)
+                changes = _decode_changes(payload) if containing in payload else []
             except CodecError as problem:
                 raise self._damaged(at, str(problem)) from problem
             self._digest.update(frame)
-            yield changes
+            if changes:
+                yield changes
 
     def _read_end(self, payload: bytes) -> None:
         if not payload.startswith(_U64.pack(self._digest.intdigest())) or self._file.read(1):

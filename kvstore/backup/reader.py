@@ -18,7 +18,7 @@ import xxhash
 
 from kvstore.backup import file_format
 from kvstore.backup.file_format import BackupFooter, BackupHeader, FrameKind, SectionSummary
-from kvstore.codec.backup import SectionVerifier
+from kvstore.codec.backup import SectionVerifier, decode_rows
 from kvstore.codec.byteslist import CodecError
 from kvstore.errors import ConfigurationError, CorruptionError
 from kvstore.security.access import Access
@@ -159,6 +159,27 @@ class BackupReader(FrameReader):
             tally = SectionVerifier(start.partition, self.header.partitions)
             yield from self._read_rows(tally)
             sections.append(SectionSummary(at, start, tally.end()))
+
+    def chunks_containing(self, wanted: bytes) -> Iterator[Chunk]:
+        """Yields the chunks in which the bytes `wanted` occur, and an empty one for each other.
+
+        This is much faster than `chunks`, because it checks only the checksums of the frames and,
+        after the last chunk, the hash of the file.
+        """
+        while True:
+            at, file_hash = self.position_bytes, self._digest.intdigest()
+            kind, payload, frame = self._read_frame()
+            self._digest.update(frame)
+            try:
+                if kind is FrameKind.FOOTER:
+                    footer = file_format.decode_footer(payload)
+                    self._check_footer(footer, list(footer.sections), at, file_hash)
+                    return
+                is_wanted = kind is FrameKind.ROWS and wanted in payload
+                chunk = list(zip(*decode_rows(payload), strict=True)) if is_wanted else []
+            except CodecError as problem:
+                raise self._damaged(at, str(problem)) from problem
+            yield chunk
 
     def interleaved_chunks(self, footer: BackupFooter) -> Iterator[Chunk]:
         """Yields the same chunks as `chunks`, but from several partitions in turn, so that their

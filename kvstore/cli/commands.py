@@ -43,6 +43,8 @@ COMMANDS: Final[dict[str, tuple[str, str]]] = {
         "backups.backup",
         "Load a backup into an empty cluster, or put keys back with --replace.",
     ),
+    "history": ("history.commands", "Show what a key, or the keys with a prefix, held before."),
+    "undo": ("history.commands", "Take back the changes of a span of time, and keep later writes."),
     "mirror": ("standby.standby", "Keep another cluster up to date."),
     "promote": ("standby.standby", "Turn a standby into a cluster of its own."),
     "switchover": ("standby.standby", "Move to another cluster without losing a write."),
@@ -119,6 +121,7 @@ COMMANDS: Final[dict[str, tuple[str, str]]] = {
     ),
     "local resume": ("process.local", "Resume a paused node with SIGCONT."),
     "local start": ("process.local", "Start a node that is down, and wait until it has caught up."),
+    "local restart": ("process.local", "Stop a node, start it, and wait until it has caught up."),
     "local add": ("process.local_members", "Add a node to a running cluster."),
     "local remove": (
         "process.local_members",
@@ -157,6 +160,7 @@ HELP_SECTIONS: Final = {
     "read and write keys": "put get exists delete increment append ttl touch txn lock shell",
     "ranges of keys": "scan count watch delete-range",
     "copy data": "import export backup restore",
+    "undo a mistake": "history undo",
     "keep a standby": "mirror promote switchover",
     "run servers": "local serve redis",
     "observe a cluster": "status health top dashboard hot nodes locate explain",
@@ -185,18 +189,20 @@ exit codes:
 
 With KVSTORE_STRICT=1, a warning, such as of an empty --prefix, becomes exit code 2."""
 
+_ALIASES: Final = {"set": "put", "del": "delete", "ls": "scan", "incr": "increment"}
+"""Names from other tools that run a command, and that the help does not list."""
 _NAMES_IN_OTHER_TOOLS: Final = {
-    "put": ("add", "mset", "save", "set", "store", "write"),
+    "put": ("add", "mset", "save", "store", "write"),
     "put KEY VALUE --ttl TIME": ("psetex", "setex"),
     "put KEY VALUE --if-absent": ("setnx",),
     "put KEY VALUE --previous": ("getset",),
     "get": ("cat", "fetch", "mget", "read", "show"),
     "get KEY --output json": ("type",),
-    "delete": ("del", "remove", "rm", "unlink"),
-    "scan": ("find", "keys", "list", "ls", "range"),
+    "delete": ("remove", "rm", "unlink"),
+    "scan": ("find", "keys", "list", "range"),
     "count": ("dbsize", "len", "size"),
     "delete-range": ("clear", "flushall", "flushdb", "truncate"),
-    "increment": ("decr", "decrby", "incr", "incrby"),
+    "increment": ("decr", "decrby", "incrby"),
     "ttl": ("expiretime", "pttl"),
     "touch KEY --ttl TIME": ("expire", "pexpire"),
     "touch KEY --no-ttl": ("persist",),
@@ -208,6 +214,8 @@ _NAMES_IN_OTHER_TOOLS: Final = {
     "health": ("endpoint", "ping"),
     "locate": ("where",),
     "backup": ("bgsave", "snapshot"),
+    "history": ("log", "versions"),
+    "undo": ("revert", "rollback", "undelete"),
     "promote": ("failover",),
     "export": ("dump",),
     "import": ("load",),
@@ -215,7 +223,6 @@ _NAMES_IN_OTHER_TOOLS: Final = {
     "shell": ("cli", "repl"),
     "local up": ("run", "start", "up"),
     "local down": ("down", "stop"),
-    "--version": ("version",),
 }
 """Maps each kvstore command to its names in redis-cli, etcdctl and Unix shells."""
 
@@ -228,6 +235,7 @@ def find_command(words: Sequence[str]) -> tuple[str, Sequence[str]]:
     name, rest = "", words
     while rest and not rest[0].startswith("-") and is_group(name):
         deeper = f"{name} {rest[0]}".strip()
+        deeper = _ALIASES.get(deeper.lower(), deeper)
         if deeper not in COMMANDS:
             _raise_unknown_command(name, rest[0])
         name, rest = deeper, rest[1:]

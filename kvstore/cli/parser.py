@@ -331,6 +331,13 @@ def duration(maximum_s: float = DURATION_S_MAX, *, or_zero: bool = False) -> Cal
     return bounded(minimum, maximum_s, parse_duration, f"a time {span}")
 
 
+def point_in_time(text: str) -> int:
+    """Converts a time such as 14:02, 10m or 2026-12-26T13:02:59Z to Unix milliseconds."""
+    from kvstore.spelling.times import parse_time  # noqa: PLC0415 - not for --help
+
+    return parse_time(text)
+
+
 def integer(minimum: int | None = 0, maximum: int | None = None) -> Callable[[str], int]:
     """Returns a converter for integers within the given bounds."""
     return bounded(minimum, maximum, int, f"a whole number{_describe_range(minimum, maximum)}")

@@ -25,7 +25,7 @@ from kvstore.errors import (
 
 _WITHOUT_CLIENT: Final = (SERVE_COMMAND, "local", "certs", "inspect", "simulate", "chaos", "verify")
 _READ_ONLY: Final = (
-    *("get", "exists", "ttl", "scan", "count", "watch"),
+    *("get", "exists", "ttl", "scan", "count", "watch", "history"),
     *("status", "top", "hot", "nodes", "locate", "explain"),
 )
 
@@ -44,8 +44,8 @@ def run(
     """
     top = parser_of("")
     top_args = top.read(argv or ["--help"])
-    if top_args.alone:
-        return _run_standalone_option(top_args.alone)
+    if top_args.alone or top_args.words[:1] == ["version"]:
+        return _run_standalone_option(top_args.alone or "--version")
     if top_args.words[:1] == ["help"]:
         return run([*top_args.words[1:], "--help"], defaults)
     name, rest = find_command(top_args.words)

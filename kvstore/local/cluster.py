@@ -23,6 +23,7 @@ from kvstore.local.certs import (
     optional_tls_of,
     tls_of,
 )
+from kvstore.local.continuous_backup import stop_backup
 from kvstore.local.health import HealthProbe
 from kvstore.local.launch import check_port, check_settings, launch, log_file, read_log
 from kvstore.local.new_node import new_node, was_admitted
@@ -31,6 +32,7 @@ from kvstore.local.processes import ProcessIdentity, ProcessState, send_signal, 
 from kvstore.local.redis_gateway import GATEWAY_FOLDER, start_gateway, stop_gateway
 from kvstore.local.removal import remove_node
 from kvstore.local.state import (
+    BACKUP_FOLDER,
     LOCK_FILE,
     STATE_FILE,
     LocalClusterState,
@@ -403,6 +405,7 @@ class LocalCluster:
         with locked(folder):
             state = read_state(folder)
             stop_gateway(folder, signal.SIGTERM)
+            stop_backup(folder, signal.SIGTERM)
             _terminate_all([n for n in state.nodes.values() if n.state is not ProcessState.DOWN])
             for node in state.nodes.values():
                 node.process = None
@@ -420,6 +423,7 @@ class LocalCluster:
         """Sends SIGKILL to all nodes without waiting, for a program that must exit immediately."""
         if self._folder is not None and has_cluster(self._folder):
             stop_gateway(self._folder, signal.SIGKILL)
+            stop_backup(self._folder, signal.SIGKILL)
             for node in read_state(self._folder).nodes.values():
                 if node.process is not None:
                     send_signal(node.process, signal.SIGKILL)
@@ -542,7 +546,7 @@ def _terminate_all(nodes: Sequence[LocalNode]) -> None:
 def _delete_cluster_files(folder: Path, state: LocalClusterState) -> None:
     if is_secure(state):
         shutil.rmtree(folder / CERTS, ignore_errors=True)
-    for name in (*state.nodes, GATEWAY_FOLDER):
+    for name in (*state.nodes, GATEWAY_FOLDER, BACKUP_FOLDER):
         with suppress(FileNotFoundError):
             shutil.rmtree(folder / name)
     (folder / STATE_FILE).unlink()

@@ -81,10 +81,15 @@ def start_gateway(
 def stop_gateway(cluster_folder: Path, signum: signal.Signals) -> None:
     """Signals the Redis gateway if it is running, and waits for its exit; kills it on timeout."""
     if (running := _running_gateway(cluster_folder / GATEWAY_FOLDER)) is not None:
-        for number in (signum, signal.SIGKILL):
-            send_signal(running[0], number)
-            if wait_until(running[0], ProcessState.DOWN, _STOP_TIMEOUT_S):
-                return
+        stop_process(running[0], signum)
+
+
+def stop_process(process: ProcessIdentity, signum: signal.Signals) -> None:
+    """Signals `process` if it is running, and waits for its exit; kills it on timeout."""
+    for number in (signum, signal.SIGKILL):
+        send_signal(process, number)
+        if wait_until(process, ProcessState.DOWN, _STOP_TIMEOUT_S):
+            return
 
 
 def gateway_status(cluster_folder: Path) -> GatewayStatus | None:

@@ -6,6 +6,7 @@ DIR/cluster.lock     held while the file or the set of processes changes
 DIR/n1/node.log      the node's output
 DIR/n1/data/         the node's own data directory
 DIR/redis.gateway/   the process and the output of a Redis gateway, if one was started
+DIR/continuous.backup/   the same for a continuous backup, and its files in archive/
 ```
 """
 
@@ -29,6 +30,7 @@ STATE_FILE: Final = "cluster.json"
 LOCK_FILE: Final = "cluster.lock"
 LOG_FILE: Final = "node.log"
 DATA_FOLDER: Final = "data"
+BACKUP_FOLDER: Final = "continuous.backup"
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,6 +95,11 @@ def default_folder() -> Path:
     state_home = os.environ.get("XDG_STATE_HOME", "")
     base = Path(state_home) if state_home.startswith("/") else home_folder() / ".local" / "state"
     return base / "kvstore" / "local"
+
+
+def archive_of(folder: Path) -> Path:
+    """Returns the directory of the continuous backup of the local cluster in `folder`."""
+    return folder / BACKUP_FOLDER / "archive"
 
 
 def has_cluster(folder: Path) -> bool:

@@ -9,6 +9,7 @@ from typing import Final
 
 PREFIX: Final = "KVSTORE_"
 _CLI_VARIABLES: Final = (
+    "BACKUP",
     "CLIENT_CONFIG",
     "CONFIG",
     "ENDPOINTS",

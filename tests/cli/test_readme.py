@@ -58,7 +58,7 @@ def run_commands(environment: dict[str, str], folder: Path = ROOT) -> None:
     shown = 0
     for line, expected in (example for block in blocks for example in examples(block)):
         if line.startswith(_UP):
-            up = f"{_UP} --base-port 0"
+            up = line.replace(_UP, f"{_UP} --base-port 0")
             environment["KVSTORE_ENDPOINTS"] = run(up, environment, folder).strip()
             continue
         printed = run(line, environment, folder)

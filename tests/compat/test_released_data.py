@@ -182,6 +182,17 @@ def test_a_continuous_backup_of_a_release_is_restored_to_a_time_and_to_its_end(
             _assert_has_all_values(kv, release)
 
 
+@for_releases_since(V0_4)
+def test_a_continuous_backup_of_a_release_shows_what_a_key_held(
+    release: Release, tmp_path: Path, command: Command
+) -> None:
+    release.unpack("archive", tmp_path)
+    backup, when = f"--backup={tmp_path / 'archive'}", (release.folder / "archive.time").read_text()
+    assert command("get", "archived", backup, "--at", when.strip()).out == b"step 2"
+    lines = command("history", "archived", backup).out.splitlines()
+    assert [line.split(b"\t")[-1] for line in lines[:2]] == [b"step 3", b"step 2"]
+
+
 def _assert_has_all_values(kv: Client, release: Release) -> None:
     found = {released.hex_or_digest(key): value for key, value in kv.scan()}
     values = {key: fields[0] for key, fields in release.records().items()}

@@ -3,7 +3,8 @@
 # where only the published ports are in reach; each container killed in turn, and read again; a short
 # `make chaos-docker` beside it. Two nodes join, all containers are made anew under other addresses,
 # three again under load, and the two nodes leave.
-# In the end all get certificates, by docker-compose.secure.yml, and a Redis gateway starts.
+# In the end all get certificates, by docker-compose.secure.yml, a Redis gateway starts, and a
+# continuous backup brings a deleted prefix back.
 #
 # Takes some five minutes, and longer where Docker and the base images have to be made first.
 # KVSTORE_FORM=compiled checks the compiled image, which takes five minutes more.
@@ -284,8 +285,16 @@ if [ -z "${KVSTORE_TLS_CA:-}" ]; then
 fi
 
 say "writing through the Redis gateway"
-export COMPOSE_PROFILES=redis KVSTORE_REDIS_PORT=0 # any free port
-compose up --detach --no-build --no-deps redis
+export COMPOSE_PROFILES=redis,backup KVSTORE_REDIS_PORT=0 # any free port
+compose up --detach --no-build --no-deps redis backup
 await redis_accepts 'SET city Varel'
 expect Varel "$(KVSTORE_TLS_CA=$scratch/ca.pem "$kvstore" get redis/0/city)"
+
+say "bringing a deleted prefix back"
+in_backup() { compose exec -T backup kvstore "$@"; }
+await in_backup history city
+in_backup delete-range --prefix meanwhile/ --yes
+since=$(in_backup history --prefix meanwhile/ --summary | tail -n 1 | cut -f 1)
+in_backup undo --prefix meanwhile/ --since "$since" --yes
+expect "$(cat "$scratch/written")" "$(in_backup count --prefix meanwhile/)"
 say "the compose cluster holds"

@@ -29,6 +29,7 @@ def test_a_mistake_is_undone_as_documented(tmp_path: Path) -> None:
         try:
             operator.follow("Back up continuously")
             operator.follow("Undo a mistake")
+            operator.follow("Put a whole prefix back")
 
             inside.work("mistake")
             outside.work("later")

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from kvstore.cli.admin.hot import describe_hot_spot, hot_spot_record
 from kvstore.cli.admin.nodes import waiting_reasons
-from kvstore.cli.admin.status_summary import health_state, print_summary, problems
+from kvstore.cli.admin.status_summary import describe_leads, health_state, print_summary, problems
 from kvstore.cli.exits import ExitCode, print_error
 from kvstore.cli.fast.short_settings import DEFAULT_ENDPOINTS
 from kvstore.cli.options import (
@@ -57,7 +57,7 @@ def add_status(parser: Parser) -> None:
     tolerates fewer failures than it should. On a terminal the command prints a verdict and a short
     table. In a pipe, or with --output, it prints all partitions and these figures:
 
-      leads       partitions that the node leads, meta included
+      leads       partitions that the node leads; the meta group counts too, or shows as +meta
       write ms    the slowest write to its commit log in the last minute
       lag ms      the longest delay of its event loop in the last minute
       round ms    the longest round in the last minute; a round handles all that has arrived
@@ -157,7 +157,10 @@ def _print_status(options: Options, status: ClusterStatus) -> None:
     write_line(
         f"cluster {status.cluster_id}, map epoch {status.epoch}, level {status.level}: {health}"
     )
-    nodes = [[cell(node) for cell in _NODE_CELLS.values()] for node in status.nodes]
+    cells = dict(_NODE_CELLS)
+    if options.output is Output.TABLE:
+        cells["leads"] = lambda node: describe_leads(status, node)
+    nodes = [[cell(node) for cell in cells.values()] for node in status.nodes]
     write_rows(options.output, "node", tuple(_NODE_CELLS), nodes, names=3)
     for line in _notes(status):
         write_line(line)

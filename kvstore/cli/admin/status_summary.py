@@ -26,7 +26,7 @@ def print_summary(status: ClusterStatus, notes: Iterable[str]) -> None:
     verdict = summarize_health(status)
     for line in (verdict.sentence, *verdict.more):
         write_line(line)
-    write_table(_COLUMNS, map(_cells, status.nodes))
+    write_table(_COLUMNS, (_cells(status, node) for node in status.nodes))
     for line in notes:
         write_line(line)
     write_line("For all figures and partitions: kvstore status --output table")
@@ -53,12 +53,19 @@ def health_state(node: NodeStatus) -> str:
     return unreachable_state(node) if node.problem else "full" if node.short_of_space else "up"
 
 
-def _cells(node: NodeStatus) -> tuple[object, ...]:
+def describe_leads(status: ClusterStatus, node: NodeStatus) -> str:
+    """Returns how many partitions the node leads, with the meta group apart, as in "5+meta"."""
+    if node.leads and node.node_id == status.meta.leader:
+        return f"{node.leads - 1}+meta"
+    return "-" if node.leads is None else str(node.leads)
+
+
+def _cells(status: ClusterStatus, node: NodeStatus) -> tuple[object, ...]:
     return (
         node.node_id,
         node.address,
         health_state(node),
-        "-" if node.leads is None else node.leads,
+        describe_leads(status, node),
         _in_units(node.data_bytes, _SIZE_UNITS),
         _in_units(node.free_bytes or None, _SIZE_UNITS),
         _in_units(node.uptime_s, _TIME_UNITS),

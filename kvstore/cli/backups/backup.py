@@ -4,19 +4,17 @@ from __future__ import annotations
 
 import re
 from argparse import Namespace
-from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 from kvstore.backup.file_io import STDIO
 from kvstore.cli.options import Options, require_standard_input
-from kvstore.cli.parser import Parser, duration
+from kvstore.cli.parser import Parser, duration, point_in_time
 from kvstore.errors import ConfigurationError
 
 _INTERVAL_S_DEFAULT: Final = 1.0
 _INTERVAL_S_MAX: Final = 3600.0
 _KEEP_S_DEFAULT: Final = 7 * 86_400.0
-_TIME: Final = r"(\d{4}-?\d\d-?\d\d[Tt ]\d\d:?\d\d(?::?\d\d(?:[.,]\d+)?)?) ?(Z|[+-][\d:]+)?"
 
 
 def add_backup(parser: Parser) -> None:
@@ -122,7 +120,8 @@ def add_restore(parser: Parser) -> None:
 
     --replace makes the keys with --prefix equal to those in the backup, while the rest of the
     cluster serves. It shows what it will overwrite and delete, and asks first. The prefix is
-    read-only meanwhile, and stays so after an interruption, until you run the command again.
+    read-only meanwhile, and stays so after an interruption, until you run the command again. It
+    erases all later writes to the prefix; kvstore undo keeps them.
 
     With --check, the exit code is 1 if FILE is damaged.
 
@@ -138,8 +137,8 @@ def add_restore(parser: Parser) -> None:
     """
     parser.add_argument("file", metavar="FILE", type=parse_location)
     parser.switch("--list", "Only show which times of a continuous backup can be restored.")
-    text = "The time to restore from a continuous backup; local time, unless it has an offset."
-    parser.option("--at TIME", text, _parse_time)
+    text = "The time to restore from a continuous backup: 14:02, 10m, '2026-12-26 14:02:59'."
+    parser.option("--at TIME", text, point_in_time)
     parser.prefix_option("Only keys with the prefix P, and no users.")
     parser.switch("--replace", "Overwrite and delete keys that are not as in the backup.")
     parser.switch("--yes", "With --replace: do not ask.")
@@ -151,19 +150,6 @@ def add_restore(parser: Parser) -> None:
     text = "Bring back the lost keys of these partitions. The cluster need not be empty."
     parser.option("--missing-in PARTITION,…", text, _parse_partitions)
     parser.set_defaults(run=_restore)
-
-
-def _parse_time(text: str) -> int:
-    """Returns the Unix time, in milliseconds, of a date and time in ISO 8601."""
-    from datetime import datetime  # noqa: PLC0415 - not for --help
-
-    from kvstore.datatools.archive.names import unix_ms  # noqa: PLC0415
-
-    # `fromisoformat` alone reads 14.02 as 14:00:00.02, and 14-02 as 14:00 in another time zone.
-    if found := re.fullmatch(_TIME, text):
-        with suppress(ValueError, OverflowError, OSError):
-            return unix_ms(datetime.fromisoformat("".join(found.groups(""))).astimezone())
-    raise ValueError("a time such as '2026-12-26 14:02:59' or 2026-12-26T13:02:59Z")
 
 
 def _parse_partitions(text: str) -> frozenset[int]:

@@ -37,7 +37,16 @@ _VARIABLES: Final = {
 }
 _IGNORED_VARIABLES: Final = frozenset(
     f"KVSTORE_{name}"
-    for name in ("NODE_ID", "LISTEN", "DATA_DIR", "INITIAL_NODES", "JOIN", "ZONE", "WEIGHT")
+    for name in (
+        "NODE_ID",
+        "LISTEN",
+        "DATA_DIR",
+        "INITIAL_NODES",
+        "JOIN",
+        "ZONE",
+        "WEIGHT",
+        "BACKUP",
+    )
 ) | {CONFIG_FILE_VARIABLE, "KVSTORE_STRICT", "KVSTORE_AUTO_JOIN", "KVSTORE_VALUE_BYTES_MAX"}
 """Variables to ignore, since they are not options. Node containers set most of them."""
 _ENDPOINT: Final = r"\s*\[?([^\s\[\]]+)\]?:(\d{1,5})\s*"

@@ -6,6 +6,7 @@ from argparse import Namespace
 from typing import TYPE_CHECKING
 
 from kvstore.cli.exits import ExitCode, report_missing_key
+from kvstore.cli.history.commands import add_backup_option
 from kvstore.cli.keys.receipts import (
     ReceiptCollector,
     add_read_options,
@@ -13,7 +14,7 @@ from kvstore.cli.keys.receipts import (
     join_session,
 )
 from kvstore.cli.options import Options, Output
-from kvstore.cli.parser import Parser, argument_bytes
+from kvstore.cli.parser import Parser, argument_bytes, point_in_time
 from kvstore.codec.text import to_json
 from kvstore.console.printing import write, write_json, write_table
 
@@ -34,9 +35,13 @@ def add_get(parser: Parser) -> None:
       kvstore get greeting --output json
       kvstore get user/1 user/2 user/3
       kvstore get greeting --max-staleness 5 --receipt
+      kvstore get greeting --at '10m ago'
     """
     parser.add_argument("keys", metavar="KEY…", nargs="+", type=argument_bytes, help="Which keys.")
     add_read_options(parser)
+    text = "Read from the continuous backup, as of 14:02, 10m ago, or a time from kvstore history."
+    parser.option("--at TIME", text, point_in_time)
+    add_backup_option(parser)
     parser.range_command = "scan"
     parser.set_defaults(run=_get)
 
@@ -58,7 +63,12 @@ def _get(options: Options, args: Namespace) -> int:
             receipts.collected.append(answer.receipt)
         return {} if answer.record is None else {wanted[0]: answer.record}
 
-    found = receipts.run(options, read, in_json=is_one)
+    if args.at is None and args.backup is None:
+        found = receipts.run(options, read, in_json=is_one)
+    else:
+        from kvstore.cli.history.source import records_at  # noqa: PLC0415 - slow to import
+
+        found = records_at(options, args, wanted)
     if options.output is Output.JSON:
         if is_one and not found:
             receipts.print_latest()

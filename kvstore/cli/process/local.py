@@ -21,6 +21,7 @@ from kvstore.cli.parser import Parser, integer
 from kvstore.cli.progress import status_line
 from kvstore.console.printing import print_message, write, write_json, write_line, write_table
 from kvstore.errors import Unavailable
+from kvstore.local.processes import ProcessState
 from kvstore.local.redis_gateway import gateway_status
 from kvstore.local.state import default_folder, has_cluster
 from kvstore.spelling.values import split_list
@@ -40,7 +41,7 @@ def add_up(parser: Parser) -> None:
       kvstore local up
       kvstore local up --nodes 5 --data-dir /tmp/five --base-port 7101
       kvstore local up --secure
-      kvstore local up --redis
+      kvstore local up --redis --backup
       kvstore local up --redis-prefix '{jobs}/' --value-bytes-max 4MiB
       export KVSTORE_ENDPOINTS=$(kvstore local up --base-port 0)
     """
@@ -62,6 +63,7 @@ def add_up(parser: Parser) -> None:
     parser.option("--redis-port PORT", text, integer(0, 65535))
     text = "Where the Redis gateway keeps its keys; implies --redis. [default: redis/]"
     parser.option("--redis-prefix PREFIX", text)
+    parser.switch("--backup", "Also start a continuous backup, for kvstore history and undo.")
     add_data_dir(parser)
     parser.set_defaults(run=_up)
 
@@ -101,9 +103,9 @@ def _up(options: Options, args: Namespace) -> None:
         files = {"CA": cluster.tls.ca, "CERT": cluster.tls.cert, "KEY": cluster.tls.key}
         words = " ".join(f"KVSTORE_TLS_{name}={quote(str(file))}" for name, file in files.items())
         print_message(f"for other commands: export {words}")
-    redis = _start_redis(cluster, args)
+    services = _start_redis(cluster, args) | _start_backup(cluster, args)
     if options.output is Output.JSON:
-        write_json({"endpoints": cluster.endpoints, "nodes": cluster.addresses, **redis})
+        write_json({"endpoints": cluster.endpoints, "nodes": cluster.addresses, **services})
     elif options.output is Output.TABLE:
         write_table(("node", "address"), cluster.addresses.items())
     else:
@@ -122,6 +124,18 @@ def _start_redis(cluster: local.LocalCluster, args: Namespace) -> dict[str, str]
     if cluster.tls is not None:
         print_message("their password is a token, such as the output of kvstore user token admin")
     return {"redis": url}
+
+
+def _start_backup(cluster: local.LocalCluster, args: Namespace) -> dict[str, str]:
+    """Starts a continuous backup if requested, and returns its field for the JSON output."""
+    from kvstore.cli.process import local_backup  # noqa: PLC0415 - not for --help
+
+    if args.backup:
+        archive = local_backup.start_local_backup(cluster, is_default=args.data_dir is None)
+        return {"backup": str(archive)}
+    if (row := local_backup.backup_row(cluster.data_dir)) and row[-1] is None:
+        print_message("the backup is down: --backup starts it")
+    return {}
 
 
 def _ignored_setting_warnings(
@@ -143,7 +157,7 @@ def _ignored_setting_warnings(
 def add_status(parser: Parser) -> None:
     """Show whether each node runs, is paused or down, and whether it serves.
 
-    If the cluster has a Redis gateway, the last row shows it as `redis`.
+    A Redis gateway and a continuous backup appear as the rows `redis` and `backup`.
 
     examples:
       kvstore local status
@@ -154,11 +168,15 @@ def add_status(parser: Parser) -> None:
 
 
 def _status(options: Options, args: Namespace) -> None:
+    from kvstore.cli.process.local_backup import backup_row  # noqa: PLC0415 - not for --help
+
     columns = ("node", "state", "serving", "address", "pid")
     cluster = attach(args)
     rows = [(r.node_id, r.state.value, r.serving, r.address, r.pid) for r in cluster.status()]
     if gateway := gateway_status(cluster.data_dir):
         rows.append(("redis", gateway.state.value, gateway.serving, gateway.address, gateway.pid))
+    if backup := backup_row(cluster.data_dir):
+        rows.append(backup)
     if options.output is Output.JSON:
         for row in rows:
             write_json(dict(zip(columns, row, strict=True)))
@@ -213,6 +231,23 @@ def _start(_options: Options, args: Namespace) -> None:
     print_message(f"{args.node} {state}")
 
 
+def add_restart(parser: Parser) -> None:
+    """Stop a node with SIGTERM unless it is down, start it, and wait until it has caught up.
+
+    examples:
+      kvstore local restart n2
+    """
+    add_node_name(parser)
+    parser.set_defaults(run=_restart, rejoin=False)
+
+
+def _restart(options: Options, args: Namespace) -> None:
+    cluster = attach(args)
+    if cluster.process_state(args.node) is not ProcessState.DOWN:
+        cluster.stop(args.node)
+    _start(options, args)
+
+
 def add_logs(parser: Parser) -> None:
     """Print the last lines of a node's log.
 
@@ -247,7 +282,7 @@ def add_down(parser: Parser) -> None:
       kvstore local down
       kvstore local down --delete-data
     """
-    parser.switch("--delete-data", "Also delete the cluster's data and logs.")
+    parser.switch("--delete-data", "Also delete the cluster's data, logs and continuous backup.")
     add_data_dir(parser)
     parser.set_defaults(run=_down)
 

@@ -68,7 +68,7 @@ def rebuild(
         try:
             with scratch_database(_SCHEMA) as changes, path.open("wb") as file:
                 number, mark = _load_increments(timeline, choice, changes, count)
-                aged = _advance_clocks(timeline, number, mark, choice.until_ms)
+                aged = advance_clocks(timeline, number, mark, choice.until_ms)
                 _merge(timeline.store, choice, changes, aged, BackupEncoder(file, path), count)
                 return mark, choice.until_ms
         except DamagedFile as problem:
@@ -104,7 +104,7 @@ def _load_increments(
     return number, mark
 
 
-def _advance_clocks(timeline: Timeline, number: int, mark: StoredMark, until_ms: int) -> StoredMark:
+def advance_clocks(timeline: Timeline, number: int, mark: StoredMark, until_ms: int) -> StoredMark:
     """Returns `mark`, whose number is `number`, with the partitions' clocks at `until_ms`.
 
     TTLs run while no key changes. The clocks of the next mark are the limit, because a partition's
@@ -128,7 +128,7 @@ def _merge(
 ) -> None:
     """Writes the base to `output`, with `changes` applied, and with the TTLs of `mark`."""
     with open_file(store, choice.base) as file:
-        base = _read_base(file, store.describe(choice.base.name), mark)
+        base = read_base(file, store.describe(choice.base.name), mark)
         output.write_header(
             replace(base.header, taken_ms=mark.time_ms, has_clocks=False), base.users
         )
@@ -151,7 +151,8 @@ def _merge(
         output.finish()
 
 
-def _read_base(file: BinaryIO, path: str, mark: StoredMark) -> BackupReader:
+def read_base(file: BinaryIO, path: str, mark: StoredMark) -> BackupReader:
+    """Returns a reader of `file`. Raises CorruptionError unless it is a base for `mark`."""
     base = BackupReader(file, path)
     if base.header.cluster_id != mark.cluster_id or not base.header.has_clocks:
         raise CorruptionError(f"{path} is not a base of these increments")

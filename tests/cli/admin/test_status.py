@@ -200,3 +200,10 @@ def test_ok_to_stop_exits_with_1_and_names_what_would_stop(command, monkeypatch)
     )
     assert command("node", "ok-to-stop", "n9").code == 5
     assert command("node", "ok-to-stop").code == 2
+
+
+def test_tables_show_the_leader_of_the_meta_group_apart(status: Status) -> None:
+    found = cluster_of(about={"n1": {"leads": 7}})
+    assert b"6+meta" in status(found, terminal=True).out
+    assert b"6+meta" in status(found, "--output", "table").out
+    assert b"leads=7" in status(found).out

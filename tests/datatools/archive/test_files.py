@@ -281,7 +281,7 @@ def test_a_time_has_several_spellings(command, archive, time):
     assert command("restore", str(archive.folder), "--check", f"--at=1970-01-01{time}").code == 0
 
 
-@pytest.mark.parametrize("time", ["", " 14.02", " 14-02", " 14:02.59", "+01:00", " 14:02 CET"])
+@pytest.mark.parametrize("time", [" 14.02", " 14-02", " 14:02.59", "+01:00", " 14:02 CET"])
 def test_a_time_that_could_be_misread_is_refused(command, tmp_path, time):
     assert "a time such as" in command("restore", str(tmp_path), f"--at=2026-12-26{time}").err
 

@@ -1,0 +1,1 @@
+"""The commands that read what keys held before: `history`, `get --at` and `undo`."""

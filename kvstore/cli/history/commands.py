@@ -1,0 +1,93 @@
+"""The arguments and help of `history` and `undo`. `listing` and `undoing` do the work."""
+
+from __future__ import annotations
+
+from argparse import Namespace
+
+from kvstore.cli.options import Options
+from kvstore.cli.parser import Parser, argument_bytes, integer, point_in_time
+
+
+def add_history(parser: Parser) -> None:
+    """Show what a key, or the keys with a prefix, held before.
+
+    The command reads a continuous backup, such as that of kvstore local up --backup, and needs no
+    running cluster. It prints the newest change first. Each line has a time, put or deleted, the
+    revision, with --prefix the key, and the value, separated by tabs. The last lines say "was", and
+    have the values from before these changes.
+
+    The backup stores the changes once a second, so several writes within a second appear as one. A
+    new TTL alone is not listed. Gaps and damaged files are named on standard error. The exit code
+    is 1 if nothing was found.
+
+    examples:
+      kvstore history config/db
+      kvstore history --prefix user/ --since 2h --summary
+      kvstore history --all --since 14:00 --limit 20 --output table
+      kvstore history config/db --backup s3://backups/shop
+      docker compose exec backup kvstore history config/db
+    """
+    _add_keys(parser)
+    parser.option(
+        "--since TIME", "Only changes from then on: 14:02, 10m, 2026-12-30.", point_in_time
+    )
+    parser.option("--limit N", "At most N lines. [default: all]", integer(1))
+    parser.switch("--summary", "Only count the keys added, changed and deleted at each time.")
+    parser.set_defaults(run=_history)
+
+
+def add_undo(parser: Parser) -> None:
+    """Take back the changes of a span of time, and keep later writes.
+
+    The command needs a continuous backup, such as that of kvstore local up --backup. Find the times
+    with kvstore history: given as --since and --until, they select exactly those changes. Without
+    --until, ALL changes of the keys since then are taken back.
+
+    The command shows its plan, asks, and commits one transaction. If it is interrupted, run it
+    again. If a key was written again after --until, nothing is changed, and the exit code is 6.
+
+    Locks are skipped, and new keys with a TTL are left to expire. For Redis collections, and for
+    more than one transaction can hold, use kvstore restore --replace.
+
+    examples:
+      kvstore undo config/db --since 14:02
+      kvstore undo --prefix user/ --since 14:02 --until 14:05 --dry-run
+      kvstore undo --prefix user/ --since '10m ago' --yes
+      docker compose exec backup kvstore undo config/db --since 10m
+    """
+    _add_keys(parser)
+    text = "When the mistake began: 14:02, 10m, or a time from kvstore history. Required."
+    parser.option("--since TIME", text, point_in_time)
+    parser.option("--until TIME", "When the mistake ended. [default: now]", point_in_time)
+    text = "Leave keys that were written again later. This can undo a part of a transaction."
+    parser.switch("--skip-changed", text)
+    parser.switch("--dry-run", "Only show the plan.")
+    parser.switch("--yes", "Do not ask.")
+    parser.set_defaults(run=_undo)
+
+
+def add_backup_option(parser: Parser) -> None:
+    """Adds --backup, which names the continuous backup to read."""
+    parser.option(
+        "--backup DIR",
+        "The directory or s3:// URL of the continuous backup."
+        " [KVSTORE_BACKUP; default: that of the local cluster]",
+    )
+
+
+def _add_keys(parser: Parser) -> None:
+    parser.add_argument("key", metavar="KEY", nargs="?", type=argument_bytes, help="Which key.")
+    parser.prefix_option("The keys with the prefix P, instead of one key.")
+    add_backup_option(parser)
+
+
+def _history(options: Options, args: Namespace) -> int:
+    from kvstore.cli.history.listing import print_history  # noqa: PLC0415 - not for --help
+
+    return print_history(options, args)
+
+
+def _undo(options: Options, args: Namespace) -> int:
+    from kvstore.cli.history.undoing import undo  # noqa: PLC0415 - not for --help
+
+    return undo(options, args)

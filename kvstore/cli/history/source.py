@@ -1,0 +1,149 @@
+"""Finds the continuous backup that `history`, `get --at` and `undo` read, and opens it."""
+
+from __future__ import annotations
+
+import os
+import time
+from argparse import Namespace
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from kvstore.cli.backups.backup import parse_location
+from kvstore.cli.local_cluster import is_refused_locally
+from kvstore.cli.options import Options
+from kvstore.cli.progress import progress, status_updates
+from kvstore.codec.record import Record
+from kvstore.console.printing import print_message
+from kvstore.datatools.archive.head import Head, read_head
+from kvstore.datatools.archive.locations import Location, open_store
+from kvstore.datatools.archive.names import BASES, format_time
+from kvstore.datatools.archive.store import Store
+from kvstore.datatools.history.past import Past
+from kvstore.datatools.history.present import wait_for_present
+from kvstore.datatools.history.selection import Selection
+from kvstore.errors import ConfigurationError, KVStoreError
+from kvstore.local.state import archive_of, default_folder
+from kvstore.spelling.values import split_list
+from kvstore.system.machine import expand_home
+
+if TYPE_CHECKING:
+    from kvstore.client import AsyncClient
+
+_HOW_TO_START: Final = (
+    "Name one with --backup or KVSTORE_BACKUP. To record changes from now on, run kvstore local up"
+    " --backup, or kvstore backup --continuous DIR. With Compose, run docker compose --profile"
+    " backup up -d, and put docker compose exec backup before this command"
+)
+_ASK_CLUSTER_S: Final = 2.0
+_WAIT_S_MAX: Final = 120.0
+_WAIT_WITHOUT_CLUSTER_S_MAX: Final = 8.0
+"""A backup makes no progress if the cluster is down, but the cluster may only be out of reach."""
+_STALE_MS: Final = 300_000
+"""A command that only reads does not wait for a backup that is this far behind."""
+
+
+def selection_of(args: Namespace) -> Selection:
+    """Returns the keys that KEY, --prefix or --all select. Raises ConfigurationError."""
+    if (args.key is None) == (args.prefix is None):
+        raise ConfigurationError("give either a KEY, or --prefix P, or --all")
+    return Selection(args.prefix) if args.key is None else Selection.of_keys([args.key])
+
+
+def records_at(options: Options, args: Namespace, keys: Sequence[bytes]) -> dict[bytes, Record]:
+    """Implements `kvstore get --at`: returns the records of the `keys` that existed then."""
+    if args.at is None or args.consistency or args.max_staleness or args.token or args.receipt:
+        raise ConfigurationError(
+            "--backup needs --at, which excludes --consistency, --max-staleness, --token and"
+            " --receipt"
+        )
+    with open_past(options, args, Selection.of_keys(keys), args.at) as past, reading(past):
+        return past.records_at(keys, args.at)
+
+
+@contextmanager
+def reading(past: Past) -> Iterator[None]:
+    """Shows how many files `past` has read."""
+    with progress(None, label="reading", unit="files") as advance:
+        past.advance = partial(advance, 0)
+        yield
+
+
+@contextmanager
+def open_past(
+    options: Options,
+    args: Namespace,
+    keys: Selection,
+    until_ms: int | None,
+    *,
+    must_run: bool = False,
+) -> Iterator[Past]:
+    """Opens the backup. If it runs, first waits until it covers `until_ms`, or else the present.
+
+    With `must_run`, raises ConfigurationError unless the backup reaches the present.
+    """
+    now_ms = time.time_ns() // 1_000_000
+    named = args.backup or os.environ.get("KVSTORE_BACKUP")
+    with open_store(_location(named)) as store:
+        head, is_current = read_head(store)[0], False
+        if head is None and next(store.files(BASES), None) is None:
+            raise ConfigurationError(
+                f"there is no continuous backup in {store.root}. {_HOW_TO_START}"
+            )
+        if isinstance(head, Head):
+            is_behind = bool(head.owner) and (until_ms is None or until_ms > head.confirmed_ms)
+            asks = is_behind or not named
+            cluster_id, revisions = _ask_cluster(options, keys) if asks else ("", None)
+            if cluster_id not in ("", head.cluster_id) and not named:
+                raise ConfigurationError(
+                    f"{store.root} is the continuous backup of another cluster. {_HOW_TO_START}"
+                )
+            if is_behind and (must_run or not 0 < head.confirmed_ms < now_ms - _STALE_MS):
+                is_current = _wait(
+                    store, now_ms, revisions if cluster_id == head.cluster_id else None
+                )
+        past = Past(store, print_message, now_ms if is_current else 0)
+        if must_run and not (is_current and past.end_ms >= now_ms):
+            end = format_time(past.end_ms)
+            raise ConfigurationError(
+                f"the backup has stopped or is behind, and knows no changes after {end}: start it"
+                f" again, or give --until '{end}'"
+            )
+        yield past
+
+
+def _location(named: str | None) -> Location:
+    try:
+        location = parse_location(named) if named else archive_of(default_folder())
+    except ValueError as problem:
+        raise ConfigurationError(f"the backup must be {problem}") from None
+    if isinstance(location, Path) and location.is_file():
+        raise ConfigurationError(f"{location} is a file, not a continuous backup. {_HOW_TO_START}")
+    return expand_home(location) if isinstance(location, Path) else location
+
+
+def _wait(store: Store, now_ms: int, revisions: Mapping[int, int] | None) -> bool:
+    wait_s_max = _WAIT_WITHOUT_CLUSTER_S_MAX if revisions is None else _WAIT_S_MAX
+    with status_updates() as show:
+        return wait_for_present(store, now_ms, revisions, wait_s_max, show)
+
+
+def _ask_cluster(options: Options, keys: Selection) -> tuple[str, Mapping[int, int] | None]:
+    """Returns the cluster's id and its partitions' revisions, as far as the cluster tells them."""
+    cluster_id = ""
+
+    async def ask(client: AsyncClient) -> Mapping[int, int]:
+        from kvstore.client.admin.changed_keys import ChangedKeys  # noqa: PLC0415 - slow to import
+
+        nonlocal cluster_id
+        cluster_id = (await client.cluster_map()).cluster_id
+        return await ChangedKeys(client, keys.prefix).current_revisions()
+
+    revisions, brief = None, replace(options, timeout_s=options.timeout_s or _ASK_CLUSTER_S)
+    with suppress(KVStoreError):
+        if not all(map(is_refused_locally, split_list(brief.find_endpoints()))):
+            revisions = brief.run(ask)
+    return cluster_id, revisions

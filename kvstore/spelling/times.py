@@ -1,0 +1,46 @@
+"""Parses points in time as people type them."""
+
+from __future__ import annotations
+
+import re
+import time
+from datetime import UTC, date, datetime, timedelta
+from typing import Final
+
+from kvstore.spelling.values import DURATION_S_MAX, UNITS_S
+
+_EXAMPLES: Final = "a time such as 14:02, 10m, '2026-12-26 14:02:59' or 2026-12-26T13:02:59Z"
+_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
+_AMOUNT: Final = (
+    r"(\d+(?:\.\d+)?) ?(ms|s(?:ec(?:ond)?s?)?|m(?:in(?:ute)?s?)?|h(?:ours?)?|d(?:ays?)?) ?"
+)
+# `fromisoformat` alone reads 14.02 as 14:00:00.02, and 14-02 as 14:00 in another time zone.
+_ISO: Final = r"(\d{4}-?\d\d-?\d\d[Tt ]\d\d:?\d\d(?::?\d\d(?:[.,]\d+)?)?) ?(Z|[+-][\d:]+)?"
+
+
+def parse_time(text: str) -> int:
+    """Returns the Unix time in milliseconds of 14:02 (today), 10m or "10m ago", "now", a date (its
+    start), or a date and time in ISO 8601. Without an offset, the time is local.
+
+    Raises ValueError with what the text must be instead.
+    """
+    text = text.strip()
+    if re.fullmatch(f"now|(?:{_AMOUNT})+(?:ago)?", text):
+        amounts = re.findall(_AMOUNT, text)
+        ago_s = sum(float(amount) * UNITS_S.get(unit, UNITS_S[unit[0]]) for amount, unit in amounts)
+        return max(0, int(1000 * (time.time() - min(ago_s, DURATION_S_MAX))))
+    text = re.sub(r"(^| )(\d:\d\d)", r"\g<1>0\2", text)
+    if re.match(r"\d\d:", text):
+        text = f"{date.today()} {text}"
+    elif re.fullmatch(r"\d{4}-\d\d-\d\d", text):
+        text += " 00:00"
+    found = re.fullmatch(_ISO, text)
+    try:
+        typed = datetime.fromisoformat("".join(found.groups("")) if found else "")
+        first, second = sorted(typed.replace(fold=fold).astimezone() for fold in (0, 1))
+    except (ValueError, OverflowError, OSError):
+        raise ValueError(_EXAMPLES) from None
+    if first != second:
+        how = "occurs twice" if first.replace(tzinfo=None) == typed else "was skipped"
+        raise ValueError(f"'{first}' or '{second}', because that local time {how}")
+    return (first - _EPOCH) // timedelta(milliseconds=1)

@@ -1,0 +1,140 @@
+"""Mistakes are found and undone on real nodes, with the backup of `kvstore local up --backup`."""
+
+import json
+import signal
+import subprocess
+import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from itertools import count
+from random import Random
+
+import pytest
+
+from kvstore import Client, LocalCluster
+from kvstore.local.continuous_backup import backup_process
+from kvstore.local.processes import ProcessState, state_of
+from kvstore.local.state import archive_of
+from tests.support.waiting import block_until
+
+pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
+KVSTORE = (sys.executable, "-m", "kvstore")
+
+
+@pytest.fixture(scope="module")
+def cluster():
+    with LocalCluster(3, partitions=4) as cluster:
+        folder = cluster.data_dir
+        subprocess.run([*KVSTORE, "local", "up", "--backup", f"--data-dir={folder}"], check=True)
+        backup = backup_process(folder)
+        yield cluster
+    assert (state_of(backup), folder.exists()) == (ProcessState.DOWN, False)
+
+
+@pytest.fixture
+def kv(cluster, monkeypatch):
+    monkeypatch.setenv("KVSTORE_ENDPOINTS", cluster.endpoints)
+    monkeypatch.setenv("KVSTORE_BACKUP", str(archive_of(cluster.data_dir)))
+    monkeypatch.setenv("KVSTORE_TIMEOUT", "120")
+    with Client(cluster.endpoints, timeout_s=120) as kv:
+        yield kv
+
+
+def history(command, *words):
+    return [*map(json.loads, command("history", *words, "--output=json").out.splitlines())]
+
+
+@contextmanager
+def repeating(work):
+    def repeat():
+        for number in count():
+            work(number)
+            if is_over.wait(0.05):
+                break
+        return number + 1
+
+    is_over = threading.Event()
+    with ThreadPoolExecutor(1) as pool:
+        rounds = pool.submit(repeat)
+        try:
+            yield rounds
+        finally:
+            is_over.set()
+        rounds.result()
+
+
+def test_history_and_undo_see_a_put_without_a_pause(cluster, command, kv):
+    kv.put("config", "good")
+    assert history(command, "config")[0]["value"] == "good"
+    kv.put("config", "bad")
+    undo = "undo", "config", "--since", history(command, "config")[0]["time"]
+    assert command(*undo, "--dry-run").out == b"dry run: 1 restored\n"
+    assert (command(*undo).code, kv.get("config")) == (2, b"bad")
+    kv.put("config", "worse")
+    assert (command(*undo, "--yes").code, kv.get("config")) == (0, b"good")
+    assert b"backup running" in command("local", "status", f"--data-dir={cluster.data_dir}").out
+
+
+def test_beside_transfers_an_undo_keeps_the_total_or_refuses(command, kv):
+    def transfer(_number):
+        (one, other), amount = random.sample(accounts, 2), random.randrange(1 << 30)
+        kv.run(lambda txn: (txn.increment(one, -amount), txn.increment(other, amount)))
+
+    random, accounts = Random(1), [f"account/{number}" for number in range(300)]
+    kv.put_many(dict.fromkeys(accounts, "0"))
+    history(command, accounts[0])
+    transfer(0)
+    with repeating(transfer):
+        for _ in range(3):
+            at = history(command, "--prefix=account/", "--summary", "--limit=1")[0]["time"]
+            assert command("undo", "--prefix=account/", "--since", at, "--yes").code in (0, 6)
+    assert sum(map(int, kv.get_many(accounts).values())) == 0
+
+
+@pytest.mark.parametrize("fault", ["kill", "interrupt"])
+@pytest.mark.parametrize("keys", [5000, pytest.param(50_000, marks=pytest.mark.chaos)])
+def test_a_disturbed_undo_is_all_or_nothing_and_keeps_later_writes(
+    cluster, command, kv, keys, fault
+):
+    prefix = f"{fault}{keys}/"
+    good = {f"{prefix}old/{number % 2}/{number}".encode(): b"%d" % number for number in range(keys)}
+    kv.put_many(good)
+    history(command, prefix)
+    with repeating(lambda number: kv.put(f"other/{number}", "x")):
+        kv.put_many(dict.fromkeys(list(good)[::2], "bad"))
+        kv.delete_range(prefix=f"{prefix}old/1/")
+        rows = [
+            row for row in history(command, "--prefix", prefix, "--summary") if not row["added"]
+        ]
+    assert [sum(row[kind] for row in rows) for kind in ("changed", "deleted")] == [keys / 2] * 2
+    damaged = dict(kv.scan(prefix=prefix))
+    undo = (
+        "undo",
+        "--yes",
+        "--prefix",
+        prefix,
+        "--since",
+        rows[-1]["time"],
+        "--until",
+        rows[0]["time"],
+    )
+    with repeating(lambda number: kv.put(f"{prefix}later/{number}", "x")) as later:
+        with subprocess.Popen([*KVSTORE, *undo]) as first:
+            block_until(
+                lambda: (
+                    first.poll() is not None
+                    or any(node.open_transactions for node in kv.status().nodes)
+                )
+            )
+            if fault == "kill":
+                cluster.kill(leader := kv.status().partitions[0].leader or "n1")
+                cluster.start(leader)
+            else:
+                first.send_signal(signal.SIGINT)
+        block_until(lambda: not any(node.open_transactions for node in kv.status().nodes))
+        assert dict(kv.scan(prefix=f"{prefix}old/")) in (good, damaged)
+        second = command(*undo)
+    assert second.code == 0, second.err
+    assert dict(kv.scan(prefix=f"{prefix}old/")) == good
+    assert kv.count(prefix=f"{prefix}later/") == later.result()

@@ -1,0 +1,53 @@
+"""Points in time as people type them."""
+
+import time
+from datetime import date
+
+import pytest
+
+from kvstore.datatools.archive.names import format_time
+from kvstore.spelling.times import parse_time
+
+
+@pytest.fixture(autouse=True)
+def _in_central_europe():
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("TZ", "CET-1CEST,M3.5.0,M10.5.0/3")
+        time.tzset()
+        yield
+    time.tzset()
+
+
+@pytest.mark.parametrize(
+    ("text", "printed"),
+    [
+        ("2026-12-30", "2026-12-30 00:00:00.000+01:00"),
+        ("2026-07-01 9:05", "2026-07-01 09:05:00.000+02:00"),
+        ("2026-12-26T13:02:59Z", "2026-12-26 14:02:59.000+01:00"),
+        ("2026-10-25 02:30:00.123+01:00", "2026-10-25 02:30:00.123+01:00"),
+    ],
+)
+def test_a_time_is_local_unless_it_has_an_offset(text, printed):
+    assert format_time(parse_time(text)) == printed
+
+
+def test_a_time_of_day_is_today():
+    assert parse_time("14:02") == parse_time(f"{date.today()} 14:02")
+
+
+@pytest.mark.parametrize("text", ["90m", "90m ago", "1h30m", "1.5 hours ago", "5400000ms"])
+def test_a_duration_counts_back_from_now(text, monkeypatch):
+    monkeypatch.setattr(time, "time", lambda: 6000.0)
+    assert parse_time(text) == 600_000
+
+
+@pytest.mark.parametrize(("day", "how"), [("10-25", "occurs twice"), ("03-29", "was skipped")])
+def test_a_local_time_at_a_change_of_the_clocks_is_refused_with_both_readings(day, how):
+    with pytest.raises(ValueError, match=rf"'2026.*\+0\d:00' or '2026.*\+0\d:00'.*{how}"):
+        parse_time(f"2026-{day} 02:30")
+
+
+@pytest.mark.parametrize("text", ["", "10", "1402", "14.02", "1M", "1 month ago", "25:00", "-5m"])
+def test_a_time_that_could_be_misread_is_refused(text):
+    with pytest.raises(ValueError, match="a time such as"):
+        parse_time(text)
