@@ -23,8 +23,8 @@ from kvstore.spelling.values import split_list
 
 if TYPE_CHECKING:
     from kvstore.client import AsyncClient
-    from kvstore.client.admin.recovery import ClusterRecovery
-    from kvstore.client.admin.survivors import Survey, SurvivingCopy
+    from kvstore.client.admin.recovery.steps import ClusterRecovery
+    from kvstore.client.admin.recovery.survivors import Survey, SurvivingCopy
     from kvstore.cluster.recovery import RecoveryPlan
 
 _TRANSACTIONS_SHOWN: Final = 20
@@ -113,7 +113,7 @@ def _recover(options: Options, args: Namespace) -> int:
 
 
 def _recovery(client: AsyncClient, args: Namespace) -> ClusterRecovery:
-    from kvstore.client.admin.recovery import ClusterRecovery  # noqa: PLC0415 - not for --help
+    from kvstore.client.admin.recovery.steps import ClusterRecovery  # noqa: PLC0415 - not for --help
 
     return ClusterRecovery(
         client._core,
@@ -142,7 +142,7 @@ async def _back_up(
 ) -> None:
     from kvstore.cli.backups.backup_jobs import new_backup  # noqa: PLC0415 - not for --help
     from kvstore.cli.service import abort_on_sigterm  # noqa: PLC0415
-    from kvstore.client.admin.survivor_backup import back_up_survivors  # noqa: PLC0415
+    from kvstore.client.admin.recovery.survivor_backup import back_up_survivors  # noqa: PLC0415
 
     now_ms = time.time_ns() // 1_000_000
     advice = "choose another name or, if an earlier run has written it, leave out --backup"

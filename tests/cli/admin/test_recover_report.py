@@ -9,7 +9,7 @@ import pytest
 
 from kvstore.cli.admin.recover import _RecoveryPrinter
 from kvstore.cli.options import Options
-from kvstore.client.admin.survivors import Survey
+from kvstore.client.admin.recovery.survivors import Survey
 from kvstore.cluster.ids import PartitionId
 from kvstore.cluster.recovery import BrokenTransaction, Survivor, plan_recovery
 from tests.cluster.partition.maps import levelled, map_of

@@ -21,8 +21,8 @@ from kvstore import (
     Stale,
     Unavailable,
 )
-from kvstore.client.admin.recovery import THAW
-from kvstore.client.admin.survivors import FREEZE, SURVEY
+from kvstore.client.admin.recovery.steps import THAW
+from kvstore.client.admin.recovery.survivors import FREEZE, SURVEY
 from kvstore.client.transport.channel import BATCH, call_once
 from kvstore.cluster.ids import PartitionId
 from kvstore.cluster.levels import ELASTIC, VERSIONED_RULES

@@ -12,9 +12,9 @@ import pytest
 from kvstore import InvalidArgument, Unavailable
 from kvstore.backup.writer import BackupWriter
 from kvstore.client.admin.health import summarize_health
-from kvstore.client.admin.recovery import ClusterRecovery
-from kvstore.client.admin.survivor_backup import READ_COPY, back_up_survivors
-from kvstore.client.admin.survivors import SURVEY, Survey
+from kvstore.client.admin.recovery.steps import ClusterRecovery
+from kvstore.client.admin.recovery.survivor_backup import READ_COPY, back_up_survivors
+from kvstore.client.admin.recovery.survivors import SURVEY, Survey
 from kvstore.client.snapshot.coordinator import take_snapshot
 from kvstore.cluster.errors import LOST_NODES_SERVE
 from kvstore.cluster.levels import LEVEL, VERSIONED_RULES

@@ -10,7 +10,7 @@ from random import Random
 from typing import Final, TypeVar
 
 from kvstore.client import AsyncClient
-from kvstore.client.admin.recovery import ClusterRecovery
+from kvstore.client.admin.recovery.steps import ClusterRecovery
 from kvstore.cluster.ids import META_GROUP, group_of, replica_of
 from kvstore.cluster.recovery import RecoveryPlan
 from kvstore.errors import KVStoreError

@@ -16,8 +16,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Final
 
-from kvstore.client.admin.status import fetch_status
-from kvstore.client.admin.survivors import (
+from kvstore.client.admin.recovery.survivors import (
     FREEZE,
     POLL_S,
     REPEAT,
@@ -27,6 +26,7 @@ from kvstore.client.admin.survivors import (
     SurvivorSearch,
     newest_map,
 )
+from kvstore.client.admin.status import fetch_status
 from kvstore.client.dispatch.core import ClientCore
 from kvstore.client.outcomes import gather_all
 from kvstore.cluster.partition.map import ClusterMap

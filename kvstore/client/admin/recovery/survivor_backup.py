@@ -13,7 +13,7 @@ from typing import Final
 
 from kvstore.backup.file_format import BackupFooter, BackupHeader
 from kvstore.backup.writer import BackupEncoder
-from kvstore.client.admin.survivors import POLL_S, RecoveryCalls, Survey, SurvivingCopy
+from kvstore.client.admin.recovery.survivors import POLL_S, RecoveryCalls, Survey, SurvivingCopy
 from kvstore.cluster.ids import Index, Term
 from kvstore.cluster.recovery import RecoveryPlan
 from kvstore.codec.backup import SectionStart, SectionVerifier
