@@ -134,7 +134,7 @@ chaos: $(READY_DEV) ## Inject all kinds of faults into real clusters while they 
 		tests/chaos/test_outages.py tests/chaos/test_elastic_rounds.py tests/chaos/test_chaos_runs.py \
 		tests/chaos/test_near_cache_rounds.py tests/chaos/test_backup_rounds.py \
 		tests/chaos/test_hundred_nodes.py tests/simulation/test_snapshot_cuts.py \
-		tests/datatools -m chaos -s
+		tests/datatools tests/outages -m chaos -s
 
 chaos-proxies: $(READY_DEV) ## Inject faults under clients in Python, Node.js and Go, directly and behind nginx and HAProxy (10 minutes)
 	$(BIN)/python -m pytest tests/proxies -m chaos -s
@@ -155,9 +155,9 @@ chaos-zones: $(COMPILED_READY) ## Inject lasting faults into nine hosts in three
 chaos-network: $(READY_DEV) ## Run backups, restores, mirrors and scans over thin links between hosts (needs root)
 	$(BIN)/python -m pytest tests/network tests/liveness tests/simulation/test_bad_nodes.py -m chaos -s
 
-chaos-storage: $(READY_DEV) ## Kill nodes during log rotation and compaction, damage files, and check for data loss (an hour)
+chaos-storage: $(READY_DEV) ## Kill nodes during log rotation and compaction, cut the power, damage files, and check for data loss (an hour)
 	$(BIN)/python -m pytest tests/chaos/test_storage_rounds.py tests/chaos/test_damage_rounds.py \
-		tests/chaos/test_damage_to_all.py tests/process tests/proof/chaos -m chaos -s
+		tests/chaos/test_damage_to_all.py tests/process tests/proof/chaos tests/power -m chaos -s
 
 # Uses the compiled build if it is up to date. Compiling takes minutes, so this target compiles only
 # for 1,000 seeds or more, where it pays off.
@@ -171,7 +171,8 @@ simulate: $(READY) ## Run clusters in simulation, with faults (SEEDS=, FROM=, PR
 mutants: $(READY_DEV) ## Plant known bugs and report which test finds each (an hour)
 	$(BIN)/python -m tools.mutants $(MUTANTS)
 
-wheel: $(READY_DEV) ## Build the release wheel, compiled by mypyc (5 minutes; needs a C compiler)
+wheel: $(VENV)/pyvenv.cfg ## Build the release wheel, compiled by mypyc (5 minutes; needs a C compiler)
+	$(INSTALL) build
 	rm -rf dist
 	tools/build_wheel.sh dist $(BIN)/python
 
@@ -198,6 +199,7 @@ test-wheel: ## Build the wheel quickly, and test it in real hosts, over IPv6 and
 
 test-wheel-built: $(COMPILED_READY)
 	$(BIN)/python -m tools.same_traces --against $(COMPILED_PYTHON) --seeds 3
+	PATH="$(CURDIR)/$(COMPILED)/venv/bin:$$PATH" tests/deploy/compiled_check.sh
 	rm -rf $(COMPILED)/tests $(COMPILED)/pyproject.toml
 	cp -r tests pyproject.toml $(COMPILED)
 	$(RUN_COMPILED) pytest tests/hosts tests/client/sync/test_interrupts.py tests/process/test_ipv6.py \

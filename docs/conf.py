@@ -1,7 +1,7 @@
 """Sphinx's configuration for `make site`.
 
 The source folder is the whole repository, so the pages' relative links work both there and on the
-site. The README is the start page, and its table "Documentation" gives the reading order.
+site. The README is the start page, and the table in docs/README.md gives the reading order.
 """
 
 from __future__ import annotations
@@ -10,10 +10,12 @@ import re
 import shutil
 import tomllib
 from pathlib import Path
+from posixpath import normpath
 
 from sphinx.application import Sphinx
 
 _PROJECT = tomllib.loads((Path(__file__).parents[1] / "pyproject.toml").read_text())["project"]
+_INDEX = "docs/README"
 _OUTSIDE_THE_MANUAL = ("benchmarks/", "examples/")
 """Pages in these folders can be linked to, but are neither in the navigation nor in the search."""
 
@@ -38,23 +40,22 @@ html_show_copyright = False
 html_use_index = False
 
 
-def _navigation(readme: str) -> str:
-    """Returns a hidden table of contents for each part that the README's table names in bold."""
-    table = readme.partition("\n## Documentation\n")[2]
+def _navigation(table: str) -> str:
+    """Returns a hidden table of contents for each part that the manual's table names in bold."""
     trees = []
     for part in re.split(r"^\| \*\*", table, flags=re.MULTILINE)[1:]:
-        links = re.findall(r"\]\(([\w/-]+)\.md\)", part)
+        links = [normpath(f"docs/{each}") for each in re.findall(r"\]\(([\w./-]+)\.md\)", part)]
         pages = "\n".join(page for page in links if not page.startswith(_OUTSIDE_THE_MANUAL))
         caption = part.partition("**")[0]
         trees.append(f"\n```{{toctree}}\n:hidden:\n:caption: {caption}\n\n{pages}\n```\n")
     return "".join(trees)
 
 
-def _add_directives(_app: Sphinx, page: str, source: list[str]) -> None:
+def _add_directives(app: Sphinx, page: str, source: list[str]) -> None:
     """Adds to a page's text what Sphinx needs and a reader of the repository should not see."""
     if page == root_doc:
-        source[0] += _navigation(source[0])
-    elif page.startswith(_OUTSIDE_THE_MANUAL):
+        source[0] += _navigation((app.srcdir / f"{_INDEX}.md").read_text(encoding="utf-8"))
+    elif page == _INDEX or page.startswith(_OUTSIDE_THE_MANUAL):
         source[0] = f"---\norphan: true\nnosearch: true\n---\n{source[0]}"
 
 

@@ -2,6 +2,7 @@
 # Writes a source distribution and the compiled wheel to a folder: tools/build_wheel.sh DIST [PYTHON].
 # Takes five minutes; needs a C compiler, and the package `build` in PYTHON's environment.
 # With OPTIMIZE=no, the C compiler does not optimize. That builds faster, and is enough for tests.
+# With UNPACK_ONLY=yes, it only prepares the sources in build/unpacked, for cibuildwheel.
 #
 # The wheel is built from the unpacked distribution: compiled modules next to the sources would hide
 # later edits. mypyc names modules by their folders, so cluster/ moves to where it is installed. The
@@ -23,6 +24,7 @@ tar -xzf "$dist"/kvstore-*.tar.gz -C "$unpacked" --strip-components 1
 mv "$unpacked/cluster" "$unpacked/kvstore/cluster"
 sed -i.bak -e '/^exclude = ...kvstore.cluster..$/d' \
     -e '/^.tool.hatch.build.targets.wheel.force-include.$/,/^$/d' "$unpacked/pyproject.toml"
+test -z "${UNPACK_ONLY:-}" || exit 0
 
 # Link-time optimization inlines mypyc's helpers into all modules, and uses every core. Not all
 # linkers have it. The flags go into CPPFLAGS, because CFLAGS would replace Python's own.

@@ -56,11 +56,12 @@ def main(arguments: Sequence[str]) -> None:
         for seed in range(args.runs):
             for name in Random(seed).sample(list(commands), len(commands)):
                 runs[name].append(_measure(commands[name], folder))
+    checks = runs["restore --check"]
     rows = [
         (
             name,
             f"{median(seconds for seconds, _ in found):.1f}",
-            f"{median(a[0] / b[0] for a, b in zip(found, runs['restore --check'], strict=True)):.2f}",
+            f"{median(a[0] / b[0] for a, b in zip(found, checks, strict=True)):.2f}",
             f"{max(mib for _, mib in found):.0f}",
         )
         for name, found in runs.items()

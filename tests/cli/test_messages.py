@@ -26,10 +26,7 @@ from tests.conftest import Command, error_line
 @pytest.mark.parametrize(
     ("arguments", "command_meant"),
     [
-        (("set", "a", "1"), "put"),
         (("SETEX", "a", "9", "1"), "put KEY VALUE --ttl TIME"),
-        (("del", "a"), "delete"),
-        (("ls",), "scan"),
         (("--output", "json", "rm", "a"), "delete"),
         (("snapshot", "save", "a"), "backup"),
     ],
@@ -145,3 +142,11 @@ def test_long_commands_report_progress_on_standard_error(
         assert "kvstore: scanning: 1 records" in at_cluster("scan", "--prefix", "far/").err
     assert (tmp_path / "scan.txt").read_text() == "far/a\t1\nfar/b\t2\n"
     assert at_cluster("scan", "--prefix", "far/").err == ""
+
+
+def test_the_most_common_names_of_other_tools_are_hidden_aliases(command: Command) -> None:
+    for alias, name in {"SET": "put", "del": "delete", "ls": "scan", "incr": "increment"}.items():
+        assert command(alias, "--help").out == command(name, "--help").out
+        assert f"  {alias.lower()} ".encode() not in command("--help").out
+    assert command("version").out == command("--version").out
+    assert "write --ttl" in command("set", "k", "v", "EX", "60").err

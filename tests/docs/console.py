@@ -30,10 +30,11 @@ _ADDRESSES_MAX: Final = 8
 _TIMEOUT_S: Final = 120
 _STAND_INS: Final = """
 scp() { local to="${*: -1}"; mkdir -p "${to/:/}" && cp "${@:1:$#-1}" "${to/:/}"; }
-pip() { test "$1" = install && test -f "$CHECKOUT/$2/pyproject.toml"; }
+make() { grep -q "^$1:" "$CHECKOUT/Makefile" && mkdir -p dist && touch dist/kvstore.whl; }
+pip() { test "$1" = install && test -f "$2"; }
 set -o pipefail
 """
-"""`scp FILE n1:/etc` copies to the folder n1/etc. `pip` accepts only a checkout."""
+"""`scp FILE n1:/etc` copies to the folder n1/etc. `pip` accepts only the wheel of `make`."""
 
 
 class Operator:

@@ -129,7 +129,9 @@ def test_a_disturbed_undo_is_all_or_nothing_and_keeps_later_writes(
             )
             if fault == "kill":
                 cluster.kill(leader := kv.status().partitions[0].leader or "n1")
-                cluster.start(leader)
+                assert (
+                    command("local", "restart", leader, f"--data-dir={cluster.data_dir}").code == 0
+                )
             else:
                 first.send_signal(signal.SIGINT)
         block_until(lambda: not any(node.open_transactions for node in kv.status().nodes))
