@@ -26,13 +26,13 @@ def test_three_nodes_lose_nothing_and_keep_their_logs(tmp_path: Path) -> None:
 
 
 @pytest.mark.chaos
-@pytest.mark.parametrize(
-    ("fault", "verdict"), [("restart-all", "fine"), ("power-cut-all", "violation")]
-)
-def test_only_a_power_cut_shows_that_the_commit_log_is_not_synced(
-    tmp_path: Path, fault: str, verdict: str
-) -> None:
-    code, figures, stderr = run(
-        tmp_path, *LOAD, "--duration=10", f"--faults={fault}", mutant=NO_SYNC
-    )
-    assert (code, figures["verdict"]) == (int(verdict == "violation"), verdict), (figures, stderr)
+@pytest.mark.timeout(600)
+def test_only_a_power_cut_shows_that_the_commit_log_is_not_synced(tmp_path: Path) -> None:
+    words = (*LOAD, "--duration=10")
+    code, _, stderr = run(tmp_path / "kill", *words, "--faults=restart-all", mutant=NO_SYNC)
+    assert code == 0, stderr
+    code, figures, stderr = run(tmp_path / "cut", *words, "--faults=power-cut-all", mutant=NO_SYNC)
+    # The nodes usually notice the loss themselves, and refuse to serve.
+    logs = "".join(each.read_text() for each in tmp_path.glob("cut/logs/*"))
+    is_refused = code == 3 and "part of the commit log is missing" in logs
+    assert is_refused or figures["verdict"] == "violation", stderr

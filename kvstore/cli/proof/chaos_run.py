@@ -273,14 +273,17 @@ def _print_summary(
     for title, lines in (
         ("What was done", _describe_run(outcome, report)),
         ("Time until all partitions accepted writes again", [*map(_describe_recovery, recoveries)]),
-        ("What was checked", _describe_checks(judgement)),
+        ("What was checked", _describe_checks(judgement, outcome)),
     ):
         if lines:
             write_line("\n  ".join([f"{title}:", *lines]))
     print_evidence(judgement, output)
     if outcome.trouble is not None:
         write_line(f"trouble: {outcome.trouble}")
-    write_line(f"verdict: {judgement.verdict.value}")
+    if outcome.trouble is not None and judgement.verdict is Verdict.FINE:
+        write_line("verdict: trouble, although no response was wrong")
+    else:
+        write_line(f"verdict: {judgement.verdict.value}")
     write_line(f"report: {plan.folder / REPORT_NAME}")
     write_line(f"to repeat it: {shlex.join(plan.command)}")
 
@@ -329,7 +332,7 @@ def _describe_recovery(stats: RecoveryStats) -> str:
     return f"{stats.kind} ({how_often}): {'; '.join(parts)}"
 
 
-def _describe_checks(judgement: Judgement) -> list[str]:
+def _describe_checks(judgement: Judgement, outcome: ChaosOutcome) -> list[str]:
     """Returns a line for each guarantee, and one for violations that the run itself has seen."""
     words = {Verdict.FINE: "passed", Verdict.VIOLATION: "FAILED", Verdict.UNDECIDED: "undecided"}
     lines = [
@@ -338,6 +341,8 @@ def _describe_checks(judgement: Judgement) -> list[str]:
     ]
     if others := judgement.violations - sum(each.violations for each in judgement.guarantees):
         lines.append(f"FAILED: {others} of the checks during the run")
+    if not outcome.read_back:
+        lines.append("NOT CHECKED: whether all writes survived, since not all keys could be read")
     return lines
 
 

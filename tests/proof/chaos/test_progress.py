@@ -94,7 +94,8 @@ def test_the_terminal_the_report_and_the_verdict_file_give_the_same_figures(
         "clients: 1 (1 TransactionConflict)\n  errors that clients saw: 1 (1 OutcomeUnknown)",
         "kill (4 times): median 2.40 s, p99 4.80 s after the fault began",
         "did not fully recover from 4",
-        "trouble: n2 exited",
+        "NOT CHECKED: whether all writes survived",
+        "trouble: n2 exited\nverdict: trouble",
     ):
         assert line in terminal
 

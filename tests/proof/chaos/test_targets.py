@@ -83,6 +83,7 @@ def test_a_local_cluster_allows_every_fault_of_a_proxy_as_root(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(os, "geteuid", lambda: 0)
+    monkeypatch.setattr("kvstore.proof.chaos.local_target.why_power_cannot_be_cut", lambda: None)
     assert select_fault_kinds(LocalTarget(), None) == PROXY_FAULTS
 
 
