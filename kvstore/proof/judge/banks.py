@@ -13,6 +13,8 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Iterable, Sequence
+from itertools import groupby
+from operator import itemgetter
 from typing import Final
 
 from kvstore.proof.judge.counter_bounds import (
@@ -154,7 +156,10 @@ def _find_undone_transfer(
     if all(each.is_ok for each, _amount in transfers):
         return []
     steps: list[CounterStep] = [(each, amount, None) for each, amount in transfers]
-    steps += [(read, 0, balances[account]) for read, balances in reads if account < len(balances)]
+    seen = [(read, 0, balances[account]) for read, balances in reads if account < len(balances)]
+    for _balance, equal in groupby(seen, itemgetter(2)):
+        first, *others = equal
+        steps += [first, *others[-1:]]  # the reads in between add little, and cost time
     for read, balance, low, high, earlier in find_wrong_values(steps, initial):
         if earlier is not None:
             detail = (
