@@ -8,7 +8,7 @@ import signal
 import tempfile
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
-from contextlib import AbstractContextManager, suppress
+from contextlib import AbstractContextManager, ExitStack, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, Self
@@ -44,6 +44,7 @@ from kvstore.local.state import (
     write_state,
 )
 from kvstore.local.waiting import lacks_majority, wait_caught_up, wait_responding, wait_serving
+from kvstore.local.watchdog import deleted_if_killed
 from kvstore.node.platform_check import check_node_platform
 from kvstore.security.tls import Tls
 from kvstore.system.machine import expand_home
@@ -125,6 +126,7 @@ class LocalCluster:
         self._network_faults = network_faults
         self._network: FaultyNetwork | None = None
         self._temporary = data_dir is None
+        self._watchdog = ExitStack()
         self._folder = None if data_dir is None else expand_home(Path(data_dir)).absolute()
 
     @classmethod
@@ -139,17 +141,20 @@ class LocalCluster:
     def __enter__(self) -> Self:
         self._owner_pid = os.getpid()
         try:
+            if self._temporary:
+                self._watchdog.enter_context(deleted_if_killed(self._make_folder()))
             self.up()
         except BaseException:
             if self._temporary or self._network is not None:
-                self.down(delete_data=self._temporary)
+                self.__exit__()
             raise
         return self
 
     def __exit__(self, *_problem: object) -> None:
         # A forked child may leave the block too, by sys.exit. Only the parent owns the cluster.
         if self._owner_pid == os.getpid():
-            self.down(delete_data=self._temporary)
+            with self._watchdog:
+                self.down(delete_data=self._temporary)
 
     @property
     def data_dir(self) -> Path:

@@ -7,7 +7,6 @@ client until a test requests one of the fixtures.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from contextlib import ExitStack
 from typing import TYPE_CHECKING, Any, Final
 
 import pytest
@@ -62,11 +61,8 @@ def kvstore_cluster(
     Its data is in a temporary directory, which is deleted at the end.
     """
     from kvstore.local import LocalCluster  # noqa: PLC0415 - only when a test needs it
-    from kvstore.local.watchdog import deleted_if_killed  # noqa: PLC0415
 
-    with ExitStack() as watchdog, LocalCluster(**kvstore_cluster_options) as cluster:
-        if kvstore_cluster_options.get("data_dir") is None:
-            watchdog.enter_context(deleted_if_killed(cluster.data_dir))
+    with LocalCluster(**kvstore_cluster_options) as cluster:
         if kvstore_cluster_options.get("network_faults"):
             pytestconfig.stash[_FAULTY_CLUSTER] = cluster
         yield cluster
