@@ -155,7 +155,7 @@ chaos-zones: $(COMPILED_READY) ## Inject lasting faults into nine hosts in three
 chaos-network: $(READY_DEV) ## Run backups, restores, mirrors and scans over thin links between hosts (needs root)
 	$(BIN)/python -m pytest tests/network tests/liveness tests/simulation/test_bad_nodes.py -m chaos -s
 
-chaos-storage: $(READY_DEV) ## Kill nodes during log rotation and compaction, cut the power, damage files, and check for data loss (an hour)
+chaos-storage: $(READY_DEV) ## Kill nodes during log rotation and compaction, cut the power, damage files, and check for data loss (100 minutes)
 	$(BIN)/python -m pytest tests/chaos/test_storage_rounds.py tests/chaos/test_damage_rounds.py \
 		tests/chaos/test_damage_to_all.py tests/process tests/proof/chaos tests/power -m chaos -s
 

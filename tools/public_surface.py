@@ -38,6 +38,8 @@ DOCUMENTED_PATHS: Final = (
     "client.values.ByKey",
     "cluster.links.LinkStatus",
     "cluster.partition.map.ClusterMap",
+    "cluster.survival.Quorum",
+    "cluster.survival.Survival",
     "codec.read_only.ReadOnlyPrefix",
     "errors.ConfigurationError",
     "local.cluster.NodeReport",
