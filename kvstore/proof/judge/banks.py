@@ -13,15 +13,11 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Iterable, Sequence
-from itertools import groupby
-from operator import itemgetter
 from typing import Final
 
 from kvstore.proof.judge.counter_bounds import (
     CounterBounds,
-    CounterStep,
     OperationAmount,
-    find_wrong_values,
 )
 from kvstore.proof.judge.finding import Finding
 from kvstore.proof.judge.operation import Operation, OpKind, OpOutcome
@@ -122,12 +118,14 @@ def _judge_account(
     lower: tuple[int, Operation] | None = None
     """The lower bound on the initial balance, and the read that gives it."""
     upper: tuple[int, Operation] | None = None
+    initials: list[tuple[Operation, int, int]] = []
     for read, balances_read in reads:
         if account >= len(balances_read):
             continue
         low, high = bounds.during(read)
         balance = balances_read[account]
         at_least, at_most = (balance - high, read), (balance - low, read)
+        initials.append((read, balance - high, balance - low))
         if lower is None or upper is None:
             lower, upper = at_least, at_most
         elif at_least[0] > upper[0] or at_most[0] < lower[0]:
@@ -143,31 +141,38 @@ def _judge_account(
             upper = at_most if at_most[0] < upper[0] else upper
     if findings or lower is None or upper is None:
         return findings
-    return _find_undone_transfer(account, transfers, reads, (lower[0], upper[0]))
+    undone = _find_undone_transfer(transfers, initials, lower[0], upper[0])
+    if undone is None:
+        return []
+    detail = f"account {account} lacks a transfer of unknown outcome that an earlier read had seen"
+    return [Finding("bank", detail, _evidence(undone[0], transfers, undone[1]))]
 
 
 def _find_undone_transfer(
-    account: int,
     transfers: list[OperationAmount],
-    reads: Sequence[BankRead],
-    initial: tuple[int, int],
-) -> list[Finding]:
-    """Returns a finding if a transfer of unknown outcome was read, and is missing later."""
-    if all(each.is_ok for each, _amount in transfers):
-        return []
-    steps: list[CounterStep] = [(each, amount, None) for each, amount in transfers]
-    seen = [(read, 0, balances[account]) for read, balances in reads if account < len(balances)]
-    for _balance, equal in groupby(seen, itemgetter(2)):
-        first, *others = equal
-        steps += [first, *others[-1:]]  # the reads in between add little, and cost time
-    for read, balance, low, high, earlier in find_wrong_values(steps, initial):
-        if earlier is not None:
-            detail = (
-                f"account {account} held {balance} after it had held {earlier[1]}; it must have"
-                f" held {low} to {high}"
-            )
-            return [Finding("bank", detail, _evidence(earlier[0], transfers, read))]
-    return []
+    initials: list[tuple[Operation, int, int]],
+    least: int,
+    most: int,
+) -> tuple[Operation, Operation] | None:
+    """Returns a read that has seen a transfer of unknown outcome, and a later one that lacks it.
+
+    The account's initial balance was `least` to `most`. `initials` has the bounds on that balance
+    which each read gives alone.
+    """
+    unknown = [each for each in transfers if each[0].returned_ns is None]
+    bounds, proof = CounterBounds(unknown), None
+    paid_in = paid_out = 0  # the least that those transfers have moved, as of the read `proof`
+    for read, at_least, at_most in initials if unknown else ():
+        if proof is not None:
+            if read.invoked_ns <= (proof.returned_ns or 0):
+                continue
+            if at_most - paid_in < least or at_least + paid_out > most:
+                return proof, read
+        debits, credits = bounds.during(read)
+        seen_in, seen_out = at_least + credits + paid_out - most, least - at_most - debits + paid_in
+        if seen_in > paid_in or seen_out > paid_out:
+            paid_in, paid_out, proof = max(paid_in, seen_in), max(paid_out, seen_out), read
+    return None
 
 
 def _evidence(

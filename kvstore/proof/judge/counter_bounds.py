@@ -67,17 +67,12 @@ class _Sum:
         self.unknown = max(self.unknown, least - self.invoked + self.invoked_unknown)
 
 
-def find_wrong_values(
-    steps: Sequence[CounterStep], initial: tuple[int, int] = (0, 0)
-) -> Iterator[WrongValue]:
-    """Yields the impossible values in `steps`, which must not include failed operations.
-
-    `initial` has the bounds of the counter's initial value.
-    """
+def find_wrong_values(steps: Sequence[CounterStep]) -> Iterator[WrongValue]:
+    """Yields the impossible values in `steps`, which must not include failed operations."""
     up, down = _Sum(), _Sum()
     # The sort is stable, so at equal times an invocation comes before a return.
     times_ns = [step[0].invoked_ns for step in steps] + [step[0].returned_ns or 0 for step in steps]
-    count, (first_low, first_high) = len(steps), initial
+    count = len(steps)
     at_start = {}
     for event in sorted(range(2 * count), key=times_ns.__getitem__):
         operation, amount, value = steps[event - count]
@@ -104,11 +99,11 @@ def find_wrong_values(
             continue
         ups, acked_ups, up_proof, downs, acked_downs, down_proof = at_start.pop(event - count)
         own_up, own_down = (size, 0) if amount > 0 else (0, size)
-        floor, ceiling = first_low + own_up - down.invoked, first_high - own_down + up.invoked
+        floor, ceiling = own_up - down.invoked, up.invoked - own_down
         if floor + ups <= value <= ceiling - downs:
-            if (least := value - first_high + downs + own_down) > up.least:
+            if (least := value + downs + own_down) > up.least:
                 up.prove(least, (operation, value), operation.returned_ns)
-            if (least := first_low - value + ups + own_up) > down.least:
+            if (least := ups + own_up - value) > down.least:
                 down.prove(least, (operation, value), operation.returned_ns)
         elif floor + acked_ups <= value <= ceiling - acked_downs:
             proof = up_proof if value < floor + ups else down_proof
