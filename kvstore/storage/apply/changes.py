@@ -251,9 +251,11 @@ class PartitionChanges:
         elif kind == OperationKind.POSTPONE:
             extra = postponed_result(argument)
         elif kind == OperationKind.GET:
-            stored = self._stored.whole(key, self._records.get(key))
-            self._budget -= len(stored or b"")
-            return stored, ChangeResult(ChangeStatus.BUSY) if self._budget < 0 else None
+            stored = self._records.get(key)
+            self._budget -= self._stored.size(key, stored)
+            if self._budget < 0:
+                return None, ChangeResult(ChangeStatus.BUSY)
+            extra = self._stored.whole(key, stored)
         else:
             self._apply_internal_operation(kind, key, argument)
         return extra, None

@@ -28,6 +28,8 @@ class StoredRecords:
         self._whole_bytes = 0
         self._truncated: dict[bytes, tuple[bytes, int]] = {}
         """Each truncated record and its real size, by key."""
+        self._compared: dict[bytes, bytes] = {}
+        """The longer starts of truncated records that comparisons have needed, by key."""
 
     def read(self, keys: Sequence[bytes]) -> list[bytes | None]:
         """Returns the record of each key, which may be truncated; None for an absent key."""
@@ -56,8 +58,18 @@ class StoredRecords:
         return record
 
     def comparable(self, key: bytes, record: bytes | None, operand: bytes) -> bytes | None:
-        """Returns `record` with enough of its value to compare that with `operand`."""
-        return record if len(operand) < PREFIX_BYTES else self.whole(key, record)
+        """Returns `record` with enough of its value to compare that with `operand`.
+
+        No budget limits comparisons, so a record is read again only for a much longer operand.
+        """
+        if len(operand) < PREFIX_BYTES or record is None:
+            return record
+        needed = min(HEADER_BYTES + len(operand) + 1, self.size(key, record))
+        if needed <= len(record):
+            return record
+        if len(self._compared.get(key, b"")) < needed:
+            self._compared[key] = (self.whole(key, record) or b"")[: 2 * needed]
+        return self._compared[key][:needed]
 
     def _keep(self, key: bytes, record: bytes) -> bytes:
         if self._whole_bytes + len(record) <= WHOLE_BYTES_MAX:

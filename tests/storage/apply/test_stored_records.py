@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import tracemalloc
 from random import Random
+from unittest.mock import Mock
 
 import pytest
 
@@ -12,7 +13,7 @@ from kvstore.codec.transaction import Branch, Comparison, Relation, Subject
 from kvstore.storage.apply import changes, journal, stored_records
 from kvstore.storage.apply.stored_records import PREFIX_BYTES
 from tests.storage import model_logs
-from tests.storage.apply.partition import K, Partition, change, delete, put, transaction
+from tests.storage.apply.partition import K, Partition, change, delete, get, put, transaction
 from tests.storage.apply.test_determinism import RejectingEngine, everything, interrupted
 from tests.storage.apply.test_model import played
 
@@ -47,6 +48,28 @@ def test_a_truncated_value_compares_like_the_whole_one(monkeypatch, length):
         assert (found.branch is Branch.THEN) == holds
     partition.do(change(K, Action.DELETE, if_value=operand))
     assert partition.value() == (None if operand == LONG else LONG)
+
+
+@pytest.mark.parametrize(
+    "steps",
+    [
+        [change(K, Action.DELETE, if_value=LONG[: PREFIX_BYTES + n]) for n in range(500)],
+        [transaction([Comparison(K, Subject.VALUE, Relation.EQUAL, LONG)] * 500, [])],
+        [transaction([], [get(K)])] * 500,
+    ],
+    ids=["conditions", "comparisons", "gets beyond the budget"],
+)
+def test_a_command_does_not_read_a_truncated_record_once_per_operation(monkeypatch, steps):
+    monkeypatch.setattr(stored_records, "WHOLE_BYTES_MAX", 0)
+    monkeypatch.setattr(changes, "WORK_BYTES_MAX", 2 * len(LONG))
+    partition = Partition()
+    partition.do(put(K, LONG))
+    monkeypatch.setattr(
+        partition.engine, "get_many", reads := Mock(wraps=partition.engine.get_many)
+    )
+    partition.do(*steps)
+    assert 2 <= reads.call_count <= 5
+    assert partition.value() == LONG
 
 
 def test_a_transaction_does_not_hold_all_values_that_it_compares_and_deletes(monkeypatch):
