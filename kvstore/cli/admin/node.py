@@ -44,7 +44,7 @@ def _ok_to_stop(options: Options, args: Namespace) -> int:
 
     if not (args.nodes or args.zone):
         raise ConfigurationError("name the nodes to stop, or a --zone")
-    check = StopCheck(args.nodes, args.zone or ())
+    check = StopCheck(args.nodes or (), args.zone or ())
     verdict = options.run(
         lambda client: (
             check.wait(client.status, lambda why: print_message(f"waiting: {why}"))

@@ -202,6 +202,15 @@ def test_ok_to_stop_exits_with_1_and_names_what_would_stop(command, monkeypatch)
     assert command("node", "ok-to-stop").code == 2
 
 
+def test_ok_to_stop_takes_zones_instead_of_nodes(command, monkeypatch) -> None:
+    found = cluster_of(about={"n1": {"zone": "a"}, "n2": {"zone": "a"}, "n3": {"zone": "b"}})
+    found = replace(found, meta=replace(found.meta, lag={}), partitions=())
+    monkeypatch.setattr(AsyncClient, "status", AsyncMock(return_value=found))
+    monkeypatch.setattr("kvstore.client.admin.stopping.INTERVAL_S", 0)
+    monkeypatch.setattr(Options, "run", lambda _self, work: asyncio.run(work(AsyncClient)))
+    assert [command("node", "ok-to-stop", "--zone", zone).code for zone in "abc"] == [1, 0, 5]
+
+
 def test_tables_show_the_leader_of_the_meta_group_apart(status: Status) -> None:
     found = cluster_of(about={"n1": {"leads": 7}})
     assert b"6+meta" in status(found, terminal=True).out
