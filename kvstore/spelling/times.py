@@ -44,3 +44,11 @@ def parse_time(text: str) -> int:
         how = "occurs twice" if first.replace(tzinfo=None) == typed else "was skipped"
         raise ValueError(f"'{first}' or '{second}', because that local time {how}")
     return (first - _EPOCH) // timedelta(milliseconds=1)
+
+
+def parse_end_time(text: str) -> int:
+    """Like `parse_time`, but 14:02:59 includes that whole second, as far as it has passed."""
+    start_ms = parse_time(text)
+    if not re.search(r"\d:\d\d:\d\d(?![.,])", text):
+        return start_ms
+    return max(start_ms, min(start_ms + 999, parse_time("now")))

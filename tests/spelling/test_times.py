@@ -6,7 +6,7 @@ from datetime import date
 import pytest
 
 from kvstore.datatools.archive.names import format_time
-from kvstore.spelling.times import parse_time
+from kvstore.spelling.times import parse_end_time, parse_time
 
 
 @pytest.fixture(autouse=True)
@@ -51,3 +51,16 @@ def test_a_local_time_at_a_change_of_the_clocks_is_refused_with_both_readings(da
 def test_a_time_that_could_be_misread_is_refused(text):
     with pytest.raises(ValueError, match="a time such as"):
         parse_time(text)
+
+
+@pytest.mark.parametrize(
+    ("text", "added_ms"),
+    [
+        ("2020-01-01 14:02:59", 999),
+        ("2020-01-01 14:02:59.000+01:00", 0),
+        ("2020-01-01 14:02+01:00", 0),
+        ("2999-01-01 14:02:59", 0),
+    ],
+)
+def test_an_end_without_milliseconds_includes_its_second(text, added_ms):
+    assert parse_end_time(text) == parse_time(text) + added_ms

@@ -58,7 +58,7 @@ def add_undo(parser: Parser) -> None:
     _add_keys(parser)
     text = "When the mistake began: 14:02, 10m, or a time from kvstore history. Required."
     parser.option("--since TIME", text, point_in_time)
-    parser.option("--until TIME", "When the mistake ended. [default: now]", point_in_time)
+    parser.option("--until TIME", "When the mistake ended. [default: now]", _end_time)
     text = "Leave keys that were written again later. This can undo a part of a transaction."
     parser.switch("--skip-changed", text)
     parser.switch("--dry-run", "Only show the plan.")
@@ -79,6 +79,12 @@ def _add_keys(parser: Parser) -> None:
     parser.add_argument("key", metavar="KEY", nargs="?", type=argument_bytes, help="Which key.")
     parser.prefix_option("The keys with the prefix P, instead of one key.")
     add_backup_option(parser)
+
+
+def _end_time(text: str) -> int:
+    from kvstore.spelling.times import parse_end_time  # noqa: PLC0415 - not for --help
+
+    return parse_end_time(text)
 
 
 def _history(options: Options, args: Namespace) -> int:
