@@ -17,7 +17,7 @@ from kvstore.codec.text import prefix_option, to_json
 from kvstore.console.printing import print_message, reporting_applied_write, shortened
 from kvstore.datatools.archive.names import format_time
 from kvstore.datatools.history.past import BrokenChain
-from kvstore.datatools.history.undo import CannotUndo, Effect, Plan, Undo
+from kvstore.datatools.history.undo import CannotUndo, Effect, Plan, Undo, written_back
 from kvstore.errors import ConditionFailed, ConfigurationError, OutcomeUnknown
 
 _EXAMPLES_MAX: Final = 10
@@ -103,6 +103,13 @@ def _print_plan(job: Undo, plan: Plan) -> None:
             keys = ", ".join(shortened(step.mistake.key) for step in plan[effect][:_EXAMPLES_MAX])
             more = ", …" if count > _EXAMPLES_MAX else ""
             print_message(line.format(f"{count} key{'s' * (count != 1)} ({keys}{more})"))
+    if written_back(plan):
+        print_message(
+            "later writes gave some keys their old values. Unless those writes were repairs, this"
+            " plan may undo only a part of a transaction"
+        )
+    if not any(plan.values()):
+        print_message("nothing to undo: check the times, and KEY or --prefix, with kvstore history")
 
 
 def _is_confirmed() -> bool:

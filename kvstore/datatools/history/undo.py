@@ -75,6 +75,17 @@ class Step(NamedTuple):
 Plan = dict[Effect, list[Step]]
 
 
+def written_back(plan: Plan) -> list[Step]:
+    """Returns the keys that later writes gave their old states, if `plan` changes other keys.
+
+    Such a write is either a repair by hand, or a part of a transaction that the undo would tear.
+    """
+    if not (plan[Effect.RESTORE] or plan[Effect.DELETE]):
+        return []
+    done = plan[Effect.DONE]
+    return [each for each in done if each.revision or not _may_expire(each.mistake)]
+
+
 class Undo:
     """The undo of the changes whose marks lie between two times. Call `plan`, and then `commit`."""
 
@@ -88,6 +99,7 @@ class Undo:
         )
         self.after = past.newest if until_ms is None else past.increment_at(until_ms)
         self._past = past
+        self._reaches_present = until_ms is None
         self._mark = past.mark_of(self.before)
         self._clocks = read_mark(past.timeline.store, past.newest) or past.mark_of(self.after)
         self._clocks_read_s = time.monotonic() - max(0, now_ms - self._clocks.time_ms) / 1000
@@ -121,7 +133,8 @@ class Undo:
             raise CannotUndo(f"the backup is of another cluster, {self._mark.cluster_id}")
         if cluster.recovery_index != self._mark.recovery:
             raise CannotUndo("the cluster has been recovered since then")
-        return await self._compare(client, self._mistakes, advance)
+        plan = await self._compare(client, self._mistakes, advance)
+        return _with_races_as_conflicts(plan) if self._reaches_present else plan
 
     async def commit(self, client: AsyncClient, plan: Plan, *, skip_changed: bool) -> Plan:
         """Carries out `plan` in one transaction, and returns what was done.
@@ -141,6 +154,7 @@ class Undo:
             except InvalidArgument as problem:
                 raise CannotUndo(str(problem)) from problem
             again = await self._compare(client, [step.mistake for step in steps])
+            again = _with_races_as_conflicts(again)
             kept: Plan = plan | {Effect.RESTORE: [], Effect.DELETE: []}
             plan = {effect: kept[effect] + again[effect] for effect in Effect}
         raise ConditionFailed(
@@ -216,6 +230,18 @@ class Undo:
 
     def _has_ended(self, key: bytes, expiry_ms: int) -> bool:
         return expiry_ms > 0 and self._left_s(key, expiry_ms) <= 0
+
+
+def _with_races_as_conflicts(plan: Plan) -> Plan:
+    """Corrects a plan whose later writes all happened during the undo, and so are no repairs."""
+    raced = written_back(plan)
+    keys = {step.mistake.key for step in raced}
+    done = [step for step in plan[Effect.DONE] if step.mistake.key not in keys]
+    return plan | {Effect.DONE: done, Effect.CONFLICT: plan[Effect.CONFLICT] + raced}
+
+
+def _may_expire(mistake: Mistake) -> bool:
+    return bool(mistake.expiry_ms or (mistake.before and mistake.before.expiry_ms))
 
 
 def _is_back(before: Record | None, record: Record | None) -> bool:

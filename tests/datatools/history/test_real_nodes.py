@@ -78,7 +78,7 @@ def test_history_and_undo_see_a_put_without_a_pause(cluster, command, kv):
 
 def test_beside_transfers_an_undo_keeps_the_total_or_refuses(command, kv):
     def transfer(_number):
-        (one, other), amount = random.sample(accounts, 2), random.randrange(1 << 30)
+        (one, other), amount = random.sample(accounts, 2), random.randint(1, 2)
         kv.run(lambda txn: (txn.increment(one, -amount), txn.increment(other, amount)))
 
     random, accounts = Random(1), [f"account/{number}" for number in range(300)]

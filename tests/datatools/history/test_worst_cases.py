@@ -12,7 +12,7 @@ from kvstore.datatools.archive.names import Cause, format_time
 from kvstore.datatools.archive.store import DirectoryStore
 from kvstore.datatools.history import changes, present
 from kvstore.datatools.history.selection import Selection
-from kvstore.datatools.history.undo import CannotUndo
+from kvstore.datatools.history.undo import CannotUndo, written_back
 from kvstore.redis.core.layout import ValueType, pack_value
 from tests.datatools.history.model import STEP_MS, STEP_S, Model
 
@@ -48,6 +48,27 @@ async def test_a_write_while_the_user_reads_the_plan_is_kept(model):
     assert model.values() == {b"a": b"5", b"b": b"14"}
     await undo.commit(model, plan, skip_changed=True)
     assert model.values() == {b"a": b"10", b"b": b"14"}
+
+
+async def test_a_transfer_during_the_undo_is_a_conflict_even_if_it_yields_the_old_value(model):
+    at = model.mark()
+    undo, plan = await model.plan(at, at)
+    model.put(b"a", b"10")
+    model.put(b"c", b"-5")
+    with pytest.raises(ConditionFailed):
+        await undo.commit(model, plan, skip_changed=False)
+    with pytest.raises(ConditionFailed):
+        await model.undo(at)
+    assert sum(map(int, model.values().values())) == 20
+
+
+async def test_a_key_that_was_repaired_by_hand_is_pointed_out_and_is_no_conflict(model):
+    at = model.mark()
+    model.put(b"a", b"10")
+    model.mark()
+    _undo, plan = await model.plan(at, at)
+    assert [step.mistake.key for step in written_back(plan)] == [b"a"]
+    assert await model.undo(at, at) == {"restored": 1, "unchanged": 1}
 
 
 async def test_a_good_write_of_the_same_mark_is_undone_and_one_of_the_next_stays(model):
