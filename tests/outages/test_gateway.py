@@ -147,6 +147,17 @@ def test_all_commands_run_that_were_sent_just_before_a_close(site: Site, outage_
     assert site.ask("GET count") == [b"2000"]
 
 
+def test_a_gateway_that_reads_a_close_late_drops_nothing(site: Site) -> None:
+    with site.outage():
+        site.send(*["INCR count"] * 600, closes_after_s=0.01)
+        site.stage.wait(0.005)
+        site.program._loop.pause()
+        site.stage.wait(1.5)
+        site.program._loop.resume()
+    site.stage.wait(6)
+    assert site.ask("GET count") == [b"600"]
+
+
 @pytest.mark.parametrize(
     "commands", [["SET other 1"] * 300, ["SET other 1 NX"], ["MULTI", "GET a"]]
 )

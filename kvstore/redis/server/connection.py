@@ -33,8 +33,6 @@ _PIPELINE_GAP_S: Final = 1.0
 """How far apart the commands of one pipeline may arrive, as after lost packets."""
 _SCRIPT_CALLS: Final = frozenset({"EVAL", "EVAL_RO", "EVALSHA", "EVALSHA_RO"})
 _SUBSCRIBES: Final = frozenset({"SUBSCRIBE", "PSUBSCRIBE", "SSUBSCRIBE"})
-_WAITED_S_MIN: Final = 0.1
-"""A client that closes sooner than this after its last request has not waited for a reply."""
 _REQUESTS_PER_TURN: Final = 256
 _SENDING_BYTES_MIN: Final = 64 << 10
 """A client that sends this much in a second has not stalled, although it reads no reply."""
@@ -59,7 +57,8 @@ class RedisConnection(asyncio.Protocol):
         the previous reply, or follows pipelined commands, perhaps in a delayed TCP segment."""
         self._wrote_s = -math.inf
         """When a write last ran on its own, on the event loop's clock."""
-        self._received_s = 0.0
+        self._silent_at = 0
+        """A client that closes before this tick of the `SilenceClock` has awaited no reply."""
         self._running_since_s = math.inf
         """When the running commands began; infinite if there are none."""
         self._deferred_request: CommandCall | RedisError | None = None
@@ -94,7 +93,7 @@ class RedisConnection(asyncio.Protocol):
         if session.is_closing or self._ignores_input:
             return
         self._shared.statistics.input_bytes += len(data)
-        self._received_s = self._loop.time()
+        self._silent_at = self._shared.silence.start()
         self._parser.feed(data)
         self._wake()
         buffered = len(self._parser)
@@ -142,7 +141,7 @@ class RedisConnection(asyncio.Protocol):
 
     def _end_input(self) -> None:
         self._wake()
-        has_waited = self._loop.time() - self._received_s >= _WAITED_S_MIN
+        has_waited = self._shared.silence.ticks >= self._silent_at
         if has_waited and not self._session.has_input_ended:
             self._session.abandoned_batch_s = self._running_since_s
         self._session.has_input_ended = True
@@ -178,6 +177,7 @@ class RedisConnection(asyncio.Protocol):
     def _resume_reading(self) -> None:
         if not self._is_reading and not self._session.transport.is_closing():
             self._is_reading = True
+            self._silent_at = self._shared.silence.start()
             self._session.transport.resume_reading()
 
     async def _serve(self) -> None:

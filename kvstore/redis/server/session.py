@@ -17,6 +17,7 @@ from kvstore.redis.core.replies import PushMessage, RedisError, Reply, encode
 from kvstore.redis.scripting.script import sha1_of
 from kvstore.redis.server.blocking import BlockedCommand
 from kvstore.redis.server.limits import HELD_SCRIPTS_MAX, SUBSCRIBER_BYTES_MAX
+from kvstore.redis.server.silence import SilenceClock
 from kvstore.redis.server.statistics import GatewayStatistics
 from kvstore.redis.server.stream_ends import StreamEnds
 from kvstore.redis.server.users import GatewayUser, GatewayUsers, login_required
@@ -51,6 +52,7 @@ class GatewayState:
     statistics: GatewayStatistics
     connections_max: int
     sessions: dict[int, RedisSession] = field(default_factory=dict)
+    silence: SilenceClock = field(default_factory=SilenceClock)
     input_bytes: int = 0
     """The bytes that have arrived on all connections, and were not yet run."""
 
