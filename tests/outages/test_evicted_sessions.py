@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 from collections import Counter
 from collections.abc import Iterator
 from itertools import count
@@ -85,6 +86,17 @@ def test_a_write_takes_one_call_and_an_idle_client_makes_few(
     stage.wait(20)
     assert len(writer.sent) <= 3
     assert batches_of_a_write(writer) == 1
+
+
+def test_a_client_that_is_dropped_unclosed_stops_refreshing(stage: Stage) -> None:
+    writer = stage.program()
+    writer.run(writer.kv.put("key", ""))
+    stage.wait(8)
+    del writer.kv
+    gc.collect()
+    writer.sent.clear()
+    stage.wait(12)
+    assert writer.sent == []
 
 
 def test_a_new_client_survives_a_hung_leader_whichever_node_gave_it_the_map() -> None:

@@ -112,7 +112,7 @@ class Dispatcher:
         self.connections = ConnectionPool(suspects, open_channel)
         self.routing = Routing(random, self.loop.time, self.connections.is_down)
         self.refresher = MapRefresher(self.connections, self._addresses, self._on_map, random)
-        self.indexes = KnownIndexes(self.routing, self.loop)
+        self.indexes = KnownIndexes(self.routing, self.refresher, self.loop)
         self._awaiting_index: set[WriteQueue] = set()
         self.sent_write: tuple[bytes, int] | None = None
         """The arguments of `WriteSession.resume`, if the client's first write is such a retry."""
@@ -474,7 +474,7 @@ class Dispatcher:
     def _on_map(self, response: admin_pb2.GetMapResponse) -> str | None:
         problem = self.adopt_map(response.map)
         if problem is None and not self.closed:
-            self.indexes.record_map(response, self.refresher.request_when_idle)
+            self.indexes.record_map(response)
         return problem
 
     def adopt_map(self, message: map_pb2.ClusterMap) -> str | None:

@@ -11,11 +11,11 @@ then. Only if both have failed does a write wait for a read (`is_outdated`).
 from __future__ import annotations
 
 from asyncio import AbstractEventLoop, TimerHandle
-from collections.abc import Callable
 from math import inf
 from typing import Final
 
 from kvstore.client.dispatch.routing import Routing
+from kvstore.client.transport.map_refresh import MapRefresher
 from kvstore.generated.kvstore.v1 import admin_pb2
 
 REFRESH_S_MIN: Final = 4.0
@@ -25,15 +25,13 @@ _GROWTH: Final = 1.5
 _QUICK_SHARE: Final = 0.125
 """A partition evicts quickly if it replaces this share of its sessions between two maps."""
 
-Refresh = Callable[[list[list[str]]], None]
-"""Fetches maps for idle partitions, given by their replicas' addresses, most urgent first."""
-
 
 class KnownIndexes:
     """The log indexes that a client knows its partitions to have applied, and their age."""
 
-    def __init__(self, routing: Routing, loop: AbstractEventLoop) -> None:
+    def __init__(self, routing: Routing, refresher: MapRefresher, loop: AbstractEventLoop) -> None:
         self._routing = routing
+        self._refresher = refresher
         self._loop = loop
         self.heard_s: dict[int, float] = {}
         """When each partition last told an index. Blocking calls set this from their threads."""
@@ -66,8 +64,8 @@ class KnownIndexes:
         self._forgotten[partition] = max(self._forgotten.get(partition, 0), through)
         self.may_evict = self.may_evict or through > 0
 
-    def record_map(self, response: admin_pb2.GetMapResponse, refresh: Refresh) -> None:
-        """Records the indexes of a map that was adopted, and plans the next call of `refresh`."""
+    def record_map(self, response: admin_pb2.GetMapResponse) -> None:
+        """Records the indexes of a map that was adopted, and plans the next refresh."""
         rows = zip(response.applied_indexes, response.forgotten_through, strict=False)
         for partition, (applied, forgotten) in enumerate(rows):
             if applied:
@@ -80,7 +78,7 @@ class KnownIndexes:
             else:
                 self.may_evict = True
         if response.applied_indexes and self._timer is None:
-            self._plan(refresh)
+            self._plan()
 
     def close(self) -> None:
         """Cancels the next refresh."""
@@ -88,10 +86,10 @@ class KnownIndexes:
             self._timer.cancel()
             self._timer = None
 
-    def _plan(self, refresh: Refresh) -> None:
-        self._timer = self._loop.call_later(self._interval_s, self._refresh_if_idle, refresh)
+    def _plan(self) -> None:
+        self._timer = self._refresher.set_idle_timer(self._interval_s, self._refresh_if_idle)
 
-    def _refresh_if_idle(self, refresh: Refresh) -> None:
+    def _refresh_if_idle(self) -> None:
         floors, since_s = self._routing.floors, self._loop.time() - self._interval_s / 2
         ages = sorted(
             [(not floor, self.heard_s.get(at, -inf), at) for at, floor in enumerate(floors)]
@@ -100,5 +98,6 @@ class KnownIndexes:
         idle = [routes[at] for _is_unused, heard_s, at in ages if heard_s < since_s]
         if idle and any(floors):
             self._interval_s = min(_GROWTH * self._interval_s, REFRESH_S_MAX)
-            refresh([[nodes[each].address for each in route.replicas] for route in idle])
-        self._plan(refresh)
+            groups = [[nodes[each].address for each in route.replicas] for route in idle]
+            self._refresher.request_when_idle(groups)
+        self._plan()

@@ -7,6 +7,7 @@ from collections.abc import Callable, Iterable
 from functools import partial
 from random import Random
 from typing import Final
+from weakref import ref
 
 from kvstore.client.transport.channel import GET_MAP
 from kvstore.client.transport.connection import ConnectionPool
@@ -48,6 +49,7 @@ class MapRefresher:
         self._random = random
         self._task: asyncio.Future[bool] | None = None
         self._idle_fetches: dict[asyncio.Future[bool], None] = {}
+        self._on_idle_timer: Callable[[], None] | None = None
         self._is_closed = False
         self._avoid: set[str] = set()
         self._has_map = False
@@ -75,6 +77,17 @@ class MapRefresher:
         if self._task is None or self._task.done():
             self._task = loop.create_task(self._run())
         return self._task
+
+    def set_idle_timer(self, delay_s: float, callback: Callable[[], None]) -> asyncio.TimerHandle:
+        """Calls `callback` after `delay_s`, but does not keep an unclosed client alive for that."""
+        self._on_idle_timer = callback
+        weak = ref(self)
+
+        def fire() -> None:
+            if (refresher := weak()) is not None and refresher._on_idle_timer is not None:
+                refresher._on_idle_timer()
+
+        return asyncio.get_running_loop().call_later(delay_s, fire)
 
     def request_when_idle(self, groups: list[list[str]]) -> None:
         """Fetches the map in the background from one address in each of the first `groups`.
