@@ -26,6 +26,7 @@ NOT_SUPPORTED: Final = frozenset(
     {errno.EOPNOTSUPP, errno.ENOTSUP, errno.EINVAL, errno.ENOSYS, errno.ENOTTY}
 )
 _PRIVATE: Final = 0o600
+_LOCK_NAME: Final = ".kvstore-lock"
 
 
 @contextmanager
@@ -63,12 +64,46 @@ def write_durably(
         file.write(content)
 
 
+@contextmanager
+def locked_directory(folder: Path) -> Iterator[None]:
+    """Waits for the lock of `folder`, and holds it during the block, where locks are supported.
+
+    The lock is a temporary file, because a script may already hold flock(1) on the directory.
+    """
+    if sys.platform == "win32":
+        yield
+        return
+    path = folder / _LOCK_NAME
+    while True:
+        descriptor = os.open(path, os.O_RDONLY | os.O_CREAT | os.O_NOFOLLOW, 0o644)
+        try:
+            with suppress(OSError):  # a file system without locks
+                fcntl.flock(descriptor, fcntl.LOCK_EX)
+            if _is_file_at(descriptor, path):  # else the previous holder has deleted it
+                try:
+                    yield
+                finally:
+                    path.unlink(missing_ok=True)
+                return
+        finally:
+            os.close(descriptor)
+
+
+def _is_file_at(descriptor: int, path: Path) -> bool:
+    try:
+        return os.path.samestat(os.fstat(descriptor), path.stat())
+    except FileNotFoundError:
+        return False
+
+
 def write_together(folder: Path, files: Mapping[str, tuple[bytes, int]]) -> None:
     """Replaces all of `files` in `folder`, or none. `files` maps names to contents and modes.
 
     A rename replaces only one name. So the names briefly become symbolic links that lead through
     one more link, which is switched from the old files to the new. A crash may leave these links
     until the next call. On a file system without links, the files are replaced one by one.
+
+    Call this within `locked_directory`, because it deletes what other calls have left.
     """
     prefix = f".{'+'.join(files)}."
     leftovers = [each for each in folder.iterdir() if each.name.startswith(prefix)]

@@ -30,7 +30,7 @@ from cryptography.hazmat.primitives.serialization import (
 )
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
-from kvstore.durable import make_directory, write_together
+from kvstore.durable import locked_directory, make_directory, write_together
 from kvstore.errors import ConfigurationError
 from kvstore.security.tls_contexts import NODE_URI_PREFIX, USER_URI_PREFIX
 from kvstore.spelling.small_files import read_small_file
@@ -150,15 +150,16 @@ def create_certificates(
     for host in hosts:
         _general_name(host)
     make_directory(folder)
-    found = CertificateAuthority.open(folder)
-    authority = found or CertificateAuthority.generate()
-    if found is None:
-        authority.write(folder)
-    for node in nodes:
-        names = dict.fromkeys((node, *hosts, *_LOCAL_HOSTS))
-        authority.issue(folder, NODE_URI_PREFIX + node, list(names), days)
-    for user in users:
-        authority.issue(folder, USER_URI_PREFIX + user, (), days)
+    with locked_directory(folder):
+        found = CertificateAuthority.open(folder)
+        authority = found or CertificateAuthority.generate()
+        if found is None:
+            authority.write(folder)
+        for node in nodes:
+            names = dict.fromkeys((node, *hosts, *_LOCAL_HOSTS))
+            authority.issue(folder, NODE_URI_PREFIX + node, list(names), days)
+        for user in users:
+            authority.issue(folder, USER_URI_PREFIX + user, (), days)
     return found is None
 
 

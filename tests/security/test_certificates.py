@@ -7,6 +7,7 @@ import os
 import ssl
 import stat
 import subprocess
+from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
@@ -31,6 +32,15 @@ def test_only_the_owner_reads_keys_whatever_the_umask(tmp_path: Path) -> None:
         **{f"{name}.key": 0o600 for name in ("ca", "n1", "n2", "ada")},
         **{f"{name}.pem": 0o644 for name in ("ca", "n1", "n2", "ada")},
     }
+
+
+def test_concurrent_commands_leave_one_ca_and_matching_keys(tmp_path: Path) -> None:
+    with ThreadPoolExecutor(4) as pool:
+        created_ca = list(pool.map(lambda _: create_certificates(tmp_path, ["n1"]), range(8)))
+    assert created_ca.count(True) == 1
+    assert {each.name for each in tmp_path.iterdir()} == {"ca.key", "ca.pem", "n1.key", "n1.pem"}
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(tmp_path / "n1.pem", tmp_path / "n1.key")
 
 
 def test_openssl_accepts_the_certificates_in_strict_mode(certs: Certs) -> None:
