@@ -328,6 +328,8 @@ def _describe_recovery(stats: RecoveryStats) -> str:
             parts.append(f"{times} after the fault {when}")
     if unrecovered := stats.faults - stats.end_count:
         parts.append(f"the cluster did not fully recover from {unrecovered}")
+    if stats.kind == "all":
+        return f"all {stats.faults} faults together: {'; '.join(parts)}"
     how_often = "once" if stats.faults == 1 else f"{stats.faults} times"
     return f"{stats.kind} ({how_often}): {'; '.join(parts)}"
 

@@ -7,6 +7,7 @@ import json
 import re
 import time
 from contextlib import suppress
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -17,6 +18,7 @@ from kvstore.errors import OutcomeUnknown, TransactionConflict
 from kvstore.proof.chaos.faults.processes import Kill
 from kvstore.proof.chaos.run import ChaosPlan, ChaosRun, create_run_folder
 from kvstore.proof.judge.operation import OpKind, OpOutcome
+from kvstore.proof.report.figures import recoveries_of
 from kvstore.proof.report.report import write_report
 from kvstore.proof.workloads.session import WorkloadSession
 from tests.proof.chaos.fakes import FakeTarget
@@ -79,6 +81,13 @@ def record_a_run(folder: Path) -> ChaosRun:
     run.phase, run.outcome.trouble = "done", "n2 exited"
     run._write_run_file()
     return run
+
+
+def test_the_total_of_recovery_times_does_not_look_like_a_kind_of_fault(tmp_path: Path) -> None:
+    record_a_run(tmp_path)
+    kill = write_report(tmp_path).events.faults[0]
+    total = recoveries_of([kill, replace(kill, kind="restart-all")])[-1]
+    assert chaos_run._describe_recovery(total).startswith("all 2 faults together: median")
 
 
 def test_the_terminal_the_report_and_the_verdict_file_give_the_same_figures(
