@@ -219,7 +219,7 @@ keys=$("$kvstore" count)
 env -u KVSTORE_ENDPOINTS -u KVSTORE_TIMEOUT -u KVSTORE_TLS_CA make chaos-docker \
     CHAOS="--duration 10 --rate 100 --workload register,counter --seed $$ --report $scratch/chaos" |
     tee "$scratch/chaos.out"
-grep -q '^faults: .* leader-kill' "$scratch/chaos.out"
+grep -q '^  faults: .* leader-kill' "$scratch/chaos.out"
 expect "" "$(docker ps --all --quiet --filter "label=com.docker.compose.project=kvstore-chaos-$$")"
 expect "$keys" "$("$kvstore" count)"
 "$kvstore" status
