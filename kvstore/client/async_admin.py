@@ -42,7 +42,7 @@ class AsyncAdmin(ClientBase[V]):
 
     async def status(self, *, timeout_s: float | None = None) -> ClusterStatus:
         """Returns the status of all nodes and partitions. Unreachable nodes are marked as such."""
-        from kvstore.client.admin.status import fetch_status  # noqa: PLC0415 - loaded when it is called
+        from kvstore.client.admin.status_fetch import fetch_status  # noqa: PLC0415 - loaded when it is called
 
         dispatcher, deadline_s = await self._core.begin_with_fresh_map(timeout_s)
         remaining_s = max(0.001, deadline_s - dispatcher.loop.time())

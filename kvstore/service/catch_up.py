@@ -18,7 +18,7 @@ from typing import Final
 
 import structlog
 
-from kvstore.client.admin.status import Leaders, leaders_in, pending_voters, voters_by_map
+from kvstore.client.admin.status_fetch import Leaders, leaders_in, pending_voters, voters_by_map
 from kvstore.client.transport.channel import STATUS, OpenChannel, try_call_nodes
 from kvstore.cluster.ids import META_GROUP, GroupId, ReplicaId, group_of, partition_of
 from kvstore.cluster.partition.map import ClusterMap

@@ -11,7 +11,7 @@ from typing import Final, TypeVar
 
 from google.protobuf.message import Message
 
-from kvstore.client.admin.status import fetch_status
+from kvstore.client.admin.status_fetch import fetch_status
 from kvstore.client.transport.connection import ConnectionPool
 from kvstore.client.transport.retry import AttemptFailure, RetryVerdict, classify_error
 from kvstore.cluster.ids import NodeId, PartitionId

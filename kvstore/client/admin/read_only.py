@@ -16,7 +16,7 @@ from itertools import count
 from typing import Any, Final
 
 from kvstore.client.admin.leaders import POLL_S, AdminCall
-from kvstore.client.admin.status import prefixes_from_wire
+from kvstore.client.admin.status_fetch import prefixes_from_wire
 from kvstore.client.base import ClientBase
 from kvstore.client.outcomes import gather_outcomes
 from kvstore.client.transport.retry import AttemptFailure

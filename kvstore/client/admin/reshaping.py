@@ -8,7 +8,7 @@ from functools import partial
 from typing import Final, Literal, get_args
 
 from kvstore.client.admin.leaders import POLL_S, AdminCall
-from kvstore.client.admin.status import fetch_status
+from kvstore.client.admin.status_fetch import fetch_status
 from kvstore.client.transport.channel import GET_MAP
 from kvstore.cluster.ids import NodeId
 from kvstore.cluster.levels import CHANGING_SETTINGS

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from enum import StrEnum, unique
 from typing import Final
 
-from kvstore.client.admin.status import fetch_status
+from kvstore.client.admin.status_fetch import fetch_status
 from kvstore.client.transport.connection import ConnectionPool
 from kvstore.client.transport.retry import RetryVerdict, classify_error
 from kvstore.cluster.ids import GroupId, NodeId, ReplicaId

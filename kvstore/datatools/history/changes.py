@@ -22,7 +22,7 @@ from kvstore.datatools.bulk.scratch import scratch_database
 from kvstore.datatools.history.past import BrokenChain, Past, unexpired
 from kvstore.datatools.history.selection import Selection
 
-PATIENCE_FILES: Final = 500
+LOOKAHEAD_FILES: Final = 500
 """After this many files, a row of a single key stops waiting if it is certainly a write."""
 _SCHEMA: Final = """
 CREATE TABLE waiting (place INTEGER PRIMARY KEY, time INTEGER, key BLOB UNIQUE, record BLOB);
@@ -122,7 +122,7 @@ class _Listing:
             if increment and number > bottom:
                 if rows:
                     queue.add(increment.time_ms, rows)
-                    release_at = number - PATIENCE_FILES if last_row != number + 1 else -1
+                    release_at = number - LOOKAHEAD_FILES if last_row != number + 1 else -1
                     last_row = number
             elif rows:
                 queue.add_earlier(rows)

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from random import Random
 from typing import Final
 
-from kvstore.client.admin.status import Leaders, leaders_in
+from kvstore.client.admin.status_fetch import Leaders, leaders_in
 from kvstore.client.transport.channel import STATUS, OpenChannel, try_call_nodes
 from kvstore.cluster.ids import META_GROUP, NodeId, ReplicaId, group_of, replica_of
 from kvstore.cluster.partition.map import ClusterMap, NodeInfo

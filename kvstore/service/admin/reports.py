@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 
-from kvstore.client.admin.status import leaders_in
+from kvstore.client.admin.status_fetch import leaders_in
 from kvstore.client.transport.channel import STATUS, OpenChannel, try_call_nodes
 from kvstore.cluster.ids import GroupId, MemberId, ReplicaId
 from kvstore.cluster.partition.planner_state import GroupReport, NodeObservation

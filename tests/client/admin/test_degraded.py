@@ -11,7 +11,8 @@ import pytest
 
 from kvstore.cli.admin.status_summary import health_state, problems
 from kvstore.client.admin.health import Severity, summarize_health
-from kvstore.client.admin.status import ClusterStatus, fetch_status
+from kvstore.client.admin.status import ClusterStatus
+from kvstore.client.admin.status_fetch import fetch_status
 from kvstore.cluster.ids import NodeId
 from kvstore.cluster.links import LinkStatus
 from kvstore.dashboard.event_log import EventLog

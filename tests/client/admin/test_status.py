@@ -8,7 +8,8 @@ from typing import Any, cast
 import pytest
 
 from kvstore.client.admin.health import summarize_health
-from kvstore.client.admin.status import ClusterStatus, fetch_status
+from kvstore.client.admin.status import ClusterStatus
+from kvstore.client.admin.status_fetch import fetch_status
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.net.status import CallFailed, Code
 from tests.cluster.partition.maps import map_of

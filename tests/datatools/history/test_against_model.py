@@ -124,7 +124,7 @@ async def check_undo(model, selection, keys, since_ms, until_ms, *, skip_changed
 
 @pytest.mark.parametrize("seed", SEEDS)
 async def test_every_answer_is_right_or_refused(seed, tmp_path, monkeypatch):
-    monkeypatch.setattr(changes, "PATIENCE_FILES", 2)
+    monkeypatch.setattr(changes, "LOOKAHEAD_FILES", 2)
     monkeypatch.setattr("kvstore.datatools.history.past._LISTED_AT_ONCE", 16)
     random, is_intact = Random(seed), seed % 2 == 0
     model = random_backup(tmp_path, random, is_intact=is_intact)

@@ -178,7 +178,7 @@ def test_history_has_three_outputs_and_its_times_work_with_get(model, command):
 
 
 def test_the_last_change_of_a_key_appears_before_the_base_is_reached(model, monkeypatch):
-    monkeypatch.setattr(changes, "PATIENCE_FILES", 3)
+    monkeypatch.setattr(changes, "LOOKAHEAD_FILES", 3)
     for _ in range(20):
         model.mark()
     model.put(b"a", b"new")

@@ -26,7 +26,7 @@ from kvstore.client.admin.recovery.survivors import (
     SurvivorSearch,
     newest_map,
 )
-from kvstore.client.admin.status import fetch_status
+from kvstore.client.admin.status_fetch import fetch_status
 from kvstore.client.dispatch.core import ClientCore
 from kvstore.client.outcomes import gather_all
 from kvstore.cluster.partition.map import ClusterMap
