@@ -79,10 +79,10 @@ class Server:
 
     def firing(self) -> set[tuple[str, str]]:
         """The alerts that fire, and for which node."""
-        nodes = {address: node for node, address in self.targets.items()}
+        nodes = {address: node for node, address in self.targets.items()} | {None: "cluster"}
         alerts = (self.call_api("alerts") or {"alerts": ()})["alerts"]
         labels = [alert["labels"] for alert in alerts if alert["state"] == "firing"]
-        return {(each["alertname"], nodes[each["instance"]]) for each in labels}
+        return {(each["alertname"], nodes[each.get("instance")]) for each in labels}
 
 
 @pytest.fixture(scope="module")
@@ -118,6 +118,7 @@ def test_each_dashboard_query_returns_data(server: Server, title: str, query: st
 
 def test_alerts_fire_for_a_full_disk_and_a_killed_node(server: Server) -> None:
     block_until(lambda: ("KvstoreDiskFull", "n3") in server.firing(), "the disk")
+    block_until(lambda: ("KvstoreSinglePointOfFailure", "cluster") in server.firing(), "the risk")
     assert "KvstoreNodeDown" not in {name for name, _node in server.firing()}
     server.cluster.kill("n2")
     block_until(lambda: ("KvstoreNodeDown", "n2") in server.firing(), "the node")
