@@ -148,8 +148,8 @@ class Rounds(HostPart):
         ]
 
     def _keeps_up(self) -> bool:
-        """Returns whether the log and the engine keep up, so that more writes may be proposed."""
-        return not self.pipeline.is_busy and not self.applies.is_refused
+        """Returns whether the log and the engine make progress, so that a tick may propose."""
+        return not self.pipeline.is_stuck and not self.applies.is_refused
 
     def take_longest_s(self) -> float:
         """Returns the duration of the longest main loop iteration since the last call."""
@@ -183,7 +183,7 @@ class Rounds(HostPart):
         """Runs and times one main loop iteration: proposes, persists, sends, applies, reads."""
         began_s = self._shared.monotonic_s()
         self.count += 1
-        if self.proposer.has_writes and self._keeps_up():
+        if self.proposer.has_writes and not self.pipeline.is_busy and not self.applies.is_refused:
             self.proposer.propose()
             if self._traces is not None:
                 for group, entry in self._traces.on_proposed(began_s, self._shared.replicas):
@@ -297,10 +297,12 @@ class Rounds(HostPart):
                     self._scheduler.mark_dirty(replica)
             if self._traces is not None:
                 self._traces.on_persisted(persisted)
-            self.pipeline.flush()
             if self.proposer.has_writes or self.applies.has_surplus:
                 self._scheduler.schedule()  # this work waited for the log write to finish
             elif not self._scheduler.is_scheduled:
+                # A scheduled round starts the next write itself. If it found the log busy again,
+                # other leaders' entries could keep this node from ever proposing its own.
+                self.pipeline.flush()
                 self._outbox.send()
 
     def _complete_ready(self, replica: Replica, pending: PendingReady) -> None:

@@ -115,6 +115,7 @@ class LogPipeline(HostPart):
         self._last: dict[GroupId, PendingReady] = {}
         # Ticks since the write at the head of the queue was refused; None if it was not.
         self._refused_ticks: int | None = None
+        self._ticks_since_write_began = 0
         self._bytes_target = WRITE_BYTES_TARGET
         # The term and vote last passed to the log, to detect when only the commit index changed.
         self._votes: dict[GroupId, tuple[Term, MemberId | None]] = {}
@@ -124,6 +125,11 @@ class LogPipeline(HostPart):
     def is_busy(self) -> bool:
         """Whether a write is in progress or waits for space."""
         return bool(self._writing) or self.is_refused
+
+    @property
+    def is_stuck(self) -> bool:
+        """Whether a write has lasted for a whole tick, or waits for space."""
+        return (bool(self._writing) and self._ticks_since_write_began > 1) or self.is_refused
 
     @property
     def is_refused(self) -> bool:
@@ -207,7 +213,8 @@ class LogPipeline(HostPart):
         self._pending += self._held.pop(group)
 
     def tick(self) -> None:
-        """Retries a refused write every RETRY_TICKS."""
+        """Times the write in progress, and retries a refused write every RETRY_TICKS."""
+        self._ticks_since_write_began += 1
         if self._refused_ticks is not None:
             self._refused_ticks += 1
             if self._refused_ticks >= RETRY_TICKS and not self._writing:
@@ -221,6 +228,7 @@ class LogPipeline(HostPart):
 
     def _write(self) -> None:
         self._writing = self._take_batch()
+        self._ticks_since_write_began = 0
         records = [record for pending in self._writing for record in pending.records]
         if not records:
             self._complete_write()
