@@ -1,10 +1,13 @@
 """Runs a mixed load for half an hour, and fails if the cluster degrades.
 
-Runs three local nodes with default settings and one client process, and samples the nodes once a
-minute. A figure is flat if its median over the last third of the samples exceeds that over the
-second third by no more than its entry in LIMITS. The first third lets logs, tables and caches reach
-their steady size. The run fails if memory, files, disk use or latency are not flat, if a call fails
-or is never sent, or if the throughput falls by over a fifth from one third to any later one.
+Runs three local nodes and one client process, and samples the nodes once a minute. A figure is flat
+if its median over the last third of the samples exceeds that over the second third by no more than
+its entry in LIMITS. The run fails if memory, files, disk use or latency are not flat, if a call
+fails or is never sent, or if the throughput falls by over a fifth from one third to any later one.
+
+The first third lets logs, tables and caches reach their steady size. The nodes therefore have the
+smallest memory budget: a larger block cache would still be filling at the end, and look like a
+leak. All other settings have their defaults.
 """
 
 from __future__ import annotations
@@ -24,6 +27,7 @@ from benchmarks.support.report import markdown_table, write_report
 from kvstore import LocalCluster
 from kvstore.proof.bench.load import LoadPlan
 from kvstore.proof.bench.workloads import BenchOperation, BenchWorkload, KeyDistribution
+from kvstore.spelling.values import parse_size
 
 SAMPLES_MIN: Final = 6
 LIMITS: Final[Mapping[str, float]] = {
@@ -106,6 +110,9 @@ def main(arguments: Sequence[str]) -> None:
     parser.add_argument("--callers", type=int, default=64)
     parser.add_argument("--keys", type=int, default=10_000)
     parser.add_argument("--value-bytes", type=int, default=256)
+    parser.add_argument(
+        "--memory-bytes", type=parse_size, default="256MiB", help="budget of each node (256MiB)"
+    )
     args = parser.parse_args(arguments)
     count = int(args.seconds / args.sample_seconds)
     if count < SAMPLES_MIN:
@@ -113,8 +120,8 @@ def main(arguments: Sequence[str]) -> None:
             f"{args.seconds:g} s are {count} samples; a trend needs {SAMPLES_MIN}:"
             " give more --seconds or fewer --sample-seconds"
         )
-    with LocalCluster(nodes=3) as cluster:
-        about = machine_info(cluster.data_dir) | {"callers": args.callers, "keys": args.keys}
+    with LocalCluster(nodes=3, settings={"memory_bytes": args.memory_bytes}) as cluster:
+        about = machine_info(cluster.data_dir) | vars(args)
         put_keys(cluster.endpoints, args.keys, args.value_bytes)
         samples: list[Mapping[str, float]] = []
         for number in range(count):
