@@ -13,7 +13,7 @@ SEEDS ?= 300
 FROM ?= 0
 JOBS ?= 2
 PROFILE ?= everything
-# Options for a benchmark: make bench-etcd BENCH='--pairs 7 --only put-256,get-256'
+# Options for a benchmark: make bench-etcd BENCH='--rounds 7 --only put-256,get-256'
 BENCH ?=
 # The duration of make soak.
 SECONDS ?= 1800
@@ -230,6 +230,8 @@ test-kubernetes: $(READY_DEV) ## Run the Helm chart in Kubernetes while a client
 
 bench-%: $(COMPILED_READY) ## Measure the compiled build: bench-etcd, bench-costs, ... (python -m benchmarks --help)
 	$(RUN_COMPILED) benchmarks $* $(BENCH)
+
+bench-etcd: override BENCH += --build interpreted="$(CURDIR)/$(BIN)/python"
 
 soak: $(COMPILED_READY) ## Check that resource use and latency stay flat over half an hour of load (SECONDS=)
 	$(RUN_COMPILED) benchmarks soak --seconds $(SECONDS) $(BENCH)

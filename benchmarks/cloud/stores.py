@@ -14,7 +14,7 @@ from benchmarks.cloud.delays import Injector
 from benchmarks.etcd.cases import RunSize, go_command
 from benchmarks.etcd.cluster import EtcdCluster
 from benchmarks.large.data import Dataset, copy_of
-from benchmarks.support.local import ElectionTally, spread_leaders
+from benchmarks.support.local import ElectionTally, run_with, spread_leaders
 from kvstore import Client, LocalCluster
 from kvstore.local import Place
 from kvstore.local.plan import HOST
@@ -45,8 +45,7 @@ def kvstore_cluster(
     data: Dataset, folder: Path, port: int, injector: Injector, python: str | None = None
 ) -> Iterator[LocalCluster]:
     """Runs a cluster with cold caches. Its nodes run the kvstore of `python`, or else this one."""
-    # The shell drops this interpreter from the node's command line.
-    build = ("/bin/sh", "-c", 'shift; exec "$0" "$@"', python) if python else ()
+    build = run_with(python) if python else ()
     variables = [f"{name}={value}" for name, value in injector.table_reads_environment().items()]
     with ExitStack() as running:
         places = dict.fromkeys(NODES, Place(HOST, build))

@@ -44,6 +44,17 @@ def build(folder: Path = Path(__file__).parent) -> Path:
     return program
 
 
+def require_recent_etcd() -> str:
+    """Returns the version of the etcd server. Raises SystemExit unless it is 3.5 or later."""
+    advice = "put etcd 3.5 or later on the PATH (docs/operate/benchmarks.md, Compared with etcd)"
+    if shutil.which("etcd") is None:
+        raise SystemExit(f"etcd is missing: {advice}")
+    version = etcd_version()
+    if tuple(map(int, version.split(".")[:2])) < (3, 5):
+        raise SystemExit(f"etcd {version} is too old for a fair comparison: {advice}")
+    return version
+
+
 def etcd_version() -> str:
     """Returns the version of the etcd server."""
     finished = subprocess.run(("etcd", "--version"), capture_output=True, text=True, check=True)

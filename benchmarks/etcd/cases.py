@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from enum import Enum, auto
 from pathlib import Path
 from typing import Final
@@ -12,8 +13,10 @@ from benchmarks.support.clients import ClientProcess, kvstore_clients
 from benchmarks.support.local import plan
 from kvstore.proof.bench.workloads import GET, PUT, BenchWorkload, batch_workload
 
+PEERS: Final = ("etcd", "valkey")
+"""The stores other than kvstore."""
 CONNECTIONS: Final = 4
-"""The gRPC connections that the callers of one Go process share."""
+"""The gRPC connections that the callers in Go share."""
 BATCH: Final = 64
 _VALKEY_CALLERS_MIN: Final = 16
 """With fewer callers, a write to Valkey waits up to a second for a replica's next report."""
@@ -39,14 +42,12 @@ class Case:
     """The number of callers in each process."""
     via: ClientKind = ClientKind.ASYNC_CLIENT
     processes: int = 1
-    peers_share_a_process: bool = False
-    """Whether all callers of the other stores run in one process, as is usual in Go."""
+    """The number of kvstore's client processes. Callers in Go share one process, as is usual."""
 
     @property
-    def stores(self) -> tuple[str, ...]:
-        """The names of the stores that can run this case."""
-        is_busy = self.callers * self.processes >= _VALKEY_CALLERS_MIN
-        return ("kvstore", "etcd", *(["valkey"] if is_busy and self.workload.batch == 1 else []))
+    def suits_valkey(self) -> bool:
+        """Whether Valkey can run this case without waiting for a timer."""
+        return self.callers * self.processes >= _VALKEY_CALLERS_MIN and self.workload.batch == 1
 
 
 CASES: Final = (
@@ -59,18 +60,6 @@ CASES: Final = (
     ),
     Case(
         "get-processes", "get, 16 processes with one `Client` each", GET, 1, ClientKind.CLIENT, 16
-    ),
-    *(
-        Case(
-            f"{workload.name}-processes-1",
-            f"{workload.name}, the same against 16 callers in one process",
-            workload,
-            1,
-            ClientKind.CLIENT,
-            processes=16,
-            peers_share_a_process=True,
-        )
-        for workload in (PUT, GET)
     ),
     Case("put-go-32", "put, 32 callers in Go, plain gRPC", PUT, 32, ClientKind.GO),
     Case("put-go-256", "put, 256 callers in Go", PUT, 256, ClientKind.GO),
@@ -91,9 +80,19 @@ class RunSize:
 
 
 def start_clients(
-    store: str, case: Case, size: RunSize, program: Path, *, endpoints: str, seed: int
+    store: str,
+    case: Case,
+    size: RunSize,
+    program: Path,
+    *,
+    endpoints: str,
+    seed: int,
+    python: str = sys.executable,
 ) -> list[ClientProcess]:
-    """Starts the client processes of one run. `program` is the load generator in Go."""
+    """Starts the client processes of one run on kvstore or one of PEERS.
+
+    `program` is the load generator in Go, and `python` runs the Python clients.
+    """
     if store == "kvstore" and case.via is not ClientKind.GO:
         load = plan(
             case.workload,
@@ -106,24 +105,15 @@ def start_clients(
             seed=seed,
         )
         script = _BLOCKING_LOAD if case.via is ClientKind.CLIENT else None
-        return kvstore_clients(endpoints, load, script=script)
-    if case.peers_share_a_process:
-        case = replace(case, callers=case.callers * case.processes, processes=1)
+        return kvstore_clients(endpoints, load, script=script, python=python)
+    callers = case.callers * case.processes
     op = {PUT.name: "put", GET.name: "get"}.get(case.workload.name, "txn")
-    connections = case.callers if store == "valkey" else CONNECTIONS
-    return [
-        ClientProcess(
-            go_command(
-                program,
-                endpoints,
-                size,
-                ("-store", store, "-op", op, "-callers", str(case.callers)),
-                ("-txn-puts", str(case.workload.batch), "-connections", str(connections)),
-                ("-seed", str((seed * case.processes + process) * case.callers)),
-            )
-        )
-        for process in range(case.processes)
-    ]
+    connections = callers if store == "valkey" else CONNECTIONS
+    options = (
+        *("-store", store, "-op", op, "-callers", str(callers), "-seed", str(seed * callers)),
+        *("-txn-puts", str(case.workload.batch), "-connections", str(connections)),
+    )
+    return [ClientProcess(go_command(program, endpoints, size, options))]
 
 
 def go_command(program: Path, endpoints: str, size: RunSize, *more: Sequence[str]) -> list[str]:

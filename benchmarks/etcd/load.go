@@ -104,9 +104,16 @@ func (p *plan) call(c store, r *rand.Rand, value string) error {
 	return c.(etcd).putAll(ctx, chosen, value)
 }
 
-func (p *plan) caller(c store, number int, value string, started time.Time) *seen {
+func (p *plan) value(r *rand.Rand) string {
+	bytes := make([]byte, p.valueBytes)
+	r.Read(bytes)
+	return string(bytes)
+}
+
+func (p *plan) caller(c store, number int, started time.Time) *seen {
 	saw := p.newSeen()
 	r := rand.New(rand.NewSource(p.seed + int64(number)))
+	value := p.value(r) // equal values would compress to almost nothing
 	from := started.Add(time.Duration(p.warmUp * float64(time.Second)))
 	end := from.Add(time.Duration(p.seconds * float64(time.Second)))
 	for calls := float64(number); ; calls += float64(p.callers) {
@@ -120,12 +127,12 @@ func (p *plan) caller(c store, number int, value string, started time.Time) *see
 		}
 		err := p.call(c, r, value)
 		done := time.Now()
-		// Valkey's last writes may take a second, because no later write makes a replica report.
-		if done.Before(from) || done.After(end) && p.rate == 0 {
+		if err != nil { // also after the end, because a timeout can outlast the run
+			saw.failures[reflect.TypeOf(err).String()]++
 			continue
 		}
-		if err != nil {
-			saw.failures[reflect.TypeOf(err).String()]++
+		// Valkey's last writes may take a second, because no later write makes a replica report.
+		if done.Before(from) || done.After(end) && p.rate == 0 {
 			continue
 		}
 		saw.latencies.record(uint64(done.Sub(asked).Nanoseconds()))
@@ -137,7 +144,7 @@ func (p *plan) caller(c store, number int, value string, started time.Time) *see
 	}
 }
 
-func (p *plan) run(clients []store, value string) map[string]interface{} {
+func (p *plan) run(clients []store) map[string]interface{} {
 	started := time.Now()
 	all := make([]*seen, p.callers)
 	var group sync.WaitGroup
@@ -145,7 +152,7 @@ func (p *plan) run(clients []store, value string) map[string]interface{} {
 		group.Add(1)
 		go func(number int) {
 			defer group.Done()
-			all[number] = p.caller(clients[number%len(clients)], number, value, started)
+			all[number] = p.caller(clients[number%len(clients)], number, started)
 		}(number)
 	}
 	group.Wait()
@@ -233,9 +240,6 @@ func main() {
 	if p.op != "put" && p.op != "get" && p.op != "txn" {
 		die(fmt.Errorf("op is %q; it must be put, get or txn", p.op))
 	}
-	bytes := make([]byte, p.valueBytes)
-	rand.New(rand.NewSource(p.seed)).Read(bytes)
-	value := string(bytes)
 
 	var clients []store
 	for len(clients) < *connections && len(clients) < p.callers {
@@ -249,13 +253,13 @@ func main() {
 		clients = append(clients, c)
 	}
 	if *preload {
-		load(clients, p.keys, value)
+		load(clients, p.keys, p.value(rand.New(rand.NewSource(p.seed))))
 	}
 	out, in := json.NewEncoder(os.Stdout), bufio.NewReader(os.Stdin)
 	out.Encode(map[string]bool{"ready": true})
 	if line, _ := in.ReadString('\n'); line != "go\n" {
 		return // the parent process has exited
 	}
-	out.Encode(map[string]interface{}{"outcome": p.run(clients, value)})
+	out.Encode(map[string]interface{}{"outcome": p.run(clients)})
 	in.ReadString('\n')
 }

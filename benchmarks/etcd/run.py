@@ -1,91 +1,138 @@
 """Compares kvstore with etcd and Valkey on this machine, with three nodes each.
 
-Each case starts all stores with empty data, and loads them in turn. A pair is one run of each
-store; the order changes from pair to pair. Valkey takes part if `valkey-server` is on the PATH. It
-syncs every write and waits for one replica's sync, but its reads are not linearizable.
+Each case starts all stores with empty data, and loads them in turn. A round is one run of each
+store, in shuffled order. The stores are:
+
+  kvstore        this installation, with default settings; always takes part
+  gathered       the same, with all leaders on one node
+  one-partition  the same, with one Raft group, as etcd has
+  etcd           3.5 or later
+  valkey         if `valkey-server` is on the PATH. Valkey syncs every write and waits for one
+                 replica's sync, but its reads are not linearizable
+
+--build adds another installation of kvstore. `make bench-etcd` adds the checkout as `interpreted`.
+
+example:
+  python -m benchmarks etcd --build 0.7.0=/opt/old/bin/python --stores 0.7.0 --name release
 """
 
 from __future__ import annotations
 
 import argparse
 import shutil
+import sys
 import tempfile
 from collections.abc import Mapping, Sequence
 from contextlib import ExitStack
 from pathlib import Path
-from typing import Any, Final
+from random import Random
+from typing import Any, NamedTuple
 
-from benchmarks.etcd.build import build, etcd_version, missing_packages
-from benchmarks.etcd.cases import CASES, CONNECTIONS, Case, RunSize, go_command, start_clients
+from benchmarks.etcd.build import build, missing_packages, require_recent_etcd
+from benchmarks.etcd.cases import (
+    CASES,
+    CONNECTIONS,
+    PEERS,
+    Case,
+    RunSize,
+    go_command,
+    start_clients,
+)
 from benchmarks.etcd.cluster import EtcdCluster
 from benchmarks.etcd.floor import floor_us
+from benchmarks.etcd.tables import Runs, page
+from benchmarks.etcd.variants import DEFAULT, LAYOUTS, Variant, parse_build
 from benchmarks.redis.servers import valkey
 from benchmarks.support.clients import ClientProcess, measure
-from benchmarks.support.local import pids, put_keys, spread_leaders
+from benchmarks.support.local import pids, put_keys
 from benchmarks.support.machine import machine_info
 from benchmarks.support.options import parser_for
-from benchmarks.support.report import Pairs, markdown_table, median_or_zero, write_report
-from kvstore import LocalCluster
+from benchmarks.support.report import write_report
 
-Runs = dict[str, list[dict[str, Any]]]
-"""The summaries of a case's runs, by store."""
 
-_STORES: Final = ("kvstore", "etcd", "valkey")
-_TABLES: Final = (
-    ("Operations per second", "operations_per_second", 1, ",.0f"),
-    ("Median latency in ms", "p50_ms", 1, ".2f"),
-    ("99th percentile in ms", "p99_ms", 1, ".1f"),
-    ("CPU time of the servers per operation, in µs", "server_cpu_s_per_1000", 1000, ",.0f"),
-    ("CPU time of the clients per operation, in µs", "client_cpu_s_per_1000", 1000, ",.0f"),
-)
-"""The title of each table, its field of a run's summary, a factor and a format."""
+class Stores(NamedTuple):
+    """The stores that a run compares."""
+
+    variants: list[Variant]
+    peers: list[str]
+
+
+class _Cluster(NamedTuple):
+    """A running store. `kind` is "kvstore" or one of PEERS, and `python` runs its clients."""
+
+    kind: str
+    endpoints: str
+    pids: list[int]
+    python: str = sys.executable
 
 
 def main(arguments: Sequence[str]) -> None:
     """Runs the benchmark with these command-line arguments."""
     args = parser().parse_args(arguments)
-    cases = chosen(args.only)
-    missing = missing_packages()
-    if missing:
-        raise SystemExit(
-            f"missing Debian packages: {' '.join(missing)} (apt-get install {' '.join(missing)})"
-        )
-    has_valkey = shutil.which("valkey-server") is not None and not args.no_valkey
-    stores = _STORES if has_valkey else _STORES[:-1]
+    cases, stores = chosen(args.only), chosen_stores(args.stores, args.build)
+    if missing := " ".join(each for each in missing_packages() if each != "etcd-server"):
+        raise SystemExit(f"missing Debian packages: {missing} (apt-get install {missing})")
+    versions = {"store etcd": require_recent_etcd()} if "etcd" in stores.peers else {}
+    versions |= {f"store {each.name}": each.describe() for each in stores.variants}
     size = RunSize(args.seconds, args.warm_up, args.keys, args.value_bytes)
     program = build()
     with tempfile.TemporaryDirectory(prefix="kvstore-bench-", dir=args.dir) as scratch:
         about = machine_info(Path(scratch)) | {
-            "etcd": etcd_version(),
-            "pairs": args.pairs,
+            **versions,
+            "rounds": args.rounds,
             "seconds": size.seconds,
             "warm_up_seconds": size.warm_up_s,
             "keys": size.keys,
             "value_bytes": size.value_bytes,
-            "nodes": "3 each, defaults; kvstore: 16 partitions, leaders spread",
-            "connections": f"at most {CONNECTIONS} for each Go process; Valkey: 1 for each caller",
+            "connections": f"at most {CONNECTIONS} from Go; Valkey: 1 for each caller",
         }
         found = {
-            case: compare(case, size, program, Path(scratch), pairs=args.pairs, stores=stores)
+            case: compare(case, size, program, Path(scratch), rounds=args.rounds, stores=stores)
             for case in cases
         }
         floor = floor_us(Path(scratch), size.keys, size.value_bytes)
         about |= {f"bare {what}": f"{took_us:.1f} µs" for what, took_us in floor.items()}
-    write_report(args.name, "kvstore, etcd and Valkey", about, page(found))
+    write_report(args.name, "Stores under the same load", about, page(found))
 
 
 def parser() -> argparse.ArgumentParser:
     """Returns the parser of the options."""
     made = parser_for("etcd", __doc__)
-    made.add_argument("--pairs", type=int, default=5, help="alternating runs per store (5)")
-    made.add_argument("--seconds", type=float, default=10.0, help="duration of a run (10)")
-    made.add_argument("--warm-up", type=float, default=2.0, help="seconds before each run (2)")
+    made.add_argument("--rounds", "--pairs", type=int, default=5, help="runs of each store (5)")
+    made.add_argument("--seconds", type=float, default=5.0, help="duration of a run (5)")
+    made.add_argument("--warm-up", type=float, default=1.0, help="seconds before each run (1)")
     made.add_argument("--only", default="", help=", ".join(case.name for case in CASES))
-    made.add_argument("--no-valkey", action="store_true", help="compare with etcd only")
+    made.add_argument("--stores", default="", help="names, separated by commas (all)")
+    made.add_argument(
+        "--build",
+        type=parse_build,
+        action="append",
+        default=[],
+        metavar="NAME=PYTHON",
+        help="also measure the kvstore that this interpreter has installed",
+    )
     made.add_argument("--keys", type=int, default=10_000)
     made.add_argument("--value-bytes", type=int, default=256)
     made.add_argument("--dir", type=Path, help="directory for temporary data")
     return made
+
+
+def chosen_stores(only: str, builds: Sequence[Variant]) -> Stores:
+    """Returns kvstore and the stores that `only` names, or else all. Raises SystemExit."""
+    variants = [*builds, DEFAULT, *LAYOUTS]
+    peers = [peer for peer in PEERS if peer != "valkey" or shutil.which("valkey-server")]
+    known = [*(each.name for each in variants), *peers]
+    names = [name for name in only.split(",") if name] or known
+    for name in names:
+        if name not in known:
+            raise SystemExit(f"there is no store {name}; there are {', '.join(known)}")
+    for each in builds:
+        if known.count(each.name) > 1 or each.name in PEERS:
+            raise SystemExit(f"the name {each.name} is taken: give --build another name")
+    return Stores(
+        [each for each in variants if each is DEFAULT or each.name in names],
+        [peer for peer in peers if peer in names],
+    )
 
 
 def chosen(only: str) -> list[Case]:
@@ -99,31 +146,44 @@ def chosen(only: str) -> list[Case]:
 
 
 def compare(
-    case: Case, size: RunSize, program: Path, scratch: Path, *, pairs: int, stores: Sequence[str]
+    case: Case, size: RunSize, program: Path, scratch: Path, *, rounds: int, stores: Stores
 ) -> Runs:
     """Starts those of `stores` that can run `case`, and loads them in turn."""
-    folder = scratch / case.name
-    with ExitStack() as running:
-        ours = running.enter_context(LocalCluster(nodes=3, data_dir=folder / "kvstore"))
-        etcd = running.enter_context(EtcdCluster(folder / "etcd"))
-        servers = {"kvstore": (ours.endpoints, pids(ours)), "etcd": (etcd.endpoints, etcd.pids)}
-        if "valkey" in stores and "valkey" in case.stores:
-            servers["valkey"] = running.enter_context(valkey(folder / "valkey"))
-        spread_leaders(ours)
+    with tempfile.TemporaryDirectory(dir=scratch) as folder, ExitStack() as running:
+        clusters = _start(running, stores, case, Path(folder))
         if case.workload.needs_preload:
-            for store, (endpoints, _) in servers.items():
-                _put_keys(store, endpoints, size, program)
-            # The preload enlarges a buffer that etcd 3.4 copies for every read, and never shrinks.
-            etcd.restart()
-            servers["etcd"] = etcd.endpoints, etcd.pids
-        runs: Runs = {store: [] for store in servers}
-        for pair in range(pairs):
-            for store in reversed(servers) if pair % 2 else servers:
-                endpoints, busy = servers[store]
-                clients = start_clients(store, case, size, program, endpoints=endpoints, seed=pair)
-                runs[store].append(measure(clients, size.warm_up_s, size.seconds, busy).summary())
-                _print_run(f"{case.name} {pair + 1} {store}", runs[store][-1])
+            for cluster in clusters.values():
+                _put_keys(cluster.kind, cluster.endpoints, size, program)
+        runs: Runs = {name: [] for name in clusters}
+        for seed, order in enumerate(shuffled_rounds(list(clusters), rounds, case.name)):
+            for name in order:
+                kind, endpoints, busy, python = clusters[name]
+                clients = start_clients(
+                    kind, case, size, program, endpoints=endpoints, seed=seed, python=python
+                )
+                runs[name].append(measure(clients, size.warm_up_s, size.seconds, busy).summary())
+                _print_run(f"{case.name} {seed + 1}/{rounds} {name}", runs[name][-1])
     return runs
+
+
+def shuffled_rounds(names: Sequence[str], rounds: int, seed: str) -> list[list[str]]:
+    """Returns the order of the stores in each round. A store's background work can slow down the
+    next store, so a fixed order would be unfair."""
+    random = Random(seed)
+    return [random.sample(names, len(names)) for _ in range(rounds)]
+
+
+def _start(running: ExitStack, stores: Stores, case: Case, folder: Path) -> dict[str, _Cluster]:
+    clusters = {}
+    for variant in stores.variants:
+        ours = running.enter_context(variant.cluster(folder / variant.name))
+        clusters[variant.name] = _Cluster("kvstore", ours.endpoints, pids(ours), variant.python)
+    if "etcd" in stores.peers:
+        etcd = running.enter_context(EtcdCluster(folder / "etcd"))
+        clusters["etcd"] = _Cluster("etcd", etcd.endpoints, etcd.pids)
+    if "valkey" in stores.peers and case.suits_valkey:
+        clusters["valkey"] = _Cluster("valkey", *running.enter_context(valkey(folder / "valkey")))
+    return clusters
 
 
 def _put_keys(store: str, endpoints: str, size: RunSize, program: Path) -> None:
@@ -143,35 +203,3 @@ def _print_run(name: str, run: Mapping[str, Any]) -> None:
         f" servers {run['server_cpu_s_per_1000'] * 1000:.0f} µs, {run['failures']} failures",
         flush=True,
     )
-
-
-def page(found: Mapping[Case, Runs]) -> str:
-    """Returns the tables of the result file."""
-    every_run = [run for runs in found.values() for each in runs.values() for run in each]
-    failures = sum(run["failures"] for run in every_run)
-    parts = [
-        "Medians of the runs. A ratio is the median of the pairs' ratios, with their range."
-        f" Failed operations: {failures}.\n"
-    ]
-    columns = ("", "kvstore", "etcd", "Valkey", "relative to etcd", "relative to Valkey")
-    for title, field, factor, style in _TABLES:
-        rows = [(case.what, *_cells(runs, field, factor, style)) for case, runs in found.items()]
-        parts += [f"## {title}\n", markdown_table(columns, rows)]
-    return "\n".join(parts)
-
-
-def _cells(runs: Runs, field: str, factor: int, style: str) -> list[str]:
-    cells = [
-        format(factor * median_or_zero([run[field] for run in runs[store]]), style)
-        if store in runs
-        else ""
-        for store in _STORES
-    ]
-    for peer in _STORES[1:]:
-        ratios = Pairs(runs["kvstore"], runs[peer]).ratios(field) if peer in runs else []
-        cells.append(
-            f"{median_or_zero(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
-            if ratios
-            else ""
-        )
-    return cells

@@ -102,13 +102,10 @@ def kvstore_clients(
     timeout_s: float = 5.0,
     tls: Tls | None = None,
     script: str | None = None,
+    python: str = sys.executable,
 ) -> list[ClientProcess]:
     """Starts the processes of `plan`. They run `script`, or else tasks on an AsyncClient."""
-    line = (
-        sys.executable,
-        "-P",
-        *([script] if script else ["-m", "kvstore.proof.bench.processes"]),
-    )
+    line = (python, "-P", *([script] if script else ["-m", "kvstore.proof.bench.processes"]))
     plans = [replace(plan, process=number) for number in range(plan.processes)]
     connection: dict[str, object] = {"endpoints": endpoints, "timeout_s": timeout_s}
     if tls is not None:

@@ -40,6 +40,18 @@ def spread_leaders(cluster: LocalCluster) -> None:
             raise SystemExit(f"the leaders of partitions {unsettled} did not move")
 
 
+def gather_leaders(cluster: LocalCluster, node_id: str) -> None:
+    """Waits until the node `node_id` leads all partitions."""
+    with Client(cluster.endpoints, timeout_s=_TIMEOUT_S) as client:
+        if unsettled := client.gather_leaders(node_id).unsettled:
+            raise SystemExit(f"the leaders of partitions {unsettled} did not move")
+
+
+def run_with(python: str) -> tuple[str, ...]:
+    """Returns a `Place.command` that replaces the interpreter of a node with `python`."""
+    return "/bin/sh", "-c", 'shift; exec "$0" "$@"', python
+
+
 def wait_until_idle(
     nodes: Sequence[int],
     within_s: float = _SETTLES_WITHIN_S,

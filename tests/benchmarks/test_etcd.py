@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import argparse
+import sys
 from pathlib import Path
 from typing import Any
 
@@ -10,7 +12,10 @@ import pytest
 from benchmarks.etcd import build, run
 from benchmarks.etcd.cases import CASES, RunSize, go_command
 from benchmarks.etcd.floor import floor_us
-from benchmarks.etcd.run import chosen, main, page
+from benchmarks.etcd.run import chosen, chosen_stores, main, shuffled_rounds
+from benchmarks.etcd.tables import page
+from benchmarks.etcd.variants import LAYOUTS, Variant, parse_build
+from kvstore import Client
 
 SIZE = RunSize(10.0, 2.0, 10_000, 256)
 
@@ -26,8 +31,8 @@ def test_missing_packages_are_named(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("shutil.which", lambda name: None if name == "go" else name)
     monkeypatch.setattr(build, "_LIBRARY", Path("/nonexistent"))
     assert build.missing_packages() == ["golang-go", "golang-etcd-server-dev"]
-    monkeypatch.setattr(run, "missing_packages", lambda: ["etcd-server"])
-    with pytest.raises(SystemExit, match="missing Debian packages: etcd-server "):
+    monkeypatch.setattr(run, "missing_packages", lambda: ["golang-go"])
+    with pytest.raises(SystemExit, match="missing Debian packages: golang-go "):
         main(["--only", "put-1"])
 
 
@@ -59,11 +64,49 @@ def test_the_page_has_medians_of_both_and_of_the_ratios() -> None:
         others |= {"client_cpu_s_per_1000": 0.1, "failures": 0}
         return [others | {"operations_per_second": rate} for rate in rates]
 
-    text = page({CASES[1]: {"kvstore": of(300, 100, 200), "etcd": of(100, 100, 50)}})
-    assert "| put, 1,024 tasks | 200 | 100 |  | 3.00 (1.00 to 4.00) |  |" in text
-    assert "| put, 1,024 tasks | 250 | 250 |  | 1.00 (1.00 to 1.00) |  |" in text
+    runs = {"kvstore": of(300, 100, 200), "old": of(150, 50, 50), "etcd": of(100, 100, 50)}
+    runs["old"][1]["failures"] = 7
+    rows = [line for line in page({CASES[1]: runs}).splitlines() if "1,024 tasks" in line]
+    to_etcd, to_others, rates, _, _, cpu_us, _, failures = (row.split("tasks ")[1] for row in rows)
+    assert to_etcd == "| 3.00 (1.00 to 4.00) | 1.00 (0.50 to 1.50) |"
+    assert to_others == "| 2.00 (2.00 to 4.00) |"
+    assert rates == "| 200 | 50 | 100 |"
+    assert cpu_us == "| 250 | 250 | 250 |"
+    assert failures == "| 0 | 7 | 0 |"
+
+
+def test_each_round_runs_every_store_in_a_new_order() -> None:
+    rounds = shuffled_rounds("abcde", 5, "put-1")
+    assert all(sorted(order) == list("abcde") for order in rounds)
+    assert len(set(map(tuple, rounds))) > 3
+
+
+def test_an_etcd_before_3_5_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("shutil.which", str)
+    monkeypatch.setattr(build, "etcd_version", iter(["3.10.0", "3.4.23"]).__next__)
+    assert build.require_recent_etcd() == "3.10.0"
+    with pytest.raises(SystemExit, match=r"3\.4\.23 is too old"):
+        build.require_recent_etcd()
+
+
+def test_stores_are_chosen_by_name_beside_this_installation() -> None:
+    old = parse_build(f"old={sys.executable}")
+    variants, peers = chosen_stores("old,etcd", [old])
+    assert ([each.name for each in variants], peers) == (["old", "kvstore"], ["etcd"])
+    with pytest.raises(SystemExit, match="there is no store new; there are old, kvstore"):
+        chosen_stores("new", [old])
+    with pytest.raises(SystemExit, match="the name etcd is taken"):
+        chosen_stores("", [Variant("etcd")])
+    with pytest.raises(argparse.ArgumentTypeError, match="NAME=PYTHON"):
+        parse_build(sys.executable)
+
+
+@pytest.mark.process
+def test_one_partition_is_led_by_a_node_with_no_more_callers_than_others(tmp_path: Path) -> None:
+    with LAYOUTS[-1].cluster(tmp_path / "c") as cluster, Client(cluster.endpoints) as kv:
+        assert [each.leader for each in kv.status().partitions] == ["n3"]
 
 
 def test_valkey_is_compared_only_where_its_writes_do_not_wait_for_a_timer() -> None:
-    without = [case.name for case in CASES if "valkey" not in case.stores]
+    without = [case.name for case in CASES if not case.suits_valkey]
     assert without == ["batch-64", "put-1", "get-1"]

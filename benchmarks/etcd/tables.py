@@ -1,0 +1,65 @@
+"""The tables of the comparison with etcd: a row for each case, and a column for each store."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from functools import partial
+from typing import Any, Final
+
+from benchmarks.etcd.cases import PEERS, Case
+from benchmarks.etcd.variants import DEFAULT
+from benchmarks.support.report import Pairs, markdown_table, median_or_zero
+
+Runs = dict[str, list[dict[str, Any]]]
+"""The summaries of a case's runs, by store, with one for each round."""
+
+_RATE: Final = "operations_per_second"
+_MEDIANS: Final = (
+    ("Operations per second", _RATE, 1, ",.0f"),
+    ("Median latency in ms", "p50_ms", 1, ".2f"),
+    ("99th percentile in ms", "p99_ms", 1, ".1f"),
+    ("CPU time of the servers per operation, in µs", "server_cpu_s_per_1000", 1000, ",.0f"),
+    ("CPU time of the clients per operation, in µs", "client_cpu_s_per_1000", 1000, ",.0f"),
+)
+"""The title of each table, its field of a run's summary, a factor and a format."""
+
+
+def page(found: Mapping[Case, Runs]) -> str:
+    """Returns the tables of the result file."""
+
+    def table(title: str, columns: Sequence[str], cell: Callable[[Runs, str], str]) -> str:
+        rows = [
+            (case.what, *(cell(runs, store) if store in runs else "" for store in columns))
+            for case, runs in found.items()
+        ]
+        return f"## {title}\n\n{markdown_table(('', *columns), rows)}"
+
+    stores = list(dict.fromkeys(store for runs in found.values() for store in runs))
+    parts = [
+        "Medians of the runs. A ratio is the median of the rounds' ratios, with their range.\n"
+    ]
+    if "etcd" in stores:
+        ours = [store for store in stores if store not in PEERS]
+        parts.append(table("Throughput relative to etcd", ours, partial(_ratio, base="etcd")))
+    if others := [store for store in stores if store not in (DEFAULT.name, "etcd")]:
+        title = f"Throughput of {DEFAULT.name} relative to each other store"
+        parts.append(table(title, others, lambda runs, base: _ratio(runs, DEFAULT.name, base)))
+    for title, field, factor, style in _MEDIANS:
+        parts.append(table(title, stores, partial(_median, field, factor, style)))
+    parts.append(table("Failed operations in all runs", stores, _failures))
+    return "\n".join(parts)
+
+
+def _ratio(runs: Runs, store: str, base: str) -> str:
+    ratios = Pairs(runs[store], runs[base]).ratios(_RATE)
+    if not ratios:
+        return ""
+    return f"{median_or_zero(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
+
+
+def _median(field: str, factor: int, style: str, runs: Runs, store: str) -> str:
+    return format(factor * median_or_zero([run[field] for run in runs[store]]), style)
+
+
+def _failures(runs: Runs, store: str) -> str:
+    return f"{sum(run['failures'] for run in runs[store]):,}"

@@ -1,0 +1,74 @@
+"""The builds and layouts of kvstore that the comparison with etcd measures."""
+
+from __future__ import annotations
+
+import argparse
+import os
+import shutil
+import subprocess
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from benchmarks.support.local import gather_leaders, run_with, spread_leaders
+from kvstore import LocalCluster
+from kvstore.local import Place
+from kvstore.local.plan import HOST
+
+_NODES: Final = ("n1", "n2", "n3")
+_DESCRIBE: Final = (
+    "import kvstore, platform; from kvstore.system.machine import installed_build;"
+    " print(f'{kvstore.__version__}, {installed_build()}, Python {platform.python_version()}')"
+)
+
+
+@dataclass(frozen=True, slots=True)
+class Variant:
+    """One way to run three kvstore nodes. Settings that are not named here have their defaults."""
+
+    name: str
+    python: str = sys.executable
+    """The interpreter whose installation of kvstore runs the nodes and the Python clients."""
+    partitions: int = 16
+    gathers_leaders: bool = False
+
+    def describe(self) -> str:
+        """Returns the release, the build and the layout. Raises SystemExit without a kvstore."""
+        line = (self.python, "-P", "-c", _DESCRIBE)
+        finished = subprocess.run(line, capture_output=True, text=True, check=False)
+        if finished.returncode:
+            raise SystemExit(f"install kvstore 0.7.0 or later for {self.python}")
+        leaders = "on one node" if self.gathers_leaders or self.partitions == 1 else "spread"
+        return f"{finished.stdout.strip()}; partitions: {self.partitions}; leaders: {leaders}"
+
+    @contextmanager
+    def cluster(self, folder: Path) -> Iterator[LocalCluster]:
+        """Runs an empty cluster in `folder`, with its leaders in place."""
+        places = dict.fromkeys(_NODES, Place(HOST, run_with(self.python)))
+        with LocalCluster(
+            len(_NODES), partitions=self.partitions, data_dir=folder, places=places
+        ) as cluster:
+            # Callers in Go have more connections to the first node than to the others.
+            if self.gathers_leaders or self.partitions == 1:
+                gather_leaders(cluster, _NODES[-1])
+            else:
+                spread_leaders(cluster)
+            yield cluster
+
+
+DEFAULT: Final = Variant("kvstore")
+LAYOUTS: Final = (Variant("gathered", gathers_leaders=True), Variant("one-partition", partitions=1))
+
+
+def parse_build(text: str) -> Variant:
+    """Returns the variant for the argument NAME=PYTHON. Raises ArgumentTypeError."""
+    name, _, python = text.partition("=")
+    if not name or not python or {",", "/"} & set(name):
+        raise argparse.ArgumentTypeError("write NAME=PYTHON, such as 0.7.0=/opt/old/bin/python")
+    found = shutil.which(os.path.expanduser(python))
+    if found is None:
+        raise argparse.ArgumentTypeError(f"there is no program {os.path.abspath(python)}")
+    return Variant(name, os.path.abspath(found))  # a resolved link would leave its environment
