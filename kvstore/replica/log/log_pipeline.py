@@ -47,6 +47,8 @@ WRITE_BYTES_TARGET: Final = 32 << 20
 """The target size of a write, which its last bundle may exceed."""
 RETRY_TICKS: Final = 10
 """Ticks between retries of a write that the disk has no space for."""
+STUCK_TICKS: Final = 10
+"""A write that lasts longer than this hangs. A disk that is only slow takes a few ticks."""
 MESSAGES_MAX: Final = 64
 """A `Ready` that awaits its write keeps only this many of its latest messages, since a disk may
 hang forever."""
@@ -128,8 +130,8 @@ class LogPipeline(HostPart):
 
     @property
     def is_stuck(self) -> bool:
-        """Whether a write has lasted for a whole tick, or waits for space."""
-        return (bool(self._writing) and self._ticks_since_write_began > 1) or self.is_refused
+        """Whether a write has lasted for more than STUCK_TICKS, or waits for space."""
+        return self.is_refused or (self.is_busy and self._ticks_since_write_began > STUCK_TICKS)
 
     @property
     def is_refused(self) -> bool:

@@ -5,8 +5,9 @@ from __future__ import annotations
 from kvstore.cluster.ids import group_of
 from kvstore.codec.change import Action, Mutation, encode_change
 from kvstore.codec.command import OperationKind, encode_command
+from kvstore.replica.log.log_pipeline import STUCK_TICKS
 from kvstore.replica.requests import SectionStatus
-from tests.replica.world import RAFT, TICK_MS, World
+from tests.replica.world import RAFT, TICK_MS, World, value_of
 
 
 class BusyLog(World):
@@ -71,10 +72,21 @@ def test_a_key_expires_on_time_although_the_log_is_busy_at_every_tick():
     assert not exists[-1]
 
 
+def test_a_get_does_not_return_an_expired_key_during_a_slow_write():
+    world = BusyLog()
+    world.put_with_ttl(ticks=3)
+    world.begin_write()
+    world.tick(5)
+    read = world.get(world.own)
+    for _ in range(3):
+        world.finish_write()
+    assert value_of(read) is None
+
+
 def test_no_expiry_is_proposed_while_the_log_hangs():
     world = BusyLog()
-    replica = world.put_with_ttl(ticks=3)
+    replica = world.put_with_ttl(ticks=STUCK_TICKS + 2)
     last = replica.log.last_index()
     world.begin_write()
-    world.tick(6)
+    world.tick(STUCK_TICKS + 5)
     assert replica.log.last_index() == last
