@@ -127,12 +127,15 @@ func (p *plan) caller(c store, number int, started time.Time) *seen {
 		}
 		err := p.call(c, r, value)
 		done := time.Now()
+		if done.Before(from) {
+			continue
+		}
 		if err != nil { // also after the end, because a timeout can outlast the run
 			saw.failures[reflect.TypeOf(err).String()]++
 			continue
 		}
 		// Valkey's last writes may take a second, because no later write makes a replica report.
-		if done.Before(from) || done.After(end) && p.rate == 0 {
+		if done.After(end) && p.rate == 0 {
 			continue
 		}
 		saw.latencies.record(uint64(done.Sub(asked).Nanoseconds()))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Sequence
+from random import Random
 
 from benchmarks.support.procfs import cpu_seconds_of
 from kvstore import Client, LocalCluster
@@ -24,8 +25,8 @@ def pids(cluster: LocalCluster) -> list[int]:
 
 
 def put_keys(endpoints: str, keys: int, value_bytes: int) -> None:
-    """Preloads the `keys` keys that a load will use, with values of `value_bytes` zeros."""
-    value = bytes(value_bytes)
+    """Preloads the `keys` keys that a load will use, with one value of `value_bytes` bytes."""
+    value = Random(0).randbytes(value_bytes)
     at_once = max(1, min(1000, _BYTES_AT_ONCE // max(1, value_bytes)))
     with Client(endpoints, timeout_s=_TIMEOUT_S) as client:
         for first in range(0, keys, at_once):
