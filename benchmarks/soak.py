@@ -114,6 +114,8 @@ def main(arguments: Sequence[str]) -> None:
         "--memory-bytes", type=parse_size, default="256MiB", help="budget of each node (256MiB)"
     )
     args = parser.parse_args(arguments)
+    if args.sample_seconds <= 0:
+        parser.error("--sample-seconds must be positive")
     count = int(args.seconds / args.sample_seconds)
     if count < SAMPLES_MIN:
         raise SystemExit(

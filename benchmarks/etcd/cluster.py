@@ -69,8 +69,14 @@ class EtcdCluster:
         statuses = [_status_of(address) for address in self.addresses]
         return [each["header"]["member_id"] for each in statuses].index(statuses[0]["leader"])
 
+    def restart(self) -> None:
+        """Stops all nodes, and starts them again with the same data and ports."""
+        self._end()
+        self._processes.clear()
+        self.__enter__()
+
     def __enter__(self) -> Self:
-        ports = self._ports or free_ports(_HOST, 2 * self._nodes)
+        ports = self._ports = self._ports or free_ports(_HOST, 2 * self._nodes)
         addresses = [f"{host}:{port}" for host, port in zip(cycle(self._hosts), ports)]
         clients = addresses[: self._nodes]
         urls = [f"http://{address}" for address in addresses[self._nodes :]]

@@ -210,6 +210,13 @@ func putEach(c store, keys map[string]bool, value string) error {
 	if batching, ok := c.(etcd); ok {
 		return batching.putAll(context.Background(), keys, value)
 	}
+	if server, ok := c.(valkey); ok { // without WAITAOF, which can take a lone caller a second
+		command := []string{"MSET"}
+		for key := range keys {
+			command = append(command, key, value)
+		}
+		return server.pipeline(context.Background(), command)
+	}
 	for key := range keys {
 		if err := c.put(context.Background(), key, value); err != nil {
 			return err

@@ -22,8 +22,9 @@ import argparse
 import shutil
 import sys
 import tempfile
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 from random import Random
 from typing import Any, NamedTuple
@@ -69,6 +70,10 @@ class _Cluster(NamedTuple):
 def main(arguments: Sequence[str]) -> None:
     """Runs the benchmark with these command-line arguments."""
     args = parser().parse_args(arguments)
+    if min(args.rounds, args.seconds, args.keys) <= 0:
+        parser().error("--rounds, --seconds and --keys must be positive")
+    if args.dir is not None and not args.dir.is_dir():
+        parser().error(f"--dir: create the directory {args.dir} first")
     cases, stores = chosen(args.only), chosen_stores(args.stores, args.build)
     if missing := " ".join(each for each in missing_packages() if each != "etcd-server"):
         raise SystemExit(f"missing Debian packages: {missing} (apt-get install {missing})")
@@ -124,6 +129,8 @@ def chosen_stores(only: str, builds: Sequence[Variant]) -> Stores:
     known = [*(each.name for each in variants), *peers]
     names = [name for name in only.split(",") if name] or known
     for name in names:
+        if name == "valkey" and name not in known:
+            raise SystemExit("put valkey-server on the PATH, or leave valkey out of --stores")
         if name not in known:
             raise SystemExit(f"there is no store {name}; there are {', '.join(known)}")
     for each in builds:
@@ -150,10 +157,7 @@ def compare(
 ) -> Runs:
     """Starts those of `stores` that can run `case`, and loads them in turn."""
     with tempfile.TemporaryDirectory(dir=scratch) as folder, ExitStack() as running:
-        clusters = _start(running, stores, case, Path(folder))
-        if case.workload.needs_preload:
-            for cluster in clusters.values():
-                _put_keys(cluster.kind, cluster.endpoints, size, program)
+        clusters = _start(running, stores, case, Path(folder), partial(_put_keys, size, program))
         runs: Runs = {name: [] for name in clusters}
         for seed, order in enumerate(shuffled_rounds(list(clusters), rounds, case.name)):
             for name in order:
@@ -173,7 +177,14 @@ def shuffled_rounds(names: Sequence[str], rounds: int, seed: str) -> list[list[s
     return [random.sample(names, len(names)) for _ in range(rounds)]
 
 
-def _start(running: ExitStack, stores: Stores, case: Case, folder: Path) -> dict[str, _Cluster]:
+def _start(
+    running: ExitStack,
+    stores: Stores,
+    case: Case,
+    folder: Path,
+    preload: Callable[[str, str], None],
+) -> dict[str, _Cluster]:
+    """Starts the stores for `case`. `preload` gets the kind and endpoints of each before gets."""
     clusters = {}
     for variant in stores.variants:
         ours = running.enter_context(variant.cluster(folder / variant.name))
@@ -183,10 +194,16 @@ def _start(running: ExitStack, stores: Stores, case: Case, folder: Path) -> dict
         clusters["etcd"] = _Cluster("etcd", etcd.endpoints, etcd.pids)
     if "valkey" in stores.peers and case.suits_valkey:
         clusters["valkey"] = _Cluster("valkey", *running.enter_context(valkey(folder / "valkey")))
+    if case.workload.needs_preload:
+        for cluster in clusters.values():
+            preload(cluster.kind, cluster.endpoints)
+        if "etcd" in clusters:
+            etcd.restart()  # the preload enlarges its read buffer, which never shrinks
+            clusters["etcd"] = _Cluster("etcd", etcd.endpoints, etcd.pids)
     return clusters
 
 
-def _put_keys(store: str, endpoints: str, size: RunSize, program: Path) -> None:
+def _put_keys(size: RunSize, program: Path, store: str, endpoints: str) -> None:
     if store == "kvstore":
         put_keys(endpoints, size.keys, size.value_bytes)
         return

@@ -29,20 +29,25 @@ def page(found: Mapping[Case, Runs]) -> str:
 
     def table(title: str, columns: Sequence[str], cell: Callable[[Runs, str], str]) -> str:
         rows = [
-            (case.what, *(cell(runs, store) if store in runs else "" for store in columns))
+            (
+                f"`{case.name}`: {case.what}",
+                *(cell(runs, store) if store in runs else "" for store in columns),
+            )
             for case, runs in found.items()
         ]
         return f"## {title}\n\n{markdown_table(('', *columns), rows)}"
 
     stores = list(dict.fromkeys(store for runs in found.values() for store in runs))
     parts = [
-        "Medians of the runs. A ratio is the median of the rounds' ratios, with their range.\n"
+        "Medians of the runs. A ratio is the median of the rounds' ratios, with their range."
+        " Valkey skips batches and lone callers. The *bare* times above are those of single steps"
+        " on this machine, without a cluster.\n"
     ]
     if "etcd" in stores:
         ours = [store for store in stores if store not in PEERS]
-        parts.append(table("Throughput relative to etcd", ours, partial(_ratio, base="etcd")))
+        parts.append(table("Throughput: each column ÷ etcd", ours, partial(_ratio, base="etcd")))
     if others := [store for store in stores if store not in (DEFAULT.name, "etcd")]:
-        title = f"Throughput of {DEFAULT.name} relative to each other store"
+        title = f"Throughput: {DEFAULT.name} ÷ each column"
         parts.append(table(title, others, lambda runs, base: _ratio(runs, DEFAULT.name, base)))
     for title, field, factor, style in _MEDIANS:
         parts.append(table(title, stores, partial(_median, field, factor, style)))

@@ -19,10 +19,12 @@ from kvstore.local import Place
 from kvstore.local.plan import HOST
 
 _NODES: Final = ("n1", "n2", "n3")
-_DESCRIBE: Final = (
-    "import kvstore, platform; from kvstore.system.machine import installed_build;"
-    " print(f'{kvstore.__version__}, {installed_build()}, Python {platform.python_version()}')"
-)
+_DESCRIBE: Final = """
+from importlib.metadata import version
+from platform import python_version
+from kvstore.system.machine import installed_build
+print(f"{version('kvstore')}, {installed_build()}, Python {python_version()}")
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,7 +42,8 @@ class Variant:
         line = (self.python, "-P", "-c", _DESCRIBE)
         finished = subprocess.run(line, capture_output=True, text=True, check=False)
         if finished.returncode:
-            raise SystemExit(f"install kvstore 0.7.0 or later for {self.python}")
+            reason = finished.stderr.strip().rpartition("\n")[2]
+            raise SystemExit(f"install kvstore 0.7.0 or later for {self.python}: {reason}")
         leaders = "on one node" if self.gathers_leaders or self.partitions == 1 else "spread"
         return f"{finished.stdout.strip()}; partitions: {self.partitions}; leaders: {leaders}"
 
@@ -68,6 +71,8 @@ def parse_build(text: str) -> Variant:
     name, _, python = text.partition("=")
     if not name or not python or {",", "/"} & set(name):
         raise argparse.ArgumentTypeError("write NAME=PYTHON, such as 0.7.0=/opt/old/bin/python")
+    if os.environ.get("PYTHONPATH"):
+        raise argparse.ArgumentTypeError("unset PYTHONPATH, which can hide that installation")
     found = shutil.which(os.path.expanduser(python))
     if found is None:
         raise argparse.ArgumentTypeError(f"there is no program {os.path.abspath(python)}")

@@ -55,7 +55,7 @@ def markdown_table(columns: Sequence[str], rows: Sequence[Sequence[object]]) -> 
 
 def write_report(name: str, title: str, about: Mapping[str, object], tables: str) -> None:
     """Prints `tables`, and saves them in results/NAME.md, after the facts `about` the run."""
-    page = RESULTS / f"{name}.md"
+    page = RESULTS / f"{name.removesuffix('.md')}.md"
     conditions = CONDITIONS.facts()
     facts = markdown_table(("", ""), [*about.items(), *conditions.items()])
     page.write_text(f"# {title}\n\n{facts}\n{tables}", encoding="utf-8")

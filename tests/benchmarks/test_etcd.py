@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import argparse
 import sys
+from importlib.metadata import version
 from pathlib import Path
 from typing import Any
 
@@ -81,6 +82,19 @@ def test_each_round_runs_every_store_in_a_new_order() -> None:
     assert len(set(map(tuple, rounds))) > 3
 
 
+@pytest.mark.parametrize("flag", ["--rounds", "--seconds"])
+def test_an_empty_run_cannot_replace_a_result(flag: str) -> None:
+    with pytest.raises(SystemExit, match=r"^2$"):
+        main([flag, "0"])
+
+
+@pytest.mark.process
+def test_a_store_is_described_by_its_own_interpreter() -> None:
+    assert LAYOUTS[0].describe().startswith(f"{version('kvstore')}, interpreted, Python 3.")
+    with pytest.raises(SystemExit, match="install kvstore"):
+        Variant("none", "false").describe()
+
+
 def test_an_etcd_before_3_5_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("shutil.which", str)
     monkeypatch.setattr(build, "etcd_version", iter(["3.10.0", "3.4.23"]).__next__)
@@ -89,7 +103,10 @@ def test_an_etcd_before_3_5_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
         build.require_recent_etcd()
 
 
-def test_stores_are_chosen_by_name_beside_this_installation() -> None:
+def test_stores_are_chosen_by_name_beside_this_installation(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.delenv("PYTHONPATH", raising=False)
     old = parse_build(f"old={sys.executable}")
     variants, peers = chosen_stores("old,etcd", [old])
     assert ([each.name for each in variants], peers) == (["old", "kvstore"], ["etcd"])
