@@ -16,7 +16,7 @@
 # KVSTORE_N1_PORT to KVSTORE_N3_PORT select other published ports; 0 means any free port.
 #
 # The default build is interpreted. KVSTORE_FORM=compiled docker-compose up -d --build compiles
-# kvstore, which takes five minutes and makes nodes 1.3 to 1.6 times as fast.
+# kvstore, which takes five minutes and makes nodes 1.2 to 1.7 times as fast.
 
 x-node: &node
   image: kvstore
