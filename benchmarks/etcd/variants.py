@@ -44,7 +44,7 @@ class Variant:
         if finished.returncode:
             reason = finished.stderr.strip().rpartition("\n")[2]
             raise SystemExit(f"install kvstore 0.7.0 or later for {self.python}: {reason}")
-        leaders = "on one node" if self.gathers_leaders or self.partitions == 1 else "spread"
+        leaders = "on one node" if self.gathers_leaders else "spread"
         return f"{finished.stdout.strip()}; partitions: {self.partitions}; leaders: {leaders}"
 
     @contextmanager
@@ -55,7 +55,7 @@ class Variant:
             len(_NODES), partitions=self.partitions, data_dir=folder, places=places
         ) as cluster:
             # Callers in Go have more connections to the first node than to the others.
-            if self.gathers_leaders or self.partitions == 1:
+            if self.gathers_leaders:
                 gather_leaders(cluster, _NODES[-1])
             else:
                 spread_leaders(cluster)
@@ -63,7 +63,10 @@ class Variant:
 
 
 DEFAULT: Final = Variant("kvstore")
-LAYOUTS: Final = (Variant("gathered", gathers_leaders=True), Variant("one-partition", partitions=1))
+LAYOUTS: Final = (
+    Variant("gathered", gathers_leaders=True),
+    Variant("one-partition", partitions=1, gathers_leaders=True),
+)
 
 
 def parse_build(text: str) -> Variant:
