@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from benchmarks.support.clients import kvstore_clients, measure
-from benchmarks.support.local import pids, plan
+from benchmarks.support.local import gather_leaders, pids, plan
 from benchmarks.support.machine import machine_info
 from benchmarks.support.options import parser_for
 from benchmarks.support.report import markdown_table, median_or_zero, write_report
@@ -61,7 +61,7 @@ def main(arguments: Sequence[str]) -> None:
         about = machine_info(cluster.data_dir) | {"runs": args.runs, "seconds": args.seconds}
         for leaders in ("spread", "gathered"):
             if leaders == "gathered":
-                client.gather_leaders(next(iter(cluster.node_ids)))
+                gather_leaders(cluster, cluster.node_ids[0])
             runs: dict[int, list[dict[str, float]]] = {each: [] for each in callers}
             for _ in range(args.runs):
                 for each in callers:

@@ -20,11 +20,11 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 from benchmarks.support.clients import ClientProcess, kvstore_clients
-from benchmarks.support.local import plan, put_keys
+from benchmarks.support.local import gather_leaders, plan, put_keys
 from benchmarks.support.machine import machine_info
 from benchmarks.support.options import parser_for
 from benchmarks.support.report import markdown_table, median_or_zero, write_report
-from kvstore import Client, LocalCluster
+from kvstore import LocalCluster
 from kvstore.proof.bench.load import LoadPlan
 from kvstore.proof.bench.outcome import LoadResult
 from kvstore.proof.bench.workloads import PUT
@@ -107,19 +107,13 @@ def run_competing_clients(
 def with_a_slow_follower(cluster: LocalCluster, rounds: int, seconds: float) -> Runs:
     """Runs many callers against one leading node, with and without a slow follower."""
     runs: Runs = {_HEALTHY: [], _SLOW: []}
-    gather_leaders(cluster)
+    gather_leaders(cluster, cluster.node_ids[0])
     many = plan(PUT, MANY_CALLERS, seconds)
     for _ in range(rounds):
         runs[_HEALTHY].append(figures(run(cluster.endpoints, [many])))
         with slowed(follower_pid(cluster)):
             runs[_SLOW].append(figures(run(cluster.endpoints, [many])))
     return runs
-
-
-def gather_leaders(cluster: LocalCluster) -> None:
-    """Moves the leaders of all partitions to the first node."""
-    with Client(cluster.endpoints) as client:
-        client.gather_leaders(next(iter(cluster.node_ids)))
 
 
 def follower_pid(cluster: LocalCluster) -> int:

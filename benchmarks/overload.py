@@ -52,6 +52,7 @@ def main(arguments: Sequence[str]) -> None:
             "processes": args.processes,
             "callers_per_process": args.callers,
             "times": args.times,
+            "seconds": args.seconds,
         }
         found = run(cluster, client, args)
     table = markdown_table(("", ""), [(name, _cell(value)) for name, value in found.items()])

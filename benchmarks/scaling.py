@@ -108,7 +108,7 @@ def compare(
         LocalCluster(nodes=3, partitions=sides[1].partitions) as other,
     ):
         clusters = (one, other)
-        about |= machine_info(one.data_dir) | {"pairs": args.pairs}
+        about |= machine_info(one.data_dir) | {"pairs": args.pairs, "seconds": args.seconds}
         for side, cluster in zip(sides, clusters, strict=True):
             put_keys(cluster.endpoints, side.keys, side.value_bytes)
             if not wait_until_idle(pids(cluster)):

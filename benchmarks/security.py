@@ -5,7 +5,7 @@ encrypted), and `permissions` (TLS and --auth on). They take the same load in tu
 order each round. Ratios are relative to the first-named cluster in the same round. Figures are
 medians.
 
-`--only plain,leases --workloads get` measures lease reads instead.
+`--only plain,leases --workloads get --name leases` measures lease reads instead.
 """
 
 from __future__ import annotations
@@ -70,10 +70,8 @@ def main(arguments: Sequence[str]) -> None:
             ]
         rows.append((workload, kind, *cells))
     table = markdown_table(_COLUMNS, rows)
-    if args.only != _USUAL:
-        print(table)
-        return
-    write_report(args.name, "What security costs", about, table)
+    title = "Lease reads" if "leases" in kinds else "What security costs"
+    write_report(args.name, title, about, table)
 
 
 def run(cluster: LocalCluster, workload: str, callers: int, seconds: float) -> tuple[float, float]:
