@@ -8,8 +8,8 @@
      └────────────── no write stalls for recovery_ticks ──────────────┘
 ```
 
-A leader needs only a majority to commit, not its own disk (dissertation 10.2.1). But it accepts no
-proposals while its own write is in progress, so a stuck disk stalls its clients.
+A leader commits only entries that its own disk has too, and accepts no proposals while its own
+write is in progress. So a stuck disk stalls the leader's writes.
 """
 
 from __future__ import annotations

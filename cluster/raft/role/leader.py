@@ -129,10 +129,14 @@ class Leader:
         return entry.index
 
     def advance_commit(self) -> None:
-        """Commits the entries that a majority has persisted, if they include an entry
-        of this term."""
+        """Commits the entries that this leader and a majority have persisted, if they include an
+        entry of this term.
+
+        Raft could commit without the leader's disk (10.2.1). But the leader applies only what it
+        has persisted, so no write would finish sooner, and reads would wait for that disk.
+        """
         log = self._state.log
-        index = quorum_value(self._state.configuration, self._match_index)
+        index = min(quorum_value(self._state.configuration, self._match_index), log.persisted)
         if index > log.commit and index >= self._term_start:
             log.commit_to(Index(index))
             if self._membership.may_be_changing:

@@ -41,6 +41,18 @@ def test_a_read_is_served_once_a_majority_confirmed_its_round() -> None:
     assert len(served(solo, since)) == 1
 
 
+def test_a_read_does_not_wait_for_an_entry_that_only_the_followers_have_persisted() -> None:
+    solo = leader()
+    index = solo.raft.propose(b"x")
+    solo.take()
+    solo.raft.step(solo.accepts(index, TWO))
+    solo.raft.step(solo.accepts(index, THREE))
+    solo.raft.read_index(7)
+    assert [m.commit for m in only(HeartbeatRequest, solo.take().messages)] == [index - 1] * 2
+    solo.raft.step(solo.heartbeat_reply(TWO, 1))
+    assert solo.take().read_states == (ReadState(7, solo.raft.applied),)
+
+
 def test_all_reads_that_wait_share_one_round() -> None:
     solo = leader()
     since = len(solo.bundles)

@@ -192,14 +192,24 @@ def test_the_leader_sends_entries_before_it_has_persisted_them() -> None:
 
 
 def test_committed_entries_are_handed_out_only_once_persisted_here() -> None:
-    """Both followers have the entry, so it is committed, but the leader may not apply it yet."""
+    """The other two have committed the entry, but this follower may not apply it yet."""
+    solo = Solo()
+    solo.raft.step(solo.append(term=1, terms=[1], commit=1))
+    bundle = solo.take()
+    assert solo.raft.commit == 1
+    assert bundle.committed == solo.take().committed == ()
+    solo.raft.on_persisted(bundle.number)
+    assert indexes(solo.take().committed) == [1]
+
+
+def test_a_leader_commits_only_once_its_own_disk_has_the_entry() -> None:
     solo = Solo()
     solo.lead(caught_up=(TWO, THREE))
     index = solo.raft.propose(b"x")
     bundle = solo.take()
     solo.raft.step(solo.accepts(index, TWO))
     solo.raft.step(solo.accepts(index, THREE))
-    assert solo.raft.commit == index
+    assert solo.raft.commit == index - 1
     assert solo.take().committed == ()
     solo.raft.on_persisted(bundle.number)
     assert indexes(solo.take().committed) == [index]
