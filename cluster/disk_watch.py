@@ -8,8 +8,8 @@
      └────────────── no write stalls for recovery_ticks ──────────────┘
 ```
 
-A leader commits only entries that its own disk has too, and accepts no proposals while its own
-write is in progress. So a stuck disk stalls the leader's writes.
+A leader applies only entries that its own disk has, and accepts no proposals while its own write is
+in progress. So a stuck disk stalls the leader's writes.
 """
 
 from __future__ import annotations

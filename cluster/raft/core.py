@@ -357,9 +357,8 @@ class Raft(RaftAccessors):
         self._log.on_persisted(number)
         leader = self._roles.leader
         if leader is not None and self._log.persisted > self._log.commit:
+            # This cannot commit the leader's own removal, which does not wait for its disk.
             leader.advance_commit()
-            if leader.is_removed:
-                self._roles.step_down()
 
     def on_applied(self, index: Index) -> None:
         """Records that all entries up to `index` were applied. Ignored if a snapshot that covers

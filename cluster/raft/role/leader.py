@@ -133,10 +133,14 @@ class Leader:
         entry of this term.
 
         Raft could commit without the leader's disk (10.2.1). But the leader applies only what it
-        has persisted, so no write would finish sooner, and reads would wait for that disk.
+        has persisted, so no write would finish sooner, and reads would wait for that disk. A
+        leader that is leaving the voters does not wait, so that its disk cannot delay its removal.
         """
-        log = self._state.log
-        index = min(quorum_value(self._state.configuration, self._match_index), log.persisted)
+        state = self._state
+        log, configuration = state.log, state.configuration
+        index = quorum_value(configuration, self._match_index)
+        if index > log.persisted and state.replica in configuration.voters:
+            index = log.persisted
         if index > log.commit and index >= self._term_start:
             log.commit_to(Index(index))
             if self._membership.may_be_changing:

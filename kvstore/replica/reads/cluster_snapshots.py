@@ -174,10 +174,14 @@ class ClusterSnapshots(HostPart):
     ) -> None:
         """Completes `request` once the leader `replica` has applied `index`.
 
-        The request reads no keys, and only serves to wait.
+        The request reads no keys, and only serves to wait. It fails if the replica has lost its
+        leadership or that entry, because later reads would queue behind it.
         """
         if index <= replica.core.applied:
             request.settle(SectionResult(SectionStatus.OK))
+            return
+        if not replica.is_leader or index > replica.core.last_index:
+            request.settle(SectionResult(SectionStatus.NOT_LEADER, leader=replica.leader))
             return
         self._shared.admission.expire_in(request, expires_in_ticks)
         replica.defer_read(index, request)

@@ -18,6 +18,7 @@ from kvstore.control.intent_resolver import APPLYING_PIECES, IntentResolver
 from kvstore.errors import InvalidArgument, PermissionDenied, Unavailable
 from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.replica.reads.cluster_snapshots import LocalSnapshot
+from kvstore.replica.replica import Replica
 from kvstore.replica.requests import ReadRequest, SectionResult, SectionStatus
 from kvstore.service.auth.caller_context import current_restricted_rights, current_user
 from kvstore.service.kv.batch import BatchReply, validate_partition
@@ -83,15 +84,13 @@ class SnapshotCalls:
 
     async def _check(self, user: str, groups: list[GroupId], left_s: float) -> pb.SnapshotResponse:
         """Reports whatever would make the snapshot fail on this node, before the client pauses any
-        writes."""
+        writes. Waits for the writes in progress, so that a hung or full disk causes no pause."""
         self._snapshots.require_capacity(user)
-        results = await self._confirm_leaderships(groups, left_s)
-        me, problem, replicas = (
-            self._this_node.me,
-            _first_problem(results),
-            self._this_node.host.replicas,
-        )
+        me, replicas = self._this_node.me, self._this_node.host.replicas
         led = [replicas[group] for group in groups if group in replicas]
+        proposed = [replica.core.last_index for replica in led]
+        results = await self._confirm_leaderships(groups, left_s)
+        problem = _first_problem(results) or await self._await_applied(led, proposed, left_s)
         if not problem and not await self._resolver.wait_for_pieces(led):
             problem = APPLYING_PIECES
         return pb.SnapshotResponse(
@@ -160,12 +159,20 @@ class SnapshotCalls:
     async def _wait_until_applied(self, snapshot: LocalSnapshot, indexes: Sequence[Index]) -> None:
         """Waits until each replica of `snapshot` has applied the log up to its entry in `indexes`.
         Raises Unavailable."""
+        if problem := await self._await_applied(snapshot.replicas, indexes, snapshot.pause_s):
+            raise Unavailable(problem)
+
+    async def _await_applied(
+        self, replicas: Sequence[Replica], indexes: Sequence[Index], timeout_s: float
+    ) -> str:
+        """Waits until each of `replicas` has applied the log up to its entry in `indexes`. Returns
+        why one has not, or an empty string."""
 
         def submit(request: ReadRequest) -> None:
-            replica, index = snapshot.replicas[request.slot], indexes[request.slot]
-            self._snapshots.await_applied(replica, index, request, self._ticks(snapshot.pause_s))
+            replica, index = replicas[request.slot], indexes[request.slot]
+            self._snapshots.await_applied(replica, index, request, self._ticks(timeout_s))
 
-        _require_ok(await _run_empty_reads(len(indexes), submit))
+        return _first_problem(await _run_empty_reads(len(indexes), submit))
 
     def _ticks(self, seconds: float) -> int:
         return math.ceil(seconds * 1000 / self._this_node.tick_ms)

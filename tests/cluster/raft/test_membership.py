@@ -495,19 +495,15 @@ def test_a_leader_that_is_removed_steps_down_once_that_is_committed() -> None:
     assert solo.tick(100) == [], "no heartbeats, no campaign"
 
 
-def test_a_removed_leader_steps_down_when_its_own_sync_is_the_last() -> None:
+def test_a_leader_whose_disk_hangs_still_completes_its_removal() -> None:
     solo = leader()
     solo.raft.propose_membership(change((2, 3)))
-    solo.settle()
-    solo.raft.step(solo.accepts(2, TWO))
-    solo.raft.step(solo.accepts(2, THREE))
-    with_removal = solo.take()
-    solo.raft.step(solo.accepts(3, TWO))
-    solo.raft.step(solo.accepts(3, THREE))
-    assert (solo.role(), solo.raft.commit) == (Role.LEADER, 2)
-    solo.raft.on_persisted(with_removal.number)
-    assert (solo.role(), solo.raft.commit) == (Role.FOLLOWER, 3)
-    assert len(only(TimeoutNow, solo.settle())) == 1
+    for index in (2, 3):
+        solo.take()
+        solo.raft.step(solo.accepts(index, TWO))
+        solo.raft.step(solo.accepts(index, THREE))
+    assert (solo.role(), solo.raft.commit, solo.raft.persisted) == (Role.FOLLOWER, 3, 1)
+    assert len(only(TimeoutNow, solo.take().messages)) == 1
 
 
 def test_a_removed_leader_sends_timeout_now_to_the_most_up_to_date_voter() -> None:

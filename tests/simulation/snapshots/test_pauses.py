@@ -69,6 +69,19 @@ async def pause_ignoring_cooldown(program: Program, _taken: list[dict[str, str]]
         await asyncio.sleep(0.1)
 
 
+def test_a_leader_whose_disk_hangs_makes_no_other_partition_pause(stage: Stage) -> None:
+    bad, reader, stuck = stage.leader(0), stage.program(), stage.program()
+    healthy = next(each for each in (1, 2, 3) if stage.leader(each) is not bad)
+    writer = Writer(stage, healthy)
+    stuck.run(stuck.kv.put(key_in(0), "before"))
+    bad.disk_speed.hangs = 1
+    stuck.start(stuck.kv.put(key_in(0), "in progress", timeout_s=20))
+    stage.wait(0.1)
+    snapshot = reader.start(read_snapshot(reader.kv))
+    assert max(writer.during(1.0)) < 0.1
+    assert key_in(0) in stage.result(snapshot)
+
+
 def test_a_snapshot_delays_writes_for_under_50_ms(stage: Stage) -> None:
     writer, reader, taken = Writer(stage, 0, 3, think_s=0.0), stage.program(), []
     reader.start(snapshot_forever(reader, taken))
