@@ -101,7 +101,6 @@ class PartitionChanges:
         "_records",
         "_rules",
         "_state",
-        "_steps",
         "_stored",
         "clock_ms",
         "revision",
@@ -118,9 +117,6 @@ class PartitionChanges:
         self._fences = Overlay[int](state.fence_tokens)
         self._intents = state.intents
         self._ranges = RangeChecker(state, self._records, self._stored)
-        self._steps = TwoPhaseApplier(
-            state.intents, state.txn_statuses, self._journal, self._attempt, self._check_ranges
-        )
         self._index = Index(0)
         self._rules = 0
         self._has_expired = False
@@ -233,7 +229,15 @@ class PartitionChanges:
     ) -> tuple[bytes | None, ChangeResult | None]:
         """Applies one operation; returns its result, and its failure if it failed."""
         if kind in _STEPS:
-            step = self._steps.apply(kind, argument, self._index, self.clock_ms, self._rules)
+            # As an attribute, this would form a reference cycle that keeps all records in memory.
+            steps = TwoPhaseApplier(
+                self._intents,
+                self._state.txn_statuses,
+                self._journal,
+                self._attempt,
+                self._check_ranges,
+            )
+            step = steps.apply(kind, argument, self._index, self.clock_ms, self._rules)
             return encode_step_result(step), None
         if len(self._intents) and not self._is_prepared and self._is_locked(kind, key):
             return encode_change_result(_LOCKED), _LOCKED
