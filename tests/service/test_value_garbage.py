@@ -5,6 +5,7 @@ import gc
 
 import pytest
 
+from kvstore import TransactionConflict
 from tests.simulation.stage import a_stage, key_in
 
 VALUE = bytes(range(256)) * 40
@@ -30,6 +31,19 @@ async def transaction(kv):
         txn.put(OTHER, one)
 
     await kv.run(swap)
+
+
+async def conflicts(kv):
+    for changed in (ONE, OTHER):
+        with pytest.raises(TransactionConflict):
+            await rewrite_while_changing(kv, changed)
+
+
+async def rewrite_while_changing(kv, changed):
+    async with kv.begin() as txn:
+        for key, value in (await txn.get_many([ONE, OTHER])).items():
+            txn.put(key, value)
+        await kv.put(changed, VALUE)
 
 
 async def get_and_scan(kv):
@@ -64,7 +78,7 @@ def holders_of_values_in_garbage():
 
 
 @pytest.mark.parametrize(
-    "call", [put, put_with_ttl, update, transaction, get_and_scan, snapshot, watch]
+    "call", [put, put_with_ttl, update, transaction, conflicts, get_and_scan, snapshot, watch]
 )
 def test_values_are_freed_without_a_collection(call):
     with a_stage(seed=1) as stage:

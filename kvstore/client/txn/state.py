@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from asyncio import sleep
 from collections.abc import Callable, Iterable
+from copy import copy
 from itertools import chain, starmap
 from typing import TYPE_CHECKING, Any, Final
 
@@ -333,7 +334,7 @@ class TxnState:
             else:
                 await self.confirm_reads(in_order=in_order)
         except Exception as problem:
-            self._failure = problem
+            self._failure = copy(problem)  # without the traceback, which refers to this object
             raise
         self._failure, self._is_committed = None, True
 

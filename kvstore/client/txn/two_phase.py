@@ -166,8 +166,11 @@ class TwoPhaseCommit:
             raise
         decided: Future[StepResult] = self._dispatcher.loop.create_future()
         self._run_in_background(self._decide(ticket, results, decided))
-        # Cancelling the caller must not stop the transaction, which may have committed.
-        return results | {self._primary: await asyncio.shield(decided)}
+        try:
+            # Cancelling the caller must not stop the transaction, which may have committed.
+            return results | {self._primary: await asyncio.shield(decided)}
+        finally:
+            del decided  # its error would refer to this frame, and keep the values in a cycle
 
     def _may_renew(self) -> bool:
         """Returns whether nodes grant a lease, which is only for users who may write."""
@@ -247,6 +250,7 @@ class TwoPhaseCommit:
             if not decided.done():
                 decided.set_exception(problem)
                 decided.exception()  # mark as retrieved: the caller may be gone
+            del decided  # as in `_commit`
             if isinstance(problem, OutcomeUnknown):
                 self.intents_released.set_result(None)  # the nodes resolve the intents
             else:

@@ -309,23 +309,17 @@ class JobScheduler:
 
     async def _try(self, attempt: Attempt, *, is_snapshot: bool) -> Exception | None:
         """Runs and commits `attempt`. Returns the error if it fails."""
-        failure = None
-        try:
-            await self._prefetch(attempt, is_snapshot=is_snapshot)
-            await attempt.run_jobs(self._timeout_s / 4)
-        except Exception as problem:
-            failure = problem  # compiled code must not await in a handler
+        failure = await _error_of(self._prefetch(attempt, is_snapshot=is_snapshot))
+        if failure is None:
+            failure = await _error_of(attempt.run_jobs(self._timeout_s / 4))
         if is_snapshot and attempt.buffer.has_effects:
             return KeysInUse()  # the jobs run again, on current values
         if is_snapshot and isinstance(failure, SnapshotExpired | Unavailable):
             return TransactionConflict(f"the snapshot was lost: {failure}")
         if failure is not None:
             return await _classify_failure(failure, attempt.buffer)
-        try:
-            attempts = max(job.attempts for job in attempt.batch.jobs)
-            await attempt.commit(in_order=attempts > _ORDERED_AFTER_ATTEMPTS)
-        except Exception as problem:
-            failure = problem
+        attempts = max(job.attempts for job in attempt.batch.jobs)
+        failure = await _error_of(attempt.commit(in_order=attempts > _ORDERED_AFTER_ATTEMPTS))
         if failure is None or is_outcome_unknown(failure):
             return failure
         if attempt.buffer.reads.has_predictions:  # a wrong one may have caused even a refusal
@@ -478,6 +472,19 @@ def _in_retry_order(to_retry: list[CommandJob], waiting: list[CommandJob]) -> li
     if contended := {job.conflict_key for job in to_retry} - {None}:
         jobs.sort(key=lambda job: not contended.isdisjoint(job.keys))
     return jobs
+
+
+async def _error_of(work: Coroutine[Any, Any, None]) -> Exception | None:
+    """Awaits `work`, and returns its error, if any.
+
+    A caller that caught the error itself and kept it would be in the error's traceback. That
+    reference cycle would keep the values of a failed attempt in memory.
+    """
+    try:
+        await work
+    except Exception as problem:
+        return problem
+    return None
 
 
 async def _classify_failure(problem: Exception, buffer: TransactionBuffer) -> Exception:

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 from typing import Any
 
 import pytest
 
 from kvstore import InvalidArgument, OutcomeUnknown, TransactionConflict, Unavailable
+from kvstore.redis.server.attempt import Attempt
 from kvstore.redis.server.gateway import RedisGateway
 from tests.redis.server.conftest import Peer
 
@@ -242,6 +244,19 @@ async def test_writes_with_an_unknown_outcome_are_never_repeated(
 async def test_endless_conflicts_end_with_tryagain(peer: Peer, kv: Any) -> None:
     kv.failures = [TransactionConflict("held")] * 10_000
     assert (await peer("INCR a")).startswith("-TRYAGAIN")
+
+
+async def test_failed_attempts_are_freed_without_a_collection(peer: Peer, kv: Any) -> None:
+    kv.failures = [TransactionConflict("held") for _ in range(5)]
+    gc.freeze()
+    gc.disable()
+    try:
+        assert await peer("INCR a") == 1
+        await asyncio.sleep(1)
+        assert not [each for each in gc.get_objects() if type(each) is Attempt]
+    finally:
+        gc.enable()
+        gc.unfreeze()
 
 
 async def test_a_read_of_several_keys_is_atomic(peer: Peer, kv: Any) -> None:
