@@ -51,7 +51,9 @@ class Release:
     def unpack(self, name: str, folder: Path) -> None:
         """Unpacks one of its tar files below `folder`."""
         with tarfile.open(self.folder / f"{name}.tar.xz") as archive:
-            archive.extractall(folder, filter="data")
+            # Debian 12's Python has no filters, and later ones warn without one.
+            archive.extraction_filter = getattr(tarfile, "data_filter", None)
+            archive.extractall(folder)
 
     @contextmanager
     def cluster(self, folder: Path, name: str = "cluster") -> Iterator[LocalCluster]:
