@@ -101,7 +101,12 @@ class Rounds(HostPart):
         )
         histories = HistoryRetention(shared, self.expirer, history, self._keeps_up)
         self.feeds: Final = PartitionFeeds(
-            shared, hooks.call_soon, self.applies.catch_up, histories, self.range_reads
+            shared,
+            hooks.call_soon,
+            self.applies.catch_up,
+            histories,
+            self.range_reads,
+            self._keeps_up,
         )
         self._watched = self.feeds.parked
         self.scrubber: Final = Scrubber(shared, scrub)

@@ -75,12 +75,15 @@ class PartitionFeeds(HostPart):
         catch_up: Callable[[GroupId], None],
         histories: HistoryRetention,
         ranges: RangeReads,
+        keeps_up: Callable[[], bool],
     ) -> None:
         """Prepares to serve the long polls of watchers.
 
         `call_soon` runs a function later in this turn of the event loop, or in the next turn.
         `catch_up` applies a group's committed entries whose application was postponed.
+        `keeps_up` returns whether the log and the engine make progress.
         """
+        self._keeps_up = keeps_up
         self._replicas = shared.replicas
         self._guard = shared.guard
         self._call_soon = call_soon
@@ -209,14 +212,18 @@ class PartitionFeeds(HostPart):
         except ResourceExhausted:
             return EventsResult(EventsStatus.ELSEWHERE), 0
         found = call.finish_result(replica, state.revision, state.settled_index)
-        if replica.leader is None and not found.needs_response:
-            found.status = EventsStatus.ELSEWHERE  # without a leader, this replica may miss changes
+        if not found.needs_response and self._may_miss_changes(replica):
+            found.status = EventsStatus.ELSEWHERE
         if not self._histories.record_demand(replica, previous=call.previous):
             found.status = EventsStatus.GONE if replica.is_leader else EventsStatus.ELSEWHERE
         feed = self.parked.get(group)
         if feed is not None:
             feed.checked_ticks = self._ticks
         return found, read_bytes
+
+    def _may_miss_changes(self, replica: Replica) -> bool:
+        """Returns whether `replica` has no leader, or is a follower whose disk is hung or full."""
+        return replica.leader is None or not (replica.is_leader or self._keeps_up())
 
     def _local_replica(self, group: GroupId) -> tuple[Replica, PartitionState] | tuple[None, None]:
         """Returns the local replica of `group` and its state, if the replica is still a member."""

@@ -11,6 +11,7 @@ from kvstore.codec.watch.events import decode_events
 from kvstore.codec.watch.history import RetentionCommand, encode_retention
 from kvstore.control.compactor import CompactionPolicy
 from kvstore.errors import ResourceExhausted
+from kvstore.replica.log.log_pipeline import STUCK_TICKS
 from kvstore.replica.requests import SectionResult, WriteRequest
 from kvstore.replica.watch.events_call import EventsCall, EventsStatus
 from kvstore.replica.watch.key_ranges import WatchedRanges
@@ -282,6 +283,15 @@ def test_a_replica_without_a_leader_redirects_calls_at_once(world: WatchWorld) -
     host = world.members[lonely].host
     world.until(lambda: host.replicas[world.group].leader is None)
     assert world.poll(at=lonely).result.status is EventsStatus.ELSEWHERE
+
+
+def test_a_follower_whose_disk_hangs_redirects_calls(world: WatchWorld) -> None:
+    hung, here = world.follower, world.revision()
+    world.members[hung].worker.is_holding = True
+    world.put(b"never applied there")
+    world.tick(STUCK_TICKS + 1)
+    redirected = world.poll(here, at=hung).result
+    assert (redirected.status, redirected.leader) == (EventsStatus.ELSEWHERE, world.leader)
 
 
 def test_a_call_is_redirected_when_the_replica_is_removed(world: WatchWorld) -> None:
