@@ -25,9 +25,9 @@ from benchmarks.support.options import parser_for
 from benchmarks.support.procfs import disk_usage, open_files, resident_bytes
 from benchmarks.support.report import markdown_table, write_report
 from kvstore import LocalCluster
+from kvstore.parsing.values import parse_size
 from kvstore.proof.bench.load import LoadPlan
 from kvstore.proof.bench.workloads import BenchOperation, BenchWorkload, KeyDistribution
-from kvstore.spelling.values import parse_size
 
 SAMPLES_MIN: Final = 6
 LIMITS: Final[Mapping[str, float]] = {

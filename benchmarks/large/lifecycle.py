@@ -33,7 +33,7 @@ from benchmarks.support.options import parser_for
 from benchmarks.support.report import markdown_table, write_report
 from kvstore import Client, LocalCluster
 from kvstore.local.waiting import wait_caught_up
-from kvstore.spelling.values import parse_size
+from kvstore.parsing.values import parse_size
 
 _COLUMNS: Final = (
     "job",

@@ -36,8 +36,8 @@ from benchmarks.support.options import parser_for
 from benchmarks.support.procfs import peak_bytes
 from benchmarks.support.report import Pairs, markdown_table, write_report
 from kvstore import LocalCluster
+from kvstore.parsing.values import parse_size
 from kvstore.proof.bench.workloads import BenchOperation, BenchWorkload, KeyDistribution
-from kvstore.spelling.values import parse_size
 
 STEPS: Final = ("rates", "restart", "scans", "rebuild", "join", "scrub")
 FEW_KEYS: Final = 10_000

@@ -30,10 +30,10 @@ from benchmarks.support.options import parser_for
 from benchmarks.support.procfs import peak_bytes, reset_peak
 from benchmarks.support.report import markdown_table, write_report
 from kvstore import AsyncClient, KVStoreError, LocalCluster
+from kvstore.parsing.values import parse_size
 from kvstore.proof.bench.load import LoadRunner
 from kvstore.proof.bench.outcome import quantiles_ms
 from kvstore.proof.bench.workloads import PUT
-from kvstore.spelling.values import parse_size
 from kvstore.system.machine import new_event_loop
 
 COLUMNS: Final = (

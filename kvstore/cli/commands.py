@@ -297,7 +297,7 @@ def _parser_of_group(name: str) -> Parser:
 
 def _raise_unknown_command(group: str, word: str) -> NoReturn:
     """Raises ConfigurationError for an unknown command, with a suggestion."""
-    from kvstore.spelling.misspelt import closest_match  # noqa: PLC0415 - only for this error
+    from kvstore.parsing.misspelt import closest_match  # noqa: PLC0415 - only for this error
 
     if not group:
         for command, words in _NAMES_IN_OTHER_TOOLS.items():

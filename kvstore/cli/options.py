@@ -20,7 +20,7 @@ from kvstore.codec.text import to_json
 from kvstore.console.mistakes import STRICT_VARIABLE, warn
 from kvstore.console.printing import print_message, write_json, write_line, write_table, write_value
 from kvstore.errors import ConfigurationError, InvalidArgument, Unavailable
-from kvstore.spelling.values import split_list
+from kvstore.parsing.values import split_list
 from kvstore.system.machine import expand_home
 
 if TYPE_CHECKING:
@@ -372,7 +372,7 @@ def options_from_environment(parser: Parser) -> Options:
     variables = {name: f"KVSTORE_{name[2:].upper().replace('-', '_')}" for name in _SHARED_OPTIONS}
     known = {*variables.values(), _TOKEN_VARIABLE, CONFIG_FILE_VARIABLE, STRICT_VARIABLE}
     if any(each.startswith("KVSTORE_") and each not in known for each in os.environ):
-        from kvstore.spelling.misspelt import misspelt_cli_variables  # noqa: PLC0415 - seldom
+        from kvstore.parsing.misspelt import misspelt_cli_variables  # noqa: PLC0415 - seldom
 
         for sentence in misspelt_cli_variables(os.environ):
             warn(sentence)

@@ -19,7 +19,7 @@ from typing import Any, Final, NamedTuple, NoReturn, TypeVar
 
 from kvstore.console.mistakes import warn
 from kvstore.errors import ConfigurationError
-from kvstore.spelling.values import DURATION_S_MAX, UNITS_S, parse_duration
+from kvstore.parsing.values import DURATION_S_MAX, UNITS_S, parse_duration
 
 N = TypeVar("N", int, float)
 
@@ -217,7 +217,7 @@ class Parser(argparse.ArgumentParser):
         return value
 
     def _raise_unknown_option(self, name: str) -> NoReturn:
-        from kvstore.spelling.misspelt import closest_match  # noqa: PLC0415 - only for this error
+        from kvstore.parsing.misspelt import closest_match  # noqa: PLC0415 - only for this error
 
         word = name.lstrip("-")
         if self.range_command and word in _RANGE_OPTIONS:
@@ -333,7 +333,7 @@ def duration(maximum_s: float = DURATION_S_MAX, *, or_zero: bool = False) -> Cal
 
 def point_in_time(text: str) -> int:
     """Converts a time such as 14:02, 10m or 2026-12-26T13:02:59Z to Unix milliseconds."""
-    from kvstore.spelling.times import parse_time  # noqa: PLC0415 - not for --help
+    from kvstore.parsing.times import parse_time  # noqa: PLC0415 - not for --help
 
     return parse_time(text)
 

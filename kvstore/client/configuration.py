@@ -10,8 +10,8 @@ from urllib.parse import unquote, unquote_to_bytes
 
 from kvstore.errors import InvalidArgument
 from kvstore.operations.warning import warn
+from kvstore.parsing.values import parse_duration
 from kvstore.security.tls import Tls
-from kvstore.spelling.values import parse_duration
 
 _URL: Final = re.compile(r"kvstore://([^/?#@]+)(?:/([^?#]*))?(?:\?([^#]*))?")
 _PARAMETERS: Final = ("timeout", "tls_ca", "tls_cert", "tls_key", "token_file")

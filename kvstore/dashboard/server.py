@@ -23,7 +23,7 @@ from kvstore.dashboard.web import create_site, error_response, json_response
 from kvstore.errors import ConfigurationError, KVStoreError
 from kvstore.net.closing import close_server
 from kvstore.net.http1 import HttpRequest, HttpResponse, HttpServer
-from kvstore.spelling.values import checked_address
+from kvstore.parsing.values import checked_address
 
 DEFAULT_LISTEN: Final = "127.0.0.1:7070"
 _PORTS_TRIED: Final = 20

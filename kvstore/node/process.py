@@ -29,13 +29,13 @@ from kvstore.node.settings.memory import fit_memory, memory_plan
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.node.settings.settings_fields import MEMORY_BYTES_DEFAULT
 from kvstore.node.supervised.systemd import SystemdNotifier
+from kvstore.parsing.misspelt import unknown_variables
 from kvstore.replica.disk.prefetch import READER_THREADS
 from kvstore.security.login import NO_LOGIN, Login, forwarding_login
 from kvstore.security.tls import TlsCredentials
 from kvstore.service.catch_up import STARTING, watch_catch_up
 from kvstore.service.peer.peer_transport import PEERS_BYTES_DEFAULT, PeerTransport
 from kvstore.service.server import REQUESTS_BYTES_MAX, NodeServer
-from kvstore.spelling.misspelt import unknown_variables
 from kvstore.storage.engine.engine import PAGE_S_MAX, Engine
 from kvstore.storage.engine.rocks_engine import RocksEngine
 from kvstore.system.cgroup import memory_limit_bytes

@@ -33,7 +33,7 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from kvstore.durable import locked_directory, make_directory, write_together
 from kvstore.errors import ConfigurationError
 from kvstore.security.tls_contexts import NODE_URI_PREFIX, USER_URI_PREFIX
-from kvstore.spelling.small_files import read_small_file
+from kvstore.small_files import read_small_file
 
 CA: Final = "ca"
 DAYS_DEFAULT: Final = 365

@@ -14,7 +14,7 @@ from typing import Final
 from kvstore.errors import ConfigurationError, InvalidArgument
 from kvstore.security.access import TOKEN_PREFIX, hash_token
 from kvstore.security.redaction import redacted
-from kvstore.spelling.small_files import read_small_file
+from kvstore.small_files import read_small_file
 
 Headers = tuple[tuple[str, str], ...]
 

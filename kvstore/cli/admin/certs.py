@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from kvstore.cli.parser import Parser, integer
 from kvstore.console.printing import print_message
 from kvstore.errors import ConfigurationError
-from kvstore.spelling.values import split_list
+from kvstore.parsing.values import split_list
 from kvstore.system.machine import expand_home
 
 if TYPE_CHECKING:

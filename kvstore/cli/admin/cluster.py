@@ -41,7 +41,7 @@ from kvstore.console.printing import (
     write_table,
 )
 from kvstore.errors import ConfigurationError
-from kvstore.spelling.values import checked_address, split_list
+from kvstore.parsing.values import checked_address, split_list
 
 if TYPE_CHECKING:
     from kvstore.client import AsyncClient, GroupScrub, LeaderPlacement

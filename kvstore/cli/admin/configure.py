@@ -9,7 +9,7 @@ from kvstore.cli.options import Options, Output
 from kvstore.cli.parser import Parser, bounded, integer
 from kvstore.console.printing import print_message, reporting_applied_write, write_json, write_line
 from kvstore.errors import ConfigurationError
-from kvstore.spelling.values import parse_size
+from kvstore.parsing.values import parse_size
 
 
 def add_configure(parser: Parser) -> None:

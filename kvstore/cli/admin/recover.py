@@ -19,7 +19,7 @@ from kvstore.client.admin.health import pluralize
 from kvstore.codec.text import to_cell, to_json
 from kvstore.console.printing import print_message, reporting_applied_write, write_json, write_line
 from kvstore.errors import ConfigurationError, InvalidArgument, Unavailable
-from kvstore.spelling.values import split_list
+from kvstore.parsing.values import split_list
 
 if TYPE_CHECKING:
     from kvstore.client import AsyncClient

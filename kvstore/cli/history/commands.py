@@ -82,7 +82,7 @@ def _add_keys(parser: Parser) -> None:
 
 
 def _end_time(text: str) -> int:
-    from kvstore.spelling.times import parse_end_time  # noqa: PLC0415 - not for --help
+    from kvstore.parsing.times import parse_end_time  # noqa: PLC0415 - not for --help
 
     return parse_end_time(text)
 

@@ -27,7 +27,7 @@ from kvstore.datatools.history.present import wait_for_present
 from kvstore.datatools.history.selection import Selection
 from kvstore.errors import ConfigurationError, KVStoreError
 from kvstore.local.state import archive_of, default_folder
-from kvstore.spelling.values import split_list
+from kvstore.parsing.values import split_list
 from kvstore.system.machine import expand_home
 
 if TYPE_CHECKING:

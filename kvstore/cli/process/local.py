@@ -24,7 +24,7 @@ from kvstore.errors import Unavailable
 from kvstore.local.processes import ProcessState
 from kvstore.local.redis_gateway import gateway_status
 from kvstore.local.state import default_folder, has_cluster
-from kvstore.spelling.values import split_list
+from kvstore.parsing.values import split_list
 from kvstore.system.machine import expand_home
 
 _FOLLOW_POLL_S: Final = 0.2
@@ -144,7 +144,7 @@ def _ignored_setting_warnings(
     """Yields a warning for each flag and variable that the cluster ignores."""
     from kvstore.node.settings.settings import NodeSettings  # noqa: PLC0415 - not for --help
     from kvstore.node.settings.settings_fields import too_many_replicas_warning  # noqa: PLC0415
-    from kvstore.spelling.misspelt import unknown_variables  # noqa: PLC0415
+    from kvstore.parsing.misspelt import unknown_variables  # noqa: PLC0415
 
     if too_many := too_many_replicas_warning(replicas or 0, nodes):
         yield too_many

@@ -13,7 +13,7 @@ from kvstore.cli.parser import Parser, bounded, duration, integer, number
 from kvstore.cli.progress import progress
 from kvstore.console.printing import print_message, write_json, write_line, write_table
 from kvstore.errors import ConfigurationError
-from kvstore.spelling.values import parse_size
+from kvstore.parsing.values import parse_size
 
 if TYPE_CHECKING:
     from kvstore.client import AsyncClient

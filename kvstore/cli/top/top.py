@@ -10,7 +10,7 @@ from kvstore.cli.admin.hot import add_ranking_option
 from kvstore.cli.exits import ExitCode
 from kvstore.cli.options import Options, Output
 from kvstore.cli.parser import Parser, bounded
-from kvstore.spelling.values import parse_duration
+from kvstore.parsing.values import parse_duration
 
 
 def add_top(parser: Parser) -> None:

@@ -19,9 +19,9 @@ from kvstore.client.transport.fork import register_fork_handler
 from kvstore.client.usage import KeysInUse
 from kvstore.errors import ClientClosed, ConfigurationError, InvalidArgument
 from kvstore.operations.arguments import checked_timeout_s
+from kvstore.parsing.values import checked_address, split_list
 from kvstore.security.login import NO_LOGIN, with_token
 from kvstore.security.tls import Tls, TlsCredentials
-from kvstore.spelling.values import checked_address, split_list
 from kvstore.system.boot_time import boot_time
 
 if TYPE_CHECKING:

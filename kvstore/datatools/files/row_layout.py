@@ -15,7 +15,7 @@ from typing import Final
 from kvstore.codec.text import from_json, to_json
 from kvstore.datatools.files.row_json import ExactNumber, dump_json, parse_json
 from kvstore.errors import ConfigurationError
-from kvstore.spelling.values import DURATION_S_MAX
+from kvstore.parsing.values import DURATION_S_MAX
 
 TTL_FIELD: Final = "ttl_ms"
 BASE64_PREFIX: Final = '{"base64":'

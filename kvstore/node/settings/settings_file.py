@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from kvstore.errors import ConfigurationError
-from kvstore.spelling.small_files import read_small_file
+from kvstore.small_files import read_small_file
 
 
 def read_settings(path: Path) -> dict[str, Any]:

@@ -13,7 +13,7 @@ from kvstore.errors import ConfigurationError
 from kvstore.node.settings.container_number import with_container_number
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.node.settings.settings_file import read_settings
-from kvstore.spelling.misspelt import PREFIX, closest_match
+from kvstore.parsing.misspelt import PREFIX, closest_match
 from kvstore.system.machine import expand_home
 
 

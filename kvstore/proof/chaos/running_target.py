@@ -10,10 +10,10 @@ from typing import Final
 from kvstore.errors import ConfigurationError, InvariantViolation
 from kvstore.local import LocalCluster, ProcessState
 from kvstore.local.state import has_cluster
+from kvstore.parsing.values import split_list
 from kvstore.proof.chaos.commands import in_thread
 from kvstore.proof.chaos.target import ChaosTarget, ClusterPart
 from kvstore.security.tls import Tls
-from kvstore.spelling.values import split_list
 
 _LOG_LINES_SHOWN: Final = 8
 _OPEN_TIMEOUT_S: Final = 10.0

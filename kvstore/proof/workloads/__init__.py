@@ -13,8 +13,8 @@ from pkgutil import iter_modules
 from typing import Final
 
 from kvstore.errors import ConfigurationError
+from kvstore.parsing.values import split_list
 from kvstore.proof.workloads.workload import Workload
-from kvstore.spelling.values import split_list
 
 __all__ = ["WORKLOADS", "Workload", "workloads_named"]
 

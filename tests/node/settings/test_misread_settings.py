@@ -11,8 +11,8 @@ from kvstore.errors import ConfigurationError
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.node.settings.settings_fields import parse_nodes
 from kvstore.node.settings.settings_sources import load_settings
-from kvstore.spelling.misspelt import unknown_variables
-from kvstore.spelling.values import split_list
+from kvstore.parsing.misspelt import unknown_variables
+from kvstore.parsing.values import split_list
 from kvstore.system.machine import expand_home
 
 OWN: dict[str, object] = {"node_id": "n1", "listen": "h:1", "initial_nodes": "n1=h:1"}

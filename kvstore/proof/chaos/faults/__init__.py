@@ -8,6 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from kvstore.errors import ConfigurationError
+from kvstore.parsing.values import split_list
 from kvstore.proof.chaos.faults import (  # noqa: F401 - for FAULTS
     lasting,
     machines,
@@ -17,7 +18,6 @@ from kvstore.proof.chaos.faults import (  # noqa: F401 - for FAULTS
 )
 from kvstore.proof.chaos.faults.fault import FAULTS, Fault
 from kvstore.proof.chaos.target import ChaosTarget
-from kvstore.spelling.values import split_list
 
 
 def parse_fault_kinds(text: str) -> tuple[type[Fault], ...]:

@@ -7,7 +7,7 @@ import time
 from datetime import UTC, date, datetime, timedelta
 from typing import Final
 
-from kvstore.spelling.values import DURATION_S_MAX, UNITS_S
+from kvstore.parsing.values import DURATION_S_MAX, UNITS_S
 
 _EXAMPLES: Final = "a time such as 14:02, 10m, '2026-12-26 14:02:59' or 2026-12-26T13:02:59Z"
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)

@@ -6,7 +6,7 @@ import pytest
 
 from kvstore.client.dispatch.core import parsed_endpoints
 from kvstore.errors import InvalidArgument
-from kvstore.spelling.values import checked_address, parse_size
+from kvstore.parsing.values import checked_address, parse_size
 
 
 @pytest.mark.parametrize(

@@ -6,7 +6,7 @@ from datetime import date
 import pytest
 
 from kvstore.datatools.archive.names import format_time
-from kvstore.spelling.times import parse_end_time, parse_time
+from kvstore.parsing.times import parse_end_time, parse_time
 
 
 @pytest.fixture(autouse=True)

@@ -1,1 +1,0 @@
-"""Reads what users give: addresses, sizes, lists and small files. Suggests fixes for typos."""
