@@ -76,7 +76,8 @@ V0_4: Final = Release("0.4.0", "54ac6a30", level=3)
 V0_5: Final = Release("0.5.0", "f60bfaa5", level=4)
 V0_6: Final = Release("0.6.0", "95fed051", level=4)
 V0_7: Final = Release("0.7.0", "c6796185", level=5)
-RELEASES: Final = (V0_1, V0_2, V0_3, V0_4, V0_5, V0_6, V0_7)
+V0_8: Final = Release("0.8.0", "4e4e037d", level=6)
+RELEASES: Final = (V0_1, V0_2, V0_3, V0_4, V0_5, V0_6, V0_7, V0_8)
 
 
 def for_releases_since(first: Release) -> pytest.MarkDecorator:

@@ -6,8 +6,8 @@ from kvstore.cluster.levels import LEVEL
 from kvstore.codec.change import ACTIONS
 from kvstore.codec.command import OPERATIONS
 
-# What the last release knows: 0.7.0. Change these only when you record a release.
-RELEASED_LEVEL = 5
+# What the last release knows: 0.8.0. Change these only when you record a release.
+RELEASED_LEVEL = 6
 RELEASED_ACTIONS = {*range(1, 6)}
 RELEASED_OPERATIONS = {*range(1, 16), *range(20, 24)}
 
