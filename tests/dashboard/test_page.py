@@ -233,3 +233,11 @@ def test_commands_in_the_advice_are_shown_as_code(browser: Browser) -> None:
         page = browser.open(address)
         page.until("document.querySelector('#more code')?.textContent == 'kvstore recover'")
         assert "`" not in page.text("#more")
+
+
+def test_no_sentence_follows_a_command_on_its_line(browser: Browser) -> None:
+    canned = CannedClient(cluster_of(down="n2"))
+    with served(canned, f"127.0.0.1:{free_ports('127.0.0.1', 1)[0]}") as address:
+        page = browser.open(address)
+        page.until("document.getElementById('more').innerText.includes('--dead')")
+        assert "kvstore node remove n2 --dead\n" in page.text("#more")

@@ -1,6 +1,6 @@
 // The first thing that people read: the state in a sentence, and how old it is.
 
-import { byId, setAttribute, setProse, setText } from "./dom.js";
+import { byId, el, setAttribute, setChildren, setProse, setText } from "./dom.js";
 import { duration, number, time } from "./format.js";
 
 // A sign has its own shape, so that nobody has to tell colours apart.
@@ -23,7 +23,8 @@ export const showHeadline = (state) => {
   shown = state;
   heardAt = performance.now();
   const cluster = state.cluster;
-  const more = [...state.verdict.more, cluster?.survival ?? ""].join(" ").trim();
+  // Advice may end in a command, so each piece gets its own paragraph.
+  const more = [...state.verdict.more, cluster?.survival].filter(Boolean);
   fill(state.verdict.mood, state.verdict.sentence, more);
   setText(byId("cluster-facts"), cluster === null ? "" : facts(state));
 };
@@ -36,7 +37,7 @@ export const showFreshness = (answered) => {
   document.body.classList.toggle("is-old", isOld);
   if (isLost) {
     const more = "`kvstore dashboard` has exited, or cannot be reached. Start it again.";
-    fill("unknown", "This page has lost its server", more);
+    fill("unknown", "This page has lost its server", [more]);
   } else if (askedInVain && shown !== null) {
     showHeadline(shown);
   }
@@ -55,7 +56,7 @@ const fill = (mood, sentence, more) => {
   setAttribute(byId("headline"), "data-mood", mood);
   setAttribute(byId("sign"), "d", SIGNS[mood]);
   setText(byId("sentence"), sentence);
-  setProse(byId("more"), more);
+  setChildren(byId("more"), more, () => el("p"), setProse);
   document.title = `${NAMES[mood]}${sentence} – kvstore`;
 };
 

@@ -5,7 +5,7 @@ import { byId, el, setAttribute, setChildren, setProse, setText } from "./dom.js
 import { count, number, time } from "./format.js";
 
 const REASONS = {
-  not_leader: "another node leads; clients go on there",
+  not_leader: "another node leads; clients fail over",
   unavailable: "no leader or no majority within reach",
   overloaded: "a queue was full",
   queue_full: "the node had too much to do",
