@@ -11,10 +11,11 @@ from http import HTTPStatus
 from types import FrameType
 from typing import Final
 
-from kvstore.errors import ConfigurationError
+from kvstore.errors import CannotStartYet, ConfigurationError, ResourceExhausted, Unavailable
 from kvstore.metrics.http_port import METRICS_TYPE, HttpPort, probe_response, text_response
 from kvstore.metrics.services import ServiceMetrics
 from kvstore.net.http1 import HttpResponse
+from kvstore.system.file_errors import FileErrorKind, classify_error
 
 _EXIT_TERMINATED: Final = 128 + signal.SIGTERM
 
@@ -26,16 +27,32 @@ async def as_service(
     """Runs the block as a service. SIGTERM cancels the block, and the code after it continues.
 
     If `listen` ("host:port") is given, serves /healthz there, and /metrics with what `metrics`
-    returns at each scrape. Raises ConfigurationError if it cannot listen.
+    returns at each scrape. Errors pass through `restart_on_temporary_problems`.
     """
     started_s = time.monotonic()
 
     def lines() -> Iterator[str]:
         return metrics().lines(uptime_s=time.monotonic() - started_s)
 
-    with stop_on_sigterm():
+    with restart_on_temporary_problems(), stop_on_sigterm():
         async with ServicePort(listen, lines) if listen else nullcontext():
             yield
+
+
+@contextmanager
+def restart_on_temporary_problems() -> Iterator[None]:
+    """Raises Unavailable for errors that time may heal, such as a busy port or a full disk.
+
+    The command then exits with code 3, as a node does, and its supervisor restarts it.
+    """
+    try:
+        yield
+    except (CannotStartYet, ResourceExhausted) as problem:
+        raise Unavailable(str(problem)) from problem
+    except OSError as problem:
+        if classify_error(problem) is FileErrorKind.DAMAGE:
+            raise
+        raise Unavailable(str(problem)) from problem
 
 
 @contextmanager

@@ -1,6 +1,7 @@
 """Long-running commands as services: their metrics, and their end on SIGTERM."""
 
 import asyncio
+import errno
 import signal
 import socket
 from contextlib import nullcontext
@@ -9,8 +10,9 @@ from urllib.request import urlopen
 
 import pytest
 
-from kvstore.cli.service import abort_on_sigterm, as_service
-from kvstore.errors import ConfigurationError
+from kvstore.cli.exits import run_reporting_errors
+from kvstore.cli.service import abort_on_sigterm, as_service, restart_on_temporary_problems
+from kvstore.errors import CannotStartYet, ConfigurationError, ResourceExhausted
 from kvstore.metrics.services import MirrorMetrics
 
 
@@ -104,3 +106,22 @@ def test_sigterm_fails_a_command_whose_work_is_incomplete(on_ctrl_c, in_the_task
     finally:
         signal.signal(signal.SIGINT, before)
     assert cleaned
+
+
+@pytest.mark.parametrize(
+    ("problem", "code"),
+    [
+        (CannotStartYet("the directory is in use"), 3),
+        (ResourceExhausted("the cluster is full"), 3),
+        (OSError(errno.ENOSPC, "No space left on device"), 3),
+        (OSError(errno.EMFILE, "Too many open files"), 3),
+        (OSError(errno.EACCES, "Permission denied"), 2),
+        (ConfigurationError("a wrong option"), 2),
+    ],
+)
+def test_a_service_exits_with_3_only_if_time_may_heal_its_problem(problem, code):
+    def serve():
+        with restart_on_temporary_problems():
+            raise problem
+
+    assert run_reporting_errors(serve) == code
