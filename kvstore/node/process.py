@@ -264,8 +264,11 @@ def run(
     clock: Clock = _CLOCK,
     new_loop: Callable[[], asyncio.AbstractEventLoop] = new_event_loop,
     new_engine: Callable[..., Engine] = RocksEngine,
+    overrides: Sequence[str] = (),
 ) -> int:
     """Runs a node in its own event loop, and returns the exit code.
+
+    `overrides` describes the values of the settings file that are ignored, for the log.
 
     Raises ConfigurationError if the node needs an operator, and Unavailable if a later start may
     succeed. Logs other operational errors.
@@ -274,6 +277,8 @@ def run(
     configure_logging(settings.log_level, as_json=settings.log_json)
     for reason in unknown_variables(os.environ, NodeSettings.model_fields):
         _log.warning("a variable is not known", reason=reason)
+    for reason in overrides:
+        _log.warning("a setting in the file is ignored", reason=reason)
     spans = _open_span_exporter(settings, clock)
     try:
         certificates = _open_certificate_monitor(settings)

@@ -6,7 +6,7 @@ import argparse
 import os
 import sys
 from argparse import Namespace
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
@@ -130,7 +130,8 @@ def _format_default(name: str, default: Any) -> str:
 
 
 def _serve(_options: Options, args: Namespace) -> int:
-    settings = settings_from(args)
+    overrides: list[str] = []
+    settings = settings_from(args, overrides.append)
     hides_rich = "rich" not in sys.modules
     if hides_rich:
         # structlog would import rich for colours that no node prints: a tenth of the startup time.
@@ -145,10 +146,12 @@ def _serve(_options: Options, args: Namespace) -> int:
         from kvstore.cli.process.chaos_node import run  # noqa: PLC0415 - for nodes of `kvstore chaos`
 
         return run(settings)
-    return process.run(settings)
+    return process.run(settings, overrides=overrides)
 
 
-def settings_from(args: Namespace) -> NodeSettings:
+def settings_from(
+    args: Namespace, warn: Callable[[str], None] = lambda _sentence: None
+) -> NodeSettings:
     """Returns a node's settings from the command line, the environment and the settings file."""
     from kvstore.node.settings.settings_sources import load_settings  # noqa: PLC0415 - platform-dependent
 
@@ -162,4 +165,4 @@ def settings_from(args: Namespace) -> NodeSettings:
         if not separator:
             raise ConfigurationError(f"election-timeout-ms is {pair!r}; it must be MIN-MAX")
         flags.update(zip(_ELECTION_TIMEOUT_FIELDS, (least, most), strict=True))
-    return load_settings(flags, None if config is None else Path(config))
+    return load_settings(flags, None if config is None else Path(config), warn)

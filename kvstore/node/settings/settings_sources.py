@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -17,14 +17,24 @@ from kvstore.parsing.misspelt import PREFIX, closest_match
 from kvstore.system.machine import expand_home
 
 
-def load_settings(flags: Mapping[str, object], toml_file: Path | None = None) -> NodeSettings:
+def load_settings(
+    flags: Mapping[str, object],
+    toml_file: Path | None = None,
+    warn: Callable[[str], None] = lambda _sentence: None,
+) -> NodeSettings:
     """Returns the settings from `flags`, the environment, `toml_file` and defaults, in that order
-    of precedence.
+    of precedence. `warn` gets a sentence for each value of the file that a variable overrides.
 
     Raises ConfigurationError, whose message is one sentence that names field, value and limit.
     """
     in_file = {} if toml_file is None else read_settings(expand_home(toml_file))
-    given = with_container_number({**in_file, **_environment_settings(os.environ), **flags})
+    variables = _environment_settings(os.environ)
+    for name, value in in_file.items():
+        text = str(value).lower() if isinstance(value, bool) else str(value)
+        if name not in flags and variables.get(name, text) != text:
+            variable = f"{PREFIX}{name.upper()}={variables[name]}"
+            warn(f"{variable} overrides {name} = {text} in {toml_file}")
+    given = with_container_number({**in_file, **variables, **flags})
     try:
         return NodeSettings.model_validate(given)
     except ValidationError as problem:
