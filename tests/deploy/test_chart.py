@@ -228,10 +228,15 @@ def container_of(manifests: Manifests, deployment: str) -> Any:
     return container
 
 
+def variables_of(container: Any) -> dict[str, str]:
+    return {each["name"]: each["value"] for each in container.get("env", ())}
+
+
 def secret_behind(manifests: Manifests, deployment: str, option: str) -> str:
     """Returns the name of the Secret that provides the file which `option` names."""
     container = container_of(manifests, deployment)
-    (path,) = [Path(e.partition("=")[2]) for e in container["args"] if e.startswith(f"{option}=")]
+    given = dict(each.partition("=")[::2] for each in container["args"]) | variables_of(container)
+    path = Path(given[option])
     (mount,) = [e for e in container["volumeMounts"] if e["mountPath"] == str(path.parent)]
     volumes = pod_templates(manifests)[f"Deployment/{deployment}"]["spec"]["volumes"]
     (volume,) = [each for each in volumes if each["name"] == mount["name"]]
@@ -246,8 +251,8 @@ def secret_behind(manifests: Manifests, deployment: str, option: str) -> str:
         ("kvstore-mirror", "--token-file", "theirs"),
         ("kvstore-mirror", "--to-tls-ca", "certs"),
         ("kvstore-mirror", "--to-token-file", "ours"),
-        ("kvstore-archive", "--tls-ca", "certs"),
-        ("kvstore-archive", "--token-file", "token"),
+        ("kvstore-archive", "KVSTORE_TLS_CA", "certs"),
+        ("kvstore-archive", "KVSTORE_TOKEN_FILE", "token"),
     ],
 )
 def test_each_cluster_gets_its_own_credentials(
@@ -281,6 +286,13 @@ def test_a_backup_to_object_storage_gets_its_credentials_from_a_secret() -> None
     container = container_of(render({"continuousBackup": TO_S3}), "kvstore-archive")
     assert container["args"][:3] == ["backup", "--continuous", "s3://backups/shop"]
     assert container["envFrom"] == [{"secretRef": {"name": "aws"}}]
+
+
+def test_commands_in_the_backup_pod_find_the_backup_and_the_cluster(everything: Manifests) -> None:
+    container = container_of(everything, "kvstore-archive")
+    variables = variables_of(container)
+    assert variables["KVSTORE_BACKUP"] == container["args"][2] == "/backups/kvstore"
+    assert re.fullmatch(r"kvstore\..*:7001", variables["KVSTORE_ENDPOINTS"])
 
 
 def start_mirror(manifests: Manifests, folder: Path, script: str) -> subprocess.Popen[str]:
@@ -382,6 +394,14 @@ def test_values_that_cannot_work_are_refused(values: dict[str, object], advice: 
 def test_gateways_take_a_prefix_with_a_hash_tag() -> None:
     manifests = render({"redis": {"enabled": True, "prefix": "{jobs}/"}})
     assert "--prefix={jobs}/" in container_of(manifests, "kvstore-redis")["args"]
+
+
+@pytest.mark.parametrize(("timeout", "grace_s"), [("60s", 140), (60, 140), ("2m", 260)])
+def test_a_gateway_has_twice_its_timeout_to_stop(timeout: str | int, grace_s: int) -> None:
+    manifests = render({"redis": {"enabled": True, "timeout": timeout}})
+    assert f"--timeout={timeout}" in container_of(manifests, "kvstore-redis")["args"]
+    pod = pod_templates(manifests)["Deployment/kvstore-redis"]["spec"]
+    assert pod["terminationGracePeriodSeconds"] == grace_s
 
 
 def test_a_size_in_the_notation_of_kubernetes_reaches_the_node() -> None:

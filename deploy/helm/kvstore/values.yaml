@@ -109,7 +109,10 @@ redis:
   tlsSecretName: ""
   # Where the gateways keep their keys. A hash tag, such as "{jobs}/", suits job queues.
   prefix: redis/
-  # Such as --timeout=10.
+  # How long a command waits in an outage, in whole seconds or minutes. Empty means 5s. 60s suits
+  # job queues.
+  timeout: ""
+  # Such as --connections-max=1000.
   extraArgs: []
   podLabels: {}
   podAnnotations: {}

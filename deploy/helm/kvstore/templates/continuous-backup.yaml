@@ -1,13 +1,24 @@
 {{- define "kvstore.continuousBackupContainer" -}}
+{{- $destination := .values.url | default (printf "/backups/%s" (include "kvstore.name" .root)) -}}
+{{- $cluster := last .source -}}
 args:
   - backup
   - --continuous
-  - {{ .values.url | default (printf "/backups/%s" (include "kvstore.name" .root)) | quote }}
+  - {{ $destination | quote }}
   - --metrics-listen=[::]:7010
   {{- range $option, $time := pick .values "interval" "keep" }}
   - {{ printf "--%s=%s" $option $time | quote }}
   {{- end }}
-  {{- include "kvstore.clusterArgs" .source | nindent 2 }}
+# As variables, these also apply to `kvstore history` and `kvstore undo` in this pod.
+env:
+  - {name: KVSTORE_BACKUP, value: {{ $destination | quote }}}
+  - {name: KVSTORE_ENDPOINTS, value: {{ $cluster.endpoints | quote }}}
+  {{- if $cluster.tlsSecretName }}
+  - {name: KVSTORE_TLS_CA, value: /etc/kvstore/source/ca.crt}
+  {{- end }}
+  {{- if $cluster.tokenSecretName }}
+  - {name: KVSTORE_TOKEN_FILE, value: /etc/kvstore/source/token}
+  {{- end }}
 {{- with .values.credentialsSecretName }}
 envFrom:
   - secretRef: {name: {{ . | quote }}}

@@ -14,6 +14,11 @@ spec:
     spec:
       {{- include "kvstore.pod" . | nindent 6 }}
       {{- include "kvstore.spread" $redis | nindent 6 }}
+      {{- with .Values.redis.timeout }}
+      {{- $seconds := toString . | trimAll "sm" | mul (toString . | hasSuffix "m" | ternary 60 1) }}
+      # A gateway that stops waits up to twice its timeout for running commands.
+      terminationGracePeriodSeconds: {{ mul 2 $seconds | add 20 }}
+      {{- end }}
       containers:
         - name: redis
           {{- include "kvstore.container" . | nindent 10 }}
@@ -23,6 +28,9 @@ spec:
             - --metrics-listen=[::]:7010
             {{- with .Values.redis.prefix }}
             - {{ printf "--prefix=%s" . | quote }}
+            {{- end }}
+            {{- with .Values.redis.timeout }}
+            - --timeout={{ . }}
             {{- end }}
             {{- if not .Values.auth.enabled }}
             - --allow-anonymous
