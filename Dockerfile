@@ -28,6 +28,7 @@ RUN case "$KVSTORE_FORM" in \
     && python -m venv --without-pip /opt/kvstore \
     && pip --python /opt/kvstore/bin/python install --no-cache-dir "$package[redis,s3,telemetry]"
 
+# This image includes tzdata, which TZ needs.
 FROM python:3.11-slim
 
 # A container that runs under another user id, as on OpenShift, belongs to group 0.

@@ -1,9 +1,4 @@
-# Encrypts all connections of docker-compose.yml:
-#
-#   export COMPOSE_FILE=docker-compose.yml:docker-compose.secure.yml
-#   docker-compose up -d
-#   docker-compose exec -T n1 cat /etc/kvstore/ca.pem > ca.pem
-#   KVSTORE_TLS_CA=ca.pem kvstore put greeting hello
+# Encrypts all connections of docker-compose.yml. docs/operate/containers.md has the commands.
 #
 # The service `certs` makes a CA and certificates before the nodes start, anew with each `up`. The
 # CA's key stays in a volume that no node has, and each node gets its own key alone. The Redis gateway

@@ -1,22 +1,13 @@
 # A cluster of three nodes. Try it from the host: kvstore put greeting hello.
 #
-# To add nodes: docker-compose up -d --scale more=2. KVSTORE_MORE=2 in the file .env applies this to
-# every docker-compose up. docs/operate/containers.md explains how to remove the nodes again.
+# Put settings into the file .env, so that every command sees them. docs/operate/containers.md
+# explains them all. For example:
 #
-# docker-compose --profile redis up -d adds the Redis gateway, on port 6379 or KVSTORE_REDIS_PORT.
-# KVSTORE_REDIS_PREFIX is its --prefix. KVSTORE_VALUE_BYTES_MAX, such as 4MiB, sets the limit on
-# values at the first start of the cluster.
-#
-# docker-compose --profile backup up -d adds a continuous backup, in a volume of its own. Use it with
-# docker-compose exec backup kvstore history KEY, and likewise with undo and get --at.
+#   KVSTORE_MORE=2                  # two more nodes; drain a node before you lower the number
+#   COMPOSE_PROFILES=redis,backup   # a Redis gateway, and a continuous backup for kvstore undo
 #
 # Nodes advertise their container addresses. If a client cannot reach these, as with Docker Desktop,
 # it falls back to each node's published port.
-# If 172.28.70.0/24 is taken, KVSTORE_NET selects another network, also for an existing cluster.
-# KVSTORE_N1_PORT to KVSTORE_N3_PORT select other published ports; 0 means any free port.
-#
-# The default build is interpreted. KVSTORE_FORM=compiled docker-compose up -d --build compiles
-# kvstore, which takes five minutes and makes nodes 1.2 to 1.7 times as fast.
 
 x-node: &node
   image: kvstore
@@ -68,14 +59,17 @@ services:
     command: [redis, --listen, "0.0.0.0:6379", --allow-anonymous, "--prefix=${KVSTORE_REDIS_PREFIX:-redis/}"]
     environment:
       KVSTORE_ENDPOINTS: &endpoints "${KVSTORE_NET:-172.28.70}.11:7001,${KVSTORE_NET:-172.28.70}.12:7001,${KVSTORE_NET:-172.28.70}.13:7001"
+      KVSTORE_TIMEOUT: "${KVSTORE_REDIS_TIMEOUT:-}"
+    # A gateway that stops waits up to twice its timeout for running commands.
+    stop_grace_period: 130s
     ports: ["127.0.0.1:${KVSTORE_REDIS_PORT:-6379}:6379"]
     networks: [cluster]
     healthcheck: {disable: true} # the image's check is for nodes
   backup:
     <<: *node
     profiles: [backup]
-    command: [backup, --continuous, &archive /var/lib/kvstore/data/archive]
-    environment: {KVSTORE_ENDPOINTS: *endpoints, KVSTORE_BACKUP: *archive}
+    command: [backup, --continuous, &archive "/var/lib/kvstore/data/${KVSTORE_BACKUP_NAME:-archive}"]
+    environment: {KVSTORE_ENDPOINTS: *endpoints, KVSTORE_BACKUP: *archive, TZ: "${TZ:-}"}
     volumes: ["backup:/var/lib/kvstore/data"]
     networks: [cluster]
     healthcheck: {disable: true}

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from pathlib import Path
 
 import yaml
@@ -18,3 +19,9 @@ def test_each_image_is_built_by_exactly_one_service() -> None:
     ]
     built = [service["image"] for service in services if "build" in service]
     assert sorted(built) == sorted({service["image"] for service in services})
+
+
+def test_the_manual_explains_every_variable() -> None:
+    variables = set(re.findall(r"\$\{(\w+)", (ROOT / "docker-compose.yml").read_text()))
+    explained = set(re.findall(r"`(\w+)`", (ROOT / "docs/operate/containers.md").read_text()))
+    assert variables - explained == {"KVSTORE_N2_PORT"}  # "N1 to N3"

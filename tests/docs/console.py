@@ -31,7 +31,8 @@ _TIMEOUT_S: Final = 120
 _STAND_INS: Final = """
 scp() { local to="${*: -1}"; mkdir -p "${to/:/}" && cp "${@:1:$#-1}" "${to/:/}"; }
 make() { grep -q "^$1:" "$CHECKOUT/Makefile" && mkdir -p dist && touch dist/kvstore.whl; }
-pip() { test "$1" = install && test -f "$2"; }
+/opt/kvstore/bin/pip() { test "$1" = install && test -f "$2"; }
+systemctl() { test "$1" = try-restart && compgen -G "$CHECKOUT/deploy/systemd/$2"; }
 set -o pipefail
 """
 """`scp FILE n1:/etc` copies to the folder n1/etc. `pip` accepts only the wheel of `make`."""

@@ -53,7 +53,8 @@ class ComposeTarget(ChaosTarget):
         if not file.is_file():
             raise ConfigurationError(f"compose is {file}, and there is no such file")
         self._compose = [*_compose_command(), "-f", str(file), "-p", f"kvstore-chaos-{seed}"]
-        self._environment = dict(os.environ)
+        # These override the file .env, which describes the user's own cluster.
+        self._environment = os.environ | {"KVSTORE_MORE": "0", "COMPOSE_PROFILES": ""}
         self._containers: dict[str, _Container] = {}
         self._stopped: set[str] = set()
 

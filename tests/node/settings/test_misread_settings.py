@@ -51,6 +51,7 @@ def test_an_unknown_variable_is_reported_with_the_closest_match(variable: str, h
         "KVSTORE_NET=172.28.70",
         "KVSTORE_FORM=compiled",
         "KVSTORE_MORE=2",
+        "KVSTORE_REDIS_TIMEOUT=60s",
         "KVSTORE_CHAOS_ROUNDS=3",
         "KVSTORE_SERVICE_HOST=10.0.0.1",
         "KVSTORE_SERVICE_PORT=7001",
