@@ -21,19 +21,21 @@ import uvloop
 
 from kvstore.cli.exits import ExitCode
 from kvstore.cli.options import Options, Output, as_record
-from kvstore.cli.proof.verify import JUDGE_S_MAX, exit_code_of_verdict, judge_run, print_evidence
+from kvstore.cli.proof.verify import JUDGE_S_MAX, exit_code_of_verdict, judge_run, print_checks
 from kvstore.console.printing import print_message, write_json, write_line
 from kvstore.errors import ConfigurationError
+from kvstore.local.watchdog import Watchdog
 from kvstore.proof.chaos import NetworkKind
 from kvstore.proof.chaos.compose_target import ComposeTarget
 from kvstore.proof.chaos.faults import describe_skipped_kinds, parse_fault_kinds, select_fault_kinds
 from kvstore.proof.chaos.faults.fault import Fault
+from kvstore.proof.chaos.leftovers import removed_on_failure
 from kvstore.proof.chaos.local_target import LocalTarget
 from kvstore.proof.chaos.run import ChaosOutcome, ChaosPlan, ChaosRun, create_run_folder
 from kvstore.proof.chaos.running_target import RunningTarget
 from kvstore.proof.chaos.target import ChaosTarget
-from kvstore.proof.judge.judgement import Judgement, Verdict
 from kvstore.proof.report.figures import RecoveryStats, ReportData, recoveries_of
+from kvstore.proof.report.markup import format_count, format_seconds
 from kvstore.proof.report.report import REPORT_NAME
 from kvstore.proof.report.run import EXPECTED_ERRORS
 from kvstore.proof.workloads import WORKLOADS, workloads_named
@@ -81,11 +83,8 @@ def run_chaos(args: Namespace, options: Options) -> int:
         print_message(f"there was no time for {', '.join(left_out)}: give a longer --duration")
     _print_summary(plan, outcome, report, options.output)
     code = exit_code_of_verdict(report.judgement)
-    if code is ExitCode.NO:
-        return code
-    if outcome.interrupted:
-        return ExitCode.INTERRUPTED
-    return code if outcome.trouble is None else ExitCode.UNAVAILABLE
+    has_failed = code in (ExitCode.NO, ExitCode.UNAVAILABLE)
+    return ExitCode.INTERRUPTED if outcome.interrupted and not has_failed else code
 
 
 def choose_target(args: Namespace, options: Options) -> ChaosTarget:
@@ -164,7 +163,7 @@ def reproduce_command(
 def _run(plan: ChaosPlan, target: ChaosTarget) -> ChaosOutcome:
     async def watched() -> ChaosOutcome:
         run = ChaosRun(plan, target)
-        with _stop_on_signals(run):
+        with removed_on_failure(run.leftovers()) as watchdog, _stop_on_signals(run, watchdog):
             async with reporting_progress(run):
                 return await run.run()
 
@@ -173,7 +172,7 @@ def _run(plan: ChaosPlan, target: ChaosTarget) -> ChaosOutcome:
 
 
 @contextmanager
-def _stop_on_signals(run: ChaosRun) -> Iterator[None]:
+def _stop_on_signals(run: ChaosRun, watchdog: Watchdog) -> Iterator[None]:
     """Makes the first Ctrl-C, SIGTERM or SIGHUP end the run early, and the second exit at once."""
     loop = asyncio.get_running_loop()
 
@@ -182,9 +181,9 @@ def _stop_on_signals(run: ChaosRun) -> Iterator[None]:
             run.stop()
             print_message("ending early: what is broken is healed, then the report is written")
             return
-        run.target.close_now()
-        print_message("ended at once; nothing was judged")
-        os._exit(ExitCode.INTERRUPTED)
+        with suppress(OSError):  # the terminal may be gone
+            print_message("ended at once; nothing was judged")
+        watchdog.clean_up_and_exit(ExitCode.INTERRUPTED)
 
     numbers = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
     for number in numbers:
@@ -272,18 +271,16 @@ def _print_summary(
     recoveries = recoveries_of(report.events.faults)
     for title, lines in (
         ("What was done", _describe_run(outcome, report)),
-        ("Time until all partitions accepted writes again", [*map(_describe_recovery, recoveries)]),
-        ("What was checked", _describe_checks(judgement, outcome)),
+        (
+            "How long writes waited for the slowest partition",
+            [*map(_describe_recovery, recoveries)],
+        ),
     ):
         if lines:
             write_line("\n  ".join([f"{title}:", *lines]))
-    print_evidence(judgement, output)
-    if outcome.trouble is not None:
-        write_line(f"trouble: {outcome.trouble}")
-    if outcome.trouble is not None and judgement.verdict is Verdict.FINE:
-        write_line("verdict: trouble, although no response was wrong")
-    else:
-        write_line(f"verdict: {judgement.verdict.value}")
+    write_line("What was checked:")
+    print_checks(judgement, report.durability, output, indent="  ")
+    write_line(f"verdict: {judgement.verdict.value}")
     write_line(f"report: {plan.folder / REPORT_NAME}")
     write_line(f"to repeat it: {shlex.join(plan.command)}")
 
@@ -318,34 +315,22 @@ def _describe_run(outcome: ChaosOutcome, report: ReportData) -> list[str]:
 
 def _describe_recovery(stats: RecoveryStats) -> str:
     parts = []
-    for when, count, p50, p99 in (
-        ("began", stats.begin_count, stats.begin_p50_ms, stats.begin_p99_ms),
-        ("ended", stats.end_count, stats.end_p50_ms, stats.end_p99_ms),
+    for when, count, median_ms, longest_ms in (
+        ("at the fault", stats.begin_count, stats.begin_p50_ms, stats.begin_max_ms),
+        ("at its repair", stats.end_count, stats.end_p50_ms, stats.end_max_ms),
     ):
-        if p50 is not None and p99 is not None:
-            time_s = f"{p50 / 1000:.2f} s"
-            times = time_s if count == 1 else f"median {time_s}, p99 {p99 / 1000:.2f} s"
-            parts.append(f"{times} after the fault {when}")
-    if unrecovered := stats.faults - stats.end_count:
-        parts.append(f"the cluster did not fully recover from {unrecovered}")
+        if count:
+            median = f" (median {format_seconds(median_ms)})" if count > 2 else ""
+            parts.append(
+                f"{'up to ' if count > 1 else ''}{format_seconds(longest_ms)} {when}{median}"
+            )
+    if stats.unrecovered:
+        faults = format_count(stats.unrecovered, "fault")
+        parts.append(f"the cluster did not fully recover from {faults}")
     if stats.kind == "all":
         return f"all {stats.faults} faults together: {'; '.join(parts)}"
     how_often = "once" if stats.faults == 1 else f"{stats.faults} times"
     return f"{stats.kind} ({how_often}): {'; '.join(parts)}"
-
-
-def _describe_checks(judgement: Judgement, outcome: ChaosOutcome) -> list[str]:
-    """Returns a line for each guarantee, and one for violations that the run itself has seen."""
-    words = {Verdict.FINE: "passed", Verdict.VIOLATION: "FAILED", Verdict.UNDECIDED: "undecided"}
-    lines = [
-        f"{words[each.verdict]}: {each.guarantee.sentence} ({each.operations} operations)"
-        for each in judgement.guarantees
-    ]
-    if others := judgement.violations - sum(each.violations for each in judgement.guarantees):
-        lines.append(f"FAILED: {others} of the checks during the run")
-    if not outcome.read_back:
-        lines.append("NOT CHECKED: whether all writes survived, since not all keys could be read")
-    return lines
 
 
 def _summary_record(
@@ -360,6 +345,8 @@ def _summary_record(
         **{name: value for name, value in as_record(report.summary).items() if name != "recovery"},
         "election_timeout_ms": report.run.election_timeout_ms,
         **as_record(outcome),
+        "read_back": report.run.read_back,
+        "writes_checked": report.writes_checked,
         "report": str(plan.folder),
         "command": plan.command,
         "recovered_since_begin": recovery.begin_count,

@@ -31,6 +31,7 @@ JUDGE_S_MAX: Final = 600.0
 _SHOWN_MAX: Final = 5
 """The most findings, and the most undecided keys, that are printed."""
 _OPERATIONS_SHOWN: Final = 40
+_OPENINGS: Final = {"fine": "passed:", "violation": "FAILED:", "undecided": "undecided: whether"}
 _COLUMNS: Final = ("promise", "verdict", "objects", "operations", "violations", "undecided")
 
 
@@ -45,7 +46,8 @@ def add_verify(parser: Parser) -> None:
 
     exit codes:
       0  fine                       2  HISTORY cannot be read or judged
-      1  a promise is broken        7  undecided: no time left, or a search too large
+      1  a promise is broken        7  undecided: no time left, a search too large,
+      3  the run ended in trouble      or a run without its final reads
 
     examples:
       kvstore verify history.jsonl
@@ -87,23 +89,31 @@ def _verify(options: Options, args: Namespace) -> int:
     path: Path = args.history
     if str(path) != "-" and path.is_dir():
         report, was_interrupted = judge_run(path, args.timeout, args.bank_total)
-        judgement = report.judgement
+        judgement, durability = report.judgement, report.durability
     else:
-        judgement, was_interrupted = _judge(_read_history(path), args.timeout, args.bank_total)
+        history = _read_history(path)
+        judgement, was_interrupted = _judge(history, args.timeout, args.bank_total)
+        durability = "" if judgement.violations else _describe_unread_writes(history)
     if options.output is Output.JSON:
         from kvstore.proof.judge.judgement import judgement_record  # noqa: PLC0415 - not for --help
 
         write_json(judgement_record(judgement))
     else:
-        print_judgement(judgement, options.output)
+        write_line(f"{judgement.verdict.value}: {judgement.operations} operations")
+        print_checks(judgement, durability, options.output)
     _draw_counterexample(judgement, args.svg)
     code = exit_code_of_verdict(judgement)
     return ExitCode.INTERRUPTED if was_interrupted and code is ExitCode.UNDECIDED else code
 
 
 def exit_code_of_verdict(judgement: Judgement) -> ExitCode:
-    """Returns 0 if the history meets all guarantees, 1 if it violates one, and 7 if undecided."""
-    codes = {"fine": ExitCode.DONE, "violation": ExitCode.NO, "undecided": ExitCode.UNDECIDED}
+    """Returns the exit code of `kvstore verify` and `kvstore chaos` for a verdict."""
+    codes = {
+        "fine": ExitCode.DONE,
+        "violation": ExitCode.NO,
+        "trouble": ExitCode.UNAVAILABLE,
+        "undecided": ExitCode.UNDECIDED,
+    }
     return codes[judgement.verdict.value]
 
 
@@ -195,25 +205,40 @@ def _interruptible_limits(timeout_s: float) -> Iterator[tuple[SearchLimits, list
 # --- the verdict
 
 
-def print_judgement(judgement: Judgement, output: Output | None) -> None:
-    """Prints the verdict, the result for each guarantee, and the evidence for violations."""
-    draws_tables = output is Output.TABLE or sys.stdout.isatty()
-    write_line(f"{judgement.verdict.value}: {judgement.operations} operations")
-    rows = [
-        (p.guarantee.value, p.verdict.value, p.objects, p.operations, p.violations, p.undecided)
-        for p in judgement.guarantees
-    ]
-    if draws_tables:
+def _describe_unread_writes(history: History) -> str:
+    """Says how many writes could have been lost unnoticed; returns "" if none could."""
+    from kvstore.proof.judge.durability import count_writes  # noqa: PLC0415 - not for --help
+
+    writes = count_writes(history.operations)
+    share = f"{writes.unread} of {writes.acknowledged.total()} acknowledged writes"
+    return f"not checked for {share}, which no read followed" if writes.unread else ""
+
+
+def print_checks(
+    judgement: Judgement, durability: str, output: Output | None, indent: str = ""
+) -> None:
+    """Prints the result for each guarantee and for `durability`, and why any did not pass."""
+    results = judgement.guarantees
+    if output is Output.TABLE:
+        rows = [
+            (p.guarantee.value, p.verdict.value, p.objects, p.operations, p.violations, p.undecided)
+            for p in results
+        ]
         write_table(_COLUMNS, rows)
     else:
-        for promise, ruling, objects, operations, violations, undecided in rows:
-            line = f"{promise} {ruling}: {operations} operations, {objects} objects"
-            line += f", {violations} violations" if violations else ""
-            write_line(line + (f", {undecided} undecided" if undecided else ""))
-    print_evidence(judgement, output)
+        for each in results:
+            opening = indent + _OPENINGS[each.verdict.value]
+            write_line(f"{opening} {each.guarantee.sentence} ({each.operations} operations)")
+    if others := judgement.violations - sum(each.violations for each in results):
+        write_line(f"{indent}FAILED: {others} of the checks during the run")
+    if durability:
+        write_line(f"{indent}durability: {durability}")
+    _print_evidence(judgement, output)
+    if judgement.trouble is not None:
+        write_line(f"trouble: {judgement.trouble}")
 
 
-def print_evidence(judgement: Judgement, output: Output | None) -> None:
+def _print_evidence(judgement: Judgement, output: Output | None) -> None:
     """Prints the judge's assumptions, the first violations, and what is undecided."""
     draws_tables = output is Output.TABLE or sys.stdout.isatty()
     for note in judgement.notes:

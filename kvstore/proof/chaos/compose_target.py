@@ -15,6 +15,7 @@ from kvstore.node.settings.container_number import PLACEHOLDER
 from kvstore.node.settings.settings_fields import parse_nodes
 from kvstore.proof.chaos.commands import in_thread, routes, run_command, why_missing
 from kvstore.proof.chaos.hosts.names import free_subnet
+from kvstore.proof.chaos.leftovers import Leftovers
 from kvstore.proof.chaos.target import ChaosTarget, ClusterPart
 
 _TIMEOUT_S: Final = 120.0
@@ -54,7 +55,7 @@ class ComposeTarget(ChaosTarget):
             raise ConfigurationError(f"compose is {file}, and there is no such file")
         self._compose = [*_compose_command(), "-f", str(file), "-p", f"kvstore-chaos-{seed}"]
         # These override the file .env, which describes the user's own cluster.
-        self._environment = os.environ | {"KVSTORE_MORE": "0", "COMPOSE_PROFILES": ""}
+        self._environment = {"KVSTORE_MORE": "0", "COMPOSE_PROFILES": ""}
         self._containers: dict[str, _Container] = {}
         self._stopped: set[str] = set()
 
@@ -87,10 +88,10 @@ class ComposeTarget(ChaosTarget):
         """Stops and removes the containers and their volumes."""
         await in_thread(self._run_compose, "down", "--volumes", "--timeout", "10")
 
-    def close_now(self) -> None:
-        """Kills and removes the containers and their volumes."""
-        self._run_compose("kill")
-        self._run_compose("down", "--volumes", "--timeout", "0")
+    def leftovers(self, folder: Path) -> Leftovers:
+        """Returns the commands that remove the containers, their volumes and their network."""
+        down = [*self._compose, "down", "--volumes", "--timeout", "0"]
+        return Leftovers(commands=[[*self._compose, "unpause"], down])
 
     async def kill(self, node: str) -> None:
         """Sends SIGKILL to the node's container."""
@@ -134,9 +135,11 @@ class ComposeTarget(ChaosTarget):
         for node, container in self._containers.items():
             if node in self._stopped:
                 continue
-            command = ["docker", "inspect", "--format", "{{.State.Status}}", container.id]
-            state = (await in_thread(_run, command, _QUERY_TIMEOUT_S)).strip()
-            if state == "exited":
+            # The engine may already have restarted a node that crashed.
+            template = "{{.State.Status}} {{.RestartCount}}"
+            command = ["docker", "inspect", "--format", template, container.id]
+            state, restarts = (await in_thread(_run, command, _QUERY_TIMEOUT_S)).split()
+            if state == "exited" or restarts != "0":
                 return f"the container of {node} exited although no fault stopped it"
         return None
 
@@ -148,7 +151,7 @@ class ComposeTarget(ChaosTarget):
             [*self._compose, *words],
             timeout_s,
             display_name=f"docker compose {words[0]}",
-            environment=self._environment,
+            environment=os.environ | self._environment,
         )
 
 
@@ -199,4 +202,6 @@ def _compose_command() -> list[str]:
 
 
 def _run(command: Sequence[str], timeout_s: float = _TIMEOUT_S) -> str:
-    return run_command(command, timeout_s, display_name=" ".join(command[:2]))
+    return run_command(
+        command, timeout_s, display_name=" ".join(command[:2]), is_interruptible=False
+    )

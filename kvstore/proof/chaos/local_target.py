@@ -19,12 +19,17 @@ from kvstore.local.state import has_cluster, read_state
 from kvstore.proof.chaos import NetworkKind
 from kvstore.proof.chaos.commands import in_thread, why_missing
 from kvstore.proof.chaos.hosts.delay_line import why_delays_unavailable
+from kvstore.proof.chaos.leftovers import Leftovers
 from kvstore.proof.chaos.machine import NodeClocks, SmallDisks, why_disks_unavailable
 from kvstore.proof.chaos.mesh import CLIENTS, Mesh, ProxyMesh, SenderReceiver, both_ways
 from kvstore.proof.chaos.namespace_mesh import NamespaceMesh
 from kvstore.proof.chaos.power import cut_power, why_power_cannot_be_cut
 from kvstore.proof.chaos.running_target import ProcessTarget
-from kvstore.proof.chaos.slow_reads import SlowDisks, why_reads_cannot_be_slowed
+from kvstore.proof.chaos.slow_reads import (
+    SlowDisks,
+    unused_library_folder,
+    why_reads_cannot_be_slowed,
+)
 from kvstore.proof.chaos.target import ELECTION_TIMEOUT_MS_DEFAULT, ClockMove, ClusterPart
 from kvstore.security import certificates
 from kvstore.security.login import NO_LOGIN, Login
@@ -94,6 +99,7 @@ class LocalTarget(ProcessTarget):
         self.mesh = self._mesh
         self._disks = SmallDisks()
         self._slow_disks: SlowDisks | None = None
+        self._library_folder = unused_library_folder()
         self._clocks = NodeClocks()
         self._client_routes: dict[str, str] = {}
         self._is_secure = secure
@@ -147,7 +153,7 @@ class LocalTarget(ProcessTarget):
         await self._mesh.open()
         places = self._mesh.places
         if ClusterPart.DISK_SPEED in parts:
-            self._slow_disks = await in_thread(SlowDisks)
+            self._slow_disks = await in_thread(SlowDisks, self._library_folder)
             places = self._slow_disks.places(*self.nodes, within=places)
         # Only a node with a clock file runs the code of `kvstore chaos`, which slow reads need too.
         has_clock_files = not parts.isdisjoint((ClusterPart.CLOCKS, ClusterPart.DISK_SPEED))
@@ -184,14 +190,17 @@ class LocalTarget(ProcessTarget):
         finally:
             await self._mesh.close()
 
-    def close_now(self) -> None:
-        """Kills the nodes, and removes their data, disks, clock files and network."""
-        if self._cluster is not None:
-            self._cluster.kill_all()
-            shutil.rmtree(self._folder, ignore_errors=True)
-        self._disks.unmount()
-        self._remove_control_files()
-        self._mesh.close_now()
+    def leftovers(self, folder: Path) -> Leftovers:
+        """Returns the nodes, and their data, disks, control files and network."""
+        folder = folder.resolve()
+        disks = () if why_disks_unavailable() else [str(folder / node) for node in self.nodes]
+        return Leftovers(
+            own_cluster=str(folder),
+            # After a power cut, a disk may fail the `stat` that canonicalizes its path.
+            commands=[["umount", "--lazy", "--no-canonicalize", disk] for disk in disks],
+            network_pid=os.getpid() if isinstance(self._mesh, NamespaceMesh) else None,
+            folders=[str(folder), str(_clocks_folder(folder)), str(self._library_folder)],
+        )
 
     def _remove_control_files(self) -> None:
         self._clocks.remove()
@@ -294,8 +303,7 @@ class LocalTarget(ProcessTarget):
         for node, zone in self._zone_of.items():
             settings[node]["zone"] = zone
         if has_clock_files:
-            # Next to the cluster's folder, which must be empty when the cluster is created.
-            folder = self._folder.with_name(f"{self._folder.name}-clocks")
+            folder = _clocks_folder(self._folder)
             for node, path in self._clocks.create_files(self.nodes, folder).items():
                 settings[node]["clock_file"] = str(path)
         return settings
@@ -310,3 +318,8 @@ class LocalTarget(ProcessTarget):
 
     def _channel(self, address: str, login: Login = NO_LOGIN) -> Channel:
         return DirectChannel(self._client_routes.get(address, address), self._credentials, login)
+
+
+def _clocks_folder(cluster: Path) -> Path:
+    """Returns a path next to the cluster's folder, which must be empty at the cluster's start."""
+    return cluster.with_name(f"{cluster.name}-clocks")

@@ -71,9 +71,6 @@ class Mesh(ABC):
     async def close(self) -> None:
         """Tears down the network, after all nodes have exited."""
 
-    def close_now(self) -> None:  # noqa: B027 - a proxy ends with the program
-        """Tears down the network synchronously, because the program is about to exit."""
-
 
 class ProxyMesh(Mesh):
     """A proxy between each pair of nodes, and between the clients and each node.

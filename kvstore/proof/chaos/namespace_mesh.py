@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from threading import Lock
 from typing import Final, ParamSpec
 
-from kvstore.errors import ConfigurationError, InvariantViolation, Unavailable
+from kvstore.errors import ConfigurationError, InvariantViolation
 from kvstore.local import Place
 from kvstore.proof.chaos import commands
 from kvstore.proof.chaos.commands import in_thread
@@ -62,8 +62,6 @@ class NamespaceMesh(Mesh):
             zones=sorted(set(self._zone_of.values())), round_trip_s=round_trip_s, notify=notify
         )
         self._lock = Lock()
-        """Held during every change, because `close_now` may run while a thread is working."""
-        self._is_closed = False
 
     @property
     def places(self) -> Mapping[str, Place]:
@@ -131,22 +129,14 @@ class NamespaceMesh(Mesh):
             await self._change(self._network.remove_filters, pairs)
 
     async def close(self) -> None:
-        """Tears down the network in a thread."""
-        await in_thread(self.close_now)
-
-    def close_now(self) -> None:
         """Kills any remaining nodes and tears down the network."""
-        with self._lock:
-            self._is_closed = True
-            self._network.close()
+        await self._change(self._network.close)
 
     async def _change(self, work: Callable[P, object], *args: P.args, **kwargs: P.kwargs) -> None:
-        """Runs `work` in a thread, unless the network has been torn down."""
+        """Runs `work` in a thread, after any other change has finished."""
 
         def locked() -> None:
             with self._lock:
-                if self._is_closed:
-                    raise Unavailable("the network has been torn down")
                 work(*args, **kwargs)
 
         await in_thread(locked)

@@ -26,6 +26,7 @@ from kvstore.proof.chaos.commands import run
 _IMAGE_BYTES: Final = 352 << 20
 """About 256 MiB of this are free under XFS."""
 _MKFS_OPTIONS: Final = {"ext4": ("-F", "-b", "4096", "-m", "0"), "xfs": ()}
+_KERNEL_FILE_SYSTEMS: Final = Path("/proc/filesystems")
 _TIMEOUT_S: Final = 20.0
 _POLL_S: Final = 0.001
 _ATTEMPTS: Final = 20
@@ -62,8 +63,15 @@ def why_power_cannot_be_cut() -> str | None:
 
 def file_systems() -> list[str]:
     """Returns which of ext4 and XFS this machine can create and mount."""
-    known = Path("/proc/filesystems").read_text().split()
-    return [kind for kind in _MKFS_OPTIONS if kind in known and shutil.which(f"mkfs.{kind}")]
+    return [kind for kind in _MKFS_OPTIONS if shutil.which(f"mkfs.{kind}") and _load_driver(kind)]
+
+
+def _load_driver(kind: str) -> bool:
+    """Returns whether the kernel has a file system, after loading its module as `mount` would."""
+    if kind not in _KERNEL_FILE_SYSTEMS.read_text().split():
+        with suppress(Unavailable):
+            run(("modprobe", f"fs-{kind}"))
+    return kind in _KERNEL_FILE_SYSTEMS.read_text().split()
 
 
 class ImageDisk:

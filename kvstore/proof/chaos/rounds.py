@@ -119,17 +119,17 @@ class FaultRunner:
             self._record_recovery(fault.round.number, "end", timer)
         self.current_fault = ""
 
-    async def wait_until_healthy(self) -> None:
+    async def wait_until_healthy(self, *, only_writes: bool = False) -> None:
         """Waits until every partition has accepted a new write, and every node has caught up.
 
-        Raises Unavailable if that takes too long.
+        `only_writes` skips the check of the nodes. Raises Unavailable if the wait takes too long.
         """
         timer = self._prober.start_timer()
         health = HealthCheck(self._target.nodes)
         deadline_s = time.monotonic() + RECOVERY_S_MAX
         missing = "a partition accepts no writes"
         while not timer.done.done() or (
-            missing := health.describe_problem(await self._watcher.poll())
+            not only_writes and (missing := health.describe_problem(await self._watcher.poll()))
         ):
             await self.raise_if_node_crashed()
             if time.monotonic() > deadline_s:

@@ -8,13 +8,14 @@ import shutil
 import time
 from collections.abc import AsyncIterator, Awaitable, Coroutine
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final
 
 from kvstore.durable import write_durably
 from kvstore.errors import KVStoreError
 from kvstore.proof.chaos.faults.fault import Fault
+from kvstore.proof.chaos.leftovers import LOGS_FOLDER, Leftovers
 from kvstore.proof.chaos.load import ChaosLoad
 from kvstore.proof.chaos.recorder import ChaosRecorder
 from kvstore.proof.chaos.redis_load import RedisWorkload
@@ -34,7 +35,6 @@ _READ_BACK_INTERRUPTED_S: Final = 15.0
 _FLUSH_EVERY_S: Final = 1.0
 _NEEDLESS_ELECTIONS_MAX: Final = 2
 """The elections tolerated per partition while no fault is active; a busy machine causes some."""
-_LOGS_FOLDER: Final = "logs"
 _CLUSTER_FOLDER: Final = "cluster"
 _TOKENS_FOLDER: Final = "tokens"
 
@@ -113,6 +113,12 @@ class ChaosRun:
         """The time that is left for faults; 0 in all other phases."""
         return max(0.0, self._until_s - time.monotonic())
 
+    def leftovers(self) -> Leftovers:
+        """Returns what `run` leaves behind if it does not finish."""
+        folder = self.plan.folder.absolute()
+        of_target = self.target.leftovers(folder / _CLUSTER_FOLDER)
+        return replace(of_target, folders=[*of_target.folders, str(folder / _TOKENS_FOLDER)])
+
     async def run(self) -> ChaosOutcome:
         """Starts the cluster, injects faults under load, cleans up, and returns the outcome.
 
@@ -185,6 +191,7 @@ class ChaosRun:
                 self.phase = "reading everything back"
                 limit_s = _READ_BACK_INTERRUPTED_S if self.is_stopping else _READ_BACK_S
                 self.outcome.read_back = await load.read_back(limit_s)
+                await self._catch_and_report(rounds.raise_if_node_crashed())
                 if target.is_shared:
                     self.phase = "deleting its keys"
                     await self._catch_and_report(load.delete(plan.prefix))
@@ -242,6 +249,9 @@ class ChaosRun:
             await self._wait(self.left_s)
         self.phase = "checking the nodes"
         await rounds.raise_if_node_crashed()
+        if not self.is_stopping:
+            # The owner of a shared cluster may have stopped a node on purpose.
+            await rounds.wait_until_healthy(only_writes=target.is_shared)
 
     async def _catch_and_report(self, work: Awaitable[None]) -> None:
         """Awaits `work`. The run's first error goes in the outcome, instead of being raised."""
@@ -265,15 +275,17 @@ class ChaosRun:
 
     def _flag_incomplete_results(self) -> None:
         outcome = self.outcome
-        if outcome.trouble is None and not self.recorder.outcomes[OpOutcome.OK]:
+        if outcome.trouble is not None or outcome.interrupted:
+            return
+        if not self.recorder.outcomes[OpOutcome.OK]:
             outcome.trouble = "no operation succeeded: there is nothing to judge"
-        elif outcome.trouble is None and not (outcome.read_back or outcome.interrupted):
+        elif not outcome.read_back:
             outcome.trouble = "not everything could be read back in the end"
 
     def _copy_logs(self) -> None:
         for log in self.target.logs():
             with suppress(OSError):
-                folder = self.plan.folder / _LOGS_FOLDER
+                folder = self.plan.folder / LOGS_FOLDER
                 folder.mkdir(exist_ok=True)
                 shutil.copyfile(log, folder / f"{log.parent.name}.log")
 
@@ -296,6 +308,7 @@ class ChaosRun:
             "bank_total": 0,
             "interrupted": self.outcome.interrupted or self.phase != "done",
             "trouble": self.outcome.trouble,
+            "read_back": self.outcome.read_back,
         }
         path = self.plan.folder / RUN_FILE
         write_durably(path, json.dumps(record, indent=2).encode() + b"\n", 0o666)

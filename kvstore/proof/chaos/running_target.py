@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -12,6 +11,7 @@ from kvstore.local import LocalCluster, ProcessState
 from kvstore.local.state import has_cluster
 from kvstore.parsing.values import split_list
 from kvstore.proof.chaos.commands import in_thread
+from kvstore.proof.chaos.leftovers import Leftovers
 from kvstore.proof.chaos.target import ChaosTarget, ClusterPart
 from kvstore.security.tls import Tls
 
@@ -168,10 +168,7 @@ class RunningTarget(ProcessTarget):
     async def close(self) -> None:
         """Does nothing, because the cluster does not belong to this run."""
 
-    def close_now(self) -> None:
-        """Resumes paused nodes. Killed nodes stay down, which is easy to notice."""
-        if self._cluster is not None:
-            for node in self.nodes:
-                with suppress(ConfigurationError):
-                    if self._cluster.process_state(node) is ProcessState.PAUSED:
-                        self._cluster.resume(node)
+    def leftovers(self, folder: Path) -> Leftovers:
+        """Returns the cluster whose nodes may be left paused. Killed nodes stay down."""
+        may_pause = self._allows_faults and self._cluster is not None
+        return Leftovers(users_cluster=str(self.cluster.data_dir) if may_pause else None)

@@ -7,6 +7,7 @@ answer do not wait.
 
 from __future__ import annotations
 
+import secrets
 import shutil
 import struct
 import sys
@@ -66,6 +67,11 @@ def why_reads_cannot_be_slowed() -> str | None:
     return None
 
 
+def unused_library_folder() -> Path:
+    """Returns a random path for the files of `SlowDisks`, without creating it."""
+    return Path(tempfile.gettempdir(), f"kvstore-slow-reads-{secrets.token_hex(8)}")
+
+
 class SlowDisks:
     """The disks of local nodes, each with a read delay that can change while the node runs.
 
@@ -75,9 +81,10 @@ class SlowDisks:
     ```
     """
 
-    def __init__(self) -> None:
-        """Builds the library in a temporary directory. Raises ConfigurationError."""
-        self._folder = Path(tempfile.mkdtemp(prefix="kvstore-slow-reads-"))
+    def __init__(self, folder: Path | None = None) -> None:
+        """Builds the library in a new, temporary `folder`. Raises ConfigurationError."""
+        self._folder = folder or unused_library_folder()
+        self._folder.mkdir(mode=0o700)
         self._library = self._folder / "slow_reads.so"
         command = ("cc", "-O2", "-shared", "-fPIC", "-o", str(self._library), str(_SOURCE), "-ldl")
         try:

@@ -12,6 +12,7 @@ from typing import Any, ClassVar, Final, NoReturn
 from kvstore.client import AsyncClient
 from kvstore.client.transport.channel import DirectChannel, OpenChannel
 from kvstore.errors import InvariantViolation
+from kvstore.proof.chaos.leftovers import Leftovers
 from kvstore.proof.chaos.mesh import Mesh
 from kvstore.security.tls import Tls
 
@@ -140,8 +141,8 @@ class ChaosTarget(ABC):
         """Stops what `open` started, and removes its data."""
 
     @abstractmethod
-    def close_now(self) -> None:
-        """Cleans up synchronously and without waiting, because the program is about to exit."""
+    def leftovers(self, folder: Path) -> Leftovers:
+        """Returns what `open` with this `folder`, and faults, leave behind without `close`."""
 
     async def kill(self, node: str) -> None:
         """Kills a node without warning."""

@@ -37,6 +37,7 @@ class LeaderMonitor:
         self._client = client
         self._recorder = recorder
         self._leaders: list[str | None] = []
+        self._unreachable: list[str] = []
         self._groups: Sequence[GroupStatus] = ()
         """The partitions' status at the last poll, if no fault or recovery was in progress."""
         self.is_calm = False
@@ -60,7 +61,9 @@ class LeaderMonitor:
         try:
             status = await self._client.status(timeout_s=_POLL_TIMEOUT_S)
         except KVStoreError:
+            self._record_unreachable(list(self.leader_counts))
             return None
+        self._record_unreachable([str(n.node_id) for n in status.nodes if not n.is_reachable])
         if self.is_calm:
             self.needless_elections += count_needless_elections(self._groups, status.partitions)
             self._groups = status.partitions
@@ -77,6 +80,11 @@ class LeaderMonitor:
             self.leader_counts = {str(n.node_id): count[str(n.node_id)] for n in status.nodes}
             self._recorder.event("leaders", leaders=self.leader_counts, changes=changes)
         return status
+
+    def _record_unreachable(self, nodes: list[str]) -> None:
+        if nodes != self._unreachable:
+            self._unreachable = nodes
+            self._recorder.event("unreachable", nodes=nodes)
 
     async def busiest_leader(self) -> str | None:
         """Returns the node that now leads the most partitions, or None if there is no leader."""

@@ -23,6 +23,8 @@ class Verdict(Enum):
     """At least one guarantee is violated."""
     UNDECIDED = "undecided"
     """Nothing wrong was found, but not everything could be decided."""
+    TROUBLE = "trouble"
+    """No response was wrong, but the chaos run that recorded the history failed."""
 
 
 @unique
@@ -110,10 +112,14 @@ class Judgement:
     """The number of all undecided parts, including those omitted from `undecided`."""
     notes: tuple[str, ...] = ()
     """The assumptions that the judge made."""
+    trouble: str | None = None
+    """Why the chaos run that recorded the history failed, if it did."""
 
     @property
     def verdict(self) -> Verdict:
         """The overall verdict. An empty history counts as undecided, never as a pass."""
+        if self.trouble is not None and not self.violations:
+            return Verdict.TROUBLE
         return _verdict_for(self.violations, self.undecided_objects)
 
     @property

@@ -19,7 +19,7 @@ from kvstore.proof.report.chart import (
     format_run_time,
     round_up,
 )
-from kvstore.proof.report.figures import BUCKETS_MAX, Bucket, Series
+from kvstore.proof.report.figures import BUCKETS_MAX, Bucket, Series, unobserved_spans
 from kvstore.proof.report.markup import escaped, tag, tag_with_tooltip
 from kvstore.proof.report.run import LeadersEvent, RecordedFault, RunEvents, RunInfo
 
@@ -52,9 +52,9 @@ def run_chart(run: RunInfo, series: Series, events: RunEvents) -> str:
     _draw_errors(canvas, series, has_error_events=bool(events.errors or events.conflicts))
     panels_end_y = canvas.y - _GAP / 2
     if events.leaders:
-        _draw_leaders(canvas, run, events.leaders)
-    if events.states:
-        _draw_nodes(canvas, run, events)
+        _draw_leaders(canvas, run, series, events)
+    if events.states or events.unreachable:
+        _draw_nodes(canvas, run, series, events)
     bands = _draw_fault_bands(canvas.axis, run, events.faults, first_panel_y, canvas.y - 6)
     height = canvas.y + 14
     return tag(
@@ -112,9 +112,9 @@ def _fault_tooltip(run: RunInfo, fault: RecordedFault) -> str:
     if fault.detail:
         parts.append(fault.detail[:200])
     if fault.after_begin_ms is not None:
-        parts.append(f"writes resumed {fault.after_begin_ms:.0f} ms after it began")
+        parts.append(f"writes waited {fault.after_begin_ms:.0f} ms at the fault")
     if fault.after_end_ms is not None:
-        parts.append(f"writes resumed {fault.after_end_ms:.0f} ms after it ended")
+        parts.append(f"writes waited {fault.after_end_ms:.0f} ms at its repair")
     return "; ".join(parts)
 
 
@@ -196,8 +196,9 @@ def _draw_errors(canvas: _Canvas, series: Series, *, has_error_events: bool) -> 
     canvas.y += panel.height + _GAP
 
 
-def _draw_leaders(canvas: _Canvas, run: RunInfo, leaders: list[LeadersEvent]) -> None:
+def _draw_leaders(canvas: _Canvas, run: RunInfo, series: Series, events: RunEvents) -> None:
     """Draws a stacked area of the partitions that each node led, and marks leader changes."""
+    leaders = events.leaders
     stride = max(1, -(-len(leaders) // BUCKETS_MAX))
     shown = [*leaders[::stride], *([leaders[-1]] if (len(leaders) - 1) % stride else [])]
     nodes = sorted({*run.nodes, *(node for each in leaders for node in each.counts)})
@@ -215,9 +216,22 @@ def _draw_leaders(canvas: _Canvas, run: RunInfo, leaders: list[LeadersEvent]) ->
             steps += [(begin_s, height), (end_s, height)]
         layers.append(draw_area(canvas.axis, panel, steps, f"layer c{index % _COLOURS}"))
     canvas.parts += reversed(layers)
+    spans = unobserved_spans(run, series, events, run.nodes)
+    _draw_unknown(canvas, "leaders", spans, panel.y, panel.height)
     canvas.parts += _draw_leader_changes(canvas.axis, run, leaders, panel)
     canvas.parts.append(_draw_legend(nodes, panel.y - 6))
     canvas.y += panel.height + _GAP
+
+
+def _draw_unknown(
+    canvas: _Canvas, subject: str, spans: list[tuple[float, float]], y: float, height: float
+) -> None:
+    """Covers the `spans` in which the run could not observe `subject`."""
+    for begin_s, end_s in spans[-FAULTS_DRAWN_MAX:]:
+        title = f"{subject} unknown, {begin_s:.1f} s to {end_s:.1f} s"
+        canvas.parts.append(
+            draw_bar(canvas.axis, begin_s, end_s, y, height, class_="unknown", title=title)
+        )
 
 
 def _draw_leader_changes(
@@ -248,8 +262,8 @@ def _draw_legend(nodes: list[str], y: float) -> str:
     return tag("g", *parts)
 
 
-def _draw_nodes(canvas: _Canvas, run: RunInfo, events: RunEvents) -> None:
-    """Draws the times when each node was down or paused."""
+def _draw_nodes(canvas: _Canvas, run: RunInfo, series: Series, events: RunEvents) -> None:
+    """Draws the times when each node was down or paused, or did not respond."""
     names = sorted({*run.nodes, *(each.node for each in events.states)})[:_NODES_DRAWN_MAX]
     since: dict[str, tuple[str, float]] = dict.fromkeys(names, ("running", 0.0))
     lanes = {name: canvas.y + index * _ROW_HEIGHT for index, name in enumerate(names)}
@@ -258,6 +272,7 @@ def _draw_nodes(canvas: _Canvas, run: RunInfo, events: RunEvents) -> None:
         canvas.parts.append(
             draw_bar(canvas.axis, 0, canvas.axis.length_s, y + 6, 5.0, class_="running")
         )
+        _draw_unknown(canvas, name, unobserved_spans(run, series, events, [name]), y + 3, 11.0)
 
     def end(name: str, second: float) -> None:
         state, begin_s = since[name]
@@ -307,4 +322,4 @@ def _draw_tooltip_areas(axis: TimeAxis, series: Series, top: float, bottom: floa
 
 
 def _ms(value: float | None) -> str:
-    return "–" if value is None else f"{value:.3g} ms"
+    return "unknown" if value is None else f"{value:.3g} ms"

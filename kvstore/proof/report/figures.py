@@ -6,11 +6,21 @@ import math
 from collections import Counter
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
+from itertools import pairwise
 from typing import Final
 
+from kvstore.proof.judge.durability import WriteCounts
 from kvstore.proof.judge.judgement import Judgement
 from kvstore.proof.judge.operation import Operation, OpOutcome
-from kvstore.proof.report.run import NS_PER_S, ErrorsEvent, RecordedFault, RunEvents, RunInfo
+from kvstore.proof.report.run import (
+    NS_PER_S,
+    ErrorsEvent,
+    RecordedFault,
+    RunEvents,
+    RunInfo,
+    UnreachableEvent,
+)
+from kvstore.proof.report.verdict import describe_durability
 
 BUCKETS_MAX: Final = 900
 """The most points in a chart. Longer runs get wider buckets, of whole seconds."""
@@ -128,9 +138,16 @@ class RecoveryStats:
     end_count: int
     begin_p50_ms: float | None
     begin_p99_ms: float | None
+    begin_max_ms: float | None
     end_p50_ms: float | None
     end_p99_ms: float | None
+    end_max_ms: float | None
     worst_ms: float | None
+
+    @property
+    def unrecovered(self) -> int:
+        """The number of faults after whose repair the cluster was not seen to recover."""
+        return self.faults - self.end_count
 
 
 def recoveries_of(faults: Sequence[RecordedFault]) -> list[RecoveryStats]:
@@ -155,8 +172,10 @@ def _recovery(kind: str, faults: Sequence[RecordedFault]) -> RecoveryStats:
         end_count=len(end),
         begin_p50_ms=percentile(begin, 0.50),
         begin_p99_ms=percentile(begin, 0.99),
+        begin_max_ms=max(begin, default=None),
         end_p50_ms=percentile(end, 0.50),
         end_p99_ms=percentile(end, 0.99),
+        end_max_ms=max(end, default=None),
         worst_ms=max([*begin, *end], default=None),
     )
 
@@ -182,6 +201,21 @@ def _most_frequent_first(counts: Counter[str]) -> dict[str, int]:
 def leader_changes(events: RunEvents) -> int:
     """Returns the total number of leader changes in the run."""
     return sum([each.changes for each in events.leaders])
+
+
+def unobserved_spans(
+    run: RunInfo, series: Series, events: RunEvents, nodes: Iterable[str]
+) -> list[tuple[float, float]]:
+    """Returns the spans, in seconds of the run, without a response from any of `nodes`."""
+    wanted = set(nodes)
+    spans = [(0.0, run.second_of(events.leaders[0].at_ns))] if events.leaders else []
+    for each, following in pairwise([*events.unreachable, UnreachableEvent(run.ended_ns, ())]):
+        if wanted.issubset(each.nodes):
+            spans.append((run.second_of(each.at_ns), run.second_of(following.at_ns)))
+    if not run.read_back and not events.unreachable:  # releases before 0.9.0 had no such events
+        served = [number for number, bucket in enumerate(series.buckets, 1) if bucket.ok_per_s]
+        spans.append((max(served, default=0) * series.width_s, run.length_s))
+    return [(begin_s, end_s) for begin_s, end_s in spans if begin_s < end_s]
 
 
 @dataclass(frozen=True, slots=True)
@@ -258,3 +292,14 @@ class ReportData:
     latency: LatencySummary
     summary: RunSummary
     judgement: Judgement
+    writes: WriteCounts
+
+    @property
+    def writes_checked(self) -> int | None:
+        """How many acknowledged writes were checked for loss; None without the final reads."""
+        return self.writes.checked if self.run.read_back else None
+
+    @property
+    def durability(self) -> str:
+        """A clause that says whether the acknowledged writes survived."""
+        return describe_durability(self.judgement, self.run, self.writes)

@@ -101,10 +101,10 @@ def format_duration(seconds: float) -> str:
 def format_ms(value: float | None) -> str:
     """Formats milliseconds, switching to seconds from 1,000 on."""
     if value is None:
-        return "–"
+        return "unknown"
     return f"{value / 1000:.2f} s" if value >= 1000 else f"{value:.3g} ms"
 
 
 def format_seconds(value_ms: float | None) -> str:
     """Formats milliseconds as seconds, such as "0.75 s"."""
-    return "–" if value_ms is None else f"{value_ms / 1000:.2f} s"
+    return "unknown" if value_ms is None else f"{value_ms / 1000:.2f} s"

@@ -23,10 +23,13 @@ from kvstore.proof.report.timeline import timeline_svg
 _FINDINGS_MAX: Final = 5
 _OPERATIONS_MAX: Final = 40
 _LISTED_MAX: Final = 20
+_P99_SAMPLES_MIN: Final = 100
+"""With fewer samples, the p99 is simply the highest."""
 
 _HEADLINES: Final = {
     Verdict.FINE: "Every promise was kept",
     Verdict.VIOLATION: "A promise was broken",
+    Verdict.TROUBLE: "The run ended in trouble",
     Verdict.UNDECIDED: "Undecided",
 }
 
@@ -49,6 +52,7 @@ def render_header(data: ReportData) -> str:
         tag("h1", escaped(_HEADLINES[verdict]), id="verdict", data_verdict=verdict.value),
         tag("p", escaped(done)),
         tag("p", escaped(_explain_verdict(judgement)), class_="soft"),
+        tag("p", escaped(f"Durability: {data.durability}."), id="durability"),
     ]
     if run.interrupted:
         text = f"The run was interrupted; {format_duration(run.duration_s)} were asked for."
@@ -65,9 +69,10 @@ def _explain_verdict(judgement: Judgement) -> str:
         case Verdict.VIOLATION:
             shown = format_count(judgement.violations, "violation")
             return f"{shown} found; the evidence is below."
+        case Verdict.TROUBLE:
+            return "No response was wrong, but a cluster that fails may have lost data."
         case _:
-            left = format_count(judgement.undecided_objects, "object")
-            return f"Nothing wrong was found, but {left} could not be decided."
+            return "Nothing wrong was found, but not everything could be checked."
 
 
 def _render_key_figures(data: ReportData) -> str:
@@ -81,8 +86,16 @@ def _render_key_figures(data: ReportData) -> str:
             truncate(", ".join(f"{number:,} {level}" for level, number in reads.items()), 100),
         ),
         ("no answer", f"{summary.unknown:,}", f"{summary.refused:,} refused"),
-        ("latency p99", format_ms(latency.p99_ms), f"p50 {format_ms(latency.p50_ms)}"),
-        ("leader changes", f"{summary.leader_changes:,}", "partitions, added up"),
+        (
+            "latency p99" if ok >= _P99_SAMPLES_MIN else "highest latency",
+            format_ms(latency.p99_ms),
+            f"p50 {format_ms(latency.p50_ms)}",
+        ),
+        (
+            "leader changes",
+            f"{summary.leader_changes:,}" if data.events.leaders else "unknown",
+            "partitions, added up",
+        ),
         (
             "seconds with writes",
             f"{summary.seconds_with_writes / summary.load_s:.1%}",
@@ -90,10 +103,12 @@ def _render_key_figures(data: ReportData) -> str:
         ),
     ]
     if summary.faults:
-        overall = summary.recovery
-        after_end = format_seconds(overall.end_p99_ms)
-        text = f"after a fault begins; {after_end} after it ends; p99"
-        figures.append(("writes resume", format_seconds(overall.begin_p99_ms), text))
+        longest_ms, text = summary.recovery.worst_ms, "at a fault or its repair"
+        if unrecovered := summary.recovery.unrecovered:
+            longest_ms, text = None, f"no recovery seen from {format_count(unrecovered, 'fault')}"
+        elif not data.run.read_back:
+            longest_ms, text = None, "the cluster was not seen to serve at the end"
+        figures.append(("longest write outage", format_seconds(longest_ms), text))
     return tag(
         "dl",
         *(

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Final
 
 from kvstore.durable import write_durably
+from kvstore.proof.judge.durability import count_writes
 from kvstore.proof.judge.history import History
 from kvstore.proof.judge.judge import JudgeProgress, SearchLimits, judge
 from kvstore.proof.judge.judgement import judgement_record
@@ -24,6 +25,7 @@ from kvstore.proof.report.sections import (
     render_repeat_command,
     render_service,
 )
+from kvstore.proof.report.verdict import has_final_reads, judgement_of_run
 
 REPORT_NAME: Final = "report.html"
 VERDICT_NAME: Final = "verdict.json"
@@ -50,16 +52,15 @@ def write_report(
     history = History.read(directory / HISTORY_NAME)
     total = run.bank_total if bank_total is None else bank_total
     run = _adjust_for_killed_run(run, history)
-    judgement = judge(history, limits, bank_total=total, clients=run.clients, progress=progress)
-    if events.violations:
-        judgement = replace(
-            judgement,
-            findings=(*events.violations, *judgement.findings),
-            violations=len(events.violations) + judgement.violations,
-        )
+    writes = count_writes(history.operations)
+    run = replace(run, read_back=has_final_reads(run, history))
+    of_history = judge(history, limits, bank_total=total, clients=run.clients, progress=progress)
+    judgement = judgement_of_run(of_history, run, events, writes)
     performed = without_expiries(history.operations)
     series, latency = series_of(run, performed, events)
-    data = ReportData(run, events, series, latency, summary_of(performed, events), judgement)
+    data = ReportData(
+        run, events, series, latency, summary_of(performed, events), judgement, writes
+    )
     page, record = report_page(data), verdict_record(data)
     verdict = json.dumps(record, ensure_ascii=False, indent=2) + "\n"
     for name, text in ((REPORT_NAME, page), (VERDICT_NAME, verdict)):
@@ -94,7 +95,9 @@ def verdict_record(data: ReportData) -> dict[str, object]:
             "length_s": round(run.length_s, 3),
             "interrupted": run.interrupted,
             "trouble": run.trouble,
+            "read_back": run.read_back,
         },
+        "writes_checked": data.writes_checked,
         "outcomes": {"ok": summary.done, "fail": summary.refused, "unknown": summary.unknown},
         "reads": summary.reads,
         "latency_ms": {"p50": latency.p50_ms, "p99": latency.p99_ms, "max": latency.max_ms},

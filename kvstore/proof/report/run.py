@@ -55,7 +55,9 @@ class RunInfo:
     bank_total: int | None
     """The total of each bank's accounts, if known."""
     trouble: str | None = None
-    """Why the run failed, apart from its verdict: for example, the cluster did not recover."""
+    """Why the run failed: for example, the cluster did not recover."""
+    read_back: bool | None = None
+    """Whether all keys were read at the end. None if the release did not record that."""
 
     @property
     def length_s(self) -> float:
@@ -120,6 +122,14 @@ class NodeStateEvent:
 
 
 @dataclass(frozen=True, slots=True)
+class UnreachableEvent:
+    """The nodes that did not respond to the run's observer from `at_ns` on."""
+
+    at_ns: int
+    nodes: tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True)
 class ErrorsEvent:
     """How often clients got one kind of error in the second from `at_ns` on."""
 
@@ -135,6 +145,7 @@ class RunEvents:
     faults: list[RecordedFault] = field(default_factory=list)
     leaders: list[LeadersEvent] = field(default_factory=list)
     states: list[NodeStateEvent] = field(default_factory=list)
+    unreachable: list[UnreachableEvent] = field(default_factory=list)
     errors: list[ErrorsEvent] = field(default_factory=list)
     conflicts: list[ErrorsEvent] = field(default_factory=list)
     """The errors of the kinds in `EXPECTED_ERRORS`, which are not in `errors`."""
@@ -179,6 +190,7 @@ def _run_info(record: JsonObject) -> RunInfo:
         interrupted=fields.boolean(record, "interrupted"),
         bank_total=fields.optional(fields.integer, record, "bank_total"),
         trouble=fields.optional(fields.text, record, "trouble"),
+        read_back=fields.optional(fields.boolean, record, "read_back"),
     )
     if info.ended_ns < info.started_ns:
         raise ValueError(f"ended_ns is {info.ended_ns}, before started_ns {info.started_ns}")
@@ -247,6 +259,8 @@ class _EventCollector:
             case "node":
                 state = fields.one_of(record, "state", _STATES)
                 events.states.append(NodeStateEvent(at_ns, fields.text(record, "node"), state))
+            case "unreachable":
+                events.unreachable.append(UnreachableEvent(at_ns, fields.texts(record, "nodes")))
             case "violation":
                 promise, detail = fields.text(record, "promise"), fields.text(record, "detail")
                 events.violations.append(Finding(promise, detail, ()))
@@ -297,6 +311,7 @@ class _EventCollector:
         events.faults.sort(key=lambda each: each.begin_ns)
         events.leaders.sort(key=lambda each: each.at_ns)
         events.states.sort(key=lambda each: each.at_ns)
+        events.unreachable.sort(key=lambda each: each.at_ns)
         events.errors.sort(key=lambda each: each.at_ns)
         events.conflicts.sort(key=lambda each: each.at_ns)
         return events

@@ -34,6 +34,7 @@ _LEGEND: Final = (
     ("fault", "a fault is under way"),
     ("down", "node down"),
     ("paused", "node paused"),
+    ("unknown", "unknown: no response"),
 )
 
 
@@ -100,17 +101,18 @@ def render_recovery(data: ReportData) -> str:
     if not faults:
         return ""
     about = (
-        "Time until all partitions accepted writes again, from a fault's start and from its end."
+        "How long writes waited until every partition had accepted one. This is measured twice: at"
+        " the fault, and at its repair, when a returning node can delay writes again."
         f" The election timeout was {format_seconds(run.election_timeout_ms)}."
     )
     columns = (
-        *("fault", "#count", "#resumed", "#since begin p50", "#p99"),
-        *("#since end p50", "#p99", "#longest"),
+        *("fault", "#count", "#recovered", "#at the fault: median", "#longest"),
+        *("#at its repair: median", "#longest"),
     )
     recoveries = recoveries_of(faults)
     rows = [_recovery_row(each) for each in recoveries]
     listed = [_fault_row(run, fault) for fault in faults[:_FAULTS_MAX]]
-    of_each = ("#at", "fault", "targets", "#lasted", "#since begin", "#since end", "detail")
+    of_each = ("#at", "fault", "targets", "#lasted", "#at the fault", "#at its repair", "detail")
     label = "Each fault"
     if len(faults) > len(listed):
         label += f" (the first {len(listed)} of {len(faults)})"
@@ -128,12 +130,12 @@ def _recovery_row(each: RecoveryStats) -> tuple[str, ...]:
     return (
         truncate(each.kind),
         f"{each.faults:,}",
-        f"{each.recovered:,}",
+        f"{each.end_count:,}",
         *(
             format_seconds(value)
             for value in (
-                *(each.begin_p50_ms, each.begin_p99_ms),
-                *(each.end_p50_ms, each.end_p99_ms, each.worst_ms),
+                *(each.begin_p50_ms, each.begin_max_ms),
+                *(each.end_p50_ms, None if each.unrecovered else each.end_max_ms),
             )
         ),
     )

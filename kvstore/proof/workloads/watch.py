@@ -100,7 +100,7 @@ class WatchWorkload(Workload):
 
     async def read_back(self, session: WorkloadSession, key: bytes) -> None:
         """Reads the keys, then checks that a resumed watch and a new watch both catch up."""
-        for name in (*_REGISTERS, *_TTL_KEYS):
+        for name in (*_REGISTERS, _COUNTER, *_TTL_KEYS):
             with session.recording(OpKind.GET, key + name) as result:
                 found = await session.client.read(key + name)
                 result.output, result.receipt = found.value, found.receipt

@@ -49,7 +49,7 @@ def test_a_linearizable_history_passes(command: Command, good: str) -> None:
     assert finished.code == ExitCode.DONE
     assert finished.out.decode().splitlines() == [
         "fine: 4 operations",
-        "registers fine: 4 operations, 1 objects",
+        "passed: reads and writes of single keys were linearizable (4 operations)",
     ]
     assert finished.err == ""
 
@@ -61,7 +61,7 @@ def test_a_torn_last_line_is_skipped_and_reported(command: Command, good: str) -
     assert finished.code == ExitCode.DONE
     assert finished.out.decode().splitlines() == [
         "fine: 3 operations",
-        "registers fine: 3 operations, 1 objects",
+        "passed: reads and writes of single keys were linearizable (3 operations)",
         "note: the end of the history is missing: its last line, 4, is torn, and was left out",
     ]
 
@@ -81,7 +81,7 @@ def test_a_violation_shows_the_operations_that_cannot_be_ordered(
     assert finished.code == ExitCode.NO
     assert finished.out.decode().splitlines() == [
         "violation: 4 operations",
-        "registers violation: 4 operations, 1 objects, 1 violations",
+        "FAILED: reads and writes of single keys were linearizable (4 operations)",
         "",
         'register "k": no order explains the answers to these of 4 operations',
         "client  operation     answer  invoked   returned",

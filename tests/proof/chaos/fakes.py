@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 from kvstore.errors import Unavailable
+from kvstore.proof.chaos.leftovers import Leftovers
 from kvstore.proof.chaos.target import ChaosTarget, ClockMove, ClusterPart
 
 
@@ -31,8 +32,8 @@ class FakeTarget(ChaosTarget):
     async def close(self) -> None:
         self._record("close")
 
-    def close_now(self) -> None:
-        self._record("close_now")
+    def leftovers(self, folder: Path) -> Leftovers:
+        return Leftovers()
 
     async def kill(self, node: str) -> None:
         self._record(f"kill {node}")

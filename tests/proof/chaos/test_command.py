@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import os
 import re
@@ -16,8 +17,9 @@ from typing import Any
 import pytest
 
 from kvstore.local import LocalCluster
-from kvstore.local.processes import ProcessIdentity, ProcessState, state_of
+from kvstore.local.processes import ProcessIdentity, ProcessState, send_signal, state_of
 from kvstore.local.state import read_state
+from kvstore.proof.chaos.run import ChaosRun
 from tests.conftest import Command
 from tests.support.waiting import block_until
 
@@ -48,6 +50,7 @@ def test_kills_pauses_and_network_partitions_violate_no_guarantee(
     assert figures["faults"]["leader-kill"] >= 1
     assert " 0 s left" not in done.err
     assert figures["done"] > 200
+    assert 0 < figures["writes_checked"] < figures["done"]
     assert figures["recovered_since_end"] == sum(figures["faults"].values())
     run = json.loads((report / "run.json").read_text())
     assert (run["target"], run["nodes"], run["interrupted"]) == ("local", ["n1", "n2", "n3"], False)
@@ -113,8 +116,6 @@ def chaos_run_with_fault(
     finally:
         run.kill()
         run.wait()
-        if (report / "cluster" / "cluster.json").exists():
-            LocalCluster.attach(report / "cluster").down()
 
 
 def test_ctrl_c_heals_faults_stops_the_nodes_and_still_writes_a_report(tmp_path: Path) -> None:
@@ -141,6 +142,27 @@ def test_a_second_ctrl_c_exits_at_once_and_leaves_no_node_running(tmp_path: Path
         assert run.wait(WAIT_S) == 130
         block_until(lambda: all(state_of(node) is ProcessState.DOWN for node in nodes))
     assert not (report / "report.html").exists()
+
+
+def test_a_run_whose_nodes_all_die_passes_nothing(
+    command: Command, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def kill_all_nodes(run: ChaosRun, _wait_s: float) -> None:
+        while run.recorder.operations < 20:
+            await asyncio.sleep(0.05)
+        for node in read_state(tmp_path / "report" / "cluster").nodes.values():
+            send_signal(node.process, signal.SIGKILL)
+
+    monkeypatch.setattr(ChaosRun, "_wait", kill_all_nodes)
+    monkeypatch.setattr("kvstore.proof.chaos.run._READ_BACK_S", 3.0)
+    report = tmp_path / "report"
+    words = ("--faults", "none", "--workload", "counter", "--partitions", "2", "--nodes", "1")
+    for done in (command("chaos", *words, "--report", str(report)), command("verify", str(report))):
+        assert done.code == 3
+        assert b"passed" not in done.out
+        assert b"durability: not checked" in done.out
+        assert 'class="fine"' not in (report / "report.html").read_text()
+    assert [e["nodes"] for e in events(report) if e["event"] == "unreachable"][-1] == ["n1"]
 
 
 def _is_delivered(process: subprocess.Popen[bytes], number: signal.Signals) -> bool:

@@ -141,16 +141,8 @@ async def test_a_partially_created_network_is_torn_down(machine: FakeMachine) ->
     machine.fails_at = "-n2 -batch"
     with pytest.raises(Unavailable, match="-n2 -batch -` failed: no"):
         await mesh.open()
-    mesh.close_now()
+    await mesh.close()
     assert (machine.namespaces, machine.links) == ([], ["lo"])
-
-
-async def test_a_closed_mesh_cannot_be_opened(machine: FakeMachine) -> None:
-    mesh = make_mesh()
-    mesh.close_now()
-    with pytest.raises(Unavailable, match="torn down"):
-        await mesh.open()
-    assert not machine.namespaces
 
 
 def test_faults_that_need_link_delays_or_new_nodes_are_refused(machine: FakeMachine) -> None:

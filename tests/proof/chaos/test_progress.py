@@ -87,7 +87,7 @@ def test_the_total_of_recovery_times_does_not_look_like_a_kind_of_fault(tmp_path
     record_a_run(tmp_path)
     kill = write_report(tmp_path).events.faults[0]
     total = recoveries_of([kill, replace(kill, kind="restart-all")])[-1]
-    assert chaos_run._describe_recovery(total).startswith("all 2 faults together: median")
+    assert chaos_run._describe_recovery(total).startswith("all 2 faults together: up to")
 
 
 def test_the_terminal_the_report_and_the_verdict_file_give_the_same_figures(
@@ -98,12 +98,12 @@ def test_the_terminal_the_report_and_the_verdict_file_give_the_same_figures(
     chaos_run._print_summary(run.plan, run.outcome, report, None)
     terminal = capsys.readouterr().out
     for line in (
-        "passed: reads and writes of single keys were linearizable (7 operations)",
+        "undecided: whether reads and writes of single keys were linearizable (7 operations)",
         "operations: 7 (5 succeeded, 1 failed without effect, 1 with unknown outcome)",
         "clients: 1 (1 TransactionConflict)\n  errors that clients saw: 1 (1 OutcomeUnknown)",
-        "kill (4 times): median 2.40 s, p99 4.80 s after the fault began",
-        "did not fully recover from 4",
-        "NOT CHECKED: whether all writes survived",
+        "kill (4 times): up to 4.80 s at the fault (median 2.40 s)",
+        "did not fully recover from 4 faults",
+        "durability: not checked",
         "trouble: n2 exited\nverdict: trouble",
     ):
         assert line in terminal
@@ -111,7 +111,7 @@ def test_the_terminal_the_report_and_the_verdict_file_give_the_same_figures(
     page = re.sub(r"(<[^>]*>|\s)+", " ", (tmp_path / "report.html").read_text())
     for text in ("7 operations of", "succeeded 5 ", "no answer 1 1 refused", "Trouble: n2 exited"):
         assert text in page
-    assert "kill 4 4 2.40 s 4.80 s " in page
+    assert "kill 4 0 2.40 s 4.80 s " in page
     assert re.search("Client errors.*OutcomeUnknown 1 Expected.*TransactionConflict 1", page)
 
     chaos_run._print_summary(run.plan, run.outcome, report, Output.JSON)

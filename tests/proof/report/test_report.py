@@ -150,11 +150,11 @@ def test_recovery_time_is_reported_in_seconds(tmp_path: Path) -> None:
     run.fault("pause", 20, None)
     write_report(run.write(tmp_path))
     rows = read_page(tmp_path).rows_of["recovery"]
-    assert rows[1] == ["kill", "2", "2", "0.75 s", "1.50 s", "0.05 s", "0.05 s", "1.50 s"]
-    assert rows[2] == ["pause", "1", "0", "–", "–", "–", "–", "–"]
-    assert rows[3][:3] == ["all", "3", "2"]
+    assert rows[1] == ["kill", "2", "1", "0.75 s", "1.50 s", "0.05 s", "unknown"]
+    assert rows[2] == ["pause", "1", "0", *["unknown"] * 4]
+    assert rows[3][:3] == ["all", "3", "1"]
     assert rows[5] == ["1.0 s", "kill", "n1", "4.0 s", "0.75 s", "0.05 s", ""]
-    assert rows[6] == ["10.0 s", "kill", "n1, n2", "5.0 s", "1.50 s", "–", "both"]
+    assert rows[6] == ["10.0 s", "kill", "n1, n2", "5.0 s", "1.50 s", "unknown", "both"]
     assert rows[7][3] == "to the end"
     (kill, _pause, every) = verdict(tmp_path)["recovery"]
     assert kill["after_begin_ms"] == {"p50": 750.0, "p99": 1500.0}
@@ -230,7 +230,7 @@ def test_the_total_of_the_banks_comes_from_the_run(tmp_path: Path) -> None:
     run = SyntheticRun(history=History([read]), info={"bank_total": 10})
     assert write_report(run.write(tmp_path)).judgement.verdict is Verdict.VIOLATION
     assert "add up to 9, not to 10" in read_page(tmp_path).text_of["counterexample"]
-    assert write_report(tmp_path, bank_total=9).judgement.verdict is Verdict.FINE
+    assert write_report(tmp_path, bank_total=9).judgement.violations == 0
 
 
 def test_untrusted_text_is_escaped(tmp_path: Path) -> None:
@@ -323,7 +323,10 @@ def test_a_killed_run_is_judged_by_its_complete_lines_and_the_report_says_so(
 ) -> None:
     run = run_with_faults(seconds=20, clients=4)
     judgement = write_report(killed(run, tmp_path, cut=12)).judgement
-    assert judgement.verdict is Verdict.FINE
+    assert [each.reason for each in judgement.undecided] == [
+        "not all keys were read back at the end"
+    ]
+    assert judgement.verdict is Verdict.UNDECIDED
     assert judgement.operations == len(run.history.operations) - 1
     record = verdict(tmp_path)
     assert "is torn, and was left out" in record["notes"][0]

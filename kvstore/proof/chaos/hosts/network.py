@@ -17,6 +17,8 @@ import shutil
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from ipaddress import IPv4Interface, IPv4Network
+from pathlib import Path
+from tempfile import gettempdir
 from typing import Final, Self
 
 from kvstore.errors import InvariantViolation, Unavailable
@@ -106,7 +108,7 @@ class HostNetwork:
             host.stop_delay_line()
         for line in self._zone_lines.values():
             line.stop()
-        _remove_all([each for each in _find_leftovers() if each.pid == self._pid])
+        remove_network(self._pid)
 
     def add_host(self, name: str, zone: str | None = None) -> Host:
         """Boots a new host in `zone`, by default in that of this machine."""
@@ -190,6 +192,11 @@ class HostNetwork:
                     )
 
 
+def remove_network(pid: int) -> None:
+    """Removes the network that process `pid` has built, if any. Raises Unavailable."""
+    _remove_all([each for each in _find_leftovers() if each.pid == pid])
+
+
 def _find_leftovers() -> list[names.RunLeftovers]:
     """Returns the namespaces and links of all networks on this machine, grouped by process."""
     return names.group_leftovers(commands.namespaces(), commands.links())
@@ -210,7 +217,8 @@ def _remove_all(found: Sequence[names.RunLeftovers]) -> None:
                 commands.run(command)
             except Unavailable as problem:
                 first = first or problem
-        for folder in ETC_FOLDER.glob(names.namespace_name(each.pid, "*")):
-            shutil.rmtree(folder, ignore_errors=True)
+        for parent in (ETC_FOLDER, Path(gettempdir())):  # of hosts, and of delay lines
+            for folder in parent.glob(names.namespace_name(each.pid, "*")):
+                shutil.rmtree(folder, ignore_errors=True)
     if first is not None:
         raise first
