@@ -36,6 +36,8 @@ RUN groupadd --gid 10001 kvstore \
     && useradd --uid 10001 --gid 10001 --home-dir /var/lib/kvstore --no-create-home kvstore \
     && install -d -m 755 -o 10001 -g 10001 /var/lib/kvstore \
     && install -d -m 770 -o 10001 -g 0 /var/lib/kvstore/data
+# Without a default time zone, undo refuses a clock time instead of reading it as UTC.
+RUN rm -f /etc/localtime
 COPY --from=build /opt/kvstore /opt/kvstore
 ENV PATH=/opt/kvstore/bin:$PATH PYTHONUNBUFFERED=1
 
