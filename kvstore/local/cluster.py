@@ -244,7 +244,7 @@ class LocalCluster:
             state, node = self._find(node_id)
             match node.state:
                 case ProcessState.RUNNING:
-                    raise ConfigurationError(f"{node_id} runs already")
+                    raise ConfigurationError(f"{node_id} is already running")
                 case ProcessState.PAUSED:
                     raise ConfigurationError(f"{node_id} is paused, not down: resume it")
             check_port(state, node)

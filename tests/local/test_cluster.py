@@ -83,7 +83,7 @@ def test_a_single_node_cluster_survives_kill_start_down_and_up(
 
     assert command("local", "start", "n1", *at).code == 0
     assert command(*there, "get", "key").out == b"value"
-    assert "n1 runs already" in error_line(command("local", "start", "n1", *at))
+    assert "n1 is already running" in error_line(command("local", "start", "n1", *at))
     assert command("local", "pause", "n1", *at).code == 0
     assert "n1 is paused, not down: resume it" in error_line(command("local", "start", "n1", *at))
     assert command("local", "resume", "n1", *at).code == 0
