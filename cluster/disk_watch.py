@@ -2,7 +2,7 @@
 
 ```
             a write takes stuck_ticks            the write ends
- HEALTHY ───────────────────────────────▶ STUCK ─────────────────▶ SLOW
+ HEALTHY ───────────────────────────────▶ STUCK ─────────────────▶ RECOVERING
      ▲                                      ▲                       │ │
      │                                      └─ another write stalls ┘ │
      └────────────── no write stalls for recovery_ticks ──────────────┘
@@ -26,7 +26,7 @@ class DiskState(Enum):
     STUCK = auto()
     """A write has been in progress for too long, so this node cannot send votes or
     acknowledgements."""
-    SLOW = auto()
+    RECOVERING = auto()
     """The disk was stuck recently."""
 
 
@@ -75,7 +75,7 @@ class DiskWatch:
         """The disk's state as of the last tick."""
         if self._writing_ticks >= self._timeout.stuck_ticks:
             return DiskState.STUCK
-        return DiskState.SLOW if self._recovery_ticks_left else DiskState.HEALTHY
+        return DiskState.RECOVERING if self._recovery_ticks_left else DiskState.HEALTHY
 
     @property
     def writing_ticks(self) -> int:

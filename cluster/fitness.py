@@ -1,6 +1,8 @@
 """Decides whether a node is fit to lead, and how an unfit node gives up its leaderships.
 
-A node is unfit if its disk is full or stuck (disk_watch.py), or if its links (links.py) are bad.
+A node is unfit if its disk is full, stuck (disk_watch.py) or slow (slow_disk.py), or if its links
+(links.py) are bad.
+
 Links are bad only by comparison: in a group, another voter must reach a majority over links that
 are much better. So a cluster that is distant, lossy or overloaded as a whole has no unfit node.
 Between zones, the usual round trip is no fault either, however long; only added delay is.
@@ -28,7 +30,7 @@ _CONFIRM_PERIODS: Final = 4
 """How long a node's links must be bad. The peers' figures are older than its own, so a change of
 all links at first looks like a change of this node's."""
 RECOVERY_PERIODS: Final = 50
-"""How long a node's links must be good before the node leads again."""
+"""How long a node's links, or its slow disk, must be good before the node leads again."""
 TRANSFERS_MAX: Final = 2
 """After this many failed transfers, a leader with bad links steps down."""
 

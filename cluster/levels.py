@@ -13,6 +13,7 @@
 |       |          | leaders can be gathered in a zone                                      |
 | 5     | 0.7.0    | the number of replicas and the limit on values can change              |
 | 6     | 0.8.0    | placement puts zones before an even load                               |
+| 7     | 0.9.0    | a missing zone is unknown; full nodes give their surplus back          |
 
 Each node announces the level of its release to its peers. The cluster's own level is recorded in
 the cluster map (`ClusterMap.level`). Nothing is stored or sent that a node of that level cannot
@@ -43,7 +44,11 @@ CHANGING_SETTINGS: Final = 5
 ZONE_SAFETY: Final = 6
 """From this level on, groups are placed so that they survive the loss of a zone. The planner of an
 older release would undo such moves."""
-LEVEL: Final = ZONE_SAFETY
+NAMED_ZONES: Final = 7
+"""From this level on, only named zones make a group safe from the loss of a zone."""
+SURPLUS_RETURNS: Final = 7
+"""From this level on, a node that fills up gives back the partitions that it took for its zone."""
+LEVEL: Final = NAMED_ZONES
 """The highest level that this release supports."""
 
 

@@ -84,6 +84,8 @@ class LinkProbe:
     padding_bytes: int = 0
     is_retransmitting: bool = False
     """Whether the sender's connection to the receiver loses many packets."""
+    sync_s: float | None = None
+    """How long the sender's log writes take (slow_disk.py); None if that is unknown."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -145,6 +147,8 @@ class LinkMeter:
         self.period_s: Final = config.election_ticks_min * tick_s
         self.is_unfit = False
         """Whether the probes say that this node should not lead."""
+        self.sync_s: float | None = None
+        """The time of this node's log writes, as the probes report it."""
         self._contacts = contacts
         self._interval_s = config.heartbeat_ticks * tick_s
         self._cut_ticks = CUT_PERIODS * config.election_ticks_min
@@ -228,6 +232,7 @@ class LinkMeter:
             self._figures,
             PADDING_BYTES if self._is_padding_due(link) else 0,
             link.is_retransmitting,
+            self.sync_s,
         )
 
     def _is_padding_due(self, link: _Link) -> bool:
@@ -285,6 +290,12 @@ class LinkMeter:
         """The round trip to the most distant peer, as far as it has been measured yet."""
         shortest = [min(link.round_trips, default=0.0) for link in self._links.values()]
         return max(shortest, default=0.0)
+
+    @property
+    def peers_sync_s(self) -> list[float]:
+        """How long log writes take on the live peers that have written lately."""
+        probes = [link.last for peer, link in self._links.items() if self._contacts.is_alive(peer)]
+        return [each.sync_s for each in probes if each is not None and each.sync_s is not None]
 
     def added_delay_s(self, peer: ReplicaId) -> float:
         """Returns by how much the round trip to `peer` exceeds the shortest one ever measured."""

@@ -70,7 +70,10 @@ def _has_majority(quorum: Quorum, stopped: frozenset[NodeId]) -> bool:
 def survival_of(
     quorums: Mapping[GroupId, Quorum], zones: Mapping[str, frozenset[NodeId]]
 ) -> Survival:
-    """Tries the loss of each node, and of each of `zones`, which are given with their nodes."""
+    """Tries the loss of each node, and of each of `zones`, which are given with their nodes.
+
+    A node without a zone may be in any of them, and so stops with each.
+    """
     unavailable = groups_without_majority(quorums)
     held: dict[NodeId, dict[GroupId, Quorum]] = {}
     for group in sorted(set(quorums).difference(unavailable)):
@@ -82,7 +85,8 @@ def survival_of(
         return tuple(sorted(groups_without_majority(affected, nodes)))
 
     by_node = {node: stopped_by(frozenset((node,))) for node in sorted(held)}
-    by_zone = {zone: stopped_by(zones[zone]) for zone in sorted(zones)}
+    unknown = frozenset(held).difference(*zones.values())
+    by_zone = {zone: stopped_by(zones[zone] | unknown) for zone in sorted(zones)}
     return Survival(
         unavailable,
         {node: groups for node, groups in by_node.items() if groups},

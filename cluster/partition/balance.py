@@ -37,7 +37,8 @@ def choose_target(planner: PlannerState, info: PartitionInfo, old: MemberId) -> 
     if not others:
         planner.record_blocked(blocked_node, f"no other node can take partition {info.partition}")
         return None
-    with_space = [replica for replica in others if planner.has_space(replica, info)]
+    size_bytes = planner.size_bytes(info)
+    with_space = [replica for replica in others if size_bytes <= planner.room_bytes(replica)]
     if not with_space:
         is_known = all(planner.nodes[replica].free_bytes is not None for replica in others)
         known = "has space" if is_known else "has reported free space"
@@ -48,7 +49,7 @@ def choose_target(planner: PlannerState, info: PartitionInfo, old: MemberId) -> 
     zones = [planner.zones[replica] for replica in info.replicas if replica != replica_of(old)]
     ranks = {
         replica: (
-            not planner.has_headroom(replica, info),
+            size_bytes > planner.intake_bytes(replica),
             planner.crowds_zone(info, blocked_node, replica),
             planner.excess(replica) > 0,
             zones.count(planner.zones[replica]),
@@ -102,10 +103,13 @@ def balancing_moves(planner: PlannerState) -> list[Move]:
     movable = {info.partition for info in planner.map.partitions if planner.is_ready(info)}
     moves: list[Move] = []
     holders = {replica for partition in movable for replica in planner.map.replicas_of(partition)}
+    smallest_bytes = min(map(planner.size_bytes, planner.map.partitions))
     for receiver in sorted(planner.eligible, key=planner.excess):
         if planner.are_sending(holders):
             break
-        if not planner.is_receiving(receiver) and (move := _move_to(receiver, movable, planner)):
+        if planner.is_receiving(receiver):
+            continue
+        if move := _move_to(receiver, movable, smallest_bytes, planner):
             moves.append(move)
             movable.remove(move.partition)
     is_moving = moves or any(info.is_moving for info in planner.map.partitions)
@@ -113,16 +117,17 @@ def balancing_moves(planner: PlannerState) -> list[Move]:
 
 
 def _move_to(
-    receiver: ReplicaId, movable: Container[PartitionId], planner: PlannerState
+    receiver: ReplicaId, movable: Container[PartitionId], smallest_bytes: int, planner: PlannerState
 ) -> Move | None:
     """Returns the move from an overloaded node to `receiver` that is best for zone diversity.
 
-    No replica enters a zone that is at its limit.
+    No replica enters a zone that is at its limit. No partition is smaller than `smallest_bytes`.
     """
     limit = planner.excess(receiver) + _GAP_MIN
     sources = [node.replica for node in planner.map.nodes if planner.excess(node.replica) >= limit]
     best: tuple[int, int, PartitionInfo, ReplicaId] | None = None
     too_large: PartitionId | None = None
+    intake_bytes = planner.intake_bytes(receiver)
     for source in sorted(sources, key=planner.excess, reverse=True):
         changes_zone = planner.zones[source] != planner.zones[receiver]
         for partition in planner.map.partitions_of(source):
@@ -134,13 +139,14 @@ def _move_to(
                 or (changes_zone and planner.crowds_zone(info, source, receiver))
             ):
                 continue
-            if not planner.has_headroom(receiver, info):
+            if planner.size_bytes(info) > intake_bytes:
                 too_large = partition
                 continue
             rank = (_zone_loss(info, source, receiver, planner), planner.distance(info, receiver))
             if best is None or rank < best[:2]:
                 best = (*rank, info, source)
-        if best is not None and best[0] <= 0:
+        is_full = too_large is not None and intake_bytes < smallest_bytes
+        if is_full or (best is not None and best[0] <= 0):
             break
     if best is None:
         if too_large is not None and planner.nodes[receiver].free_bytes is not None:

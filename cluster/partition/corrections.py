@@ -1,27 +1,36 @@
 """Plans the *corrective moves* of partitions that would stop with one zone.
 
 Each move takes a replica from a zone that holds too many to a zone that has room for one. No
-balancing move adds a replica to a zone at its limit, so a correction is never undone.
+balancing move adds a replica to a zone at its limit, so only a full disk undoes a correction
+(surplus.py).
 """
 
 from __future__ import annotations
 
 from kvstore.cluster.ids import ReplicaId
 from kvstore.cluster.partition.balance import least_loaded
-from kvstore.cluster.partition.map import PartitionInfo
+from kvstore.cluster.partition.map import NodeInfo, PartitionInfo
 from kvstore.cluster.partition.moves import Move
-from kvstore.cluster.partition.planner_state import WHOLE_CLUSTER, PlannerState
+from kvstore.cluster.partition.planner_state import WHOLE_CLUSTER, PlannerState, Zone
+
+_Intakes = dict[Zone, dict[ReplicaId, float]]
+"""By zone, the nodes that take more data, with the size of the largest partition that fits."""
 
 
 def corrective_moves(planner: PlannerState) -> list[Move]:
     """Returns the corrective moves that can start now, and records why others are blocked."""
     if not planner.limits_zones:
         return []
-    moves = [_correct(planner, info) for info in planner.map.partitions if not info.is_moving]
+    intakes: _Intakes = {planner.zones[node.replica]: {} for node in planner.active}
+    for replica in planner.eligible:
+        if (intake := planner.intake_bytes(replica)) >= 0:
+            intakes[planner.zones[replica]][replica] = intake
+    resting = [info for info in planner.map.partitions if not info.is_moving]
+    moves = [_correct(planner, info, intakes) for info in resting]
     return [move for move in moves if move is not None]
 
 
-def _correct(planner: PlannerState, info: PartitionInfo) -> Move | None:
+def _correct(planner: PlannerState, info: PartitionInfo, intakes: _Intakes) -> Move | None:
     """Returns the next corrective move of a partition, if it needs one and can start it now."""
     zones = [planner.zones[replica] for replica in info.replicas]
     crowded = [
@@ -39,33 +48,40 @@ def _correct(planner: PlannerState, info: PartitionInfo) -> Move | None:
     if not planner.can_send(info, source):
         planner.is_busy = True
         return None
-    target = _choose_target(planner, info, problem)
+    target = _choose_target(planner, info, intakes, problem)
     member = info.members[info.replicas.index(source)]
     return None if target is None else planner.plan_move(info, member, target)
 
 
-def _choose_target(planner: PlannerState, info: PartitionInfo, problem: str) -> ReplicaId | None:
+def _choose_target(
+    planner: PlannerState, info: PartitionInfo, intakes: _Intakes, problem: str
+) -> ReplicaId | None:
     """Returns a node in a zone that has room for another replica of the partition. If there is
-    none, records `problem` with the zones that need a node."""
-    zones = [planner.zones[replica] for replica in info.replicas]
-    fitting = [
-        node.replica
-        for node in planner.active
-        if node.replica not in info.replicas
-        and zones.count(planner.zones[node.replica]) < planner.zone_limit
-    ]
+    none, records `problem` with its cause."""
+    holders, size_bytes = info.replicas, planner.size_bytes(info)
+    used = [planner.zones[replica] for replica in holders]
+    zones = [zone for zone in intakes if used.count(zone) < planner.zone_limit]
     targets = [
         replica
-        for replica in fitting
-        if replica in planner.eligible and planner.has_headroom(replica, info)
+        for zone in zones
+        for replica, intake in intakes[zone].items()
+        if size_bytes <= intake and replica not in holders
     ]
-    if fitting and not targets:
-        planner.record_blocked(WHOLE_CLUSTER, f"{problem}: {_advice(planner, fitting)}")
-    return least_loaded(planner, info, targets) if targets else None
+    if targets:
+        return least_loaded(planner, info, targets)
+    if WHOLE_CLUSTER not in planner.waiting:
+        unable = [
+            each for each in planner.active if each.zone in zones and each.replica not in holders
+        ]
+        planner.record_blocked(WHOLE_CLUSTER, _explain(planner, problem, unable))
+    return None
 
 
-def _advice(planner: PlannerState, unable: list[ReplicaId]) -> str:
+def _explain(planner: PlannerState, problem: str, unable: list[NodeInfo]) -> str:
     """Says which zone needs a node, given the nodes that are silent or lack space."""
-    zones = sorted({node.zone for node in planner.active if node.replica in unable} - {""})
+    zones = sorted({node.zone for node in unable})
     where = f"zone {' or '.join(zones)}" if zones else "another zone"
-    return f"{where} needs a running node with more free space"
+    reason = f"{problem}: {where} needs a running node with more free space"
+    running = [node.replica for node in unable if node.replica in planner.eligible]
+    is_full = any(planner.nodes[replica].free_bytes is not None for replica in running)
+    return f"zone safety is given up for lack of space, so {reason}" if is_full else reason

@@ -55,7 +55,11 @@ def next_voter_change(planner: PlannerState) -> SetMetaVoters | None:
         to_remove = voters - ready or to_remove
 
     def crowd(replica: ReplicaId, others: set[ReplicaId]) -> int:
-        return sum(planner.zones[other] == planner.zones[replica] for other in others)
+        """Counts the `others` that may be in the zone of `replica`."""
+        if replica in planner.unzoned:
+            return len(others) + 1  # any known zone is better
+        known = planner.known_zones(others)
+        return known.count(planner.zones[replica]) + len(others) - len(known)
 
     worst = max(
         to_remove or voters, key=lambda voter: (crowd(voter, voters), voter != group.leader, voter)
@@ -81,11 +85,12 @@ def _wanted_size(planner: PlannerState, staying: set[ReplicaId], spare: list[Rep
     But the group never tolerates fewer failed nodes than the partitions do.
     """
     large, small = _SIZES
-    zones = [planner.zones[replica] for replica in [*staying, *spare]]
-    if len(zones) < small:
+    nodes = [*staying, *spare]
+    if len(nodes) < small:
         return len(staying)
+    zones = planner.known_zones(nodes)
     only_small_survives = planner.allows_zone_safety(small) and not can_survive_a_zone(large, zones)
-    is_small = len(zones) < large or (only_small_survives and planner.group_size < large)
+    is_small = len(nodes) < large or (only_small_survives and planner.group_size < large)
     return small if is_small else large
 
 

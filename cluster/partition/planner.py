@@ -12,9 +12,10 @@ The priorities are:
 4. Move replicas off a dead node.
 5. Add missing replicas.
 6. Drain nodes.
-7. Correct partitions that would stop with one zone.
-8. Balance load.
-9. Change the voters of the meta group, which moves no data.
+7. Relieve nodes that fill up with partitions which they took for their zone.
+8. Correct partitions that would stop with one zone.
+9. Balance load.
+10. Change the voters of the meta group, which moves no data.
 """
 
 from __future__ import annotations
@@ -37,6 +38,7 @@ from kvstore.cluster.partition.planner_state import (
     PlannerSettings,
     PlannerState,
 )
+from kvstore.cluster.partition.surplus import surplus_moves
 
 
 @dataclass(frozen=True, slots=True)
@@ -208,9 +210,9 @@ def _add_missing_replicas(planner: PlannerState) -> Iterator[Move]:
 
 
 def _balance(planner: PlannerState) -> list[Move]:
-    """Returns corrective moves or, if none is due, moves that balance the load."""
+    """Returns the first kind of moves that is due: for space, for zones, or for an even load."""
     wanted = planner.map.settings.replication_factor
-    moves = corrective_moves(planner)
+    moves = surplus_moves(planner) or corrective_moves(planner)
     is_short = any(len(info.members) < wanted for info in planner.map.partitions)
     if not (moves or planner.is_busy or is_short):
         moves = balancing_moves(planner)

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Mapping, Set
+from collections.abc import Callable, Iterable, Mapping, Set
 from dataclasses import dataclass
 from typing import Final
 
 from kvstore.cluster.ids import GroupId, MemberId, PartitionId, ReplicaId, group_of, replica_of
-from kvstore.cluster.levels import ZONE_SAFETY
+from kvstore.cluster.levels import NAMED_ZONES, ZONE_SAFETY
 from kvstore.cluster.partition.map import NODES_MAX, ClusterMap, NodeInfo, PartitionInfo
 from kvstore.cluster.partition.moves import NO_MEMBER, Move
 from kvstore.cluster.partition.ranges import range_of_partition
@@ -19,7 +19,7 @@ from kvstore.cluster.survival import attainable_replicas, can_survive_a_zone, to
 SILENT_AFTER_S: Final = 20.0
 """A node that has been silent for longer than this receives no new replicas."""
 Zone = str | ReplicaId
-"""A failure domain. A node without a zone is a zone of its own, named by its replica id."""
+"""A failure domain. For spreading replicas, a node without a zone is a domain of its own."""
 WHOLE_CLUSTER: Final = replica_of(NO_MEMBER)
 """A placeholder replica id for matters that concern no particular node, such as growing a group."""
 _HEADROOM: Final = 0.5
@@ -101,6 +101,12 @@ class PlannerState:
         self.zones: dict[ReplicaId, Zone] = {
             node.replica: node.zone or node.replica for node in cluster_map.nodes
         }
+        self.unzoned = {
+            node.replica
+            for node in cluster_map.nodes
+            if not node.zone and cluster_map.level >= NAMED_ZONES
+        }
+        """The nodes whose zone is unknown. Each holds just its weight's share."""
         self.loads = Counter(
             replica for info in cluster_map.partitions for replica in info.replicas
         )
@@ -115,8 +121,9 @@ class PlannerState:
         self.zone_limit = tolerated_failures(self.group_size) if self.limits_zones else NODES_MAX
         """How many replicas of a partition a zone may hold."""
         replicas, partitions = float(self.loads.total()), len(cluster_map.partitions)
-        self._shares = fair_shares(self.active, replicas, partitions, self.zone_limit)
         self._shares_by_weight = fair_shares(self.active, replicas, partitions, NODES_MAX)
+        self._shares = self._shares_by_zone() if self.limits_zones else self._shares_by_weight
+        self._data_bytes = self._projected_bytes()
         self.waiting: dict[ReplicaId, str] = {}
         """The reason why work is blocked, for each affected node."""
         self.is_busy = False
@@ -126,14 +133,34 @@ class PlannerState:
         self._sending: set[ReplicaId] = set()
         self._find_transfers()
 
+    def _shares_by_zone(self) -> dict[ReplicaId, float]:
+        """Returns each node's share if no zone exceeds its limit."""
+        by_weight = self._shares_by_weight
+        zoned = [node for node in self.active if node.replica not in self.unzoned]
+        replicas = self.loads.total() - sum([by_weight.get(each, 0.0) for each in self.unzoned])
+        return by_weight | fair_shares(zoned, replicas, len(self.map.partitions), self.zone_limit)
+
+    def _projected_bytes(self) -> Counter[ReplicaId]:
+        """Returns the size of each node's partitions once the running moves have completed."""
+        held: Counter[ReplicaId] = Counter()
+        for info in self.map.partitions:
+            size_bytes = self.size_bytes(info)
+            for replica in info.replicas:
+                held[replica] += size_bytes
+        return held
+
     def group_report(self, info: PartitionInfo) -> GroupReport | None:
         """Returns the report of a partition's group, or None while the group has no leader."""
         return self.groups.get(group_of(info.partition))
 
+    def known_zones(self, replicas: Iterable[ReplicaId]) -> list[Zone]:
+        """Returns the zone of each of `replicas` whose zone is known."""
+        return [self.zones[each] for each in replicas if each not in self.unzoned]
+
     def allows_zone_safety(self, voters: int) -> bool:
         """Returns whether active nodes share zones, and a group of `voters` can and may be placed
         on them so that it survives the loss of any zone."""
-        zones = [self.zones[node.replica] for node in self.active]
+        zones = self.known_zones([node.replica for node in self.active])
         return (
             self.map.level >= ZONE_SAFETY
             and len(set(zones)) < len(zones)
@@ -232,19 +259,38 @@ class PlannerState:
         self.is_busy |= not can_move
         return can_move
 
-    def has_space(self, replica: ReplicaId, info: PartitionInfo, copies: float = 1.0) -> bool:
-        """Returns whether `copies` times the partition fit on the node's disk, leaving the reserve
-        free."""
-        group, free_bytes = self.group_report(info), self.nodes[replica].free_bytes
-        size_bytes = 0 if group is None else int(copies * group.size_bytes)
-        return free_bytes is not None and free_bytes - size_bytes >= self.settings.reserve_bytes
+    def size_bytes(self, info: PartitionInfo) -> int:
+        """Returns the size of a partition, or 0 if it is unknown."""
+        group = self.group_report(info)
+        return 0 if group is None else group.size_bytes
 
-    def has_headroom(self, replica: ReplicaId, info: PartitionInfo) -> bool:
-        """Returns whether the partition fits on the node's disk. A node that only its zone makes
-        hold more than its weight's share must also keep room for its data to grow."""
-        load = self.loads[replica] + 1
-        is_extra = self.limits_zones and load >= self._shares_by_weight[replica] + 1
-        return self.has_space(replica, info, 1 + _HEADROOM * load if is_extra else 1.0)
+    def has_space(self, replica: ReplicaId, info: PartitionInfo) -> bool:
+        """Returns whether the partition fits on the node's disk, leaving the reserve free."""
+        return self.size_bytes(info) <= self.room_bytes(replica)
+
+    def room_bytes(self, replica: ReplicaId, headroom: float = 0.0) -> float:
+        """Returns how much more data a node can take, and still have its reserve and `headroom`
+        times its data free. The result is negative if less is free now, or if that is unknown."""
+        free_bytes = self.nodes[replica].free_bytes
+        if free_bytes is None:
+            return -1.0
+        kept_bytes = self.settings.reserve_bytes + headroom * self._data_bytes[replica]
+        return (free_bytes - kept_bytes) / (1 + headroom)
+
+    def has_surplus(self, replica: ReplicaId, added: int = 0) -> bool:
+        """Returns whether a node, with `added` more partitions, holds more than its weight's share
+        for the sake of zones."""
+        load = self.loads[replica] + added
+        return self.limits_zones and load >= self._shares_by_weight[replica] + 1
+
+    def intake_bytes(self, replica: ReplicaId) -> float:
+        """Returns the size of the largest partition that a node should take; negative if none.
+
+        A node takes a surplus only if its zone is known, and its data keep room to grow.
+        """
+        if not self.has_surplus(replica, 1):
+            return self.room_bytes(replica)
+        return -1.0 if replica in self.unzoned else self.room_bytes(replica, _HEADROOM)
 
     def distance(self, info: PartitionInfo, replica: ReplicaId) -> int:
         """Returns the ring distance from the partition to the node. Nearer nodes are preferred."""

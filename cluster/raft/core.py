@@ -215,7 +215,7 @@ class Raft(RaftAccessors):
             state.protection.tick(now_us)
         leader = self._roles.leader
         if leader is None:
-            if state.timer.tick():
+            if not state.is_casting_vote and state.timer.tick():
                 if state.may_campaign:
                     if not state.lease_forbids_vote_for(state.replica):
                         self._roles.campaign()

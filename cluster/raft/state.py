@@ -19,6 +19,7 @@ granted vote. Otherwise only acknowledgements wait, and only until their entries
 from __future__ import annotations
 
 from random import Random
+from typing import Final
 
 from kvstore.cluster.ids import MemberId, Term
 from kvstore.cluster.raft.config import RaftConfig
@@ -28,11 +29,13 @@ from kvstore.cluster.raft.log import RaftLog
 from kvstore.cluster.raft.messages import Message
 from kvstore.cluster.raft.ready import HardState, Role
 
+_DOUBLINGS_MAX: Final = 3
+
 
 class ElectionTimer:
     """Counts ticks since the last leader contact, granted vote or campaign (dissertation 3.4)."""
 
-    __slots__ = ("_max", "_min", "_random", "elapsed", "is_sole_voter", "timeout")
+    __slots__ = ("_max", "_min", "_random", "elapsed", "expired_votes", "is_sole_voter", "timeout")
 
     def __init__(self, config: RaftConfig, random: Random) -> None:
         self._min = config.election_ticks_min
@@ -40,6 +43,8 @@ class ElectionTimer:
         self._random = random
         self.is_sole_voter = False
         """Whether this replica is the group's only voter."""
+        self.expired_votes = 0
+        """How many of this replica's elections have timed out since it last knew a leader."""
         self.elapsed = 0
         self.timeout = 0
         self.randomize()
@@ -53,6 +58,11 @@ class ElectionTimer:
         self.elapsed = 0
         # A sole voter has no leader to wait for.
         self.timeout = 1 if self.is_sole_voter else self._random.randint(self._min, self._max)
+
+    def back_off(self) -> None:
+        """Doubles the current timeout for each election that has timed out, up to eight times its
+        length, so that a voter with a slow disk can persist its vote in time."""
+        self.timeout <<= min(self.expired_votes, _DOUBLINGS_MAX)
 
     def tick(self) -> bool:
         """Advances by one tick. Returns whether the election timeout has expired."""
@@ -168,12 +178,20 @@ class ReplicaState:
         """Sets the role and leader, which the next `Ready` reports to the host."""
         self.role = role
         self.leader = leader
+        if leader is not None:
+            self.timer.expired_votes = 0
         self.changed = True
 
     @property
     def has_unpersisted_vote(self) -> bool:
         """Whether the current term and vote are not yet known to be on stable storage."""
         return self._hard_state_number > self.persisted_number
+
+    @property
+    def is_casting_vote(self) -> bool:
+        """Whether this replica's vote waits for its disk. Meanwhile the replica neither starts nor
+        supports another election, which would depose the winner of this one."""
+        return self.has_unpersisted_vote and self.vote is not None
 
     def send(self, message: Message) -> None:
         """Queues a message that does not acknowledge entries. The message is held until the term

@@ -28,7 +28,7 @@ def count_at_risk(sources: MetricSources) -> dict[Labels, MetricValue]:
     survival = survival_of(_led_quorums(host), zones)
     losses = [("node", survival.critical_nodes.values(), min(replicas, len(nodes)) >= 3)]
     if zones:
-        is_avoidable = can_survive_a_zone(replicas, [node.zone or node.replica for node in nodes])
+        is_avoidable = can_survive_a_zone(replicas, [node.zone for node in nodes if node.zone])
         losses.append(("zone", survival.critical_zones.values(), is_avoidable))
     return {
         (loss, str(is_avoidable).lower()): len(set(survival.unavailable).union(*groups))

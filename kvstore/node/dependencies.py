@@ -7,6 +7,7 @@ same node code.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from random import Random
 from typing import Protocol
@@ -106,6 +107,8 @@ class NodeDependencies:
     """Binds an address; raises ConfigurationError on failure."""
     open_engine: Callable[[str], Engine]
     """Opens the engine in a directory."""
+    read_engine: Callable[[str], AbstractContextManager[Engine | None]]
+    """Opens the engine in a directory without changing its data; gives None if there is none."""
     start_log_worker: Callable[[], Worker]
     """Starts the worker that writes the commit log."""
     start_flush_worker: Callable[[], Worker]

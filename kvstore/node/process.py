@@ -37,6 +37,7 @@ from kvstore.service.catch_up import STARTING, watch_catch_up
 from kvstore.service.peer.peer_transport import PEERS_BYTES_DEFAULT, PeerTransport
 from kvstore.service.server import REQUESTS_BYTES_MAX, NodeServer
 from kvstore.storage.engine.engine import PAGE_S_MAX, Engine
+from kvstore.storage.engine.read_only import read_own_engine
 from kvstore.storage.engine.rocks_engine import RocksEngine
 from kvstore.system.cgroup import memory_limit_bytes
 from kvstore.system.collector import limit_gc_pauses, tune_for_serving
@@ -91,6 +92,7 @@ def real_dependencies(
         process_id=os.getpid(),
         bind=bind,
         open_engine=open_engine,
+        read_engine=read_own_engine,
         start_log_worker=lambda: ThreadWorker(loop, name="kvstore-log"),
         start_flush_worker=lambda: ThreadWorker(loop, name="kvstore-flush"),
         start_readers=lambda: ThreadWorker(loop, name="kvstore-read", threads_max=READER_THREADS),

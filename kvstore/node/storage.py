@@ -30,7 +30,6 @@ from kvstore.replica.startup import ReplayedLogs, ReplicaFactory
 from kvstore.storage.apply.applier import apply_round
 from kvstore.storage.apply.header_cache import HeaderCache
 from kvstore.storage.engine.engine import Engine, TornManifest
-from kvstore.storage.engine.read_only import open_read_only
 from kvstore.storage.engine.rocks_manifest import TORN_COPY_NAME, cut_torn_tail
 from kvstore.storage.state.position import load_position
 
@@ -112,18 +111,22 @@ class NodeStorage:
         self.timed_apply = TimedApply(apply, monotonic_s)
 
     def _open_engine(self, replayed: ReplayedLogs) -> Engine:
-        """Opens the engine. Drops a torn tail of its MANIFEST if the commit log makes up for it."""
+        """Opens the engine, if the commit log has all the writes that the engine lacks.
+
+        The check is read-only, because RocksDB deletes the table files that its MANIFEST does not
+        name. A torn tail of the MANIFEST is dropped.
+        """
         folder = self.directory.engine_folder
+        with self._dependencies.read_engine(folder) as engine:
+            for group in replayed.groups:
+                applied = 0 if engine is None else load_position(engine, group).applied_index
+                if applied < replayed.log_of(group).bounds.index:
+                    raise CorruptionError(
+                        f"the engine in {folder} is damaged: part of the engine's data is missing,"
+                        f" and the commit log no longer has those entries of group {group}"
+                    )
         with contextlib.suppress(TornManifest):
             return self._dependencies.open_engine(folder)
-        # Check read-only, because RocksDB deletes the table files that its MANIFEST does not name.
-        with open_read_only(folder) as engine:
-            for group in replayed.groups:
-                if load_position(engine, group).applied_index < replayed.log_of(group).bounds.index:
-                    raise CorruptionError(
-                        f"the engine in {folder} is damaged: the end of its MANIFEST is lost, and"
-                        f" the commit log no longer has the missing entries of group {group}"
-                    )
         bytes_cut = cut_torn_tail(folder)
         _log.warning(
             "torn end of the engine's MANIFEST cut: the commit log has all its writes",

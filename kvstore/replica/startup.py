@@ -54,7 +54,7 @@ class ReplayedLogs:
         if record.kind == RecordKind.MEMBER_EPOCH:
             self._begin_member_epoch(group, decode_member_epoch(record.payload))
         elif not record.payload:
-            pass  # an empty record left by the end of a member epoch
+            pass  # left by the end of a member epoch, or by a test of the disk
         elif record.kind == RecordKind.ENTRIES:
             self.log_of(group).recover(record.payload, position)
         elif record.kind == RecordKind.BOUNDS:

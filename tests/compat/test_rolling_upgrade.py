@@ -296,18 +296,18 @@ async def test_an_upgraded_cluster_corrects_itself_and_survives_each_zone(
         await kv.put_many(stored)
         while sum("n4" in each for each in await _settled_placement(kv)) < 12:
             await asyncio.sleep(0.2)
-        assert not (await StopCheck(zones=["a"]).ask(kv.status)).is_ok
+        assert not (await StopCheck(zones=["a"]).ask(kv)).is_ok
         moves_before = _moves_begun(cluster)
         load = Workload(kv, REGISTERS, timeout_s=60, pause_s=0.05)
         load.start()
         for node in cluster.node_ids:
-            await StopCheck([node]).wait(kv.status, print)
+            await StopCheck([node]).wait(kv, print)
             await asyncio.to_thread(cluster.stop, node)
             await asyncio.to_thread(cluster.start, node, wait=False)
         await _level_reaches(kv, LEVEL)
         assert all({"n2", "n3"} < each for each in await _settled_placement(kv))
         for zone in "abc":
-            nodes = (await StopCheck(zones=[zone]).wait(kv.status, print)).nodes
+            nodes = (await StopCheck(zones=[zone]).wait(kv, print)).nodes
             for node in nodes:
                 await asyncio.to_thread(cluster.kill, node)
             assert await kv.get_many(list(stored)) == stored

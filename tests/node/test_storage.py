@@ -23,6 +23,7 @@ from kvstore.node.node import raft_config
 from kvstore.node.settings.settings_sources import load_settings
 from kvstore.node.storage import NodeStorage
 from kvstore.replica.log.log_records import Bounds, RecordKind, encode_bounds
+from kvstore.storage.engine.read_only import read_own_engine
 from kvstore.storage.engine.rocks_engine import RocksEngine
 from kvstore.system.real import SystemClock, SystemFileSystem
 from tests.storage.engine.contents import everything, put_all
@@ -43,6 +44,7 @@ def opened(data: Path, *, with_log: bool = True) -> Iterator[NodeStorage]:
         random=Random(),
         clock=SystemClock(),
         open_engine=RocksEngine,
+        read_engine=read_own_engine,
         sessions_max=8,
     )
     with ExitStack() as cleanup:
@@ -118,6 +120,19 @@ def test_other_losses_of_the_manifest_are_damage_and_change_no_file(
     with pytest.raises(CorruptionError, match="is damaged"), opened(tmp_path):
         pass
     assert (manifest.read_bytes(), set(tmp_path.glob("engine/*.sst"))) == (data, tables)
+
+
+@pytest.mark.parametrize("manifest_bytes", [0, 160, 1000, None])
+def test_a_refused_start_deletes_no_file_of_the_engine(tmp_path: Path, manifest_bytes) -> None:
+    manifest = flush_twice(tmp_path, compacts_log=True)
+    if manifest_bytes is None:
+        (manifest.parent / "CURRENT").unlink()
+    else:
+        os.truncate(manifest, manifest_bytes)
+    files = {path: path.read_bytes() for path in manifest.parent.iterdir()}
+    with pytest.raises(CorruptionError, match="is damaged"), opened(tmp_path):
+        pass
+    assert {path: path.read_bytes() for path in manifest.parent.iterdir()} == files
 
 
 @pytest.mark.parametrize("was_damaged", [False, True])

@@ -99,6 +99,8 @@ class Roles:
     def on_vote_request(self, request: VoteRequest) -> None:
         """Grants or rejects a vote. A pre-vote does not change this replica's state (9.6)."""
         state = self._state
+        if request.pre_vote and state.is_casting_vote:
+            return
         if request.term > state.term:
             if voter.protects_leader(state, request):
                 if request.pre_vote:
@@ -136,6 +138,8 @@ class Roles:
     def campaign(self, *, handover: bool = False) -> None:
         """Starts an election, beginning with a pre-vote unless it is a leadership transfer."""
         state = self._state
+        if state.role is Role.CANDIDATE:
+            state.timer.expired_votes += 1
         state.timer.randomize()
         if handover:
             self._become_candidate(handover=True)
@@ -150,6 +154,7 @@ class Roles:
         state = self._state
         state.set_vote(Term(state.term + 1), state.replica)
         state.set_leader(Role.CANDIDATE, None)
+        state.timer.back_off()  # pre-votes do not, so an outage does not slow the recovery
         self._candidate = Candidate(state)
         self._on_vote_result(self._candidate.request_votes(handover=handover))
 

@@ -25,6 +25,7 @@ from kvstore.cli.progress import progress
 from kvstore.client.admin.health import (
     describe_degraded_links,
     describe_faulty_links,
+    describe_missing_zones,
     describe_read_only,
     describe_shared_machines,
     describe_survival,
@@ -183,6 +184,7 @@ def _notes(status: ClusterStatus) -> Iterator[str]:
         yield from _node_notes(node, security.warnings)
     yield from (f"note: node {name} {advice}" for name, advice in disk_bound_nodes(status).items())
     yield from (f"note: {sentence}" for sentence in describe_shared_machines(status))
+    yield from (f"note: {sentence}" for sentence in describe_missing_zones(status))
     yield from (f"note: {describe_read_only(each)}" for each in status.read_only)
     if status.older_nodes:
         older = ", ".join(status.older_nodes)

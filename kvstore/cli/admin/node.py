@@ -23,8 +23,9 @@ def add_ok_to_stop(parser: Parser) -> None:
     """Ask whether the cluster keeps serving without some nodes.
 
     The exit code is 0 if every partition and the meta group keep a majority of replicas that are
-    up and have caught up. Otherwise it is 1, and the command names what would stop. The answer
-    reserves nothing: stop the nodes right away, and let only one person or script do so at a time.
+    up, have caught up, and can sync their disks. Otherwise it is 1, and the command names what
+    would stop. The answer reserves nothing: stop the nodes right away, and let only one person or
+    script do so at a time.
 
     examples:
       kvstore node ok-to-stop n2 --wait && systemctl restart kvstore
@@ -47,9 +48,9 @@ def _ok_to_stop(options: Options, args: Namespace) -> int:
     check = StopCheck(args.nodes or (), args.zone or ())
     verdict = options.run(
         lambda client: (
-            check.wait(client.status, lambda why: print_message(f"waiting: {why}"))
+            check.wait(client, lambda why: print_message(f"waiting: {why}"))
             if args.wait
-            else check.ask(client.status)
+            else check.ask(client)
         )
     )
     if options.output is Output.JSON:

@@ -192,7 +192,7 @@ class StoppedNode:
             if record.kind == RecordKind.MEMBER_EPOCH:
                 group.begin_member_epoch(decode_member_epoch(record.payload))
             elif not record.payload:
-                pass  # belongs to a member epoch that has ended
+                pass  # left by the end of a member epoch, or by a test of the disk
             elif record.kind == RecordKind.ENTRIES:
                 self._recover_entries(group, record.payload, position)
             elif record.kind == RecordKind.HARD_STATE:

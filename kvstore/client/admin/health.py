@@ -10,7 +10,7 @@ from statistics import mode
 from typing import TYPE_CHECKING, Any, Final
 
 from kvstore.client.admin.security import security_of
-from kvstore.client.admin.status import halted_groups, zones_of
+from kvstore.client.admin.status import halted_groups, nodes_without_zone, zones_of
 from kvstore.cluster.errors import FOREIGN_DATA, FROZEN_ADVICE, NO_INODES, RECOVERED_TWICE
 from kvstore.cluster.ids import META_GROUP, GroupId, NodeId
 from kvstore.codec.text import prefix_option, to_cell
@@ -201,6 +201,17 @@ def describe_shared_machines(status: ClusterStatus) -> Iterator[str]:
         )
 
 
+def describe_missing_zones(status: ClusterStatus) -> Iterator[str]:
+    """Yields a sentence if some nodes have a zone, and other running nodes have none."""
+    down = unreachable_nodes(status)
+    names = [name for name in nodes_without_zone(status) if name not in down]
+    if names and status.shape:
+        yield (
+            f"the zone of {_format_names(names)} is unknown, and could be the one that fails:"
+            f" restart {'it' if len(names) == 1 else 'each'} with --zone"
+        )
+
+
 def describe_read_only(entry: ReadOnlyPrefix) -> str:
     """Says which keys are read-only and why, and names the command that lifts the prefix."""
     force = "" if entry.owner == entry.prefix + b".kvstore-mirror" else " --force"  # a standby
@@ -248,7 +259,7 @@ def _summarize_lost_majority(status: ClusterStatus, halted: int) -> HealthSummar
             "A node without its data can rejoin only through a majority. Give the nodes their old"
             " disks back or, if these are gone for good, use `kvstore recover`."
         )
-    more = f"Too few of their replicas are left to agree. {advice}"
+    more = f"The partitions have lost their quorum: a majority of their replicas. {advice}"
     return HealthSummary(
         Severity.TROUBLE, f"{_describe_down_nodes(status)}; {what} {can} be used", (more,)
     )

@@ -331,6 +331,12 @@ def zones_of(status: ClusterStatus) -> dict[str, frozenset[NodeId]]:
     return nodes_by_zone(zones | {node.node_id: node.zone for node in status.nodes if node.zone})
 
 
+def nodes_without_zone(status: ClusterStatus) -> list[NodeId]:
+    """Returns the nodes whose zone is unknown, although other nodes have one."""
+    zoned = {name for nodes in zones_of(status).values() for name in nodes}
+    return [node.node_id for node in status.nodes if zoned and node.node_id not in zoned]
+
+
 def expected_replicas(status: ClusterStatus) -> int:
     """Returns how many replicas the cluster's nodes allow each partition; 0 if unknown."""
     if status.shape is None:

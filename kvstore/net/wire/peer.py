@@ -206,6 +206,7 @@ def _encode_probe(add: _Add, probe: LinkProbe) -> None:
         figures=figures,
         padding=bytes(probe.padding_bytes),
         is_retransmitting=probe.is_retransmitting,
+        sync_ms=None if probe.sync_s is None else round(1000 * probe.sync_s),
     )
 
 
@@ -229,6 +230,7 @@ def _decode_probe(sending: ReplicaId, receiving: ReplicaId, probe: pb.LinkProbe)
         figures,
         len(probe.padding),
         probe.is_retransmitting,
+        probe.sync_ms / 1000 if probe.HasField("sync_ms") else None,
     )
 
 

@@ -186,11 +186,11 @@ def _stored_map(directory: DataDirectory, dependencies: NodeDependencies) -> Clu
 
     Below feature level 3, only this map shows that the data have been through a recovery.
     """
-    if directory.damage is not None or not dependencies.files.exists(directory.engine_folder):
+    if directory.damage is not None:
         return None
     try:
-        with closing(dependencies.open_engine(directory.engine_folder)) as engine:
-            return MetaStateMachine(engine).map
+        with dependencies.read_engine(directory.engine_folder) as engine:
+            return None if engine is None else MetaStateMachine(engine).map
     except (CodecError, CorruptionError):
         return None
 

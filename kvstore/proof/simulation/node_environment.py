@@ -6,6 +6,7 @@ They also report the real node's activity to the trace and the checkers.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from random import Random
 from typing import Final
@@ -79,6 +80,7 @@ class NodeEnvironment:
             process_id=_PROCESS_ID,
             bind=partial(self._bind, loop),
             open_engine=partial(self._open_engine, loop),
+            read_engine=self._read_engine,
             start_log_worker=partial(self._start_log_worker, loop),
             start_flush_worker=lambda: FlushWorker(loop, machine.disk_random, self._on_flushed),
             start_readers=lambda: ReadWorker(loop, cluster.config.slow_reads, machine.disk_random),
@@ -102,6 +104,10 @@ class NodeEnvironment:
         else:
             machine.server = SimulatedServer(loop, machine.name)
         return machine.server
+
+    def _read_engine(self, folder: str) -> AbstractContextManager[Engine | None]:
+        machine = self._machine
+        return nullcontext(machine.engine.after_crash() if machine.files.exists(folder) else None)
 
     def _open_engine(self, loop: ProcessLoop, folder: str) -> Engine:
         """Returns the engine as it is on disk, or a new one if its folder was set aside."""

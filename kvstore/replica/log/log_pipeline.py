@@ -14,7 +14,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Final, Protocol
 
-from kvstore.cluster.ids import GroupId, MemberId, Term
+from kvstore.cluster.ids import META_GROUP, GroupId, MemberId, Term
 from kvstore.cluster.raft.messages import Entry, Message
 from kvstore.cluster.raft.ready import Ready
 from kvstore.commitlog.commit_log import LogPosition, LogRecord
@@ -144,6 +144,11 @@ class LogPipeline(HostPart):
         return self.syncs if self._writing else None
 
     @property
+    def writes_ended(self) -> int:
+        """The sequence number of the last write that has ended."""
+        return self.syncs - 1 if self._writing else self.syncs
+
+    @property
     def waiting(self) -> int:
         """The number of `Ready` bundles that are not yet persisted."""
         waiting = len(self._pending) + len(self._writing)
@@ -201,6 +206,12 @@ class LogPipeline(HostPart):
         By then, every earlier `Ready` is durable too, unless `hold` has held it back.
         """
         self._pending.append(PendingRecords(records, on_persisted))
+
+    def test_disk(self) -> None:
+        """Writes and syncs an empty record, which replay ignores, unless the log is busy anyway."""
+        if not self.is_busy:
+            self.add_records([LogRecord(META_GROUP, RecordKind.ENTRIES, b"")], lambda: None)
+            self.flush()
 
     def drop(self, group: GroupId) -> None:
         """Forgets `group`, whose replica has closed. Its queued writes still complete."""

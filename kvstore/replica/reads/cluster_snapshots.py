@@ -29,9 +29,10 @@ from kvstore.storage.state.partition_view import EXPIRED_SKIPPED_MAX, PartitionV
 PAUSE_S_MAX: Final = 0.5
 """A pause ends automatically after this long, so that a dead client or node costs little."""
 PAUSE_ROUND_TRIPS_MAX: Final = 10
-"""Between distant nodes, it ends after this many round trips. Beside transactions it needs six."""
+"""With distant nodes or slow disks, a pause ends after this many round trips, each with a sync.
+Beside transactions it needs six."""
 DISTANT_PAUSE_S_MAX: Final = 3.0
-"""No distance extends a pause beyond this."""
+"""No distance or disk extends a pause beyond this."""
 USER_COOLDOWN_FACTOR: Final = 7
 """The break after one user's write pause, as a multiple of the pause. That user's snapshots thus
 pause writes for at most an eighth of the time."""
@@ -141,8 +142,8 @@ class ClusterSnapshots(HostPart):
         self.require_capacity(user)
         if self.cooldown_s(user) > EARLY_S_MAX:
             raise ResourceExhausted("snapshots have used up their share of time; writes come first")
-        now_s, round_trip_s = self._monotonic_s(), self._shared.links.longest_round_trip_s
-        pause_s = min(DISTANT_PAUSE_S_MAX, max(PAUSE_S_MAX, PAUSE_ROUND_TRIPS_MAX * round_trip_s))
+        now_s, commit_s = self._monotonic_s(), self._commit_s()
+        pause_s = min(DISTANT_PAUSE_S_MAX, max(PAUSE_S_MAX, PAUSE_ROUND_TRIPS_MAX * commit_s))
         snapshot = LocalSnapshot(user, ticket, replicas, now_s, pause_s)
         self._snapshots[user, snapshot_id] = snapshot
         own_budget = self._user_budgets.setdefault(user, PauseBudget(USER_COOLDOWN_FACTOR))
@@ -151,6 +152,12 @@ class ClusterSnapshots(HostPart):
         for replica in replicas:
             replica.snapshot_pauses += 1
         return snapshot
+
+    def _commit_s(self) -> float:
+        """Estimates the time of a commit: a round trip, and a sync on most disks."""
+        links = self._shared.links
+        syncs_s = sorted([links.sync_s or 0.0, *links.peers_sync_s])
+        return links.longest_round_trip_s + syncs_s[len(syncs_s) // 2]
 
     def _leader_replica(self, group: GroupId) -> Replica:
         replica = self._shared.replicas.get(group)

@@ -26,6 +26,7 @@ from kvstore.errors import InvalidArgument, OutcomeUnknown, Unavailable
 from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.replica.replica import Replica
 from kvstore.replica.scrub.scrub_rounds import ScrubResult
+from kvstore.replica.space import Space
 from kvstore.service.admin.meta_calls import MetaCalls
 from kvstore.service.admin.read_only_service import ReadOnlyService, led_states, visible_prefixes
 from kvstore.service.admin.rejoin import RejoinService
@@ -34,6 +35,8 @@ from kvstore.service.rpc.handlers import ADMIN, Context, Methods, service_method
 from kvstore.system.machine import installed_build
 
 _PREFER_TIMEOUT_S: Final = 3.0
+_SYNC_TIMEOUT_S: Final = 2.0
+"""A little less than the time after which a disk counts as stuck, and takes no entries."""
 _ROLES = {
     Role.LEADER: "leader",
     Role.FOLLOWER: "follower",
@@ -84,13 +87,25 @@ class AdminService:
         partitions on nodes, and the pending moves."""
         self._shape = shape
 
-    async def status(self, _request: pb.StatusRequest, _context: Context) -> pb.StatusResponse:
+    async def status(self, request: pb.StatusRequest, _context: Context) -> pb.StatusResponse:
         """Returns the status of this node and its replicas."""
+        if request.sync_disk:
+            await self._sync_disk()
         status = self.own_status()
         status.read_only.extend(
             visible_prefixes(led_states(self._this_node.host.replicas.values()))
         )
         return status
+
+    async def _sync_disk(self) -> None:
+        """Waits for a log write that begins after this call. Raises Unavailable if it is late."""
+        host, clock = self._this_node.host, asyncio.get_running_loop().time
+        begun, end_s = host.pipeline.syncs, clock() + _SYNC_TIMEOUT_S
+        while host.pipeline.writes_ended <= begun and host.space.space is Space.ENOUGH:
+            if host.is_stopped or clock() > end_s:
+                raise Unavailable(f"the disk did not finish a sync within {_SYNC_TIMEOUT_S:g} s")
+            host.pipeline.test_disk()
+            await asyncio.sleep(self._ticks_to_s(1))
 
     def own_status(self) -> pb.StatusResponse:
         """Builds the status of this node and its replicas, without an RPC."""

@@ -7,13 +7,13 @@ import fcntl
 import os
 import shutil
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import AbstractContextManager, closing, contextmanager, nullcontext
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import NoReturn
 
 from kvstore.errors import KVStoreError
-from kvstore.storage.engine.engine import Engine
+from kvstore.storage.engine.engine import Engine, TornManifest
 from kvstore.storage.engine.rocks_engine import RocksEngine
 from kvstore.storage.engine.rocks_errors import LIBRARY_CONFIG
 from kvstore.storage.engine.rocks_manifest import find_torn_tail
@@ -44,6 +44,19 @@ def open_read_only(path: str) -> Iterator[Engine]:
                 yield engine
         except KVStoreError as problem:
             raise type(problem)(str(problem).replace(scratch, path)) from problem
+
+
+def read_own_engine(path: str) -> AbstractContextManager[Engine | None]:
+    """Opens a starting node's engine read-only. Gives None if there is no engine in `path`.
+
+    Needs no temporary directory, unless the MANIFEST is torn. Raises the errors of RocksEngine.
+    """
+    if not SystemFileSystem().exists(os.path.join(path, "CURRENT")):
+        return nullcontext()
+    try:
+        return closing(RocksEngine(path, read_only=True))
+    except TornManifest:
+        return open_read_only(path)
 
 
 class ReadOnlyFileSystem(SystemFileSystem):

@@ -171,8 +171,8 @@ def test_nodes_advises_a_recovery_only_if_a_majority_is_lost(
 
 
 def test_every_output_says_what_the_cluster_survives(status: Status) -> None:
-    zones = {f"n{number}": {"zone": zone} for number, zone in enumerate("aabc", 1)}
-    found = replace(cluster_of(4, 4, about=zones), meta=cluster_of(5).meta)
+    zones = {f"n{number}": {"zone": zone} for number, zone in enumerate("aabcc", 1)}
+    found = replace(cluster_of(5, about=zones), partitions=cluster_of(4, 4).partitions)
     line = "survives the loss of any one node, but not of zone a (2 partitions)"
     for terminal in (True, False):
         finished = status(found, "--check", terminal=terminal)
@@ -185,6 +185,9 @@ def test_every_output_says_what_the_cluster_survives(status: Status) -> None:
     }
 
 
+SYNC_DISKS = "kvstore.client.admin.stopping.StopCheck._sync_disks"
+
+
 def test_ok_to_stop_exits_with_1_and_names_what_would_stop(command, monkeypatch) -> None:
     found = cluster_of(partitions=1)
     lagging = replace(found.partitions[0], applied={"n1": 9, "n2": 9, "n3": 2})
@@ -192,7 +195,9 @@ def test_ok_to_stop_exits_with_1_and_names_what_would_stop(command, monkeypatch)
     monkeypatch.setattr(AsyncClient, "status", AsyncMock(return_value=found))
     monkeypatch.setattr("kvstore.client.admin.stopping.INTERVAL_S", 0)
     monkeypatch.setattr(Options, "run", lambda _self, work: asyncio.run(work(AsyncClient)))
-    assert command("node", "ok-to-stop", "n3").out == b"ok to stop n3\n"
+    monkeypatch.setattr(SYNC_DISKS, AsyncMock(return_value={"n1", "n2", "n3"}))
+    answer = command("node", "ok-to-stop", "n3").out.decode()
+    assert answer == f"ok to stop n3 at {found.nodes[2].address}\n"
     refused = command("node", "ok-to-stop", "n1", "--output", "json")
     assert (refused.code, json.loads(refused.out)) == (
         1,
@@ -208,6 +213,7 @@ def test_ok_to_stop_takes_zones_instead_of_nodes(command, monkeypatch) -> None:
     monkeypatch.setattr(AsyncClient, "status", AsyncMock(return_value=found))
     monkeypatch.setattr("kvstore.client.admin.stopping.INTERVAL_S", 0)
     monkeypatch.setattr(Options, "run", lambda _self, work: asyncio.run(work(AsyncClient)))
+    monkeypatch.setattr(SYNC_DISKS, AsyncMock(return_value={"n1", "n2", "n3"}))
     assert [command("node", "ok-to-stop", "--zone", zone).code for zone in "abc"] == [1, 0, 5]
 
 

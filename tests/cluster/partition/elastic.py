@@ -63,6 +63,8 @@ class ElasticCluster:
         """How long each failed node has been silent."""
         self.free_bytes: dict[ReplicaId, int] = {}
         """The free space of the nodes that have little. All others have plenty."""
+        self.disk_bytes: dict[ReplicaId, int] = {}
+        """The disks, without the reserve, of the nodes whose free space follows their data."""
         self.node_settings: dict[ReplicaId, tuple[str | None, int | None]] = {}
         """The zone and the weight in each node's settings."""
         self.partition_bytes = MIB
@@ -132,11 +134,17 @@ class ElasticCluster:
         return {
             node.replica: NodeObservation(
                 self.silent_s[node.replica],
-                self.free_bytes.get(node.replica, 1 << 50),
+                self.free_bytes.get(node.replica, self._unused_bytes(node.replica)),
                 *self.node_settings.get(node.replica, (None, None)),
             )
             for node in self.map.nodes
         }
+
+    def _unused_bytes(self, replica: ReplicaId) -> int:
+        if replica not in self.disk_bytes:
+            return 1 << 50
+        data_bytes = len(self.map.partitions_of(replica)) * self.partition_bytes
+        return SETTINGS.reserve_bytes + self.disk_bytes[replica] - data_bytes
 
     def group_reports(self) -> dict[GroupId, GroupReport]:
         reports = {}

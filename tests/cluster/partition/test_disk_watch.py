@@ -11,7 +11,7 @@ from kvstore.cluster.fitness import StepDown, TransferLeadership, plan_step_down
 from kvstore.cluster.ids import ReplicaId
 
 TIMEOUT = DiskTimeout(stuck_ticks=4, step_down_ticks=8, recovery_ticks=10)
-QUICK, STUCK, SLOW = DiskState.HEALTHY, DiskState.STUCK, DiskState.SLOW
+QUICK, STUCK, RECOVERING = DiskState.HEALTHY, DiskState.STUCK, DiskState.RECOVERING
 TWO, THREE = ReplicaId(2), ReplicaId(3)
 
 
@@ -32,15 +32,15 @@ def test_a_long_write_marks_the_disk_stuck_and_then_slow_until_it_recovers() -> 
     found = states([1] * 7 + [None] * 12)
     assert found[:4] == [QUICK] * 4
     assert found[4:7] == [STUCK] * 3
-    assert found[7:16] == [SLOW] * 9
+    assert found[7:16] == [RECOVERING] * 9
     assert found[16:] == [QUICK] * 3
 
 
 def test_another_long_write_restarts_the_recovery_period() -> None:
     found = states([1] * 6 + [None] * 5 + [2] * 6 + [3] * 4 + [None] * 5)
-    assert found[11:15] == [SLOW] * 4
+    assert found[11:15] == [RECOVERING] * 4
     assert found[15:17] == [STUCK] * 2
-    assert found[17:] == [SLOW] * 9
+    assert found[17:] == [RECOVERING] * 9
 
 
 def test_writing_ticks_is_the_duration_of_the_current_write() -> None:

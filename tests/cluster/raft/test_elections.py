@@ -39,6 +39,22 @@ def test_a_follower_starts_a_pre_vote_after_its_election_timeout() -> None:
     assert (solo.raft.term, solo.raft.vote) == (2, None)
 
 
+def ticks_until_the_next_pre_vote(solo: Solo) -> int:
+    return next(ticks for ticks in range(1, 1000) if only(VoteRequest, solo.tick()))
+
+
+def test_only_votes_that_time_out_back_off_and_only_until_a_leader_is_known() -> None:
+    solo = Solo(config=RaftConfig(election_ticks_min=10, election_ticks_max=11))
+    for factor in (1, 2, 4, 8, 8):
+        assert ticks_until_the_next_pre_vote(solo) in (10, 11)
+        solo.step(solo.grant(TWO, pre_vote=True))
+        assert ticks_until_the_next_pre_vote(solo) in (10 * factor, 11 * factor)
+    solo.step(solo.heartbeat(term=solo.raft.term))
+    solo.tick_until(Role.PRE_CANDIDATE)
+    solo.step(solo.grant(TWO, pre_vote=True))
+    assert ticks_until_the_next_pre_vote(solo) in (10, 11)
+
+
 def test_a_majority_of_pre_votes_starts_the_vote_and_a_majority_of_votes_wins() -> None:
     solo = Solo(5)
     solo.tick_until(Role.PRE_CANDIDATE)

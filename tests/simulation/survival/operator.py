@@ -21,7 +21,7 @@ class Operator:
         self._probes = 0
 
     def ask(self, *nodes, zones=()):
-        return self.admin.run(StopCheck(nodes, zones).ask(self.kv.status))
+        return self.admin.run(StopCheck(nodes, zones).ask(self.kv))
 
     def status(self):
         return self.admin.run(self.kv.status(timeout_s=30))
@@ -47,13 +47,13 @@ class Operator:
         edit(machine, zone=zone)
         machine.start()
 
-    def groups_that_refuse_writes(self):
+    def groups_that_refuse_writes(self, within_s=FAILOVER_S):
         """Writes to the meta group and to each partition, and returns the groups that fail."""
         self._probes += 1
 
         async def succeeds(write):
             with suppress(TimeoutError):
-                async with asyncio.timeout(FAILOVER_S):
+                async with asyncio.timeout(within_s):
                     while True:
                         with suppress(KVStoreError):
                             await write()

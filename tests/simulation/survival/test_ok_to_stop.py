@@ -9,7 +9,7 @@ import pytest
 from kvstore import InvalidArgument, KVStoreError
 from kvstore.cli.admin.status_summary import problems
 from kvstore.client.admin.catching_up import wait_caught_up
-from kvstore.client.admin.health import describe_survival
+from kvstore.client.admin.health import describe_missing_zones, describe_survival
 from kvstore.client.admin.stopping import StopCheck
 from kvstore.metrics.survival import count_at_risk
 from tests.simulation.survival.operator import an_operator
@@ -102,12 +102,35 @@ def test_an_exposed_zone_is_reported_but_does_not_fail_the_check():
             operator.ask(zones="c")
 
 
+def test_a_node_without_a_zone_may_stop_with_any_zone():
+    with an_operator([*"aabb", ""]) as operator:
+        status = operator.settle()
+        assert status.survival.critical_zones.keys() == {"a", "b"}
+        assert [*describe_missing_zones(status)] == [
+            "the zone of n5 is unknown, and could be the one that fails: restart it with --zone"
+        ]
+        verdict = operator.ask(zones="a")
+        assert "n5 has no zone, and may stop too: restart it with --zone" in verdict.reasons
+        operator.site.machines[4].kill()
+        assert stop_and_probe(operator, verdict) == verdict.groups
+
+
+def test_a_node_that_is_short_of_space_is_not_counted_on():
+    with an_operator("abc", disk_reserve_bytes=1 << 20) as operator:
+        operator.settle()
+        files = operator.site.machines[2].files
+        files.capacity_bytes = files.used_bytes + (900 << 10)
+        operator.site.wait(5)
+        assert operator.status().survival.critical_nodes.keys() == {"n1", "n2"}
+        assert operator.ask("n1").reasons == ("n3 is short of disk space",)
+
+
 def test_a_wait_says_why_and_ends_once_the_last_restarted_node_is_back():
     with an_operator("abc") as operator:
         operator.settle()
         operator.site.machines[0].kill()
         reasons = []
-        wait = operator.admin.start(StopCheck(["n2"]).wait(operator.kv.status, reasons.append))
+        wait = operator.admin.start(StopCheck(["n2"]).wait(operator.kv, reasons.append))
         operator.site.wait(8)
         assert reasons[-1] == (
             "not ok to stop n2: 4 partitions and the meta group would have no majority"

@@ -375,8 +375,10 @@ class ReshapeResponse(_message.Message):
     def __init__(self, is_done: bool = ..., newest_epoch: _Optional[int] = ...) -> None: ...
 
 class StatusRequest(_message.Message):
-    __slots__ = ()
-    def __init__(self) -> None: ...
+    __slots__ = ("sync_disk",)
+    SYNC_DISK_FIELD_NUMBER: _ClassVar[int]
+    sync_disk: bool
+    def __init__(self, sync_disk: bool = ...) -> None: ...
 
 class ReplicaStatus(_message.Message):
     __slots__ = ("group_id", "role", "term", "leader_replica_id", "last_index", "commit_index", "applied_index", "lags", "scrub_index", "scrub_age_s", "scrub_outcome", "voter_ids", "is_changing_members", "voter_member_ids", "ready_member_ids", "reads_per_s", "writes_per_s", "bytes_per_s", "is_stalled", "outgoing_voter_ids")

@@ -96,7 +96,7 @@ class _RecordingLog:
         """Appends `records` to the real log, and records the terms of their entries."""
         positions = self._log.append(records)
         for record in records:
-            if record.kind == RecordKind.ENTRIES:
+            if record.kind == RecordKind.ENTRIES and record.payload:
                 first, terms, _kinds = decode_entry_heads(record.payload)
                 self._written.append((GroupId(record.group), first, terms))
         return positions

@@ -32,6 +32,8 @@ class DiskSpeed:
 
     latency_s_mean: float = 0.0005
     slowness: float = 1.0
+    added_s: float = 0.0
+    """A steady delay of each job that writes, as on a throttled volume."""
     hangs: int = 0
     """The number of active faults that keep all writes from completing."""
 
@@ -42,6 +44,7 @@ class _Job:
     done: Callable[[Any], None]
     outcome: Any = None
     has_run: bool = False
+    added_s: float = 0.0
 
 
 class LogWorker:
@@ -111,17 +114,23 @@ class LogWorker:
         if self._speed.hangs and not is_last:
             self._loop.call_later(_HANG_POLL_S, self._run, job)
             return
-        job.has_run = True
+        job.has_run, operations = True, self._files.operations
         try:
             job.outcome = job.run()
         except Exception as problem:
             job.outcome = problem
+        if self._files.operations != operations:
+            job.added_s = self._speed.added_s
 
     def _end(self, job: _Job) -> None:
         if not self._jobs or self._jobs[0] is not job:
             return  # The worker was closed meanwhile.
         if not job.has_run or self._speed.hangs:
             self._loop.call_later(_HANG_POLL_S, self._end, job)
+            return
+        if job.added_s:
+            self._loop.call_later(job.added_s, self._end, job)
+            job.added_s = 0.0
             return
         if self._loop.time() - self._begun_s > TIMEOUT_S:
             self._last_stall_s = self._loop.time()

@@ -5,13 +5,15 @@ from dataclasses import replace
 from itertools import combinations
 
 import pytest
-from hypothesis import example, given, settings
+from hypothesis import Phase, example, given, settings
 from hypothesis import strategies as st
 
 from kvstore.cluster.ids import META_GROUP, replica_of
 from kvstore.cluster.levels import LEVEL, ZONE_SAFETY
+from kvstore.cluster.partition.map import NODES_MAX
 from kvstore.cluster.partition.meta import PauseBalance
 from kvstore.cluster.partition.planner_state import WHOLE_CLUSTER
+from kvstore.cluster.partition.shares import fair_shares
 from tests.cluster.partition.elastic import MIB, SETTINGS, elastic, loads, settled
 from tests.cluster.partition.placement.test_planner import function_calls
 
@@ -21,7 +23,9 @@ NODE = st.tuples(st.sampled_from([*"aaabbccd", ""]), st.sampled_from([1, 1, 1, 2
 def founded(zones, weights=None, partitions=16, replicas=3, level=LEVEL):
     cluster = elastic(len(zones), partitions, replicas)
     cluster.map = replace(cluster.map, level=level)
-    cluster.node_settings = dict(enumerate(zip(zones, weights or [1] * 99, strict=False), 1))
+    cluster.node_settings = dict(
+        enumerate(zip(zones, weights or [1] * len(zones), strict=False), 1)
+    )
     return cluster
 
 
@@ -47,7 +51,7 @@ def exposed(cluster):
 
 def assert_settles_safely(cluster):
     last = cluster.converge()
-    active = [node for node in cluster.map.nodes if not node.is_draining]
+    active = [node for node in cluster.map.nodes if node.zone and not node.is_draining]
     if any(map(is_safe, combinations(active, cluster.map.settings.replication_factor))):
         assert exposed(cluster) == set()
         assert (last.commands, last.waiting, last.is_busy) == ((), {}, False)
@@ -73,6 +77,75 @@ def test_the_planner_reaches_a_safe_placement_wherever_one_exists(nodes, replica
         assert_settles_safely(cluster)
 
 
+def grow(cluster, disks_mib, sizes_mib):
+    """Lets the partitions grow through `sizes_mib`, and returns the last plan."""
+    for size_mib in sizes_mib:
+        cluster.partition_bytes = size_mib * MIB
+        cluster.disk_bytes = {node: mib * MIB for node, mib in disks_mib.items()}
+        last = cluster.converge()
+    return last
+
+
+def weight_shares(cluster):
+    return fair_shares(cluster.map.nodes, sum(loads(cluster).values()), 16, NODES_MAX)
+
+
+def assert_nothing_moved_back(cluster):
+    left = set()
+    for move in cluster.moves:
+        assert (move.partition, move.new) not in left
+        left.add((move.partition, replica_of(move.old)))
+
+
+@settings(max_examples=20, derandomize=True, phases=[Phase.explicit, Phase.generate])
+@given(st.lists(NODE, min_size=4, max_size=9), st.sampled_from([3, 5]))
+@example([(zone, 1) for zone in [*"aabb", ""]], 3)
+@example([(zone, 1) for zone in [*"aaaaaabc", ""]], 3)
+@example([("a", 8), ("a", 8), ("b", 1), ("c", 1)], 3)
+@example([("a", 5), ("b", 1), ("a", 5), ("c", 2), ("a", 2)], 3)
+def test_no_node_fills_up_whose_disk_fits_its_weight_while_the_data_grow(nodes, replicas):
+    cluster = settled(founded(*zip(*nodes, strict=True), 16, replicas if nodes[5:] else 3))
+    shares = weight_shares(cluster)
+    for node in cluster.map.nodes:
+        assert node.zone or loads(cluster)[node.replica] < shares[node.replica] + 2
+    disks_mib = {node: int(125 * (share + 2)) for node, share in shares.items()}
+    for size_mib in range(10, 101, 10):
+        cluster.commands.clear()
+        grow(cluster, disks_mib, [size_mib])
+        assert all(load * size_mib <= disks_mib[node] for node, load in loads(cluster).items())
+        assert_nothing_moved_back(cluster)
+
+
+def test_full_nodes_give_their_surplus_back_and_take_it_again_once_they_have_space():
+    cluster = settled(founded("aabc", [8, 8, 1, 1]))
+    assert grow(cluster, {3: 200, 4: 200}, [10]).waiting == {}
+    last = grow(cluster, {3: 200, 4: 200}, [11, 14, 16, 15, 16])
+    assert loads(cluster) == {1: 14, 2: 14, 3: 10, 4: 10}
+    assert len(cluster.moves) == 12
+    assert last.waiting[WHOLE_CLUSTER].startswith("zone safety is given up for lack of space")
+    grow(cluster, {}, [16])
+    assert_settles_safely(cluster)
+
+
+def test_a_full_node_prefers_another_node_of_its_zone():
+    cluster = settled(founded("aaaaaabbc"))
+    grow(cluster, {7: 80}, [10])
+    assert (loads(cluster)[7], loads(cluster)[8], exposed(cluster)) == (6, 10, set())
+
+
+def test_the_rules_for_missing_zones_and_full_nodes_wait_for_the_upgrade():
+    cluster = settled(founded([*"aabb", ""], level=ZONE_SAFETY))
+    grow(cluster, {5: 170}, [10])
+    assert (loads(cluster)[5], cluster.commands) == (16, [])
+    cluster.map = replace(cluster.map, level=LEVEL)
+    assert cluster.converge().waiting == {}
+    assert loads(cluster)[5] == 10
+
+
+def test_the_meta_group_prefers_voters_whose_zone_is_known():
+    assert settled(founded(["", "", *"aaabc"])).map.voters == (3, 6, 7)
+
+
 @pytest.mark.parametrize("change", ["join", "drain", "death"])
 def test_no_partition_is_exposed_for_a_moment_while_the_nodes_change(change):
     cluster = settled(founded("aaabbc"))
@@ -93,10 +166,7 @@ def test_no_partition_is_exposed_for_a_moment_while_the_nodes_change(change):
 def test_an_older_cluster_corrects_itself_and_moves_nothing_back(zones):
     cluster = upgraded(zones)
     assert_settles_safely(cluster)
-    left = set()
-    for move in cluster.moves:
-        assert (move.partition, move.new) not in left
-        left.add((move.partition, replica_of(move.old)))
+    assert_nothing_moved_back(cluster)
     for zone in zones:
         held = [load for node, load in loads(cluster).items() if zones[node - 1] == zone]
         assert max(held) - min(held) <= 1
@@ -157,3 +227,12 @@ def test_correcting_64_nodes_with_1024_partitions_is_cheap_to_plan():
     cluster.step()
     assert cluster.plan().commands
     assert function_calls(cluster.plan) < 500_000
+
+
+@pytest.mark.parametrize("zones", ["abc" * 66, "aaaabc" * 33], ids=["even", "uneven"])
+def test_198_nodes_with_two_full_zones_are_cheap_to_plan(zones):
+    cluster = founded(zones, partitions=1024)
+    cluster.step()
+    full = [node.replica for node in cluster.map.nodes if node.zone != "a"]
+    cluster.free_bytes = dict.fromkeys(full, SETTINGS.reserve_bytes)
+    assert function_calls(cluster.plan) < 300_000
