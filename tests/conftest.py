@@ -123,6 +123,19 @@ def command(
     return Command(capsysbinary)
 
 
+@pytest.fixture
+def without_collections() -> Iterator[None]:
+    """Disables automatic garbage collection, so that reference cycles stay.
+
+    Also freezes what earlier tests have left, so that `gc.get_objects` lists only new objects.
+    """
+    gc.freeze()
+    gc.disable()
+    yield
+    gc.enable()
+    gc.unfreeze()
+
+
 @pytest.fixture(scope="session", autouse=True)
 def ports_of_this_worker() -> Iterator[None]:
     """Gives each worker its own share of the ports. Otherwise one could pick a port that another

@@ -285,6 +285,8 @@ class CliConnection:
         """Runs `work` with the shared client, or with a temporary one if `options` have different
         connection settings. Ctrl-C raises KeyboardInterrupt.
         """
+        from kvstore.system.memory import releasing_memory  # noqa: PLC0415 - not for --help
+
         is_shared = _connection_settings(options) == self._settings
         with gc_disabled():
             client = (self._client if is_shared else None) or options.client()
@@ -293,7 +295,8 @@ class CliConnection:
 
         async def with_client() -> T:
             async with nullcontext() if is_shared else client:
-                return await work(client)
+                with releasing_memory():
+                    return await work(client)
 
         return self._runner.run(with_client())
 

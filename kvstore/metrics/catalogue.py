@@ -19,6 +19,7 @@ from kvstore.metrics.sources import MetricSources
 from kvstore.replica.replica import Replica
 from kvstore.replica.requests import SectionStatus
 from kvstore.system.exposition import Labels, MetricKind, MetricValue
+from kvstore.system.memory import resident_bytes
 
 _KINDS: Final[dict[int, Labels]] = {
     pb.SECTION_KIND_WRITE: ("write", "linearizable"),
@@ -479,6 +480,18 @@ FAMILIES: Final[dict[str, tuple[MetricFamily, ...]]] = {
             "About how much compaction has to rewrite.",
             _engine_property("estimate-pending-compaction-bytes"),
         ),
+        MetricFamily(
+            "kvstore_engine_memtable_bytes",
+            MetricKind.GAUGE,
+            "The memory of the memtables.",
+            _engine_property("size-all-mem-tables"),
+        ),
+        MetricFamily(
+            "kvstore_engine_block_cache_bytes",
+            MetricKind.GAUGE,
+            "The memory of the block cache.",
+            _engine_property("block-cache-usage"),
+        ),
     ),
     "Scrubs, moves and streams": (
         MetricFamily(
@@ -543,7 +556,7 @@ FAMILIES: Final[dict[str, tuple[MetricFamily, ...]]] = {
             "process_resident_memory_bytes",
             MetricKind.GAUGE,
             "Memory of the process.",
-            lambda _sources: process.memory_bytes(),
+            lambda _sources: resident_bytes(),
             alert_when="It grows for days while the load stays the same.",
         ),
         MetricFamily(

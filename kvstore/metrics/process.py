@@ -8,21 +8,12 @@ import time
 from contextlib import suppress
 from typing import Final
 
-_STATUS: Final = "/proc/self/statm"
 _FILES: Final = "/proc/self/fd"
-_PAGE_BYTES: Final = resource.getpagesize()
 
 
 def cpu_s() -> float:
     """Returns the CPU time of the process, over all threads."""
     return time.process_time()
-
-
-def memory_bytes() -> int:
-    """Returns the resident memory of the process; 0 if the system does not report it."""
-    with suppress(OSError), open(_STATUS, "rb") as file:
-        return int(file.read().split()[1]) * _PAGE_BYTES
-    return 0
 
 
 def open_files() -> int:

@@ -140,5 +140,3 @@ class NodeDependencies:
     """Returns how many bytes the node has sent and received on all its connections."""
     machine: str = ""
     """An id that all nodes of this machine share; empty if unknown."""
-    trim_heap: Callable[[], None] = lambda: None
-    """Returns freed memory to the system, if the process is near its budget."""

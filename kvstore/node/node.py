@@ -18,7 +18,7 @@ from kvstore.cluster.ids import META_GROUP, NodeId, ReplicaId, member_of
 from kvstore.cluster.membership import PeerContacts
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.cluster.partition.placement import count_founders
-from kvstore.codec.limits import VALUE_BYTES_MAX_DEFAULT, Limits
+from kvstore.codec.limits import Limits
 from kvstore.commitlog.commit_log import CommitLog
 from kvstore.control.compactor import Compactor
 from kvstore.control.disk_guard import DiskGuard
@@ -110,7 +110,6 @@ class Node:
         self._serving = False
         self._stopping = False
         self._has_compared_settings = False
-        self._has_large_values = False
         self._health_update: asyncio.Task[None] | None = None
         self._local_member: LocalMember
         self.host: Host
@@ -480,7 +479,6 @@ class Node:
         limits = Limits(cluster_map.settings.value_bytes_max)
         self._fit_buffers(limits)
         self.host.limit_reads(limits.keys_per_read)
-        self._has_large_values = limits.value_bytes_max > VALUE_BYTES_MAX_DEFAULT
         self._incarnation_flusher.on_map(cluster_map)
         self._directory.record_identity(cluster_map.cluster_id, self._local_member.me)
         record_cluster(self._settings, self._directory, cluster_map)
@@ -556,8 +554,6 @@ class Node:
             if self.host.ticks % _IDENTITY_RETRY_TICKS == 0 and self.host.meta.map is not None:
                 record_cluster(self._settings, self._directory, self.host.meta.map)
                 self._directory.record_requirements(self._requirements)
-        if self._has_large_values:
-            self._dependencies.trim_heap()
         if self.host.ticks % _READY_CHECK_TICKS == 0:
             serving = not self._stopping and self._this_node.is_serving()
             if serving != self._serving:

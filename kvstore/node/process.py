@@ -17,14 +17,12 @@ import structlog
 from kvstore.client.transport.channel import DirectChannel
 from kvstore.errors import CorruptionError, KVStoreError
 from kvstore.metrics.endpoint import MonitoringEndpoint
-from kvstore.metrics.process import memory_bytes
 from kvstore.net.http2.traffic import TRAFFIC
 from kvstore.node.datadir.privacy import make_private
 from kvstore.node.dependencies import NodeDependencies
 from kvstore.node.lifecycle import PLANNED_RESTARTS, RESTARTS_IN_PROCESS, exit_error, start_node
 from kvstore.node.logs import configure_logging
 from kvstore.node.node import Node
-from kvstore.node.settings.heap import HeapTrimmer
 from kvstore.node.settings.memory import fit_memory, memory_plan
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.node.settings.settings_fields import MEMORY_BYTES_DEFAULT
@@ -43,6 +41,7 @@ from kvstore.system.cgroup import memory_limit_bytes
 from kvstore.system.collector import limit_gc_pauses, tune_for_serving
 from kvstore.system.environment import Clock
 from kvstore.system.machine import machine_id, new_event_loop
+from kvstore.system.memory import GROWTH_BYTES_MAX, releasing_memory
 from kvstore.system.real import SystemClock, SystemFileSystem, ThreadWorker
 
 if TYPE_CHECKING:
@@ -69,7 +68,6 @@ def real_dependencies(
     open_engine: Callable[[str], Engine] = RocksEngine,
     requests_bytes: int = REQUESTS_BYTES_MAX,
     peers_bytes: int = PEERS_BYTES_DEFAULT,
-    memory_bytes: int = MEMORY_BYTES_DEFAULT,
 ) -> NodeDependencies:
     """Returns the real clock, disk and network for a node on `loop`.
 
@@ -107,7 +105,6 @@ def real_dependencies(
         has_real_peers=True,
         traffic=TRAFFIC.totals,
         machine=machine_id(),
-        trim_heap=HeapTrimmer(memory_bytes).trim_if_grown,
         certificate_expiries=certificate_expiries,
     )
 
@@ -147,10 +144,11 @@ async def serve(
         open_engine=open_engine,
         requests_bytes=memory.requests_bytes,
         peers_bytes=memory.peers_bytes,
-        memory_bytes=settings.memory_bytes or MEMORY_BYTES_DEFAULT,
     )
     async with AsyncExitStack() as cleanup:
         cleanup.callback(stop_task.cancel)
+        budget_bytes = settings.memory_bytes or MEMORY_BYTES_DEFAULT
+        cleanup.enter_context(releasing_memory(min(GROWTH_BYTES_MAX, budget_bytes // 8)))
         if certificates is not None:
             dependencies = partial(
                 dependencies,
@@ -207,7 +205,7 @@ async def _run_node_once(
     )
     tune_for_serving()
     notifier = SystemdNotifier(os.environ.get("NOTIFY_SOCKET", ""))
-    gc_task = asyncio.create_task(limit_gc_pauses(node.metric_sources.connections, memory_bytes))
+    gc_task = asyncio.create_task(limit_gc_pauses(node.metric_sources.connections))
     try:
         with _report_readiness(node, dependencies, endpoint, notifier):
             await asyncio.wait((stop_requested, node.failed), return_when=asyncio.FIRST_COMPLETED)

@@ -1,7 +1,7 @@
 """Keeps the pauses of Python's garbage collector short while a process has very many callers.
 
 A full collection visits every object. With 10,000 waiting callers, it takes longer than an
-election timeout and finds almost no garbage. So objects that survive one collection are
+election timeout and finds almost no garbage. So the survivors of a large collection are
 *frozen*: later collections skip them, but reference counting still frees them.
 
 Frozen objects in a reference cycle are freed only by the next full collection. It runs when the
@@ -18,8 +18,12 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
+from kvstore.system.memory import resident_bytes
+
 YOUNG_OBJECTS_MAX: Final = 20_000
 """The threshold of young collections. Requests allocate many objects, and few cycles."""
+UNFROZEN_OBJECTS_MAX: Final = 20_000
+"""A collection of this many objects takes a few milliseconds."""
 LOAD_MIN: Final = 2000
 """Objects are frozen from this load on, until it has halved. A connection or a task counts as 1."""
 BLOCKS_PER_LOAD: Final = 500
@@ -45,6 +49,17 @@ def collect_and_freeze() -> None:
     """Runs the garbage collector, and exempts the survivors from later runs (`gc.freeze`)."""
     gc.collect()
     gc.freeze()
+
+
+def freeze_if_many() -> None:
+    """Freezes the live objects if they are so many that they would slow down a collection.
+
+    A few objects are not frozen: they may belong to calls with large values that will soon fail.
+    """
+    if len(gc.get_objects()) > UNFROZEN_OBJECTS_MAX:
+        gc.collect()
+        if len(gc.get_objects()) > UNFROZEN_OBJECTS_MAX // 2:
+            gc.freeze()
 
 
 def tune_for_serving() -> None:
@@ -97,9 +112,7 @@ class GcController:
             self._base, self._peak_load = None if is_load_low else self._usage(), now.load
 
 
-async def limit_gc_pauses(
-    connections: Callable[[], int], resident_bytes: Callable[[], int]
-) -> None:
+async def limit_gc_pauses(connections: Callable[[], int]) -> None:
     """Keeps the pauses of this process's garbage collector short, until cancelled."""
 
     def usage() -> ProcessUsage:
@@ -113,5 +126,5 @@ async def limit_gc_pauses(
             await asyncio.sleep(CHECK_INTERVAL_S)
             continue
         for _ in range(round(CHECK_INTERVAL_S / FREEZE_INTERVAL_S)):
-            collect_and_freeze()
+            freeze_if_many()
             await asyncio.sleep(FREEZE_INTERVAL_S)

@@ -4,7 +4,6 @@ long (kvstore/system/collector.py)."""
 from __future__ import annotations
 
 import gc
-from collections.abc import Iterator
 from pathlib import Path
 from random import Random
 
@@ -25,16 +24,6 @@ from tests.support.certs import Certs
 from tests.support.waiting import until
 
 KINDS = (ServerConnection, ServedCall, WatchRun, FeedSubscription, FeedSubscriber)
-
-
-@pytest.fixture
-def without_collections() -> Iterator[None]:
-    """Freezes what earlier tests have left, so that `gc.get_objects` lists only new objects."""
-    gc.freeze()
-    gc.disable()
-    yield
-    gc.enable()
-    gc.unfreeze()
 
 
 def alive() -> set[type]:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 from dataclasses import replace
 from unittest.mock import Mock
 
@@ -58,3 +59,12 @@ def test_freezing_ends_with_a_full_collection_when_the_callers_have_left(process
     assert not process.collects_all_at(load=LOAD_MIN - 1)
     assert process.collects_all_at(load=10)
     assert not process.collector.is_freezing
+
+
+@pytest.mark.usefixtures("without_collections")
+@pytest.mark.parametrize("count", [100, collector.UNFROZEN_OBJECTS_MAX + 1])
+def test_objects_are_frozen_only_if_they_are_many(count: int) -> None:
+    objects = [[] for _ in range(count)]
+    collector.freeze_if_many()
+    is_frozen = not any(each is objects for each in gc.get_objects())
+    assert is_frozen == (count > collector.UNFROZEN_OBJECTS_MAX)

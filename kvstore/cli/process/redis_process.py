@@ -26,6 +26,7 @@ from kvstore.security.tls import Tls, TlsCredentials
 from kvstore.service.rpc.listener import raise_open_files_limit
 from kvstore.system.collector import tune_for_serving
 from kvstore.system.machine import new_event_loop
+from kvstore.system.memory import releasing_memory
 
 _RETRY_S: Final = 1.0
 
@@ -63,6 +64,7 @@ async def _serve(
         return replace(options, endpoints=endpoints, token=token).client()
 
     async with AsyncExitStack() as stack:
+        stack.enter_context(releasing_memory())
         stack.enter_context(stop_on_sigterm())
         gateway = await stack.enter_async_context(RedisGateway(connect, settings))
         if args.metrics_listen:

@@ -24,6 +24,7 @@ from kvstore.proof.bench.outcome import LoadResult
 from kvstore.proof.bench.workloads import BenchOperation, BenchWorkload, KeyDistribution
 from kvstore.security.tls import Tls
 from kvstore.system.machine import new_event_loop
+from kvstore.system.memory import releasing_memory
 
 READY_TIMEOUT_S: Final = 120.0
 GRACE_S: Final = 60.0
@@ -162,7 +163,8 @@ async def _run_client() -> None:
             return  # the parent is gone
         load = LoadRunner(plan)
         reporting = asyncio.create_task(_report_progress(load))
-        outcome = await load.run(plan.operation_sources(client))
+        with releasing_memory():
+            outcome = await load.run(plan.operation_sources(client))
         reporting.cancel()
         _print_message({"outcome": outcome.to_wire()})
         # Stay alive, so that an outside observer can still measure this process.

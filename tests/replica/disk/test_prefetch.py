@@ -76,15 +76,11 @@ def test_no_replica_reads_from_disk_to_apply_a_write_even_if_its_cache_is_too_sm
     assert len({(state.applied_index, fingerprint(state)) for state in states}) == 1
 
 
+@pytest.mark.usefixtures("without_collections")
 def test_finished_reads_are_freed_without_the_garbage_collector(world):
-    gc.collect()
-    gc.disable()
-    try:
-        world.do(PUT, KEYS, b"new")
-        world.tick(10)
-        assert not [each for each in gc.get_objects() if type(each) is ColdReads]
-    finally:
-        gc.enable()
+    world.do(PUT, KEYS, b"new")
+    world.tick(10)
+    assert not [each for each in gc.get_objects() if type(each) is ColdReads]
 
 
 def test_a_record_that_was_read_ahead_for_one_entry_does_not_serve_a_later_one(world):

@@ -1,0 +1,77 @@
+"""Frees the unused memory of a command's process whenever the process has grown.
+
+Python's garbage collector counts objects, not bytes, so a few reference cycles with large values
+can hold a gigabyte. And freed values leave holes of hundreds of megabytes in glibc's heaps.
+
+Only commands use this module. The client library leaves its program's collector alone.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from time import monotonic, thread_time
+from typing import Final
+
+GROWTH_BYTES_MAX: Final = 64 << 20
+REST_FACTOR: Final = 20
+"""The pause after a release, as a multiple of the CPU time that the release took."""
+CHECK_INTERVAL_S: Final = 0.05
+
+
+def resident_bytes() -> int:
+    """Returns the resident memory of this process; 0 if the system does not report it."""
+    with suppress(OSError), open("/proc/self/statm", "rb", buffering=0) as file:
+        return int(file.read(256).split()[1]) * os.sysconf("SC_PAGESIZE")
+    return 0
+
+
+def release_memory() -> None:
+    """Collects garbage, except for frozen objects, and returns free pages to the system."""
+    gc.collect()
+    with suppress(ImportError, AttributeError, OSError):  # no ctypes, or another C library
+        import ctypes  # noqa: PLC0415 - most commands never get here
+
+        ctypes.CDLL(None).malloc_trim(ctypes.c_size_t(0))
+
+
+class MemoryReleaser:
+    """Releases memory when the process is `growth_bytes_max` above its lowest size."""
+
+    def __init__(self, growth_bytes_max: int) -> None:
+        self._growth_bytes_max = growth_bytes_max
+        self._lowest_bytes = resident_bytes()
+        """The lowest resident memory since the last release."""
+        self._rests_until_s = 0.0
+
+    def check(self) -> None:
+        """Releases memory if the process has grown, unless the last release is too recent."""
+        resident = resident_bytes()
+        self._lowest_bytes = min(self._lowest_bytes, resident)
+        has_grown = resident - self._lowest_bytes >= self._growth_bytes_max
+        if has_grown and monotonic() >= self._rests_until_s:
+            began_s = thread_time()
+            release_memory()
+            self._rests_until_s = monotonic() + REST_FACTOR * (thread_time() - began_s)
+            self._lowest_bytes = resident_bytes()
+
+
+@contextmanager
+def releasing_memory(growth_bytes_max: int = GROWTH_BYTES_MAX) -> Iterator[None]:
+    """Runs a MemoryReleaser on the current event loop during the `with` block."""
+    loop, releaser = asyncio.get_running_loop(), MemoryReleaser(growth_bytes_max)
+    timer: asyncio.TimerHandle
+
+    def check() -> None:
+        nonlocal timer
+        timer = loop.call_later(CHECK_INTERVAL_S, check)
+        releaser.check()
+
+    timer = loop.call_later(CHECK_INTERVAL_S, check)
+    try:
+        yield
+    finally:
+        timer.cancel()
