@@ -31,6 +31,7 @@ NEED_LARGE_PACKAGES = frozenset(
         "hosts/test_cancel_scopes.py",
         "hosts/test_hosts.py",
         "process/test_traces.py",
+        "redis/libraries/test_busy_celery.py",
         "redis/libraries/test_django_and_celery.py",
         "redis/libraries/test_idle_workers.py",
         "redis/libraries/test_job_costs.py",

@@ -12,7 +12,7 @@ import structlog
 
 from kvstore import KVStoreError
 from kvstore.redis.core.command import CommandCall, CommandFlag
-from kvstore.redis.core.replies import PushMessage, RedisError, Reply
+from kvstore.redis.core.replies import NULL_ARRAY, PushMessage, RedisError, Reply
 from kvstore.redis.server import limits
 from kvstore.redis.server.execution import (
     can_share_transaction,
@@ -22,6 +22,7 @@ from kvstore.redis.server.execution import (
 )
 from kvstore.redis.server.failures import OutageReply
 from kvstore.redis.server.parser import ProtocolError, RequestParser
+from kvstore.redis.server.pops import POP_COMMANDS
 from kvstore.redis.server.session import GatewayState, RedisSession
 
 _HTTP_WORDS: Final = (b"POST", b"HOST:")
@@ -33,6 +34,7 @@ _PIPELINE_GAP_S: Final = 1.0
 """How far apart the commands of one pipeline may arrive, as after lost packets."""
 _SCRIPT_CALLS: Final = frozenset({"EVAL", "EVAL_RO", "EVALSHA", "EVALSHA_RO"})
 _SUBSCRIBES: Final = frozenset({"SUBSCRIBE", "PSUBSCRIBE", "SSUBSCRIBE"})
+_NOTHING_POPPED: Final[tuple[list[Reply], ...]] = ([None], [NULL_ARRAY], [[]])
 _REQUESTS_PER_TURN: Final = 256
 _SENDING_BYTES_MIN: Final = 64 << 10
 """A client that sends this much in a second has not stalled, although it reads no reply."""
@@ -122,6 +124,11 @@ class RedisConnection(asyncio.Protocol):
     def resume_writing(self) -> None:
         """Resumes running requests."""
         self._may_write.set()
+
+    def end_blocked_pop(self) -> None:
+        """Makes the current command time out, if it is a blocked pop."""
+        if self._session.is_popping and self._session.waiter is not None:
+            self._session.waiter.end()
 
     def stop(self) -> None:
         """Closes the connection after the current reply. A blocked command times out."""
@@ -248,21 +255,24 @@ class RedisConnection(asyncio.Protocol):
     async def _run(self, request: CommandCall | RedisError) -> list[Reply]:
         session, statistics = self._session, self._shared.statistics
         if isinstance(request, RedisError):
-            if isinstance(request, ProtocolError):
-                statistics.dropped_connections += 1
-                session.is_closing = True
-            elif session.queued is not None:
-                session.queued.has_failed = True
+            self._refuse(request)
             return [request]
         is_blocking = CommandFlag.BLOCKING in request.command.flags
         if is_blocking and session.has_input_ended and session.queued is None:
             session.is_closing = True  # the client is gone, so a popped element would be lost
             return []
-        calls = self._batch_pipelined(request) if self._parser else [request]
+        is_stopping = self._shared.pops.is_stopped
+        if is_stopping and self._is_pop(request):
+            await self._wait_until_closed()
+            return []
+        calls = self._batch_pipelined(request) if self._parser and not is_stopping else [request]
         for call in calls:
             statistics.calls[call.command.name] += 1
             if call.command.name in _SCRIPT_CALLS:
                 session.hold_script(call)
+            elif not session.is_popping and self._is_pop(call):
+                session.is_popping = True
+                self._shared.pops.begin()
         session.last_command = calls[-1].command.name
         session.active_s = time.monotonic()
         self._running_since_s = self._loop.time()
@@ -270,11 +280,38 @@ class RedisConnection(asyncio.Protocol):
             replies = [await self._run_single(request)]
         else:
             replies = await run_pipelined(session, calls)
+        if session.is_popping:
+            session.is_popping = False
+            self._shared.pops.end(has_delivered=replies not in _NOTHING_POPPED)
         if session.has_input_ended and session.has_given_up():
             session.is_closing = True
         self._running_since_s = session.abandoned_batch_s = math.inf
         self._record_duration(calls, is_blocking)
         return replies
+
+    def _refuse(self, error: RedisError) -> None:
+        """Records an invalid request, which ends the connection or spoils its MULTI."""
+        session = self._session
+        if isinstance(error, ProtocolError):
+            self._shared.statistics.dropped_connections += 1
+            session.is_closing = True
+        elif session.queued is not None:
+            session.queued.has_failed = True
+
+    def _is_pop(self, call: CommandCall) -> bool:
+        """Returns whether `call` is a pop that runs at once, or the EXEC of a queued pop."""
+        name, queued = call.command.name, self._session.queued
+        if queued is None:
+            return name in POP_COMMANDS
+        return name == "EXEC" and any(each.command.name in POP_COMMANDS for each in queued.calls)
+
+    async def _wait_until_closed(self) -> None:
+        """Runs no more requests. Closing at once would make a worker drop its other connections."""
+        session = self._session
+        while not (session.is_closing or session.has_input_ended):
+            self._input = self._loop.create_future()
+            await self._input
+        session.is_closing = True
 
     async def _run_single(self, call: CommandCall) -> Reply:
         """Runs one command. In an outage, replies LOADING unless it may be part of a pipeline.

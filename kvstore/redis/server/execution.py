@@ -205,7 +205,8 @@ def _end_wait(waiter: BlockedCommand, _outcome: object) -> None:
 
 async def _wait_blocked(session: RedisSession, waiter: BlockedCommand) -> JobResult:
     session.waiter, began_s = waiter, time.monotonic()
-    if session.is_closing or session.has_input_ended:
+    is_stopped = session.is_popping and session.shared.pops.is_stopped
+    if is_stopped or session.is_closing or session.has_input_ended:
         waiter.end()
     try:
         return await session.user.scheduler.waiters.wait(waiter)

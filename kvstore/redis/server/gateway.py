@@ -18,6 +18,7 @@ from kvstore.redis.server.commands import clients, config, information, monitori
 from kvstore.redis.server.commands.context import ScriptContext
 from kvstore.redis.server.connection import RedisConnection
 from kvstore.redis.server.limits import CONNECTIONS_MAX_DEFAULT
+from kvstore.redis.server.pops import GRACE_S
 from kvstore.redis.server.session import GatewayState
 from kvstore.redis.server.statistics import GatewayStatistics
 from kvstore.redis.server.users import IDLE_S, ClientFactory, GatewayUsers
@@ -83,14 +84,22 @@ class RedisGateway:
         return self
 
     async def __aexit__(self, *_error: object) -> None:
-        """Stops accepting, and gives running commands the time to finish and reply."""
+        """Stops pops and lets workers record their jobs. Then stops accepting connections, and
+        gives running commands the time to finish and reply."""
+        now_s = asyncio.get_running_loop().time
+        deadline_s = now_s() + 2 * self._timeout_s
+        self.shared.pops.is_stopped = True
+        for connection in self._connections:
+            connection.end_blocked_pop()
+        if self._connections:
+            await self.shared.pops.wait_for_workers(deadline_s)
         for server in self._servers:
             server.close()
         await asyncio.sleep(0)  # let connections that were just accepted start
         for connection in self._connections:
             connection.stop()
         if tasks := [connection.task for connection in self._connections]:
-            await asyncio.wait(tasks, timeout=2 * self._timeout_s)
+            await asyncio.wait(tasks, timeout=deadline_s + GRACE_S - now_s())
         tasks = [*self._housekeeping, *(connection.task for connection in self._connections)]
         for task in self._housekeeping:
             task.cancel()

@@ -17,6 +17,7 @@ from kvstore.redis.core.replies import PushMessage, RedisError, Reply, encode
 from kvstore.redis.scripting.script import sha1_of
 from kvstore.redis.server.blocking import BlockedCommand
 from kvstore.redis.server.limits import HELD_SCRIPTS_MAX, SUBSCRIBER_BYTES_MAX
+from kvstore.redis.server.pops import PopTracker
 from kvstore.redis.server.silence import SilenceClock
 from kvstore.redis.server.statistics import GatewayStatistics
 from kvstore.redis.server.stream_ends import StreamEnds
@@ -53,6 +54,7 @@ class GatewayState:
     connections_max: int
     sessions: dict[int, RedisSession] = field(default_factory=dict)
     silence: SilenceClock = field(default_factory=SilenceClock)
+    pops: PopTracker = field(default_factory=PopTracker)
     input_bytes: int = 0
     """The bytes that have arrived on all connections, and were not yet run."""
 
@@ -94,6 +96,8 @@ class RedisSession:
         """The command that is blocked."""
         self.stream_ends: StreamEnds | None = None
         """Where the previous command has stopped reading, if that was a blocking XREAD."""
+        self.is_popping = False
+        """Whether the running commands include a pop."""
         self.is_pipelining = False
         """Whether the current command had arrived before the previous one ended."""
         self.replies_to_skip = 0.0

@@ -110,8 +110,8 @@ def test_the_manuals_balancer_moves_workers_off_a_silent_gateway(
     (settings,) = re.findall(r"```haproxy\n(.*?)```", PAGE.read_text(), re.DOTALL)
     for printed, local in {
         "10.0.0.10:6379": f"{HOST}:{front}",
-        "10.0.0.11:6379 port 7010": f"{HOST}:{first} port {first_probe}",
-        "10.0.0.12:6379 port 7010": f"{HOST}:{second} port {second_probe}",
+        "10.0.0.11:6379 port 7013": f"{HOST}:{first} port {first_probe}",
+        "10.0.0.12:6379 port 7013": f"{HOST}:{second} port {second_probe}",
     }.items():
         assert printed in settings
         settings = settings.replace(printed, local)
