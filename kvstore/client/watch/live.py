@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
-from collections.abc import Callable, ItemsView, Iterable, Iterator, Mapping, ValuesView
+from collections.abc import ItemsView, Iterator, Mapping, ValuesView
 from contextlib import aclosing, suppress
 from typing import Any, Final, Generic, Self, TypeVar, cast, overload
 
@@ -64,7 +64,8 @@ class LiveReads(Mapping[bytes, V], Generic[V]):
     _source: AsyncLive[V]
 
     def __getitem__(self, key: bytes | str) -> V:
-        stored = self._source._stored().get(key_bytes(key), self._source._listed.take(key))
+        name = key_bytes(key)
+        stored = self._source._listed.look_up(name, self._source._stored().get(name))
         if stored is None:
             raise KeyError(key)
         return cast("V", self._source._client._decode_value(key, stored))
@@ -76,13 +77,12 @@ class LiveReads(Mapping[bytes, V], Generic[V]):
         return len(self._source._stored())
 
     def __iter__(self) -> Iterator[bytes]:
-        return self._source._listed.list(self._source._stored().copy())
+        return self._source._listed.iterate(self._source._stored().copy())
 
     def _lookup(self, key: object) -> bytes | None:
         name = key_bytes(key)
         stored = self._source._stored().get(name)
-        if stored is None:
-            self._source._listed.forget(name)
+        self._source._listed.note_read(name, stored)
         return stored
 
     @overload
@@ -99,12 +99,9 @@ class LiveReads(Mapping[bytes, V], Generic[V]):
 
         Like `items` and `values`, it logs and omits the values that the codec cannot decode.
         """
-        return self._decoded(self._source._listed.list)
-
-    def _decoded(self, keys_of: Callable[[dict[bytes, bytes]], Iterable[bytes]]) -> ByKey[V]:
         source, found, bad = self._source, ByKey[V](), list[bytes]()
         values = source._stored().copy()
-        for key in keys_of(values):
+        for key in sorted(values):
             try:
                 found[key] = cast("V", source._client._decode_value(key, values[key]))
             except InvalidArgument:
@@ -120,7 +117,7 @@ class LiveReads(Mapping[bytes, V], Generic[V]):
 
     def values(self) -> ValuesView[V]:
         """Returns the values as they are now."""
-        return self._decoded(sorted).values()
+        return self.copy().values()
 
     @property
     def version(self) -> int:
@@ -150,8 +147,11 @@ class AsyncLive(LiveReads[V]):
 
     Entering the block loads the keys. Reads then need no request. Keys are as in a scan, and
     lookups also take str. Each read decodes the value anew. Loop over `items()` or `copy()`, which
-    do not change. A key that a listing has yielded can be looked up once, even if it was deleted
-    meanwhile, unless `in` or `get` has said so. Any other lookup sees the current state.
+    do not change.
+
+    A key that `for key in live` or `list(live)` has yielded can be looked up once, even if it was
+    deleted meanwhile, unless `in` or `get` has said so. A running loop can look up its current key
+    any number of times, also as str. Any other lookup sees the current state.
 
     The mapping learns of writes a moment after they are acknowledged, even of this client's, and
     may show only a part of a transaction, above all without a hash tag. It drops expired keys,
@@ -192,7 +192,7 @@ class AsyncLive(LiveReads[V]):
         if self._task is not None:
             raise InvalidArgument("the mapping is in use already; call `live` again for another")
         self._pid, self._has_news = os.getpid(), asyncio.Event()
-        self._task = asyncio.create_task(self._follow())
+        self._task = asyncio.create_task(self._run())
         try:
             await self._has_news.wait()  # starting the watch has its own timeout
             while self._copy is None:
@@ -249,6 +249,13 @@ class AsyncLive(LiveReads[V]):
                 "this mapping belongs to the parent of this forked process; call `live` here"
             )
         return copy.values
+
+    async def _run(self) -> None:
+        sweeper = asyncio.create_task(self._listed.sweep_regularly())
+        try:
+            await self._follow()
+        finally:
+            sweeper.cancel()
 
     async def _follow(self) -> None:
         core, now_s, pause_s = self._client._core, asyncio.get_running_loop().time, PAUSE_S_MIN

@@ -1,6 +1,7 @@
 """`live` and `watch_holder` follow keys, and report only real changes."""
 
 import asyncio
+import gc
 import os
 import tracemalloc
 from contextlib import AsyncExitStack, aclosing, suppress
@@ -174,9 +175,79 @@ async def test_a_loop_can_look_up_its_current_key_after_a_delete(kv):
         for key in live:
             await kv.delete(key)
             await live.wait_for_change()
-            assert live[key] == b"1"
+            sorted(live)
+            assert [live[key.decode()], live[key], live[key]] == [b"1"] * 3
+            with pytest.raises(KeyError):
+                await asyncio.to_thread(live.__getitem__, key.decode())
         with pytest.raises(KeyError):
             live[key]
+
+
+async def test_a_loop_never_sees_its_current_key_go_back(kv):
+    await kv.put("a", "old")
+    async with kv.live() as live:
+        for key in live:
+            await kv.put(key, "new")
+            await until(lambda: live.get("a") == b"new")
+            await kv.delete(key)
+            await until(lambda: not live)
+            assert live[key] == b"new"
+            assert "a" not in live
+            with pytest.raises(KeyError):
+                live["a"]
+
+
+async def test_copies_and_loops_that_were_left_keep_no_deleted_key(kv):
+    await kv.put_many({"a": "1", "b": "1"})
+    async with kv.live() as live:
+        keys = [*live.copy(), *dict(live.items()), next(iter(live)).decode()]
+        await kv.delete_many(["a", "b"])
+        await until(lambda: not live)
+        for key in keys:
+            with pytest.raises(KeyError):
+                live[key]
+
+
+def test_a_miss_does_not_copy_the_listing():
+    listed = listed_keys.ListedKeys()
+    keys = list(listed.iterate({b"%d" % number: b"x" for number in range(5000)}))
+    tracemalloc.start()
+    for key in keys[:10]:
+        listed.note_read(key.decode().encode(), None)
+    _, peak = tracemalloc.get_traced_memory()
+    tracemalloc.stop()
+    assert peak < 20_000
+
+
+def test_misses_do_not_pile_up_and_withdrawn_keys_stay_so():
+    listed = listed_keys.ListedKeys()
+    withdrawn, kept = listed.iterate({b"0": b"x", b"kept": b"x"})
+    for number in range(1000):
+        listed.note_read(b"%d" % number, None)
+    assert len(listed._missed) < 50
+    assert [listed.look_up(key, None) for key in (withdrawn, kept)] == [None, b"x"]
+
+
+async def test_a_dropped_listing_is_freed_without_another_read(kv, monkeypatch):
+    def kept_bytes():
+        traces = tracemalloc.take_snapshot().traces
+        return sum(x.size for x in traces if x.traceback[0].filename == listed_keys.__file__)
+
+    monkeypatch.setattr(listed_keys, "SWEEP_INTERVAL_S", 0.01)
+    await kv.put_many({f"key/{number}": "x" for number in range(2000)})
+    async with kv.live() as live:
+        tracemalloc.start()
+        try:
+            chosen = list(live)[7]
+            assert kept_bytes() > 200_000
+            await asyncio.sleep(0.05)
+            gc.collect()  # empties Python's lists of free tuples
+            await until(lambda: kept_bytes() < 20_000)
+        finally:
+            tracemalloc.stop()
+        await kv.delete(chosen)
+        await live.wait_for_change()
+        assert live[chosen] == b"x"
 
 
 @pytest.mark.parametrize("listing", [iter, lambda live: live.keys()], ids=["mapping", "keys"])
@@ -195,13 +266,10 @@ async def test_a_listing_leaves_nothing_behind(kv, listing):
 
 
 LISTINGS = {
-    "iter": iter,
     "list": list,
     "set": lambda live: sorted(set(live)),
     "backwards": lambda live: sorted(live, reverse=True),
     "filtered": lambda live: [key for key in live.keys() if key != b"a"],  # noqa: SIM118
-    "items": lambda live: [key for key, _ in live.items()],
-    "copy": lambda live: live.copy(),
 }
 
 
