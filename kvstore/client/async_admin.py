@@ -2,8 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncGenerator, Sequence
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from functools import partial
 from typing import TYPE_CHECKING
 
@@ -32,10 +33,16 @@ class AsyncAdmin(ClientBase[V]):
         from kvstore.client.admin.status import Location  # noqa: PLC0415 - loaded when it is called
 
         full = self._full_key(key)
-        dispatcher, _ = await self._core.begin_with_fresh_map(timeout_s)
-        dispatcher.routing.limits.check_key(full)
-        partition, nodes = dispatcher.partition_of(full), dispatcher.routing.nodes
-        route = dispatcher.routing.routes[partition]
+        dispatcher, deadline_s = await self._core.begin_with_fresh_map(timeout_s)
+        routing = dispatcher.routing
+        routing.limits.check_key(full)
+        partition = dispatcher.partition_of(full)
+        route = routing.routes[partition]
+        addresses = [routing.nodes[replica].address for replica in route.replicas]
+        with suppress(TimeoutError):
+            async with asyncio.timeout_at(deadline_s):
+                await dispatcher.refresher.ask_for_leader(partition, addresses)
+        nodes = routing.nodes
         leader = None if route.leader is None else nodes[route.leader].node_id
         replicas = tuple(nodes[replica].node_id for replica in route.replicas)
         return Location(as_bytes("key", key), partition, leader, replicas)

@@ -13,12 +13,13 @@ from kvstore.client.transport.channel import GET_MAP
 from kvstore.client.transport.connection import ConnectionPool
 from kvstore.client.transport.retry import BACKOFF_S_MAX, RetryVerdict, backoff_s, classify_error
 from kvstore.cluster.errors import FOUNDED_BY_MISTAKE
+from kvstore.cluster.ids import PartitionId
 from kvstore.cluster.partition.map import InvalidMap
 from kvstore.errors import KVStoreError, Unavailable
-from kvstore.generated.kvstore.v1 import admin_pb2, map_pb2
+from kvstore.generated.kvstore.v1 import admin_pb2
 from kvstore.net.http2.connecting import any_succeeds
 from kvstore.net.status import CallFailed
-from kvstore.net.wire.map import map_from_wire, split_between
+from kvstore.net.wire.map import leaders_from_wire, map_from_wire, split_between
 
 GET_MAP_TIMEOUT_S: Final = 1.0
 STAGGER_S: Final = 0.1
@@ -106,6 +107,21 @@ class MapRefresher:
             self._idle_fetches[task] = None
             task.add_done_callback(self._idle_fetches.pop)
 
+    async def ask_for_leader(self, partition: PartitionId, replicas: list[str]) -> None:
+        """Fetches the map from the addresses `replicas`, until one names the partition's leader.
+
+        Nodes without a replica of a partition do not know its leader.
+        """
+
+        async def names_leader(address: str) -> bool:
+            response = None if self._is_closed else await self._try_fetch(address)
+            if response is None or self._adopt(response) is not None:
+                return False
+            return partition in leaders_from_wire(response.map)
+
+        addresses = sorted(replicas, key=self._connections.is_down)
+        await any_succeeds([partial(names_leader, each) for each in addresses], STAGGER_S)
+
     async def close(self) -> None:
         """Cancels the running refresh, and prevents further ones."""
         self._is_closed = True
@@ -178,7 +194,7 @@ class MapRefresher:
         message = response.map
         if response.is_founded_by_mistake and response.is_unused and not self._has_map:
             maps = await asyncio.gather(*map(self._try_fetch, self._addresses()))
-            if any(each and each.cluster_id != message.cluster_id for each in maps):
+            if any(each and each.map.cluster_id != message.cluster_id for each in maps):
                 return FOUNDED_BY_MISTAKE
         if self._has_map or not message.recovery_index:
             return None
@@ -189,15 +205,14 @@ class MapRefresher:
         listed = {source, *(node.address for node in first.nodes)}
         others = [address for address in self._addresses() if address not in listed]
         for other in await asyncio.gather(*map(self._try_fetch, others)):
-            if other is not None and (split := split_between(first, other)):
+            if other is not None and (split := split_between(first, other.map)):
                 self.refusal = Unavailable(split)
                 return split
         return None
 
-    async def _try_fetch(self, address: str) -> map_pb2.ClusterMap | None:
+    async def _try_fetch(self, address: str) -> admin_pb2.GetMapResponse | None:
         connection = self._connections.to(address)
         try:
-            request = admin_pb2.GetMapRequest()
-            return (await connection.call(GET_MAP, request, GET_MAP_TIMEOUT_S)).map
+            return await connection.call(GET_MAP, admin_pb2.GetMapRequest(), GET_MAP_TIMEOUT_S)
         except CallFailed:
             return None
