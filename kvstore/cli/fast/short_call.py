@@ -19,6 +19,7 @@ from zlib import crc32
 
 from xxhash import xxh3_64_intdigest
 
+from kvstore.cli.fast import short_fields as pb
 from kvstore.cli.fast import short_wire as wire
 from kvstore.cli.fast.short_wire import RecordTuple, SingleWrite, encode_list, field, fields, varint
 from kvstore.codec.tags import routing_key
@@ -35,6 +36,8 @@ TIMEOUT_S: Final = 1.0
 A slower node may be paused or cut off, so the full client takes over and tries other nodes.
 """
 _MAP_TIMEOUT_S: Final = 0.25
+_WRITE_ATTEMPTS: Final = 2
+_INDEX_BYTES: Final = 8
 _LOCAL_HOSTS: Final = ("127.0.0.1", "localhost")
 _COMPOSE_PORTS: Final = range(7001, 7010)
 """The ports that docker-compose.yml publishes. The first implies the others, as in the client."""
@@ -48,7 +51,8 @@ _WRITE: Final = 1
 _READ: Final = 2
 _OK: Final = b"\x01"
 _REFUSED: Final = (b"\x02", b"\x03", b"\x04", b"\x05", b"\x0a")
-"""The section statuses of a write that was not applied (`SectionStatus` in kv.proto)."""
+"""The section statuses of a write that was not applied: NOT_LEADER, UNAVAILABLE, OVERLOADED,
+INVALID and DENIED (`SectionStatus` in kv.proto)."""
 
 HostPort = tuple[str, int]
 """A node's host and port."""
@@ -154,15 +158,21 @@ def identify(
             status = _call(connection, _STATUS, seeds.token, b"", timeout_s)
             response = _call(connection, _GET_MAP, seeds.token, b"", timeout_s)
         addresses = {}
-        for node in fields(next(fields(response, 1)), 3):
-            addresses[next(fields(node, 2)).decode()] = next(fields(node, 3), b"").decode()
+        for node in fields(next(fields(response, pb.GetMapResponse.MAP)), pb.ClusterMap.NODES):
+            addresses[_text(node, pb.Node.NODE_ID)] = _text(node, pb.Node.ADDRESS)
         # A node that has just started reports no links yet.
-        silent_s = dict.fromkeys(addresses, next(fields(status, 6), 0.0))
-        for link in fields(status, 51):
-            silent_s[next(fields(link, 1), b"").decode()] = next(fields(link, 5), 0.0)
-        return next(fields(status, 1)).decode(), next(fields(status, 3)), addresses, silent_s
+        silent_s = dict.fromkeys(addresses, next(fields(status, pb.StatusResponse.UPTIME_S), 0.0))
+        for link in fields(status, pb.StatusResponse.LINKS):
+            sender = _text(link, pb.LinkStatus.SENDER)
+            silent_s[sender] = next(fields(link, pb.LinkStatus.SILENT_S), 0.0)
+        node_id = next(fields(status, pb.StatusResponse.NODE_ID)).decode()
+        return node_id, next(fields(status, pb.StatusResponse.CLUSTER_ID)), addresses, silent_s
     except _FAILURES as problem:
         raise NeedsFullClient(str(problem)) from problem
+
+
+def _text(message: bytes, number: int) -> str:
+    return str(next(fields(message, number), b""), "utf-8")
 
 
 def _call(
@@ -196,9 +206,11 @@ class _BlockingClient:
         self._connections: dict[HostPort, BlockingConnection] = {}
         try:
             response = _call(self._connect_to_seed(), _GET_MAP, seeds.token, b"", _MAP_TIMEOUT_S)
-            self._map = next(fields(response, 1))
-            self._applied_indexes = next(fields(response, 5), b"")
-            self._partitions = list(fields(self._map, 4))
+            self._map = next(fields(response, pb.GetMapResponse.MAP))
+            self._cluster_id = next(fields(self._map, pb.ClusterMap.CLUSTER_ID))
+            self._nodes = list(fields(self._map, pb.ClusterMap.NODES))
+            self._applied_indexes = next(fields(response, pb.GetMapResponse.APPLIED_INDEXES), b"")
+            self._partitions = list(fields(self._map, pb.ClusterMap.PARTITIONS))
             self._untried_ports = self._published_ports()
         except BaseException:
             self.close()
@@ -216,12 +228,12 @@ class _BlockingClient:
     def connect_to_leader(self, partition: int) -> BlockingConnection:
         """Returns a connection to the partition's leader. Raises NeedsFullClient if it is unknown,
         or if its host name may be slow to resolve."""
-        leader = next(fields(self._partitions[partition], 3), 0)
-        for position, node in enumerate(fields(self._map, 3)):
-            if leader and next(fields(node, 1), 0) == leader:
-                if connection := self._find_node(next(fields(node, 2)), position):
+        leader = next(fields(self._partitions[partition], pb.Partition.LEADER_REPLICA_ID), 0)
+        for position, node in enumerate(self._nodes):
+            if leader and next(fields(node, pb.Node.REPLICA_ID), 0) == leader:
+                if connection := self._find_node(next(fields(node, pb.Node.NODE_ID)), position):
                     return connection
-                host, _colon, port = next(fields(node, 3)).decode().rpartition(":")
+                host, _colon, port = next(fields(node, pb.Node.ADDRESS)).decode().rpartition(":")
                 is_known = any(host == each for each, _port in self._seeds.nodes)
                 if not (host[0].isdecimal() or host[0] == "[" or is_known):
                     raise NeedsFullClient("it may take long to look the leader's name up")
@@ -242,32 +254,32 @@ class _BlockingClient:
 
     def write(self, partition: int, key: bytes, change: SingleWrite) -> bytes:
         """Sends one put or delete to the partition's leader, and returns the encoded result."""
-        client_id, at = os.urandom(16), 8 * partition
-        opened_after = int.from_bytes(self._applied_indexes[at : at + 8], "little")
-        flags = wire.KNOWS_INTENTS if next(fields(self._map, 8), 0) else 0
+        client_id, at = os.urandom(wire.CLIENT_ID_BYTES), _INDEX_BYTES * partition
+        opened_after = int.from_bytes(self._applied_indexes[at : at + _INDEX_BYTES], "little")
+        flags = wire.KNOWS_INTENTS if next(fields(self._map, pb.ClusterMap.LEVEL), 0) else 0
         flags |= wire.TIMED if change.ttl_ms else 0
         kind, argument = change.encoded()
         operation = bytes((kind,)) + encode_list([key]) + encode_list([argument])
-        for _ in range(2):
+        for _ in range(_WRITE_ATTEMPTS):
             self.sent_write = client_id, opened_after
-            head = wire.COMMAND.pack(3, flags, 0, 1, client_id, 1, 1, opened_after, 0)
+            head = wire.command_header(flags, client_id, opened_after)
             result = self._call_leader(partition, _WRITE, head + operation)
-            if result[:2] != b"\x02\x01":
+            if not result.startswith(wire.SESSION_UNKNOWN):
                 return result
             # The partition has evicted sessions, so retry as a session opened after the eviction.
-            opened_after = wire.REFUSAL.unpack(result)[2]
+            _format, _outcome, opened_after = wire.REFUSAL.unpack(result)
         raise _Refused("the partition does not take it")
 
     def _call_leader(self, partition: int, kind: int, body: bytes) -> bytes:
         """Sends one batch of operations to the partition's leader, and returns its result."""
-        cluster_id, epoch = next(fields(self._map, 1)), next(fields(self._map, 2))
+        epoch = next(fields(self._map, pb.ClusterMap.EPOCH))
         request = b"".join(
             (
-                field(1, cluster_id),
-                b"\x10" + varint(epoch),
-                field(3, varint(partition)),
-                field(4, varint(kind)),
-                field(5, body),
+                field(pb.BatchRequest.CLUSTER_ID, self._cluster_id),
+                wire.varint_field(pb.BatchRequest.MAP_EPOCH, epoch),
+                field(pb.BatchRequest.PARTITION_IDS, varint(partition)),
+                field(pb.BatchRequest.KINDS, varint(kind)),
+                field(pb.BatchRequest.BODIES, body),
             )
         )
         if len(request) >= REQUEST_BYTES_MAX:
@@ -275,15 +287,15 @@ class _BlockingClient:
         response = _call(
             self.connect_to_leader(partition), _BATCH, self._seeds.token, request, TIMEOUT_S
         )
-        if (status := next(fields(response, 1))) != _OK:
+        if (status := next(fields(response, pb.BatchResponse.STATUSES))) != _OK:
             raise (_Refused if status in _REFUSED else NeedsFullClient)("the node gave no result")
-        return next(fields(response, 2), b"")
+        return next(fields(response, pb.BatchResponse.RESULTS), b"")
 
     def _published_ports(self) -> dict[HostPort, int]:
         """Returns the ports of this machine that may be forwarded to nodes, as Docker's are, each
         with the position in the map of the node that it probably leads to."""
         given = [(host, port) for host, port in self._seeds.nodes if host in _LOCAL_HOSTS]
-        addresses = {next(fields(node, 3), b"").decode() for node in fields(self._map, 3)}
+        addresses = {_text(node, pb.Node.ADDRESS) for node in self._nodes}
         if any(f"{host}:{port}" in addresses for host in _LOCAL_HOSTS for _, port in given):
             return {}
         hosts = [host for host, port in given if port == _COMPOSE_PORTS[0]]
@@ -296,7 +308,7 @@ class _BlockingClient:
         Another cluster may use such a port, so it gets only a health check, without the token,
         until it has announced the node's identity (net/http2/known_addresses.py).
         """
-        identity = crc32(b"%b/%b" % (next(fields(self._map, 1)), node_id)) or 1
+        identity = crc32(b"%b/%b" % (self._cluster_id, node_id)) or 1
         ports = self._untried_ports
         while True:
             for connection in self._connections.values():

@@ -15,10 +15,14 @@ if TYPE_CHECKING:
 
 # As in kvstore/codec: command, change, results, record and byteslist.
 COMMAND: Final = Struct("<BBHI16sQQQQ")
+COMMAND_FORMAT: Final = 3
+CLIENT_ID_BYTES: Final = 16
 TIMED: Final = 1
 KNOWS_INTENTS: Final = 2
 RESULT: Final = Struct("<BBBIQ")
 REFUSAL: Final = Struct("<BBQ")
+SESSION_UNKNOWN: Final = b"\x02\x01"
+"""The format and outcome with which a partition refuses a session that it may have evicted."""
 OPERATION_RESULT: Final = Struct("<BqB")
 RECORD: Final = Struct("<BQQQQ")
 PUT: Final = 1
@@ -27,7 +31,22 @@ CHANGE: Final = 3
 DONE: Final = 0
 CONDITION_FAILED: Final = 1
 ABSENT: Final = 6
+IF_ABSENT: Final = 1
+IF_REVISION: Final = 2
+IF_VALUE: Final = 4
+TTL: Final = 8
+RETURN_PREVIOUS: Final = 16
 _NO_STRING: Final = 0xFFFFFFFF
+
+# HPACK
+_NO_DYNAMIC_TABLE: Final = b"\x20"
+_NEW_LITERAL: Final = b"\0"
+
+# Protocol Buffers: a tag has the field's number, and in its lowest bits the wire type.
+_TYPE_BITS: Final = 3
+_VARINT: Final = 0
+_DOUBLE: Final = 1
+_LENGTH_DELIMITED: Final = 2
 
 RecordTuple = tuple[bytes, int, int, int, int]
 """A record: value, version, create revision, mod revision and expiry."""
@@ -47,19 +66,29 @@ class SingleWrite:
 
     def encoded(self) -> tuple[int, bytes]:
         """Returns the kind and the encoded argument of the operation."""
-        options, parts = self.if_absent | self.returns_previous << 4, b""
+        options, parts = IF_ABSENT if self.if_absent else 0, b""
+        if self.returns_previous:
+            options |= RETURN_PREVIOUS
         if self.if_revision is not None:
-            options |= 2
+            options |= IF_REVISION
             parts += pack("<Q", self.if_revision)
         if self.if_value is not None:
-            options |= 4
+            options |= IF_VALUE
             parts += pack("<I", len(self.if_value)) + self.if_value
         if self.ttl_ms:
-            options |= 8
+            options |= TTL
             parts += pack("<Q", self.ttl_ms)
         if not options:
             return self.action, self.value
         return CHANGE, bytes((self.action, options)) + parts + self.value
+
+
+def command_header(flags: int, client_id: bytes, opened_after: int) -> bytes:
+    """Encodes the header of a session's first command, which has one operation."""
+    operations = sequence = lowest = 1
+    rules = clock_ms = 0  # the leader sets both
+    session = client_id, sequence, lowest, opened_after
+    return COMMAND.pack(COMMAND_FORMAT, flags, rules, operations, *session, clock_ms)
 
 
 def decode_record(record: bytes) -> RecordTuple:
@@ -98,8 +127,8 @@ def encode_headers(method: str, scheme: str, authority: str, token: str = "") ->
     }
     if token:
         headers["authorization"] = f"Bearer {token}"
-    literals = (b"\0" + _literal(name) + _literal(value) for name, value in headers.items())
-    return b"\x20" + b"".join(literals)
+    literals = (_NEW_LITERAL + _literal(name) + _literal(value) for name, value in headers.items())
+    return _NO_DYNAMIC_TABLE + b"".join(literals)
 
 
 def _literal(text: str) -> bytes:
@@ -124,7 +153,12 @@ def varint(number: int) -> bytes:
 
 def field(number: int, data: bytes) -> bytes:
     """Encodes `data` as the length-delimited protobuf field `number`."""
-    return bytes((number << 3 | 2,)) + varint(len(data)) + data
+    return varint(number << _TYPE_BITS | _LENGTH_DELIMITED) + varint(len(data)) + data
+
+
+def varint_field(number: int, value: int) -> bytes:
+    """Encodes `value` as the integer protobuf field `number`."""
+    return varint(number << _TYPE_BITS | _VARINT) + varint(value)
 
 
 def fields(message: bytes, wanted: int) -> Iterator[Any]:
@@ -132,12 +166,13 @@ def fields(message: bytes, wanted: int) -> Iterator[Any]:
     at = 0
     while at < len(message):
         tag, at = _decode_varint(message, at)
-        if tag & 7 == 1:
+        field_number, wire_type = divmod(tag, 1 << _TYPE_BITS)
+        if wire_type == _DOUBLE:
             number, at = unpack_from("<d", message, at)[0], at + 8
         else:
             number, at = _decode_varint(message, at)
-        is_text = tag & 7 == 2
-        if tag >> 3 == wanted:
+        is_text = wire_type == _LENGTH_DELIMITED
+        if field_number == wanted:
             yield message[at : at + number] if is_text else number
         at += number if is_text else 0
 

@@ -13,10 +13,11 @@ import pytest
 from kvstore import Unavailable
 from kvstore.cli import run as words
 from kvstore.cli.fast import run as at_once
-from kvstore.cli.fast import short_call, short_wire
+from kvstore.cli.fast import short_call, short_fields, short_wire
 from kvstore.cli.fast.run import run_fast_path
 from kvstore.cli.fast.short_call import NeedsFullClient, SeedNodes
-from kvstore.codec import change, command, limits, record
+from kvstore.codec import change, command, limits, record, results
+from kvstore.generated.kvstore.v1 import admin_pb2, kv_pb2, map_pb2
 from kvstore.local import LocalCluster
 from kvstore.net.http2.blocking import BlockingConnection, NoResponse
 from kvstore.net.http2.headers import encode
@@ -236,6 +237,14 @@ def test_errors_of_the_full_client_are_not_chained_to_the_fallback_exception(
     assert handled == [None]
 
 
+@pytest.mark.parametrize("name", [name for name in vars(short_fields) if name[0].isupper()])
+def test_field_numbers_are_those_of_the_protocol(name: str) -> None:
+    message = (vars(admin_pb2) | vars(kv_pb2) | vars(map_pb2))[name]
+    numbers = {field.name.upper(): field.number for field in message.DESCRIPTOR.fields}
+    copied = {item for item in vars(getattr(short_fields, name)).items() if item[0].isupper()}
+    assert copied <= numbers.items()
+
+
 def test_formats_and_limits_are_those_of_the_client() -> None:
     assert short_wire.COMMAND.format == command._HEADER.format
     assert short_wire.RECORD.format == record.HEADER.format
@@ -244,6 +253,11 @@ def test_formats_and_limits_are_those_of_the_client() -> None:
         assert getattr(short_wire, name) == command.OperationKind[name]
     for name in ("DONE", "CONDITION_FAILED", "ABSENT"):
         assert getattr(short_wire, name) == change.ChangeStatus[name]
+    for name in ("IF_ABSENT", "IF_REVISION", "IF_VALUE", "TTL", "RETURN_PREVIOUS"):
+        assert getattr(short_wire, name) == change._Option[name]
+    refusal = results.RESULTS_FORMAT, results.CommandOutcome.SESSION_UNKNOWN
+    assert tuple(short_wire.SESSION_UNKNOWN) == refusal
+    assert command.COMMAND_FORMAT == short_wire.COMMAND_FORMAT
     assert command._TIMED == short_wire.TIMED
     assert command._KNOWS_INTENTS == short_wire.KNOWS_INTENTS
     assert limits.KEY_BYTES_MAX == at_once._KEY_BYTES_MAX
