@@ -452,8 +452,7 @@ class AsyncClient(AsyncAdmin[V], AsyncLocks[V], AsyncWatches[V]):
             kind, argument = encode_mutation(key, change, limits)
             if change.keeps_ttl:
                 await require_versioned_rules(dispatcher, deadline_s, "keep_ttl")
-            pending = dispatcher.write(kind, key, argument, deadline_s, receipts)
-            result: int | tuple[int, bytes] = await pending
+            result = await dispatcher.write(kind, key, argument, deadline_s, receipts)
             revision, extra = (result, None) if isinstance(result, int) else result
             return result_of(operation, revision, extra)
 

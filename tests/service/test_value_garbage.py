@@ -1,14 +1,12 @@
-"""Requests leave no values in reference cycles. Python's collector counts objects, not bytes, so
-a node would keep such values far beyond its memory budget."""
-
-import gc
+"""Requests leave no values in reference cycles. A client's program, or a node with thousands of
+watchers, may not collect such values for a long time."""
 
 import pytest
 
-from kvstore import TransactionConflict
+from kvstore import KVStoreError, Put, TransactionConflict
 from tests.simulation.stage import a_stage, key_in
+from tests.support.garbage import VALUE, holders_of_values_in_garbage
 
-VALUE = bytes(range(256)) * 40
 ONE, OTHER = key_in(0), key_in(1)
 
 
@@ -18,6 +16,10 @@ async def put(kv):
 
 async def put_with_ttl(kv):
     await kv.put(ONE, VALUE, ttl=600)
+
+
+async def put_both(kv):
+    await kv.transaction(then=[Put(ONE, VALUE), Put(OTHER, VALUE)])
 
 
 async def update(kv):
@@ -62,21 +64,7 @@ async def watch(kv):
         await anext(changes)
 
 
-def holders_of_values_in_garbage():
-    gc.set_debug(gc.DEBUG_SAVEALL)
-    try:
-        gc.collect()
-        # A tuple or dict of plain values is not tracked, so look one level further.
-        held = gc.get_referents(*gc.garbage)
-        held += gc.get_referents(*(each for each in held if not gc.is_tracked(each)))
-        if not any(isinstance(each, bytes) and len(each) >= len(VALUE) for each in held):
-            return set()
-        return {type(each).__name__ for each in gc.garbage}
-    finally:
-        gc.set_debug(0)
-        gc.garbage.clear()
-
-
+@pytest.mark.usefixtures("without_collections")
 @pytest.mark.parametrize(
     "call", [put, put_with_ttl, update, transaction, conflicts, get_and_scan, snapshot, watch]
 )
@@ -84,13 +72,26 @@ def test_values_are_freed_without_a_collection(call):
     with a_stage(seed=1) as stage:
         user = stage.program()
         user.run(user.kv.put_many({ONE: VALUE, OTHER: VALUE}))
-        gc.freeze()
-        gc.disable()
+        for _ in range(3):
+            user.run(call(user.kv))
+        stage.wait(0.5)
+        assert holders_of_values_in_garbage() == set()
+
+
+@pytest.mark.usefixtures("without_collections")
+@pytest.mark.parametrize("call", [put, put_with_ttl, put_both])
+def test_the_values_of_writes_that_time_out_are_freed_without_a_collection(call):
+    async def fails(kv):
         try:
-            for _ in range(3):
-                user.run(call(user.kv))
-            stage.wait(0.5)
-            assert holders_of_values_in_garbage() == set()
-        finally:
-            gc.enable()
-            gc.unfreeze()
+            await call(kv)
+        except KVStoreError:
+            return True
+
+    with a_stage(seed=1) as stage:
+        user = stage.program()
+        user.run(put(user.kv))
+        for node in stage.cluster.nodes:
+            node.pause()
+        assert user.run(fails(user.kv))
+        stage.wait(30)
+        assert holders_of_values_in_garbage() == set()

@@ -137,7 +137,10 @@ class CallHandover:
         """Waits for `call`, and returns its result or raises its error."""
         self._wait(call, timeout_s)
         if call.problem is not None:
-            raise call.problem
+            try:
+                raise call.problem
+            finally:
+                call.problem = None  # its traceback refers to the call, and to the caller's values
         if not call.is_done:
             raise ClientClosed("the client was closed during the call")
         return call.result
@@ -267,10 +270,9 @@ class CallHandover:
             if future.cancelled():
                 call.problem = ClientClosed("the client was closed during the call")
             else:
-                try:
+                call.problem = future.exception()  # raised in the calling thread
+                if call.problem is None:
                     call.result = future.result()
-                except BaseException as problem:  # raised in the calling thread
-                    call.problem = problem
         call.is_done = True
         if self._awaited_since_s is None:
             self._awaited_since_s = monotonic()

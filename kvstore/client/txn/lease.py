@@ -50,6 +50,7 @@ class TxnLease:
     def stop(self) -> None:
         """Sends no more renewals."""
         self._timer.cancel()
+        self._steps = []  # a failed step refers back to its transaction, through its traceback
 
     def _renew(self) -> None:
         dispatcher, now_s = self._dispatcher, self._dispatcher.loop.time()

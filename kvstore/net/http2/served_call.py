@@ -356,6 +356,7 @@ class ServedCall(Stream):
         if self.task is not None and self.task.cancel():
             # A task that is cancelled before its first step never reaches the end of `_run`.
             self.task.add_done_callback(self._connection.forget_task)
+            self._message = None  # that task's traceback forms a cycle with this call
 
     # --- running the handler
 

@@ -238,7 +238,7 @@ class Attempt:
             if work.is_pipeline:  # it may have served blocked commands, so the attempt must end
                 raise
             buffer.roll_back(savepoint)
-            return refusal
+            return refusal.with_traceback(None)  # which would form a cycle with the job
         if (self._waiters or self._new_waiters) and not work.is_pipeline:
             await self._serve(job, buffer.written_since(savepoint))
             await self._end_command(savepoint)

@@ -104,23 +104,23 @@ class CollectionChanges:
         Assumes that the parent of every changed page is either the root or a changed page.
         """
         old, self.written = self.written, {}
-
-        def renumbered(node: TreeNode) -> TreeNode:
-            if not node.height:
-                return node
-            node = node.copy_range()
-            for index, number in enumerate(node.pages):
-                if number in old:
-                    child = old[number]
-                    page = (
-                        TreePage.from_node(renumbered(child.node)) if child.node.height else child
-                    )
-                    node.pages[index] = stored.number_for(page.checksum)
-                    node.checksums[index] = page.checksum
-                    self.written[node.pages[index]] = page
-            return node
-
         if old:
             root = decode_root(self.payload)
-            root.nodes = [renumbered(node) for node in root.nodes]
+            root.nodes = [self._renumbered(node, old, stored) for node in root.nodes]
             self.payload = root.encode()
+
+    def _renumbered(
+        self, node: TreeNode, old: Mapping[int, TreePage], stored: StoredPages
+    ) -> TreeNode:
+        if not node.height:
+            return node
+        node = node.copy_range()
+        for index, number in enumerate(node.pages):
+            if number in old:
+                page = old[number]
+                if page.node.height:
+                    page = TreePage.from_node(self._renumbered(page.node, old, stored))
+                node.pages[index] = stored.number_for(page.checksum)
+                node.checksums[index] = page.checksum
+                self.written[node.pages[index]] = page
+        return node

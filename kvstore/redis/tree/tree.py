@@ -244,18 +244,17 @@ class CountedTree:
     def finalize(self) -> tuple[dict[int, TreePage], list[int]]:
         """Computes the checksums, and returns the pages to write and the pages to delete."""
         written: dict[int, TreePage] = {}
-
-        def finalize_children(branch: TreeNode) -> None:
-            for index, number in enumerate(branch.pages):
-                if number in self._changed:
-                    child = self._changed.pop(number)
-                    finalize_children(child)
-                    written[number] = TreePage.from_node(child)
-                    branch.checksums[index] = written[number].checksum
-
-        finalize_children(self.root)
+        self._finalize_children(self.root, written)
         deleted, self._deleted = self._deleted, []
         return written, deleted
+
+    def _finalize_children(self, branch: TreeNode, written: dict[int, TreePage]) -> None:
+        for index, number in enumerate(branch.pages):
+            if number in self._changed:
+                child = self._changed.pop(number)
+                self._finalize_children(child, written)
+                written[number] = TreePage.from_node(child)
+                branch.checksums[index] = written[number].checksum
 
 
 def _children_between(branch: TreeNode, start: int, stop: int) -> tuple[int, int, int]:

@@ -29,6 +29,7 @@ from kvstore.errors import (
 )
 from tests.client import fake_cluster as fake
 from tests.client.background import BackgroundCluster
+from tests.support.garbage import VALUE, holders_of_values_in_garbage
 
 
 def test_the_sync_client_supports_the_basic_operations(background: BackgroundCluster) -> None:
@@ -317,3 +318,12 @@ def test_a_lock_is_kept_alive_while_its_thread_does_something_else(
     with pytest.raises(LockLost):
         lock.check()
     assert repr(lock) == "<SyncLock b'nightly', not held>"
+
+
+@pytest.mark.usefixtures("without_collections")
+def test_a_failed_call_frees_its_values_without_a_collection(background) -> None:
+    with Client(background.cluster.endpoints) as kv:
+        with pytest.raises(InvalidArgument):
+            kv.put_many({"": VALUE})
+        kv.count()
+        assert holders_of_values_in_garbage() == set()

@@ -12,6 +12,7 @@ from kvstore import InvalidArgument, OutcomeUnknown, TransactionConflict, Unavai
 from kvstore.redis.server.attempt import Attempt
 from kvstore.redis.server.gateway import RedisGateway
 from tests.redis.server.conftest import Peer
+from tests.support.garbage import VALUE, holders_of_values_in_garbage
 
 
 async def test_multi_commits_once_and_an_error_affects_no_other_command(
@@ -88,6 +89,14 @@ async def test_exec_fails_after_a_watched_key_has_changed(
     await Peer(other_gateway)(change)
     assert (await peer.pipeline("MULTI", "INCR b", "EXEC"))[-1] is None
     assert (await peer.pipeline("MULTI", "INCR b", "EXEC"))[-1] == [1]
+
+
+async def test_watching_a_key_again_does_not_forget_its_change(
+    peer: Peer, other_gateway: RedisGateway
+) -> None:
+    await peer("WATCH a")
+    await Peer(other_gateway)("SET a 1")
+    assert (await peer.pipeline("WATCH a b", "MULTI", "INCR b", "EXEC"))[-1] is None
 
 
 async def test_of_watchers_that_share_a_transaction_only_the_first_wins(
@@ -246,17 +255,26 @@ async def test_endless_conflicts_end_with_tryagain(peer: Peer, kv: Any) -> None:
     assert (await peer("INCR a")).startswith("-TRYAGAIN")
 
 
+@pytest.mark.usefixtures("without_collections")
 async def test_failed_attempts_are_freed_without_a_collection(peer: Peer, kv: Any) -> None:
     kv.failures = [TransactionConflict("held") for _ in range(5)]
-    gc.freeze()
-    gc.disable()
-    try:
-        assert await peer("INCR a") == 1
-        await asyncio.sleep(1)
-        assert not [each for each in gc.get_objects() if type(each) is Attempt]
-    finally:
-        gc.enable()
-        gc.unfreeze()
+    assert await peer("INCR a") == 1
+    await asyncio.sleep(1)
+    assert not [each for each in gc.get_objects() if type(each) is Attempt]
+
+
+@pytest.mark.usefixtures("without_collections")
+async def test_values_are_freed_without_a_collection(gateway: RedisGateway, peer: Peer) -> None:
+    await peer("PING")
+    Peer(gateway).send("BRPOP list 0")
+    for command in ("SET a", "SETNX a", "GETSET a", "LPUSH list", "HSET h f", "PUBLISH news"):
+        assert not str(await peer(command, VALUE)).startswith("-")
+    await peer("MULTI")
+    await peer("SET a", bytes(2 << 20))
+    assert (await peer("EXEC")).startswith("-ERR")
+    await peer("PING")
+    await asyncio.sleep(1)
+    assert holders_of_values_in_garbage() == set()
 
 
 async def test_a_read_of_several_keys_is_atomic(peer: Peer, kv: Any) -> None:

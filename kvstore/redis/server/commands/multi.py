@@ -7,6 +7,7 @@ from typing import Final
 from kvstore.redis.core.command import ALL_KEYS, NO_KEYS, CommandFlag, CommandGroup
 from kvstore.redis.core.replies import NULL_ARRAY, OK, RedisError, Reply
 from kvstore.redis.server.execution import run_command
+from kvstore.redis.server.failures import error_reply
 from kvstore.redis.server.job import JobRequest, WatchedKeyChanged
 from kvstore.redis.server.limits import QUEUED_MAX
 from kvstore.redis.server.session import MultiQueue, RedisSession
@@ -59,7 +60,7 @@ async def _exec(session: RedisSession, _arguments: list[bytes]) -> Reply:
     if isinstance(result, WatchedKeyChanged):
         return NULL_ARRAY
     if isinstance(result, Exception):
-        raise result
+        return error_reply(result)
     session.database, replies = result.database, iter(result.replies)
     return [
         await run_command(session, call)
