@@ -5,6 +5,8 @@ short-lived command every 10 s, and a job every 5 s through the Redis gateway. e
 load, except for the jobs. Both stores also hold data that never change.
 
 Exits with code 1 if a request to kvstore fails, or if a figure of one of its nodes keeps growing.
+RocksDB's memtables and block cache are bounded, but take days to fill under this load. So the check
+for leaks uses `other_mib`: the resident memory, less the most that these buffers have held.
 """
 
 from __future__ import annotations
@@ -13,10 +15,11 @@ import shutil
 import tempfile
 import time
 from collections import Counter
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from statistics import mean
 from typing import Final
@@ -30,10 +33,11 @@ from benchmarks.support.local import pids
 from benchmarks.support.machine import machine_info
 from benchmarks.support.options import parser_for
 from benchmarks.support.report import markdown_table, write_report
-from kvstore import LocalCluster
+from kvstore import Client, LocalCluster
 
-LIMITS: Final = {"written_mib_per_h": 0.25, "memory_mib": 0.05, "files": 0.10, "open_files": 0.10}
+LIMITS: Final = {"written_mib_per_h": 0.25, "other_mib": 0.05, "files": 0.10, "open_files": 0.10}
 """The allowed growth of each figure from the second third of the run to the last."""
+_BUFFERS: Final = ("kvstore_engine_memtable_bytes", "kvstore_engine_block_cache_bytes")
 _SETTLE_S: Final = 20
 """The load runs for this long before the first sample, while the nodes store the initial data."""
 _COLUMNS: Final = ("node", "MiB written an hour", "% of a core", "MiB of memory", "files", "grows")
@@ -46,8 +50,11 @@ class MeasuredNode:
     name: str
     pid: int
     folder: Path
+    buffer_bytes: Callable[[], float] = lambda: 0
     samples: list[dict[str, float]] = field(default_factory=list)
     _counters: tuple[float, int, float] = (0.0, 0, 0.0)
+    _buffer_bytes_max: float = 0
+    """Memory that a flush frees stays resident, and the next memtable uses it again."""
 
     def begin_interval(self) -> None:
         """Reads the counters with which the next sample is compared."""
@@ -64,11 +71,14 @@ class MeasuredNode:
         seconds, written, cpu_s = (
             now - then for now, then in zip(self._counters, before, strict=True)
         )
+        self._buffer_bytes_max = max(self._buffer_bytes_max, self.buffer_bytes())
+        resident = procfs.resident_bytes(self.pid)
         self.samples.append(
             {
                 "written_mib_per_h": round(written / 2**20 / seconds * 3600, 1),
                 "cpu_percent": round(100 * cpu_s / seconds, 2),
-                "memory_mib": round(procfs.resident_bytes(self.pid) / 2**20, 1),
+                "memory_mib": round(resident / 2**20, 1),
+                "other_mib": round((resident - self._buffer_bytes_max) / 2**20, 1),
                 "files": procfs.disk_usage(self.folder)[0],
                 "open_files": procfs.open_files(self.pid),
             }
@@ -88,6 +98,12 @@ class MeasuredNode:
         )
         last, growing = self.samples[-1], ", ".join(self.growing) or "nothing"
         return self.name, f"{written:.0f}", f"{cpu:.1f}", last["memory_mib"], last["files"], growing
+
+
+def buffer_bytes(kv: Client, node_id: str) -> float:
+    """Returns the memory of a node's memtables and block cache."""
+    (metrics,) = (each for each in kv.node_metrics() if each.node_id == node_id)
+    return sum(map(metrics.total, _BUFFERS))
 
 
 def run_tasks(store: str, tasks: Sequence[Task], seconds: range) -> int:
@@ -140,8 +156,11 @@ def main(arguments: Sequence[str]) -> int:
     with ExitStack() as stack:
         cluster = stack.enter_context(LocalCluster(nodes=3))
         about = machine_info(cluster.data_dir) | vars(args)
+        kv = stack.enter_context(Client(cluster.endpoints, timeout_s=30))
         ours = [
-            MeasuredNode(f"kvstore {name}", pid, cluster.data_dir / name)
+            MeasuredNode(
+                f"kvstore {name}", pid, cluster.data_dir / name, partial(buffer_bytes, kv, name)
+            )
             for name, pid in zip(cluster.node_ids, pids(cluster), strict=True)
         ]
         nodes = list(ours)

@@ -13,12 +13,14 @@ from typing import Any, cast
 import pytest
 
 from benchmarks.overload import IN_A_ROW, RECOVERY_S_MAX, delivered, recover
+from benchmarks.quiet.run import MeasuredNode
 from benchmarks.scaling import comparisons
 from benchmarks.soak import LIMITS, SAMPLES_MIN, problems, trends
 from benchmarks.support import procfs
 from benchmarks.support.clients import ClientFailed, ClientProcess, measure
 from benchmarks.support.local import elections, terms, wait_until_idle
 from benchmarks.support.machine import machine_info
+from benchmarks.support.options import parser_for
 from benchmarks.support.report import Pairs, markdown_table
 from kvstore.client import Client, ClusterStatus, GroupStatus
 from kvstore.cluster.ids import GroupId
@@ -258,3 +260,26 @@ def test_a_client_that_exits_early_is_an_error() -> None:
         measure([script("print('{\"ready\": true}')")], 0.0, 1.0)
     with pytest.raises(ClientFailed, match="not get ready"):
         measure([script("print('{}')")], 0.0, 1.0)
+
+
+@pytest.mark.parametrize(
+    ("arguments", "name"),
+    [("", "security"), ("--only a", "security-partial"), ("--only a --name security", "security")],
+)
+def test_a_partial_run_does_not_overwrite_the_full_result(arguments: str, name: str) -> None:
+    parser = parser_for("security", "")
+    parser.add_argument("--only", default="a,b")
+    assert parser.parse_args(arguments.split()).name == name
+
+
+@pytest.mark.parametrize("leak_mib", [0, 2])
+def test_a_quiet_node_may_fill_its_buffers_but_not_leak(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path, leak_mib: int
+) -> None:
+    buffers = [*range(0, 100, 10), 0, 10]  # a flush empties them
+    resident = (90 + max(buffers[: n + 1]) + n * leak_mib for n in range(len(buffers)))
+    monkeypatch.setattr(procfs, "resident_bytes", lambda _pid: next(resident) << 20)
+    node = MeasuredNode("n1", os.getpid(), tmp_path, lambda: buffers[len(node.samples)] << 20)
+    for _ in buffers:
+        node.sample()
+    assert ("other_mib" in node.growing) == bool(leak_mib)
