@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -43,6 +44,22 @@ def test_every_key_of_an_allowed_range_is_allowed(
 def test_the_range_of_an_allowed_key_is_allowed(prefixes: list[bytes], key: bytes) -> None:
     spans = KeyRangeSet.of_prefixes(prefixes)
     assert spans.has_range(key, key + b"\0") == spans.has(key)
+
+
+@pytest.mark.parametrize(
+    ("below", "first", "end"),
+    [(b"app.\xff", b"app/", b"app0"), (b"l\xff", b"m", b"n"), (b"x\xfe\xff", b"x\xff", b"y")],
+)
+def test_each_range_includes_its_start_and_excludes_its_end(
+    below: bytes, first: bytes, end: bytes
+) -> None:
+    spans, last = KeyRangeSet.of_prefixes([b"app/", b"m", b"x\xff"]), first + b"\xff" * 9
+    assert [spans.has(key) for key in (below, first, last, end)] == [False, True, True, False]
+    assert spans.missing([first, last]) == []
+    assert spans.missing([below, last]) == spans.missing([end, first]) == [0]
+    assert spans.has_range(first, end)
+    assert not spans.has_range(below, end)
+    assert not spans.has_range(first, end + b"\0")
 
 
 def test_adjacent_prefixes_allow_a_range_that_spans_both() -> None:
