@@ -16,7 +16,7 @@ import structlog
 
 from kvstore.cli.options import DEFAULT_TIMEOUT_S, Options
 from kvstore.cli.process.redis_monitoring import GatewayMonitor
-from kvstore.cli.service import ServicePort, stop_on_sigterm
+from kvstore.cli.service import ServicePort, restart_on_temporary_problems, stop_on_sigterm
 from kvstore.client import AsyncClient
 from kvstore.errors import ConfigurationError, Unavailable
 from kvstore.net.binding import bind
@@ -40,6 +40,7 @@ def run_gateway(options: Options, args: Namespace) -> None:
     raise_open_files_limit()
     tune_for_serving()
     with (
+        restart_on_temporary_problems(),
         bind(args.listen) as bound,
         suppress(KeyboardInterrupt),
         asyncio.Runner(loop_factory=new_event_loop) as runner,
