@@ -46,4 +46,4 @@ def test_the_commands_start_gateways_that_serve_the_same_data(tmp_path: Path) ->
             operator.follow("Running a gateway")
         finally:
             operator.type("kvstore local down --data-dir local --delete-data")
-        assert not operator.unread
+        assert list(operator.unread) == ["Job queues"]  # which test_busy_celery.py follows
