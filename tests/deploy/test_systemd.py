@@ -6,8 +6,10 @@ import os
 import re
 import shlex
 import shutil
+import socket
 import subprocess
 import sys
+from collections.abc import Iterator
 from pathlib import Path
 from string import Template
 
@@ -69,10 +71,18 @@ def test_the_boot_does_not_wait_for_a_majority_and_the_shutdown_stops_the_node(
     assert "Conflicts: shutdown.target" in of_node
 
 
+@pytest.fixture(params=["missing", "busy"])
+def late(request: pytest.FixtureRequest) -> Iterator[str]:
+    """An address on which a service cannot listen yet."""
+    with socket.create_server((HOST, 0)) as busy:
+        yield f"{HOST}:{busy.getsockname()[1]}" if request.param == "busy" else "203.0.113.7:7001"
+
+
 @pytest.mark.process
 @pytest.mark.parametrize("name", ["", "-mirror", "-backup", "-redis"])
-def test_a_service_whose_address_is_not_up_yet_is_restarted(name: str, tmp_path: Path) -> None:
-    late = "203.0.113.7:7001"
+def test_a_service_that_cannot_listen_yet_is_restarted(
+    name: str, late: str, tmp_path: Path
+) -> None:
     source, target = (f"{HOST}:{port}" for port in free_ports(HOST, 2))
     arguments = {
         "": f"serve --node-id=n1 --listen={late} --initial-nodes=n1={late} --data-dir=data",
@@ -126,3 +136,36 @@ def test_the_example_settings_are_valid() -> None:
     settings = load_settings({"data_dir": "/var/lib/kvstore"}, FOLDER / "kvstore.toml")
     assert settings.auto_join
     assert settings.advertised_address == settings.listen
+
+
+@pytest.mark.process
+def test_a_node_logs_that_the_unit_overrides_the_directory_in_its_file(tmp_path: Path) -> None:
+    config = tmp_path / "kvstore.toml"
+    variables = {"KVSTORE_DATA_DIR": "of-unit", "KVSTORE_LOG_JSON": "true"}
+    with socket.create_server((HOST, 0)) as busy:  # so that the node exits
+        address = f"{HOST}:{busy.getsockname()[1]}"
+        config.write_text(
+            f'node_id = "n1"\nlisten = "{address}"\ninitial_nodes = "n1={address}"\n'
+            'data_dir = "big-disk"\nlog_json = true\n'
+        )
+        command = [sys.executable, "-m", "kvstore", "serve", "--config", str(config)]
+        ended = subprocess.run(
+            command,
+            cwd=tmp_path,
+            env=os.environ | variables,
+            capture_output=True,
+            text=True,
+            check=False,
+        )
+    (warning,) = [line for line in ended.stderr.splitlines() if "overrides " in line]
+    assert f"KVSTORE_DATA_DIR=of-unit overrides data_dir = big-disk in {config}" in warning
+    assert not (tmp_path / "big-disk").exists()
+
+
+@pytest.mark.parametrize("page", ["deploying.md", "upgrading.md"])
+def test_the_guides_ask_the_node_of_the_example_settings(page: str) -> None:
+    manual = FOLDER.parents[1] / "docs" / "operate"
+    assert "ln -s /opt/kvstore/bin/kvstore /usr/local/bin/" in (manual / "deploying.md").read_text()
+    node = load_settings({"data_dir": "/var/lib/kvstore"}, FOLDER / "kvstore.toml")
+    command = f"$ kvstore node ok-to-stop {node.node_id} --wait --endpoints {node.listen}"
+    assert command in (manual / page).read_text()
