@@ -40,6 +40,7 @@ from kvstore.proof.report.report import REPORT_NAME
 from kvstore.proof.report.run import EXPECTED_ERRORS
 from kvstore.proof.workloads import WORKLOADS, workloads_named
 from kvstore.proof.workloads.service import BOUND_S, SETTLE_S
+from kvstore.system.memory import releasing_memory
 
 _POLL_S: Final = 0.25
 _LINE_EVERY_S: Final = 5.0
@@ -163,7 +164,11 @@ def reproduce_command(
 def _run(plan: ChaosPlan, target: ChaosTarget) -> ChaosOutcome:
     async def watched() -> ChaosOutcome:
         run = ChaosRun(plan, target)
-        with removed_on_failure(run.leftovers()) as watchdog, _stop_on_signals(run, watchdog):
+        with (
+            releasing_memory(),
+            removed_on_failure(run.leftovers()) as watchdog,
+            _stop_on_signals(run, watchdog),
+        ):
             async with reporting_progress(run):
                 return await run.run()
 
