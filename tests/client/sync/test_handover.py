@@ -129,7 +129,7 @@ def test_calls_are_batched_while_a_limited_number_of_threads_wake_each_other(
     now_s = 0.0
     monkeypatch.setattr(handover, "monotonic", lambda: now_s)
     loop, future, next_call = Mock(), Mock(), Mock()
-    future.cancelled.return_value = False
+    future.cancelled.return_value, future.exception.return_value = False, None
     between = CallHandover(loop)
     calls = [between.submit(lambda: future) for _ in range(threads)]
     between.start_submitted()
