@@ -57,6 +57,7 @@ class S3Store(Store):
     """The objects below one path of a bucket."""
 
     parallel_reads = _PARALLEL_READS
+    file_cost_bytes = 64 << 10  # a request takes about as long as restoring this many bytes
 
     def __init__(self, url: str) -> None:
         """Prepares for `url`, which is s3://BUCKET or s3://BUCKET/PATH. Sends no request."""

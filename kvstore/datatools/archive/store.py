@@ -53,6 +53,8 @@ class Store(ABC):
 
     parallel_reads: int = 1
     """How many small files are best read at once."""
+    file_cost_bytes: int = 0
+    """The least that an increment counts towards the next base, however small it is."""
 
     def __init__(self, root: str, draft_folder: Path) -> None:
         self.root = root

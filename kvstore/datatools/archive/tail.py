@@ -24,9 +24,9 @@ CLOCK_STEP_MS_MAX: Final = 10_000
 """How far the clock may step back within a chain. The marks' times stand still meanwhile."""
 BASE_AGE_MS_MAX: Final = 86_400_000
 """Even an idle cluster gets a new base this often, because only bases have users and roles."""
-_FILE_COST_BYTES: Final = 64 << 10
-"""Opening a file takes about as long as restoring this many bytes."""
-_COST_BYTES_MIN: Final = 3600 * _FILE_COST_BYTES
+_FILES_MIN: Final = 3600
+_COST_BYTES_MIN: Final = 225 << 20
+"""Increments below both of these limits are restored quickly, however small their base is."""
 
 
 @dataclass(slots=True)
@@ -53,6 +53,8 @@ class Tail:
     """Why the next mark begins a new chain, if it does."""
     cost_bytes: int = 0
     """The work of restoring the increments after `base`."""
+    file_cost_bytes: int = 0
+    """The least that one increment adds to `cost_bytes`."""
     latest_ms: int = 0
     """The latest time that the chain has used, even for a file that failed."""
 
@@ -61,6 +63,7 @@ class Tail:
         """Reads the end of an archive. Blocks."""
         head, base = timeline.head, timeline.bases[-1] if timeline.bases else None
         tail = cls(_cluster_id(timeline), base=base, chain=base.chain if base else 0)
+        tail.file_cost_bytes = timeline.store.file_cost_bytes
         kept = {each.mark for each in timeline.bases}.union(head.kept_bases if head else ())
         tail.kept_bases = sorted(kept)
         for increment in timeline.increments(base.mark if base else 0):
@@ -107,12 +110,13 @@ class Tail:
 
     def needs_base(self, now_ms: int, age_ms_max: int) -> bool:
         """Returns whether no base serves the newest mark, or the base is older than `age_ms_max`,
-        or its increments take longer to restore than it does."""
+        or its increments have outgrown it."""
         if self.base is None or not self.is_restorable:
             return self.broken_by is None
         is_idle = self.number == self.base.mark
         is_old = now_ms - self.base.time_ms >= (BASE_AGE_MS_MAX if is_idle else age_ms_max)
-        return is_old or self.cost_bytes >= max(self.base.size, _COST_BYTES_MIN)
+        are_many = self.number - self.base.mark >= _FILES_MIN or self.cost_bytes >= _COST_BYTES_MIN
+        return is_old or (are_many and self.cost_bytes >= self.base.size)
 
     def has_clock_gone_back(self, now_ms: int) -> bool:
         """Returns whether the times of the current chain are too far ahead of `now_ms`."""
@@ -162,7 +166,7 @@ class Tail:
 
     def _follow(self, increment: Increment) -> None:
         self.increment = increment
-        self.cost_bytes += max(increment.size, _FILE_COST_BYTES)
+        self.cost_bytes += max(increment.size, self.file_cost_bytes)
         if increment.begins_chain:
             self.chain = increment.number
 
