@@ -68,7 +68,7 @@ def test_a_single_node_cluster_survives_kill_start_down_and_up(
 
     again = command("local", "up", *at)
     assert (again.code, again.out) == (0, up.out)
-    assert "n1 runs already" in again.err
+    assert "n1 is already running" in again.err
 
     assert command("local", "kill", "n1", *at).code == 0
     status = json.loads(command("--output", "json", "local", "status", *at).out)

@@ -6,12 +6,13 @@ import os
 import sys
 import time
 from argparse import Namespace
+from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from itertools import cycle
 from pathlib import Path
 from shlex import quote
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from kvstore import local
 from kvstore.cli.commands import COMMANDS
@@ -26,6 +27,9 @@ from kvstore.local.redis_gateway import gateway_status
 from kvstore.local.state import default_folder, has_cluster
 from kvstore.parsing.values import split_list
 from kvstore.system.machine import expand_home
+
+if TYPE_CHECKING:
+    from kvstore.cli.process.local_services import Service
 
 _FOLLOW_POLL_S: Final = 0.2
 _REDIS_PORT: Final = 6379
@@ -94,8 +98,8 @@ def _up(options: Options, args: Namespace) -> None:
         args.partitions, args.replicas, len(cluster.node_ids)
     ):
         print_message(sentence)
-    ending = "s" if len(cluster.node_ids) == 1 else ""
-    state = f"serve{ending}" if started else f"run{ending} already"
+    serve, are = ("serves", "is") if len(cluster.node_ids) == 1 else ("serve", "are")
+    state = serve if started else f"{are} already running"
     print_message(f"{', '.join(cluster.node_ids)} {state}; data in {folder}")
     if DEFAULT_ENDPOINTS not in cluster.endpoints.split(","):
         print_message(f"for other commands: export KVSTORE_ENDPOINTS={cluster.endpoints}")
@@ -157,7 +161,8 @@ def _ignored_setting_warnings(
 def add_status(parser: Parser) -> None:
     """Show whether each node runs, is paused or down, and whether it serves.
 
-    A Redis gateway and a continuous backup appear as the rows `redis` and `backup`.
+    A Redis gateway and a continuous backup appear as the rows `redis` and `backup`. The commands
+    logs, start, restart, stop and kill take these names too.
 
     examples:
       kvstore local status
@@ -192,7 +197,10 @@ def _node_subcommand(name: str, confirmation: str) -> Callable[[Parser], None]:
     """
 
     def run(_options: Options, args: Namespace) -> None:
-        getattr(attach(args), name)(args.node)
+        if service := _service(args):
+            service.end(name)
+        else:
+            getattr(attach(args), name)(args.node)
         print_message(f"{args.node} {confirmation}")
 
     def add(parser: Parser) -> None:
@@ -218,6 +226,7 @@ def add_start(parser: Parser) -> None:
     examples:
       kvstore local start n2
       kvstore local start n2 --rejoin
+      kvstore local start backup
     """
     add_node_name(parser)
     parser.switch("--rejoin", "Take the node back into the cluster after its data were lost.")
@@ -225,6 +234,9 @@ def add_start(parser: Parser) -> None:
 
 
 def _start(_options: Options, args: Namespace) -> None:
+    if service := _service(args):
+        service.start()
+        return
     with waiting_for_nodes() as show:
         serves = attach(args, show).start(args.node, rejoin=args.rejoin)
     state = "serves" if serves else "runs, and waits for a majority: start more nodes"
@@ -243,7 +255,9 @@ def add_restart(parser: Parser) -> None:
 
 def _restart(options: Options, args: Namespace) -> None:
     cluster = attach(args)
-    if cluster.process_state(args.node) is not ProcessState.DOWN:
+    if service := _service(args):
+        service.end("stop")
+    elif cluster.process_state(args.node) is not ProcessState.DOWN:
         cluster.stop(args.node)
     _start(options, args)
 
@@ -254,6 +268,7 @@ def add_logs(parser: Parser) -> None:
     examples:
       kvstore local logs n1 --lines 20
       kvstore local logs n1 --follow
+      kvstore local logs backup
     """
     add_node_name(parser)
     add = parser.add_argument
@@ -263,13 +278,13 @@ def add_logs(parser: Parser) -> None:
 
 
 def _logs(_options: Options, args: Namespace) -> None:
-    cluster = attach(args)
-    write(cluster.logs(args.node, args.lines).encode(errors="replace"))
-    if not args.follow:
+    service = _service(args)
+    path = service.log_file() if service else attach(args).log_file(args.node)
+    if not path.exists():  # the node never ran
         return
-    with cluster.log_file(args.node).open("rb") as file:
-        file.seek(0, 2)
-        while True:
+    with path.open("rb") as file:
+        write(b"".join(deque(file, maxlen=args.lines)))
+        while args.follow:
             sys.stdout.flush()
             time.sleep(_FOLLOW_POLL_S)
             write(file.read())
@@ -303,6 +318,15 @@ def add_data_dir(parser: Parser) -> None:
     """Adds --data-dir, the directory of the local cluster."""
     text = "The cluster's folder. [default: kvstore/local in the user's state directory]"
     parser.option("--data-dir DIR", text, Path)
+
+
+def _service(args: Namespace) -> Service | None:
+    """Returns the backup or the Redis gateway, if NODE names one of them and no node."""
+    if args.node not in ("backup", "redis") or args.node in (cluster := attach(args)).node_ids:
+        return None
+    from kvstore.cli.process.local_services import Service  # noqa: PLC0415 - not for --help
+
+    return Service(cluster, args.node)
 
 
 def _folder(args: Namespace) -> Path:

@@ -1,0 +1,58 @@
+"""Lets `kvstore local start`, `stop`, `kill` and `logs` act on the backup and the Redis gateway."""
+
+from __future__ import annotations
+
+import signal
+from pathlib import Path
+from typing import Final
+
+from kvstore.cli.process.local_backup import start_local_backup
+from kvstore.console.printing import print_message
+from kvstore.errors import ConfigurationError
+from kvstore.local.cluster import LocalCluster
+from kvstore.local.continuous_backup import stop_backup
+from kvstore.local.redis_gateway import GATEWAY_FOLDER, gateway_status, stop_gateway
+from kvstore.local.state import BACKUP_FOLDER, default_folder, locked
+
+_SIGNALS: Final = {"stop": signal.SIGTERM, "kill": signal.SIGKILL}
+
+
+class Service:
+    """The process of a local cluster that `kvstore local status` lists as `backup` or `redis`."""
+
+    def __init__(self, cluster: LocalCluster, name: str) -> None:
+        self._cluster = cluster
+        self._folder = cluster.data_dir
+        self._name = name
+        self._is_backup = name == "backup"
+
+    def start(self) -> None:
+        """Starts the service unless it is running. The gateway gets the port of its last start."""
+        if self._is_backup:
+            start_local_backup(self._cluster, is_default=self._folder == default_folder())
+        elif gateway := gateway_status(self._folder):
+            url = self._cluster.start_redis(int(gateway.address.rpartition(":")[2]))
+            print_message(f"for Redis clients: {url}")
+        else:
+            raise self._never_started_error()
+
+    def end(self, subcommand: str) -> None:
+        """Carries out `stop` or `kill`. Raises ConfigurationError for another subcommand."""
+        if subcommand not in _SIGNALS:
+            raise ConfigurationError(
+                f"{subcommand} works only on nodes: use stop or start for {self._name}"
+            )
+        with locked(self._folder):
+            (stop_backup if self._is_backup else stop_gateway)(self._folder, _SIGNALS[subcommand])
+
+    def log_file(self) -> Path:
+        """Returns the path of the log. Raises ConfigurationError if the service never ran."""
+        folder = self._folder / (BACKUP_FOLDER if self._is_backup else GATEWAY_FOLDER)
+        if (log := next(folder.glob("*.log"), None)) is None:
+            raise self._never_started_error()
+        return log
+
+    def _never_started_error(self) -> ConfigurationError:
+        return ConfigurationError(
+            f"{self._name} has never run in this cluster: add --{self._name} to kvstore local up"
+        )
