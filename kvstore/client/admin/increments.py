@@ -24,7 +24,7 @@ After HistoryGone, call `restart`, and compare or copy all keys. SourceWentBack 
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Iterable, Mapping, Sequence
 from contextlib import aclosing, asynccontextmanager
 from dataclasses import replace
 from itertools import islice
@@ -180,6 +180,12 @@ class Increments:
         """Stops watching the cluster."""
         self._changed.close()
 
+    async def require_own_cluster(self) -> None:
+        """Raises ClusterReplaced if earlier calls have met only another cluster. Those calls raise
+        Unavailable, as in an outage."""
+        dispatcher, _deadline_s = await self._core.begin(None)
+        dispatcher.routing.require_own_cluster()
+
     async def wait_for_change(self) -> None:
         """Waits until the next mark is known to have changes, or to raise an error."""
         await self._changed.wait_for_change()
@@ -197,10 +203,14 @@ class Increments:
         return bool(self._changed)
 
     @asynccontextmanager
-    async def mark(self) -> AsyncIterator[Mark]:
-        """Takes a mark, which can be read until the end of the block."""
+    async def mark(self, on_snapshot: Callable[[], None] = lambda: None) -> AsyncIterator[Mark]:
+        """Takes a mark, which can be read until the end of the block.
+
+        Calls `on_snapshot` as soon as the state of the mark is fixed.
+        """
         views = await take_snapshot(self._core, None)
         try:
+            on_snapshot()
             mark = Mark(self._core, views, self._prefix, self.position, self._changed)
             await self._catch_up(mark.revisions)
             found = await all_or_first_error(mark.read(e.key) for e in self.position.witnesses)

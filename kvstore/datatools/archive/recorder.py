@@ -242,6 +242,7 @@ class Recorder:
     async def _follow_cluster(self) -> None:
         """Stores the changes since the newest mark, or begins a new chain if that is impossible."""
         tail = self._tail
+        await self._increments.require_own_cluster()
         if tail.has_clock_gone_back(self._now_ms()):
             self._break_chain(Cause.CLOCK, Cause.CLOCK.explanation)
         if tail.broken_by is None:
@@ -298,9 +299,14 @@ class Recorder:
     async def _add_increment(self, idle_ms: int = 0) -> None:
         tail = self._tail
         follows = "" if tail.broken_by or tail.mark is None else tail.mark.fingerprint
+        time_ms = 0
+
+        def note_time() -> None:
+            nonlocal time_ms
+            time_ms = tail.next_time_ms(self._now_ms())
+
         with self._store.draft() as draft:
-            async with self._increments.mark() as mark:
-                time_ms = tail.next_time_ms(self._now_ms())
+            async with self._increments.mark(note_time) as mark:
                 stored = await write_increment(draft, mark, time_ms, follows)
             if idle_ms:
                 idle_ms = min(idle_ms, self._time_reached_ms(stored))
@@ -415,7 +421,7 @@ class Recorder:
         return ArchiveRefused(
             f"the cluster was replaced: {self._store.root} has the backup of cluster"
             f" {self._tail.cluster_id}, and may be the last copy of its data. Name another"
-            " directory"
+            " directory (with Compose: KVSTORE_BACKUP_NAME in .env)"
         )
 
 

@@ -320,6 +320,8 @@ class Mirror:
         """Takes the target to the next mark, or continues a full copy."""
         complete_ms = time.time_ns() // 1_000_000
         await self._settle_target()
+        with label_errors("source"):
+            await self._increments.require_own_cluster()
         await self._watch_source()
         strays, expiries_since = await self._strays.collect()
         state = self.target.state
