@@ -18,6 +18,7 @@ from contextlib import suppress
 from typing import Any, Final, NamedTuple, NoReturn, TypeVar
 
 from kvstore.console.mistakes import warn
+from kvstore.console.printing import print_message
 from kvstore.errors import ConfigurationError
 from kvstore.parsing.values import DURATION_S_MAX, UNITS_S, parse_duration
 
@@ -26,6 +27,8 @@ N = TypeVar("N", int, float)
 _WIDTH_MIN, _WIDTH_MAX = 40, 100
 _EXAMPLES: Final = "\nexamples:\n"
 _NUMBER: Final = re.compile(r"-[\d.]")
+_PRINTED_TIME: Final = re.compile(r"\d{4}-\d\d-\d\d \d\d:\d\d:\d\d\.\d{3}[+-][\d:]+")
+"""A time as commands print it. Pasted without quotes, it arrives as two words."""
 _OPTIONS_OF_OTHER_TOOLS: Final = {
     **dict.fromkeys(("ex", "expire", "lease", "px"), "ttl"),
     **dict.fromkeys(("host", "server"), "endpoints"),
@@ -184,6 +187,12 @@ class Parser(argparse.ArgumentParser):
             *flags, last = self._options_in(word)
             if last.value is None and last.action.nargs != 0:
                 last = last._replace(value=self._next_value(last, rest))
+            if (
+                rest
+                and last.action.metavar == "TIME"
+                and _PRINTED_TIME.fullmatch(f"{last.value} {rest[0]}")
+            ):
+                last = last._replace(value=f"{last.value} {rest.popleft()}")
             options += (*flags, last)
         return options, arguments
 
@@ -335,7 +344,11 @@ def point_in_time(text: str) -> int:
     """Converts a time such as 14:02, 10m or 2026-12-26T13:02:59Z to Unix milliseconds."""
     from kvstore.parsing.times import parse_time  # noqa: PLC0415 - not for --help
 
-    return parse_time(text)
+    with suppress(ValueError):
+        return parse_time(text, needs_zone=True)
+    time_ms = parse_time(text)
+    print_message(f"warning: {text} is read as UTC, because TZ names no time zone here")
+    return time_ms
 
 
 def integer(minimum: int | None = 0, maximum: int | None = None) -> Callable[[str], int]:

@@ -64,3 +64,28 @@ def test_a_time_that_could_be_misread_is_refused(text):
 )
 def test_an_end_without_milliseconds_includes_its_second(text, added_ms):
     assert parse_end_time(text) == parse_time(text) + added_ms
+
+
+@pytest.mark.parametrize("zone", [None, "", "America/NewYork"])
+def test_without_a_valid_zone_undo_refuses_a_clock_time_and_other_commands_warn(
+    zone, command, monkeypatch, tmp_path
+):
+    monkeypatch.setenv("TZ", zone or "")
+    time.tzset()
+    if zone is None:
+        monkeypatch.delenv("TZ")
+        monkeypatch.setattr("kvstore.parsing.times._SYSTEM_ZONE", tmp_path / "absent")
+    words = "key", f"--backup={tmp_path}"
+    for option in ("--since", "--until"):
+        refusal = command("undo", *words, option, "14:02").err
+        for example in ("10m", "14:02-05:00"):
+            assert example in refusal
+            assert "no continuous backup" in command("undo", *words, "--since", example).err
+    assert "14:02 is read as UTC" in command("get", *words, "--at", "14:02").err
+
+
+@pytest.mark.parametrize("zone", ["UTC", "GMT0BST,M3.5.0,M10.5.0", "EST5"])
+def test_any_chosen_zone_allows_a_clock_time(zone, monkeypatch):
+    monkeypatch.setenv("TZ", zone)
+    time.tzset()
+    assert parse_time("14:02", needs_zone=True) == parse_time("14:02")

@@ -22,6 +22,7 @@ from kvstore.cli.backups.restore_prefix import restore_prefix
 from kvstore.cli.backups.restore_source import (
     Source,
     backup_file,
+    connection_options,
     exit_on_sigterm,
     is_directory,
     state_at,
@@ -215,7 +216,7 @@ async def _load_rows(
         except BaseException:
             print_message(
                 f"{importer.done} records had been put when the restore ended: to resume, kvstore"
-                f" restore --resume {source.arguments}"
+                f" restore --resume {source.arguments}{connection_options(args)}"
                 + " --accept-old-fences"
                 * args.accept_old_fences
             )

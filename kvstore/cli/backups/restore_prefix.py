@@ -8,7 +8,7 @@ from functools import partial
 
 from kvstore.backup.reader import BackupReader
 from kvstore.cli.backups.restore_cluster import continue_revisions
-from kvstore.cli.backups.restore_source import Source
+from kvstore.cli.backups.restore_source import Source, connection_options
 from kvstore.cli.exits import ExitCode
 from kvstore.cli.options import Options
 from kvstore.cli.progress import progress
@@ -42,10 +42,12 @@ def restore_prefix(options: Options, source: Source, args: Namespace) -> int:
             done = options.run_transfer(lambda client: _replace(client, replacement, reader))
         except BaseException:
             if replacement.has_begun:
-                again = f"kvstore restore {source.arguments}{prefix_option(prefix)} --replace"
+                cluster = connection_options(args)
+                scope = f"{source.arguments}{prefix_option(prefix)}"
+                again = f"kvstore restore {scope} --replace{cluster}"
                 print_message(
                     f"the prefix may be half restored, and stays read-only: continue with {again},"
-                    f" or give up with {lift_command(prefix)}"
+                    f" or give up with {lift_command(prefix)}{cluster}"
                     if replacement.is_read_only
                     else f"the prefix may be half restored: continue with {again}"
                 )

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shlex
 import signal
+from argparse import Namespace
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from functools import partial
@@ -12,6 +13,7 @@ from typing import BinaryIO, Final, NamedTuple
 
 from kvstore.backup.file_io import errors_with_path
 from kvstore.backup.reader import BackupReader
+from kvstore.cli.options import given_options
 from kvstore.cli.progress import progress
 from kvstore.console.printing import print_message
 from kvstore.datatools.archive.locations import Location, open_store, split_url
@@ -31,6 +33,17 @@ class Source(NamedTuple):
     file: Path
     arguments: str
     """The arguments of `kvstore restore` that select the same backup again."""
+
+
+def connection_options(args: Namespace) -> str:
+    """Returns the typed options that select a cluster and log in, each after a space.
+
+    Without them, a suggested command would go to the default cluster.
+    """
+    given = given_options(args)
+    names = ("endpoints", "tls_ca", "tls_cert", "tls_key", "token_file")
+    values = {name.replace("_", "-"): getattr(given, name) for name in names}
+    return "".join(f" --{name} {shlex.quote(value)}" for name, value in values.items() if value)
 
 
 def is_directory(location: Location) -> bool:

@@ -12,13 +12,15 @@ def add_history(parser: Parser) -> None:
     """Show what a key, or the keys with a prefix, held before.
 
     The command reads a continuous backup, such as that of kvstore local up --backup, and needs no
-    running cluster. It prints the newest change first. Each line has a time, put or deleted, the
-    revision, with --prefix the key, and the value, separated by tabs. The last lines say "was", and
-    have the values from before these changes.
+    running cluster. It prints the newest change first. Each line has a time, put, deleted or
+    expired, the revision, with --prefix the key, and the value, separated by tabs. The last lines
+    say "was", and have the values from before these changes.
 
-    The backup stores the changes once a second, so several writes within a second appear as one. A
-    new TTL alone is not listed. Gaps and damaged files are named on standard error. The exit code
-    is 1 if nothing was found.
+    The backup stores the changes once a second, so several writes within a second appear as one.
+    The renewal of a TTL is not listed. Changes made while the backup was stopped appear once it
+    runs again. The exit code is 1 if nothing was found.
+
+    The keys of Redis database 0 are under redis/0/.
 
     examples:
       kvstore history config/db
@@ -32,7 +34,7 @@ def add_history(parser: Parser) -> None:
         "--since TIME", "Only changes from then on: 14:02, 10m, 2026-12-30.", point_in_time
     )
     parser.option("--limit N", "At most N lines. [default: all]", integer(1))
-    parser.switch("--summary", "Only count the keys added, changed and deleted at each time.")
+    parser.switch("--summary", "Only count the keys that changed at each time.")
     parser.set_defaults(run=_history)
 
 
@@ -46,21 +48,27 @@ def add_undo(parser: Parser) -> None:
     The command shows its plan, asks, and commits one transaction. If it is interrupted, run it
     again. If a key was written again after --until, nothing is changed, and the exit code is 6.
 
-    Locks are skipped, and new keys with a TTL are left to expire. For Redis collections, and for
-    more than one transaction can hold, use kvstore restore --replace.
+    The last line says "partly undone" if keys are left. New keys with a TTL may be the leases of
+    live processes, so they are left unless you give --delete-expiring. Locks are skipped.
+
+    If the backup was stopped during the mistake, start it first. The keys of Redis database 0 are
+    under redis/0/. For large Redis collections, and for more than one transaction can hold, use
+    kvstore restore --replace.
 
     examples:
       kvstore undo config/db --since 14:02
       kvstore undo --prefix user/ --since 14:02 --until 14:05 --dry-run
-      kvstore undo --prefix user/ --since '10m ago' --yes
+      kvstore undo --prefix redis/0/ --since '10m ago' --yes
+      kvstore undo --prefix imported/ --since 10m --delete-expiring
       docker compose exec backup kvstore undo config/db --since 10m
     """
     _add_keys(parser)
     text = "When the mistake began: 14:02, 10m, or a time from kvstore history. Required."
-    parser.option("--since TIME", text, point_in_time)
+    parser.option("--since TIME", text, _start_time)
     parser.option("--until TIME", "When the mistake ended. [default: now]", _end_time)
     text = "Leave keys that were written again later. This can undo a part of a transaction."
     parser.switch("--skip-changed", text)
+    parser.switch("--delete-expiring", "Also delete new keys that have a TTL, even Redis locks.")
     parser.switch("--dry-run", "Only show the plan.")
     parser.switch("--yes", "Do not ask.")
     parser.set_defaults(run=_undo)
@@ -78,13 +86,20 @@ def add_backup_option(parser: Parser) -> None:
 def _add_keys(parser: Parser) -> None:
     parser.add_argument("key", metavar="KEY", nargs="?", type=argument_bytes, help="Which key.")
     parser.prefix_option("The keys with the prefix P, instead of one key.")
+    parser.extra_argument_hint = "one KEY, and quotes around a time that contains a space"
     add_backup_option(parser)
+
+
+def _start_time(text: str) -> int:
+    from kvstore.parsing.times import parse_time  # noqa: PLC0415 - not for --help
+
+    return parse_time(text, needs_zone=True)
 
 
 def _end_time(text: str) -> int:
     from kvstore.parsing.times import parse_end_time  # noqa: PLC0415 - not for --help
 
-    return parse_end_time(text)
+    return parse_end_time(text, needs_zone=True)
 
 
 def _history(options: Options, args: Namespace) -> int:

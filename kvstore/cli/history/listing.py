@@ -10,6 +10,7 @@ from contextlib import closing
 from typing import Final
 
 from kvstore.cli.exits import ExitCode
+from kvstore.cli.history.advice import selection_hint, stopped_backup
 from kvstore.cli.history.source import open_past, selection_of
 from kvstore.cli.options import Options, Output
 from kvstore.cli.progress import status_updates
@@ -28,8 +29,10 @@ _PROGRESS_FILES: Final = 1000
 def print_history(options: Options, args: Namespace) -> int:
     """Prints the changes, and returns the exit code."""
     selection = selection_of(args)
-    with open_past(options, args, selection, None) as past, status_updates() as show:
+    with open_past(options, args, selection, None) as (past, has_stopped), status_updates() as show:
         start, end = format_time(past.timeline.bases[0].time_ms), format_time(past.end_ms)
+        if has_stopped:
+            print_message(f"warning: {stopped_backup(past)}")
         if args.since is not None and args.since > past.end_ms:
             raise ConfigurationError(
                 f"the backup does not cover {format_time(args.since)}: it ends at {end}"
@@ -37,8 +40,12 @@ def print_history(options: Options, args: Namespace) -> int:
         print_message(f"the backup reaches from {start} to {end}")
         printer = _Printer(options.output, show, with_keys=args.key is None)
         past.advance = printer.advance
-        read = count_changes if args.summary else list_versions
-        with closing(read(past, selection, args.since)) as found, closing(printer):
+        found = (
+            count_changes(past, selection, args.since)
+            if args.summary
+            else list_versions(past, selection, args.since, is_limited=args.limit is not None)
+        )
+        with closing(found), closing(printer):
             for each in found:
                 if isinstance(each, Gap):
                     printer.add_gap(each)
@@ -52,8 +59,7 @@ def print_history(options: Options, args: Namespace) -> int:
         what = (
             "no change" if args.summary else "no value of that key" if args.key else "no such keys"
         )
-        hint = "; for all keys that begin so, give --prefix" if args.key else ""
-        print_message(f"found {what} at the times that the backup covers{hint}")
+        print_message(f"found {what} at the times that the backup covers{selection_hint(args)}")
     return ExitCode.DONE if printer.count else ExitCode.NO
 
 
@@ -100,9 +106,7 @@ class _Printer:
 
     def add_gap(self, gap: Gap) -> None:
         self.close()
-        ends = {"from": gap.start_ms, "to": gap.end_ms}
-        span = "".join(f" {end} {format_time(at)}" for end, at in ends.items() if at is not None)
-        print_message(f"gap{span}: {gap.reason}")
+        print_message(str(gap))
 
     def close(self) -> None:
         """Prints the rows that are buffered."""

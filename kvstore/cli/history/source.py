@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import time
 from argparse import Namespace
 from collections.abc import Iterator, Mapping, Sequence
@@ -10,7 +11,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from kvstore.cli.backups.backup import parse_location
 from kvstore.cli.local_cluster import is_refused_locally
@@ -20,7 +21,7 @@ from kvstore.codec.record import Record
 from kvstore.console.printing import print_message
 from kvstore.datatools.archive.head import Head, read_head
 from kvstore.datatools.archive.locations import Location, open_store
-from kvstore.datatools.archive.names import BASES, format_time
+from kvstore.datatools.archive.names import BASES
 from kvstore.datatools.archive.store import Store
 from kvstore.datatools.history.past import Past
 from kvstore.datatools.history.present import wait_for_present
@@ -35,8 +36,8 @@ if TYPE_CHECKING:
 
 _HOW_TO_START: Final = (
     "Name one with --backup or KVSTORE_BACKUP. To record changes from now on, run kvstore local up"
-    " --backup, or kvstore backup --continuous DIR. With Compose, run docker compose --profile"
-    " backup up -d, and put docker compose exec backup before this command"
+    " --backup, or kvstore backup --continuous DIR. With Compose, run docker compose up -d"
+    " backup, and put docker compose exec backup before this command"
 )
 _ASK_CLUSTER_S: Final = 2.0
 _WAIT_S_MAX: Final = 120.0
@@ -46,8 +47,18 @@ _STALE_MS: Final = 300_000
 """A command that only reads does not wait for a backup that is this far behind."""
 
 
+class Source(NamedTuple):
+    """An open backup."""
+
+    past: Past
+    has_stopped: bool
+    """Whether the backup may lack the latest writes, and starting it again could bring them."""
+
+
 def selection_of(args: Namespace) -> Selection:
     """Returns the keys that KEY, --prefix or --all select. Raises ConfigurationError."""
+    if args.prefix is not None and re.match(rb"\d\d?:\d\d|ago$", args.key or b""):
+        raise ConfigurationError("a time that contains a space needs quotes around it")
     if (args.key is None) == (args.prefix is None):
         raise ConfigurationError("give either a KEY, or --prefix P, or --all")
     return Selection(args.prefix) if args.key is None else Selection.of_keys([args.key])
@@ -60,7 +71,7 @@ def records_at(options: Options, args: Namespace, keys: Sequence[bytes]) -> dict
             "--backup needs --at, which excludes --consistency, --max-staleness, --token and"
             " --receipt"
         )
-    with open_past(options, args, Selection.of_keys(keys), args.at) as past, reading(past):
+    with open_past(options, args, Selection.of_keys(keys), args.at) as (past, _), reading(past):
         return past.records_at(keys, args.at)
 
 
@@ -79,40 +90,36 @@ def open_past(
     keys: Selection,
     until_ms: int | None,
     *,
-    must_run: bool = False,
-) -> Iterator[Past]:
+    always_wait: bool = False,
+) -> Iterator[Source]:
     """Opens the backup. If it runs, first waits until it covers `until_ms`, or else the present.
 
-    With `must_run`, raises ConfigurationError unless the backup reaches the present.
+    Without `always_wait`, does not wait for a backup that is far behind.
     """
     now_ms = time.time_ns() // 1_000_000
     named = args.backup or os.environ.get("KVSTORE_BACKUP")
     with open_store(_location(named)) as store:
-        head, is_current = read_head(store)[0], False
+        head, is_current, is_foreign, revisions = read_head(store)[0], False, False, None
         if head is None and next(store.files(BASES), None) is None:
             raise ConfigurationError(
                 f"there is no continuous backup in {store.root}. {_HOW_TO_START}"
             )
         if isinstance(head, Head):
-            is_behind = bool(head.owner) and (until_ms is None or until_ms > head.confirmed_ms)
-            asks = is_behind or not named
-            cluster_id, revisions = _ask_cluster(options, keys) if asks else ("", None)
-            if cluster_id not in ("", head.cluster_id) and not named:
-                raise ConfigurationError(
-                    f"{store.root} is the continuous backup of another cluster. {_HOW_TO_START}"
-                )
-            if is_behind and (must_run or not 0 < head.confirmed_ms < now_ms - _STALE_MS):
-                is_current = _wait(
-                    store, now_ms, revisions if cluster_id == head.cluster_id else None
-                )
-        past = Past(store, print_message, now_ms if is_current else 0)
-        if must_run and not (is_current and past.end_ms >= now_ms):
-            end = format_time(past.end_ms)
-            raise ConfigurationError(
-                f"the backup has stopped or is behind, and knows no changes after {end}: start it"
-                f" again, or give --until '{end}'"
-            )
-        yield past
+            is_behind = until_ms is None or until_ms > head.confirmed_ms
+            if not named or (is_behind and (head.owner or options.endpoints)):
+                cluster_id, revisions = _ask_cluster(options, keys)
+                is_foreign = cluster_id not in ("", head.cluster_id)
+            if is_foreign:
+                problem = f"{store.root} is the continuous backup of another cluster"
+                if not named:
+                    raise ConfigurationError(f"{problem}. {_HOW_TO_START}")
+                print_message(f"warning: {problem}, {head.cluster_id}")
+                revisions = None
+            is_stale = 0 < head.confirmed_ms < now_ms - _STALE_MS
+            if is_behind and head.owner and (always_wait or not is_stale):
+                is_current = _wait(store, now_ms, revisions)
+        past = Past(store, print_message, now_ms if is_current else 0, revisions)
+        yield Source(past, has_stopped=not (past.is_current or is_foreign))
 
 
 def _location(named: str | None) -> Location:

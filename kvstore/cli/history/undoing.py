@@ -4,20 +4,24 @@ from __future__ import annotations
 
 import shlex
 import sys
-import time
 from argparse import Namespace
+from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
 from kvstore.cli.exits import ExitCode
+from kvstore.cli.history import advice
 from kvstore.cli.history.source import open_past, reading, selection_of
 from kvstore.cli.options import Options
 from kvstore.cli.progress import progress, status_line
-from kvstore.codec.text import prefix_option, to_json
+from kvstore.codec.text import to_json
 from kvstore.console.printing import print_message, reporting_applied_write, shortened
 from kvstore.datatools.archive.names import format_time
-from kvstore.datatools.history.past import BrokenChain
-from kvstore.datatools.history.undo import CannotUndo, Effect, Plan, Undo, written_back
+from kvstore.datatools.history.later_writes import end_of_changes
+from kvstore.datatools.history.past import BrokenChain, Past
+from kvstore.datatools.history.selection import Selection
+from kvstore.datatools.history.undo import CannotUndo, Effect, Plan, Undo
+from kvstore.datatools.history.window import BeforeBackup, Window, find_window
 from kvstore.errors import ConditionFailed, ConfigurationError, OutcomeUnknown
 
 _EXAMPLES_MAX: Final = 10
@@ -25,7 +29,9 @@ _PLAN_LINES: Final = {
     Effect.RESTORE: "will restore {}",
     Effect.DELETE: "will delete {}",
     Effect.DONE: "already as before, or expired: {}",
-    Effect.EXPIRING: "new with a TTL, and left to expire: {}",
+    Effect.EXPIRING: (
+        "new with a TTL, and left to expire: {}; to delete such keys, add --delete-expiring"
+    ),
     Effect.CONFLICT: "written again later: {}",
 }
 
@@ -37,47 +43,113 @@ def undo(options: Options, args: Namespace) -> int:
         raise ConfigurationError("--since is missing: kvstore history shows when the keys changed")
     if args.until is not None and args.until < args.since:
         raise ConfigurationError("--until must not be before --since")
-    with open_past(options, args, keys, args.until, must_run=args.until is None) as past:
-        job = Undo(past, args.since, args.until, time.time_ns() // 1_000_000)
+    with open_past(options, args, keys, None, always_wait=args.until is None) as source:
+        past, has_stopped = source
+        if has_stopped and (args.until is None or args.since > past.end_ms):
+            raise _stopped_error(args, past)
+        job = Undo(past, keys, _window(args, past, keys), delete_expiring=args.delete_expiring)
         try:
-            with reading(past):
-                job.load(keys)
-            return _run(options, args, job)
-        except (CannotUndo, BrokenChain) as problem:
-            at = shlex.join([past.timeline.store.root, "--at", format_time(job.before.time_ms)])
-            prefix = " --prefix P" if keys.keys else prefix_option(keys.prefix)
-            raise type(problem)(
+            return _carry_out(options, args, job, _plan(options, args, past, keys, job))
+        except CannotUndo as problem:
+            prefix = min(keys.prefix, problem.prefix or keys.prefix, key=len)
+            raise CannotUndo(
                 f"{problem}. Nothing was changed. To put a whole prefix back, and lose its later"
-                f" writes: kvstore restore --replace {at}{prefix}"
+                f" writes: {advice.restore_command(args, past, job.window.before.time_ms, prefix)}"
+            ) from problem
+        except BrokenChain as problem:
+            raise BrokenChain(
+                f"{problem}. Nothing was changed. To see which times are intact: kvstore restore"
+                f" {shlex.quote(past.timeline.store.root)} --list --check"
             ) from problem
 
 
-def _run(options: Options, args: Namespace, job: Undo) -> int:
+def _stopped_error(args: Namespace, past: Past) -> ConfigurationError:
+    if args.since > past.end_ms:
+        span = f"--since '{format_time(past.end_ms + 1)}'" + " --until 'now'" * bool(args.until)
+        then = f"and then undo all changes since it stopped with {span}"
+    else:
+        then = f"or undo only the earlier changes with --until '{format_time(past.end_ms)}'"
+    return ConfigurationError(f"{advice.stopped_backup(past)}, {then}")
+
+
+def _window(args: Namespace, past: Past, keys: Selection) -> Window:
+    try:
+        return find_window(past, args.since, args.until)
+    except BeforeBackup:
+        _print_latest_changes(args, past, keys)
+        raise
+
+
+def _plan(options: Options, args: Namespace, past: Past, keys: Selection, job: Undo) -> Plan:
+    """Works out the plan, and prints it."""
+    with reading(past):
+        job.load()
+        end_ms = args.until and end_of_changes(past, keys, job.window.after, args.until)
     with progress(None, label="comparing", unit="keys") as advance:
         plan = options.run_transfer(lambda client: job.plan(client, partial(advance, 0)))
     _print_plan(job, plan)
-    if plan[Effect.CONFLICT] and not args.skip_changed:
+    if not any(plan.values()):
+        print_message(f"no key differs between these times{advice.selection_hint(args)}")
+        _print_latest_changes(args, past, keys)
+    if end_ms:
+        rest = _advice_for_rest(args, job, plan, end_ms)
+        print_message(f"warning: more changes follow. If they belong to the mistake, {rest}")
+    return plan
+
+
+def _advice_for_rest(args: Namespace, job: Undo, plan: Plan, end_ms: int) -> str:
+    """Says how to undo the changes from the end of the window up to `end_ms` too."""
+    until = f"--until '{format_time(end_ms)}'"
+    if _is_refused(args, plan) or not _will_write(args, plan):
+        return f"give {until}"
+    if not args.yes:
+        return f"answer no, and give {until}"
+    # A longer window would conflict with the writes of this undo.
+    return f"undo them next with --since '{format_time(job.window.after.time_ms + 1)}' {until}"
+
+
+def _is_refused(args: Namespace, plan: Plan) -> bool:
+    return bool(plan[Effect.CONFLICT]) and not args.skip_changed
+
+
+def _will_write(args: Namespace, plan: Plan) -> bool:
+    return bool(plan[Effect.RESTORE] or plan[Effect.DELETE]) and not args.dry_run
+
+
+def _carry_out(options: Options, args: Namespace, job: Undo, plan: Plan) -> int:
+    if _is_refused(args, plan):
         raise ConditionFailed(
-            "keys were written again later, so nothing was changed. A later --until undoes those"
-            " writes too, and --skip-changed leaves those keys"
+            "keys were written again later, so nothing was changed. To leave those keys as they"
+            " are, add --skip-changed. To undo the later writes too, run the undo without --until"
         )
-    if (plan[Effect.RESTORE] or plan[Effect.DELETE]) and not args.dry_run:
+    done = plan
+    if _will_write(args, plan):
         if not (args.yes or _is_confirmed()):
             print_message("nothing was changed")
             return ExitCode.NO
-        plan = _commit(options, args, job, plan)
-    counts = {effect.value: len(steps) for effect, steps in plan.items()}
-    words = [f"{count} {name.replace('_', ' ')}" for name, count in counts.items() if count]
-    skipped = [to_json(step.mistake.key) for step in plan[Effect.CONFLICT]]
+        done = _commit(options, args, job, plan)
+    counts = {effect.value: len(steps) for effect, steps in done.items()}
+    skipped = [step.key for step in done[Effect.CONFLICT]]
     with reporting_applied_write():
         if skipped:
-            print_message("warning: skipping keys may undo only a part of a transaction")
+            print_message(
+                f"warning: skipping {_listed(skipped)} may undo only a part of a transaction"
+            )
         options.show(
             counts,
-            f"{'dry run' if args.dry_run else 'undone'}: {', '.join(words) or 'no changes'}",
-            {"dry_run": args.dry_run, "skipped_keys": skipped},
+            _last_line(done, is_dry_run=args.dry_run),
+            {"dry_run": args.dry_run, "skipped_keys": [*map(to_json, skipped)]},
         )
     return ExitCode.DONE
+
+
+def _last_line(plan: Plan, *, is_dry_run: bool) -> str:
+    counts = ", ".join(f"{len(plan[each])} {each.replace('_', ' ')}" for each in plan if plan[each])
+    if is_dry_run:
+        return f"dry run: {counts or 'no changes'}"
+    if plan[Effect.CONFLICT] or plan[Effect.EXPIRING]:
+        return f"partly undone: {counts}"
+    return f"undone: {counts}" if counts else "nothing to undo"
 
 
 def _commit(options: Options, args: Namespace, job: Undo, plan: Plan) -> Plan:
@@ -88,7 +160,8 @@ def _commit(options: Options, args: Namespace, job: Undo, plan: Plan) -> Plan:
                 partial(job.commit, plan=plan, skip_changed=args.skip_changed)
             )
     except (KeyboardInterrupt, OutcomeUnknown):
-        span = f"--since '{format_time(args.since)}' --until '{format_time(job.after.time_ms)}'"
+        since, until = format_time(args.since), format_time(job.window.after.time_ms)
+        span = f"--since '{since}' --until '{until}'"
         print_message(
             f"all or none of the keys are back: to make sure, repeat the undo with {span}"
         )
@@ -96,20 +169,31 @@ def _commit(options: Options, args: Namespace, job: Undo, plan: Plan) -> Plan:
 
 
 def _print_plan(job: Undo, plan: Plan) -> None:
-    before, after = format_time(job.before.time_ms), format_time(job.after.time_ms)
-    print_message(f"changes after the mark of {before}, up to that of {after}:")
+    before, after = (format_time(each.time_ms) for each in job.window)
+    print_message(f"changes after {before}, up to {after}:")
     for effect, line in _PLAN_LINES.items():
-        if count := len(plan[effect]):
-            keys = ", ".join(shortened(step.mistake.key) for step in plan[effect][:_EXAMPLES_MAX])
-            more = ", …" if count > _EXAMPLES_MAX else ""
-            print_message(line.format(f"{count} key{'s' * (count != 1)} ({keys}{more})"))
-    if written_back(plan):
+        if plan[effect]:
+            print_message(line.format(_listed([step.key for step in plan[effect]])))
+    if job.renewed:
+        print_message(f"only renewed, and left with the longer TTL: {_listed(job.renewed)}")
+    if not job.knows_later_writes and any(not step.revision for step in plan[Effect.RESTORE]):
         print_message(
-            "later writes gave some keys their old values. Unless those writes were repairs, this"
-            " plan may undo only a part of a transaction"
+            "warning: the backup has missed some later writes, so a key that was put and deleted"
+            " again in that time will come back"
         )
-    if not any(plan.values()):
-        print_message("nothing to undo: check the times, and KEY or --prefix, with kvstore history")
+
+
+def _print_latest_changes(args: Namespace, past: Past, keys: Selection) -> None:
+    with reading(past):
+        lines = list(advice.latest_changes(past, keys, args.until))
+    for line in lines:
+        print_message(line)
+
+
+def _listed(keys: Sequence[bytes]) -> str:
+    """Returns the number of `keys`, with the first few."""
+    examples = ", ".join(map(shortened, keys[:_EXAMPLES_MAX])) + ", …" * (len(keys) > _EXAMPLES_MAX)
+    return f"{len(keys)} key{'s' * (len(keys) != 1)} ({examples})"
 
 
 def _is_confirmed() -> bool:

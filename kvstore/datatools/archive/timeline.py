@@ -6,6 +6,7 @@ Everything here blocks. The increments are listed as a stream, so their number d
 from __future__ import annotations
 
 import math
+import shlex
 from collections.abc import Iterable, Iterator, Sequence, Set
 from dataclasses import dataclass
 from itertools import chain, groupby, pairwise
@@ -37,6 +38,11 @@ class Gap:
     start_ms: int | None
     end_ms: int | None
     reason: str
+
+    def __str__(self) -> str:
+        ends = {"from": self.start_ms, "to": self.end_ms}
+        span = "".join(f" {end} {format_time(at)}" for end, at in ends.items() if at is not None)
+        return f"gap{span}: {self.reason}"
 
 
 class Choice(NamedTuple):
@@ -194,7 +200,7 @@ class Timeline:
                 return f"{root} has no backup"
             return f"{root} has no base, so nothing can be restored"
         wanted = "the newest state" if at_ms is None else format_time(at_ms)
-        hint = f"kvstore restore {root} --list shows the times that can"
+        hint = f"kvstore restore {shlex.quote(root)} --list shows the times that can"
         for gap in reversed(spans):
             if isinstance(gap, Gap) and gap.start_ms is not None:
                 return (

@@ -1,6 +1,10 @@
 """What keys held before, and the undo of mistakes: a layer on the files of a continuous backup.
 
 `past` reads a backup from one mark backwards, through `selection`, which picks the wanted keys out
-of its files. On that, `changes` builds `kvstore history`, and `undo` builds `kvstore undo`.
-`present` waits until a running backup has the latest writes.
+of its files. `present` waits until a running backup has the latest writes. `differences` compares
+two marks, and defines what counts as a change.
+
+On these, `changes` builds `kvstore history`, and `undo` builds `kvstore undo`. For an undo,
+`window` turns times into marks, `later_writes` finds what was written after them, and
+`special_keys` recognizes the keys that cannot simply be put back.
 """

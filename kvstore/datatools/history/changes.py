@@ -1,8 +1,9 @@
 """Lists the changes of keys in a continuous backup, newest first, in bounded memory.
 
-A row of an increment need not be a change: it may bring only a new TTL, or repeat the state of a
+A row of an increment need not be a change: it may only renew a TTL, or repeat the state of a
 key that was written just after the mark. So each row waits for the key's previous state. The backup
-is read from base to base, so that no row waits for longer than up to the next base.
+is read from base to base, so that no row waits for longer than up to the next base. Where
+a gap has needed a new base, the changes are the differences between the states on its two sides.
 """
 
 from __future__ import annotations
@@ -11,21 +12,25 @@ import sqlite3
 from collections import Counter
 from collections.abc import Generator, Iterable, Iterator
 from enum import StrEnum, unique
-from itertools import count, groupby
+from itertools import count, groupby, pairwise
 from typing import Final, NamedTuple
 
 from kvstore.backup.increment_file import KeyChange, StoredMark
 from kvstore.codec.record import Record, decode_record
 from kvstore.datatools.archive.names import Increment
+from kvstore.datatools.archive.reading import DamagedFile
 from kvstore.datatools.archive.timeline import Gap
 from kvstore.datatools.bulk.scratch import scratch_database
-from kvstore.datatools.history.past import BrokenChain, Past, unexpired
+from kvstore.datatools.history.differences import differences, has_expired, is_change
+from kvstore.datatools.history.past import BrokenChain, Past, clock_of, unexpired
 from kvstore.datatools.history.selection import Selection
 
 LOOKAHEAD_FILES: Final = 500
 """After this many files, a row of a single key stops waiting if it is certainly a write."""
 _SCHEMA: Final = """
-CREATE TABLE waiting (place INTEGER PRIMARY KEY, time INTEGER, key BLOB UNIQUE, record BLOB);
+CREATE TABLE waiting (
+    place INTEGER PRIMARY KEY, time INTEGER, key BLOB UNIQUE, record BLOB, clock INTEGER
+);
 CREATE TABLE decided (place INTEGER PRIMARY KEY, time INTEGER, key BLOB, record BLOB, kind TEXT);
 CREATE TABLE earlier (key BLOB PRIMARY KEY, record BLOB);
 CREATE TABLE later (key BLOB PRIMARY KEY, record BLOB);
@@ -42,6 +47,7 @@ class Kind(StrEnum):
     ADDED = "added"
     CHANGED = "changed"
     DELETED = "deleted"
+    EXPIRED = "expired"
     WAS = "was"
     """The key had this state. How it got there is before the listed times, or in a gap."""
 
@@ -56,12 +62,17 @@ class Version(NamedTuple):
 
 
 def list_versions(
-    past: Past, selection: Selection, since_ms: int | None
+    past: Past, selection: Selection, since_ms: int | None, *, is_limited: bool = False
 ) -> Generator[Version | Gap, None, None]:
     """Yields the changes and gaps from the newest back to `since_ms`, and then the states that the
-    keys had before."""
+    keys had before.
+
+    `is_limited` says that the caller wants only the first rows, and soon. The expiry of a key whose
+    last write lies over LOOKAHEAD_FILES back is then listed as a delete.
+    """
     with scratch_database(_SCHEMA) as database:
-        yield from _Listing(past, selection, _Queue(database), with_states=True).run(since_ms)
+        queue = _Queue(database, releases_deletes=is_limited)
+        yield from _Listing(past, selection, queue, with_states=True).run(since_ms)
 
 
 def count_changes(
@@ -96,8 +107,13 @@ class _Listing:
         before = None if since_ms is None else past.around(since_ms - 1)[0]
         end = max(marks[0], before.number if before else 0)
         while top >= end:
+            if top > end and (beyond := (yield from self._cross_gap(top))):
+                top, end = beyond, min(end, beyond)
+                continue
             bottom = max(end, *(mark for mark in [0, *marks] if mark < top))
             try:
+                if top > bottom and self._oldest is None and self._gap_before(top):
+                    yield from self._read_span(top, top)  # only its own base has this state
                 yield from self._read_span(top, bottom)
             except BrokenChain as broken:
                 yield from self._end_run()
@@ -111,17 +127,50 @@ class _Listing:
                     return
                 top = bottom
 
+    def _gap_before(self, top: int) -> Gap | None:
+        """Returns the gap that ends at the mark `top`, if that mark has a base."""
+        times = [base.time_ms for base in self._past.timeline.bases if base.mark == top]
+        return next((gap for at in times for gap in self._past.gaps if gap.end_ms == at), None)
+
+    def _cross_gap(self, top: int) -> Generator[Version | Gap, None, int]:
+        """If the mark `top` has the first base of a chain, yields how it differs from the last
+        state before that chain, and returns the number of that state's mark. Otherwise returns 0.
+        """
+        past = self._past
+        chains = [
+            b.chain for a, b in pairwise(past.timeline.bases) if a.mark < b.chain <= b.mark == top
+        ]
+        if not chains or (gap := self._gap_before(top)) is None or gap.start_ms is None:
+            return 0
+        after = next(past.increments(top))
+        before = next(
+            (e for e in past.increments(chains[0] - 1) if e.time_ms <= gap.start_ms), None
+        )
+        if before is None:
+            return 0
+        try:
+            mark = past.mark_of(after)
+            for key, old, new in differences(past, self._selection, before, after):
+                if kind := _kind_of(old, new, clock_of(key, mark)):
+                    yield Version(after.time_ms, kind, key, new)
+        except (BrokenChain, DamagedFile):
+            return 0  # the walk through the increments names the file
+        yield gap
+        self._queue.forget_states()
+        self._oldest = None
+        return before.number
+
     def _read_span(self, top: int, bottom: int) -> Iterator[Version | Gap]:
         """Yields the changes after the mark `bottom`, up to `top`. Raises BrokenChain."""
         queue, is_one_key = self._queue, len(self._selection.keys) == 1
         # A row that only repeats a state is always followed by a row in the next increment.
         last_row = 0 if top == self._past.newest_number and self._past.is_idle else top + 1
         release_at = -1
-        for increment, rows in self._past.layers(self._selection, top, bottom):
+        for increment, rows, mark in self._past.layers(self._selection, top, bottom):
             number = increment.number if increment else 0
             if increment and number > bottom:
                 if rows:
-                    queue.add(increment.time_ms, rows)
+                    queue.add(mark, rows)
                     release_at = number - LOOKAHEAD_FILES if last_row != number + 1 else -1
                     last_row = number
             elif rows:
@@ -152,7 +201,8 @@ class _Listing:
 class _Queue:
     """The output of a listing, in which a row holds up all older ones until its kind is known."""
 
-    def __init__(self, database: sqlite3.Connection) -> None:
+    def __init__(self, database: sqlite3.Connection, *, releases_deletes: bool = False) -> None:
+        self._releases_deletes = releases_deletes
         self._execute, self._execute_many = database.execute, database.executemany
         self._places = count(1)
         self._has_news = False
@@ -163,13 +213,16 @@ class _Queue:
     def is_empty(self) -> bool:
         return self._execute("SELECT 1 FROM waiting LIMIT 1").fetchone() is None
 
-    def add(self, time_ms: int, rows: list[KeyChange]) -> None:
+    def add(self, mark: StoredMark, rows: list[KeyChange]) -> None:
         """Adds the rows of an increment, which are also the previous states of waiting rows."""
-        if self._stall and self._stall.time_ms != time_ms:
+        if self._stall and self._stall.time_ms != mark.time_ms:
             self._queue_stall()
         self._decide(rows)
-        placed = [(next(self._places), time_ms, key, record) for key, record in sorted(rows)]
-        self._execute_many("INSERT INTO waiting VALUES (?, ?, ?, ?)", placed)
+        placed = [
+            (next(self._places), mark.time_ms, key, record, 0 if record else clock_of(key, mark))
+            for key, record in sorted(rows)
+        ]
+        self._execute_many("INSERT INTO waiting VALUES (?, ?, ?, ?, ?)", placed)
 
     def add_earlier(self, rows: list[KeyChange]) -> None:
         """Adds states from before the span."""
@@ -183,7 +236,9 @@ class _Queue:
 
     def release_writes(self) -> None:
         """Decides the waiting rows that cannot be a mere renewal of a TTL."""
-        for place, time_ms, key, data in self._execute("SELECT * FROM waiting").fetchall():
+        for place, time_ms, key, data, _clock in self._execute("SELECT * FROM waiting").fetchall():
+            if data is None and not self._releases_deletes:
+                continue
             record = data and decode_record(data)
             if not (record and record.expiry_ms and record.create_revision != record.mod_revision):
                 self._queue([(place, time_ms, key, data, Kind.CHANGED if data else Kind.DELETED)])
@@ -196,6 +251,10 @@ class _Queue:
         self._decide_all(Kind.ADDED)
         self._execute("INSERT INTO later SELECT * FROM earlier")
         self._execute("DELETE FROM earlier")
+
+    def forget_states(self) -> None:
+        """Forgets the states at the end of the last span, because the next is not adjacent."""
+        self._execute("DELETE FROM later")
 
     def add_states(self, mark: StoredMark, *, with_unchanged: bool) -> None:
         """Gives up on the rows that still wait, and adds the other keys' states at `mark`."""
@@ -226,16 +285,18 @@ class _Queue:
     def _decide(self, rows: list[KeyChange]) -> None:
         """Decides the rows that wait for the previous states in `rows`."""
         found = [
-            (*waiting, _kind_of(previous, waiting[3]))
+            (*waiting, _kind_of(_decoded(previous), _decoded(waiting[3]), clock_ms))
             for key, previous in rows
-            for waiting in self._execute("SELECT * FROM waiting WHERE key = ?", (key,))
+            for *waiting, clock_ms in self._execute("SELECT * FROM waiting WHERE key = ?", (key,))
         ]
         self._execute_many("DELETE FROM waiting WHERE place = ?", [each[:1] for each in found])
         self._queue(each for each in found if each[-1])
 
     def _decide_all(self, kind: Kind) -> None:
         self._queue_stall()
-        self._execute("INSERT INTO decided SELECT *, ? FROM waiting", (kind,))
+        self._execute(
+            "INSERT INTO decided SELECT place, time, key, record, ? FROM waiting", (kind,)
+        )
         self._execute("DELETE FROM waiting")
         self._execute("DELETE FROM later")
         self._has_news = True
@@ -251,13 +312,19 @@ class _Queue:
         self._has_news = True
 
 
-def _kind_of(previous: bytes | None, record: bytes | None) -> Kind | None:
-    """Returns the change between two records of a key, or None if at most its TTL has changed."""
-    if record is None:
-        return None if previous is None else Kind.DELETED
-    if previous is None:
-        return Kind.ADDED
-    old, new = decode_record(previous), decode_record(record)
-    is_same = (old.value, old.create_revision) == (new.value, new.create_revision)
-    is_rewritten = old.mod_revision != new.mod_revision and not (old.expiry_ms or new.expiry_ms)
-    return Kind.CHANGED if is_rewritten or not is_same else None
+def _decoded(data: bytes | None) -> Record | None:
+    return decode_record(data) if data else None
+
+
+def _kind_of(old: Record | None, new: Record | None, clock_ms: int) -> Kind | None:
+    """Returns the change between two records of a key, or None if at most its TTL was renewed.
+
+    `clock_ms` is the time of `new` on the clock of the key's partition.
+    """
+    if old is None:
+        return None if new is None else Kind.ADDED
+    if new is None:
+        return Kind.EXPIRED if has_expired(old, clock_ms) else Kind.DELETED
+    is_rewritten = old.mod_revision != new.mod_revision and not new.expiry_ms
+    is_recreated = old.create_revision != new.create_revision
+    return Kind.CHANGED if is_rewritten or is_recreated or is_change(old, new) else None

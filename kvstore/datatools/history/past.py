@@ -6,7 +6,8 @@ state at the mark where the walk began. If the walk ends without one, the key wa
 
 from __future__ import annotations
 
-from collections.abc import Callable, Generator, Iterator, Sequence
+from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
+from functools import cached_property
 from itertools import takewhile
 from typing import Final, NamedTuple
 
@@ -17,7 +18,7 @@ from kvstore.datatools.archive.names import Base, Increment, format_time, increm
 from kvstore.datatools.archive.reading import DamagedFile, open_file, prefetched, read_increment
 from kvstore.datatools.archive.rebuild import advance_clocks, read_base
 from kvstore.datatools.archive.store import Store
-from kvstore.datatools.archive.timeline import Timeline
+from kvstore.datatools.archive.timeline import Gap, Period, Timeline
 from kvstore.datatools.history.selection import Selection
 from kvstore.errors import ConfigurationError, CorruptionError
 
@@ -38,16 +39,24 @@ class Layer(NamedTuple):
     increment: Increment | None
     """None for a base."""
     rows: list[KeyChange]
+    mark: StoredMark
 
 
 class Past:
     """The states that a continuous backup has of a cluster."""
 
-    def __init__(self, store: Store, warn: Callable[[str], None], present_ms: int = 0) -> None:
+    def __init__(
+        self,
+        store: Store,
+        warn: Callable[[str], None],
+        present_ms: int = 0,
+        revisions: Mapping[int, int] | None = None,
+    ) -> None:
         """Lists the backup. Raises ConfigurationError if it has no state.
 
         `warn` gets a sentence about each damaged file that an older one can stand in for.
-        `present_ms` is a time up to which the backup is known to have all writes.
+        `present_ms` is a time up to which the backup is known to have all writes, and `revisions`
+        are those of the partitions at that time, if known.
         """
         self.timeline = timeline = Timeline(store)
         if not timeline.bases:
@@ -65,12 +74,30 @@ class Past:
         is_whole = newest.number == self.newest_number
         self.end_ms = max(newest.time_ms, confirmed_ms, present_ms if is_whole else 0)
         """The last time that the backup covers."""
+        self.is_current = bool(present_ms) and is_whole
+        """Whether the backup has all writes from before the command began."""
+        self.revisions = revisions if self.is_current else None
         self.is_idle = confirmed_ms > newest.time_ms
         """Whether no write followed the newest mark at once."""
         self.advance: Callable[[int], None] = lambda _files: None
         """Called with the number of files that have been read."""
         self._warn = warn
         self._files = 0
+
+    @cached_property
+    def spans(self) -> list[Period | Gap]:
+        """The periods and gaps that the names of the files show. Lists the whole backup."""
+        return list(self.timeline.spans(sized_from=self.newest_number))
+
+    @property
+    def gaps(self) -> list[Gap]:
+        """The gaps among `spans`."""
+        return [each for each in self.spans if isinstance(each, Gap)]
+
+    def increments_after(self, number: int) -> Iterator[Increment]:
+        """Yields the increments after the mark `number`, in ascending order."""
+        listed = self.timeline.increments(number + 1)
+        return takewhile(lambda each: each.number <= self.newest_number, listed)
 
     def increments(self, top: int) -> Iterator[Increment]:
         """Yields the increments from the number `top` down to the first of the oldest base."""
@@ -155,6 +182,18 @@ class Past:
             number -= 1
         raise self._missing(number)
 
+    def layers_after(self, selection: Selection, number: int) -> Iterator[Layer | None]:
+        """Yields the increments after the mark `number`, in ascending order, and None wherever
+        changes are unknown."""
+        for increment, data in prefetched(self.timeline.store, self.increments_after(number)):
+            if increment.number != number + 1:
+                yield None
+            number = increment.number
+            try:
+                yield from self._read_increment(selection, increment, data, None)
+            except BrokenChain:
+                yield None
+
     def _read_increment(
         self,
         selection: Selection,
@@ -176,10 +215,11 @@ class Past:
                 if is_foreign or (later is not None and later.follows != reader.fingerprint):
                     path = store.describe(increment.name)
                     raise CorruptionError(f"{path} does not belong to the files after it")
-                yield from (Layer(increment, rows) for rows in selection.in_increment(reader))
+                for rows in selection.in_increment(reader):
+                    yield Layer(increment, rows, reader.mark)
         except DamagedFile as problem:
             raise self._broken(str(problem), increment.number) from problem
-        yield Layer(increment, [])
+        yield Layer(increment, [], reader.mark)
         return reader.mark
 
     def _read_base(self, selection: Selection, base: Base, mark: StoredMark) -> Iterator[Layer]:
@@ -190,7 +230,7 @@ class Past:
                 raise CorruptionError(f"{path} is damaged, or is not a base of these increments")
             for rows in selection.in_base(reader):
                 self.advance(self._files + 1)
-                yield Layer(None, rows)
+                yield Layer(None, rows, mark)
 
     def _missing(self, number: int) -> BrokenChain:
         path = self.timeline.store.describe(increment_stem(number))

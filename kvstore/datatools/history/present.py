@@ -8,11 +8,18 @@ from typing import Final
 
 from kvstore.datatools.archive.claim import LEASE_S
 from kvstore.datatools.archive.head import Head, read_head
-from kvstore.datatools.archive.names import format_time, parse_increment
+from kvstore.datatools.archive.names import (
+    INCREMENTS,
+    format_time,
+    increment_stem,
+    parse_base,
+    parse_increment,
+)
 from kvstore.datatools.archive.reading import read_mark
 from kvstore.datatools.archive.store import Store
 
 _POLL_S: Final = 0.1
+_RECENT_MARKS: Final = 100
 
 
 def wait_for_present(
@@ -35,7 +42,7 @@ def wait_for_present(
         if last is None:
             now_ms = max(now_ms, head.confirmed_ms + 1)  # the backup's clock may be ahead
         if head != last:
-            if head.base and _covers(store, head, last, now_ms, revisions):
+            if _covers(store, head, last, now_ms, revisions) and not _awaits_base(store, head):
                 return True
             last, alive_s = head, time.monotonic()
         if time.monotonic() > min(began_s + wait_s_max, alive_s + LEASE_S):
@@ -43,6 +50,15 @@ def wait_for_present(
         show(f"waiting for the backup, which has reached {format_time(head.confirmed_ms)}")
         time.sleep(_POLL_S)
     return False
+
+
+def _awaits_base(store: Store, head: Head) -> bool:
+    """Returns whether a chain has just begun, whose states are unknown until it has a base."""
+    base, newest = parse_base(head.base), parse_increment(head.increment)
+    if base is None or newest is None:
+        return True
+    files = store.files(INCREMENTS, increment_stem(max(base.mark, newest.number - _RECENT_MARKS)))
+    return any((each := parse_increment(file.name)) and each.begins_chain for file in files)
 
 
 def _covers(

@@ -2,42 +2,49 @@
 
 An undo compares three states of each key: before the mistake, after it, and now. It then commits
 one ordinary transaction, on the condition that the keys are still as it saw them.
+
+A key that was written after the window is a conflict, whatever it holds now. Even a write of the
+old value may be half of a transfer, whose other half would stay.
 """
 
 from __future__ import annotations
 
-import sqlite3
 import time
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Sequence
+from contextlib import closing, suppress
+from dataclasses import replace
 from enum import StrEnum, unique
 from functools import partial
 from typing import Final, NamedTuple
 
 from kvstore import AsyncClient, AsyncTransaction, ConditionFailed, InvalidArgument, Record
-from kvstore.client.lock_records import is_lock_record
-from kvstore.codec.record import decode_record
 from kvstore.codec.steps import LARGE_BYTES_MAX, LARGE_KEYS_MAX
 from kvstore.codec.text import to_cell
-from kvstore.datatools.archive.names import Increment
 from kvstore.datatools.archive.reading import read_mark
-from kvstore.datatools.bulk.rows import is_state_key
-from kvstore.datatools.bulk.scratch import scratch_database
-from kvstore.datatools.history.past import Past, clock_of, unexpired
-from kvstore.datatools.history.selection import Selection
-from kvstore.redis.core.layout import KeyLayout, ValueType, unpack_value
-from kvstore.redis.tree.layout import PAGES, is_sweeper_key
-
-_SCHEMA: Final = (
-    "CREATE TABLE states (key BLOB PRIMARY KEY, after BLOB, before BLOB, found INTEGER)"
+from kvstore.datatools.history.differences import (
+    TTL_PRECISION_MS,
+    Difference,
+    differences,
+    has_expired,
+    is_change,
 )
-_CHANNELS: Final = KeyLayout(b"").channel(b"")
+from kvstore.datatools.history.later_writes import LaterWrites
+from kvstore.datatools.history.past import Past, clock_of
+from kvstore.datatools.history.selection import Selection
+from kvstore.datatools.history.special_keys import database_of, has_pages, is_internal
+from kvstore.datatools.history.window import Window
+
 _KEYS_AT_ONCE: Final = 256
 _ATTEMPTS_MAX: Final = 5
 
 
 class CannotUndo(InvalidArgument):
     """No transaction can take these changes back, but `kvstore restore --replace` may."""
+
+    def __init__(self, message: str, prefix: bytes | None = None) -> None:
+        super().__init__(message)
+        self.prefix = prefix
+        """A prefix that such a restore must include."""
 
 
 @unique
@@ -47,94 +54,74 @@ class Effect(StrEnum):
     RESTORE = "restored"
     DELETE = "deleted"
     DONE = "unchanged"
-    """Nothing: the key already has its old value, or would have expired by now."""
+    """Nothing: the key would have expired by now, or all keys are back already."""
     CONFLICT = "changed_later"
     """Nothing: the key was written again after the mistake."""
     EXPIRING = "left_to_expire"
-    """Nothing: the key is new and has a TTL, so it may be the registration of a live process."""
-
-
-class Mistake(NamedTuple):
-    """A key that differs between the two marks."""
-
-    key: bytes
-    before: Record | None
-    revision: int
-    """The key's revision after the mistake, or 0 if it was absent."""
-    expiry_ms: int
-    """The key's expiry after the mistake, or 0."""
+    """Nothing: the key is new and has a TTL, so it may be the lease of a live process."""
 
 
 class Step(NamedTuple):
-    """A mistake, and the revision that its key has now: 0 if the key is absent."""
+    """A key, its record before the mistake, and its revision now: 0 if the key is absent."""
 
-    mistake: Mistake
+    key: bytes
+    before: Record | None
     revision: int
 
 
 Plan = dict[Effect, list[Step]]
 
 
-def written_back(plan: Plan) -> list[Step]:
-    """Returns the keys that later writes gave their old states, if `plan` changes other keys.
-
-    Such a write is either a repair by hand, or a part of a transaction that the undo would tear.
-    """
-    if not (plan[Effect.RESTORE] or plan[Effect.DELETE]):
-        return []
-    done = plan[Effect.DONE]
-    return [each for each in done if each.revision or not _may_expire(each.mistake)]
-
-
 class Undo:
-    """The undo of the changes whose marks lie between two times. Call `plan`, and then `commit`."""
+    """The undo of the changes in one window. Call `load`, `plan`, and then `commit`."""
 
-    def __init__(self, past: Past, since_ms: int, until_ms: int | None, now_ms: int) -> None:
-        """Finds the two marks. Raises ConfigurationError if the backup does not cover a time."""
-        before, first = past.around(since_ms - 1)
-        # The time that `history` prints for the changes in a gap is the end of that gap.
-        is_exact = first and first.time_ms == since_ms and first.interruption
-        self.before: Increment = past.increment_at(
-            before.time_ms if before and is_exact else since_ms - 1
-        )
-        self.after = past.newest if until_ms is None else past.increment_at(until_ms)
+    def __init__(
+        self, past: Past, selection: Selection, window: Window, *, delete_expiring: bool = False
+    ) -> None:
+        """With `delete_expiring`, new keys are deleted even if they have a TTL."""
+        self.window = window
+        self.renewed: list[bytes] = []
+        """Keys that keep the longer TTL that they got in the window; at most LARGE_KEYS_MAX."""
         self._past = past
-        self._reaches_present = until_ms is None
-        self._mark = past.mark_of(self.before)
-        self._clocks = read_mark(past.timeline.store, past.newest) or past.mark_of(self.after)
-        self._clocks_read_s = time.monotonic() - max(0, now_ms - self._clocks.time_ms) / 1000
-        self._mistakes: list[Mistake] = []
+        self._selection = selection
+        self._delete_expiring = delete_expiring
+        self._first_mark, self._last_mark = map(past.mark_of, window)
+        self._newest_mark = newest = read_mark(past.timeline.store, past.newest) or self._last_mark
+        age_ms = max(0, time.time_ns() // 1_000_000 - newest.time_ms)
+        self._newest_mark_s = time.monotonic() - age_ms / 1000
+        self._later = LaterWrites(selection, past.revisions or dict(enumerate(newest.revisions)))
+        self._mistakes: list[Difference] = []
+        """The keys to take back. To save memory, `after` has no value."""
 
-    def load(self, selection: Selection) -> None:
+    @property
+    def knows_later_writes(self) -> bool:
+        """Whether a key that was put and deleted again after the window would have been noticed."""
+        return self._later.is_complete
+
+    def load(self) -> None:
         """Reads what has changed. Raises CannotUndo, or BrokenChain if changes are unknown."""
         size = 0
-        with scratch_database(_SCHEMA) as database:
-            for key, before, after in self._states(selection, database):
-                if _is_back(before, after) or _is_transient(key, before, after):
+        with closing(differences(self._past, self._selection, *self.window)) as found:
+            for key, before, after in found:
+                is_expiry = after is None and has_expired(before, clock_of(key, self._last_mark))
+                if is_expiry or is_internal(key, before, after):
                     continue
-                if _is_collection(key, before, after):
-                    raise CannotUndo(
-                        f"key {to_cell(key)} belongs to a Redis collection, which can be restored"
-                        " only with the prefix of its whole database"
-                    )
-                state = (after.mod_revision, after.expiry_ms) if after else (0, 0)
-                self._mistakes.append(Mistake(key, before, *state))
-                size += len(key) + (len(before.value) if before else 0)
-                if len(self._mistakes) > LARGE_KEYS_MAX or size > LARGE_BYTES_MAX:
-                    raise CannotUndo(
-                        f"the changes exceed the {LARGE_KEYS_MAX:,} keys or {LARGE_BYTES_MAX >> 20}"
-                        " MiB of one transaction: undo longer prefixes, one at a time"
-                    )
+                if is_change(before, after):
+                    size += len(key) + (len(before.value) if before else 0)
+                    self._add_mistake(key, before, after, size)
+                elif _is_renewal(before, after) and len(self.renewed) < LARGE_KEYS_MAX:
+                    self.renewed.append(key)
+        self._later.read_backup(self._past, self.window.after)
 
     async def plan(self, client: AsyncClient, advance: Callable[[int], None]) -> Plan:
         """Compares the changes with the cluster. Raises CannotUndo if it has another history."""
         cluster = await client.cluster_map()
-        if cluster.cluster_id != self._mark.cluster_id:
-            raise CannotUndo(f"the backup is of another cluster, {self._mark.cluster_id}")
-        if cluster.recovery_index != self._mark.recovery:
+        if cluster.cluster_id != self._first_mark.cluster_id:
+            raise CannotUndo(f"the backup is of another cluster, {self._first_mark.cluster_id}")
+        if cluster.recovery_index != self._first_mark.recovery:
             raise CannotUndo("the cluster has been recovered since then")
-        plan = await self._compare(client, self._mistakes, advance)
-        return _with_races_as_conflicts(plan) if self._reaches_present else plan
+        await self._later.read_cluster(client)
+        return await self._compare(client, advance)
 
     async def commit(self, client: AsyncClient, plan: Plan, *, skip_changed: bool) -> Plan:
         """Carries out `plan` in one transaction, and returns what was done.
@@ -142,7 +129,9 @@ class Undo:
         Raises ConditionFailed, and changes nothing, if keys were written again after the mistake
         and `skip_changed` is not set.
         """
-        for _attempt in range(_ATTEMPTS_MAX):
+        for attempt in range(_ATTEMPTS_MAX):
+            if await self._later.read_cluster(client) or attempt:
+                plan = await self._compare(client)
             if plan[Effect.CONFLICT] and not skip_changed:
                 break
             if not (steps := plan[Effect.RESTORE] + plan[Effect.DELETE]):
@@ -153,113 +142,91 @@ class Undo:
                     return plan
             except InvalidArgument as problem:
                 raise CannotUndo(str(problem)) from problem
-            again = await self._compare(client, [step.mistake for step in steps])
-            again = _with_races_as_conflicts(again)
-            kept: Plan = plan | {Effect.RESTORE: [], Effect.DELETE: []}
-            plan = {effect: kept[effect] + again[effect] for effect in Effect}
         raise ConditionFailed(
             "keys were written again during the undo, so nothing was changed: run it again, and"
             " stop their writers if this repeats"
         )
 
-    def _states(
-        self, selection: Selection, database: sqlite3.Connection
-    ) -> Iterator[tuple[bytes, Record | None, Record | None]]:
-        """Yields each key that was written between the marks, with its records at both."""
-        unknown = 0
-        for increment, rows in self._past.layers(selection, self.after.number, self.before.number):
-            if increment and increment.number > self.before.number:
-                add = "INSERT OR IGNORE INTO states VALUES (?, ?, NULL, 0)"
-                unknown += database.executemany(add, rows).rowcount
-                continue
-            complete = "UPDATE states SET before = ?, found = 1 WHERE key = ? AND NOT found"
-            unknown -= database.executemany(complete, [row[::-1] for row in rows]).rowcount
-            if not unknown:
-                break
-        for key, after, before, _found in database.execute("SELECT * FROM states ORDER BY key"):
-            alive = unexpired(key, before, self._mark)
-            yield key, decode_record(alive) if alive else None, after and decode_record(after)
+    def _add_mistake(
+        self, key: bytes, before: Record | None, after: Record | None, total_bytes: int
+    ) -> None:
+        if has_pages(before, after):
+            raise CannotUndo(
+                f"key {to_cell(key)} is a large Redis collection, which can be restored only with"
+                " its whole database",
+                database_of(key),
+            )
+        if len(self._mistakes) == LARGE_KEYS_MAX or total_bytes > LARGE_BYTES_MAX:
+            raise CannotUndo(
+                f"the changes exceed the {LARGE_KEYS_MAX:,} keys or {LARGE_BYTES_MAX >> 20}"
+                " MiB of one transaction: undo longer prefixes, one at a time"
+            )
+        after = after and replace(after, value=b"")
+        self._mistakes.append(Difference(key, before, after))
+        self._later.track(key, after)
 
     async def _compare(
-        self,
-        client: AsyncClient,
-        mistakes: Sequence[Mistake],
-        advance: Callable[[int], None] = lambda _keys: None,
+        self, client: AsyncClient, advance: Callable[[int], None] = lambda _keys: None
     ) -> Plan:
         plan: Plan = {effect: [] for effect in Effect}
-        for start in range(0, len(mistakes), _KEYS_AT_ONCE):
-            batch = mistakes[start : start + _KEYS_AT_ONCE]
+        is_all_back = True
+        for start in range(0, len(self._mistakes), _KEYS_AT_ONCE):
+            batch = self._mistakes[start : start + _KEYS_AT_ONCE]
             records = await client.get_many_records([each.key for each in batch])
-            for mistake in batch:
-                now = records.get(mistake.key)
-                plan[self._effect(mistake, now)].append(
-                    Step(mistake, now.mod_revision if now else 0)
-                )
+            for key, before, after in batch:
+                now = records.get(key)
+                effect = self._effect(key, before, after, now)
+                is_back = not (is_change(before, now) and is_change(self._alive(key, before), now))
+                is_all_back &= is_back or effect is Effect.EXPIRING
+                plan[effect].append(Step(key, before, now.mod_revision if now else 0))
             advance(start + len(batch))
+        if is_all_back:  # as after an earlier run of this undo
+            _move(plan, Effect.CONFLICT, Effect.DONE)
+        if self._delete_expiring:
+            _move(plan, Effect.EXPIRING, Effect.DELETE)
         return plan
 
-    def _effect(self, mistake: Mistake, now: Record | None) -> Effect:
-        key, before, revision, expiry_ms = mistake
-        if _is_back(before, now):
-            return Effect.DONE
-        is_gone = before is None or self._has_ended(key, before.expiry_ms)
-        if is_gone and now is None:
-            return Effect.DONE
-        if is_gone and now is not None and now.expiry_ms:
-            return Effect.EXPIRING
-        has_expired = now is None and self._has_ended(key, expiry_ms)
-        if (now.mod_revision if now else 0) != revision and not has_expired:
+    def _effect(
+        self, key: bytes, before: Record | None, after: Record | None, now: Record | None
+    ) -> Effect:
+        if self._was_written_again(key, after, now):
             return Effect.CONFLICT
-        return Effect.DELETE if is_gone else Effect.RESTORE
+        if self._alive(key, before):
+            return Effect.RESTORE
+        if now is None:
+            return Effect.DONE
+        is_new = before is None or before.create_revision != now.create_revision
+        return Effect.EXPIRING if is_new and now.expiry_ms else Effect.DELETE
+
+    def _was_written_again(self, key: bytes, after: Record | None, now: Record | None) -> bool:
+        if now is None:
+            return key in self._later.keys or self._alive(key, after) is not None
+        return after is None or now.mod_revision != after.mod_revision
 
     async def _write(self, steps: Sequence[Step], txn: AsyncTransaction[bytes]) -> None:
-        for (key, before, *_after), revision in steps:
-            if before is not None and not self._has_ended(key, before.expiry_ms):
-                ttl = max(0.001, self._left_s(key, before.expiry_ms)) if before.expiry_ms else None
+        for key, before, revision in steps:
+            if old := self._alive(key, before):
+                ttl = max(1, old.expiry_ms - self._clock_ms(key)) / 1000 if old.expiry_ms else None
                 if revision:
-                    txn.put(key, before.value, ttl=ttl, if_revision=revision)
+                    txn.put(key, old.value, ttl=ttl, if_revision=revision)
                 else:
-                    txn.put(key, before.value, ttl=ttl, if_absent=True)
+                    txn.put(key, old.value, ttl=ttl, if_absent=True)
             elif revision:
                 txn.delete(key, if_revision=revision)
 
-    def _left_s(self, key: bytes, expiry_ms: int) -> float:
-        """Returns the time from now until `expiry_ms` on the clock of the key's partition."""
-        elapsed_s = time.monotonic() - self._clocks_read_s
-        return (expiry_ms - clock_of(key, self._clocks)) / 1000 - elapsed_s
+    def _clock_ms(self, key: bytes) -> float:
+        """Returns the present time on the clock of the key's partition."""
+        return clock_of(key, self._newest_mark) + 1000 * (time.monotonic() - self._newest_mark_s)
 
-    def _has_ended(self, key: bytes, expiry_ms: int) -> bool:
-        return expiry_ms > 0 and self._left_s(key, expiry_ms) <= 0
-
-
-def _with_races_as_conflicts(plan: Plan) -> Plan:
-    """Corrects a plan whose later writes all happened during the undo, and so are no repairs."""
-    raced = written_back(plan)
-    keys = {step.mistake.key for step in raced}
-    done = [step for step in plan[Effect.DONE] if step.mistake.key not in keys]
-    return plan | {Effect.DONE: done, Effect.CONFLICT: plan[Effect.CONFLICT] + raced}
+    def _alive(self, key: bytes, record: Record | None) -> Record | None:
+        """Returns `record`, or None if its TTL has ended by now."""
+        return None if has_expired(record, self._clock_ms(key)) else record
 
 
-def _may_expire(mistake: Mistake) -> bool:
-    return bool(mistake.expiry_ms or (mistake.before and mistake.before.expiry_ms))
+def _is_renewal(before: Record | None, after: Record | None) -> bool:
+    return bool(before and after and after.expiry_ms > before.expiry_ms + TTL_PRECISION_MS)
 
 
-def _is_back(before: Record | None, record: Record | None) -> bool:
-    """Returns whether `record` has the value of `before`, and no TTL unless that had one."""
-    if before is None or record is None:
-        return before is record
-    return before.value == record.value and bool(before.expiry_ms or not record.expiry_ms)
-
-
-def _is_transient(key: bytes, *records: Record | None) -> bool:
-    """Returns whether `key` is a lock, a pub/sub message or the state of a mirror."""
-    return is_state_key(key) or any(
-        is_lock_record(key, each.value) or (each.expiry_ms and _CHANNELS in key)
-        for each in records
-        if each is not None
-    )
-
-
-def _is_collection(key: bytes, *records: Record | None) -> bool:
-    kinds = {unpack_value(each.value)[0] for each in records if each is not None}
-    return bool(kinds - {ValueType.STRING}) or b"/%b{" % PAGES in key or is_sweeper_key(key)
+def _move(plan: Plan, source: Effect, target: Effect) -> None:
+    plan[target] += plan[source]
+    plan[source] = []

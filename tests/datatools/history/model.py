@@ -4,18 +4,16 @@ import io
 from dataclasses import astuple, replace
 from types import SimpleNamespace
 
-from kvstore import ConditionFailed, Record
+from kvstore import Change, ChangeKind, ConditionFailed, Record
 from kvstore.backup.increment_file import IncrementWriter, StoredMark
 from kvstore.backup.writer import BackupEncoder
 from kvstore.codec.backup import encode_rows
 from kvstore.codec.record import encode_record, with_time_left
 from kvstore.codec.routing import partition_for
-from kvstore.datatools.archive.head import HEAD, Head
+from kvstore.datatools.archive.head import HEAD, Head, read_head
 from kvstore.datatools.archive.names import Base, Cause, Increment, Interruption
 from kvstore.datatools.archive.store import DirectoryStore
 from kvstore.datatools.history.past import Past
-from kvstore.datatools.history.selection import Selection
-from kvstore.datatools.history.undo import Undo
 from tests.backup.files import header, write_section
 
 STEP_S = 1000
@@ -29,28 +27,31 @@ class Model:
 
     def __init__(self, folder):
         self.folder, self.data, self.dirty = folder, {}, set()
-        self.number = self.revision = self.recovery_index = 0
+        self.number = self.recovery_index = 0
+        self.revision = 1000  # above those in the headers of the bases
         self.cluster_id, self.states, self.files = "c1", {}, {}
+        self.changes, self.commits, self.before_commit = [], 0, None
         self.mark(Cause.FIRST)
 
-    def clock(self, key):
-        return self.number * STEP_MS + CLOCK_OFFSETS_MS[partition_for(key, 2)]
+    def clock(self, key, at_ms=None):
+        return (at_ms or self.number * STEP_MS) + CLOCK_OFFSETS_MS[partition_for(key, 2)]
 
     def put(self, key, value, ttl=None, if_revision=None, if_absent=False):
-        old = self._write(key, 0 if if_absent else if_revision)
+        old = self._write(ChangeKind.PUT, key, 0 if if_absent else if_revision)
         version, created = (old.version, old.create_revision) if old else (0, self.revision)
         expiry_ms = self.clock(key) + round(1000 * ttl) if ttl else 0
         self.data[key] = Record(value, version + 1, created, self.revision, expiry_ms)
 
     def delete(self, key, if_revision=None):
-        self._write(key, if_revision)
+        self._write(ChangeKind.DELETE, key, if_revision)
 
-    def _write(self, key, if_revision):
+    def _write(self, kind, key, if_revision=None):
         old = self.data.pop(key, None)
         if if_revision not in (None, old.mod_revision if old else 0):
             raise ConditionFailed("the key has changed")
         self.revision += 1
         self.dirty.add(key)
+        self.changes.append(Change(kind, key, None, self.revision, 0))
         return old
 
     async def cluster_map(self):
@@ -60,12 +61,16 @@ class Model:
         return {key: self.data[key] for key in keys if key in self.data}
 
     async def run(self, function):
-        saved = dict(self.data)
+        race, self.before_commit = self.before_commit, None
+        if race:
+            race()
+        saved = dict(self.data), set(self.dirty), list(self.changes)
         try:
             await function(self)
         except ConditionFailed:
-            self.data = saved
+            self.data, self.dirty, self.changes = saved
             raise
+        self.commits += 1
 
     def values(self):
         return {key: record.value for key, record in self.data.items()}
@@ -76,17 +81,17 @@ class Model:
         self.number += 1
         for key, record in list(self.data.items()):
             if 0 < record.expiry_ms <= self.clock(key):
-                self.delete(key)
+                self._write(ChangeKind.EXPIRY, key)
         if cause not in (None, Cause.STALL):
             self.chain, self._follows, self.dirty = self.number, "", set()
         time_ms, file = self.number * STEP_MS, io.BytesIO()
-        mark = StoredMark("c1", 0, (1 << 40,) * 2, self._clocks(), time_ms, self._follows)
+        mark = StoredMark("c1", 0, (self.revision,) * 2, self._clocks(), time_ms, self._follows)
         writer = IncrementWriter(file, mark)
         writer.add((key, self._encoded(key)) for key in sorted(self.dirty.union(early)))
         writer.finish()
         name = Increment(self.number, 1, time_ms, file.tell(), gap).name
         self.files[self.number] = self._store(name, file)
-        head = Head("c1", 1, increment=name, confirmed_ms=time_ms + (not early))
+        head = Head("c1", 1, "running", increment=name, confirmed_ms=time_ms + (not early))
         (self.folder / HEAD).write_bytes(head.encode())
         self._follows, self.dirty, self.states[time_ms] = mark.fingerprint, set(), {**self.data}
         for key in early:
@@ -111,15 +116,11 @@ class Model:
     def past(self):
         return Past(DirectoryStore(self.folder), lambda _problem: None)
 
-    async def plan(self, since_ms, until_ms=None, selection=None):
-        undo = Undo(self.past(), since_ms, until_ms, self.number * STEP_MS)
-        undo.load(selection or Selection(b""))
-        return undo, await undo.plan(self, lambda _keys: None)
-
-    async def undo(self, *arguments, skip_changed=False):
-        undo, plan = await self.plan(*arguments)
-        done = await undo.commit(self, plan, skip_changed=skip_changed)
-        return {effect.value: len(steps) for effect, steps in done.items() if steps}
+    def stop_backup(self):
+        """Stops the backup until the next mark."""
+        head = read_head(DirectoryStore(self.folder))[0]
+        stopped = replace(head, owner="", confirmed_ms=self.number * STEP_MS)
+        (self.folder / HEAD).write_bytes(stopped.encode())
 
     def _clocks(self):
         return tuple(self.number * STEP_MS + each for each in CLOCK_OFFSETS_MS)
@@ -132,3 +133,23 @@ class Model:
         path.parent.mkdir(parents=True, exist_ok=True)
         path.write_bytes(file.getvalue())
         return path
+
+
+class ModelStream:
+    """Stands in for `ChangedKeys`, which reads the change stream of a cluster."""
+
+    def __init__(self, model, _prefix, counts):
+        self._model, self._counts, self.by_partition = model, counts, {}
+
+    async def current_revisions(self):
+        return {0: self._model.revision}
+
+    async def start(self, since):
+        self._since = since[0]
+
+    async def catch_up(self, revisions):
+        new = (each for each in self._model.changes if self._since < each.revision <= revisions[0])
+        self.by_partition = {0: {each.key: each.revision for each in new if self._counts(each)}}
+
+    def close(self):
+        self.by_partition = {}

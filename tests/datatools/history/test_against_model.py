@@ -1,4 +1,4 @@
-"""On random backups, `history`, `get --at` and `undo` agree with a plain model, or refuse."""
+"""On random backups, `history` and `get --at` agree with a plain model, or refuse."""
 
 from collections import Counter
 from contextlib import suppress
@@ -7,7 +7,6 @@ from random import Random
 
 import pytest
 
-from kvstore import ConditionFailed
 from kvstore.datatools.archive.names import Cause
 from kvstore.datatools.archive.retention import delete_before
 from kvstore.datatools.archive.timeline import Gap
@@ -45,7 +44,7 @@ def random_backup(folder, random, *, is_intact):
     for _ in range(20):
         step()
         if random.random() < 0.15:
-            if not is_intact and random.random() < 0.3:
+            if random.random() < 0.3:
                 write_at_random(model, random)
                 model.mark(Cause.HISTORY)
             model.base(step)
@@ -59,8 +58,12 @@ def random_backup(folder, random, *, is_intact):
     return model
 
 
-def value_of(record):
-    return record and record.value
+def change_between(old, new, clock_ms):
+    if old and new:
+        return Kind.CHANGED if old.value != new.value or new.expiry_ms < old.expiry_ms else None
+    if old:
+        return Kind.EXPIRED if 0 < old.expiry_ms <= clock_ms else Kind.DELETED
+    return new and Kind.ADDED
 
 
 def check_history(model, selection, keys, since_ms, *, is_intact):
@@ -71,59 +74,37 @@ def check_history(model, selection, keys, since_ms, *, is_intact):
     assert all(row.record == model.states[row.time_ms].get(row.key) for row in rows)
     assert all(newer.time_ms >= older.time_ms for newer, older in pairwise(rows))
     start_ms = max(past.timeline.bases[0].time_ms, (since_ms or 0) - STEP_MS)
+    # After a gap, the first mark with a known state is that of the next base.
+    unknown = [range((gap.start_ms or 0) + 1, gap.end_ms) for gap in past.gaps] if is_intact else []
+    states = {at: state for at, state in model.states.items() if not any(at in r for r in unknown)}
+    start_ms = max(at for at in states if at <= start_ms)
     expected = {
-        (at, key): Kind.ADDED if key not in old else Kind.CHANGED if key in new else Kind.DELETED
-        for (_, old), (at, new) in pairwise(model.states.items())
+        (at, key): kind
+        for (_, old), (at, new) in pairwise(states.items())
         for key in keys
-        if at > start_ms and value_of(old.get(key)) != value_of(new.get(key))
+        if (kind := change_between(old.get(key), new.get(key), model.clock(key, at)))
+        and at > start_ms
     }
-    assert {(row.time_ms, row.key) for row in rows if row.kind != Kind.WAS} <= expected.keys()
+    compared = set() if is_intact else {gap.end_ms for gap in gaps}
+    assert {
+        (row.time_ms, row.key)
+        for row in rows
+        if row.kind != Kind.WAS and row.time_ms not in compared
+    } <= expected.keys()
     for at, _key in expected.keys() - {(row.time_ms, row.key) for row in rows}:
         assert any((gap.start_ms or 0) < at <= (gap.end_ms or at) for gap in gaps)
     if is_intact:
         before = [(start_ms, key) for key in keys if key in model.states[start_ms]]
         assert sorted((row.time_ms, row.key) for row in rows) == sorted([*expected, *before])
-        stalls = [n * STEP_MS for n, path in model.files.items() if "stall" in path.name]
-        assert [gap.end_ms for gap in gaps] == [at for at in reversed(stalls) if at > start_ms]
+        assert gaps == [gap for gap in reversed(past.gaps) if gap.end_ms > start_ms]
         summary = [each for each in count_changes(past, selection, since_ms) if each not in gaps]
         assert {(at, kind): n for at, kinds in summary for kind, n in kinds.items()} == Counter(
             (at, kind) for (at, _key), kind in expected.items()
         )
 
 
-async def check_undo(model, selection, keys, since_ms, until_ms, *, skip_changed):
-    before, after, now = model.states[since_ms - STEP_MS], model.states[until_ms], {**model.data}
-    expected, conflicts = model.values(), []
-
-    def alive(key, state):
-        record = state.get(key)
-        return None if record and 0 < record.expiry_ms <= model.clock(key) else record
-
-    for key in keys:
-        wanted, current = alive(key, before), now.get(key)
-        if value_of(before.get(key)) == value_of(after.get(key)):
-            continue
-        if value_of(wanted) == value_of(current) or (not wanted and current.expiry_ms):
-            continue
-        if current != alive(key, after):
-            conflicts.append(key)
-        else:
-            expected[key] = value_of(wanted)
-    try:
-        await model.undo(since_ms, until_ms, selection, skip_changed=skip_changed)
-    except ConditionFailed:
-        assert (bool(conflicts), skip_changed, model.data) == (True, False, now)
-        return
-    assert skip_changed or not conflicts
-    assert model.values() == {key: value for key, value in expected.items() if value}
-    for key, record in model.data.items():
-        if record != now.get(key):
-            assert record.expiry_ms == pytest.approx(before[key].expiry_ms, abs=STEP_MS / 10)
-    model.data = now
-
-
 @pytest.mark.parametrize("seed", SEEDS)
-async def test_every_answer_is_right_or_refused(seed, tmp_path, monkeypatch):
+def test_every_answer_is_right_or_refused(seed, tmp_path, monkeypatch):
     monkeypatch.setattr(changes, "LOOKAHEAD_FILES", 2)
     monkeypatch.setattr("kvstore.datatools.history.past._LISTED_AT_ONCE", 16)
     random, is_intact = Random(seed), seed % 2 == 0
@@ -135,12 +116,13 @@ async def test_every_answer_is_right_or_refused(seed, tmp_path, monkeypatch):
         selection = Selection.of_keys([key]) if key else Selection(b"a/")
         keys = [key] if key else KEYS[:5]
         since_ms, until_ms = sorted(random.choices(times, k=2))
-        with suppress(*refusals):
+        is_in_gap = is_intact and any(
+            (g.start_ms or 0) < until_ms < g.end_ms for g in model.past().gaps
+        )
+        with suppress(*refusals, *[ConfigurationError] * is_in_gap):
             state = {key: record for key, record in model.states[until_ms].items() if key in keys}
             assert model.past().records_at(keys, until_ms) == state
         with suppress(*refusals):
             check_history(
                 model, selection, keys, random.choice([None, since_ms]), is_intact=is_intact
             )
-        with suppress(*refusals):
-            await check_undo(model, selection, keys, since_ms, until_ms, skip_changed=seed % 3 == 0)

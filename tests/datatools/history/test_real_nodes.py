@@ -1,6 +1,8 @@
 """Mistakes are found and undone on real nodes, with the backup of `kvstore local up --backup`."""
 
 import json
+import re
+import shlex
 import signal
 import subprocess
 import sys
@@ -11,11 +13,14 @@ from itertools import count
 from random import Random
 
 import pytest
+from redis import Redis
 
 from kvstore import Client, LocalCluster
+from kvstore.datatools.archive.names import format_time
 from kvstore.local.continuous_backup import backup_process
 from kvstore.local.processes import ProcessState, state_of
 from kvstore.local.state import archive_of
+from tests.datatools.archive.conftest import now_ms
 from tests.support.waiting import block_until
 
 pytestmark = [pytest.mark.process, pytest.mark.timeout(600)]
@@ -140,3 +145,62 @@ def test_a_disturbed_undo_is_all_or_nothing_and_keeps_later_writes(
     assert second.code == 0, second.err
     assert dict(kv.scan(prefix=f"{prefix}old/")) == good
     assert kv.count(prefix=f"{prefix}later/") == later.result()
+
+
+def test_the_exact_times_of_a_job_take_all_of_it_back(command, kv):
+    keys = [f"job/{number}" for number in range(50)]
+    kv.put_many(dict.fromkeys(keys, "several\nlines"))
+    history(command, keys[0])
+    since = format_time(now_ms() + 1)
+    for key in keys:
+        kv.delete(key)
+    undo = "undo", "--prefix=job/", "--yes"
+    done = command(*undo, "--since", since, "--until", format_time(now_ms() + 1))
+    if late := re.search("more changes follow.*?(--.*)", done.err):  # a busy machine delays marks
+        done = command(*undo, "--since", since, *shlex.split(late[1]))
+    assert (done.out.startswith(b"undone"), kv.count(prefix="job/")) == (True, len(keys))
+
+
+def test_a_token_that_is_issued_and_revoked_during_the_question_stays_revoked(command, kv, answer):
+    kv.put("token", "first")
+    history(command, "token")
+    kv.delete("token")
+    answer("yes\n", meanwhile=lambda: (kv.put("token", "second"), kv.delete("token")))
+    refused = command("undo", "token", "--since", history(command, "token")[0]["time"])
+    assert (refused.code, kv.get("token")) == (6, None)
+
+
+def test_a_mistake_while_the_backup_was_stopped_is_undone_as_advised(cluster, command, kv):
+    folder = f"--data-dir={cluster.data_dir}"
+    kv.put("unseen", "good")
+    history(command, "unseen")
+    assert command("local", "stop", "backup", folder).code == 0
+    assert b"wrote a base" in command("local", "logs", "backup", folder).out
+    kv.delete("unseen")
+    refusal = command("undo", "unseen", "--since=now").err
+    start, since = map(shlex.split, re.search(r"\(kvstore (.*)\).* (--since .*)", refusal).groups())
+    assert command(*start).code == command("local", "restart", "backup", folder).code == 0
+    assert (command("undo", "unseen", *since, "--yes").code, kv.get("unseen")) == (0, b"good")
+
+
+def test_small_collections_are_undone_and_large_ones_restored_as_advised(
+    cluster, command, kv, answer, monkeypatch
+):
+    def undo_delete(name):
+        history(command, key := f"redis/0/{name}")
+        redis.delete(name)
+        since = history(command, key)[0]["time"]
+        return command("undo", key, "--since", since, f"--endpoints={cluster.endpoints}")
+
+    url, folder = cluster.start_redis(), f"--data-dir={cluster.data_dir}"
+    assert url in command("local", "restart", "redis", folder).err
+    answer("yes\n")
+    with Redis.from_url(url, socket_timeout=120) as redis:
+        redis.sadd("small", "celery")
+        redis.rpush("large", *["x" * 1000] * 100)
+        assert undo_delete("small").out == b"undone: 1 restored\n"
+        restore = shlex.split(re.search(": kvstore (restore .*)", undo_delete("large").err)[1])
+        monkeypatch.delenv("KVSTORE_ENDPOINTS")
+        assert command(*restore).code == 0
+        assert (redis.smembers("small"), len(redis.lrange("large", 0, -1))) == ({b"celery"}, 100)
+    assert command("local", "kill", "redis", folder).code == 0

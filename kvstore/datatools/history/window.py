@@ -1,0 +1,96 @@
+"""Turns the times of an undo into its *window*: the marks before and after the mistake."""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from kvstore.datatools.archive.names import Increment, format_time
+from kvstore.datatools.archive.timeline import Gap, Period
+from kvstore.datatools.history.past import Past
+from kvstore.errors import ConfigurationError
+
+_MARK_LAG_MS: Final = 50
+"""A mark gets its time just after its snapshot, so it may lack the writes of the last moments."""
+_NEXT_MARK_MS_MAX: Final = 1500
+"""At the default interval, a write has its mark within this time. An idle cluster gets no marks, so
+a later one may hold nothing but good writes, even of the next day."""
+
+
+class BeforeBackup(ConfigurationError):
+    """An undo would begin before the backup does."""
+
+
+class Window(NamedTuple):
+    """An undo takes back the changes after the mark `before`, up to the mark `after`."""
+
+    before: Increment
+    after: Increment
+
+
+def find_window(past: Past, since_ms: int, until_ms: int | None) -> Window:
+    """Returns the window that covers the writes between two times, or up to the newest mark.
+
+    Raises ConfigurationError, with a time that works, if the backup does not cover one of them.
+    """
+    before = _mark_before(past, since_ms, until_ms)
+    after = past.newest if until_ms is None else _mark_after(past, until_ms)
+    return Window(before, max(before, after, key=lambda each: each.number))
+
+
+def _mark_before(past: Past, since_ms: int, until_ms: int | None) -> Increment:
+    oldest_ms = past.timeline.bases[0].time_ms
+    if since_ms < oldest_ms:
+        raise BeforeBackup(
+            "--since is before the start of the backup. To undo ALL recorded changes of these keys,"
+            f" give {_times_from(oldest_ms, until_ms)}"
+        )
+    if since_ms - 1 > past.end_ms:
+        raise ConfigurationError(
+            f"--since is after the end of the backup, which is {format_time(past.end_ms)}"
+        )
+    at_ms = max(oldest_ms, since_ms - 1)
+    if (gap := _gap_at(past, at_ms)) is None:
+        return past.increment_at(at_ms)
+    if gap.start_ms is not None and since_ms == gap.end_ms:  # as `history` prints it
+        return past.increment_at(gap.start_ms)
+    advice = ""
+    if gap.start_ms is not None and gap.end_ms is not None:
+        advice = f". To undo all changes in the gap, give {_times_from(gap.end_ms, until_ms)}"
+    raise ConfigurationError(f"--since is in the {gap}{advice}")
+
+
+def _mark_after(past: Past, until_ms: int) -> Increment:
+    if until_ms > past.end_ms:
+        raise ConfigurationError(
+            f"--until is after the end of the backup: give --until '{format_time(past.end_ms)}'"
+        )
+    if gap := _gap_at(past, until_ms):
+        verb, at_ms = ("undo", gap.end_ms) if gap.end_ms else ("keep", gap.start_ms)
+        advice = (
+            at_ms and f". To {verb} all changes in the gap, give --until '{format_time(at_ms)}'"
+        )
+        raise ConfigurationError(f"--until is in the {gap}{advice or ''}")
+    found = past.increment_at(until_ms)
+    if found.time_ms == until_ms:  # as `history` prints it
+        return found
+    for each in past.increments_after(found.number):
+        is_next = each.number == found.number + 1 and not each.interruption
+        is_needed = found.time_ms < until_ms + _MARK_LAG_MS
+        if not (is_next and is_needed and each.time_ms <= until_ms + _NEXT_MARK_MS_MAX):
+            break
+        found = each
+    return found
+
+
+def _times_from(since_ms: int, until_ms: int | None) -> str:
+    """Returns the options that begin a window at `since_ms`, and do not end it earlier."""
+    time, ends_earlier = format_time(since_ms), until_ms is not None and until_ms < since_ms
+    return f"--since '{time}'" + f" --until '{time}'" * ends_earlier
+
+
+def _gap_at(past: Past, at_ms: int) -> Gap | None:
+    # If the clock was set back, a time can lie in both a gap and a period.
+    if any(isinstance(p, Period) and p.start_ms <= at_ms <= p.end_ms for p in past.spans):
+        return None
+    around = (g for g in past.gaps if (g.start_ms or 0) < at_ms < (g.end_ms or at_ms + 1))
+    return next(around, None)

@@ -1,0 +1,181 @@
+"""What `kvstore undo` takes back, what it leaves, and what it says about that."""
+
+import pytest
+
+from kvstore.client.lock_records import UNNAMED_MARK
+from kvstore.datatools.archive.names import Cause, format_time
+from kvstore.redis.core.layout import KeyLayout, ValueType, pack_value
+from kvstore.redis.tree.layout import page_key
+from kvstore.redis.tree.root import CollectionRoot
+from tests.datatools.history.model import STEP_MS, STEP_S
+
+GOOD = {b"a": b"10", b"b": b"10"}
+BAD = {b"a": b"5", b"b": b"15"}
+LATER_WRITES = {
+    "another value": lambda model: model.put(b"b", b"14"),
+    "the old value": lambda model: model.put(b"b", b"10"),
+    "the bad value": lambda model: model.put(b"b", b"15"),
+    "a delete": lambda model: model.delete(b"b"),
+    "a put of a deleted key": lambda model: model.put(b"gone", b"2"),
+    "a put of a new key": lambda model: model.put(b"new", b"2"),
+    "a delete of a new key": lambda model: model.delete(b"new"),
+}
+
+
+def collection(collection_id=b""):
+    return pack_value(ValueType.SET, CollectionRoot(collection_id, b"", []).encode())
+
+
+def steps_left(model, key):
+    return round((model.data[key].expiry_ms - model.clock(key)) / STEP_MS)
+
+
+@pytest.mark.parametrize("write", LATER_WRITES.values(), ids=LATER_WRITES)
+@pytest.mark.parametrize("is_in_commit", [False, True])
+def test_any_later_write_refuses_the_whole_undo(empty_model, undo, write, is_in_commit):
+    model = empty_model
+    for key in (b"a", b"b", b"gone"):
+        model.put(key, b"10")
+    model.base()
+    for key in (b"a", b"b", b"new"):
+        model.put(key, b"15")
+    model.delete(b"gone")
+    at = model.mark()
+    if is_in_commit:
+        model.before_commit = lambda: write(model)
+    else:
+        write(model)
+    assert (undo(at, at).code, model.commits) == (6, 0)
+    last_line = undo(at, at, "--skip-changed").out
+    assert last_line.startswith(b"partly undone")
+    assert (last_line.endswith(b"1 changed later\n"), model.values()[b"a"]) == (True, b"10")
+
+
+@pytest.mark.parametrize("when", ["in the backup", "after its stop", "during the question"])
+def test_a_key_that_was_put_and_deleted_again_stays_deleted(model, undo, answer, when):
+    def reissue_and_revoke():
+        model.put(b"a", b"again")
+        model.delete(b"a")
+
+    model.delete(b"a")
+    at = model.mark()
+    if when == "after its stop":
+        model.stop_backup()
+    if when == "during the question":
+        answer("yes\n", reissue_and_revoke)
+    else:
+        answer("yes\n")
+        reissue_and_revoke()
+    assert (undo(at, at, yes=False).code, model.commits) == (6, 0)
+
+
+def test_a_gap_after_the_window_is_pointed_out(model, undo):
+    model.delete(b"a")
+    at = model.mark()
+    model.mark(Cause.HISTORY)
+    model.base()
+    assert ("missed some later writes" in undo(at, at).err, model.values()) == (True, GOOD)
+
+
+@pytest.mark.parametrize(("text", "code"), [("\n", 1), ("", 1), ("no\n", 1), ("yes\n", 0)])
+def test_only_yes_confirms(model, undo, answer, text, code):
+    answer(text)
+    assert (undo(model.mark(), yes=False).code, model.values()) == (code, BAD if code else GOOD)
+
+
+def test_a_second_run_changes_nothing_and_an_undo_can_be_undone(model, undo):
+    at = model.mark()
+    assert undo(at, at).out == b"undone: 2 restored\n"
+    assert undo(at, at).out == b"undone: 2 unchanged\n"
+    assert undo(at).out == b"nothing to undo\n"
+    assert (undo(at + 1).code, model.values()) == (0, BAD)
+
+
+@pytest.mark.parametrize(
+    ("early_ms", "cause", "is_undone"),
+    [(STEP_MS, None, False), (900, None, True), (60_000, None, False), (900, Cause.STALL, False)],
+)
+def test_the_window_ends_at_the_mark_with_the_last_writes_but_not_much_later(
+    model, undo, early_ms, cause, is_undone
+):
+    since_ms = model.mark()
+    model.put(b"last", b"1")
+    until_ms = model.mark(cause) - early_ms
+    model.put(b"later", b"1")
+    undo(since_ms, until_ms)
+    assert (b"last" not in model.data, b"later" in model.data) == (is_undone, True)
+
+
+def test_ttls_keep_running_and_locks_and_leases_are_left_alone(model, undo):
+    model.put(b"brief", b"1", 1.5 * STEP_S)
+    model.put(b"lease", b"first holder", 1.5 * STEP_S)
+    model.put(b"long", b"1", 9 * STEP_S)
+    model.put(b"lock", bytes(8) + UNNAMED_MARK, 9 * STEP_S)
+    model.mark()
+    for key in (b"brief", b"lease", b"long", b"lock"):
+        model.delete(key)
+    model.put(b"lease", b"second holder", 9 * STEP_S)
+    assert undo(model.mark()).out == b"partly undone: 1 restored, 1 left to expire\n"
+    assert (model.data.keys(), steps_left(model, b"long")) == ({b"a", b"b", b"long", b"lease"}, 7)
+
+
+def test_an_added_shortened_or_removed_ttl_is_listed_and_undone(model, undo, command):
+    for key in (b"shortened", b"removed", b"renewed"):
+        model.put(key, b"5", 20 * STEP_S)
+    model.mark()
+    for key, steps in {b"a": 1.5, b"shortened": 1.5, b"removed": 0, b"renewed": 50}.items():
+        model.put(key, b"5", steps * STEP_S)
+    at, _expiry = model.mark(), model.mark()
+    listed = command("history", "--all", "--summary", "--since", format_time(at)).out
+    assert [line.split(b"\t", 2)[2] for line in listed.splitlines()] == [
+        b"0 changed\t0 deleted\t2 expired",
+        b"3 changed\t0 deleted\t0 expired",
+    ]
+    assert (undo(at, at).out, model.data[b"a"].expiry_ms) == (b"undone: 3 restored\n", 0)
+    assert [steps_left(model, k) for k in (b"shortened", b"removed", b"renewed")] == [17, 17, 48]
+
+
+def test_a_bad_value_with_a_ttl_goes_if_the_good_one_would_have_expired(model, undo):
+    model.put(b"price", b"good", 1.5 * STEP_S)
+    model.mark()
+    model.put(b"price", b"bad", 99 * STEP_S)
+    assert (undo(model.mark()).out, model.values()) == (b"undone: 1 deleted\n", BAD)
+
+
+def test_a_small_collection_is_an_ordinary_key_and_the_gateways_own_keys_are_skipped(model, undo):
+    garbage = page_key(b"redis/0/", b"{old}1", 1)
+    model.put(b"redis/0/queues", collection())
+    model.put(garbage, b"page")
+    model.mark()
+    model.delete(b"redis/0/queues")
+    model.delete(garbage)
+    model.put(KeyLayout().cursor(0, 70), b"position", 9 * STEP_S)
+    assert undo(model.mark()).out == b"undone: 1 restored\n"
+
+
+@pytest.mark.parametrize("ids", [(b"{jobs}1", b""), (b"", b"{jobs}1")])
+def test_a_collection_with_pages_before_or_after_is_refused(model, undo, ids):
+    for each in ids:
+        model.put(b"redis/0/jobs", collection(each))
+        at = model.mark()
+    refused = undo(at)
+    assert (refused.code, "large Redis collection" in refused.err) == (5, True)
+
+
+@pytest.mark.parametrize(
+    ("field", "reason"), [("cluster_id", "another cluster"), ("recovery_index", "recovered")]
+)
+def test_a_cluster_with_another_history_is_refused(model, undo, field, reason):
+    setattr(model, field, 7)
+    refused = undo(model.mark())
+    assert (refused.code, reason in refused.err, model.values()) == (5, True, BAD)
+
+
+def test_a_printed_time_can_be_pasted_without_quotes(model, command):
+    day, clock = format_time(model.mark()).split()
+    assert "needs quotes" in command("undo", "--all", "--since", "10m", "ago").err
+    assert command("get", "a", "--at", day, clock).out == b"5"
+    assert (command("undo", "--all", "--since", day, clock, "--yes").code, model.values()) == (
+        0,
+        GOOD,
+    )
