@@ -16,7 +16,7 @@ from typing import Final
 
 from kvstore.datatools.archive.head import HEAD, Head, read_head
 from kvstore.datatools.archive.store import Store
-from kvstore.errors import ConfigurationError
+from kvstore.errors import CannotStartYet, ConfigurationError
 
 BEAT_S: Final = 3.0
 LEASE_S: Final = 10.0
@@ -26,6 +26,10 @@ _POLL_S: Final = 1.0
 
 class ArchiveRefused(ConfigurationError):
     """This process must not write to the archive: it has another writer, or another cluster."""
+
+
+class ArchiveInUse(ArchiveRefused, CannotStartYet):
+    """The archive has another writer, which may be about to exit."""
 
 
 class Claim:
@@ -78,8 +82,8 @@ class Claim:
         head, _tag = read_head(self._store)
         return head if isinstance(head, Head) else None
 
-    def _taken_error(self) -> ArchiveRefused:
-        return ArchiveRefused(
+    def _taken_error(self) -> ArchiveInUse:
+        return ArchiveInUse(
             f"another kvstore backup writes to {self._store.root}: stop it, or name another"
             " directory"
         )

@@ -22,7 +22,7 @@ from kvstore.durable import (
     sync_and_close,
     sync_directory,
 )
-from kvstore.errors import ConfigurationError
+from kvstore.errors import CannotStartYet, ConfigurationError
 
 _DRAFTS: Final = "partial"
 _LOCK: Final = "lock"
@@ -90,7 +90,7 @@ class Store(ABC):
     def lock(self) -> bool:
         """Keeps other processes from locking the store until `close`, or until this process dies.
 
-        Returns False if the store has no locks. Raises ConfigurationError if it is locked already.
+        Returns False if the store has no locks. Raises CannotStartYet if it is locked already.
         """
 
     @abstractmethod
@@ -155,7 +155,7 @@ class DirectoryStore(Store):
             self._lock_file = open(self._path / _LOCK, "ab", opener=open_private)  # noqa: SIM115
         is_locked = try_lock(self._lock_file.fileno())
         if is_locked is False:
-            raise ConfigurationError(
+            raise CannotStartYet(
                 f"another kvstore backup writes to {self.root}: stop it, or name another directory"
             )
         if is_locked:

@@ -126,6 +126,7 @@ def test_a_second_backup_or_another_cluster_is_refused(command, at_source, at_ta
     with backing_up(folder, *at_source):
         second = command("backup", "--continuous", str(folder), *at_source)
         assert "another kvstore backup writes" in error_line(second)
+        assert second.code == 3, "a supervisor should try again"
     files = sorted(folder.rglob("*"))
     other = command("backup", "--continuous", str(folder), *at_target)
     assert "may be the last copy of its data" in error_line(other)
