@@ -64,12 +64,11 @@ def undo(options: Options, args: Namespace) -> int:
 
 
 def _stopped_error(args: Namespace, past: Past) -> ConfigurationError:
-    if args.since > past.end_ms:
-        span = f"--since '{format_time(past.end_ms + 1)}'" + " --until 'now'" * bool(args.until)
-        then = f"and then undo all changes since it stopped with {span}"
-    else:
-        then = f"or undo only the earlier changes with --until '{format_time(past.end_ms)}'"
-    return ConfigurationError(f"{advice.stopped_backup(past)}, {then}")
+    span = f"--since '{format_time(past.end_ms + 1)}'" + " --until 'now'" * bool(args.until)
+    message = f"{advice.stopped_backup(past)}. Then undo the changes since it stopped with {span}"
+    if past.timeline.bases[0].time_ms <= args.since <= past.end_ms:
+        message += f". To undo only the earlier changes, add --until '{format_time(past.end_ms)}'"
+    return ConfigurationError(message)
 
 
 def _window(args: Namespace, past: Past, keys: Selection) -> Window:

@@ -12,7 +12,7 @@ from kvstore.datatools.archive.timeline import Timeline
 
 DAY_S = 86_400
 SCHEDULE = Schedule(interval_s=1, keep_s=7 * DAY_S)
-INCREMENT_BYTES = 600
+INCREMENT_BYTES = 1000
 BLOCK_BYTES = 4096
 DATA_BYTES = 200_000_000
 

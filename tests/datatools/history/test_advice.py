@@ -69,18 +69,21 @@ def test_a_time_in_a_gap_leads_to_the_whole_gap(model, follow, cause, since_ms, 
 
 
 @pytest.mark.parametrize("cause", GAPS)
-@pytest.mark.parametrize("until_ms", [None, 2 * STEP_MS + 600])
-def test_a_stopped_backup_leads_to_a_time_for_after_its_start(model, follow, cause, until_ms):
+@pytest.mark.parametrize(
+    "times", [(0,), (2 * STEP_MS + 500,), (2 * STEP_MS + 500, 2 * STEP_MS + 600)]
+)
+def test_a_stopped_backup_leads_to_a_time_for_after_its_start(model, follow, cause, times):
     model.stop_backup()
-    follow(2 * STEP_MS + 500, until_ms, meanwhile=lambda: resume_backup(model, cause))
+    follow(*times, meanwhile=lambda: resume_backup(model, cause))
     assert model.values() == GOOD
 
 
 @pytest.mark.parametrize("until_ms", [None, 9 * STEP_MS])
-def test_a_stopped_backup_can_undo_what_it_has(model, follow, until_ms):
+def test_a_stopped_backup_can_undo_what_it_has(model, undo, until_ms):
     at = model.mark()
     model.stop_backup()
-    assert (follow(at, until_ms), model.values()) == (b"undone: 2 restored\n", GOOD)
+    options = suggested_options(undo(at, until_ms))[-1]
+    assert (undo(at, until_ms, *options).out, model.values()) == (b"undone: 2 restored\n", GOOD)
 
 
 @pytest.mark.parametrize("first_options", [[], ["--dry-run"]])
