@@ -158,6 +158,5 @@ def _missing_segment(folder: str, segment: int, witness: int) -> CorruptionError
     """
     path = posixpath.join(folder, segment_name(segment))
     return CorruptionError(
-        f"{path}: the file is missing from byte 0 on, though segment {witness} says that it is"
-        " part of the log"
+        f"{path}: the file is missing, though segment {witness} says that it is part of the log"
     )

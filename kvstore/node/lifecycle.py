@@ -14,16 +14,16 @@ from kvstore.errors import (
     ResourceExhausted,
     Unavailable,
 )
-from kvstore.node.checks.cluster_checks import check_listed_cluster
 from kvstore.node.datadir.directory_layout import unusable_directory_error
 from kvstore.node.dependencies import NodeDependencies
 from kvstore.node.inheritance import StricterPeer
+from kvstore.node.joining.auto_join import join_if_removed, resolve_auto_join
+from kvstore.node.joining.cluster_checks import check_listed_cluster
 from kvstore.node.local_member import ReplicaReplaced
 from kvstore.node.node import Node, OtherFounders
 from kvstore.node.own_address import with_advertised_address
 from kvstore.node.recovery.service import NodeFrozen
 from kvstore.node.settings.settings import NodeSettings
-from kvstore.node.supervised.auto_join import join_if_removed, resolve_auto_join
 from kvstore.storage.engine.engine import EngineStopped
 from kvstore.system.file_errors import FileErrorKind, classify_error
 

@@ -1,8 +1,7 @@
 """Determines a node's membership in its cluster: its replica id, data id and peers.
 
 The data id (incarnation) is random, and changes when the data are lost. All three come from the
-data directory. The settings decide only until the cluster is founded. A node whose data are
-lost or damaged first asks the cluster for a new replica id.
+data directory. The settings decide only until the cluster is founded.
 """
 
 from __future__ import annotations
@@ -11,9 +10,6 @@ from collections.abc import Collection, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final
-
-import structlog
 
 from kvstore.cluster.errors import REPLACED, UNKNOWN_TO_RECOVERY
 from kvstore.cluster.ids import META_GROUP, MemberId, NodeId, ReplicaId, member_of
@@ -23,20 +19,12 @@ from kvstore.cluster.partition.meta import BootstrapCluster
 from kvstore.cluster.partition.placement import count_founders, natural_order
 from kvstore.codec.byteslist import CodecError
 from kvstore.codec.meta import decode_meta_command
-from kvstore.errors import ConfigurationError, IncarnationEnded
-from kvstore.node.arrival import ArrivalCheck
+from kvstore.errors import IncarnationEnded
 from kvstore.node.datadir.data_directory import DataDirectory
-from kvstore.node.datadir.rebuilds import check_rebuilds
-from kvstore.node.dependencies import NodeDependencies
-from kvstore.node.joining import join_cluster
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.node.storage import NodeStorage
 from kvstore.replica.log.log_store import LogStore, entries_after
-from kvstore.service.admin.join_client import Origin
-from kvstore.service.admin.rejoin import RejoinQuery, request_rejoin
 from kvstore.storage.apply.meta_machine import MetaStateMachine
-
-_log: Final = structlog.get_logger("kvstore.node")
 
 
 class ReplicaReplaced(IncarnationEnded):
@@ -65,29 +53,6 @@ class LocalMember:
         """
         voters = frozenset(member_of(founder, 0) for founder in founders)
         return voters if (me or self.me) in voters else frozenset()
-
-
-def must_rejoin(settings: NodeSettings, directory: DataDirectory) -> bool:
-    """Returns whether the node needs a new replica id, because its data are lost or damaged."""
-    return directory.damage is not None or (settings.rejoin and directory.cluster_id is None)
-
-
-async def join_if_needed(
-    settings: NodeSettings, directory: DataDirectory, dependencies: NodeDependencies
-) -> None:
-    """Waits for the cluster to assign a replica id, if this node must join or rejoin.
-
-    Raises ConfigurationError if the cluster refuses.
-    """
-    if directory.damage is not None:
-        await _replace_damaged_data(settings, directory, dependencies)
-    elif must_rejoin(settings, directory):
-        query = RejoinQuery(directory.node_id, None, 0, directory.incarnation, dependencies.level)
-        await _rejoin_with_empty_data(settings, directory, dependencies, query, "its data are lost")
-    elif settings.rejoin:
-        _log.info("rejoin is ignored: this node has its data")
-    elif settings.join and not (settings.auto_join and directory.cluster_id):
-        await join_cluster(settings, directory, dependencies)
 
 
 def stored_map(storage: NodeStorage) -> ClusterMap | None:
@@ -168,71 +133,3 @@ def incarnation_ended_error(
         if REPLACED in reason:
             return ReplicaReplaced(f"{reason}: {advice}")
     return IncarnationEnded(f"{reason}: {advice}")
-
-
-async def _replace_damaged_data(
-    settings: NodeSettings, directory: DataDirectory, dependencies: NodeDependencies
-) -> None:
-    """Rejoins the cluster with empty data if the data directory is marked as damaged.
-
-    Raises ConfigurationError if the limit of rebuilds is reached, or the cluster refuses.
-    """
-    damage = directory.damage
-    if damage is None:
-        return
-    check_rebuilds(directory, settings.rebuilds_max)
-    _log.critical(
-        "this node's data are damaged and will not be used: it asks the cluster for a new replica"
-        " id, and gets its data from the others",
-        damage=damage.reason,
-        replica=directory.replica_id,
-    )
-    query = RejoinQuery(
-        directory.node_id,
-        directory.replica_id,
-        directory.incarnation,
-        damage.next_incarnation,
-        dependencies.level,
-    )
-    await _rejoin_with_empty_data(settings, directory, dependencies, query, damage.reason)
-
-
-async def _rejoin_with_empty_data(
-    settings: NodeSettings,
-    directory: DataDirectory,
-    dependencies: NodeDependencies,
-    query: RejoinQuery,
-    reason: str,
-) -> None:
-    """Requests a new replica id from the cluster, and records it in the data directory.
-
-    `reason` says why the old data are unusable, for the ConfigurationError that is raised if the
-    cluster refuses.
-    """
-    known = dict.fromkeys((*settings.other_addresses, *directory.peers))
-    endpoints = [address for address in known if address != settings.advertised_address]
-    arrival = ArrivalCheck(settings, dependencies.open_channel)
-    try:
-        admission = await request_rejoin(
-            query,
-            endpoints,
-            dependencies.open_channel,
-            dependencies.random,
-            Origin(directory.cluster_id, directory.lineage),
-            None if query.replica else arrival.select,
-        )
-    except ConfigurationError as refusal:
-        raise ConfigurationError(
-            f"node {settings.node_id} cannot use the data in {settings.data_dir} ({reason}), and"
-            f" {refusal}. Look closer with `kvstore inspect {settings.data_dir}`"
-        ) from None
-    directory.begin_incarnation(
-        admission.cluster_id, admission.replica, admission.members, admission.level
-    )
-    _log.warning(
-        "a new incarnation begins",
-        cluster=admission.cluster_id,
-        replica=admission.replica,
-        in_place_of=query.replica,
-        rebuilds=directory.rebuilds,
-    )

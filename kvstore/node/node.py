@@ -29,24 +29,23 @@ from kvstore.control.moves import MoveTracker
 from kvstore.control.node_recorder import NodeRecorder
 from kvstore.errors import ConfigurationError, CorruptionError, KVStoreError
 from kvstore.metrics.sources import MetricSources
-from kvstore.node.checks.cluster_checks import (
+from kvstore.node.datadir.rebuilds import RebuildResetTimer
+from kvstore.node.dependencies import NodeDependencies
+from kvstore.node.inheritance import SecurityInheritance
+from kvstore.node.joining.admission import join_if_needed, must_rejoin
+from kvstore.node.joining.cluster_checks import (
     check_not_cloned,
     has_moved,
     ignored_settings_warnings,
 )
-from kvstore.node.checks.former_peers import FormerPeers
-from kvstore.node.checks.founding import FoundingCheck
-from kvstore.node.checks.superseded import SupersededCheck
-from kvstore.node.datadir.rebuilds import RebuildResetTimer
-from kvstore.node.dependencies import NodeDependencies
-from kvstore.node.inheritance import SecurityInheritance
+from kvstore.node.joining.former_peers import FormerPeers
+from kvstore.node.joining.founding import FoundingCheck
+from kvstore.node.joining.superseded import SupersededCheck
 from kvstore.node.local_member import (
     LocalMember,
     find_local_member,
     first_logged_map,
     incarnation_ended_error,
-    join_if_needed,
-    must_rejoin,
     record_cluster,
     stored_map,
 )

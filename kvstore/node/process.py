@@ -26,7 +26,7 @@ from kvstore.node.node import Node
 from kvstore.node.settings.memory import fit_memory, memory_plan
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.node.settings.settings_fields import MEMORY_BYTES_DEFAULT
-from kvstore.node.supervised.systemd import SystemdNotifier
+from kvstore.node.systemd import SystemdNotifier
 from kvstore.parsing.misspelt import unknown_variables
 from kvstore.replica.disk.prefetch import READER_THREADS
 from kvstore.security.login import NO_LOGIN, Login, forwarding_login

@@ -57,7 +57,7 @@ def test_only_a_caller_with_a_token_and_a_role_is_served(release: Namespace) -> 
     get = ("kvstore", "get", "test/0")
     with pytest.raises(RuntimeError, match="present a token"):
         release.kubectl("exec", "writer", "--", "env", "-u", "KVSTORE_TOKEN", *get)
-    with pytest.raises(RuntimeError, match="may not do that with this key"):
+    with pytest.raises(RuntimeError, match="no write permission for this key"):
         release.kvstore("put", "other", "value", pod="writer")
 
 

@@ -17,8 +17,8 @@ from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.generated.kvstore.v1 import map_pb2
 from kvstore.net.methods import Method
 from kvstore.net.status import CallFailed, Code
-from kvstore.node.checks import cluster_checks
-from kvstore.node.checks.cluster_checks import (
+from kvstore.node.joining import cluster_checks
+from kvstore.node.joining.cluster_checks import (
     check_not_cloned,
     has_moved,
     ignored_settings_warnings,

@@ -21,7 +21,8 @@ from kvstore.net.status import CallFailed, Code
 from kvstore.node import own_address
 from kvstore.node.datadir.data_directory import DataDirectory
 from kvstore.node.dependencies import NodeDependencies
-from kvstore.node.local_member import LocalMember, find_local_member, join_if_needed
+from kvstore.node.joining.admission import join_if_needed
+from kvstore.node.local_member import LocalMember, find_local_member
 from kvstore.node.own_address import local_address, with_advertised_address
 from kvstore.node.settings.settings_sources import load_settings
 from kvstore.proof.simulation.runtime.disk import MemoryFileSystem

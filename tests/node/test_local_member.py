@@ -18,11 +18,11 @@ from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.net.status import Code
 from kvstore.node.datadir.data_directory import DataDirectory
 from kvstore.node.dependencies import NodeDependencies
+from kvstore.node.joining.admission import join_if_needed
 from kvstore.node.local_member import (
     LocalMember,
     find_local_member,
     incarnation_ended_error,
-    join_if_needed,
     record_cluster,
 )
 from kvstore.node.settings.settings import NodeSettings

@@ -436,13 +436,13 @@ class Dispatcher:
         self._check_open()
         if not self.partitions:
             await self._wait_for_map(
-                "no cluster map before the deadline, nothing was done", deadline_s
+                "cannot connect to any endpoint, so nothing was done", deadline_s
             )
 
     async def refresh(self, deadline_s: float) -> None:
         """Refreshes the cluster map. Raises Unavailable if no node responds before `deadline_s`."""
         await self.start(deadline_s)
-        await self._wait_for_map("no answer before the deadline", deadline_s)
+        await self._wait_for_map("no node responded before the timeout", deadline_s)
 
     async def _wait_for_map(self, problem: str, deadline_s: float) -> None:
         """Refreshes the cluster map until a node supplies a usable one.

@@ -23,7 +23,6 @@ from kvstore.errors import CorruptionError, Unavailable
 from kvstore.generated.kvstore.v1 import admin_pb2, recovery_pb2
 from kvstore.net.wire.map import map_to_wire
 from kvstore.net.wire.peer import PeerHandshake
-from kvstore.node.callers import CallerLog, keep_calling
 from kvstore.node.datadir.recovery_mark import (
     RecoveryMark,
     is_frozen,
@@ -31,6 +30,7 @@ from kvstore.node.datadir.recovery_mark import (
     remove_recovery_mark,
 )
 from kvstore.node.dependencies import NodeDependencies, Server
+from kvstore.node.joining.callers import CallerLog, keep_calling
 from kvstore.node.local_member import (
     LocalMember,
     find_local_member,

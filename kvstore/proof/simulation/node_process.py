@@ -10,9 +10,9 @@ from kvstore.errors import (
     IncarnationEnded,
     KVStoreError,
 )
+from kvstore.node.joining.auto_join import resolve_auto_join
 from kvstore.node.node import Node
 from kvstore.node.recovery.service import NodeFrozen
-from kvstore.node.supervised.auto_join import resolve_auto_join
 from kvstore.proof.judge.finding import Violation
 from kvstore.proof.simulation.cluster_machines import ClusterMachines
 from kvstore.proof.simulation.node import SimulatedNode

@@ -85,7 +85,9 @@ def raise_if_denied(command: Command, denied: Mapping[int, MissingPermission]) -
         return
     key = next(iter(denied.values())).key
     if not command.kinds.translate(None, SIMPLE_KINDS):
-        raise OperationsDenied(list(denied), "this user may not do that with this key", key)
+        raise OperationsDenied(
+            list(denied), "permission denied: no write permission for this key", key
+        )
     lines: list[str] = []
     for missing in denied.values():
         if sum(map(len, lines)) > _LINES_CHARACTERS_MAX:

@@ -103,7 +103,7 @@ def test_errors_are_those_of_the_async_client() -> None:
             kv.put(1, "value")  # type: ignore[call-overload]  # what is tested
         with pytest.raises(InvalidArgument, match="limit"):
             kv.scan(limit=-1)
-        with pytest.raises(Unavailable, match="no cluster map"):
+        with pytest.raises(Unavailable, match="cannot connect to any endpoint"):
             kv.get("key")
     sock.close()
 

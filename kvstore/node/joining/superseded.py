@@ -14,7 +14,7 @@ from kvstore.cluster.ids import META_GROUP
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.errors import ConfigurationError
 from kvstore.generated.kvstore.v1 import admin_pb2
-from kvstore.node.checks.cluster_checks import cluster_of_majority, lists_node
+from kvstore.node.joining.cluster_checks import cluster_of_majority, lists_node
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.replica.host import Host
 

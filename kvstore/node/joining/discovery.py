@@ -30,9 +30,9 @@ from kvstore.generated.kvstore.v1 import admin_pb2 as pb
 from kvstore.generated.kvstore.v1 import map_pb2
 from kvstore.net.http2.connecting import resolve_host
 from kvstore.net.status import CallFailed
-from kvstore.node.arrival import newest_map
-from kvstore.node.callers import CallerLog
 from kvstore.node.dependencies import NodeDependencies
+from kvstore.node.joining.arrival import newest_map
+from kvstore.node.joining.callers import CallerLog
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.node.settings.settings_fields import parse_address
 from kvstore.service.rpc.refusing import refusing_handlers

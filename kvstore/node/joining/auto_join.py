@@ -1,15 +1,6 @@
 """Implements `--auto-join`: decides whether a node founds, joins or rejoins its cluster.
 
-| data directory | cluster | the node |
-| --- | --- | --- |
-| has data | lists the node, or does not respond | starts with its data |
-| has data | has knowingly removed the node | sets its data aside, and joins |
-| has data | has replaced these data at this address | sets its data aside, and rejoins |
-| has data | has given the node's name to another address | exits |
-| has data | is older than the node's data, or never knew it | starts with its data |
-| is empty | lists the node | rejoins, as with `--rejoin` |
-| is empty | does not list the node | joins, as with `--join` |
-| is empty | does not exist (`discovery.py`) | founds it if it is an initial node, or else waits |
+The docstring of the package `joining` lists the cases.
 """
 
 from __future__ import annotations
@@ -31,7 +22,6 @@ from kvstore.codec.byteslist import CodecError
 from kvstore.errors import ConfigurationError, CorruptionError
 from kvstore.generated.kvstore.v1 import map_pb2
 from kvstore.net.wire.map import map_from_wire
-from kvstore.node.arrival import name_in_use_error, newest_map
 from kvstore.node.datadir.data_directory import DataDirectory, new_incarnation
 from kvstore.node.datadir.directory_layout import (
     LOG_FOLDER,
@@ -41,9 +31,10 @@ from kvstore.node.datadir.directory_layout import (
 )
 from kvstore.node.datadir.identity import Identity
 from kvstore.node.dependencies import NodeDependencies
+from kvstore.node.joining.arrival import name_in_use_error, newest_map
+from kvstore.node.joining.discovery import discover
 from kvstore.node.own_address import with_advertised_address
 from kvstore.node.settings.settings import NodeSettings
-from kvstore.node.supervised.discovery import discover
 from kvstore.service.admin.join_client import Origin
 from kvstore.service.admin.joining import JoiningNode, request_join
 from kvstore.service.admin.rejoin import RejoinQuery, request_rejoin

@@ -24,8 +24,8 @@ from kvstore.cluster.levels import ELASTIC
 from kvstore.cluster.partition.map import ClusterMap
 from kvstore.errors import ConfigurationError, KVStoreError
 from kvstore.generated.kvstore.v1 import admin_pb2, map_pb2
-from kvstore.node.arrival import newest_map
 from kvstore.node.datadir.identity import Identity, read_identity
+from kvstore.node.joining.arrival import newest_map
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.node.settings.settings_fields import too_many_replicas_warning
 from kvstore.system.environment import FileSystem

@@ -29,10 +29,10 @@ from kvstore.generated.kvstore.v1 import admin_pb2
 from kvstore.net.status import CallFailed
 from kvstore.net.wire.map import map_from_wire
 from kvstore.node.dependencies import NodeDependencies, PeerLinks
+from kvstore.node.joining.discovery import SEARCHING
 from kvstore.node.local_member import LocalMember
 from kvstore.node.peers import Peers
 from kvstore.node.settings.settings import NodeSettings
-from kvstore.node.supervised.discovery import SEARCHING
 from kvstore.replica.host import Host
 
 _INTERVAL_MS: Final = 1000

@@ -19,7 +19,7 @@ from kvstore.cluster.ids import META_GROUP
 from kvstore.cluster.partition.map import ClusterMap, NodeInfo
 from kvstore.errors import ConfigurationError
 from kvstore.generated.kvstore.v1 import admin_pb2
-from kvstore.node.checks.cluster_checks import check_no_other_cluster
+from kvstore.node.joining.cluster_checks import check_no_other_cluster
 from kvstore.node.settings.settings import NodeSettings
 from kvstore.replica.host import Host
 from kvstore.service.node_context import is_unused

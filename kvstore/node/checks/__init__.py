@@ -1,1 +1,0 @@
-"""Checks that keep copied data and wrong settings from splitting a cluster."""
