@@ -42,21 +42,24 @@ def _correct(planner: PlannerState, info: PartitionInfo, intakes: _Intakes) -> M
         return None
     source = max(reversed(crowded), key=planner.excess)  # on a tie, the preferred leader stays
     problem = f"partition {info.partition} would stop with zone {planner.zones[source]}"
+    targets = _targets(planner, info, intakes, problem)
+    if not targets:
+        return None
     if not planner.is_ready(info):
         planner.record_blocked(WHOLE_CLUSTER, f"{problem}, and moves once all its replicas are up")
         return None
     if not planner.can_send(info, source):
         planner.is_busy = True
         return None
-    target = _choose_target(planner, info, intakes, problem)
+    target = least_loaded(planner, info, targets)
     member = info.members[info.replicas.index(source)]
     return None if target is None else planner.plan_move(info, member, target)
 
 
-def _choose_target(
+def _targets(
     planner: PlannerState, info: PartitionInfo, intakes: _Intakes, problem: str
-) -> ReplicaId | None:
-    """Returns a node in a zone that has room for another replica of the partition. If there is
+) -> list[ReplicaId]:
+    """Returns the nodes in zones that have room for another replica of the partition. If there is
     none, records `problem` with its cause."""
     holders, size_bytes = info.replicas, planner.size_bytes(info)
     used = [planner.zones[replica] for replica in holders]
@@ -67,14 +70,12 @@ def _choose_target(
         for replica, intake in intakes[zone].items()
         if size_bytes <= intake and replica not in holders
     ]
-    if targets:
-        return least_loaded(planner, info, targets)
-    if WHOLE_CLUSTER not in planner.waiting:
+    if not targets and WHOLE_CLUSTER not in planner.waiting:
         unable = [
             each for each in planner.active if each.zone in zones and each.replica not in holders
         ]
         planner.record_blocked(WHOLE_CLUSTER, _explain(planner, problem, unable))
-    return None
+    return targets
 
 
 def _explain(planner: PlannerState, problem: str, unable: list[NodeInfo]) -> str:

@@ -38,7 +38,7 @@ from kvstore.cluster.partition.planner_state import (
     PlannerSettings,
     PlannerState,
 )
-from kvstore.cluster.partition.surplus import surplus_moves
+from kvstore.cluster.partition.surplus import is_filling_up, surplus_moves
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,6 +52,8 @@ class Plan:
     (WHOLE_CLUSTER) holds a reason that concerns the whole cluster."""
     is_busy: bool = False
     """Whether further work only waits for a move or a change of voters to finish."""
+    is_filling_up: bool = False
+    """Whether the next plan should come soon: on full disks, not even a move can commit."""
 
 
 def plan(
@@ -85,8 +87,9 @@ def plan(
             commands += _moves_from(node, planner)
     if not commands and not planner.is_busy:
         commands += _balance(planner)
-    voters = next_voter_change(planner)
-    return Plan((*commands, *([voters] if voters else [])), planner.waiting, planner.is_busy)
+    if voters := next_voter_change(planner):
+        commands.append(voters)
+    return Plan(tuple(commands), planner.waiting, planner.is_busy, is_filling_up(planner))
 
 
 def _zone_and_weight_updates(

@@ -15,6 +15,16 @@ from kvstore.cluster.partition.moves import Move
 from kvstore.cluster.partition.planner_state import PlannerState
 
 _HEADROOM_MIN: Final = 0.25
+_NEARLY_FULL_BYTES: Final = 2 << 30
+"""A node can write about this much between two polls of a settled cluster."""
+
+
+def is_filling_up(planner: PlannerState) -> bool:
+    """Returns whether a node may soon have to give its surplus back."""
+    return any(
+        planner.has_surplus(each) and planner.room_bytes(each, _HEADROOM_MIN) < _NEARLY_FULL_BYTES
+        for each in planner.eligible
+    )
 
 
 def surplus_moves(planner: PlannerState) -> list[Move]:

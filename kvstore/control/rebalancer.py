@@ -32,8 +32,8 @@ from kvstore.replica.space import Space
 _BUSY_PAUSE_S: Final = 1.0
 _WAITING_PAUSE_S: Final = 5.0
 _SETTLED_PAUSE_S: Final = 30.0
-"""The pause between polls of all nodes. A map change, or a node that falls silent, fills up or
-returns, triggers a poll at once.
+"""The pause between polls of all nodes. A map change, or a node that falls silent or returns,
+triggers a poll at once.
 """
 _EMPTY_PLAN: Final = Plan((), {})
 
@@ -75,7 +75,7 @@ class Rebalancer:
         self._polls_planned = 0
         """The value of `ReportPoller.count` when the last plan was made."""
         self._seen: object = None
-        """The map's epoch, and the silent and the unfit nodes, at the last poll."""
+        """The map's epoch and the silent nodes at the last poll. A change triggers a new poll."""
         self._polled_at = 0
         self.last_plan = _EMPTY_PLAN
         """The last plan; empty if this node is not the meta leader."""
@@ -102,8 +102,7 @@ class Rebalancer:
         if self._reports.count != self._polls_planned:
             self._polls_planned = self._reports.count
             self._plan(cluster_map)
-        unfit = [peer for peer in host.contacts.peers if not host.contacts.is_fit_to_lead(peer)]
-        seen = cluster_map.epoch, host.contacts.suspects(), unfit
+        seen = cluster_map.epoch, tuple(host.contacts.suspects())
         elapsed_s = (host.ticks - self._polled_at) / self._ticks_per_s
         if (seen != self._seen or elapsed_s >= self._pause_s) and self._reports.start_poll():
             self._seen, self._polled_at = seen, host.ticks
@@ -119,9 +118,9 @@ class Rebalancer:
         is_moving = any(info.is_moving for info in cluster_map.partitions)
         is_busy = bool(new_plan.commands) or new_plan.is_busy or is_moving or not is_known
         self._settled_epoch = 0 if is_busy or new_plan.waiting else cluster_map.epoch
-        self._pause_s = (
-            _BUSY_PAUSE_S if is_busy else _WAITING_PAUSE_S if new_plan.waiting else _SETTLED_PAUSE_S
-        )
+        self._pause_s = _WAITING_PAUSE_S if new_plan.waiting else _SETTLED_PAUSE_S
+        if is_busy or new_plan.is_filling_up:
+            self._pause_s = _BUSY_PAUSE_S
         for command in new_plan.commands:
             try:
                 self._host.propose_meta(command)

@@ -217,7 +217,7 @@ def outcome_of(files: MemoryFileSystem) -> tuple[str, list[LogRecord]]:
     try:
         log = CommitLog.open(files.copy(), FOLDER, OPTIONS, visited)
     except CorruptionError as problem:
-        named = re.search(r"\.segment: .*byte \d+", str(problem)) is not None
+        named = re.search(r"\.segment: (the file is missing|.*byte \d+)", str(problem)) is not None
         return ("corrupt" if named else str(problem)), visited.records
     return ("cut" if log.recovery.cut else "whole"), visited.records
 

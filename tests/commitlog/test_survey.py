@@ -55,9 +55,9 @@ def check_against_recovery(files: MemoryFileSystem) -> str:
     except CorruptionError as problem:
         refusal = str(problem)
     if refusal:
-        named = re.match(r"(.*\.segment): .*?byte (\d+)", refusal)
+        named = re.match(r"(.*\.segment): (?:the file is missing|.*?byte (\d+))", refusal)
         assert named is not None
-        assert (named[1], int(named[2])) in damages, refusal
+        assert (named[1], int(named[2] or 0)) in damages, refusal
         return "damaged"
     assert not damages
     assert visited.records == records

@@ -356,7 +356,7 @@ def test_a_newer_format_is_refused(command: Command, data: Path) -> None:
     identity["crc32c"] = f"{google_crc32c.value(canonical.encode()):08x}"
     (data / "IDENTITY").write_text(json.dumps(identity))
     finished = command("inspect", str(data))
-    assert "has format 9, and this release knows only 8" in error_line(finished)
+    assert "has format 10, and this release knows only 9" in error_line(finished)
     assert finished.code == 2
 
 

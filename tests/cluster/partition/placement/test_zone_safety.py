@@ -12,6 +12,7 @@ from kvstore.cluster.ids import META_GROUP, replica_of
 from kvstore.cluster.levels import LEVEL, ZONE_SAFETY
 from kvstore.cluster.partition.map import NODES_MAX
 from kvstore.cluster.partition.meta import PauseBalance
+from kvstore.cluster.partition.planner import Plan
 from kvstore.cluster.partition.planner_state import WHOLE_CLUSTER
 from kvstore.cluster.partition.shares import fair_shares
 from tests.cluster.partition.elastic import MIB, SETTINGS, elastic, loads, settled
@@ -118,7 +119,8 @@ def test_no_node_fills_up_whose_disk_fits_its_weight_while_the_data_grow(nodes, 
 
 def test_full_nodes_give_their_surplus_back_and_take_it_again_once_they_have_space():
     cluster = settled(founded("aabc", [8, 8, 1, 1]))
-    assert grow(cluster, {3: 200, 4: 200}, [10]).waiting == {}
+    assert not cluster.plan().is_filling_up
+    assert grow(cluster, {3: 200, 4: 200}, [10]) == Plan((), {}, is_filling_up=True)
     last = grow(cluster, {3: 200, 4: 200}, [11, 14, 16, 15, 16])
     assert loads(cluster) == {1: 14, 2: 14, 3: 10, 4: 10}
     assert len(cluster.moves) == 12
