@@ -348,7 +348,7 @@ def test_an_invalid_group_is_refused(command: Command, data: Path, group: str) -
 
 
 def test_a_newer_format_is_refused(command: Command, data: Path) -> None:
-    identity = json.loads((data / "IDENTITY").read_text()) | {"format": 9}
+    identity = json.loads((data / "IDENTITY").read_text()) | {"format": 10}
     del identity["crc32c"]
     canonical = json.dumps(identity, sort_keys=True, separators=(",", ":"))
     import google_crc32c
