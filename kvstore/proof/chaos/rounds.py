@@ -13,7 +13,13 @@ from kvstore.errors import Unavailable
 from kvstore.proof.chaos.faults.fault import ChaosContext, ChaosRound, Fault, InjectedFault
 from kvstore.proof.chaos.recorder import ChaosRecorder
 from kvstore.proof.chaos.target import ChaosTarget, ClusterPart, NodeState
-from kvstore.proof.chaos.watcher import HealthCheck, LeaderMonitor, RecoveryProber, RecoveryTimer
+from kvstore.proof.chaos.watcher import (
+    POLL_TIMEOUT_S,
+    HealthCheck,
+    LeaderMonitor,
+    RecoveryProber,
+    RecoveryTimer,
+)
 from kvstore.proof.workloads.service import BOUND_S, PROMISE, SETTLE_S, ServiceProber, ServiceResult
 
 RECOVERY_S_MAX: Final = 60.0
@@ -105,6 +111,7 @@ class FaultRunner:
         """Undoes the active fault, if any, and waits until the cluster has recovered."""
         fault, self._fault = self._fault, None
         if fault is None:
+            self.current_fault = ""  # of a recovery that failed
             return
         self.current_fault = f"recovering from {fault.name}"
         if self._has_begun:
@@ -126,13 +133,16 @@ class FaultRunner:
         """
         timer = self._prober.start_timer()
         health = HealthCheck(self._target.nodes)
-        deadline_s = time.monotonic() + RECOVERY_S_MAX
+        began_s, timeout_s = time.monotonic(), POLL_TIMEOUT_S
         missing = "a partition accepts no writes"
         while not timer.done.done() or (
-            not only_writes and (missing := health.describe_problem(await self._watcher.poll()))
+            not only_writes
+            and (missing := health.describe_problem(await self._watcher.poll(timeout_s)))
         ):
             await self.raise_if_node_crashed()
-            if time.monotonic() > deadline_s:
+            waited_s = time.monotonic() - began_s
+            timeout_s = max(timeout_s, waited_s / 4)  # nodes on a busy machine are slow, not dead
+            if waited_s > RECOVERY_S_MAX:
                 raise Unavailable(
                     f"the cluster did not recover within {RECOVERY_S_MAX:.0f} s: {missing}"
                 )

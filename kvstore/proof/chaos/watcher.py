@@ -16,7 +16,7 @@ from kvstore.errors import KVStoreError
 from kvstore.proof.chaos.recorder import ChaosRecorder
 
 _POLL_EVERY_S: Final = 0.5
-_POLL_TIMEOUT_S: Final = 1.0
+POLL_TIMEOUT_S: Final = 1.0
 _WRITE_EVERY_S: Final = 0.1
 _WRITE_TIMEOUT_S: Final = 0.25
 _WRITE_TIMEOUT_S_MAX: Final = 5.0
@@ -53,13 +53,13 @@ class LeaderMonitor:
             await self.poll()
             await asyncio.sleep(_POLL_EVERY_S)
 
-    async def poll(self) -> ClusterStatus | None:
+    async def poll(self, timeout_s: float = POLL_TIMEOUT_S) -> ClusterStatus | None:
         """Fetches the cluster's status, and records any leader changes.
 
         Returns the status, or None if no node responded.
         """
         try:
-            status = await self._client.status(timeout_s=_POLL_TIMEOUT_S)
+            status = await self._client.status(timeout_s=timeout_s)
         except KVStoreError:
             self._record_unreachable(list(self.leader_counts))
             return None

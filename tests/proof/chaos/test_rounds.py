@@ -47,7 +47,7 @@ class InstantProber(RecoveryProber):
 class HealthyMonitor(LeaderMonitor):
     """A monitor of a healthy cluster in which n2 leads all groups."""
 
-    async def poll(self) -> ClusterStatus | None:
+    async def poll(self, timeout_s: float = 1.0) -> ClusterStatus | None:
         nodes: Any = [NodeStatus(n, 1, "127.0.0.1:1") for n in ("n1", "n2", "n3")]  # type: ignore[arg-type]
         lag: Any = {"n1": 0, "n3": 0}
         ids: Any = ("n1", "n2", "n3")
@@ -242,3 +242,17 @@ async def test_the_cluster_is_calm_only_while_healthy_and_without_a_fault(world:
 
     await world.rounds.run(ChaosRound(4, Pause, ("n3",), 0.0, 0.0, 0.5), wait)
     assert [*seen, world.watcher.is_calm] == [False, True, False, True]
+
+
+async def test_a_slow_status_is_awaited_for_longer(
+    world: World, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    healthy = world.watcher.poll
+
+    async def slow_poll(timeout_s: float) -> ClusterStatus | None:
+        return await healthy() if timeout_s > 0.02 else None
+
+    monkeypatch.setattr("kvstore.proof.chaos.rounds.POLL_TIMEOUT_S", 0.01)
+    monkeypatch.setattr(world.watcher, "poll", slow_poll)
+    await world.rounds.wait_until_healthy()
+    assert world.watcher.is_calm
