@@ -25,3 +25,9 @@ def test_the_manual_explains_every_variable() -> None:
     variables = set(re.findall(r"\$\{(\w+)", (ROOT / "docker-compose.yml").read_text()))
     explained = set(re.findall(r"`(\w+)`", (ROOT / "docs/operate/containers.md").read_text()))
     assert variables - explained == {"KVSTORE_N2_PORT"}  # "N1 to N3"
+
+
+def test_no_page_or_hint_has_a_flag_that_the_next_up_forgets() -> None:
+    files = [ROOT / "README.md", *ROOT.glob("docs/**/*.md"), *ROOT.glob("kvstore/cli/**/*.py")]
+    forgetful = re.compile(r"compose (--profile \w+ )+up|compose up [-\w ]*--scale")
+    assert [file.name for file in files if forgetful.search(file.read_text())] == []
