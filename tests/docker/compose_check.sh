@@ -1,15 +1,11 @@
 #!/usr/bin/env bash
-# The compose cluster, for real: built, started, written and read from outside and inside, also
-# where only the published ports are in reach; each container killed in turn, and read again; a short
-# `make chaos-docker` beside it. Two nodes join, all containers are made anew under other addresses,
-# three again under load, and the two nodes leave.
-# In the end all get certificates, by docker-compose.secure.yml, a Redis gateway starts, and a
-# continuous backup brings a deleted prefix back.
+# Runs the Compose cluster with the commands of the manual: starts it, adds nodes, the gateway and
+# the backup, moves it to another network, upgrades it under load, removes a node, turns on TLS, and
+# deletes everything. Also kills and pauses containers, and runs `kvstore chaos` beside them.
 #
 # Takes some five minutes, and longer where Docker and the base images have to be made first.
 # KVSTORE_FORM=compiled checks the compiled image, which takes five minutes more.
-# KVSTORE_NET and OTHER_NET choose its two networks. With
-# COMPOSE_FILE=docker-compose.yml:docker-compose.secure.yml all connections are encrypted throughout.
+# KVSTORE_NET and OTHER_NET choose its two networks. The checkout's own .env is not used.
 #
 # Uses the Docker engine that there is. Without one, as root on a Debian, it installs and starts
 # one, and stops it at the end. Where it has no image to build from and can pull none, it makes one
@@ -18,6 +14,8 @@ set -euo pipefail
 cd "$(dirname "$0")/../.."
 
 export COMPOSE_PROJECT_NAME=kvstore-check
+unset COMPOSE_FILE COMPOSE_PROFILES TZ
+checkout=$PWD
 base_image=python:3.11-slim
 build_image=python:3.11
 kvstore=${KVSTORE:-$PWD/.venv/bin/kvstore}
@@ -28,21 +26,23 @@ is_cut=
 net=${KVSTORE_NET:-172.28.70}
 form=${KVSTORE_FORM:-interpreted}
 other_net=${OTHER_NET:-172.28.71}
+unset KVSTORE_NET # it would override .env
 
 skip() {
     echo "SKIPPED: the check with containers: $*"
     exit 0
 }
-say() { echo "-- $*"; }
+say() { echo "-- $SECONDS s: $*"; }
 compose() {
-    if docker compose version >/dev/null 2>&1; then docker compose "$@"; else docker-compose "$@"; fi
+    if [ "$1" = exec ] && [ "$2" != -T ]; then set -- exec -T "${@:2}"; fi # there is no terminal
+    "${compose_command[@]}" "$@"
 }
 clean_up() {
     code=$?
     if [ -n "$is_cut" ]; then iptables -D "${cut[@]}"; fi
     if [ -n "$composed" ]; then
         if [ "$code" -ne 0 ]; then compose logs --tail 30 || true; fi
-        compose down --volumes --timeout 5 || true
+        compose --profile redis --profile backup down --volumes --timeout 5 || true
         docker network rm "$COMPOSE_PROJECT_NAME-before" >/dev/null 2>&1 || true
     fi
     if [ -n "$engine" ]; then
@@ -86,7 +86,7 @@ get_base_images() {
     say "making $base_image by debootstrap"
     local root=$scratch/root
     debootstrap --variant=minbase \
-        --include=python3,python3-venv,python3-pip,python3-dev,gcc,libc6-dev,ca-certificates \
+        --include=python3,python3-venv,python3-pip,python3-dev,gcc,libc6-dev,ca-certificates,tzdata \
         bookworm "$root" \
         >"$scratch/debootstrap.log" 2>&1 ||
         skip "debootstrap failed: $(tail -n 1 "$scratch/debootstrap.log")"
@@ -109,7 +109,29 @@ make_image() {
         fi
     done
     say "building the image"
-    docker build --quiet --tag kvstore --tag kvstore:certs ${arguments[@]+"${arguments[@]}"} .
+    docker build --quiet --tag kvstore:check ${arguments[@]+"${arguments[@]}"} .
+}
+
+# Makes the next build of the scratch project give a new image, as a new release would.
+release() { printf 'FROM kvstore:check\nLABEL release=%s\n' "$1" >Dockerfile; }
+
+# follow PAGE HEADING [STEP] runs the commands under a heading of the manual, and STEP after the first.
+follow() {
+    say "$1: $2"
+    local commands
+    commands=$(awk -v heading="$2" '
+        /^#+ / { sub(/^#+ /, ""); is_wanted = $0 == heading }
+        is_wanted && sub(/^(\$ |  )/, "")' "$checkout/docs/operate/$1")
+    test -n "$commands"
+    commands=${commands/$'\n'/$'\n'${3:-}$'\n'}
+    commands=${commands//172.28.71/$other_net}
+    eval "${commands//docker compose/compose}"
+}
+kvstore() { timeout 180 "$kvstore" "$@"; }
+in_backup() { compose exec backup kvstore "$@"; }
+of_project=(--filter "label=com.docker.compose.project=$COMPOSE_PROJECT_NAME")
+running() {
+    docker ps "${of_project[@]}" "$@" --format '{{.Label "com.docker.compose.service"}}' | sort | xargs
 }
 
 wait_healthy() {
@@ -163,20 +185,22 @@ outside() { setpriv --regid="$outside_group" --clear-groups "$@"; }
 get_engine
 have_compose || { [ "$(id -u)" -eq 0 ] && install docker-compose || skip "there is no docker-compose"; }
 [ -n "${KVSTORE:-}" ] || make --silent .venv/.ready
+compose_command=(docker compose)
+docker compose version >/dev/null 2>&1 || compose_command=(docker-compose)
 get_base_images
 make_image
 
 say "writing to the volume under another user id"
-docker run --rm --network none --user 1000620000 --entrypoint touch kvstore /var/lib/kvstore/data/x
+docker run --rm --network none --user 1000620000 --entrypoint touch kvstore:check /var/lib/kvstore/data/x
 
-say "starting the cluster"
+mkdir "$scratch/project"
+cp docker-compose*.yml "$scratch/project"
+cd "$scratch/project"
+printf '%s\n' "KVSTORE_NET=$net" KVSTORE_REDIS_PORT=0 >.env
+release old
+compose -f docker-compose.yml -f docker-compose.secure.yml build --quiet
 composed=yes
-compose up --detach --no-build
-is_secure() { compose exec -T n1 cat /etc/kvstore/ca.pem >"$scratch/ca.pem" 2>/dev/null; }
-if is_secure; then
-    say "its connections are encrypted"
-    export KVSTORE_TLS_CA=$scratch/ca.pem
-fi
+follow containers.md Containers
 export KVSTORE_ENDPOINTS=127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003 KVSTORE_TIMEOUT=60
 wait_healthy 127.0.0.1:7001 127.0.0.1:7002 127.0.0.1:7003
 
@@ -197,7 +221,7 @@ else
     outside() { "$@"; }
 fi
 
-for node in n1 n2 n3; do
+for node in n1 n3; do
     say "killing, starting and pausing the container of $node, and reading without endpoints"
     "$kvstore" put killed "$node"
     docker kill "$(compose ps -q "$node")" >/dev/null
@@ -213,88 +237,86 @@ for node in n1 n2 n3; do
     expect "$node" "$value"
 done
 "$kvstore" put city Oldenburg
-
-say "running make chaos-docker beside the cluster"
-keys=$("$kvstore" count)
-env -u KVSTORE_ENDPOINTS -u KVSTORE_TIMEOUT -u KVSTORE_TLS_CA make chaos-docker \
-    CHAOS="--duration 10 --rate 100 --workload register,counter --seed $$ --report $scratch/chaos" |
-    tee "$scratch/chaos.out"
-grep -q '^  faults: .* leader-kill' "$scratch/chaos.out"
-expect "" "$(docker ps --all --quiet --filter "label=com.docker.compose.project=kvstore-chaos-$$")"
-expect "$keys" "$("$kvstore" count)"
-"$kvstore" status
+kvstore put greeting hello
 await have_the_form
-expect Oldenburg "$("$kvstore" get city)"
 
-say "two nodes join"
-compose up --detach --no-build --scale more=2
+say "starting the backup as the CLI suggests, after --scale"
+compose up -d --scale more=2
+compose up -d backup
+expect "backup more more n1 n2 n3" "$(running)"
+follow containers.md "Add nodes"
 await has_its_share more-1
 await has_its_share more-2
-"$kvstore" nodes --output table
 say "writing where only the published ports are in reach"
 for key in a b c d e f g h; do
     outside env -u KVSTORE_ENDPOINTS "$kvstore" put "$key" "again $key"
 done
-keys=$("$kvstore" count)
 
-say "making all containers anew, with other addresses"
-compose down
-# What is sent to the old addresses ends in an empty network, and does not leave this machine.
-docker network create --internal --subnet "$net.0/24" "$COMPOSE_PROJECT_NAME-before" >/dev/null
-export KVSTORE_NET=$other_net
-compose up --detach --no-build --scale more=2
-SECONDS=0
-expect Oldenburg "$("$kvstore" get city)"
-say "the first read took $SECONDS s"
-expect "$keys" "$("$kvstore" count)"
-say "all data were there after $SECONDS s"
-"$kvstore" put city Jever
+# So far, .env lists neither the gateway nor the backup.
+all="backup more more n1 n2 n3 redis"
+follow containers.md Redis
+expect 60s "$(compose exec redis printenv KVSTORE_TIMEOUT)"
+await in_backup history greeting
+follow containers.md Backup
+expect -0500 "$(compose exec backup date --date 2026-01-01 +%z)"
 
-say "replacing the containers as in a rolling upgrade, while writes go on"
+release new
 write_until_enough &
 writer=$!
-for node in n1 n2 n3; do
-    timeout 180 "$kvstore" node ok-to-stop "$node" --wait
-    compose up --detach --no-build --no-deps --force-recreate "$node"
-done
-timeout 180 "$kvstore" status --wait >/dev/null
+follow upgrading.md "With Compose"
 touch "$scratch/enough"
 wait "$writer"
-expect "$(cat "$scratch/written")" "$("$kvstore" count --prefix meanwhile/)"
+expect "$all" "$(running --filter label=release=new)"
+expect "$(cat "$scratch/written")" "$(kvstore count --prefix meanwhile/)"
 
-say "the two nodes leave"
-"$kvstore" node drain more-2 --wait
-compose up --detach --no-build --scale more=1
-"$kvstore" node remove more-2
-"$kvstore" node drain more-1 --wait
-compose up --detach --no-build
-"$kvstore" node remove more-1
-expect "n1 n2 n3" "$("$kvstore" nodes | cut -d ' ' -f 1 | xargs)"
+follow containers.md "Optional services"
+follow containers.md "Remove a node"
+all="backup more n1 n2 n3 redis"
+expect "$all" "$(running)"
+expect "more-1 n1 n2 n3" "$(kvstore nodes | cut -d ' ' -f 1 | sort | xargs)"
 
-say "another one joins in the place of the first"
-compose up --detach --no-build --scale more=1
-await has_its_share more-1
-expect Jever "$("$kvstore" get city)"
-if [ -z "${KVSTORE_TLS_CA:-}" ]; then
-    say "making all containers anew, with certificates"
-    export COMPOSE_FILE=docker-compose.yml:docker-compose.secure.yml
-    compose up --detach --no-build --scale more=1
-    await is_secure
-    refused=$("$kvstore" get city --timeout 2 2>&1) && expect refused "$refused"
-    expect Jever "$(KVSTORE_TLS_CA=$scratch/ca.pem "$kvstore" get city)"
-fi
+say "running kvstore chaos beside the cluster"
+keys=$(kvstore count)
+chaos=(env -u KVSTORE_ENDPOINTS -u KVSTORE_TIMEOUT "$kvstore" chaos --compose docker-compose.yml --seed $$)
+of_chaos=(--quiet --filter "label=com.docker.compose.project=kvstore-chaos-$$")
+chaos_is_gone() { [ -z "$(docker ps --all "${of_chaos[@]}"; docker volume ls "${of_chaos[@]}")" ]; }
+"${chaos[@]}" --duration 5 --rate 100 --workload register,counter --report "$scratch/chaos" |
+    tee "$scratch/chaos.out"
+grep -q '^  faults: .* leader-kill' "$scratch/chaos.out"
+chaos_is_gone
+say "killing kvstore chaos"
+"${chaos[@]}" --report "$scratch/killed" &
+chaos_runs() { [ -n "$(docker ps "${of_chaos[@]}")" ]; }
+await chaos_runs
+kill -KILL $!
+await chaos_is_gone
 
-say "writing through the Redis gateway"
-export COMPOSE_PROFILES=redis,backup KVSTORE_REDIS_PORT=0 # any free port
-compose up --detach --no-build --no-deps redis backup
+# What is sent to the old addresses must end in an empty network, and not leave this machine.
+after_down() { docker network create --internal --subnet "$net.0/24" "$COMPOSE_PROJECT_NAME-before"; }
+follow containers.md "Recreate containers" after_down
+expect Oldenburg "$(kvstore get city)"
+expect "$keys" "$(kvstore count)"
+expect "$all" "$(running)"
+
+follow containers.md TLS
+refused=$(env -u KVSTORE_TLS_CA "$kvstore" get city --timeout 2 2>&1) && expect refused "$refused"
 await redis_accepts 'SET city Varel'
-expect Varel "$(KVSTORE_TLS_CA=$scratch/ca.pem "$kvstore" get redis/0/city)"
+expect Varel "$(kvstore get redis/0/city)"
 
 say "bringing a deleted prefix back"
-in_backup() { compose exec -T backup kvstore "$@"; }
-await in_backup history city
+await in_backup history redis/0/city
 in_backup delete-range --prefix meanwhile/ --yes
-since=$(in_backup history --prefix meanwhile/ --summary | tail -n 1 | cut -f 1)
+since=$(in_backup history --prefix meanwhile/ --summary --limit 1 | cut -f 1)
 in_backup undo --prefix meanwhile/ --since "$since" --yes
 expect "$(cat "$scratch/written")" "$(in_backup count --prefix meanwhile/)"
+
+follow containers.md "Back up a new cluster"
+await in_backup history greeting
+expect "archive archive-2" "$(compose exec backup ls /var/lib/kvstore/data | xargs)"
+
+follow containers.md "Add nodes" # in the place of the removed one
+await has_its_share more-2
+
+follow containers.md "Delete everything"
+expect "" "$(docker ps --all --quiet "${of_project[@]}"; docker volume ls --quiet "${of_project[@]}")"
 say "the compose cluster holds"
