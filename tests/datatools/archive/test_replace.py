@@ -99,7 +99,7 @@ def test_an_interrupted_restore_stays_read_only_until_it_is_run_again(restore, s
     with monkeypatch.context() as patch:
         patch.setattr(replace, "_write", fail_to_delete)
         said = run("--prefix=app/", "--replace", "--yes").err
-    assert "a.backup --prefix app/ --replace, or give up" in said
+    assert "a.backup --prefix app/ --replace --endpoints " in said
     with pytest.raises(ReadOnly, match="kvstore promote --force --prefix app/"):
         source.put("app/new", "3")
     source.put("other", "2")
