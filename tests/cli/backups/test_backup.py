@@ -327,7 +327,7 @@ def test_a_failed_restore_says_how_to_resume(
     assert finished.code == 3
     assert finished.err.splitlines() == [
         "kvstore: 1 records had been put when the restore ended: to resume, kvstore restore"
-        f" --resume {some_backup}",
+        f" --resume {some_backup} --endpoints {empty.endpoints}",
         "kvstore: no majority",
     ]
     assert command("restore", str(some_backup), "--resume", "--verify", *at(empty)).code == 0
