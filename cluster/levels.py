@@ -13,7 +13,8 @@
 |       |          | leaders can be gathered in a zone                                      |
 | 5     | 0.7.0    | the number of replicas and the limit on values can change              |
 | 6     | 0.8.0    | placement puts zones before an even load                               |
-| 7     | 0.9.0    | a missing zone is unknown; full nodes give their surplus back          |
+| 7     | 0.9.0    | a missing zone is unknown; full nodes give their surplus back;         |
+|       |          | the write that acquires a lock also fences out its former holders      |
 
 Each node announces the level of its release to its peers. The cluster's own level is recorded in
 the cluster map (`ClusterMap.level`). Nothing is stored or sent that a node of that level cannot
@@ -48,6 +49,8 @@ NAMED_ZONES: Final = 7
 """From this level on, only named zones make a group safe from the loss of a zone."""
 SURPLUS_RETURNS: Final = 7
 """From this level on, a node that fills up gives back the partitions that it took for its zone."""
+FENCING_ACQUIRE: Final = 7
+"""From this level on, a put may carry its own revision as its fencing token (codec/change.py)."""
 LEVEL: Final = NAMED_ZONES
 """The highest level that this release supports."""
 

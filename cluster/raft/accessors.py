@@ -85,7 +85,8 @@ class RaftAccessors:
     @property
     def is_quiet(self) -> bool:
         """Whether the replica is quiescent (its group is idle), so that `tick()` does nothing."""
-        return self._state.quiet
+        leader = self._roles.leader
+        return self._state.quiet and (leader is None or not leader.reads.waiting)
 
     def basic_status(self) -> tuple[Role, Term, MemberId | None, Index, Index]:
         """Returns role, term, vote, commit index and applied index. Cheaper than `status`."""

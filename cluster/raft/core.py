@@ -14,7 +14,8 @@ response. If that heartbeat is lost, the follower eventually starts a pre-vote, 
 leader without disrupting the group. A follower that another follower wakes also wakes the leader;
 without heartbeats, the two would soon elect a new one. The host must detect the failure of a quiet
 leader's node and call `wake`. A non-voter has nothing to do when its leader is silent, so it
-becomes quiet automatically.
+becomes quiet automatically. A read wakes a group only if it needs heartbeats: with leases, or when
+the host's leadership check (`begin_read_round`) is late.
 """
 
 from __future__ import annotations
@@ -129,8 +130,6 @@ class Raft(RaftAccessors):
         TooManyReads.
         """
         self._require_leader().reads.add(context, now_us)
-        if self._state.quiet:
-            self.wake()
 
     def begin_read_round(self) -> int:
         """Starts one leadership check (a ReadIndex round) for all waiting reads.
@@ -207,13 +206,15 @@ class Raft(RaftAccessors):
         The current time `now_us` is required if leases are on (lease.py).
         """
         state = self._state
+        leader = self._roles.leader
         if state.quiet:
-            return
+            if leader is None or not leader.reads.tick_quietly():
+                return
+            self.wake()
         if state.protection is not None:
             if now_us is None:
                 raise ValueError("leases need the time of each tick")
             state.protection.tick(now_us)
-        leader = self._roles.leader
         if leader is None:
             if not state.is_casting_vote and state.timer.tick():
                 if state.may_campaign:
@@ -314,6 +315,8 @@ class Raft(RaftAccessors):
         If `with_committed` is False, committed entries are left for a later `Ready`."""
         state, log, leader = self._state, self._log, self._roles.leader
         if leader is not None:
+            if state.quiet and leader.reads.has_work:
+                self.wake()  # heartbeats confirm these reads
             leader.send_pending(now_us)
         state.ready_number += 1
         snapshot = log.take_snapshot(state.ready_number) if log.snapshot is not None else None

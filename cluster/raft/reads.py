@@ -54,6 +54,10 @@ class ReadIndexQueue:
         """
         return self.round if self._rounds else 0
 
+    def is_open(self, number: int) -> bool:
+        """Returns whether any round up to `number` is unconfirmed."""
+        return bool(self._rounds) and self._rounds[0][0] <= number
+
     def add(self, context: int) -> None:
         """Queues a read for the next leadership check (ReadIndex round). Raises TooManyReads."""
         if self._count >= self._count_max:
@@ -92,7 +96,8 @@ class ReadIndexQueue:
         while rounds and rounds[0][0] <= confirmed:
             _number, index, contexts = rounds.popleft()
             self._count -= len(contexts)
-            self.confirmed.extend([ReadState(context, index) for context in contexts])
+            for context in contexts:
+                self.confirmed.append(ReadState(context, index))
 
     def take(self) -> tuple[ReadState, ...]:
         """Returns and clears the confirmed reads."""

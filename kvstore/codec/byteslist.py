@@ -16,6 +16,10 @@ import google_crc32c
 
 ABSENT: Final = 0xFFFFFFFF
 _U32: Final = Struct("<I")
+_ONE: Final = Struct("<II")
+_EMPTY: Final = _U32.pack(0)
+_SINGLE: Final = _U32.pack(1)
+"""Most lists in requests have one string or none."""
 
 
 class CodecError(ValueError):
@@ -42,7 +46,11 @@ def u64s(count: int) -> Struct:
 def encode_list(strings: Sequence[bytes]) -> bytes:
     """Encodes a list of byte strings."""
     count = len(strings)
-    return b"".join((_U32.pack(count), u32s(count).pack(*map(len, strings)), *strings))
+    if count == 0:
+        return _EMPTY
+    if count == 1:
+        return _ONE.pack(1, len(strings[0])) + strings[0]
+    return b"".join((u32s(count + 1).pack(count, *map(len, strings)), *strings))
 
 
 def encode_optional_list(strings: Sequence[bytes | None]) -> bytes:
@@ -56,6 +64,13 @@ def encode_optional_list(strings: Sequence[bytes | None]) -> bytes:
 def decode_list(data: bytes, offset: int = 0, count_max: int = ABSENT) -> tuple[list[bytes], int]:
     """Decodes the list at `offset`, which must have no absent strings. Returns the strings and the
     end offset. Raises CodecError before reading any string if there are more than `count_max`."""
+    head, position = data[offset : offset + 4], offset + 8
+    if head == _EMPTY:
+        return [], offset + 4
+    if head == _SINGLE and count_max and position <= len(data):
+        end: int = position + _U32.unpack_from(data, offset + 4)[0]
+        if end <= len(data):
+            return [data[position:end]], end
     lengths, position = _lengths(data, offset, count_max)
     strings: list[bytes] = []
     for length in lengths:

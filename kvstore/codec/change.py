@@ -39,6 +39,9 @@ INTEGER_MAX: Final = (1 << 63) - 1
 TTL_MS_MAX: Final = 100 * 366 * 24 * 3600 * 1000
 """A hundred years, so that a clock value plus a TTL stays far below 2^64."""
 
+OWN_REVISION: Final = 0
+"""As the token of a put's fence, stands for the revision of that put, which acquires a lock."""
+
 _INTEGER_BYTES_MAX: Final = 20
 """The maximum length of a 64-bit integer in decimal, including its sign."""
 _HEAD: Final = Struct("<BB")
@@ -96,18 +99,16 @@ ACTIONS: Final[dict[Action, ActionRules]] = {
 """The rules of each action. A change whose action has no row here does not decode."""
 
 
-class _Option(IntEnum):
-    """Option bits. Not an IntFlag, whose slow operators would dominate the decoding time."""
+_ACTION_OF: Final = {int(action): action for action in Action}
 
-    IF_ABSENT = 1
-    IF_REVISION = 2
-    IF_VALUE = 4
-    TTL = 8
-    RETURN_PREVIOUS = 16
-    FENCE = 32
-    KEEP_TTL = 64
-
-
+# Option bits. The operators of an enum would dominate the decoding time.
+_IF_ABSENT: Final = 1
+_IF_REVISION: Final = 2
+_IF_VALUE: Final = 4
+_TTL: Final = 8
+_RETURN_PREVIOUS: Final = 16
+_FENCE: Final = 32
+_KEEP_TTL: Final = 64
 _OPTIONS: Final = 127
 
 
@@ -213,30 +214,30 @@ def encode_change(change: Mutation) -> bytes:
     options = 0
     parts: list[bytes] = []
     if change.if_absent:
-        options |= _Option.IF_ABSENT
+        options |= _IF_ABSENT
     if change.if_revision is not None:
-        options |= _Option.IF_REVISION
+        options |= _IF_REVISION
         parts.append(_U64.pack(change.if_revision))
     if change.if_value is not None:
-        options |= _Option.IF_VALUE
+        options |= _IF_VALUE
         parts += (_U32.pack(len(change.if_value)), change.if_value)
     if change.ttl_ms is not None:
-        options |= _Option.TTL
+        options |= _TTL
         parts.append(_U64.pack(change.ttl_ms))
     if change.returns_previous:
-        options |= _Option.RETURN_PREVIOUS
+        options |= _RETURN_PREVIOUS
     if change.fence is not None:
-        options |= _Option.FENCE
+        options |= _FENCE
         name = change.fence.lock
         parts += (_U16.pack(len(name)), name, _U64.pack(change.fence.token))
     if change.keeps_ttl:
-        options |= _Option.KEEP_TTL
+        options |= _KEEP_TTL
     return b"".join((_HEAD.pack(change.action, options), *parts, change.operand))
 
 
 def needs_clock(argument: bytes) -> bool:
     """Returns whether the valid encoded `Mutation` in `argument` sets a TTL."""
-    return bool(argument[1] & _Option.TTL)
+    return bool(argument[1] & _TTL)
 
 
 def decode_change(data: bytes) -> Mutation:
@@ -249,32 +250,32 @@ def decode_change(data: bytes) -> Mutation:
 
 def _decode(data: bytes) -> Mutation:
     number, options = _HEAD.unpack_from(data)
-    action = Action(number)
+    action = _ACTION_OF.get(number)
     at = _HEAD.size
-    if action not in ACTIONS:
+    if action is None or action not in ACTIONS:
         raise ValueError(f"action {number} is not known here")
     if options & ~_OPTIONS:
         raise ValueError(f"options {options} are not known here")
-    keeps_ttl = bool(options & _Option.KEEP_TTL)
+    keeps_ttl = bool(options & _KEEP_TTL)
     if keeps_ttl and (action is Action.DELETE or action is Action.TOUCH):
         raise ValueError(f"a {action.name.lower()} cannot keep the TTL")
     revision = value = ttl_ms = fence = None
-    if options & _Option.IF_REVISION:
+    if options & _IF_REVISION:
         (revision,) = _U64.unpack_from(data, at)
         at += _U64.size
-    if options & _Option.IF_VALUE:
+    if options & _IF_VALUE:
         (length,) = _U32.unpack_from(data, at)
         at += _U32.size
         value = _take(data, at, length)
         at += length
-    if options & _Option.TTL:
+    if options & _TTL:
         (ttl_ms,) = _U64.unpack_from(data, at)
         at += _U64.size
         if not 1 <= ttl_ms <= TTL_MS_MAX:
             raise ValueError(f"a TTL of {ttl_ms} ms; the limit is {TTL_MS_MAX}")
         if action is Action.DELETE:
             raise ValueError("a delete cannot set a TTL")
-    if options & _Option.FENCE:
+    if options & _FENCE:
         (length,) = _U16.unpack_from(data, at)
         name = _take(data, at + _U16.size, length)
         at += _U16.size + length
@@ -286,11 +287,11 @@ def _decode(data: bytes) -> Mutation:
     return Mutation(
         action,
         operand,
-        bool(options & _Option.IF_ABSENT),
+        bool(options & _IF_ABSENT),
         revision,
         value,
         ttl_ms,
-        bool(options & _Option.RETURN_PREVIOUS),
+        bool(options & _RETURN_PREVIOUS),
         fence,
         keeps_ttl,
     )

@@ -32,6 +32,7 @@ from kvstore.codec.byteslist import (
 
 SCAN_FORMAT: Final = 1
 WIDE_SCAN_FORMAT: Final = 2
+_WIDE: Final = bytes((WIDE_SCAN_FORMAT,))
 _KEYS_ONLY: Final = 1
 _REVERSE: Final = 2
 _COUNT: Final = 4
@@ -58,7 +59,7 @@ class ViewAction(IntEnum):
     """Closes the view without reading."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(init=False, slots=True, unsafe_hash=True)  # as in cluster.raft.messages
 class Scan:
     """A request for the keys with start ≤ key < end in one partition, in byte order."""
 
@@ -78,8 +79,30 @@ class Scan:
     view: int = 0
     """The view's id, which the caller picks randomly and uses in all partitions of one scan."""
 
+    def __init__(
+        self,
+        start: bytes,
+        end: bytes | None,
+        limit: int,
+        bytes_max: int,
+        keys_only: bool = False,
+        reverse: bool = False,
+        count: bool = False,
+        view_action: ViewAction = ViewAction.NONE,
+        view: int = 0,
+    ) -> None:
+        self.start = start
+        self.end = end
+        self.limit = limit
+        self.bytes_max = bytes_max
+        self.keys_only = keys_only
+        self.reverse = reverse
+        self.count = count
+        self.view_action = view_action
+        self.view = view
 
-@dataclass(frozen=True, slots=True)
+
+@dataclass(init=False, slots=True, unsafe_hash=True)  # as in cluster.raft.messages
 class Page:
     """One page of a scan's result. `records` has the stored records, or is empty if keys only."""
 
@@ -92,6 +115,20 @@ class Page:
     """The partition's revision in the view, or 0 without a view or before the first write."""
     count: int = 0
     """The number of keys that a counting scan counted."""
+
+    def __init__(
+        self,
+        keys: Sequence[bytes],
+        records: Sequence[bytes],
+        more: bool,
+        revision: int = 0,
+        count: int = 0,
+    ) -> None:
+        self.keys = keys
+        self.records = records
+        self.more = more
+        self.revision = revision
+        self.count = count
 
 
 def encode_scan(scan: Scan) -> bytes:
@@ -113,7 +150,7 @@ def encode_scan(scan: Scan) -> bytes:
 
 def decode_scan(data: bytes) -> Scan:
     """Decodes a scan request. Raises CodecError if `data` is malformed."""
-    is_wide = data[:1] == bytes((WIDE_SCAN_FORMAT,))
+    is_wide = data[:1] == _WIDE
     header = _WIDE_REQUEST if is_wide else _REQUEST
     if len(data) < header.size or not (is_wide or data[0] == SCAN_FORMAT):
         formats = f"{SCAN_FORMAT} or {WIDE_SCAN_FORMAT}"
@@ -152,20 +189,19 @@ def encode_page(page: Page) -> bytes:
 
 def decode_page(data: bytes) -> Page:
     """Decodes a page. Raises CodecError if `data` is malformed."""
-    is_wide = data[:1] == bytes((WIDE_SCAN_FORMAT,))
+    is_wide = data[:1] == _WIDE
     header = _WIDE_PAGE if is_wide else _PAGE
     if len(data) < header.size or not (is_wide or data[0] == SCAN_FORMAT) or data[1] > 1:
         formats = f"{SCAN_FORMAT} or {WIDE_SCAN_FORMAT}"
         raise CodecError(f"{len(data)} bytes are not a page of format {formats}")
-    _format, more, *of_view = header.unpack_from(data)
-    revision, count = of_view or (0, 0)
+    revision, count = header.unpack_from(data)[2:] if is_wide else (0, 0)
     if is_wide and not (revision or count):
         raise CodecError(f"a page of format {WIDE_SCAN_FORMAT} needs a revision or a count")
     keys, position = decode_list(data, header.size)
     records, position = decode_list(data, position)
     if position != len(data) or (records and len(records) != len(keys)):
         raise CodecError("a page's lists differ in length or are followed by more bytes")
-    return Page(keys, records, bool(more), revision, count)
+    return Page(keys, records, bool(data[1]), revision, count)
 
 
 def prefix_end(prefix: bytes) -> bytes | None:

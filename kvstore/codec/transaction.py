@@ -67,6 +67,7 @@ _U16: Final = Struct("<H")
 _U32: Final = Struct("<I")
 _U64: Final = Struct("<Q")
 _RESULT: Final = Struct("<BH")
+_NO_OPERATIONS: Final = bytes(3 * _U32.size)
 _KINDS: Final = bytes(
     (OperationKind.PUT, OperationKind.DELETE, OperationKind.CHANGE, OperationKind.GET)
 )
@@ -90,6 +91,10 @@ class Relation(IntEnum):
     NOT_EQUAL = 2
     LESS = 3
     GREATER = 4
+
+
+_SUBJECTS: Final = {int(each): each for each in Subject}
+_RELATIONS: Final = {int(each): each for each in Relation}
 
 
 @unique
@@ -226,7 +231,7 @@ class PartitionTransaction:
         )
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(init=False, slots=True, unsafe_hash=True)  # as in cluster.raft.messages
 class BranchResult:
     """The result of a single-partition transaction: which branch ran, and its encoded results."""
 
@@ -235,6 +240,11 @@ class BranchResult:
     """If FAILED, the index of the refused operation in its branch."""
     body: bytes
     """The encoded results or, if FAILED, the result of the refused change."""
+
+    def __init__(self, branch: Branch, position: int, body: bytes) -> None:
+        self.branch = branch
+        self.position = position
+        self.body = body
 
 
 def encode_range_check(check: RangeCheck) -> bytes:
@@ -298,7 +308,7 @@ def decode_transaction(data: bytes) -> PartitionTransaction:
     """Decodes a transaction and validates all changes in it. Raises CodecError."""
     try:
         return _decode(data)
-    except (error, ValueError) as problem:
+    except (error, KeyError, ValueError) as problem:
         if isinstance(problem, CodecError):
             raise
         raise CodecError(f"a transaction of {len(data)} bytes is malformed: {problem}") from None
@@ -350,7 +360,7 @@ def _decode_comparison(data: bytes, at: int) -> tuple[Comparison, int]:
     at += length
     if at > len(data):
         raise CodecError("a comparison is cut short")
-    comparison = Comparison(key, Subject(subject), Relation(relation), operand)
+    comparison = Comparison(key, _SUBJECTS[subject], _RELATIONS[relation], operand)
     if comparison.subject is not Subject.VALUE and len(operand) != _U64.size:
         raise CodecError(
             f"a {comparison.subject.name.lower()} of {len(operand)} bytes is malformed"
@@ -359,6 +369,8 @@ def _decode_comparison(data: bytes, at: int) -> tuple[Comparison, int]:
 
 
 def _decode_operations(data: bytes, at: int) -> tuple[Operations, int]:
+    if data.startswith(_NO_OPERATIONS, at):
+        return Operations(b"", [], []), at + len(_NO_OPERATIONS)
     (count,) = _U32.unpack_from(data, at)
     _check_count(count)
     at += _U32.size

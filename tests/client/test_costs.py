@@ -9,11 +9,14 @@ from __future__ import annotations
 import asyncio
 import sys
 from collections.abc import Callable
+from contextlib import closing
 from types import FrameType
+from unittest.mock import Mock
 
 import pytest
 
 from kvstore import AsyncClient, Client
+from kvstore.client.sync import handover
 from tests.client.background import BackgroundCluster
 
 CALLS = 200
@@ -70,3 +73,31 @@ def test_a_sync_operation_makes_the_expected_number_of_function_calls(
             for _ in range(CALLS):
                 operate(b"key")
     assert counter.calls / CALLS == pytest.approx(functions, rel=TOLERANCE)
+
+
+def leave_a_scan_early(kv: Client) -> None:
+    with closing(kv.scan(prefix="row/")) as scan:
+        next(scan)
+
+
+@pytest.mark.parametrize(
+    ("call", "handovers"),
+    [
+        (lambda kv: list(kv.scan(prefix="row/00")), 1),
+        (leave_a_scan_early, 1),
+        (lambda kv: kv.get_many(["row/001", "row/002"]), 1),
+        (lambda kv: kv.run(lambda txn: txn.get("row/001")), 2),
+    ],
+    ids=["scan", "scan left early", "get_many", "run"],
+)
+def test_a_lone_thread_hands_over_once_per_round_trip_and_never_waits_for_a_timer(
+    background: BackgroundCluster, monkeypatch: pytest.MonkeyPatch, call, handovers: int
+) -> None:
+    monkeypatch.setattr(handover, "THREAD_WAIT_S", 1000)
+    monkeypatch.setattr(handover, "RECHECK_S", 1000)
+    with Client(background.cluster.endpoints) as kv:
+        kv.put_many({f"row/{number:03}": "x" for number in range(300)})
+        monkeypatch.setattr(handover, "ThreadCall", calls := Mock(wraps=handover.ThreadCall))
+        for _ in range(5):
+            call(kv)
+        assert calls.call_count == 5 * handovers

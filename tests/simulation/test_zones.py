@@ -112,7 +112,7 @@ def test_calls_cost_the_documented_round_trips(zone: str, trips: int) -> None:
     way = trips - 1  # from the client to the leader and back
     assert native == {
         **dict.fromkeys(("put", "get", "scan", "watch"), trips),
-        "lock": 2 * trips,
+        "lock": trips,
         "one partition": way + trips,
         "two partitions": way + 2 * trips,
         "snapshot": way + 2,

@@ -26,6 +26,7 @@ class ReadService:
         "_progress",
         "_protection_us_min",
         "_reads",
+        "_round_at_tick",
         "_state",
         "_term_start",
         "_transfer",
@@ -53,6 +54,7 @@ class ReadService:
             self._protection_us_min = config.lease.protection_us(config.election_ticks_min)
             self._lease = Lease(config.lease.lease_us(config.election_ticks_min))
         self._was_leased = False
+        self._round_at_tick = 0
 
     @property
     def waiting(self) -> int:
@@ -67,6 +69,13 @@ class ReadService:
         """
         was_leased, self._was_leased = self._was_leased, False
         return not (self._reads or self._reads.confirmed or was_leased)
+
+    def tick_quietly(self) -> bool:
+        """Advances by one tick of a quiet group. Returns whether a leadership check from before the
+        previous tick is still unconfirmed, so that heartbeats must repeat it."""
+        is_late = self._reads.is_open(self._round_at_tick)
+        self._round_at_tick = self._reads.round
+        return is_late
 
     @property
     def has_work(self) -> bool:

@@ -13,8 +13,9 @@ their waiter first tried to get the lock, so a waiter whose entry is added late 
 If the cluster keeps no change history, watches do not work. Waiters then add no entries, and
 only poll.
 
-A waiter that gets the lock immediately renews it, in a write that carries its fencing token.
-From then on, the lock's partition rejects the writes of all former holders.
+The lock's partition must see the new fencing token, so that it rejects the writes of all former
+holders. The write that takes a free lock carries the token, from feature level 7 on. A waiter that
+gets the lock in any other way immediately renews it, in a write with its token.
 """
 
 from __future__ import annotations
@@ -22,7 +23,9 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Callable
+from dataclasses import dataclass
 from functools import partial
+from operator import sub
 from random import Random
 from typing import TYPE_CHECKING, Final, cast
 from weakref import WeakValueDictionary
@@ -31,7 +34,8 @@ from kvstore.client.consistency import Receipt
 from kvstore.client.lock.holder import require_lock
 from kvstore.client.lock.lock_events import HandoverWatch
 from kvstore.client.lock.lock_queue import MARKER_TTL_S_MIN, LockQueue, LockQueueHead
-from kvstore.codec.change import Fence
+from kvstore.cluster.levels import FENCING_ACQUIRE
+from kvstore.codec.change import OWN_REVISION, Fence, Mutation
 from kvstore.codec.record import Record
 from kvstore.errors import (
     Fenced,
@@ -70,6 +74,16 @@ class EntrySlots(WeakValueDictionary[bytes, asyncio.Semaphore]):
     """For each lock that a client waits for, limits the client's entries in the lock's queue."""
 
 
+@dataclass(frozen=True)
+class _FencingPut(Put):
+    """A put whose own revision becomes the newest fencing token of `lock`."""
+
+    lock: bytes = b""
+
+    def _change(self, fence: Fence | None) -> Mutation:
+        return super()._change(Fence(self.lock, OWN_REVISION))
+
+
 class LockWaiter:
     """One attempt to acquire a lock, including the wait in its queue."""
 
@@ -97,6 +111,8 @@ class LockWaiter:
         self._now_s = now_s
         self._pause_s = _PAUSE_S_MIN
         self._blocking = True
+        self._may_fence = not holder
+        """Whether taking the lock can finish the attempt. A holder's name needs another write."""
         self._is_held = False
         """Whether an attempt has found the lock unavailable."""
         self._revision = 0
@@ -173,10 +189,23 @@ class LockWaiter:
                 if self._is_held and self._is_past_deadline:
                     raise self._timeout_error() from problem
                 raise
-            if token and await self._fence_and_renew(token):
+            if token and (self._is_fresh() or await self._fence_and_renew(token)):
                 return token
             if self._is_past_deadline:
                 raise self._timeout_error()
+
+    def _is_fresh(self) -> bool:
+        """Returns whether a fenced write has set the lock's TTL, and no renewal is due yet."""
+        age_s: float = max(map(sub, self._now_s(), self.renewed_s))
+        return age_s < self._ttl_s / 3
+
+    def _acquiring_put(self) -> Put:
+        """Returns the put that takes the lock, with a fence if no other write has to follow."""
+        queue, dispatcher = self._queue, self._client._core.dispatcher
+        level = dispatcher.routing.map.level if dispatcher and dispatcher.is_started else 0
+        if self._may_fence and not self.was_queued and level >= FENCING_ACQUIRE:
+            return _FencingPut(queue.name, self._owner, self._ttl_s, queue.key)
+        return Put(queue.name, self._owner, self._ttl_s)
 
     def _timeout_error(self) -> LockTimeout:
         return LockTimeout(
@@ -201,14 +230,14 @@ class LockWaiter:
         receipts: list[Receipt] = []
         before, self.may_hold = self.may_hold, True
         self.was_queued |= should_queue
+        put, began_s, self.renewed_s = self._acquiring_put(), self._now_s(), LONG_AGO
         try:
             result = await self._client.transaction(
-                may_take,
-                [Put(name, self._owner, self._ttl_s)],
-                otherwise,
-                receipts=receipts,
-                timeout_s=self._left_s,
+                may_take, [put], otherwise, receipts=receipts, timeout_s=self._left_s
             )
+        except Fenced:  # an application has written with a token of its own
+            self._may_fence, self.may_hold, self._take_conditions = False, before, conditions
+            return await self._try_acquire()
         except OutcomeUnknown:
             if self._is_past_deadline:
                 raise
@@ -217,6 +246,7 @@ class LockWaiter:
             self.may_hold = before
             raise
         if result.succeeded:
+            self.renewed_s = began_s if isinstance(put, _FencingPut) else LONG_AGO
             return cast("int", result.results[0])
         self._is_held, self.may_hold = True, self.was_queued
         self._revision = receipts[-1].revision

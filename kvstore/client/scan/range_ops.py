@@ -8,8 +8,10 @@ to retry a delete whose outcome is unknown.
 from __future__ import annotations
 
 import asyncio
+from collections import deque
 from collections.abc import Callable, Coroutine, Iterable, Sequence
 from contextlib import aclosing
+from dataclasses import replace
 from typing import Any, Final, TypeVar
 
 from kvstore.client.consistency import Receipt
@@ -21,10 +23,10 @@ from kvstore.client.lock_records import without_locks
 from kvstore.client.outcomes import gather_outcomes
 from kvstore.client.scan.ranges import ScanRange
 from kvstore.client.scan.scan import begin_scan, next_entries, only_key
-from kvstore.client.scan.scan_part import LivePageSource, PageSource
+from kvstore.client.scan.scan_part import LivePageSource, PageSource, discard
 from kvstore.cluster.ids import PartitionId
 from kvstore.codec.change import Fence
-from kvstore.codec.scan import Scan
+from kvstore.codec.scan import Page, Scan
 from kvstore.errors import OutcomeUnknown
 from kvstore.operations.operation import revision_of_write
 
@@ -33,7 +35,7 @@ T = TypeVar("T")
 COUNTED_KEYS_MAX: Final = 4096
 """Keys per page. A node counts a page in one step, which blocks it for a few milliseconds."""
 COUNTED_BYTES_MAX: Final = 1 << 20
-COUNTED_AT_ONCE: Final = 8
+COUNTED_AT_ONCE: Final = 16
 """The number of partitions that are counted concurrently."""
 DELETED_KEYS_MAX: Final = 1000
 """The most keys that are deleted per page."""
@@ -66,22 +68,27 @@ async def count_pages(
     """Returns the number of keys in `key_range`, read from `pages`."""
     if key_range.is_empty:
         return 0
-    left = iter(key_range.partitions(dispatcher.partitions))
-    total = 0
-
-    async def work() -> None:
-        nonlocal total
-        for number in left:
-            start: bytes | None = key_range.start
-            while start is not None:
-                query = Scan(start, key_range.end, COUNTED_KEYS_MAX, COUNTED_BYTES_MAX, count=True)
+    end, total = key_range.end, 0
+    first = Scan(key_range.start, end, COUNTED_KEYS_MAX, COUNTED_BYTES_MAX, count=True)
+    left = deque(
+        [(PartitionId(each), first) for each in key_range.partitions(dispatcher.partitions)]
+    )
+    pending: deque[tuple[PartitionId, asyncio.Future[Page]]] = deque()
+    try:
+        while left or pending:
+            while left and len(pending) < COUNTED_AT_ONCE:
+                partition, query = left.popleft()
                 deadline_s = dispatcher.loop.time() + pages.timeout_s
-                page = await pages.page(dispatcher, PartitionId(number), query, deadline_s)
-                total += page.count
-                progress(total)
-                start = page.keys[-1] + b"\0" if page.more and page.keys else None
-
-    await all_or_first_error(work() for _ in range(COUNTED_AT_ONCE))
+                pending.append((partition, pages.page(dispatcher, partition, query, deadline_s)))
+            partition, future = pending.popleft()
+            page = await future
+            total += page.count
+            progress(total)
+            if page.more and page.keys:
+                left.append((partition, replace(first, start=page.keys[-1] + b"\0")))
+    finally:
+        for _, future in pending:
+            discard(future)
     return total
 
 

@@ -14,7 +14,7 @@ from kvstore.errors import InvalidArgument
 from kvstore.operations.arguments import UNSET, checked_flag, checked_limit, optional_bytes
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(init=False, slots=True, unsafe_hash=True)  # as in cluster.raft.messages
 class ScanRange:
     """The keys start ≤ key < end, in byte order; at most `limit` of them."""
 
@@ -28,6 +28,24 @@ class ScanRange:
     separator: bytes = b""
     """If given, the keys that contain it from the offset `level_at` on are listed as one name."""
     level_at: int = 0
+
+    def __init__(
+        self,
+        start: bytes,
+        end: bytes | None,
+        limit: int | None = None,
+        keys_only: bool = False,
+        reverse: bool = False,
+        separator: bytes = b"",
+        level_at: int = 0,
+    ) -> None:
+        self.start = start
+        self.end = end
+        self.limit = limit
+        self.keys_only = keys_only
+        self.reverse = reverse
+        self.separator = separator
+        self.level_at = level_at
 
     @property
     def is_empty(self) -> bool:
@@ -57,13 +75,15 @@ class ScanRange:
 
         The rest never exceeds the range, even if `key` comes from a forged cursor.
         """
-        name = self.name_of(key)
+        name, start, end, limit = self.name_of(key), self.start, self.end, self.limit
         if self.reverse:
-            return replace(self, end=name if self.end is None else min(name, self.end))
-        has_more_keys = self.separator and self.separator in name[self.level_at :]
-        after = prefix_end(name) if has_more_keys else name + b"\0"
-        return (
-            replace(self, limit=0) if after is None else replace(self, start=max(after, self.start))
+            end = name if end is None else min(name, end)
+        else:
+            has_more_keys = self.separator and self.separator in name[self.level_at :]
+            after = prefix_end(name) if has_more_keys else name + b"\0"
+            start, limit = (start, 0) if after is None else (max(after, start), limit)
+        return ScanRange(
+            start, end, limit, self.keys_only, self.reverse, self.separator, self.level_at
         )
 
     def cursor(self) -> Cursor:

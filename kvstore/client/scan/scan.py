@@ -2,7 +2,8 @@
 
 Keys are hashed to partitions, so any range spans all of them. A scan requests one page per
 partition, and prefetches the next as soon as it starts on a page. So it buffers at most two pages
-per partition, and uses smaller pages if there are many partitions.
+per partition, and uses smaller pages if there are many partitions. A scan with a limit asks each
+partition for a little more than its share, and for the rest only on demand.
 
 For a consistent scan, each partition's leader opens a snapshot (`view`) that serves all pages. If a
 snapshot is lost, the scan raises ScanExpired; it never falls back to current data.
@@ -16,8 +17,9 @@ from asyncio import Future, TimerHandle
 from collections.abc import AsyncGenerator, Awaitable, Callable, Coroutine
 from dataclasses import replace
 from heapq import heapify, heappop, heapreplace
+from math import isqrt
 from random import Random
-from typing import Any, Final, Generic, NoReturn, Self, TypeVar
+from typing import Any, Final, Generic, NoReturn, Self, TypeVar, cast
 
 from kvstore.client.consistency import Consistency, Level, Receipt, checked_receipts
 from kvstore.client.dispatch.core import ClientCore
@@ -35,6 +37,7 @@ from kvstore.client.scan.scan_part import (
     send_view_action,
 )
 from kvstore.client.values import value_of
+from kvstore.codec.record import HEADER_BYTES, RECORD_FORMAT
 from kvstore.codec.scan import Page, Scan, ViewAction
 from kvstore.codec.tokens import Cursor, encode_cursor
 from kvstore.errors import InvalidArgument, ResourceExhausted, ScanExpired
@@ -182,10 +185,22 @@ class ScanMerger:
         if key_range.separator:
             limit = LEVEL_KEYS_MIN
         elif key_range.limit is not None:
-            # Twice the fair share: enough for nearly every partition, without asking for all.
-            limit = min(key_range.limit, 2 * -(-key_range.limit // len(scanned)) + 16)
+            # Hashing rarely gives a partition more than four standard deviations above its share.
+            share = -(-key_range.limit // len(scanned))
+            limit = min(key_range.limit, share + 4 * isqrt(share) + 2)
+        action = ViewAction.NONE
+        if since.view:
+            action = ViewAction.READ if since.revisions else ViewAction.OPEN
         query = Scan(
-            b"", None, limit, bytes_max, key_range.keys_only, key_range.reverse, view=since.view
+            rest.start,
+            rest.end,
+            limit,
+            bytes_max,
+            rest.keys_only,
+            rest.reverse,
+            False,
+            action,
+            since.view,
         )
         return [
             PartitionScan(dispatcher, number, self._pages, rest, query, since.revisions.get(number))
@@ -371,10 +386,15 @@ def key_and_value(prefix: bytes, decode: Callable[[bytes, bytes], T]) -> Convert
     """Returns the conversion of rows to the entries of `scan`, which skips locks if a codec
     provides `decode`."""
     if decode is value_of:
-        return lambda key, record: (key, decode(key, record))
+        return cast("Convert[tuple[bytes, T]]", _key_and_bytes)
     return lambda key, record: (
         None if is_lock_record(prefix + key, value_of(key, record)) else (key, decode(key, record))
     )
+
+
+def _key_and_bytes(key: bytes, record: bytes) -> tuple[bytes, bytes]:
+    is_valid = len(record) >= HEADER_BYTES and record[0] == RECORD_FORMAT  # saves two calls a row
+    return key, record[HEADER_BYTES:] if is_valid else value_of(key, record)
 
 
 def only_key(key: bytes, _record: bytes) -> bytes:

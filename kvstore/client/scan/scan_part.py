@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from asyncio import Future
 from collections.abc import Iterator
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from itertools import repeat
 from typing import Final, Protocol
 
@@ -48,24 +48,36 @@ class PageSource(Protocol):
         """Requests one page of `partition`."""
 
 
-@dataclass(frozen=True, slots=True)
 class LivePageSource:
     """A `PageSource` that reads live data through the dispatcher, at one consistency level."""
 
-    timeout_s: float
-    """The timeout for each page. It begins anew while large responses of the node arrive."""
-    kind: type[Section]
-    bound: FreshnessBound
-    """The consistency bound that goes with `kind`."""
-    receipts: list[Receipt] | None
-    """Collects one receipt per page."""
+    def __init__(
+        self,
+        timeout_s: float,
+        kind: type[Section],
+        bound: FreshnessBound,
+        receipts: list[Receipt] | None,
+    ) -> None:
+        self.timeout_s = timeout_s
+        """The timeout for each page. It begins anew while large responses of the node arrive."""
+        self.kind = kind
+        self.bound = bound
+        """The consistency bound that goes with `kind`."""
+        self.receipts = receipts
+        """Collects one receipt per page."""
+        self._query: Scan | None = None
+        self._body = b""
+        """The last query, encoded. The first pages of all partitions share it."""
 
     def page(
         self, dispatcher: Dispatcher, partition: PartitionId, query: Scan, deadline_s: float
     ) -> Future[Page]:
         """Implements `PageSource.page`: queues the request in the dispatcher."""
-        body = encode_scan(query)
-        page = dispatcher.query(self.kind, partition, body, deadline_s, self.bound, self.receipts)
+        if query is not self._query:
+            self._query, self._body = query, encode_scan(query)
+        page = dispatcher.query(
+            self.kind, partition, self._body, deadline_s, self.bound, self.receipts
+        )
         dispatcher.set_idle_timeout(page, self.timeout_s)
         return page
 
@@ -87,8 +99,8 @@ class PartitionScan:
     ) -> None:
         """Starts scanning one partition, and requests the first page.
 
-        `query` is the template for each page request, and `rest` is the key range that remains
-        to be read. `revision` is the revision of a snapshot that is already open, or None.
+        `query` is the request for the first page, and `rest` is the key range that remains to be
+        read. `revision` is the revision of a snapshot that is already open, or None.
         """
         self._dispatcher = dispatcher
         self._partition = PartitionId(partition)
@@ -102,24 +114,49 @@ class PartitionScan:
         self.rows: Iterator[Row] = iter(())
         """The remaining rows of the current page."""
         self._requested_s = self._since_s = 0.0
+        self._is_over = False
         self._next: Future[Page] | None = self._fetch()
 
     async def next_page(self) -> Row | None:
         """Advances to the next page and returns its first row, or None at the end."""
-        while self._next is not None:
+        while not self._is_over:
             self.rows = iter(())  # free the current page before waiting for the next
-            page = await self._await_page(self._next)
+            future = self._next = self._next or self._fetch()
+            has_page = future.done() and future.exception() is None
+            page = future.result() if has_page else await self._await_page(future)
             self._next = None
             if self._query.view:
                 self._check_revision(page)
-            keys = self._names_in(page) if self._rest.separator else page.keys
-            self.rows = zip(keys, page.records or repeat(b""), strict=False)
-            if page.more and page.keys:
-                self._rest = self._rest.rest_after(page.keys[-1])
-                self._next = None if self._rest.is_empty else self._fetch()
+            self._is_over = not (page.more and page.keys)
             if page.keys:
+                keys = self._names_in(page) if self._rest.separator else page.keys
+                self.rows = zip(keys, page.records or repeat(b""), strict=False)
+                if page.more:
+                    self._continue_after(page)
                 return next(self.rows)
         return None
+
+    def _continue_after(self, page: Page) -> None:
+        """Prefetches the page after `page`, unless a scan with a limit will hardly need it."""
+        query, rest = self._query, self._rest.rest_after(page.keys[-1])
+        has_share = len(page.keys) == query.limit and not rest.separator
+        # A partition that needs more than its share may have all keys, as with a hash tag.
+        limit = min(rest.limit or 0, 4 * query.limit) if has_share else query.limit
+        action = ViewAction.READ if query.view else ViewAction.NONE
+        self._query = Scan(
+            rest.start,
+            rest.end,
+            limit,
+            query.bytes_max,
+            query.keys_only,
+            query.reverse,
+            False,
+            action,
+            query.view,
+        )
+        self._rest, self._is_over = rest, rest.is_empty
+        if not (has_share or self._is_over):
+            self._next = self._fetch()
 
     def _names_in(self, page: Page) -> list[bytes]:
         """Returns the distinct names of the keys in `page`, and sizes the next page by them.
@@ -162,13 +199,8 @@ class PartitionScan:
         """Requests the next page. The timeout counts from `since_s`, or from now."""
         self._requested_s = self._dispatcher.loop.time()
         self._since_s = self._requested_s if since_s is None else since_s
-        action = ViewAction.NONE
-        if self._query.view:
-            action = ViewAction.OPEN if self.revision is None else ViewAction.READ
-        start, end, pages = self._rest.start, self._rest.end, self._pages
-        query = replace(self._query, start=start, end=end, view_action=action)
-        deadline_s = self._since_s + pages.timeout_s
-        return pages.page(self._dispatcher, self._partition, query, deadline_s)
+        deadline_s = self._since_s + self._pages.timeout_s
+        return self._pages.page(self._dispatcher, self._partition, self._query, deadline_s)
 
     def keep_view_alive(self, idle_s: float) -> None:
         """Sends a keep-alive if the snapshot has been idle for `idle_s`."""
@@ -180,7 +212,7 @@ class PartitionScan:
     def close(self) -> None:
         """Discards the prefetched page."""
         if self._next is not None:
-            _discard(self._next)
+            discard(self._next)
 
 
 def stage_s(usual_s: float, first_row_s: float) -> float:
@@ -202,11 +234,11 @@ def send_view_action(
     body = encode_scan(Scan(b"", None, 0, 0, view_action=action, view=view))
     deadline_s = dispatcher.loop.time() + VIEW_ACTION_TIMEOUT_S
     pending: Future[Page] = dispatcher.query(ScanSection, PartitionId(partition), body, deadline_s)
-    pending.add_done_callback(_discard)
+    pending.add_done_callback(discard)
     return pending
 
 
-def _discard(future: Future[Page]) -> None:
+def discard(future: Future[Page]) -> None:
     """Cancels `future`, or discards its outcome if it is already done."""
     if not future.cancel() and not future.cancelled():
         future.exception()  # mark as retrieved, so that asyncio does not log it

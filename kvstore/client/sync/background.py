@@ -119,8 +119,8 @@ class BackgroundLoop:
 
     def _iterate(self, source: AsyncScan[T], process: object) -> Generator[T, None, None]:
         """Implements `iterate`. `process` is the process that created `source`."""
+        more = True
         try:
-            more = True
             while more:
                 if self.process is not process:
                     raise RuntimeError(
@@ -131,10 +131,9 @@ class BackgroundLoop:
                 more = len(step) == SCAN_STEP
                 yield from step
         finally:
-            if self.process is process and self.handover is not None:
+            if more and self.process is process and not self._closed:
                 # Do not wait for the scan to close: a generator may be collected on any thread.
-                with contextlib.suppress(ClientClosed):
-                    self.handover.submit(lambda: asyncio.ensure_future(_close(source)))
+                self.call_soon(lambda: asyncio.ensure_future(_close(source)))
 
     def close(self, shutdown: Coroutine[Any, Any, None]) -> None:
         """Runs `shutdown` on the loop, then stops the loop and its thread."""

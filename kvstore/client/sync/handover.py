@@ -113,12 +113,6 @@ class CallHandover:
             self.call_soon(partial(self._cancel, call))
             raise
 
-    def submit(self, begin: Callable[[], Future[Any]]) -> ThreadCall:
-        """Schedules `begin` on the event loop, and returns without waiting. Raises ClientClosed."""
-        call = ThreadCall(begin)
-        self._enqueue(call)
-        return call
-
     def _enqueue(self, call: ThreadCall) -> None:
         try:
             with self._lock:

@@ -216,7 +216,8 @@ class ThreadedClient(Generic[V]):
         run = partial(self._background.run, timeout_s=timeout_s)
         try:
             while True:
-                transaction = Transaction(run(attempts.begin_next()), self._background, self)
+                source = attempts.begin_nowait() or run(attempts.begin_next())
+                transaction = Transaction(source, self._background, self)
                 try:
                     with attempts.running_function():
                         result = function(transaction)

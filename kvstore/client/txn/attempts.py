@@ -53,19 +53,33 @@ class TxnAttempts(Generic[V]):
         """The keys that earlier attempts read or wrote."""
         self._conflicting_key: bytes | None = None
 
+    def begin_nowait(self) -> AsyncTransaction[V] | None:
+        """Begins the first attempt of a connected client, in any thread. Otherwise returns None."""
+        dispatcher = self._client._core.dispatcher
+        if self._retries.attempts or dispatcher is None or not dispatcher.is_started:
+            return None
+        transaction = self._next_transaction(dispatcher.loop.time())
+        self._last.begin_with(dispatcher, self._deadline.end_s)
+        return transaction
+
     async def begin_next(self) -> AsyncTransaction[V]:
         """Begins the next attempt."""
-        loop, turn = asyncio.get_running_loop(), self._retries.turn
-        if not self._retries.attempts:
-            self._deadline.end_s = loop.time() + self._timeout_s
-        else:
+        if self._retries.attempts:
             await self._last.wait_until_ranges_unlocked()
-            await turn.wait_for_turn(self._keys, self._deadline.end_s)
-        self._retries.record_attempt(loop.time())
-        left_s = min(max(self._deadline.end_s - loop.time(), 0.001), TIMEOUT_S_MAX)
+            await self._retries.turn.wait_for_turn(self._keys, self._deadline.end_s)
+        return await self._next_transaction(asyncio.get_running_loop().time()).__aenter__()
+
+    def _next_transaction(self, now_s: float) -> AsyncTransaction[V]:
+        if not self._retries.attempts:
+            self._deadline.end_s = now_s + self._timeout_s
+        left_s, turn = (
+            min(max(self._deadline.end_s - now_s, 0.001), TIMEOUT_S_MAX),
+            self._retries.turn,
+        )
         transaction = AsyncTransaction(self._client, self._fence, left_s, turn, self._deadline)
         self._last = transaction._state
-        return await transaction.__aenter__()
+        self._retries.record_attempt(now_s)
+        return transaction
 
     @contextmanager
     def running_function(self) -> Iterator[None]:

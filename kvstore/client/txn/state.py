@@ -128,8 +128,12 @@ class TxnState:
             raise InvalidArgument(
                 "the transaction has begun already; call `kv.begin()` again for another one"
             )
-        self._dispatcher, self._deadline.end_s = await self._core.begin(self._timeout_s)
-        self._first_limits = self._dispatcher.routing.limits
+        self.begin_with(*await self._core.begin(self._timeout_s))
+
+    def begin_with(self, dispatcher: Dispatcher, deadline_s: float) -> None:
+        """Begins the transaction on a client that is connected."""
+        self._dispatcher, self._deadline.end_s = dispatcher, deadline_s
+        self._first_limits = dispatcher.routing.limits
 
     async def has_limit_risen(self, problem: BaseException | None) -> bool:
         """Returns whether `problem` refuses a value under a limit that has since risen."""

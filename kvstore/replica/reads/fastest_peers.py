@@ -37,12 +37,17 @@ class FastestPeers:
         """The time of each peer's oldest unanswered request."""
         self._rounds = 0
         self._asks_all = True
+        self._chosen: dict[frozenset[MemberId], Sequence[MemberId]] = {}
+        """The choice for each set of voters, until the requests are sent."""
 
     def choose(self, configuration: Configuration, peers: Sequence[MemberId]) -> Sequence[MemberId]:
         """Returns the `peers` to send a leadership check to: usually the fastest voters that form a
         majority with this node, and sometimes all of them."""
         if self._asks_all or configuration.outgoing:
             return peers
+        chosen = self._chosen.get(configuration.voters)
+        if chosen is not None:
+            return chosen
         voters = [
             peer
             for peer in peers
@@ -52,12 +57,14 @@ class FastestPeers:
         if len(voters) < enough:
             return peers
         voters.sort(key=self._rank)
-        return voters[:enough]
+        chosen = self._chosen[configuration.voters] = voters[:enough]
+        return chosen
 
     def on_requests_sent(self, nodes: Sequence[ReplicaId]) -> None:
         """Records that leadership checks are being sent to `nodes`, to measure their latency."""
         now_s = self._monotonic_s()
         self._rounds += 1
+        self._chosen.clear()
         self._asks_all = self._rounds % _ALL_EVERY == 0
         for node in nodes:
             if now_s - self._requested_s.setdefault(node, now_s) > _LATE_S:

@@ -65,7 +65,8 @@ class LeadershipChecks:
                 if me | peer > REPLICA_MAX:
                     request.member_epochs[len(request.numbers)] = me, peer
                 request.numbers.extend(row)
-        replica.collect_confirmed_reads()  # a sole voter confirms its reads at once
+        else:
+            replica.collect_confirmed_reads()  # a sole voter or a lease confirms reads at once
 
     def send(self) -> None:
         """Queues the collected leadership check requests in the outbox."""
@@ -95,11 +96,12 @@ class LeadershipChecks:
             if replica is None or replica.me != to:
                 continue
             core = replica.core
+            commit = core.commit
             if core.confirm_leader(leader, Term(numbers[at + 1]), Index(numbers[at + 3])):
                 if at in request.member_epochs:
                     response.member_epochs[len(response.numbers)] = to, leader
                 response.numbers.extend(numbers[at : at + ROW_LENGTH])
-                if core.has_ready:
+                if core.commit != commit:
                     self._scheduler.mark_dirty(replica)
         return response
 

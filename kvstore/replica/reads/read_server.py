@@ -216,5 +216,7 @@ def _scan(
         request.scan = expired.rest_of(scan)
         replica.defer_read(state.applied_index, request)
         return None
+    if request.view is not None:
+        page = replace(page, revision=0)  # the client has not asked for a view
     where = source.applied_index, source.term, source.revision
-    return SectionResult(SectionStatus.OK, encode_page(replace(page, revision=0)), "", None, *where)
+    return SectionResult(SectionStatus.OK, encode_page(page), "", None, *where)

@@ -64,6 +64,8 @@ _ANY_REPLICA_KINDS: Final = frozenset(
 """The kinds of section that any replica may serve."""
 _SNAPSHOT_KINDS: Final = frozenset((pb.SECTION_KIND_SNAPSHOT_READ, pb.SECTION_KIND_SNAPSHOT_SCAN))
 
+_SCAN: Final = int(pb.SECTION_KIND_SCAN)
+
 _STEP_BYTES: Final = 64 << 10
 
 _ACCESS_MAY_BE_STALE: Final = SectionResult(
@@ -149,6 +151,7 @@ def submit_sections(
     host, partitions, limits = this_node.host, this_node.partitions, this_node.limits
     requests: list[Request] = []
     kinds, bodies = request.kinds[:], request.bodies[:]
+    scans: dict[bytes, Scan] = {}  # a listing sends all partitions the same scan
     for slot, number in enumerate(request.partition_ids[:]):
         kind, body = kinds[slot], bodies[slot]
         try:
@@ -161,7 +164,13 @@ def submit_sections(
                 requests.append(write)
                 host.write(group_of(partition), write, expires_in_ticks)
             else:
-                read = decode_read_request(reply, slot, kind, body, partitions, limits, rights)
+                if kind == _SCAN and body in scans:
+                    read = ReadRequest(reply, slot, scans[body])
+                    read.user = current_user()
+                else:
+                    read = decode_read_request(reply, slot, kind, body, partitions, limits, rights)
+                    if kind == _SCAN and read.scan is not None:
+                        scans[body] = read.scan
                 requests.append(read)
                 submit_read(host, partition, read, expires_in_ticks)
         except (InvalidArgument, CodecError, OperationsDenied, Unavailable) as problem:
@@ -317,7 +326,7 @@ def response_of(reply: BatchReply) -> pb.BatchResponse:
         terms=[result.term for result in results],
         revisions=[result.revision for result in results],
     )
-    if any(status != SectionStatus.OK for status in statuses):
+    if statuses.count(SectionStatus.OK) != len(statuses):
         response.details.extend([result.detail for result in results])
         response.leaders.extend([result.leader or 0 for result in results])
         for slot, result in enumerate(results):

@@ -11,11 +11,12 @@ from collections.abc import Callable, Iterable
 from typing import Final
 
 from kvstore.cluster.ids import PartitionId
-from kvstore.cluster.levels import ELASTIC, LARGE_TRANSACTIONS
+from kvstore.cluster.levels import ELASTIC, FENCING_ACQUIRE, LARGE_TRANSACTIONS
 from kvstore.codec.byteslist import CodecError, decode_list
 from kvstore.codec.change import (
     ACTIONS,
     INTEGER_MAX,
+    OWN_REVISION,
     Action,
     Mutation,
     decode_change,
@@ -149,7 +150,7 @@ def _check_operations(
             if key not in named and not transaction.ranges:
                 raise InvalidArgument(f"key {key!r} is not among those of its transaction")
             _check_keys(named, partition, partitions, limits)
-            timed |= _check_transaction(transaction, limits)
+            timed |= _check_transaction(transaction, limits, may_acquire=True)
         elif kind in STEP_KINDS:
             _check_step(kind, argument, partition, partitions, limits)
             timed |= is_timed_operation(kind, argument)
@@ -192,9 +193,11 @@ def _check_step(
     _check_transaction(transaction, limits)
 
 
-def _check_transaction(transaction: PartitionTransaction, limits: Limits) -> bool:
+def _check_transaction(
+    transaction: PartitionTransaction, limits: Limits, *, may_acquire: bool = False
+) -> bool:
     """Checks the values in a transaction against `limits`, and returns whether it needs the
-    leader's clock."""
+    leader's clock. A two-phase commit may not acquire a lock, because its revisions can change."""
     for comparison in transaction.comparisons:
         if comparison.subject is Subject.VALUE:
             limits.check_value(comparison.operand)
@@ -204,13 +207,13 @@ def _check_transaction(transaction: PartitionTransaction, limits: Limits) -> boo
     for branch in (transaction.then, transaction.otherwise):
         for kind, argument in zip(branch.kinds, branch.arguments, strict=True):
             if kind == _CHANGE:
-                timed |= _check_change(decode_change(argument), limits)
+                timed |= _check_change(decode_change(argument), limits, may_acquire=may_acquire)
             else:
                 limits.check_value(argument)
     return timed
 
 
-def _check_change(change: Mutation, limits: Limits) -> bool:
+def _check_change(change: Mutation, limits: Limits, *, may_acquire: bool = False) -> bool:
     """Checks a write with options (condition, TTL, fence and so on) against `limits`, and returns
     whether it sets a TTL."""
     if limits.level < ACTIONS[change.action].level:
@@ -236,7 +239,10 @@ def _check_change(change: Mutation, limits: Limits) -> bool:
             raise InvalidArgument(
                 f"a lock's name has {len(name)} bytes; the limit is 1 to {limits.key_bytes_max}"
             )
-        if not 1 <= token <= INTEGER_MAX:
+        if token == OWN_REVISION and may_acquire and change.action is Action.PUT:
+            if limits.level < FENCING_ACQUIRE:
+                raise Unavailable("this lock needs release 0.9.0 on all nodes: finish the upgrade")
+        elif not 1 <= token <= INTEGER_MAX:
             raise InvalidArgument(f"a token is {token}; the limit is 1 to {INTEGER_MAX}")
     return change.ttl_ms is not None
 

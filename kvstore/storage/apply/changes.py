@@ -16,8 +16,10 @@ from kvstore.cluster.ids import Index
 from kvstore.codec.byteslist import CodecError
 from kvstore.codec.change import (
     ACTIONS,
+    OWN_REVISION,
     ChangeResult,
     ChangeStatus,
+    Fence,
     Mutation,
     apply_change,
     decode_change,
@@ -337,8 +339,10 @@ class PartitionChanges:
 
     def _apply_mutation(self, key: bytes, change: Mutation) -> ChangeResult:
         stored, fence = self._records.get(key), change.fence
+        if fence is not None and fence.token == OWN_REVISION:
+            fence = Fence(fence.lock, self.revision + 1)
         old = self._record(key, change.if_value or b"")
-        refusal = None if self._is_prepared else self._check_preconditions(change, old)
+        refusal = None if self._is_prepared else self._check_preconditions(change, fence, old)
         if refusal is not None:
             return refusal
         if not self._charge_budget(change, self._stored.size(key, stored)):
@@ -358,8 +362,9 @@ class PartitionChanges:
         previous = stored if change.returns_previous else None
         return ChangeResult(ChangeStatus.DONE, result.number, previous)
 
-    def _check_preconditions(self, change: Mutation, old: Record | None) -> ChangeResult | None:
-        fence = change.fence
+    def _check_preconditions(
+        self, change: Mutation, fence: Fence | None, old: Record | None
+    ) -> ChangeResult | None:
         if fence is not None:
             seen = self._highest_token(fence.lock)
             if seen > fence.token:

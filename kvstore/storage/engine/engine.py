@@ -34,7 +34,7 @@ class EngineStopped(KVStoreError):
     """
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(init=False, slots=True, unsafe_hash=True)  # as in cluster.raft.messages
 class EnginePage:
     """One page of a scan of the engine, in ascending or descending key order.
 
@@ -45,6 +45,11 @@ class EnginePage:
     values: list[bytes]
     more: bool
     """Whether the range has more keys in the direction of the scan. Always exact."""
+
+    def __init__(self, keys: list[bytes], values: list[bytes], more: bool) -> None:
+        self.keys = keys
+        self.values = values
+        self.more = more
 
 
 class EngineView(Protocol):

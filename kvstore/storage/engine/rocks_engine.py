@@ -33,7 +33,7 @@ import contextlib
 import math
 import os
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import groupby
 from pathlib import Path
@@ -359,12 +359,10 @@ class RocksEngine:
             self._empty.forget(*self._compacted.popleft())
         reader.read_skipping_empty(self._empty, partial(self._iterator, readahead), start, end)
 
-    @contextlib.contextmanager
-    def _iterator(self, readahead: int, end: bytes, skipped_max: int) -> Iterator[RdictIter]:
-        # The options own the bound, so they outlive the iterator. An iterator that never gives up
-        # is about to cross a run of tombstones.
+    def _iterator(self, readahead: int, end: bytes, skipped_max: int) -> tuple[RdictIter, object]:
+        # An iterator that never gives up is about to cross a run of tombstones.
         options = _range_options(end, skipped_max, readahead if skipped_max else _READAHEAD_BYTES)
-        yield self._database.iter(options)
+        return self._database.iter(options), options
 
     def view(self, start: bytes, end: bytes) -> RocksView:
         """Opens a point-in-time view of the keys with start ≤ key < end.

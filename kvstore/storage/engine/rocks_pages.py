@@ -7,7 +7,6 @@ end of the run, records it (empty_ranges.py), and continues after it. Later scan
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import AbstractContextManager
 from time import monotonic
 from typing import Final, Protocol
 
@@ -50,9 +49,10 @@ class RocksIterator(Protocol):
         """Raises if the iterator has stopped for any reason other than the end of the keys."""
 
 
-OpenIterator = Callable[[bytes, int], AbstractContextManager[RocksIterator]]
+OpenIterator = Callable[[bytes, int], tuple[RocksIterator, object]]
 """Opens an iterator over the keys below a bound. It gives up after the given number of consecutive
-tombstones, or never if that is 0.
+tombstones, or never if that is 0. The second result owns the bound: keep it
+while using the iterator.
 """
 
 
@@ -119,7 +119,7 @@ class PageReader:
         Adds the runs of tombstones that it finds to `empty`.
         """
         reverse, keys = self._reverse, self._keys
-        while not self.more:
+        while start < end and not self.more:
             low, high = empty.last_gap(start, end) if reverse else empty.first_gap(start, end)
             if low >= high:
                 return
@@ -131,19 +131,19 @@ class PageReader:
                 continue
             if len(keys) > count:
                 low, high = (low, keys[-1]) if reverse else (keys[-1] + b"\0", high)
-            with open_iterator(high, 0) as iterator:
-                _record_tombstones(empty, iterator, low, high, at_both_ends=reverse)
+            iterator, _bound = open_iterator(high, 0)
+            _record_tombstones(empty, iterator, low, high, at_both_ends=reverse)
             start, end = (start, high) if reverse else (low, end)
 
     def _read_part(self, open_iterator: OpenIterator, start: bytes, end: bytes) -> bool:
         """Reads [start, end) into the page; returns False if it stopped at too many tombstones."""
-        with open_iterator(end, SKIPPED_MAX) as iterator:
-            try:
-                self.read(iterator, start)
-            except Exception as problem:
-                if "Too many internal keys skipped" not in str(problem):
-                    raise
-                return False
+        iterator, _bound = open_iterator(end, SKIPPED_MAX)
+        try:
+            self.read(iterator, start)
+        except Exception as problem:
+            if "Too many internal keys skipped" not in str(problem):
+                raise
+            return False
         return True
 
 

@@ -91,10 +91,11 @@ def read_page(
             raise ExpiredRunTooLong(last[prefix_length:])
         start, end = (start, last) if scan.reverse else (last + b"\0", end)
         read_max = max(limit, KEYS_PER_READ)
-    keys = [key[prefix_length:] for key in unexpired.keys[:limit]]
+    found = unexpired.keys[:limit]
     more = unexpired.more or len(unexpired.keys) > limit
     if scan.count:
-        return Page(keys[-1:], (), more, revision, len(keys))
+        return Page([key[prefix_length:] for key in found[-1:]], (), more, revision, len(found))
+    keys = [key[prefix_length:] for key in found]
     return Page(keys, [] if keys_only else unexpired.values[:limit], more, revision)
 
 

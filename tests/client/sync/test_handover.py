@@ -131,13 +131,15 @@ def test_calls_are_batched_while_a_limited_number_of_threads_wake_each_other(
     loop, future, next_call = Mock(), Mock(), Mock()
     future.cancelled.return_value, future.exception.return_value = False, None
     between = CallHandover(loop)
-    calls = [between.submit(lambda: future) for _ in range(threads)]
+    calls = [handover.ThreadCall(lambda: future) for _ in range(threads)]
+    for call in calls:
+        between._enqueue(call)
     between.start_submitted()
     for answered in future.add_done_callback.call_args_list:
         answered.args[0](future)
     for call in calls[:-2]:
         between.result(call)
-        between.submit(next_call)
+        between._enqueue(handover.ThreadCall(next_call))
         now_s += handover.THREAD_WAIT_S / 2
         _delay_s, look = loop.call_later.call_args.args
         look()

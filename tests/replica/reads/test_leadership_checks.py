@@ -142,3 +142,32 @@ def test_a_single_node_sends_no_leadership_requests() -> None:
     world.run()
     assert statuses(reads) == {SectionStatus.OK}
     assert wire.messages == []
+
+
+def test_reads_do_not_wake_quiet_groups(world: World) -> None:
+    world.tick(4 * RAFT.election_ticks_max)
+    wire, reads = NetworkTap(world), [world.get(key) for key in KEYS]
+    world.tick(RAFT.election_ticks_max)
+    assert (statuses(reads), wire.messages_of(HeartbeatRequest)) == ({SectionStatus.OK}, [])
+
+
+def test_a_quiet_group_repeats_a_lost_check_within_two_ticks(world: World) -> None:
+    world.tick(4 * RAFT.election_ticks_max)
+    world.cut = {(one, other) for one in world.members_ids for other in world.members_ids}
+    reads = [world.get(key) for key in KEYS]
+    world.run()
+    assert statuses(reads) == {None}
+    world.cut.clear()
+    world.tick(2)
+    assert statuses(reads) == {SectionStatus.OK}
+
+
+def test_a_leader_that_was_deposed_while_quiet_serves_no_read(world: World) -> None:
+    world.tick(4 * RAFT.election_ticks_max)
+    old, *others = world.members_ids
+    paused = world.members.pop(old)
+    world.until(lambda: sum(len(led_by(world, each)) for each in others) == 16)
+    world.members[old] = paused
+    reads = [world.get(key, at=old) for key in KEYS]
+    world.until(lambda: None not in statuses(reads))
+    assert SectionStatus.OK not in statuses(reads)

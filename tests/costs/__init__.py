@@ -1,0 +1,1 @@
+"""The work of everyday calls, counted in simulation."""
