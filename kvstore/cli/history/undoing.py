@@ -21,7 +21,7 @@ from kvstore.datatools.history.later_writes import end_of_changes
 from kvstore.datatools.history.past import BrokenChain, Past
 from kvstore.datatools.history.selection import Selection
 from kvstore.datatools.history.undo import CannotUndo, Effect, Plan, Undo
-from kvstore.datatools.history.window import BeforeBackup, Window, find_window
+from kvstore.datatools.history.window import BeforeBackup, Window, doubtful_mark, find_window
 from kvstore.errors import ConditionFailed, ConfigurationError, OutcomeUnknown
 
 _EXAMPLES_MAX: Final = 10
@@ -29,9 +29,7 @@ _PLAN_LINES: Final = {
     Effect.RESTORE: "will restore {}",
     Effect.DELETE: "will delete {}",
     Effect.DONE: "already as before, or expired: {}",
-    Effect.EXPIRING: (
-        "new with a TTL, and left to expire: {}; to delete such keys, add --delete-expiring"
-    ),
+    Effect.EXPIRING: "new with a TTL, and left to expire: {}; to delete such keys, {how}",
     Effect.CONFLICT: "written again later: {}",
 }
 
@@ -49,7 +47,7 @@ def undo(options: Options, args: Namespace) -> int:
             raise _stopped_error(args, past)
         job = Undo(past, keys, _window(args, past, keys), delete_expiring=args.delete_expiring)
         try:
-            return _carry_out(options, args, job, _plan(options, args, past, keys, job))
+            return _carry_out(options, args, job, *_plan(options, args, past, keys, job))
         except CannotUndo as problem:
             prefix = min(keys.prefix, problem.prefix or keys.prefix, key=len)
             raise CannotUndo(
@@ -79,21 +77,28 @@ def _window(args: Namespace, past: Past, keys: Selection) -> Window:
         raise
 
 
-def _plan(options: Options, args: Namespace, past: Past, keys: Selection, job: Undo) -> Plan:
-    """Works out the plan, and prints it."""
+def _plan(
+    options: Options, args: Namespace, past: Past, keys: Selection, job: Undo
+) -> tuple[Plan, int | None]:
+    """Works out the plan, and prints it.
+
+    Also returns the time of any changes that the plan leaves, although they may precede --until.
+    """
     with reading(past):
         job.load()
-        end_ms = args.until and end_of_changes(past, keys, job.window.after, args.until)
+        doubtful = doubtful_mark(past, job.window, args.until)
+        doubt_ms = doubtful.time_ms if doubtful and job.leaves_changes_of(doubtful) else None
+        end_ms = args.until and end_of_changes(past, keys, job.window.after, doubtful)
     with progress(None, label="comparing", unit="keys") as advance:
         plan = options.run_transfer(lambda client: job.plan(client, partial(advance, 0)))
-    _print_plan(job, plan)
+    _print_plan(args, job, plan)
     if not any(plan.values()):
         print_message(f"no key differs between these times{advice.selection_hint(args)}")
         _print_latest_changes(args, past, keys)
     if end_ms:
         rest = _advice_for_rest(args, job, plan, end_ms)
         print_message(f"warning: more changes follow. If they belong to the mistake, {rest}")
-    return plan
+    return plan, doubt_ms
 
 
 def _advice_for_rest(args: Namespace, job: Undo, plan: Plan, end_ms: int) -> str:
@@ -107,6 +112,16 @@ def _advice_for_rest(args: Namespace, job: Undo, plan: Plan, end_ms: int) -> str
     return f"undo them next with --since '{format_time(job.window.after.time_ms + 1)}' {until}"
 
 
+def _advice_for_expiring(args: Namespace, plan: Plan) -> str:
+    """Says how to delete the new keys that have a TTL."""
+    writes = _will_write(args, plan) and not _is_refused(args, plan)
+    if writes and not args.yes:
+        return "answer no, and add --delete-expiring"
+    # Keys that are back were written after --until, so they conflict with a second run.
+    will_conflict = bool(args.until and (writes or plan[Effect.DONE]))
+    return "add --delete-expiring" + " --skip-changed" * will_conflict
+
+
 def _is_refused(args: Namespace, plan: Plan) -> bool:
     return bool(plan[Effect.CONFLICT]) and not args.skip_changed
 
@@ -115,7 +130,9 @@ def _will_write(args: Namespace, plan: Plan) -> bool:
     return bool(plan[Effect.RESTORE] or plan[Effect.DELETE]) and not args.dry_run
 
 
-def _carry_out(options: Options, args: Namespace, job: Undo, plan: Plan) -> int:
+def _carry_out(
+    options: Options, args: Namespace, job: Undo, plan: Plan, doubt_ms: int | None
+) -> int:
     if _is_refused(args, plan):
         raise ConditionFailed(
             "keys were written again later, so nothing was changed. To leave those keys as they"
@@ -136,18 +153,21 @@ def _carry_out(options: Options, args: Namespace, job: Undo, plan: Plan) -> int:
             )
         options.show(
             counts,
-            _last_line(done, is_dry_run=args.dry_run),
+            _last_line(done, doubt_ms, is_dry_run=args.dry_run),
             {"dry_run": args.dry_run, "skipped_keys": [*map(to_json, skipped)]},
         )
     return ExitCode.DONE
 
 
-def _last_line(plan: Plan, *, is_dry_run: bool) -> str:
+def _last_line(plan: Plan, doubt_ms: int | None, *, is_dry_run: bool) -> str:
     counts = ", ".join(f"{len(plan[each])} {each.replace('_', ' ')}" for each in plan if plan[each])
     if is_dry_run:
         return f"dry run: {counts or 'no changes'}"
     if plan[Effect.CONFLICT] or plan[Effect.EXPIRING]:
         return f"partly undone: {counts}"
+    if doubt_ms:
+        result = f"perhaps partly undone: {counts}" if counts else "nothing was changed"
+        return f"{result}; the changes at {format_time(doubt_ms)} may be from before --until"
     return f"undone: {counts}" if counts else "nothing to undo"
 
 
@@ -159,7 +179,7 @@ def _commit(options: Options, args: Namespace, job: Undo, plan: Plan) -> Plan:
                 partial(job.commit, plan=plan, skip_changed=args.skip_changed)
             )
     except (KeyboardInterrupt, OutcomeUnknown):
-        since, until = format_time(args.since), format_time(job.window.after.time_ms)
+        since, until = format_time(args.since), format_time(args.until or job.window.after.time_ms)
         span = f"--since '{since}' --until '{until}'"
         print_message(
             f"all or none of the keys are back: to make sure, repeat the undo with {span}"
@@ -167,12 +187,13 @@ def _commit(options: Options, args: Namespace, job: Undo, plan: Plan) -> Plan:
         raise
 
 
-def _print_plan(job: Undo, plan: Plan) -> None:
+def _print_plan(args: Namespace, job: Undo, plan: Plan) -> None:
     before, after = (format_time(each.time_ms) for each in job.window)
     print_message(f"changes after {before}, up to {after}:")
     for effect, line in _PLAN_LINES.items():
         if plan[effect]:
-            print_message(line.format(_listed([step.key for step in plan[effect]])))
+            keys = _listed([step.key for step in plan[effect]])
+            print_message(line.format(keys, how=_advice_for_expiring(args, plan)))
     if job.renewed:
         print_message(f"only renewed, and left with the longer TTL: {_listed(job.renewed)}")
     if not job.knows_later_writes and any(not step.revision for step in plan[Effect.RESTORE]):

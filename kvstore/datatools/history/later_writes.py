@@ -84,18 +84,18 @@ class LaterWrites:
             self.keys.add(key)
 
 
-def end_of_changes(past: Past, selection: Selection, after: Increment, until_ms: int) -> int | None:
+def end_of_changes(
+    past: Past, selection: Selection, after: Increment, doubtful: Increment | None
+) -> int | None:
     """Returns the time until which the keys went on changing right after the mark `after`, or None.
 
-    If `until_ms` is later than that mark, the next mark counts however late it is: with a long
-    interval, it may have writes from before `until_ms`.
+    The mark `doubtful` counts however late it is.
     """
     end_ms = None
     for increment, rows, _mark in filter(None, past.layers_after(selection, after.number)):
         if increment is None or increment.number > after.number + _FOLLOWED_MARKS_MAX:
             break
-        is_in_doubt = increment.number == after.number + 1 and after.time_ms < until_ms
-        if increment.time_ms > (end_ms or after.time_ms) + _PAUSE_MS_MIN and not is_in_doubt:
+        if increment.time_ms > (end_ms or after.time_ms) + _PAUSE_MS_MIN and increment != doubtful:
             break
         if not all(is_internal(key, decode_record(data) if data else None) for key, data in rows):
             end_ms = increment.time_ms

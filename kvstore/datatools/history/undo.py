@@ -18,9 +18,11 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from kvstore import AsyncClient, AsyncTransaction, ConditionFailed, InvalidArgument, Record
+from kvstore.backup.increment_file import StoredMark
 from kvstore.codec.steps import LARGE_BYTES_MAX, LARGE_KEYS_MAX
 from kvstore.codec.text import to_cell
-from kvstore.datatools.archive.reading import read_mark
+from kvstore.datatools.archive.names import Increment
+from kvstore.datatools.archive.reading import DamagedFile, read_mark
 from kvstore.datatools.history.differences import (
     TTL_PRECISION_MS,
     Difference,
@@ -29,7 +31,7 @@ from kvstore.datatools.history.differences import (
     is_change,
 )
 from kvstore.datatools.history.later_writes import LaterWrites
-from kvstore.datatools.history.past import Past, clock_of
+from kvstore.datatools.history.past import BrokenChain, Past, clock_of
 from kvstore.datatools.history.selection import Selection
 from kvstore.datatools.history.special_keys import database_of, has_pages, is_internal
 from kvstore.datatools.history.window import Window
@@ -103,8 +105,7 @@ class Undo:
         size = 0
         with closing(differences(self._past, self._selection, *self.window)) as found:
             for key, before, after in found:
-                is_expiry = after is None and has_expired(before, clock_of(key, self._last_mark))
-                if is_expiry or is_internal(key, before, after):
+                if _is_ignored(key, before, after, self._last_mark):
                     continue
                 if is_change(before, after):
                     size += len(key) + (len(before.value) if before else 0)
@@ -112,6 +113,19 @@ class Undo:
                 elif _is_renewal(before, after) and len(self.renewed) < LARGE_KEYS_MAX:
                     self.renewed.append(key)
         self._later.read_backup(self._past, self.window.after)
+
+    def leaves_changes_of(self, following: Increment) -> bool:
+        """Returns whether the mark after the window may have changed keys that the plan lacks."""
+        past, planned = self._past, {each.key for each in self._mistakes}
+        try:
+            mark = past.mark_of(following)
+            with closing(differences(past, self._selection, self.window.after, following)) as found:
+                return any(
+                    is_change(old, new) and not (key in planned or _is_ignored(key, old, new, mark))
+                    for key, old, new in found
+                )
+        except (BrokenChain, DamagedFile):
+            return True
 
     async def plan(self, client: AsyncClient, advance: Callable[[int], None]) -> Plan:
         """Compares the changes with the cluster. Raises CannotUndo if it has another history."""
@@ -180,10 +194,11 @@ class Undo:
                 is_all_back &= is_back or effect is Effect.EXPIRING
                 plan[effect].append(Step(key, before, now.mod_revision if now else 0))
             advance(start + len(batch))
-        if is_all_back:  # as after an earlier run of this undo
-            _move(plan, Effect.CONFLICT, Effect.DONE)
         if self._delete_expiring:
             _move(plan, Effect.EXPIRING, Effect.DELETE)
+        # Old values suggest an earlier run of this undo. They are no proof, so they allow no write.
+        if is_all_back and not plan[Effect.DELETE]:
+            _move(plan, Effect.CONFLICT, Effect.DONE)
         return plan
 
     def _effect(
@@ -221,6 +236,11 @@ class Undo:
     def _alive(self, key: bytes, record: Record | None) -> Record | None:
         """Returns `record`, or None if its TTL has ended by now."""
         return None if has_expired(record, self._clock_ms(key)) else record
+
+
+def _is_ignored(key: bytes, before: Record | None, after: Record | None, mark: StoredMark) -> bool:
+    is_expiry = after is None and has_expired(before, clock_of(key, mark))
+    return is_expiry or is_internal(key, before, after)
 
 
 def _is_renewal(before: Record | None, after: Record | None) -> bool:

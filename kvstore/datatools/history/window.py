@@ -37,6 +37,19 @@ def find_window(past: Past, since_ms: int, until_ms: int | None) -> Window:
     return Window(before, max(before, after, key=lambda each: each.number))
 
 
+def doubtful_mark(past: Past, window: Window, until_ms: int | None) -> Increment | None:
+    """Returns the mark after `window`, if it may have writes from before `until_ms`.
+
+    The backup does not record whether a mark is late because the cluster was idle, or because the
+    backup was slow or has a long interval.
+    """
+    end_ms = window.after.time_ms
+    if until_ms is None or end_ms == until_ms or end_ms >= until_ms + _MARK_LAG_MS:
+        return None
+    following = next(past.increments_after(window.after.number), None)
+    return None if following is None or following.interruption else following
+
+
 def _mark_before(past: Past, since_ms: int, until_ms: int | None) -> Increment:
     oldest_ms = past.timeline.bases[0].time_ms
     if since_ms < oldest_ms:

@@ -100,7 +100,7 @@ def test_a_window_that_ends_too_early_leads_to_the_end_of_the_mistake(model, und
 def test_new_keys_with_a_ttl_lead_to_the_option_that_deletes_them(model, follow, has_end):
     model.put(b"imported", b"bad", 99 * STEP_S)
     at = model.mark()
-    assert follow(at, at if has_end else None).startswith(b"undone: 1 deleted")
+    assert b"undone: 1 deleted" in follow(at, at if has_end else None)
     assert model.values() == GOOD
 
 

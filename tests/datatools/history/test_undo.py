@@ -106,6 +106,45 @@ def test_the_window_ends_at_the_mark_with_the_last_writes_but_not_much_later(
     assert (b"last" not in model.data, b"later" in model.data) == (is_undone, True)
 
 
+@pytest.mark.parametrize("early_ms", [1600, 60_000, STEP_MS + 10])
+def test_a_late_mark_that_may_have_the_end_of_the_mistake_is_not_called_undone(
+    model, undo, early_ms
+):
+    since_ms = model.mark() - 1000
+    model.put(b"last", b"bad")
+    late_ms = model.mark()
+    done = undo(since_ms, late_ms - early_ms)
+    assert done.out.startswith(b"perhaps partly undone: 2 restored")
+    assert f"--until '{format_time(late_ms)}'" in done.err
+
+
+def test_a_mistake_that_only_a_late_mark_has_is_not_called_nothing_to_undo(model, undo):
+    at = model.mark()
+    assert undo(at - 9000, at - 5000).out.startswith(b"nothing was changed; the changes at")
+
+
+def test_expiries_renewals_and_an_earlier_run_raise_no_doubt(model, undo):
+    model.put(b"brief", b"1", 2.5 * STEP_S)
+    model.put(b"session", b"1", 9 * STEP_S)
+    model.mark()
+    model.delete(b"a")
+    at = model.mark()
+    assert undo(at, at).out == b"undone: 1 restored\n"
+    model.put(b"session", b"1", 9 * STEP_S)
+    assert undo(at, at + 5000).out == b"undone: 1 unchanged\n"
+
+
+def test_deleting_a_new_key_with_a_ttl_tears_no_transfer(model, undo):
+    model.mark()
+    model.put(b"a", b"0")
+    model.put(b"voucher", b"5", 99 * STEP_S)
+    at = model.mark()
+    model.put(b"b", b"10")
+    model.put(b"a", b"5")  # a good transfer, which happens to bring the old balance back
+    assert undo(at, at, "--delete-expiring").code == 6
+    assert sum(map(int, model.values().values())) == 20
+
+
 def test_ttls_keep_running_and_locks_and_leases_are_left_alone(model, undo):
     model.put(b"brief", b"1", 1.5 * STEP_S)
     model.put(b"lease", b"first holder", 1.5 * STEP_S)
