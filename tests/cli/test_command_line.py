@@ -186,7 +186,7 @@ def test_an_unreachable_cluster_is_exit_code_3(command: Command, verb: tuple[str
 
 def test_health_of_an_unreachable_node_is_exit_code_3(command: Command) -> None:
     finished = command("health", UNREACHABLE, "--timeout", "0.2")
-    assert error_line(finished) == f"{UNREACHABLE} does not serve"
+    assert error_line(finished).startswith(f"{UNREACHABLE} does not serve")
     assert finished.code == 3
 
 

@@ -243,7 +243,8 @@ def _health(options: Options, args: Namespace) -> int:
         raise ConfigurationError(f"endpoint {problem}") from None
     with HealthProbe(options.tls) as probe:
         serves = probe.is_serving(address, options.timeout_s or 2.0)
-    print_message(f"{address} {'serves' if serves else 'does not serve'}")
+    failure = "does not serve: it is unreachable, or a partition has no leader; see kvstore status"
+    print_message(f"{address} {'serves' if serves else failure}")
     return ExitCode.DONE if serves else ExitCode.UNAVAILABLE
 
 

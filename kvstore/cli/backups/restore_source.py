@@ -81,7 +81,7 @@ def state_at(location: Location, at_ms: int | None) -> Iterator[Source]:
             finally:
                 for problem in timeline.problems.values():
                     print_message(problem)
-        print_message(f"using the mark of {format_time(mark.time_ms)}")
+        print_message(f"using the backup's state at {format_time(mark.time_ms)}")
         yield Source(path, shlex.join([str(location), "--at", format_time(until_ms)]))
 
 

@@ -98,8 +98,8 @@ def _up(options: Options, args: Namespace) -> None:
         args.partitions, args.replicas, len(cluster.node_ids)
     ):
         print_message(sentence)
-    serve, are = ("serves", "is") if len(cluster.node_ids) == 1 else ("serve", "are")
-    state = serve if started else f"{are} already running"
+    are = "is" if len(cluster.node_ids) == 1 else "are"
+    state = f"{are} ready" if started else f"{are} already running"
     print_message(f"{', '.join(cluster.node_ids)} {state}; data in {folder}")
     if DEFAULT_ENDPOINTS not in cluster.endpoints.split(","):
         print_message(f"for other commands: export KVSTORE_ENDPOINTS={cluster.endpoints}")

@@ -310,8 +310,8 @@ def _check_native_fields(fields: Mapping[str, object]) -> None:
     """Raises ValueError unless the fields are key, value and perhaps ttl_ms."""
     if not {"key", "value"} <= fields.keys():
         raise ValueError(
-            f"the row has {_list_field_names(fields)}, not key and value: say by --key which of"
-            " them is the key, and by --value which is the value"
+            f"the row has {_list_field_names(fields)}, not key and value: name the key's field"
+            " with --key, and the value's with --value"
         )
     if more := [name for name in fields if name not in _NATIVE_FIELDS]:
         raise ValueError(

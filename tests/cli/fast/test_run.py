@@ -182,7 +182,7 @@ def test_health_uses_the_fast_path_despite_the_node_variables_of_a_container(
     assert [each.code for each in asked] == [0, 0]
     assert asked[1].err == f"kvstore: {address} serves\n"
     nobody = at_cluster("health", "127.0.0.1:1", "--timeout", "1")
-    assert (nobody.code, nobody.err) == (3, "kvstore: 127.0.0.1:1 does not serve\n")
+    assert (nobody.code, "127.0.0.1:1 does not serve" in nobody.err) == (3, True)
 
 
 @pytest.mark.parametrize(

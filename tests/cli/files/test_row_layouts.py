@@ -116,7 +116,7 @@ def test_non_string_values_become_json_and_nan_becomes_null(tmp_path: Path) -> N
         ('a,b\n"1" x,2\n', {"key": "a"}, "line 2: ',' expected after '\"'; write double quotes"),
         ('a,b\n1,2\n3,"4\n5,6\n', {"key": "a"}, "line 3: a cell begins with a double quote and do"),
         ("Cities\nid,b\n1,2\n", {"key": "id"}, "line 1: there is no field id among Cities; if thi"),
-        ("id,b\n1,2\n", {}, "line 1: the row has id, b, not key and value: say by --key which of"),
+        ("id,b\n1,2\n", {}, "line 1: the row has id, b, not key and value: name the key's field"),
         (
             "PK\3\4",
             {"key": "id"},
