@@ -235,7 +235,7 @@ class LockWaiter:
             result = await self._client.transaction(
                 may_take, [put], otherwise, receipts=receipts, timeout_s=self._left_s
             )
-        except Fenced:  # an application has written with a token of its own
+        except Fenced:  # by an application's own token, or a former holder's transaction
             self._may_fence, self.may_hold, self._take_conditions = False, before, conditions
             return await self._try_acquire()
         except OutcomeUnknown:

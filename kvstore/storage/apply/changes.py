@@ -341,6 +341,9 @@ class PartitionChanges:
         stored, fence = self._records.get(key), change.fence
         if fence is not None and fence.token == OWN_REVISION:
             fence = Fence(fence.lock, self.revision + 1)
+            if self._intents.is_fenced(fence.lock, fence.token):
+                # Waiting could starve: the leader reserves a lock only for a token that it knows.
+                return ChangeResult(ChangeStatus.FENCED, self._highest_token(fence.lock))
         old = self._record(key, change.if_value or b"")
         refusal = None if self._is_prepared else self._check_preconditions(change, fence, old)
         if refusal is not None:
