@@ -54,8 +54,11 @@ def _give_back(
     `intakes` has the size of the largest partition that each other node takes.
     """
     zones = planner.zones
-    ranked = sorted(intakes, key=lambda each: (zones[each] != zones[source], planner.excess(each)))
-    held = [planner.map.partitions[each] for each in planner.map.partitions_of(source)]
+    partitions = [planner.map.partitions[each] for each in planner.map.partitions_of(source)]
+    held = [info for info in partitions if planner.group_report(info) is not None]
+    smallest_bytes = min(map(planner.size_bytes, held), default=0)
+    targets = [each for each in intakes if intakes[each] >= smallest_bytes]
+    ranked = sorted(targets, key=lambda each: (zones[each] != zones[source], planner.excess(each)))
     for target in ranked:
         if planner.is_receiving(target):
             continue

@@ -238,3 +238,12 @@ def test_198_nodes_with_two_full_zones_are_cheap_to_plan(zones):
     full = [node.replica for node in cluster.map.nodes if node.zone != "a"]
     cluster.free_bytes = dict.fromkeys(full, SETTINGS.reserve_bytes)
     assert function_calls(cluster.plan) < 300_000
+
+
+def test_a_surplus_that_fits_on_none_of_198_nodes_is_cheap_to_plan():
+    cluster = founded("abc" * 66, [8, 1, 1] * 66, partitions=1024)
+    cluster.step()
+    for node, load in loads(cluster).items():
+        is_large = cluster.map.replica(node).zone == "a"
+        cluster.free_bytes[node] = SETTINGS.reserve_bytes + is_large * (load + 1) * MIB // 4
+    assert function_calls(cluster.plan) < 400_000
