@@ -27,6 +27,8 @@ _JUDGED_PERIODS: Final = 8
 _SLOW_PERIODS_MIN: Final = 6
 _REPORTED_PERIODS: Final = 5
 """Fewer than _SLOW_PERIODS_MIN, so that the outdated time of an idle peer makes no disk slow."""
+_REPORTED_AGE_S_MIN: Final = 0.3
+"""The age of a write that has just begun would make a slow disk look fast to distant peers."""
 
 
 @dataclass(slots=True)
@@ -59,10 +61,12 @@ class SlowDiskWatch:
 
     @property
     def sync_s(self) -> float | None:
-        """The mean time of a write in the slowest recent period, or the age of the write in
+        """The mean time of a write in the slowest recent period, or the age of a long write in
         progress if that is more. None if the disk has been idle."""
         times = [each.total_s / each.writes for each in self._periods if each.writes]
-        return max([*times, self._writing_s]) if times or self._writing_s else None
+        if self._writing_s >= _REPORTED_AGE_S_MIN:
+            times.append(self._writing_s)
+        return max(times, default=None)
 
     def tick(self, writes: int, written_bytes: int, *, is_writing: bool) -> None:
         """Advances by one tick, given the totals of all log writes that have ended."""
