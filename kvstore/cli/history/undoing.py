@@ -88,7 +88,9 @@ def _plan(
         job.load()
         doubtful = doubtful_mark(past, job.window, args.until)
         doubt_ms = doubtful.time_ms if doubtful and job.leaves_changes_of(doubtful) else None
-        end_ms = args.until and end_of_changes(past, keys, job.window.after, doubtful)
+        end_ms = args.until and end_of_changes(
+            past, keys, job.window.after, doubtful, job.old_records
+        )
     with progress(None, label="comparing", unit="keys") as advance:
         plan = options.run_transfer(lambda client: job.plan(client, partial(advance, 0)))
     _print_plan(args, job, plan)

@@ -100,6 +100,11 @@ class Undo:
         """Whether a key that was put and deleted again after the window would have been noticed."""
         return self._later.is_complete
 
+    @property
+    def old_records(self) -> dict[bytes, Record | None]:
+        """The keys to take back, with their records before the mistake."""
+        return {each.key: each.before for each in self._mistakes}
+
     def load(self) -> None:
         """Reads what has changed. Raises CannotUndo, or BrokenChain if changes are unknown."""
         size = 0
@@ -116,7 +121,7 @@ class Undo:
 
     def leaves_changes_of(self, following: Increment) -> bool:
         """Returns whether the mark after the window may have changed keys that the plan lacks."""
-        past, planned = self._past, {each.key for each in self._mistakes}
+        past, planned = self._past, self.old_records
         try:
             mark = past.mark_of(following)
             with closing(differences(past, self._selection, self.window.after, following)) as found:

@@ -104,6 +104,14 @@ def test_new_keys_with_a_ttl_lead_to_the_option_that_deletes_them(model, follow,
     assert model.values() == GOOD
 
 
+def test_a_second_run_does_not_suggest_undoing_the_first(model, undo):
+    model.put(b"new", b"bad")
+    at = model.mark()
+    undo(at, at)
+    again = undo(at, at + 5000)
+    assert (again.out, "more changes" in again.err) == (b"undone: 3 unchanged\n", False)
+
+
 def test_a_conflict_leads_to_the_option_that_skips_it(model, follow):
     at = model.mark()
     model.put(b"a", b"10")
