@@ -36,6 +36,12 @@ def test_a_group_needs_a_connected_majority_of_each_set_of_voters(group, stopped
 
 def test_survival_names_the_groups_that_each_node_and_zone_would_stop():
     groups = {0: quorum("abc", "abc"), 1: quorum("bcd", "cd"), 2: quorum("abd", "a")}
-    assert survival_of(groups, {"east": frozenset("ab")}) == Survival(
-        (2,), {"c": (1,), "d": (1,)}, {"east": (0,)}
+    assert survival_of(groups, {"east": frozenset("ab"), "west": frozenset("cd")}) == Survival(
+        (2,), {"c": (1,), "d": (1,)}, {"east": (0,), "west": (1,)}
     )
+
+
+def test_nodes_without_a_zone_stop_with_each_zone():
+    zones = {"east": frozenset("a"), "west": frozenset("b")}
+    survival = survival_of({0: quorum("abc", "abc")}, zones)
+    assert survival.critical_zones == {"east": (0,), "west": (0,)}

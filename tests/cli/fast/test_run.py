@@ -254,7 +254,7 @@ def test_formats_and_limits_are_those_of_the_client() -> None:
     for name in ("DONE", "CONDITION_FAILED", "ABSENT"):
         assert getattr(short_wire, name) == change.ChangeStatus[name]
     for name in ("IF_ABSENT", "IF_REVISION", "IF_VALUE", "TTL", "RETURN_PREVIOUS"):
-        assert getattr(short_wire, name) == change._Option[name]
+        assert getattr(short_wire, name) == getattr(change, f"_{name}")
     refusal = results.RESULTS_FORMAT, results.CommandOutcome.SESSION_UNKNOWN
     assert tuple(short_wire.SESSION_UNKNOWN) == refusal
     assert command.COMMAND_FORMAT == short_wire.COMMAND_FORMAT
