@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Final
 
 from kvstore.cli.backups.restore_source import connection_options
-from kvstore.codec.text import prefix_option
+from kvstore.codec.text import prefix_option, to_shell_word
 from kvstore.datatools.archive.names import format_time
 from kvstore.datatools.archive.timeline import Gap
 from kvstore.datatools.history.changes import Kind, count_changes
@@ -42,6 +42,21 @@ def restore_command(args: Namespace, past: Past, at_ms: int, prefix: bytes) -> s
     """Returns the command that puts `prefix` back to its state at `at_ms`."""
     source = shlex.join([past.timeline.store.root, "--at", format_time(at_ms)])
     return f"kvstore restore --replace {source}{prefix_option(prefix)}{connection_options(args)}"
+
+
+def undo_command(args: Namespace, since_ms: int) -> str:
+    """Returns the typed undo, but for the changes from `since_ms` up to the present."""
+    options = f" --since '{format_time(since_ms)}'"
+    for name in ("skip_changed", "delete_expiring", "dry_run", "yes"):
+        options += f" --{name.replace('_', '-')}" * getattr(args, name)
+    if args.backup:
+        options += f" --backup {shlex.quote(args.backup)}"
+    options += connection_options(args)
+    if args.key is None:
+        return f"kvstore undo{prefix_option(args.prefix) or ' --all'}{options}"
+    if args.key.startswith(b"-"):
+        return f"kvstore undo{options} -- {to_shell_word(args.key)}"
+    return f"kvstore undo {to_shell_word(args.key)}{options}"
 
 
 def latest_changes(past: Past, keys: Selection, until_ms: int | None) -> Iterator[str]:

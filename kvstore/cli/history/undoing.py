@@ -43,7 +43,7 @@ def undo(options: Options, args: Namespace) -> int:
         raise ConfigurationError("--until must not be before --since")
     with open_past(options, args, keys, None, always_wait=args.until is None) as source:
         past, has_stopped = source
-        if has_stopped and (args.until is None or args.since > past.end_ms):
+        if has_stopped and (args.until is None or args.until > past.end_ms):
             raise _stopped_error(args, past)
         job = Undo(past, keys, _window(args, past, keys), delete_expiring=args.delete_expiring)
         try:
@@ -62,11 +62,16 @@ def undo(options: Options, args: Namespace) -> int:
 
 
 def _stopped_error(args: Namespace, past: Past) -> ConfigurationError:
-    span = f"--since '{format_time(past.end_ms + 1)}'" + " --until 'now'" * bool(args.until)
-    message = f"{advice.stopped_backup(past)}. Then undo the changes since it stopped with {span}"
+    since_ms, start = past.end_ms + 1, "since the backup stopped"
     if past.timeline.bases[0].time_ms <= args.since <= past.end_ms:
-        message += f". To undo only the earlier changes, add --until '{format_time(past.end_ms)}'"
-    return ConfigurationError(message)
+        since_ms, start = args.since, "from --since until now"
+        until = f"--until '{format_time(past.end_ms)}'"
+        print_message(f"to undo only the changes that the backup already has, give {until}")
+    return ConfigurationError(
+        f"{advice.stopped_backup(past)}. The missed changes can be undone only together. After the"
+        f" start, this command undoes ALL changes of these keys {start}:"
+        f" {advice.undo_command(args, since_ms)}"
+    )
 
 
 def _window(args: Namespace, past: Past, keys: Selection) -> Window:

@@ -22,6 +22,10 @@ def suggested_options(finished):
     return [shlex.split(each) for each in found]
 
 
+def suggested_undo(finished):
+    return shlex.split(re.search(": kvstore (undo .*)", finished.err)[1])
+
+
 def resume_backup(model, cause):
     model.mark(cause)
     if cause is not Cause.STALL:
@@ -32,9 +36,8 @@ def resume_backup(model, cause):
 def follow(undo):
     """Runs an undo, then tries all that it suggests, and carries out the first suggestion."""
 
-    def run(since_ms, until_ms=None, meanwhile=lambda: None):
+    def run(since_ms, until_ms=None):
         suggestions = suggested_options(undo(since_ms, until_ms))
-        meanwhile()
         for options in suggestions:
             tried = undo(since_ms, until_ms, *options, "--dry-run")
             assert tried.code == 0, tried.err
@@ -69,13 +72,36 @@ def test_a_time_in_a_gap_leads_to_the_whole_gap(model, follow, cause, since_ms, 
 
 
 @pytest.mark.parametrize("cause", GAPS)
-@pytest.mark.parametrize(
-    "times", [(0,), (2 * STEP_MS + 500,), (2 * STEP_MS + 500, 2 * STEP_MS + 600)]
-)
-def test_a_stopped_backup_leads_to_a_time_for_after_its_start(model, follow, cause, times):
+@pytest.mark.parametrize("since_ms", [0, 2 * STEP_MS, 2 * STEP_MS + 500])
+@pytest.mark.parametrize("until_ms", [None, 2 * STEP_MS + 600])
+def test_a_stopped_backup_leads_to_a_command_for_after_its_start(
+    model, command, undo, cause, since_ms, until_ms
+):
     model.stop_backup()
-    follow(*times, meanwhile=lambda: resume_backup(model, cause))
-    assert model.values() == GOOD
+    refusal = undo(since_ms, until_ms)
+    resume_backup(model, cause)
+    assert "Start it again" in refusal.err
+    assert (command(*suggested_undo(refusal)).code, model.values()) == (0, GOOD)
+
+
+@pytest.mark.parametrize("cause", GAPS)
+def test_a_mistake_that_began_before_the_backup_stopped_is_undone_whole(
+    model, command, undo, cause
+):
+    at = model.mark()
+    model.stop_backup()
+    model.put(b"c", b"bad")
+    refusal = undo(at)
+    resume_backup(model, cause)
+    assert (command(*suggested_undo(refusal)).code, model.values()) == (0, GOOD)
+
+
+@pytest.mark.parametrize("keys", [["it's"], ["--prefix", "a b"], ["--all"], ["--", "-a"]])
+def test_the_suggested_undo_keeps_the_typed_keys_and_options(model, command, keys):
+    model.stop_backup()
+    typed = ["undo", "--since", format_time(2 * STEP_MS), "--backup", str(model.folder)]
+    typed += ["--dry-run", "--delete-expiring", "--endpoints", "model:1", *keys]
+    assert sorted(suggested_undo(command(*typed))) == sorted(typed)
 
 
 @pytest.mark.parametrize("until_ms", [None, 9 * STEP_MS])

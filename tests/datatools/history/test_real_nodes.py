@@ -177,10 +177,10 @@ def test_a_mistake_while_the_backup_was_stopped_is_undone_as_advised(cluster, co
     assert command("local", "stop", "backup", folder).code == 0
     assert b"wrote a base" in command("local", "logs", "backup", folder).out
     kv.delete("unseen")
-    refusal = command("undo", "unseen", "--since=now").err
-    start, since = map(shlex.split, re.search(r"\(kvstore (.*)\).* (--since .*)", refusal).groups())
+    refusal = command("undo", "unseen", "--since=now", "--yes").err
+    start, undo = map(shlex.split, re.search(r"\(kvstore (.*)\).*: kvstore (.*)", refusal).groups())
     assert command(*start).code == command("local", "restart", "backup", folder).code == 0
-    assert (command("undo", "unseen", *since, "--yes").code, kv.get("unseen")) == (0, b"good")
+    assert (command(*undo).code, kv.get("unseen")) == (0, b"good")
 
 
 def test_small_collections_are_undone_and_large_ones_restored_as_advised(
