@@ -102,10 +102,20 @@ def _plan(
     if not any(plan.values()):
         print_message(f"no key differs between these times{advice.selection_hint(args)}")
         _print_latest_changes(args, past, keys)
-    if end_ms:
+    if end_ms and _continues_an_undo(args, job.window):
+        print_message(
+            "more changes follow, perhaps only those of the previous undo: check them with kvstore"
+            " history"
+        )
+    elif end_ms:
         rest = _advice_for_rest(args, job, plan, end_ms)
         print_message(f"warning: more changes follow. If they belong to the mistake, {rest}")
     return plan, doubt_ms
+
+
+def _continues_an_undo(args: Namespace, window: Window) -> bool:
+    """Returns whether the times have the form that an undo suggests for the rest of a mistake."""
+    return (args.since, args.until) == (window.before.time_ms + 1, window.after.time_ms)
 
 
 def _advice_for_rest(args: Namespace, job: Undo, plan: Plan, end_ms: int) -> str:

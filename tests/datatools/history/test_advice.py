@@ -9,6 +9,7 @@ import shlex
 import pytest
 
 from kvstore.datatools.archive.names import Cause, format_time
+from kvstore.datatools.history import later_writes
 from tests.datatools.history.model import STEP_MS, STEP_S
 
 GOOD = {b"a": b"10", b"b": b"10"}
@@ -136,6 +137,17 @@ def test_a_second_run_does_not_suggest_undoing_the_first(model, undo):
     undo(at, at)
     again = undo(at, at + 5000)
     assert (again.out, "more changes" in again.err) == (b"undone: 3 unchanged\n", False)
+
+
+def test_the_undo_of_the_rest_does_not_suggest_undoing_the_first_part(model, undo, monkeypatch):
+    monkeypatch.setattr(later_writes, "_PAUSE_MS_MIN", STEP_MS)
+    at = model.mark()
+    model.put(b"c", b"bad")
+    model.mark()
+    (options,) = suggested_options(undo(at, at))
+    rest = undo(None, None, *options)
+    assert ("more changes" in rest.err, "--until" in rest.err) == (True, False)
+    assert model.values() == GOOD
 
 
 def test_a_conflict_leads_to_the_option_that_skips_it(model, follow):
