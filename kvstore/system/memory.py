@@ -10,9 +10,9 @@ from __future__ import annotations
 
 import asyncio
 import gc
-import os
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from mmap import PAGESIZE
 from time import monotonic, thread_time
 from typing import Final
 
@@ -25,7 +25,7 @@ CHECK_INTERVAL_S: Final = 0.05
 def resident_bytes() -> int:
     """Returns the resident memory of this process; 0 if the system does not report it."""
     with suppress(OSError), open("/proc/self/statm", "rb", buffering=0) as file:
-        return int(file.read(256).split()[1]) * os.sysconf("SC_PAGESIZE")
+        return int(file.read(256).split()[1]) * PAGESIZE
     return 0
 
 

@@ -38,7 +38,7 @@ def test_a_short_run_measures_each_store_that_is_installed(
     has_etcd = not missing_packages()
     options = ["--only", "delay", "--settle", "1", "--seconds", "1", "--rate", "20"]
     main(options if has_etcd else [*options, "--no-etcd"])
-    lines = (tmp_path / "faults.md").read_text().splitlines()
+    lines = (tmp_path / "faults-partial.md").read_text().splitlines()
     rows = {cells[1]: cells for line in lines if "300 ms away" in (cells := line.split(" | "))[0]}
     assert list(rows) == ["kvstore", *["etcd, its leader", "etcd, its follower"] * has_etcd]
     for cells in rows.values():
