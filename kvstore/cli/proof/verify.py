@@ -86,7 +86,12 @@ def add_verify(parser: Parser) -> None:
 
 
 def _verify(options: Options, args: Namespace) -> int:
+    from kvstore.proof.report.run import EVENTS_NAME, HISTORY_NAME, RUN_NAME  # noqa: PLC0415 - not for --help
+
     path: Path = args.history
+    beside = (path.with_name(name) for name in (RUN_NAME, EVENTS_NAME))
+    if path.name == HISTORY_NAME and all(map(Path.exists, beside)):
+        path = path.parent  # the history alone does not show that a chaos run has failed
     if str(path) != "-" and path.is_dir():
         report, was_interrupted = judge_run(path, args.timeout, args.bank_total)
         judgement, durability = report.judgement, report.durability

@@ -56,6 +56,7 @@ def test_all_outputs_agree(
     terminal, page = done.out.decode(), read_page(tmp_path)
     record = json.loads((tmp_path / "verdict.json").read_text())
     assert done.code == EXIT_CODES[verdict]
+    assert command("verify", str(tmp_path / "history.jsonl")).code == done.code
     assert terminal.partition(":")[0] == record["verdict"] == verdict
     assert ("header", "class", verdict) in page.attributes
     assert f"durability: {durability}" in terminal
