@@ -47,7 +47,7 @@ MUTANTS ?=
 # All targets install into one environment.
 .NOTPARALLEL:
 .PRECIOUS: $(VENV)/pyvenv.cfg
-.PHONY: FORCE help environment demo test test-all test-changed test-slow test-tools slow-list chaos chaos-proxies chaos-redis chaos-docker chaos-zones chaos-network chaos-operator chaos-storage simulate mutants soak wheel test-compiled test-wheel test-wheel-built test-upgrade test-installation test-kubernetes check format proto docs site release clean
+.PHONY: FORCE help environment demo test test-all test-changed test-slow test-tools slow-list chaos chaos-proxies chaos-redis chaos-docker chaos-zones chaos-network chaos-operator chaos-storage simulate mutants soak wheel test-compiled test-wheel quick-wheel test-wheel-built test-upgrade test-installation test-kubernetes check format proto docs site release clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z%-]+:.*## / {printf "make %-14s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
@@ -196,6 +196,9 @@ test-compiled: $(COMPILED_READY) ## Compare compiled and interpreted simulations
 # Without C optimization, which would take most of the time, and in a folder of its own.
 test-wheel: ## Build the wheel quickly, and test it in real hosts, over IPv6 and under interrupts (7 minutes)
 	$(MAKE) --no-print-directory test-wheel-built COMPILED=build/unoptimized OPTIMIZE=no
+
+quick-wheel:
+	$(MAKE) --no-print-directory build/unoptimized/.ready COMPILED=build/unoptimized OPTIMIZE=no
 
 test-wheel-built: $(COMPILED_READY)
 	$(BIN)/python -m tools.same_traces --against $(COMPILED_PYTHON) --seeds 3
