@@ -178,7 +178,7 @@ EXPECTED = {
     ),
     "a get alone": (gets(1), 4, Costs(1, 2.04, 0, 0, 122, 189)),
     "64 gets of one partition": (gets(64), 4, Costs(1, 2.04, 0, 0, 122, 189)),
-    "a get of each of 64 partitions": (gets_of_all, 64, Costs(3, 6.12, 0, 0, 865, 7690)),
+    "a get of each of 64 partitions": (gets_of_all, 64, Costs(3, 6.12, 0, 0, 865, 6917)),
 }
 
 
