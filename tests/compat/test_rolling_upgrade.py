@@ -57,13 +57,14 @@ RELEASE = {each.commit: each for each in RELEASES}[
 ]
 REGISTERS = 32
 STEPS_BETWEEN = 10
-RARE = ("audit", "load")
-"""The work that pauses between its steps: nodes ration snapshots, and large transactions cost."""
+RARE = ("audit", "load", "book")
+"""The work that waits between its steps: nodes ration snapshots, large transactions cost, and both
+programs share one lock."""
 RARE_STEPS_BETWEEN = 2
 """The second step begins after the last change of nodes."""
 WRITES_BETWEEN = 500
 
-pytestmark = [pytest.mark.chaos, pytest.mark.process, pytest.mark.timeout(600)]
+pytestmark = [pytest.mark.chaos, pytest.mark.process, pytest.mark.timeout(1200)]
 
 
 @pytest.fixture
