@@ -272,6 +272,7 @@ def test_a_partial_run_does_not_overwrite_the_full_result(arguments: str, name: 
     assert parser.parse_args(arguments.split()).name == name
 
 
+@needs_proc
 @pytest.mark.parametrize("leak_mib", [0, 2])
 def test_a_quiet_node_may_fill_its_buffers_but_not_leak(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, leak_mib: int
