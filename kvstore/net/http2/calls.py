@@ -357,7 +357,9 @@ class ClientConnection(Connection):
         decode: Callable[[bytes], R],
         headers: Headers = (),
     ) -> ReadStream[R]:
-        """Starts a server-streaming call. The connection must be open."""
+        """Starts a server-streaming call. Raises CallFailed if the connection is closed."""
+        if self.is_closed:
+            raise CallFailed(Code.UNAVAILABLE, "the connection is closed", NOT_READ_TRAILERS)
         call = ReadStream(self, self._allocate_stream_id(), decode)
         self.streams[call.number] = call
         headers_frame = self._headers_frame(call, method, None, headers)

@@ -187,6 +187,17 @@ async def test_closing_fails_the_calls_in_flight(service: Service) -> None:
         await until(lambda: service.cancelled == 1)
 
 
+async def test_a_stream_on_a_lost_connection_fails_as_unavailable(service: Service) -> None:
+    async with grpcio_server(service) as (address, _server):
+        dialer = dialer_to(address)
+        link = await link_of(dialer)
+    await until(lambda: link.is_closed)
+    await dialer.close()
+    with pytest.raises(CallFailed) as caught:
+        link.read_stream(path("Many"), b"", bytes)
+    assert caught.value.code is Code.UNAVAILABLE
+
+
 async def test_a_response_stream_is_read_to_its_end(link: ClientConnection) -> None:
     call = link.read_stream(path("Many"), b"part", bytes)
     assert [await call.read() for _ in range(4)] == [b"part"] * 3 + [None]
