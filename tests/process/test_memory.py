@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import AsyncExitStack, ExitStack
@@ -19,11 +18,12 @@ from kvstore.generated.kvstore.v1 import kv_pb2 as pb
 from kvstore.local.plan import HOST
 from tests.redis.processes import connected, gateway
 from tests.redis.server.conftest import encoded
+from tests.support.linux import needs_proc
 
 pytestmark = [
     pytest.mark.process,
     pytest.mark.timeout(600),
-    pytest.mark.skipif(sys.platform != "linux", reason="reads /proc"),
+    needs_proc,
 ]
 
 BUDGET_BYTES = 512 << 20

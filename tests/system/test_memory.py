@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import sys
 import weakref
 
 import pytest
 
 from kvstore.cli.options import Options
 from kvstore.system import memory
+from tests.support.linux import needs_proc
 from tests.support.waiting import until
 
 
@@ -39,7 +39,7 @@ class Cycle:
         self.itself, self.value = self, b"x" * (2 * memory.GROWTH_BYTES_MAX)
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
+@needs_proc
 @pytest.mark.usefixtures("without_collections")
 def test_any_command_with_a_client_frees_a_large_value_in_a_cycle():
     async def work(_client):

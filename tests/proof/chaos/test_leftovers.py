@@ -17,12 +17,13 @@ from kvstore.proof.chaos import commands
 from kvstore.proof.chaos.leftovers import Leftovers, removed_on_failure
 from kvstore.proof.chaos.power import why_power_cannot_be_cut
 from kvstore.proof.chaos.running_target import RunningTarget
+from tests.support.linux import needs_proc
 from tests.support.waiting import block_until
 
 pytestmark = [
     pytest.mark.process,
     pytest.mark.timeout(300),
-    pytest.mark.skipif(sys.platform != "linux", reason="reads /proc"),
+    needs_proc,
 ]
 _WHY_NOT = why_power_cannot_be_cut() or commands.why_namespaces_unavailable()
 needs_root = pytest.mark.skipif(_WHY_NOT is not None, reason=str(_WHY_NOT))
