@@ -134,7 +134,9 @@ class LeaderBalancer:
             ready = [
                 peer
                 for peer in candidates.caught_up(CAUGHT_UP_LAG_ENTRIES)
-                if cuts.get(peer, own) <= own and not host.flap_damping.must_wait(peer)
+                if cuts.get(peer, own) <= own
+                and not host.flap_damping.must_wait(peer)
+                and self._can_vote_in_time(peer)
             ]
             if better := [peer for peer in ready if cuts.get(peer, own) < own]:
                 self._outreached[group] = before.get(group, 0) + 1
@@ -147,6 +149,14 @@ class LeaderBalancer:
                 leads[partition_of(group)] = TransferCandidates(lags)
         for partition, to in transfers_to_preferred(cluster_map, self._me, leads):
             host.transfer_leadership(group_of(partition), to)
+
+    def _can_vote_in_time(self, peer: ReplicaId) -> bool:
+        """Returns whether `peer` can finish a sync and persist its vote before a transfer times
+        out. Afterwards it would lack new entries, and depose this leader without winning."""
+        links = self._host.links
+        probe = links.last_probe(peer)
+        sync_s = 0.0 if probe is None else probe.sync_s or 0.0
+        return 2 * sync_s <= self._host.config.election_ticks_min * links.tick_s
 
     def _hand_over(self) -> None:
         leads: dict[GroupId, TransferCandidates] = {

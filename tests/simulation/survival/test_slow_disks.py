@@ -111,6 +111,20 @@ def test_a_voter_whose_syncs_outlast_the_election_timeout_elects_a_leader(nodes)
         assert operator.groups_that_refuse_writes(25) == ()
 
 
+def test_leaders_return_to_their_preferred_node_only_when_it_can_vote_in_time():
+    with a_busy_cluster() as operator:
+        operator.site.machines[2].pause()
+        operator.site.wait(3)
+        slow_down(operator, 900, 900, 1500)
+        before = terms(operator)
+        operator.site.machines[2].resume()
+        operator.site.wait(40)
+        assert terms(operator) == before
+        slow_down(operator, 0, 0, 0)
+        operator.site.wait(10)
+        assert operator.status().nodes[2].leads
+
+
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_yes_is_true_beside_slow_and_hung_disks(seed):
     with a_busy_cluster(LAYOUTS[seed % len(LAYOUTS)], seed) as operator:
