@@ -52,17 +52,19 @@ async def transact_across_partitions(
 
     The argument `transaction` holds the encoded operations, and `branches` holds the same
     operations as the caller passed them. All keys begin with `prefix`, but error messages
-    show the keys without it.
+    show the keys without it. Only the last attempt adds to `receipts`.
     """
     dispatcher = (await core.begin(None))[0]
     require_two_phase_commit(dispatcher)
     retries, run = TxnRetries(core, deadline_s - dispatcher.loop.time()), None
     keys = dict.fromkeys(transaction.keys())
+    last_receipts: list[Receipt] | None = None
     try:
         while True:
             if retries.attempts or retries.turn.is_contended(keys):
                 await retries.turn.wait_for_turn(keys, deadline_s)
             retries.record_attempt(dispatcher.loop.time())
+            last_receipts = None if receipts is None else []
             compared_keys = dict.fromkeys(each.key for each in transaction.comparisons)
             found = await read_records(dispatcher, compared_keys, deadline_s)
             holds = all(each.holds_for(found[each.key]) for each in transaction.comparisons)
@@ -73,7 +75,7 @@ async def transact_across_partitions(
             check_limits(parts, dispatcher.routing.limits, len(prefix))
             run = TwoPhaseCommit(core, dispatcher, parts, deadline_s, len(prefix))
             try:
-                results = await run.commit(in_order=retries.is_ordered, receipts=receipts)
+                results = await run.commit(in_order=retries.is_ordered, receipts=last_receipts)
             except REJECTION_ERRORS:
                 changed = await find_changed_key(dispatcher, found, deadline_s)
                 if changed is None:
@@ -95,6 +97,8 @@ async def transact_across_partitions(
                 return TransactionResult(holds, merge_results(branches[not holds], bodies))
     finally:
         retries.leave_queues(run)
+        if receipts is not None:
+            receipts += last_receipts or ()
 
 
 def _parts_of(
