@@ -36,6 +36,8 @@ SOURCES := $(shell find cluster kvstore -name '*.py')
 RELEASE := 4e4e037d
 RELEASED := build/released-$(RELEASE)
 RELEASED_PYTHON := "$(CURDIR)/$(RELEASED)/venv/bin/python"
+# Selects among the tests of make test-upgrade, as pytest's -k does.
+UPGRADES ?=
 
 # make test-changed compares the checkout with this commit.
 BASE ?= main
@@ -47,14 +49,14 @@ MUTANTS ?=
 # All targets install into one environment.
 .NOTPARALLEL:
 .PRECIOUS: $(VENV)/pyvenv.cfg
-.PHONY: FORCE help environment demo test test-all test-changed test-slow test-tools slow-list chaos chaos-proxies chaos-redis chaos-docker chaos-zones chaos-network chaos-operator chaos-storage simulate mutants soak wheel test-compiled test-wheel quick-wheel test-wheel-built test-upgrade test-installation test-kubernetes check format proto docs site release clean
+.PHONY: FORCE help environment demo test test-all test-changed test-slow test-nightly test-tools slow-list chaos chaos-proxies chaos-redis chaos-docker chaos-zones chaos-network chaos-operator chaos-storage simulate mutants soak wheel test-compiled test-wheel quick-wheel test-wheel-built test-upgrade test-installation test-kubernetes check format proto docs site release clean
 
 help: ## List the targets
 	@awk -F ':.*## ' '/^[a-z%-]+:.*## / {printf "make %-14s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 environment: $(READY_DEV) ## Install all development packages in .venv (1.4 GB; needs a C compiler)
 
-PYTHONS := $(BIN)/python python3 python3.14 python3.13 python3.12 python3.11 python
+PYTHONS := $(BIN)/python .venv/bin/python python3 python3.14 python3.13 python3.12 python3.11 python
 # Identifies an installation of Python, or fails if nodes cannot run on it (see rocksdict's marker).
 IDENTIFY := -c 'import os, sys; (3, 11) <= sys.version_info < (3, 15) or sys.exit(1); \
 	print(os.path.realpath(sys.base_prefix), sys.version_info[:2])' 2>/dev/null
@@ -93,7 +95,9 @@ $(READY_TEST): pyproject.toml $(VENV)/pyvenv.cfg
 	$(INSTALL) --no-compile --only-binary :all: --editable '.[test]'
 	@touch $(READY) $@
 
+# pip's cache may hold a uWSGI that is linked to another installation of Python.
 $(READY_DEV): pyproject.toml $(VENV)/pyvenv.cfg
+	@$(BIN)/python -m pip cache remove 'u[wW][sS][gG][iI]' >/dev/null 2>&1 || true
 	$(INSTALL) --prefer-binary --editable '.[dev]'
 	@touch $(READY) $(READY_TEST) $@
 
@@ -108,7 +112,7 @@ WITHOUT_TOOLS := $(TOOLS:%=--ignore %)
 test: $(READY_TEST) ## Run the fast tests of the product, and a few on real nodes (3 minutes)
 	$(PYTEST) --numprocesses 3 $(WITHOUT_TOOLS) --without-large-packages -m 'not slow and not chaos'
 
-test-all: test test-slow test-tools ## Run test, test-slow and test-tools (25 minutes; installs 1.4 GB; needs a C compiler)
+test-all: test test-slow test-tools ## Run test, test-slow and test-tools (35 minutes; installs 1.4 GB; needs a C compiler)
 
 # pytest exits with 5 if all of the selected tests are chaos tests.
 test-changed: check ## Run make check, and the tests of the packages changed since BASE (BASE=main)
@@ -116,8 +120,11 @@ test-changed: check ## Run make check, and the tests of the packages changed sin
 		echo "tests for the changes since $(BASE): $${tests:-none}"; \
 		test -z "$$tests" || $(PYTEST) --numprocesses 4 $$tests || test $$? = 5
 
-test-slow: $(READY_DEV) ## Run the other tests of the product (20 minutes)
-	$(PYTEST) --numprocesses 4 $(WITHOUT_TOOLS) -m 'slow and not chaos'
+test-slow: $(READY_DEV) ## Run the other tests of the product, with a sample of each campaign (25 minutes)
+	$(PYTEST) --numprocesses 4 $(WITHOUT_TOOLS) -m 'slow and not nightly and not chaos'
+
+test-nightly: $(READY_DEV) ## Run the rest of the campaigns in tests/nightly.toml (10 minutes)
+	$(PYTEST) --numprocesses 4 -m 'nightly and not chaos'
 
 test-tools: $(READY_DEV) ## Test the simulator, chaos, the judge, the mutants and this Makefile (3 minutes)
 	$(PYTEST) --numprocesses 2 $(TOOLS)
@@ -216,9 +223,9 @@ $(RELEASED)/.ready: $(VENV)/pyvenv.cfg
 	$(RELEASED_PYTHON) -m pip install --quiet $(RELEASED)/source
 	@touch $@
 
-test-upgrade: $(READY_DEV) $(RELEASED)/.ready ## Test a rolling upgrade from an earlier release under load (4 minutes; RELEASE=)
+test-upgrade: $(READY_DEV) $(RELEASED)/.ready ## Test a rolling upgrade from an earlier release under load (6 minutes; RELEASE=)
 	RELEASED_COMMIT=$(RELEASE) KVSTORE_RELEASED_PYTHON=$(RELEASED_PYTHON) $(BIN)/python -m pytest \
-		tests/compat/test_rolling_upgrade.py -m chaos
+		tests/compat/test_rolling_upgrade.py -m chaos -k '$(UPGRADES)'
 
 test-installation: $(READY_DEV) ## Run the README's commands with the wheel, and with an installation from git (2 minutes)
 	$(BIN)/python -m pytest tests/deploy/test_installation.py -m chaos

@@ -23,7 +23,7 @@ from kvstore.local import LocalCluster, plan
 from kvstore.service.auth.caller_context import CALLER_CONTEXT
 from kvstore.system import machine
 from tests.compat import released
-from tests.support import slow_tests, warm_nodes
+from tests.support import nightly_tests, slow_tests, warm_nodes
 from tests.support.solo_time import SoloLoop
 
 # A shell makes its background jobs ignore SIGINT, and the commands under test would inherit that.
@@ -62,6 +62,7 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
 
 
 def pytest_configure(config: pytest.Config) -> None:
+    config.addinivalue_line("markers", "nightly: part of `make test-nightly`; see nightly.toml")
     if config.getoption("--record-slow") and "PYTEST_XDIST_WORKER" not in os.environ:
         config.pluginmanager.register(slow_tests.Recorder())
 
@@ -69,6 +70,7 @@ def pytest_configure(config: pytest.Config) -> None:
 @pytest.hookimpl(tryfirst=True)  # before -m deselects
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     slow_tests.mark_slow(items)
+    nightly_tests.mark_nightly(items)
 
 
 def pytest_collection() -> None:

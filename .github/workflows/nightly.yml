@@ -14,6 +14,7 @@ jobs:
       fail-fast: false
       matrix:
         stage:
+          - campaigns
           - simulate
           - compiled
           - mutants

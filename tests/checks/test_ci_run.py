@@ -27,6 +27,7 @@ def fake(tree: Path, program: str, script: str) -> None:
 def _tree(tmp_path: Path) -> Path:
     shutil.copytree(ROOT / ".ci", tmp_path / ".ci")
     fake(tmp_path, "bin/make", 'echo "made $1"')
+    fake(tmp_path, "bin/python3", "")
     fake(tmp_path, INSTALL, "")
     fake(tmp_path, "tests/docker/compose_check.sh", "")
     commit(tmp_path)
@@ -39,7 +40,7 @@ def run(tree: Path, *arguments: str) -> tuple[int, str, dict[str, tuple[str, int
     """Returns the exit code, the output, and each stage's result and number of skipped tests."""
     done = subprocess.run(
         [tree / ".ci/run", *arguments],
-        env={**os.environ, "PATH": f"{tree / 'bin'}:{os.environ['PATH']}"},
+        env={**os.environ, "PYTHON": "", "PATH": f"{tree / 'bin'}:{os.environ['PATH']}"},
         capture_output=True,
         text=True,
         check=False,
@@ -79,6 +80,23 @@ def test_a_failure_does_not_stop_later_stages_and_skipped_tests_are_counted(tree
     code, _, summary = run(tree, "quick", "slow", "demo")
     assert code == 1
     assert list(summary.values())[1:] == [("FAILED", 2), ("passed", 11), ("passed", 0)]
+
+
+@pytest.mark.parametrize("installs", [True, False])
+def test_a_faster_python_is_used_if_the_packages_install_on_it(tree: Path, installs: bool) -> None:
+    fake(tree, "bin/python3", "echo /faster")
+    script = f'echo "$*"; test $1 = demo || {{ mkdir .venv; exit {int(not installs)}; }}'
+    fake(tree, "bin/make", script)
+    code, output, _ = run(tree, "demo")
+    assert code == 0
+    assert "environment PYTHON=/faster" in output
+    assert (tree / ".venv").exists() == installs
+
+
+def test_an_existing_environment_keeps_its_python(tree: Path) -> None:
+    fake(tree, "bin/python3", "echo /faster")
+    (tree / ".venv").mkdir()
+    assert "made environment" not in run(tree, "demo")[1]
 
 
 def test_the_summary_names_the_tests_that_failed(tree: Path) -> None:

@@ -1,9 +1,14 @@
-"""A chaos test runs only if a target of the Makefile names it."""
+"""The tests that CI leaves out are reached by a target of the Makefile."""
 
 from __future__ import annotations
 
 import re
 from pathlib import Path
+from unittest.mock import Mock
+
+import pytest
+
+from tests.support import nightly_tests
 
 ROOT = Path(__file__).parents[2]
 
@@ -21,3 +26,22 @@ def test_every_file_with_chaos_tests_has_a_target() -> None:
     marked = [file for file in files if re.search(r"mark\.chaos\b", file.read_text())]
     assert marked
     assert [file for file in marked if named.isdisjoint([file, *file.parents])] == []
+
+
+def test_every_nightly_campaign_exists() -> None:
+    for campaign in nightly_tests.campaigns():
+        file, function = campaign.split("::")
+        assert f"def {function}(" in (ROOT / file).read_text(), campaign
+
+
+@pytest.mark.parametrize(
+    ("listed", "nightly"), [("[0]", ["f::a[1]"]), ("[]", ["f::a[0]", "f::a[1]"]), ("['gone']", [])]
+)
+def test_the_unlisted_cases_of_a_campaign_are_nightly_unless_its_list_is_outdated(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, listed: str, nightly: list[str]
+) -> None:
+    monkeypatch.setattr(nightly_tests, "LIST", tmp_path / "nightly.toml")
+    nightly_tests.LIST.write_text(f"f.a = {listed}")
+    items = [Mock(nodeid=each) for each in ("f::a[0]", "f::a[1]", "f::b[1]")]
+    nightly_tests.mark_nightly(items)
+    assert [item.nodeid for item in items if item.add_marker.called] == nightly

@@ -1,0 +1,37 @@
+"""Marks the cases of the campaigns in `tests/nightly.toml` that `make test-slow` leaves out.
+
+Unlike chaos tests, these cases run under plain `pytest`, and so they can find mutants.
+"""
+
+from __future__ import annotations
+
+import tomllib
+from collections import defaultdict
+from collections.abc import Iterable
+from pathlib import Path
+
+import pytest
+
+LIST = Path(__file__).parents[1] / "nightly.toml"
+
+
+def campaigns() -> dict[str, set[str]]:
+    """Returns the ids of the cases that run for every change, by test function."""
+    return {
+        f"{file}::{function}": {f"{file}::{function}[{case}]" for case in cases}
+        for file, functions in tomllib.loads(LIST.read_text()).items()
+        for function, cases in functions.items()
+    }
+
+
+def mark_nightly(items: Iterable[pytest.Item]) -> None:
+    """Adds the marker `nightly`. Skips a campaign that lacks one of its listed cases, so that
+    renaming cases cannot remove a whole test from `make test-slow`."""
+    collected: defaultdict[str, dict[str, pytest.Item]] = defaultdict(dict)
+    for item in items:
+        collected[item.nodeid.partition("[")[0]][item.nodeid] = item
+    for function, listed in campaigns().items():
+        cases = collected[function]
+        if listed <= cases.keys():
+            for case in cases.keys() - listed:
+                cases[case].add_marker("nightly")
