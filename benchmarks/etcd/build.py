@@ -8,7 +8,7 @@ import subprocess
 from pathlib import Path
 from typing import Final
 
-_LIBRARY: Final = Path("/usr/share/gocode")
+_LIBRARY: Final = Path(os.environ.get("KVSTORE_BENCH_GOPATH", "/usr/share/gocode"))
 BUILD: Final = Path(__file__).parents[1] / ".build"
 """The build directory, which git ignores."""
 

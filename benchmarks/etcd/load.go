@@ -88,20 +88,32 @@ func (p *plan) newSeen() *seen {
 
 func keyOf(number int) string { return fmt.Sprintf("bench/%08d", number) }
 
-func (p *plan) call(c store, r *rand.Rand, value string) error {
-	ctx, cancel := context.WithTimeout(context.Background(), p.timeout)
-	defer cancel()
+type call func(context.Context) error
+
+// Returns the call that the caller with the given number repeats.
+func (p *plan) newCall(c store, number int) call {
+	r := rand.New(rand.NewSource(p.seed + int64(number)))
+	value := p.value(r) // equal values would compress to almost nothing
 	switch p.op {
 	case "put":
-		return c.put(ctx, keyOf(r.Intn(p.keys)), value)
+		return func(ctx context.Context) error { return c.put(ctx, keyOf(r.Intn(p.keys)), value) }
 	case "get":
-		return c.get(ctx, keyOf(r.Intn(p.keys)))
+		return func(ctx context.Context) error { return c.get(ctx, keyOf(r.Intn(p.keys))) }
+	case "txn":
+		return func(ctx context.Context) error {
+			chosen := map[string]bool{}
+			for len(chosen) < p.txnPuts {
+				chosen[keyOf(r.Intn(p.keys))] = true
+			}
+			return c.(etcd).putAll(ctx, chosen, value)
+		}
 	}
-	chosen := map[string]bool{}
-	for len(chosen) < p.txnPuts {
-		chosen[keyOf(r.Intn(p.keys))] = true
+	own := fmt.Sprintf("%s/%d/", p.op, number)
+	caller := everyday{etcd: c.(etcd), plan: p, random: r, value: value, own: own}
+	if err := caller.prepare(context.Background()); err != nil {
+		die(err)
 	}
-	return c.(etcd).putAll(ctx, chosen, value)
+	return caller.call
 }
 
 func (p *plan) value(r *rand.Rand) string {
@@ -110,10 +122,8 @@ func (p *plan) value(r *rand.Rand) string {
 	return string(bytes)
 }
 
-func (p *plan) caller(c store, number int, started time.Time) *seen {
+func (p *plan) caller(call call, number int, started time.Time) *seen {
 	saw := p.newSeen()
-	r := rand.New(rand.NewSource(p.seed + int64(number)))
-	value := p.value(r) // equal values would compress to almost nothing
 	from := started.Add(time.Duration(p.warmUp * float64(time.Second)))
 	end := from.Add(time.Duration(p.seconds * float64(time.Second)))
 	for calls := float64(number); ; calls += float64(p.callers) {
@@ -125,7 +135,9 @@ func (p *plan) caller(c store, number int, started time.Time) *seen {
 		if !asked.Before(end) {
 			return saw
 		}
-		err := p.call(c, r, value)
+		ctx, cancel := context.WithTimeout(context.Background(), p.timeout)
+		err := call(ctx)
+		cancel()
 		done := time.Now()
 		if done.Before(from) {
 			continue
@@ -147,7 +159,7 @@ func (p *plan) caller(c store, number int, started time.Time) *seen {
 	}
 }
 
-func (p *plan) run(clients []store) map[string]interface{} {
+func (p *plan) run(calls []call) map[string]interface{} {
 	started := time.Now()
 	all := make([]*seen, p.callers)
 	var group sync.WaitGroup
@@ -155,7 +167,7 @@ func (p *plan) run(clients []store) map[string]interface{} {
 		group.Add(1)
 		go func(number int) {
 			defer group.Done()
-			all[number] = p.caller(clients[number%len(clients)], number, started)
+			all[number] = p.caller(calls[number], number, started)
 		}(number)
 	}
 	group.Wait()
@@ -182,6 +194,21 @@ func (p *plan) run(clients []store) map[string]interface{} {
 		"overdue":    0,
 		"elapsed_s":  p.seconds,
 		"batch":      batch,
+	}
+}
+
+// Makes all calls at once, so that a short run does not measure the start of this process.
+func callOnce(calls []call) {
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+	defer cancel()
+	results := make(chan error)
+	for _, each := range calls {
+		go func(call call) { results <- call(ctx) }(each)
+	}
+	for range calls {
+		if err := <-results; err != nil {
+			die(err)
+		}
 	}
 }
 
@@ -234,7 +261,7 @@ func main() {
 	var p plan
 	name := flag.String("store", "etcd", "etcd, kvstore or valkey")
 	endpoints := flag.String("endpoints", "", "comma-separated")
-	flag.StringVar(&p.op, "op", "put", "put, get, or txn (puts in one transaction of etcd)")
+	flag.StringVar(&p.op, "op", "put", "put or get; for etcd also txn (of puts), or see everyday.go")
 	flag.IntVar(&p.callers, "callers", 1, "goroutines that each await their call")
 	connections := flag.Int("connections", 4, "clients that the callers share")
 	flag.Float64Var(&p.seconds, "seconds", 5, "how long to measure")
@@ -247,8 +274,8 @@ func main() {
 	flag.Int64Var(&p.seed, "seed", 0, "seed for choosing keys")
 	preload := flag.Bool("load", false, "put every key first")
 	flag.Parse()
-	if p.op != "put" && p.op != "get" && p.op != "txn" {
-		die(fmt.Errorf("op is %q; it must be put, get or txn", p.op))
+	if size, isLarge := largeValues[p.op]; isLarge {
+		p.valueBytes = size
 	}
 
 	var clients []store
@@ -265,11 +292,18 @@ func main() {
 	if *preload {
 		load(clients, p.keys, p.value(rand.New(rand.NewSource(p.seed))))
 	}
+	calls := make([]call, p.callers)
+	for number := range calls {
+		calls[number] = p.newCall(clients[number%len(clients)], number)
+	}
+	if !*preload {
+		callOnce(calls)
+	}
 	out, in := json.NewEncoder(os.Stdout), bufio.NewReader(os.Stdin)
 	out.Encode(map[string]bool{"ready": true})
 	if line, _ := in.ReadString('\n'); line != "go\n" {
 		return // the parent process has exited
 	}
-	out.Encode(map[string]interface{}{"outcome": p.run(clients)})
+	out.Encode(map[string]interface{}{"outcome": p.run(calls)})
 	in.ReadString('\n')
 }

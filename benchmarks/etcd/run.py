@@ -1,7 +1,8 @@
 """Compares kvstore with etcd and Valkey on this machine, with three nodes each.
 
-Each case starts all stores with empty data, and loads them in turn. A round is one run of each
-store, in shuffled order. The stores are:
+Starts all stores with the same keys, and loads them in turn with each case. A round is one run of
+each store, in shuffled order. The everyday calls come from eight processes with one `Client` each.
+The stores are:
 
   kvstore        this installation, with default settings; always takes part
   gathered       the same, with all leaders on one node
@@ -12,7 +13,8 @@ store, in shuffled order. The stores are:
 
 --build adds another installation of kvstore. `make bench-etcd` adds the checkout as `interpreted`.
 
-example:
+examples:
+  python -m benchmarks etcd --only everyday --stores etcd --seconds 1
   python -m benchmarks etcd --build 0.7.0=/opt/old/bin/python --stores 0.7.0 --name release
 """
 
@@ -23,18 +25,22 @@ import shutil
 import sys
 import tempfile
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from functools import partial
 from pathlib import Path
 from random import Random
-from typing import Any, NamedTuple
+from typing import Any, Final, NamedTuple
 
 from benchmarks.etcd.build import build, missing_packages, require_recent_etcd
 from benchmarks.etcd.cases import (
+    CALLERS_PER_ETCD_CLIENT,
     CASES,
     CONNECTIONS,
+    GROUPS,
     PEERS,
+    BlockingClients,
     Case,
+    ClientKind,
     RunSize,
     go_command,
     start_clients,
@@ -44,11 +50,13 @@ from benchmarks.etcd.floor import floor_us
 from benchmarks.etcd.tables import Runs, page
 from benchmarks.etcd.variants import DEFAULT, LAYOUTS, Variant, parse_build
 from benchmarks.redis.servers import valkey
-from benchmarks.support.clients import ClientProcess, measure
+from benchmarks.support.clients import ClientProcess, Measurement, measure, measure_and_keep
 from benchmarks.support.local import pids, put_keys
 from benchmarks.support.machine import machine_info
 from benchmarks.support.options import parser_for
 from benchmarks.support.report import write_report
+
+_CASE_NAMES: Final = (*GROUPS, *(case.name for case in CASES))
 
 
 class Stores(NamedTuple):
@@ -65,6 +73,17 @@ class _Cluster(NamedTuple):
     endpoints: str
     pids: list[int]
     python: str = sys.executable
+    blocking: BlockingClients | None = None
+
+    def run(self, case: Case, size: RunSize, program: Path, seed: int) -> Measurement:
+        """Measures one run of `case`."""
+        if self.blocking and case.via is ClientKind.CLIENT:
+            clients = self.blocking.assign(case, size, seed)
+            return measure_and_keep(clients, size.warm_up_s, size.seconds, self.pids)
+        clients = start_clients(
+            self.kind, case, size, program, endpoints=self.endpoints, seed=seed, python=self.python
+        )
+        return measure(clients, size.warm_up_s, size.seconds, self.pids)
 
 
 def main(arguments: Sequence[str]) -> None:
@@ -75,6 +94,8 @@ def main(arguments: Sequence[str]) -> None:
     if args.dir is not None and not args.dir.is_dir():
         parser().error(f"--dir: create the directory {args.dir} first")
     cases, stores = chosen(args.only), chosen_stores(args.stores, args.build)
+    if args.keys < 1000 and any("slow" in case.groups for case in cases):
+        parser().error("the slow calls need --keys 1000 or more")
     if missing := " ".join(each for each in missing_packages() if each != "etcd-server"):
         raise SystemExit(f"missing Debian packages: {missing} (apt-get install {missing})")
     versions = {"store etcd": require_recent_etcd()} if "etcd" in stores.peers else {}
@@ -89,12 +110,12 @@ def main(arguments: Sequence[str]) -> None:
             "warm_up_seconds": size.warm_up_s,
             "keys": size.keys,
             "value_bytes": size.value_bytes,
-            "connections": f"at most {CONNECTIONS} from Go; Valkey: 1 for each caller",
+            "connections": f"{CONNECTIONS} from Go to kvstore; Valkey: 1 for each caller",
+            "etcd clients": f"1 for {CALLERS_PER_ETCD_CLIENT} callers, at most {CONNECTIONS}",
         }
-        found = {
-            case: compare(case, size, program, Path(scratch), rounds=args.rounds, stores=stores)
-            for case in cases
-        }
+        with ExitStack() as running:
+            clusters = _start(running, stores, Path(scratch), partial(_put_keys, size, program))
+            found = {case: _compare(case, size, program, clusters, args.rounds) for case in cases}
         floor = floor_us(Path(scratch), size.keys, size.value_bytes)
         about |= {f"bare {what}": f"{took_us:.1f} µs" for what, took_us in floor.items()}
     write_report(args.name, "Stores under the same load", about, page(found))
@@ -103,10 +124,10 @@ def main(arguments: Sequence[str]) -> None:
 def parser() -> argparse.ArgumentParser:
     """Returns the parser of the options."""
     made = parser_for("etcd", __doc__)
-    made.add_argument("--rounds", "--pairs", type=int, default=5, help="runs of each store (5)")
-    made.add_argument("--seconds", type=float, default=5.0, help="duration of a run (5)")
-    made.add_argument("--warm-up", type=float, default=1.0, help="seconds before each run (1)")
-    made.add_argument("--only", default="", help=", ".join(case.name for case in CASES))
+    made.add_argument("--rounds", "--pairs", type=int, default=7, help="runs of each store (7)")
+    made.add_argument("--seconds", type=float, default=2.0, help="duration of a run (2)")
+    made.add_argument("--warm-up", type=float, default=0.5, help="seconds before each run (0.5)")
+    made.add_argument("--only", default="", help=", ".join(_CASE_NAMES))
     made.add_argument("--stores", default="", help="names, separated by commas (all)")
     made.add_argument(
         "--build",
@@ -116,7 +137,7 @@ def parser() -> argparse.ArgumentParser:
         metavar="NAME=PYTHON",
         help="also measure the kvstore that this interpreter has installed",
     )
-    made.add_argument("--keys", type=int, default=10_000)
+    made.add_argument("--keys", type=int, default=20_000)
     made.add_argument("--value-bytes", type=int, default=256)
     made.add_argument("--dir", type=Path, help="directory for temporary data")
     return made
@@ -145,28 +166,21 @@ def chosen_stores(only: str, builds: Sequence[Variant]) -> Stores:
 def chosen(only: str) -> list[Case]:
     """Returns the cases that `only` names, or all if it is empty. Raises SystemExit."""
     names = [name for name in only.split(",") if name]
-    known = [case.name for case in CASES]
     for name in names:
-        if name not in known:
-            raise SystemExit(f"there is no case {name}; there are {', '.join(known)}")
-    return [case for case in CASES if not names or case.name in names]
+        if name not in _CASE_NAMES:
+            raise SystemExit(f"there is no case {name}; there are {', '.join(_CASE_NAMES)}")
+    return [case for case in CASES if not names or {case.name, *case.groups} & set(names)]
 
 
-def compare(
-    case: Case, size: RunSize, program: Path, scratch: Path, *, rounds: int, stores: Stores
+def _compare(
+    case: Case, size: RunSize, program: Path, clusters: Mapping[str, _Cluster], rounds: int
 ) -> Runs:
-    """Starts those of `stores` that can run `case`, and loads them in turn."""
-    with tempfile.TemporaryDirectory(dir=scratch) as folder, ExitStack() as running:
-        clusters = _start(running, stores, case, Path(folder), partial(_put_keys, size, program))
-        runs: Runs = {name: [] for name in clusters}
-        for seed, order in enumerate(shuffled_rounds(list(clusters), rounds, case.name)):
-            for name in order:
-                kind, endpoints, busy, python = clusters[name]
-                clients = start_clients(
-                    kind, case, size, program, endpoints=endpoints, seed=seed, python=python
-                )
-                runs[name].append(measure(clients, size.warm_up_s, size.seconds, busy).summary())
-                _print_run(f"{case.name} {seed + 1}/{rounds} {name}", runs[name][-1])
+    """Loads in turn the clusters that can run `case`."""
+    runs: Runs = {name: [] for name in clusters if name != "valkey" or case.suits_valkey}
+    for seed, order in enumerate(shuffled_rounds(list(runs), rounds, case.name)):
+        for name in order:
+            runs[name].append(clusters[name].run(case, size, program, seed).summary())
+            _print_run(f"{case.name} {seed + 1}/{rounds} {name}", runs[name][-1])
     return runs
 
 
@@ -178,28 +192,25 @@ def shuffled_rounds(names: Sequence[str], rounds: int, seed: str) -> list[list[s
 
 
 def _start(
-    running: ExitStack,
-    stores: Stores,
-    case: Case,
-    folder: Path,
-    preload: Callable[[str, str], None],
+    running: ExitStack, stores: Stores, folder: Path, preload: Callable[[str, str], None]
 ) -> dict[str, _Cluster]:
-    """Starts the stores for `case`. `preload` gets the kind and endpoints of each before gets."""
+    """Starts the stores, and calls `preload` with the kind and endpoints of each."""
     clusters = {}
     for variant in stores.variants:
         ours = running.enter_context(variant.cluster(folder / variant.name))
-        clusters[variant.name] = _Cluster("kvstore", ours.endpoints, pids(ours), variant.python)
+        preload("kvstore", ours.endpoints)
+        blocking = running.enter_context(closing(BlockingClients(ours.endpoints, variant.python)))
+        clusters[variant.name] = _Cluster(
+            "kvstore", ours.endpoints, pids(ours), variant.python, blocking
+        )
     if "etcd" in stores.peers:
         etcd = running.enter_context(EtcdCluster(folder / "etcd"))
+        preload("etcd", etcd.endpoints)
+        etcd.restart()  # the preload enlarges its read buffer, which never shrinks
         clusters["etcd"] = _Cluster("etcd", etcd.endpoints, etcd.pids)
-    if "valkey" in stores.peers and case.suits_valkey:
+    if "valkey" in stores.peers:
         clusters["valkey"] = _Cluster("valkey", *running.enter_context(valkey(folder / "valkey")))
-    if case.workload.needs_preload:
-        for cluster in clusters.values():
-            preload(cluster.kind, cluster.endpoints)
-        if "etcd" in clusters:
-            etcd.restart()  # the preload enlarges its read buffer, which never shrinks
-            clusters["etcd"] = _Cluster("etcd", etcd.endpoints, etcd.pids)
+        preload("valkey", clusters["valkey"].endpoints)
     return clusters
 
 

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
+from statistics import geometric_mean
 from typing import Any, Final
 
-from benchmarks.etcd.cases import PEERS, Case
+from benchmarks.etcd.cases import CASES, GROUPS, PEERS, Case
 from benchmarks.etcd.variants import DEFAULT
 from benchmarks.support.report import Pairs, markdown_table, median_or_zero
 
@@ -27,7 +28,9 @@ _MEDIANS: Final = (
 def page(found: Mapping[Case, Runs]) -> str:
     """Returns the tables of the result file."""
 
-    def table(title: str, columns: Sequence[str], cell: Callable[[Runs, str], str]) -> str:
+    def table(
+        title: str, columns: Sequence[str], cell: Callable[[Runs, str], str], *last: Sequence[str]
+    ) -> str:
         rows = [
             (
                 f"`{case.name}`: {case.what}",
@@ -35,24 +38,56 @@ def page(found: Mapping[Case, Runs]) -> str:
             )
             for case, runs in found.items()
         ]
-        return f"## {title}\n\n{markdown_table(('', *columns), rows)}"
+        return f"## {title}\n\n{markdown_table(('', *columns), [*rows, *last])}"
+
+    def ratios(title: str, pairs: Mapping[str, tuple[str, str]]) -> str:
+        means = [
+            (f"**geometric mean of {what}**", *(_mean(group, *pair) for pair in pairs.values()))
+            for what, group in _complete_groups(found).items()
+        ]
+        return table(title, list(pairs), lambda runs, column: _ratio(runs, *pairs[column]), *means)
 
     stores = list(dict.fromkeys(store for runs in found.values() for store in runs))
     parts = [
         "Medians of the runs. A ratio is the median of the rounds' ratios, with their range."
-        " Valkey skips batches and lone callers. The *bare* times above are those of single steps"
-        " on this machine, without a cluster.\n"
+        " A case that names no callers has eight processes with one `Client` each. Valkey skips"
+        " batches, and cases with fewer than 16 callers. The *bare* times above are those of single"
+        " steps on this machine, without a cluster.\n"
     ]
     if "etcd" in stores:
-        ours = [store for store in stores if store not in PEERS]
-        parts.append(table("Throughput: each column ÷ etcd", ours, partial(_ratio, base="etcd")))
+        ours = {store: (store, "etcd") for store in stores if store not in PEERS}
+        parts.append(ratios("Throughput: each column ÷ etcd", ours))
     if others := [store for store in stores if store not in (DEFAULT.name, "etcd")]:
         title = f"Throughput: {DEFAULT.name} ÷ each column"
-        parts.append(table(title, others, lambda runs, base: _ratio(runs, DEFAULT.name, base)))
+        parts.append(ratios(title, {base: (DEFAULT.name, base) for base in others}))
     for title, field, factor, style in _MEDIANS:
         parts.append(table(title, stores, partial(_median, field, factor, style)))
     parts.append(table("Failed operations in all runs", stores, _failures))
+    parts.append(table("Operations per second in each round", stores, _rates))
     return "\n".join(parts)
+
+
+def _complete_groups(found: Mapping[Case, Runs]) -> dict[str, list[Runs]]:
+    """Returns the runs of each group whose cases have all run, by the group's description."""
+    groups = {
+        what: [each for each in CASES if name in each.groups] for name, what in GROUPS.items()
+    }
+    return {
+        what: [found[case] for case in cases]
+        for what, cases in groups.items()
+        if all(case in found for case in cases)
+    }
+
+
+def _mean(group: Sequence[Runs], store: str, base: str) -> str:
+    if any(base not in runs for runs in group):
+        return ""
+    medians = [median_or_zero(Pairs(runs[store], runs[base]).ratios(_RATE)) for runs in group]
+    return f"{geometric_mean(medians):.2f}" if all(medians) else ""
+
+
+def _rates(runs: Runs, store: str) -> str:
+    return " ".join(str(run[_RATE]) for run in runs[store])
 
 
 def _ratio(runs: Runs, store: str, base: str) -> str:

@@ -45,7 +45,7 @@ class ClientProcess:
             start_new_session=True,
         )
         if plan:
-            self._send(plan)
+            self.send(plan)
 
     @property
     def pid(self) -> int:
@@ -59,7 +59,7 @@ class ClientProcess:
 
     def go(self) -> None:
         """Starts the load."""
-        self._send("go")
+        self.send("go")
 
     def outcome(self, timeout_s: float) -> LoadResult:
         """Waits for the load's outcome. The process keeps running, so its CPU time can be read."""
@@ -73,7 +73,8 @@ class ClientProcess:
         self._process.kill()
         self._process.communicate()
 
-    def _send(self, line: str) -> None:
+    def send(self, line: str) -> None:
+        """Writes a line to the standard input of the process."""
         assert self._process.stdin is not None
         try:
             self._process.stdin.write(line + "\n")
@@ -101,11 +102,10 @@ def kvstore_clients(
     plan: LoadPlan,
     timeout_s: float = 5.0,
     tls: Tls | None = None,
-    script: str | None = None,
     python: str = sys.executable,
 ) -> list[ClientProcess]:
-    """Starts the processes of `plan`. They run `script`, or else tasks on an AsyncClient."""
-    line = (python, "-P", *([script] if script else ["-m", "kvstore.proof.bench.processes"]))
+    """Starts the processes of `plan`, each with tasks on an AsyncClient."""
+    line = (python, "-P", "-m", "kvstore.proof.bench.processes")
     plans = [replace(plan, process=number) for number in range(plan.processes)]
     connection: dict[str, object] = {"endpoints": endpoints, "timeout_s": timeout_s}
     if tls is not None:
@@ -144,17 +144,24 @@ def measure(
 ) -> Measurement:
     """Runs the loads of all `clients` at once, then kills the clients. Raises ClientFailed."""
     try:
-        for client in clients:
-            client.wait_ready()
-        for client in clients:
-            client.go()
-        time.sleep(warm_up_s)
-        watched = (servers, [client.pid for client in clients])
-        before = [cpu_seconds_of(pids) for pids in watched]
-        outcomes = [client.outcome(seconds + _GRACE_S) for client in clients]
-        ended_s = time.monotonic()
-        spent = [cpu_seconds_of(pids) - was for pids, was in zip(watched, before, strict=True)]
+        return measure_and_keep(clients, warm_up_s, seconds, servers)
     finally:
         for client in clients:
             client.kill()
+
+
+def measure_and_keep(
+    clients: Sequence[ClientProcess], warm_up_s: float, seconds: float, servers: Collection[int]
+) -> Measurement:
+    """Runs the loads of all `clients` at once, and leaves them running. Raises ClientFailed."""
+    for client in clients:
+        client.wait_ready()
+    for client in clients:
+        client.go()
+    time.sleep(warm_up_s)
+    watched = (servers, [client.pid for client in clients])
+    before = [cpu_seconds_of(pids) for pids in watched]
+    outcomes = [client.outcome(seconds + _GRACE_S) for client in clients]
+    ended_s = time.monotonic()
+    spent = [cpu_seconds_of(pids) - was for pids, was in zip(watched, before, strict=True)]
     return Measurement(merge_results(outcomes), spent[0], spent[1], ended_s)

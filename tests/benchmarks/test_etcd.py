@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import argparse
 import sys
+from contextlib import closing
+from dataclasses import replace
 from importlib.metadata import version
 from pathlib import Path
 from typing import Any
@@ -11,20 +13,23 @@ from typing import Any
 import pytest
 
 from benchmarks.etcd import build, run
-from benchmarks.etcd.cases import CASES, RunSize, go_command
+from benchmarks.etcd.cases import CASES, BlockingClients, RunSize, go_command
 from benchmarks.etcd.floor import floor_us
 from benchmarks.etcd.run import chosen, chosen_stores, main, shuffled_rounds
 from benchmarks.etcd.tables import page
 from benchmarks.etcd.variants import LAYOUTS, Variant, parse_build
-from kvstore import Client
+from benchmarks.support.clients import measure_and_keep
+from benchmarks.support.local import put_keys
+from kvstore import Client, LocalCluster
 
 SIZE = RunSize(10.0, 2.0, 10_000, 256)
 
 
 def test_cases_are_chosen_by_name_in_their_own_order() -> None:
-    assert [case.name for case in chosen("get-1,put-256")] == ["put-256", "get-1"]
+    assert [case.name for case in chosen("put-256,get-1")] == ["get-1", "put-256"]
+    assert [len(chosen(only)) for only in ("everyday", "slow", "slow,lock,get")] == [19, 10, 11]
     assert chosen("") == list(CASES)
-    with pytest.raises(SystemExit, match="there is no case put-7; there are put-256, put-1024"):
+    with pytest.raises(SystemExit, match="there is no case put-7; there are everyday, slow, get-1"):
         chosen("put-256,put-7")
 
 
@@ -59,21 +64,47 @@ def test_the_baseline_costs_of_echo_sync_engine_and_await_are_measured(tmp_path:
     assert sync_us > 0
 
 
-def test_the_page_has_medians_of_both_and_of_the_ratios() -> None:
-    def of(*rates: int) -> list[dict[str, Any]]:
-        others = {"p50_ms": 1, "p99_ms": 2, "server_cpu_s_per_1000": 0.25}
-        others |= {"client_cpu_s_per_1000": 0.1, "failures": 0}
-        return [others | {"operations_per_second": rate} for rate in rates]
+def of(*rates: int) -> list[dict[str, Any]]:
+    others = {"p50_ms": 1, "p99_ms": 2, "server_cpu_s_per_1000": 0.25}
+    others |= {"client_cpu_s_per_1000": 0.1, "failures": 0}
+    return [others | {"operations_per_second": rate} for rate in rates]
 
+
+def test_the_page_has_medians_of_both_and_of_the_ratios() -> None:
     runs = {"kvstore": of(300, 100, 200), "old": of(150, 50, 50), "etcd": of(100, 100, 50)}
     runs["old"][1]["failures"] = 7
-    rows = [line for line in page({CASES[1]: runs}).splitlines() if "1,024 tasks" in line]
-    to_etcd, to_others, rates, _, _, cpu_us, _, failures = (row.split("tasks ")[1] for row in rows)
+    lines = page({chosen("put-1024")[0]: runs}).splitlines()
+    rows = [line.split("tasks ")[1] for line in lines if "1,024 tasks" in line]
+    to_etcd, to_others, rates, _, _, cpu_us, _, failures, rounds = rows
     assert to_etcd == "| 3.00 (1.00 to 4.00) | 1.00 (0.50 to 1.50) |"
     assert to_others == "| 2.00 (2.00 to 4.00) |"
     assert rates == "| 200 | 50 | 100 |"
     assert cpu_us == "| 250 | 250 | 250 |"
     assert failures == "| 0 | 7 | 0 |"
+    assert rounds == "| 300 100 200 | 150 50 50 | 100 100 50 |"
+
+
+def test_a_group_has_a_geometric_mean_if_all_of_its_cases_ran() -> None:
+    found = {case: {"kvstore": of(1), "etcd": of(1)} for case in chosen("slow,get")}
+    found[chosen("lock")[0]]["kvstore"] = of(1024)
+    means = [line for line in page(found).splitlines() if "geometric mean" in line]
+    assert means == ["| **geometric mean of the ten slow calls** | 2.00 |"]
+
+
+@pytest.mark.process
+def test_one_process_makes_every_everyday_call_in_turn(tmp_path: Path) -> None:
+    """Before each run, the process makes the call once, and exits if the result is wrong."""
+    size, used = RunSize(0.01, 0, 1000, 16), set()
+    with (
+        LocalCluster(1, partitions=2, data_dir=tmp_path) as cluster,
+        closing(BlockingClients(cluster.endpoints, sys.executable)) as clients,
+    ):
+        put_keys(cluster.endpoints, size.keys, size.value_bytes)
+        for case in chosen("everyday"):
+            (client,) = clients.assign(replace(case, processes=1), size, seed=0)
+            assert not measure_and_keep([client], 0, size.seconds, ()).outcome.failures
+            used.add(client.pid)
+    assert len(used) == 1
 
 
 def test_each_round_runs_every_store_in_a_new_order() -> None:
@@ -125,5 +156,5 @@ def test_one_partition_is_led_by_a_node_with_no_more_callers_than_others(tmp_pat
 
 
 def test_valkey_is_compared_only_where_its_writes_do_not_wait_for_a_timer() -> None:
-    without = [case.name for case in CASES if not case.suits_valkey]
-    assert without == ["batch-64", "put-1", "get-1"]
+    without = [case for case in CASES if not case.suits_valkey]
+    assert without == chosen("everyday,batch-64,put-1,get-1")
